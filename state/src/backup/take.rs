@@ -165,6 +165,7 @@ fn write_space(
         limit_bytes: record.limits.bytes,
         limit_keys: record.limits.keys,
         limit_writes_per_second: record.limits.writes_per_second,
+        excess_bytes: record.excess_bytes,
         restore_id: in_progress.map_or(0, |restore| restore.id),
         restore_step: in_progress.map_or(0, |restore| restore.step),
         restore_revision: in_progress.map_or(0, |restore| restore.revision),

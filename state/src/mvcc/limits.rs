@@ -9,6 +9,7 @@
 //! - Kubernetes Events have limits of their own, and count against nothing else.
 //! - Existing keys may grow into a reserve, because Kubernetes marks many objects before it deletes them. The less is
 //!   left of the reserve, the less one write may take. Large updates are thus rejected long before these marks are.
+//!   If the limit was lowered below the usage, the reserve begins at the lowest usage since then.
 //! - The keys that the control plane needs always have a minimum share, whatever the other keys use.
 
 use crate::error::StoreError;
@@ -57,7 +58,7 @@ fn system_minimum(limits: StoreLimits) -> StoreLimits {
     }
 }
 
-/// Returns the most that a key space with `limits` can come to hold, apart from Events. 0 means no limit.
+/// Returns the most that a key space can come to hold while it has `limits`, apart from Events. 0 means no limit.
 pub fn capacity(limits: StoreLimits) -> StoreLimits {
     let system = system_minimum(limits);
     let reserve = limits.bytes / RESERVE_DIVISOR;
@@ -65,6 +66,14 @@ pub fn capacity(limits: StoreLimits) -> StoreLimits {
         bytes: limits.bytes.saturating_add(reserve).saturating_add(system.bytes),
         keys: limits.keys.saturating_add(system.keys),
         ..limits
+    }
+}
+
+/// Returns the usage in bytes at which the reserve of a byte `limit` is used up, if there is no excess.
+const fn end_of_reserve(limit: u64) -> u64 {
+    match limit {
+        0 => u64::MAX,
+        _ => limit.saturating_add(limit / RESERVE_DIVISOR),
     }
 }
 
@@ -108,7 +117,19 @@ impl LiveUsage {
 
 impl Shares<LiveUsage> {
     pub(crate) const fn total(self) -> LiveUsage {
-        self.workloads.plus(self.system).plus(self.events)
+        self.without_events().plus(self.events)
+    }
+
+    const fn without_events(self) -> LiveUsage {
+        self.workloads.plus(self.system)
+    }
+
+    /// Returns the number of bytes above the byte limit.
+    const fn bytes_above(self, limits: StoreLimits) -> u64 {
+        match limits.bytes {
+            0 => 0,
+            limit => self.without_events().bytes.saturating_sub(limit),
+        }
     }
 }
 
@@ -138,15 +159,16 @@ fn growth(index: &Index, puts: &[&PutRequest]) -> Shares<LiveUsage> {
     growth
 }
 
-/// Returns true if a key space with `limits` accepts a write.
-fn accepts(limits: StoreLimits, used: Shares<LiveUsage>, growth: Shares<LiveUsage>) -> bool {
+/// Returns true if a key space with `limits` accepts a write. Up to `excess_bytes` do not count against its reserve.
+fn accepts(limits: StoreLimits, excess_bytes: u64, used: Shares<LiveUsage>, growth: Shares<LiveUsage>) -> bool {
     if !used.events.has_space_for(growth.events, event_limits(limits)) {
         return false;
     }
 
-    let total = used.workloads.plus(used.system);
-    let added = growth.workloads.plus(growth.system);
-    let fits_reserve = added.keys == 0 && added.bytes <= reserve_step(total.bytes, limits.bytes);
+    let total = used.without_events();
+    let added = growth.without_events();
+    let step = reserve_step(total.bytes.saturating_sub(excess_bytes), limits.bytes);
+    let fits_reserve = added.keys == 0 && added.bytes <= step;
     let is_system_write = growth.workloads == LiveUsage::default();
 
     total.has_space_for(added, limits)
@@ -162,12 +184,27 @@ impl Space {
             return Ok(());
         }
 
+        let excess_bytes = *self.excess_bytes.lock();
         let index = self.index.read();
-        if accepts(limits, index.live(), growth(&index, puts)) {
+        if accepts(limits, excess_bytes, index.live(), growth(&index, puts)) {
             Ok(())
         } else {
             Err(StoreError::NoSpace)
         }
+    }
+
+    /// Takes what was deleted off the excess, so that the key space cannot grow back. It must precede every write that
+    /// may add data. Returns true if the excess has changed.
+    pub(crate) fn reduce_excess(&self) -> bool {
+        let before = *self.excess_bytes.lock();
+        if before == 0 {
+            return false;
+        }
+
+        let limits = *self.limits.lock();
+        let after = before.min(self.index.read().live().bytes_above(limits));
+        *self.excess_bytes.lock() = after;
+        after != before
     }
 
     /// Rejects a new lease if the number of leases would exceed the key limit.
@@ -193,7 +230,17 @@ impl Space {
             keys,
             writes_per_second,
         };
-        std::mem::replace(&mut *self.limits.lock(), limits) != limits
+
+        let before = std::mem::replace(&mut *self.limits.lock(), limits);
+        if before.bytes != limits.bytes {
+            let above = self.index.read().live().bytes_above(limits);
+            let mut excess_bytes = self.excess_bytes.lock();
+
+            // Users choose their own limit, so a change must not move the end of the reserve further out.
+            let end = end_of_reserve(before.bytes).saturating_add(*excess_bytes);
+            *excess_bytes = above.min(end.saturating_sub(end_of_reserve(limits.bytes)));
+        }
+        before != limits
     }
 }
 

@@ -126,6 +126,7 @@ impl Shared {
             live_keys: usage.live_keys,
             event_bytes: usage.event_bytes,
             event_keys: usage.event_keys,
+            excess_bytes: record.excess_bytes,
             restoring: space.is_restoring(),
             lost: space.is_lost(),
         }

@@ -21,6 +21,8 @@ const FORMAT_WITH_LIMITS: u8 = 2;
 const FORMAT_WITH_RESTORE: u8 = 3;
 /// Format of key space records in which an [`Owner`] precedes a record of an older format. Requires feature level 6.
 const FORMAT_WITH_OWNER: u8 = 4;
+/// Format of key space records in which the excess over a lowered limit precedes a record of another format.
+const FORMAT_WITH_EXCESS: u8 = 5;
 const VERSION_HEADER_SIZE: usize = 26;
 const EVENT_HEADER_SIZE: usize = 34;
 const PUT: u8 = 0;
@@ -240,6 +242,8 @@ pub(crate) struct SpaceRecord {
     pub(crate) fence: u64,
     pub(crate) alarms: BTreeSet<Alarm>,
     pub(crate) limits: StoreLimits,
+    /// Bytes that a lowered limit has left above it. The reserve begins after them.
+    pub(crate) excess_bytes: u64,
     /// The latest restore of the key space, which may still be in progress.
     pub(crate) restore: Option<RestoreState>,
     pub(crate) owner: Owner,
@@ -269,18 +273,30 @@ impl SpaceRecord {
         } else if limited {
             out[0] = FORMAT_WITH_LIMITS;
         }
-        if self.owner == Owner::default() {
-            return out;
+
+        let mut prefix = Vec::new();
+        if self.excess_bytes > 0 {
+            prefix.push(FORMAT_WITH_EXCESS);
+            prefix.extend(self.excess_bytes.to_be_bytes());
         }
-        [
-            vec![FORMAT_WITH_OWNER],
-            self.owner.encode_length_delimited_to_vec(),
-            out,
-        ]
-        .concat()
+        if self.owner != Owner::default() {
+            prefix.push(FORMAT_WITH_OWNER);
+            prefix.extend(self.owner.encode_length_delimited_to_vec());
+        }
+        [prefix, out].concat()
     }
 
     pub(crate) fn decode(mut raw: &[u8]) -> Result<Self, StoreError> {
+        let mut excess_bytes = 0;
+        if let Some(rest) = raw.strip_prefix(&[FORMAT_WITH_EXCESS]) {
+            let mut fields = FieldReader {
+                record_name: "space",
+                rest,
+            };
+            excess_bytes = fields.read_i64()?.cast_unsigned();
+            raw = fields.rest;
+        }
+
         let mut owner = Owner::default();
         if let Some(rest) = raw.strip_prefix(&[FORMAT_WITH_OWNER]) {
             raw = rest;
@@ -325,6 +341,7 @@ impl SpaceRecord {
             fence,
             alarms,
             limits,
+            excess_bytes,
             restore,
             owner,
         })
@@ -354,13 +371,14 @@ mod tests {
         #[test]
         fn space_record_round_trips(
             compact_revision: i64, fence: u64, alarms: BTreeSet<(u64, i32)>, limits: (u64, u64, u32),
-            restore: Option<(i64, i64, i64, bool)>, floor: Option<i64>,
+            restore: Option<(i64, i64, i64, bool)>, floor: Option<i64>, excess_bytes: Option<u64>,
         ) {
             let restore = restore.map(|(id, step, revision, done)| RestoreState::from_fields([id, step, revision, i64::from(done)]));
             let limits = StoreLimits { bytes: limits.0, keys: limits.1, writes_per_second: limits.2 };
             let alarms = alarms.into_iter().map(|(member, kind)| Alarm { member, kind }).collect();
             let owner = Owner { floor, ..Owner::default() };
-            let original = SpaceRecord { compact_revision, fence, alarms, limits, restore, owner };
+            let excess_bytes = excess_bytes.unwrap_or(0);
+            let original = SpaceRecord { compact_revision, fence, alarms, limits, excess_bytes, restore, owner };
             let raw = original.encode();
             prop_assert_eq!(SpaceRecord::decode(&raw).unwrap(), original);
             prop_assert!(SpaceRecord::decode(&raw[..raw.len() - 1]).is_err());

@@ -79,6 +79,8 @@ pub(crate) struct Space {
     fence: AtomicU64,
     pub(crate) alarms: Mutex<BTreeSet<Alarm>>,
     pub(crate) limits: Mutex<StoreLimits>,
+    /// Bytes that a lowered limit has left above it, including staged commands.
+    pub(crate) excess_bytes: Mutex<u64>,
     /// Ownership, including staged commands.
     pub(crate) owner: Mutex<Owner>,
     /// True while a migration keeps readers out.
@@ -119,6 +121,7 @@ impl Space {
             fence: AtomicU64::new(record.fence),
             alarms: Mutex::new(record.alarms),
             limits: Mutex::new(record.limits),
+            excess_bytes: Mutex::new(record.excess_bytes),
             restore_generation: AtomicU64::new(u64::from(record.restore.is_some_and(|restore| !restore.is_done()))),
             restore: Mutex::new(record.restore),
             closed: AtomicBool::new(record.owner.is_closed()),
@@ -138,6 +141,7 @@ impl Space {
             fence: 0,
             alarms: BTreeSet::new(),
             limits: StoreLimits::default(),
+            excess_bytes: 0,
             restore: None,
             owner: Owner::default(),
         }
@@ -203,6 +207,7 @@ impl Space {
             fence: self.fence(),
             alarms: self.alarms.lock().clone(),
             limits: *self.limits.lock(),
+            excess_bytes: *self.excess_bytes.lock(),
             restore: *self.restore.lock(),
             owner: self.owner.lock().clone(),
         }
@@ -261,6 +266,7 @@ impl Space {
         self.fence.store(loaded.fence(), Ordering::Release);
         *self.alarms.lock() = std::mem::take(&mut *loaded.alarms.lock());
         *self.limits.lock() = *loaded.limits.lock();
+        *self.excess_bytes.lock() = *loaded.excess_bytes.lock();
         self.copy_restore_state(loaded);
         self.pruned.send_replace(NOT_COMPACTED);
     }

@@ -227,6 +227,8 @@ impl Stage {
         }
         space.raise_fence(source.fence);
         space.set_limits(&source.limits.unwrap_or_default());
+        // Otherwise each move would refill the reserve.
+        *space.excess_bytes.lock() = source.excess_bytes;
         let alarm = |SetAlarm { member, kind, .. }| Alarm { member, kind };
         *space.alarms.lock() = source.alarms.into_iter().map(alarm).collect();
         // A member that restarted during the import has attached some keys already.

@@ -169,6 +169,9 @@ impl<'a> WriteTxn<'a> {
             budget::check_leases(&view, &puts).map_err(ApplyError::Rejected)?;
         }
         self.space.check_limits(&puts).map_err(ApplyError::Rejected)?;
+        if self.space.reduce_excess() {
+            self.stage.write_space_record(&self.space);
+        }
         if over_budget {
             // Older members make the changes, and may already have. The response is not state, so it can be skipped.
             budget::remove_reads(&mut req);

@@ -21,17 +21,23 @@ const MARK: usize = 100;
 
 /// A key space with limits.
 struct Tenant {
+    engine: Arc<MemoryEngine>,
     machine: Machine,
 }
 
 impl Tenant {
     fn new(bytes: u64, keys: u64) -> Self {
-        let machine = Machine::open(GroupId::TENANTS, Arc::new(MemoryEngine::new())).unwrap();
-        let tenant = Self { machine };
+        let engine = Arc::new(MemoryEngine::new());
+        let machine = Machine::open(GroupId::TENANTS, engine.clone()).unwrap();
+        let tenant = Self { engine, machine };
         assert!(tenant.run(feature_level::raise()));
         assert!(tenant.put(POD, SIZE) && tenant.put(NAMESPACE, SIZE));
         tenant.set_limits(bytes, keys);
         tenant
+    }
+
+    fn restart(&mut self) {
+        self.machine = Machine::open(GroupId::TENANTS, self.engine.clone()).unwrap();
     }
 
     /// Applies `op`, and returns false if it was rejected.
@@ -115,6 +121,44 @@ fn deleting_any_object_frees_a_reserve_that_was_used_up() {
     assert!(tenant.put(NAMESPACE, SIZE + MARK));
     tenant.delete("/registry/configmaps/shop/0");
     assert!(tenant.put(POD, size + MARK));
+}
+
+#[test]
+fn lowered_limit_leaves_one_reserve_above_the_lowest_usage() {
+    const LIMIT: u64 = 1 << 16;
+    let mut tenant = Tenant::new(1 << 20, 0);
+    tenant.fill("/registry/configmaps/shop/");
+    tenant.set_limits(LIMIT, 0);
+    tenant.restart();
+    assert!(tenant.put(POD, SIZE + MARK));
+    assert!(!tenant.put("/registry/pods/shop/new", 0));
+
+    // Neither the deleted bytes, nor a restart, nor a change of another limit add to the reserve.
+    tenant.delete("/registry/configmaps/shop/0");
+    let lowest = tenant.usage().live_bytes;
+    let mut size = SIZE + MARK;
+    for keys in [1000, 2000, 3000] {
+        size = tenant.grow(POD, size, MARK);
+        tenant.set_limits(LIMIT, keys);
+        tenant.restart();
+        size = tenant.grow(POD, size, MARK);
+    }
+    let grown = tenant.usage().live_bytes - lowest;
+    assert!((LIMIT / 16..=LIMIT / 8).contains(&grown), "{grown}");
+}
+
+#[test]
+fn changing_the_limit_back_and_forth_gains_no_space() {
+    const LIMIT: u64 = 1 << 16;
+    let tenant = Tenant::new(LIMIT, 0);
+    tenant.fill("/registry/configmaps/shop/");
+
+    let mut size = SIZE;
+    for bytes in [LIMIT - 1, LIMIT, LIMIT / 2, LIMIT, LIMIT / 4].repeat(4) {
+        tenant.set_limits(bytes, 0);
+        size = tenant.grow(POD, size, MARK);
+        assert!(tenant.usage().live_bytes <= LIMIT + LIMIT / 8);
+    }
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn fill(installation: &Installation, sizes: &[usize], object: impl Fn(&str, &str
 fn full_store_is_reported_and_its_objects_can_be_deleted() -> Result<()> {
     let installation = Installation::shared("full-store")?;
     let kubectl = |args: &str| installation.kubectl(CONTEXT, &format!("-n shop {args}"));
-    installation.hanse("create work --simulated-nodes 1 --store-bytes 16777216")?;
+    installation.hanse("create work --simulated-nodes 1 --store-bytes 19922944")?;
     installation.hanse("connect work")?;
     kubectl("create namespace shop")?;
     installation.wait_for(&format!(
@@ -55,6 +55,12 @@ fn full_store_is_reported_and_its_objects_can_be_deleted() -> Result<()> {
     kubectl("create clusterrolebinding repair --clusterrole=view --user=alice")?;
     kubectl("delete serviceaccount default --cascade=foreground --wait=false")?;
     kubectl("delete pod web")?;
+
+    // The last bytes of a full store may suffice for a deletion. Far above a lowered limit, none are left.
+    installation.management("annotate vci work --overwrite hanse.dev/store-bytes=16777216")?;
+    let limited = r#"get vci work -o=jsonpath={.status.conditions[?(@.type=="StoreLimited")].message}"#;
+    wait_for_text("16 MiB", || installation.management(limited))?;
+    kubectl("delete pod worker")?;
     kubectl("delete namespace shop")?;
     ensure!(!kubectl("get namespaces")?.contains("shop"));
     installation.kubectl(CONTEXT, "create configmap again")?;
