@@ -5,6 +5,8 @@
 //! instead. The condition is not recorded in the log, so it clears by itself once space is freed.
 //! Tenant writes are rejected first. Management writes are accepted down to half the threshold, because freeing space
 //! depends on the control plane's leases.
+//! Kubernetes updates many objects before it deletes them, so each tenant has a [`CleanupBudget`] for such updates,
+//! down to three quarters of the threshold.
 //! A group with named members depends only on the disks of its own voters.
 
 use crate::codec::pb;
@@ -25,6 +27,65 @@ use tokio_util::sync::CancellationToken;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Sentinel for free space that has not been measured yet.
 const UNKNOWN: u64 = u64::MAX;
+/// Bytes that each tenant may write through one server to clean up, until the disks have enough space again.
+const CLEANUP_BYTES: u64 = 2 << 20;
+/// Bytes that it may write in addition for each one that it has deleted. A pod is written about three times first.
+const CLEANUP_BYTES_PER_DELETED: u64 = 4;
+
+/// Which writes that add data the disks of a group have space for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DiskSpace {
+    /// All.
+    Enough,
+    /// Only those with which tenants clean up.
+    ForCleanup,
+    /// None.
+    Exhausted,
+}
+
+impl DiskSpace {
+    /// Returns the disk space of a group of tenants. `lacks` tells whether a majority lacks a number of free bytes.
+    fn of_tenants(threshold: u64, limit: u64, lacks: impl Fn(u64) -> bool) -> Self {
+        if !lacks(threshold) {
+            Self::Enough
+        } else if lacks(limit - limit / 4) {
+            Self::Exhausted
+        } else {
+            Self::ForCleanup
+        }
+    }
+}
+
+/// What a tenant has written since the disks became nearly full. Every write takes space until it is compacted, however
+/// little it adds to the live data.
+#[derive(Debug)]
+pub(crate) struct CleanupBudget {
+    initial_live_bytes: u64,
+    written_bytes: u64,
+}
+
+impl CleanupBudget {
+    /// Creates the budget of a key space that now has `live_bytes`.
+    pub(crate) const fn new(live_bytes: u64) -> Self {
+        Self {
+            initial_live_bytes: live_bytes,
+            written_bytes: 0,
+        }
+    }
+
+    /// Takes `bytes` from the budget of a key space that now has `live_bytes`. Returns false if they do not fit.
+    pub(crate) const fn take(&mut self, bytes: u64, live_bytes: u64) -> bool {
+        let deleted = self.initial_live_bytes.saturating_sub(live_bytes);
+        let earned = deleted.saturating_mul(CLEANUP_BYTES_PER_DELETED);
+
+        let written = self.written_bytes.saturating_add(bytes);
+        if written > CLEANUP_BYTES.saturating_add(earned) {
+            return false;
+        }
+        self.written_bytes = written;
+        true
+    }
+}
 
 /// The disk that stores a server's data.
 pub trait Disk: Send + Sync + 'static {
@@ -45,8 +106,8 @@ pub(crate) struct DiskMonitor {
     min_free: AtomicU64,
     /// Current threshold in bytes. It is raised while writes are rejected, to avoid flapping.
     threshold: AtomicU64,
-    /// Whether writes are rejected, for each local group with named members.
-    named_groups: Mutex<BTreeMap<GroupId, bool>>,
+    /// The disk space of each local group with named members.
+    named_groups: Mutex<BTreeMap<GroupId, DiskSpace>>,
 }
 
 impl fmt::Debug for DiskMonitor {
@@ -103,18 +164,27 @@ impl DiskMonitor {
         }
     }
 
-    /// Returns true if writes that add data to `group` must be rejected.
-    pub(crate) fn rejects_writes(&self, group: GroupId) -> bool {
-        if let Some(rejects) = self.named_groups.lock().get(&group) {
-            return *rejects;
+    /// Returns which writes may add data to `group`.
+    pub(crate) fn space_of(&self, group: GroupId) -> DiskSpace {
+        if let Some(space) = self.named_groups.lock().get(&group) {
+            return *space;
         }
-        let threshold = self.threshold.load(Ordering::Relaxed);
-        let threshold = if group == GroupId::MANAGEMENT {
-            threshold / 2
-        } else {
-            threshold
+        let Some((_, limit)) = self.watched.get() else {
+            return DiskSpace::Enough;
         };
-        self.min_free.load(Ordering::Relaxed) < threshold
+
+        let threshold = self.threshold.load(Ordering::Relaxed);
+        let min_free = self.min_free.load(Ordering::Relaxed);
+        match group {
+            GroupId::MANAGEMENT if min_free < threshold / 2 => DiskSpace::Exhausted,
+            GroupId::MANAGEMENT => DiskSpace::Enough,
+            _ => DiskSpace::of_tenants(threshold, *limit, |needed| min_free < needed),
+        }
+    }
+
+    /// Returns true if ordinary writes that add data to `group` must be rejected.
+    fn rejects_writes(&self, group: GroupId) -> bool {
+        self.space_of(group) != DiskSpace::Enough
     }
 
     /// Measures this server's disk, and combines the result with the values that the other voters reported. Returns
@@ -154,25 +224,28 @@ impl DiskMonitor {
     /// Decides for each of `groups` whether a majority of its voters has space. `replies` includes this server's.
     fn refresh_named(&self, groups: &[pb::GroupStatus], replies: &[pb::StatusReply]) {
         let Some((_, limit)) = self.watched.get() else { return };
-        let mut rejecting = self.named_groups.lock();
-        let previous = std::mem::take(&mut *rejecting);
+        let mut spaces = self.named_groups.lock();
+        let previous = std::mem::take(&mut *spaces);
         for status in groups {
             let Some(voters) = status.membership.as_ref().and_then(|all| all.configs.last()) else {
                 continue;
             };
             let group = GroupId(status.group);
-            let rejected = previous.get(&group) == Some(&true);
-            let needed = limit.saturating_add(if rejected { limit / 4 } else { 0 });
+            let rejected = previous.get(&group).is_some_and(|space| *space != DiskSpace::Enough);
+            let threshold = limit.saturating_add(if rejected { limit / 4 } else { 0 });
             let live = replies.iter().filter(|reply| voters.ids.contains(&reply.id));
-            let full = live
-                .clone()
-                .filter(|reply| (1..needed).contains(&reply.free_bytes))
-                .count();
-            let rejects = full > 0 && live.count() - full < quorum(voters.ids.len());
+            let lacks = |needed: u64| {
+                let full = live.clone().filter(|reply| (1..needed).contains(&reply.free_bytes));
+                let full = full.count();
+                full > 0 && live.clone().count() - full < quorum(voters.ids.len())
+            };
+
+            let space = DiskSpace::of_tenants(threshold, *limit, lacks);
+            let rejects = space != DiskSpace::Enough;
             if rejects != rejected {
                 tracing::warn!(%group, rejects_writes = rejects, "the free disk space of a group crossed its limit");
             }
-            rejecting.insert(group, rejects);
+            spaces.insert(group, space);
         }
     }
 
@@ -182,7 +255,11 @@ impl DiskMonitor {
         if local_free == UNKNOWN {
             return Vec::new();
         }
-        let named = self.named_groups.lock().values().any(|rejects| *rejects);
+        let named = self
+            .named_groups
+            .lock()
+            .values()
+            .any(|space| *space != DiskSpace::Enough);
         let rejects_writes = u64::from(named || self.rejects_writes(GroupId::TENANTS));
         vec![
             gauge_value(

@@ -3,7 +3,7 @@
 //! Writes go through the leader's log. Reads are served from this member's applied state, after it has caught up with
 //! the leader's read index. Serializable reads and watches skip that step.
 
-use crate::disk::DiskMonitor;
+use crate::disk::{CleanupBudget, DiskMonitor, DiskSpace};
 use crate::flow_control::{Permit, WriteClass};
 use crate::metrics::{self, GroupMetrics};
 use crate::replica::Replica;
@@ -24,7 +24,9 @@ use hanse_state::pb::{self, Outcome, command};
 use hanse_state::store::SpaceHash;
 use hanse_state::watch::Watch;
 use hanse_state::{Access, KeySpace, Store, StoreError, StoreStatus, WatchRequest};
+use parking_lot::Mutex;
 use prost::Message;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -39,6 +41,8 @@ pub struct ReplicatedStore {
     rng: SharedRng,
     metrics: Arc<GroupMetrics>,
     disk_monitor: Arc<DiskMonitor>,
+    /// The budgets of existing key spaces while the disks are nearly full.
+    cleanup_budgets: Mutex<BTreeMap<KeySpace, CleanupBudget>>,
     supervisor: Supervisor,
 }
 
@@ -141,6 +145,7 @@ impl ReplicatedStore {
             rng,
             metrics,
             disk_monitor,
+            cleanup_budgets: Mutex::default(),
             supervisor,
         })
     }
@@ -163,12 +168,40 @@ impl ReplicatedStore {
         space.check_group(self.replica.group.id)
     }
 
+    /// Rejects a command for which the disks have no space.
+    fn check_disks(&self, space: &KeySpace, epoch: Option<u64>, op: &Op) -> Result<(), StoreError> {
+        let txn = match (self.disk_monitor.space_of(self.replica.group.id), op) {
+            (DiskSpace::Enough, _) => {
+                self.cleanup_budgets.lock().clear();
+                return Ok(());
+            }
+            _ if !may_grow(op) => return Ok(()),
+            (DiskSpace::ForCleanup, Op::Txn(txn)) => txn,
+            (DiskSpace::ForCleanup | DiskSpace::Exhausted, _) => return Err(StoreError::NoSpace),
+        };
+
+        let access = Access {
+            space: space.clone(),
+            epoch,
+        };
+        if !self.machine().is_cleanup(&access, txn)? {
+            return Err(StoreError::NoSpace);
+        }
+
+        let live_bytes = self.machine().usage(&access)?.live_bytes;
+        let mut budgets = self.cleanup_budgets.lock();
+        let budget = budgets.entry(access.space).or_insert(CleanupBudget::new(live_bytes));
+        if budget.take(txn.encoded_len() as u64, live_bytes) {
+            Ok(())
+        } else {
+            Err(StoreError::NoSpace)
+        }
+    }
+
     /// Replicates a command through the log and returns its result.
     async fn write(&self, space: &KeySpace, epoch: Option<u64>, op: Op) -> Result<CommandResult, StoreError> {
         self.check_space(space)?;
-        if self.disk_monitor.rejects_writes(self.replica.group.id) && may_grow(&op) {
-            return Err(StoreError::NoSpace);
-        }
+        self.check_disks(space, epoch, &op)?;
         // The timestamp is left at 0, because the leader sets it.
         let flow_controlled = needs_permit(&op);
         let class = match op {

@@ -18,8 +18,9 @@ use crate::mvcc::Machine;
 use crate::mvcc::index::{Index, stored_bytes};
 use crate::mvcc::shares::Shares;
 use crate::mvcc::space::Space;
-use crate::pb::PutRequest;
 use crate::pb::command::SetLimits;
+use crate::pb::request_op::Request;
+use crate::pb::{PutRequest, RequestOp, TxnRequest};
 use hanse_meta::StoreLimits;
 
 /// Maximum size of a key space's history, as a multiple of its byte quota. It is compacted at half of that size.
@@ -159,6 +160,17 @@ fn growth(index: &Index, puts: &[&PutRequest]) -> Shares<LiveUsage> {
     growth
 }
 
+/// Returns true if `put` may be a step of a deletion: it makes an existing key smaller, or a little larger. Heartbeats
+/// and the renewals of leases keep their size.
+fn may_lead_to_deletion(index: &Index, put: &PutRequest) -> bool {
+    let Some(before) = index.latest(&put.key).filter(|version| !version.is_tombstone()) else {
+        return false;
+    };
+    let before = before.stored_bytes(&put.key);
+    let after = stored_bytes(put.key.len(), put.value.len());
+    !put.ignore_value && after != before && after.saturating_sub(before) <= MAX_RESERVE_STEP
+}
+
 /// Returns true if a key space with `limits` accepts a write. Up to `excess_bytes` do not count against its reserve.
 fn accepts(limits: StoreLimits, excess_bytes: u64, used: Shares<LiveUsage>, growth: Shares<LiveUsage>) -> bool {
     if !used.events.has_space_for(growth.events, event_limits(limits)) {
@@ -245,6 +257,23 @@ impl Space {
 }
 
 impl Machine {
+    /// Returns true if every put of a transaction may be a step of a deletion, such as the mark that Kubernetes sets
+    /// first. It judges by this member's state, which may lag.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible.
+    pub fn is_cleanup(&self, access: &Access, txn: &TxnRequest) -> Result<bool, StoreError> {
+        let space = self.resolve_space(access)?;
+        let index = space.index.read();
+        let is_step = |op: &RequestOp| match &op.request {
+            Some(Request::RequestPut(put)) => may_lead_to_deletion(&index, put),
+            Some(Request::RequestTxn(_)) => false,
+            Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => true,
+        };
+        Ok(txn.success.iter().chain(&txn.failure).all(is_step))
+    }
+
     /// Returns the limits of the key space.
     ///
     /// # Errors

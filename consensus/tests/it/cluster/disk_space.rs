@@ -39,6 +39,50 @@ async fn write_until(cluster: &Cluster, id: NodeId, expected: Result<(), StoreEr
         .unwrap();
 }
 
+async fn delete_key(cluster: &Cluster, key: &'static str) {
+    let delete = pb::DeleteRangeRequest {
+        key: key.into(),
+        ..Default::default()
+    };
+    let delete = pb::TxnRequest {
+        success: vec![pb::RequestOp {
+            request: Some(Request::RequestDeleteRange(delete)),
+        }],
+        ..Default::default()
+    };
+    cluster.store(1, TENANTS).txn(&access(), delete).await.unwrap();
+}
+
+#[tokio::test]
+async fn nearly_full_disk_accepts_the_marks_of_deletions_within_a_budget() {
+    const POD: usize = 500_000;
+    let cluster = Cluster::start(1, false, patient()).await;
+    let write = async |key: &str, size: usize| cluster.put(1, key, &"x".repeat(size)).await.map(|_| ());
+    let disk = watch_disk(&cluster, 1).await;
+    for (key, size) in [("k", 1), ("pod", POD), ("filler", POD)] {
+        write(key, size).await.unwrap();
+    }
+
+    disk.0.store(LIMIT - 1, Ordering::SeqCst);
+    write_until(&cluster, 1, Err(StoreError::NoSpace)).await;
+    assert_eq!(write("new", 1).await, Err(StoreError::NoSpace));
+    assert_eq!(write("pod", POD + 5000).await, Err(StoreError::NoSpace));
+
+    for growth in [100, 0, 100, 0] {
+        write("pod", POD + growth).await.unwrap();
+    }
+    assert_eq!(write("pod", POD + 100).await, Err(StoreError::NoSpace));
+    delete_key(&cluster, "filler").await;
+    write("pod", POD + 100).await.unwrap();
+
+    // The rest of the disk is for the management group.
+    disk.0.store(LIMIT * 3 / 4 - 1, Ordering::SeqCst);
+    let is_rejected = async || write("k", 2).await.and(write("k", 3).await).is_err();
+    eventually("the end of cleanups", is_rejected).await.unwrap();
+    assert_eq!(write("k", 4).await, Err(StoreError::NoSpace));
+    delete_key(&cluster, "pod").await;
+}
+
 #[tokio::test]
 async fn two_nearly_full_disks_reject_growth_and_one_stops_only_its_server() {
     let cluster = Cluster::start(3, false, patient()).await;
@@ -54,17 +98,7 @@ async fn two_nearly_full_disks_reject_growth_and_one_stops_only_its_server() {
         assert_eq!(cluster.get(id, "k").await.unwrap().as_deref(), Some("v"));
     }
     // Deletions are accepted, and so are management writes while some space remains.
-    let delete = pb::DeleteRangeRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
-    let delete = pb::TxnRequest {
-        success: vec![pb::RequestOp {
-            request: Some(Request::RequestDeleteRange(delete)),
-        }],
-        ..Default::default()
-    };
-    cluster.store(1, TENANTS).txn(&access(), delete).await.unwrap();
+    delete_key(&cluster, "k").await;
     let management = cluster.store(1, GroupId::MANAGEMENT);
     management
         .txn(&hanse_state::Access::registry(), put("k", "v"))
