@@ -125,6 +125,9 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// The outcome of scheduled backups. Served only as part of `/diagnostics`.
     BACKUP_STATES: untyped() = internal("BackupState", "backupstates",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
+    /// How long the installation has run.
+    UPTIMES: server_written(fleet::uptime::Uptime) = internal("Uptime", "uptimes",
+        Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// Latest report about each tenant cluster's nodes and pending pods.
     NODE_OBSERVATIONS: server_written(nodes::report::NodeObservation) = internal("NodeObservation", "nodeobservations",
         Internal { namespaced: true, audit: Audit::Requests, subjects: Subjects::None, sealed: false });

@@ -484,6 +484,9 @@ impl Startup<'_> {
         let reports = missing_data::report(self.node.clone(), objects.clone(), Arc::clone(self.clock));
         spawn_until_shutdown(self.context, "missing data", reports);
 
+        let uptime = hanse_controller::uptime::count(objects.clone(), Arc::clone(self.clock));
+        spawn_until_shutdown(self.context, "uptime", uptime);
+
         let scheduled = ScheduledBackups {
             source: Arc::clone(&backups),
             storages: storage.storages.clone(),

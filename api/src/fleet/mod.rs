@@ -20,6 +20,7 @@ pub mod server_list;
 pub mod store_choice;
 pub mod store_group;
 pub mod store_status;
+pub mod uptime;
 pub mod version_skew;
 
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus};

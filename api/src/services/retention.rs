@@ -1,8 +1,9 @@
 //! Schedules and retention of snapshots and backups (`docs/design/0059-storage.md`).
 //!
 //! A *series* is the sequence of copies that one schedule takes. Each copy records the age of its series, to which
-//! [`Schedule::counted_time`] adds only the time that the schedule explains. [`Retention`] measures its period in that
-//! age and never reads the clock, so neither an outage nor a clock that jumps makes a copy expire.
+//! [`Schedule::counted_time`] adds only the time that the schedule explains, and the installation's
+//! [uptime](crate::fleet::uptime). [`Retention`] requires its period to pass in both and never reads the clock, so
+//! neither an outage nor a clock that jumps makes a copy expire.
 
 use crate::tenants::sleep::schedule as cron;
 use crate::time::Timestamp;
@@ -91,6 +92,8 @@ pub struct StoredCopy<'a> {
     pub time: Timestamp,
     /// Age of its series at that time.
     pub series_age: Duration,
+    /// Uptime of the installation at that time.
+    pub uptime: Duration,
     /// False if it lacks data that it should have.
     pub is_complete: bool,
     /// IDs of the tenants of which it has all data. It may be empty if the series has only one tenant.
@@ -151,9 +154,10 @@ impl Retention {
         let period = Duration::from_secs(u64::from(self.period_days) * 86_400);
         let newest = copies.iter().rfind(|copy| copy.is_complete)?;
         copies.iter().rposition(|copy| {
-            // Small jumps back and forth add to the age of the series, but cancel out in the times.
+            // The age of the series leaves out failed runs, and the uptime leaves out jumps of the clock.
             let counted = newest.series_age.saturating_sub(copy.series_age);
-            copy.is_complete && counted.min(newest.distance(copy)) >= period
+            let elapsed = newest.uptime.saturating_sub(copy.uptime);
+            copy.is_complete && counted.min(elapsed) >= period
         })
     }
 

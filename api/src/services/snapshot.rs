@@ -113,6 +113,9 @@ pub struct SnapshotStatus {
     /// measures its period in these.
     #[serde(skip_serializing_if = "is_default")]
     pub series_age_seconds: u64,
+    /// Uptime of the installation when it was taken, in seconds. The period of retention must pass in these too.
+    #[serde(skip_serializing_if = "is_default")]
+    pub uptime_seconds: u64,
     /// Time at which it completed or failed.
     #[serde(skip_serializing_if = "is_default")]
     pub finished_at: Option<Timestamp>,
@@ -142,6 +145,10 @@ pub struct SnapshotStatus {
     /// Time at which it is deleted because its tenant cluster was deleted. Absent while the tenant cluster exists.
     #[serde(skip_serializing_if = "is_default")]
     pub expires: Option<Timestamp>,
+    /// Uptime of the installation, in seconds, that must also be reached first. A clock that jumps ahead therefore
+    /// deletes nothing.
+    #[serde(skip_serializing_if = "is_default")]
+    pub expires_uptime_seconds: u64,
 }
 
 /// State of the snapshot schedule of a tenant cluster.

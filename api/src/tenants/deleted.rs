@@ -94,6 +94,10 @@ pub struct DeletedVirtualClusterSpec {
     /// Time at which its data is purged. Absent if it is orphaned.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
+    /// Uptime of the installation, in seconds, that must also be reached first. A clock that jumps ahead therefore
+    /// purges nothing.
+    #[serde(skip_serializing_if = "is_default")]
+    pub expires_uptime_seconds: u64,
     /// User or team that owned the tenant cluster, and may restore or purge it.
     #[serde(skip_serializing_if = "is_default")]
     pub owner: Option<Owner>,
@@ -112,6 +116,10 @@ pub type DeletedProject = Object<DeletedProjectSpec, ()>;
 pub struct DeletedProjectSpec {
     /// Time at which its tenant clusters, secrets and snapshots are purged.
     pub expires: Timestamp,
+    /// Uptime of the installation, in seconds, that must also be reached first. A clock that jumps ahead therefore
+    /// purges nothing.
+    #[serde(skip_serializing_if = "is_default")]
+    pub expires_uptime_seconds: u64,
     /// The project as it was when it was deleted.
     #[schemars(extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
     pub project: Value,

@@ -11,6 +11,7 @@
 //! - [`events`]: records Kubernetes events.
 //! - [`limits`]: reads the limits of a project; [`allowances`]: divides limits between registries.
 //! - [`spool`]: moves records from a regional registry to the management group.
+//! - [`uptime`]: the time in which the periods before a purge are measured.
 //! - [`object_ref`], [`error`]: references to objects, and the error of a step.
 //! - [`tenant_pki`], [`secret_cipher`]: the keys of a tenant, and the format of its encrypted Secrets.
 
@@ -32,6 +33,7 @@ pub mod scope;
 pub mod secret_cipher;
 pub mod spool;
 pub mod tenant_pki;
+pub mod uptime;
 
 pub use cache::{Cache, Changes, Handlers, NoCache, SharedCache};
 pub use controller::ControllerStats;

@@ -139,6 +139,9 @@ async fn empty_project(
     let is_kept = !is_purge && (project::is_configured(&object.value) || has_contents(ctx, &kept, &namespace).await?);
     let mut record = project::record(&object.value, ctx.clock.wall(), period);
     record.metadata.uid = ctx.rng.uuid();
+    let uptime_seconds = hanse_controller::uptime::read(&ctx.objects).await?;
+    record.spec.expires_uptime_seconds = uptime_seconds.saturating_add(period.as_secs());
+
     let (mut ops, key) = (vec![object.into_op()], ObjectKey::new(&DELETED_PROJECTS, "", name));
     // The record exists if another finalizer has held the project, and it was deleted again.
     if is_kept && JsonObject::read(ctx, &key).await?.is_none() {

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use hanse_api::access::Project;
 use hanse_api::fleet::TenantStore;
+use hanse_api::fleet::uptime::{UPTIME_NAME, Uptime, UptimeSpec};
 use hanse_api::kinds::{
     ANNOTATION_NON_DELETABLE, AUDIT_EVENTS, CONFIG_MAPS, DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, EVENTS, KindName,
-    PLATFORM_NAMESPACE, PROJECTS, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    PLATFORM_NAMESPACE, PROJECTS, RETAINED_STORES, TENANT_STORES, UPTIMES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::tenants::deleted::ANNOTATION_DELETE_AFTER;
 use hanse_api::tenants::deletion::retention::{record_name, restored};
@@ -65,7 +66,23 @@ async fn set_limit(sim: &Simulation, name: &str, text: &str) {
     sim.objects.commit(vec![put]).await.unwrap();
 }
 
+/// Adds `time` to the installation's uptime.
+async fn count_uptime(sim: &Simulation, time: Duration) {
+    let seconds = hanse_controller::uptime::read(&sim.objects).await.unwrap() + time.as_secs();
+    let uptime = Uptime::new(&UPTIMES, "", UPTIME_NAME, UptimeSpec { seconds });
+    let uptimes = sim.objects.api::<Uptime>();
+    let write = uptimes.replacement(UPTIME_NAME, &uptime).await.unwrap();
+    sim.objects.commit(vec![write]).await.unwrap();
+}
+
+/// Lets `time` pass.
 async fn jump(sim: &Simulation, time: Duration) {
+    count_uptime(sim, time).await;
+    jump_clock(sim, time).await;
+}
+
+/// Sets the clock ahead, without adding to the uptime.
+async fn jump_clock(sim: &Simulation, time: Duration) {
     sim.clock.advance(time);
     sim.advance(Duration::from_secs(2)).await;
     sim.run_until_quiet().await;
@@ -343,6 +360,22 @@ async fn retention_follows_the_projects_limits_and_expires() {
 }
 
 #[tokio::test]
+async fn jump_of_the_clock_does_not_shorten_the_undelete_period() {
+    let sim = two_regions().await;
+    jump(&sim, 3 * DAY).await;
+    let uids = [running(&sim, "demo", None).await];
+    sim.delete_vci("demo").await;
+    sim.run_until_quiet().await;
+
+    jump_clock(&sim, 400 * DAY).await;
+    jump(&sim, DAY - 10 * MINUTE).await;
+    assert_eq!(assert_no_orphans(&sim, &uids).await, ["demo"]);
+
+    jump(&sim, 10 * MINUTE).await;
+    assert!(assert_no_orphans(&sim, &uids).await.is_empty());
+}
+
+#[tokio::test]
 async fn deletion_and_purge_converge_when_the_coordinator_is_lost_after_any_write() {
     for writes in 0..8 {
         let mut sim = two_regions().await;
@@ -366,6 +399,7 @@ async fn deletion_and_purge_converge_when_the_coordinator_is_lost_after_any_writ
             ["asleep", "awake"],
             "after {writes} writes"
         );
+        count_uptime(&sim, DAY).await;
         sim.clock.advance(DAY + MINUTE);
         lose_coordinator_after(&mut sim, writes).await;
         assert!(assert_no_orphans(&sim, &uids).await.is_empty(), "after {writes} writes");
@@ -430,7 +464,9 @@ async fn all_tenants_of_a_deleted_project_are_kept_until_the_project_expires() {
     let name = ObjectRef::cluster_scoped("default");
     let (mut project, expected): (Project, i64) = sim.get(PROJECTS, &name).await.unwrap();
     project.metadata.deletion_timestamp = Some(sim.clock.wall());
-    let record = hanse_api::tenants::deletion::project::record(&serde_json::json!(project), sim.clock.wall(), 3 * DAY);
+    let mut record =
+        hanse_api::tenants::deletion::project::record(&serde_json::json!(project), sim.clock.wall(), 3 * DAY);
+    record.spec.expires_uptime_seconds = 3 * DAY.as_secs();
     let ops = vec![
         Op::Delete {
             key: name.key(PROJECTS),
@@ -443,6 +479,7 @@ async fn all_tenants_of_a_deleted_project_are_kept_until_the_project_expires() {
     sim.delete_vci("b").await;
     sim.run_until_quiet().await;
     let is_purging = async || list(&sim, DELETED_PROJECTS).await[0]["metadata"]["deletionTimestamp"].is_string();
+    jump_clock(&sim, 400 * DAY).await;
     jump(&sim, 2 * DAY).await;
     assert_eq!(assert_no_orphans(&sim, &uids).await, ["a", "b"]);
     assert!(!is_purging().await);

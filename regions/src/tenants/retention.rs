@@ -4,7 +4,8 @@
 //! garbage collector delete these records too. The key space of a `RetainedStore` without a record is dropped, and the
 //! `RetainedStore` is deleted last. An expired `DeletedProject` is marked, and the garbage collector empties it.
 //!
-//! **Guarantees.** A key space is dropped only after linearizable reads have shown that it cannot be restored.
+//! **Guarantees.** A key space is dropped only after linearizable reads have shown that it cannot be restored. Nothing
+//! expires before its period has also passed in the installation's uptime.
 //!
 //! **Assumptions.** A record is created only together with its `RetainedStore`, and a restore deletes both.
 //!
@@ -18,13 +19,14 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::access::limits::{DELETED_TENANTS, DELETED_TENANTS_PER_OWNER, Limit};
 use hanse_api::fleet::TenantStore;
-use hanse_api::kinds::{DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, FINALIZER_CONTENTS, RETAINED_STORES};
+use hanse_api::fleet::uptime::{Expiry, Uptime};
+use hanse_api::kinds::{DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, FINALIZER_CONTENTS, RETAINED_STORES, UPTIMES};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::tenants::deletion::retention::{Owners, excess};
 use hanse_api::tenants::{DeletedProject, DeletedVirtualCluster};
 use hanse_controller::limits::{ProjectLimits, project_limits};
 use hanse_controller::{
-    Cache, Handlers, KindCache, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome,
+    Cache, Handlers, KindCache, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, uptime,
 };
 use hanse_runtime::metrics::{self, IntCounter, IntCounterVec, MetricFamily, Registry};
 use hanse_state::objects::Op;
@@ -76,7 +78,7 @@ pub struct Record {
     name: String,
     revision: i64,
     created: Option<Timestamp>,
-    expires: Timestamp,
+    expiry: Expiry,
     with_project: bool,
     owners: Owners,
 }
@@ -89,6 +91,7 @@ pub struct RetentionCache {
     /// References to the `RetainedStore` objects.
     stores: KindCache<ObjectRef>,
     projects: KindCache<DeletedProject>,
+    uptime: KindCache<Uptime>,
 }
 
 impl RetentionCache {
@@ -113,6 +116,10 @@ impl Cache for RetentionCache {
                 |c| &mut c.projects,
                 |key| project_namespace(&key.name),
             )
+            .on(UPTIMES, |c, delta| {
+                c.uptime.apply(delta);
+                None
+            })
             .on(RETAINED_STORES, |c, delta| {
                 c.stores.summarize(delta, |_: &TenantStore| delta.key.clone());
                 [delta.key.namespace.clone()]
@@ -123,7 +130,10 @@ impl Cache for RetentionCache {
                         name: delta.key.name.clone(),
                         revision: delta.revision,
                         created: record.metadata.creation_timestamp,
-                        expires: record.spec.expires?,
+                        expiry: Expiry {
+                            time: record.spec.expires?,
+                            uptime_seconds: record.spec.expires_uptime_seconds,
+                        },
                         with_project: record.spec.with_project,
                         owners: Owners::of(record),
                     })
@@ -177,23 +187,33 @@ impl Reconciler for Retention {
     }
 
     fn plan(&self, cache: &RetentionCache, namespace: &String, now: Timestamp) -> Plan<Step> {
+        let uptime_seconds = uptime::cached(&cache.uptime);
+        let end_of_record = |record: &Record| record.expiry.earliest(now, uptime_seconds);
+        let end_of_project = |project: &DeletedProject| {
+            let expiry = Expiry {
+                time: project.spec.expires,
+                uptime_seconds: project.spec.expires_uptime_seconds,
+            };
+            expiry.earliest(now, uptime_seconds)
+        };
+
         let mut plan = Plan::converged();
         let records = cache.records.of_namespace(namespace);
         let records = records.filter_map(|cached| cached.object.as_ref().clone());
-        let (expired, mut kept): (Vec<Record>, Vec<Record>) = records.partition(|record| record.expires <= now);
+        let (expired, mut kept): (Vec<Record>, Vec<Record>) = records.partition(|record| end_of_record(record) <= now);
         for record in expired {
             let step = Step::Expire(namespace.clone(), record);
             plan = plan.then("its retention has expired", step);
         }
         kept.sort_by_key(|record| (record.created, record.revision));
-        let mut expiries = Vec::from_iter(kept.iter().map(|record| record.expires));
+        let mut expiries = Vec::from_iter(kept.iter().map(end_of_record));
         let project = project_of_namespace(namespace).and_then(|name| cache.projects.get_by_name(name));
         match project.filter(|project| project.object.metadata.deletion_timestamp.is_none()) {
-            Some(project) if project.object.spec.expires <= now => {
+            Some(project) if end_of_project(&project.object) <= now => {
                 let step = Step::ExpireProject(Box::new(project.object.as_ref().clone()), project.revision);
                 plan = plan.then("the deleted project has expired", step);
             }
-            Some(project) => expiries.push(project.object.spec.expires),
+            Some(project) => expiries.push(end_of_project(&project.object)),
             None => {}
         }
         // The project's limit on tenant clusters bounds those that are deleted with it.

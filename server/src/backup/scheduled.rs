@@ -329,6 +329,7 @@ impl ScheduledBackups {
 
     async fn back_up(&self, schedule: &Schedule, series: &Series, catalog: &mut Catalog) -> Result<(), AttemptError> {
         let time = self.clock.wall();
+        let uptime_seconds = hanse_controller::uptime::read(&self.objects).await?;
         let started = self.source.start_local(series.group).await?;
 
         let key_spaces = BTreeSet::from_iter(started.inventory.closed);
@@ -338,7 +339,9 @@ impl ScheduledBackups {
             missing: missing.iter().map(|tenant| closed::full_name(tenant)).collect(),
         };
 
-        let backup = catalog.add(schedule, time, contents, started.stream).await?;
+        let backup = catalog
+            .add(schedule, time, uptime_seconds, contents, started.stream)
+            .await?;
         tracing::info!(
             name = backup.name,
             bytes = backup.size_bytes,

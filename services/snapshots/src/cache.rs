@@ -1,7 +1,8 @@
 //! The tenant clusters and their snapshots.
 
 use hanse_api::Conditions;
-use hanse_api::kinds::{SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::fleet::uptime::Uptime;
+use hanse_api::kinds::{SNAPSHOTS, UPTIMES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::services::Snapshot;
 use hanse_api::services::snapshot::CONDITION_SCHEDULED_SNAPSHOTS;
 use hanse_api::services::snapshot_rules::{SnapshotSettings, is_used_by};
@@ -16,6 +17,7 @@ use hanse_runtime::metrics::{MetricFamily, gauge_value, with_label};
 pub struct SnapshotCache {
     pub(crate) tenants: KindCache<VirtualClusterInstance>,
     pub(crate) snapshots: KindCache<Snapshot>,
+    pub(crate) uptime: KindCache<Uptime>,
     settings: KindCache<SnapshotSettings>,
     /// The tenant clusters by tenant key.
     by_key: Index<ObjectRef>,
@@ -103,6 +105,10 @@ impl Cache for SnapshotCache {
 
     fn handlers(&self) -> Handlers<Self> {
         Handlers::<Self>::default()
+            .on(UPTIMES, |c, delta| {
+                c.uptime.apply(delta);
+                None
+            })
             .on(SNAPSHOTS, |c, delta| {
                 let before = c.snapshots.apply(delta);
                 delta.object().or(before).as_deref().map(tenant_key)

@@ -12,13 +12,14 @@ use crate::records::require_no_tenant;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::access::limits::{ORPHANED_SNAPSHOT_SECONDS, UNDELETE_SECONDS};
+use hanse_api::fleet::uptime::Expiry;
 use hanse_api::services::Snapshot;
 use hanse_api::services::retention::{Retention, StoredCopy};
 use hanse_api::services::snapshot::{SnapshotPhase, SnapshotTrigger};
 use hanse_api::services::snapshot_rules::{is_used_by, owner_of};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::limits::project_limits;
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of, uptime};
 use hanse_state::objects::Op;
 use std::time::Duration;
 
@@ -113,6 +114,7 @@ impl Reconciler for SnapshotRetention {
                     .get(&ORPHANED_SNAPSHOT_SECONDS)
                     .max(limits.get(&UNDELETE_SECONDS));
                 snapshot.status.expires = Some(ctx.clock.wall().plus(Duration::from_secs(seconds)));
+                snapshot.status.expires_uptime_seconds = uptime::read(&ctx.objects).await?.saturating_add(seconds);
                 ctx.update(key, &snapshot, cached.revision).await
             }
             Step::Delete(cached, newest) => {
@@ -136,15 +138,16 @@ impl Reconciler for SnapshotRetention {
 
 fn as_copy(snapshot: &Snapshot) -> StoredCopy<'static> {
     let status = &snapshot.status;
-    let time = status.taken_at.unwrap_or_default();
+    let uptime = Duration::from_secs(status.uptime_seconds);
     let series_age = match status.trigger {
         SnapshotTrigger::Schedule => Duration::from_secs(status.series_age_seconds),
-        // Without a schedule, all time counts.
-        SnapshotTrigger::Manual | SnapshotTrigger::Restore => time.since(Timestamp::default()),
+        // Without a schedule, all uptime counts.
+        SnapshotTrigger::Manual | SnapshotTrigger::Restore => uptime,
     };
     StoredCopy {
-        time,
+        time: status.taken_at.unwrap_or_default(),
         series_age,
+        uptime,
         is_complete: status.phase == SnapshotPhase::Completed,
         tenants: &[],
     }
@@ -157,6 +160,7 @@ fn follow_tenant(tenant: &VirtualClusterInstance, snapshots: &[&CachedObject<Sna
         if (&old.spec.tenant, &old.spec.owner, old.status.expires) != (name, &owner, None) {
             let mut new = Box::new(old.clone());
             (new.spec.tenant, new.spec.owner, new.status.expires) = (name.clone(), owner.clone(), None);
+            new.status.expires_uptime_seconds = 0;
             plan = plan.then(
                 "it was undeleted or has a new owner",
                 Step::Update(new, cached.revision),
@@ -167,9 +171,18 @@ fn follow_tenant(tenant: &VirtualClusterInstance, snapshots: &[&CachedObject<Sna
 }
 
 fn plan_orphans(cache: &SnapshotCache, snapshots: &[&CachedObject<Snapshot>], now: Timestamp) -> Plan<Step> {
+    let uptime_seconds = uptime::cached(&cache.uptime);
+    let end_of = |snapshot: &Snapshot| {
+        let expiry = Expiry {
+            time: snapshot.status.expires?,
+            uptime_seconds: snapshot.status.expires_uptime_seconds,
+        };
+        Some(expiry.earliest(now, uptime_seconds))
+    };
+
     let mut plan = Plan::converged();
     for &cached in snapshots {
-        match cached.object.status.expires {
+        match end_of(&cached.object) {
             None => plan = plan.then("it was deleted", Step::SetExpiry(cached.clone())),
             Some(expires) if expires <= now && !cache.is_in_use(&cached.object) => {
                 let reason = format!("snapshot {} has expired", cached.object.metadata.name);
@@ -178,6 +191,6 @@ fn plan_orphans(cache: &SnapshotCache, snapshots: &[&CachedObject<Snapshot>], no
             Some(_) => {}
         }
     }
-    let times = snapshots.iter().filter_map(|cached| cached.object.status.expires);
+    let times = snapshots.iter().filter_map(|cached| end_of(&cached.object));
     plan.with_requeue(times.filter(|expires| *expires > now).min())
 }

@@ -4,7 +4,8 @@ use crate::retention::Step;
 use crate::schedules::condition;
 use crate::{Schedules, SnapshotCache, SnapshotRetention};
 use hanse_api::Timestamp;
-use hanse_api::kinds::{KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::fleet::uptime::UPTIME_NAME;
+use hanse_api::kinds::{KindName, SNAPSHOTS, UPTIMES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::Definition;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_controller::{Cache, Delta, ObjectRef, Reconciler, SharedCache};
@@ -52,7 +53,7 @@ impl Fixture {
             "spec": { "tenant": "demo", "tenantUID": "one" },
             "status": {
                 "phase": phase, "trigger": trigger, "takenAt": day(number), "sequence": number,
-                "seriesAgeSeconds": series_age_seconds,
+                "seriesAgeSeconds": series_age_seconds, "uptimeSeconds": number * 86_400,
             },
         });
         self.put(SNAPSHOTS, &format!("s{number}"), &object);
@@ -218,6 +219,24 @@ fn jump_of_the_clock_neither_expires_snapshots_nor_suspends_the_schedule() {
 
     fixture.schedule(5);
     assert_eq!(fixture.tenant["status"]["snapshots"]["nextTime"], json!(day(6)));
+}
+
+#[test]
+fn jump_of_the_clock_does_not_expire_the_snapshots_of_a_deleted_tenant() {
+    let mut fixture = Fixture::new();
+    let status = json!({ "expires": day(8), "expiresUptimeSeconds": 8 * 86_400 });
+    let orphan = json!({ "spec": { "tenantUID": "deleted" }, "status": status });
+    fixture.put(SNAPSHOTS, "s1", &orphan);
+
+    let mut plan_at = |today: i64, uptime_days: u64| {
+        let uptime = json!({ "spec": { "seconds": uptime_days * 86_400 } });
+        let key = ObjectRef::cluster_scoped(UPTIME_NAME);
+        fixture.cache.apply(&Delta::put(UPTIMES, key, uptime.to_string(), 1));
+        SnapshotRetention.plan(&fixture.cache, &ObjectRef::new("p-a", "deleted"), day(today))
+    };
+    let after_jump = plan_at(400, 1);
+    assert!(after_jump.steps.is_empty() && after_jump.requeue_at > Some(day(406)));
+    assert_eq!(plan_at(407, 8).steps.len(), 1);
 }
 
 #[test]

@@ -231,10 +231,12 @@ impl Transfers {
         refusal: Option<SnapshotError>,
     ) -> Result<StepOutcome, StepError> {
         let (namespace, started, attempt) = (snapshot.namespace(), ctx.clock.mono(), AtomicU32::new(0));
+        let uptime_seconds = hanse_controller::uptime::read(&ctx.objects).await?;
         let start = update_status(ctx, snapshot, |status| {
             status.attempts += 1;
             (status.phase, status.bytes) = (SnapshotPhase::Running, 0);
             status.taken_at = Some(ctx.clock.wall());
+            status.uptime_seconds = uptime_seconds;
             attempt.store(status.attempts, Ordering::Relaxed);
         });
         let StepOutcome::Committed(Commit { revision: sequence, .. }) = start.await? else {

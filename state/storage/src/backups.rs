@@ -41,6 +41,7 @@ struct Description {
     /// Orders the backups. It is the time in milliseconds, unless an earlier backup has a later time.
     sequence: i64,
     series_age_seconds: u64,
+    uptime_seconds: u64,
     contents: Contents,
 }
 
@@ -87,6 +88,7 @@ impl Entry {
         StoredCopy {
             time: self.backup.time,
             series_age: Duration::from_secs(self.description.series_age_seconds),
+            uptime: Duration::from_secs(self.description.uptime_seconds),
             is_complete: self.backup.is_complete(),
             tenants: &self.description.contents.tenants,
         }
@@ -143,7 +145,8 @@ impl Catalog {
         self.entries.iter().filter(|entry| entry.is_readable())
     }
 
-    /// Stores a backup that `schedule` took at `time`, and adds it to the catalog once it has been read back.
+    /// Stores a backup that `schedule` took at `time` and at the installation's `uptime_seconds`, and adds it to the
+    /// catalog once it has been read back.
     ///
     /// # Errors
     ///
@@ -152,6 +155,7 @@ impl Catalog {
         &mut self,
         schedule: &Schedule,
         time: Timestamp,
+        uptime_seconds: u64,
         contents: Contents,
         content: ByteStream,
     ) -> Result<Backup, StorageError> {
@@ -161,7 +165,7 @@ impl Catalog {
 
         // The name has only whole seconds.
         let time = Timestamp::from_millis(utc.as_second() * 1000);
-        let description = self.describe(schedule, time, contents);
+        let description = self.describe(schedule, time, uptime_seconds, contents);
 
         let file = storage.put(&data_path(storage, &name), content).await?;
         let publish = async {
@@ -184,7 +188,13 @@ impl Catalog {
     }
 
     /// Describes the next backup.
-    fn describe(&self, schedule: &Schedule, time: Timestamp, mut contents: Contents) -> Description {
+    fn describe(
+        &self,
+        schedule: &Schedule,
+        time: Timestamp,
+        uptime_seconds: u64,
+        mut contents: Contents,
+    ) -> Description {
         let after_newest = self.readable().last().map_or(0, |entry| entry.description.sequence + 1);
         let age_after = |previous: &Entry| {
             let counted = schedule.counted_time(previous.backup.time, time);
@@ -194,6 +204,7 @@ impl Catalog {
         Description {
             sequence: after_newest.max(time.as_millis()),
             series_age_seconds: self.latest().map_or(0, age_after),
+            uptime_seconds,
             contents,
         }
     }

@@ -82,6 +82,7 @@ impl Series {
         let copies = Vec::from_iter(self.files.iter().map(|file| StoredCopy {
             time: file.time,
             series_age: file.series_age,
+            uptime: Duration::from_millis(file.taken.unsigned_abs()),
             is_complete: file.is_complete,
             tenants: &file.tenants,
         }));
@@ -122,14 +123,14 @@ fn runs(jumps: impl Strategy<Value = i64> + 'static) -> impl Strategy<Value = Ve
     prop::collection::vec(run, 1..60)
 }
 
-/// Checks that the complete copies cover the period, less `tolerance`, or else reach back to the first one.
-fn check_period(mut series: Series, runs: Vec<Run>, tolerance: i64) -> Result<(), TestCaseError> {
+/// Checks that the complete copies cover the period, or else reach back to the first one.
+fn check_period(mut series: Series, runs: Vec<Run>) -> Result<(), TestCaseError> {
     let period = i64::from(series.retention.period_days) * DAY;
     series.run(DAILY);
     let first = series.complete();
     for run in runs {
         series.run(run);
-        prop_assert!(series.covered() >= period - tolerance || series.complete().starts_with(&first));
+        prop_assert!(series.covered() >= period || series.complete().starts_with(&first));
     }
     Ok(())
 }
@@ -138,26 +139,26 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn extra_runs_and_backward_jumps_never_shorten_the_period(
-        runs in runs(-400 * DAY..0),
+    fn extra_runs_and_jumps_never_shorten_the_period(
+        runs in runs(prop_oneof![-400 * DAY..400 * DAY, -DAY..DAY]),
         period in 1..10_u32,
         max in MIN_COPIES_FOR_PERIOD..12,
     ) {
-        check_period(Series::new(period, max), runs, 0)?;
+        check_period(Series::new(period, max), runs)?;
     }
 
     #[test]
-    fn forward_jumps_never_shorten_the_period(
-        runs in runs(2 * DAY..400 * DAY),
+    fn small_forward_jumps_never_shorten_the_period(
+        runs in runs(1..DAY),
         period in 1..10_u32,
         max in MIN_COPIES_FOR_PERIOD..12,
     ) {
-        check_period(Series::new(period, max), runs, 0)?;
+        check_period(Series::new(period, max), runs)?;
     }
 
     /// Two servers with different clocks take turns, as after elections.
     #[test]
-    fn alternating_clocks_cost_at_most_their_difference_once(
+    fn alternating_clocks_never_shorten_the_period(
         mut runs in runs(Just(1)),
         difference in prop_oneof![1..2 * DAY, 50 * DAY..400 * DAY],
         period in 1..10_u32,
@@ -167,8 +168,7 @@ proptest! {
             run.jump = jump;
             jump = -jump;
         }
-        let tolerance = if difference < 2 * DAY { difference } else { 0 };
-        check_period(Series::new(period, 5), runs, tolerance)?;
+        check_period(Series::new(period, 5), runs)?;
     }
 
     #[test]

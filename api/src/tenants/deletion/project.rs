@@ -16,7 +16,8 @@ pub fn is_configured(project: &Value) -> bool {
         || spec["quotas"].as_object().is_some_and(|quotas| !quotas.is_empty())
 }
 
-/// Returns the record of a terminating project, which is kept from `now`. The caller sets its UID.
+/// Returns the record of a terminating project, which is kept from `now`. The caller sets its UID, and the uptime at
+/// which it expires.
 pub fn record(project: &Value, now: Timestamp, period: Duration) -> DeletedProject {
     Object {
         api_version: DELETED_PROJECTS.api_version(),
@@ -29,6 +30,7 @@ pub fn record(project: &Value, now: Timestamp, period: Duration) -> DeletedProje
         },
         spec: DeletedProjectSpec {
             expires: now.plus(period),
+            expires_uptime_seconds: 0,
             project: project.clone(),
         },
         status: (),

@@ -60,8 +60,8 @@ pub fn stand_in(store: &TenantStore, release: Option<&HelmIntent>) -> VirtualClu
     vci
 }
 
-/// Returns the record of a tenant cluster that is deleted at `now`. The caller sets its UID. `written` is the stored
-/// document of the tenant cluster, or null if there is none.
+/// Returns the record of a tenant cluster that is deleted at `now`. The caller sets its UID, and the uptime at which
+/// it expires. `written` is the stored document of the tenant cluster, or null if there is none.
 pub fn record(
     vci: &VirtualClusterInstance,
     written: &Value,
@@ -120,6 +120,7 @@ pub fn record(
             with_project: false,
             orphaned: false,
             expires: Some(now.plus(period)),
+            expires_uptime_seconds: 0,
             owner,
             instance: json!({ "metadata": metadata, "spec": spec.spelled_as(written), "status": kept }),
         },

@@ -1,6 +1,7 @@
 //! Servers that join, leave, restart and relay, and the tasks of their administrators.
 
 mod admin_tasks;
+mod clock_jump;
 mod fault_switches;
 mod histories;
 mod original_server;

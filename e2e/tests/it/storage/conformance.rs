@@ -150,7 +150,10 @@ pub(crate) fn day(number: i64) -> Timestamp {
 pub(crate) async fn add_backup(storage: &Storage, number: i64, contents: Contents) -> Result<Backup> {
     let daily = Schedule::parse("@daily", None)?;
     let mut catalog = Catalog::read(storage).await?;
-    Ok(catalog.add(&daily, day(number), contents, content(1)).await?)
+    let uptime_seconds = number.unsigned_abs() * 86_400;
+    Ok(catalog
+        .add(&daily, day(number), uptime_seconds, contents, content(1))
+        .await?)
 }
 
 /// Applies a retention of two days on a day, while all tenants exist. Returns the readable backups that remain.

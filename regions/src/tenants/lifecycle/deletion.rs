@@ -289,6 +289,8 @@ async fn record(
     };
     let period = Duration::from_secs(limits.get(&UNDELETE_SECONDS));
     let mut record = retention::record(tenant, written, &project.uid, ctx.clock.wall(), period);
+    let uptime_seconds = hanse_controller::uptime::read(&ctx.objects).await?;
+    record.spec.expires_uptime_seconds = uptime_seconds.saturating_add(period.as_secs());
     record.spec.with_project = project.deletion_timestamp.is_some();
     Ok((!period.is_zero()).then_some(record))
 }

@@ -10,6 +10,7 @@ use crate::kinds::tenants::deleted_virtual_cluster;
 use crate::request::SpecialRequest;
 use crate::request_schemas::Empty;
 use async_trait::async_trait;
+use hanse_api::fleet::uptime::Expiry;
 use hanse_api::kinds::{DELETED_PROJECTS, KindName, PROJECTS};
 use hanse_api::name::project_namespace;
 use hanse_api::requests::RestoredTenant;
@@ -93,7 +94,11 @@ pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> 
     let record = context.api::<DeletedProject>().get(name).await?;
     let project_key = ObjectKey::new(&PROJECTS, "", name);
     let refuse = |reason: &str| Box::new(Status::new(Reason::Conflict, format!("project {name:?} {reason}")));
-    if record.metadata.deletion_timestamp.is_some() || record.spec.expires <= backend.clock.wall() {
+    let expiry = Expiry {
+        time: record.spec.expires,
+        uptime_seconds: record.spec.expires_uptime_seconds,
+    };
+    if record.metadata.deletion_timestamp.is_some() || deleted_virtual_cluster::has_passed(backend, expiry).await? {
         return Err(refuse("is being purged, and can no longer be restored"));
     }
     if backend.objects.get(&project_key).await?.is_some() {
@@ -125,10 +130,13 @@ async fn renew_tenants(backend: &Backend, project: &DeletedProject) -> ApiResult
         .spec
         .expires
         .since(project.metadata.creation_timestamp.unwrap_or(now));
+    let uptime_seconds = deleted_virtual_cluster::uptime_seconds(backend).await?;
+
     let (namespace, mut tenants) = (project_namespace(name), Vec::new());
     let records = backend.objects.api::<DeletedVirtualCluster>().within(&namespace);
     for mut record in records.select(|record| record.spec.with_project).await? {
         record.spec.expires = Some(now.plus(period));
+        record.spec.expires_uptime_seconds = uptime_seconds.saturating_add(period.as_secs());
         backend.objects.commit(vec![record.update()?]).await?;
         let (id, name) = (record.key.name, record.object.spec.name);
         tenants.push(RestoredTenant { id, name, error: None });

@@ -13,6 +13,7 @@ use crate::request::SpecialRequest;
 use async_trait::async_trait;
 use hanse_api::access::{Principal, Project};
 use hanse_api::fleet::TenantStore;
+use hanse_api::fleet::uptime::{Expiry, UPTIME_NAME, Uptime};
 use hanse_api::json::encode_over;
 use hanse_api::kinds::{
     DELETED_VIRTUAL_CLUSTERS, HANSE_GROUP, KindName, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
@@ -181,11 +182,29 @@ async fn try_undelete(
     Ok(name.to_owned())
 }
 
+/// Returns the installation's uptime in seconds.
+pub(crate) async fn uptime_seconds(backend: &Backend) -> ApiResult<u64> {
+    let uptime = backend.objects.api::<Uptime>().get_readable(UPTIME_NAME).await?;
+    Ok(uptime.map_or(0, |uptime| uptime.spec.seconds))
+}
+
+/// Returns true if an undelete period has passed, both by the clock and in the installation's uptime.
+pub(crate) async fn has_passed(backend: &Backend, expiry: Expiry) -> ApiResult<bool> {
+    let now = backend.clock.wall();
+    Ok(expiry.earliest(now, uptime_seconds(backend).await?) <= now)
+}
+
 /// Fails unless the record is still valid and its tenant cluster's object is gone.
 async fn check_record(backend: &Backend, record: &DeletedVirtualCluster, namespace: &str) -> ApiResult<()> {
     let (spec, project) = (&record.spec, project_of_namespace(namespace).unwrap_or_default());
     let project = backend.objects.api::<Project>().get(project).await?;
-    let has_expired = spec.expires.is_some_and(|expires| expires <= backend.clock.wall());
+    let has_expired = match spec.expires {
+        Some(time) => {
+            let uptime_seconds = spec.expires_uptime_seconds;
+            has_passed(backend, Expiry { time, uptime_seconds }).await?
+        }
+        None => false,
+    };
     if has_expired || !spec.orphaned && spec.project_uid != project.metadata.uid {
         let mut status = Status::not_found(KIND.group, KIND.plural, &record.metadata.name);
         status.message.push_str(": it has expired");
