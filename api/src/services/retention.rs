@@ -130,7 +130,7 @@ pub struct Retention {
     /// Number of days that the complete copies cover.
     pub period_days: u32,
     /// Maximum number of complete copies, and separately of incomplete ones. It makes the copies sparser, not the
-    /// period shorter, unless it is below [`MIN_COPIES_FOR_PERIOD`].
+    /// period shorter. It must be at least [`MIN_COPIES_FOR_PERIOD`].
     pub max_count: u32,
 }
 
@@ -164,7 +164,7 @@ impl Retention {
     /// Returns the indexes of at most `max_count` of the `copies`. Half of them are the newest ones. The others include
     /// the oldest, and are as evenly spaced as possible.
     fn thin(&self, mut copies: Vec<(usize, &StoredCopy<'_>)>) -> Vec<usize> {
-        let max_count = self.max_count.max(1) as usize;
+        let max_count = self.max_count.max(MIN_COPIES_FOR_PERIOD) as usize;
         while copies.len() > max_count {
             let gap_without = |position: &usize| {
                 let (_, copy) = copies[*position];
@@ -172,12 +172,10 @@ impl Retention {
                 let (_, after) = copies[position + 1];
                 before.distance(copy).saturating_add(copy.distance(after))
             };
-            let surplus = if self.max_count < MIN_COPIES_FOR_PERIOD {
-                None
-            } else {
-                (1..copies.len() - max_count / 2).min_by_key(gap_without)
+            let Some(surplus) = (1..copies.len() - max_count / 2).min_by_key(gap_without) else {
+                break;
             };
-            copies.remove(surplus.unwrap_or(0));
+            copies.remove(surplus);
         }
         copies.into_iter().map(|(index, _)| index).collect()
     }

@@ -12,7 +12,7 @@ use hanse_controller::{Cache, Delta, ObjectRef, Reconciler, SharedCache};
 use hanse_runtime::metrics::Registry;
 use serde_json::{Value, json};
 
-const DAILY: &str = "schedule: '0 0 * * *', retention: {period: 10, maxSnapshots: 2}";
+const DAILY: &str = "schedule: '0 0 * * *', retention: {period: 1, maxSnapshots: 3}";
 
 fn day(number: i64) -> Timestamp {
     Timestamp::from_millis((20_000 + number) * 86_400_000)
@@ -116,7 +116,7 @@ fn invalid_and_unsupported_settings_are_rejected() {
         ("schedule: '@daily', timezone: Mars", "timezone"),
         ("schedule: '@daily', enabled: false", "enabled"),
         (
-            "schedule: '@daily', retention: {maxSnapshots: 0}",
+            "schedule: '@daily', retention: {maxSnapshots: 2}",
             "retention.maxSnapshots",
         ),
         ("schedule: '@daily', volumes: {enabled: true}", "volumes.enabled"),

@@ -172,7 +172,7 @@ proptest! {
     }
 
     #[test]
-    fn incomplete_copy_replaces_no_complete_one(runs in runs(-400 * DAY..400 * DAY), max in 1..12_u32) {
+    fn incomplete_copy_replaces_no_complete_one(runs in runs(-400 * DAY..400 * DAY), max in 3..12_u32) {
         let mut series = Series::new(3, max);
         for mut run in runs {
             run.holds = [run.is_complete; TENANTS];
@@ -185,7 +185,7 @@ proptest! {
     #[test]
     fn newest_copy_of_each_tenant_stays_and_the_number_is_bounded(
         runs in runs(-400 * DAY..400 * DAY),
-        max in 1..12_u32,
+        max in 3..12_u32,
     ) {
         let mut series = Series::new(3, max);
         let mut newest = [None; TENANTS];
@@ -205,7 +205,7 @@ proptest! {
     }
 
     #[test]
-    fn old_copies_expire_after_any_history(runs in runs(-400 * DAY..400 * DAY), period in 1..10_u32, max in 1..12_u32) {
+    fn old_copies_expire_after_any_history(runs in runs(-400 * DAY..400 * DAY), period in 1..10_u32, max in 3..12_u32) {
         let mut series = Series::new(period, max);
         runs.into_iter().for_each(|run| series.run(run));
         series.repeat(5 * period as usize + 5, DAILY);

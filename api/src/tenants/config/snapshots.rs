@@ -5,16 +5,19 @@ use super::reader::Reader;
 use super::unsupported::report_remaining;
 use crate::compatibility::Impact;
 use crate::name::check_subdomain;
-use crate::services::retention::{Retention, Schedule, ScheduleError};
+use crate::services::retention::{MIN_COPIES_FOR_PERIOD, Retention, Schedule, ScheduleError};
 use crate::services::snapshot::ProjectBucket;
 use crate::services::snapshot_rules::SnapshotSettings;
 use crate::services::storage::{BucketUrl, Service};
 use crate::status::Cause;
+use std::ops::RangeInclusive;
 
-/// Default and maximum of `retention.period`, in days.
-const PERIOD_DAYS: (u32, u32) = (30, 3650);
-/// Default and maximum of `retention.maxSnapshots`.
-const MAX_SNAPSHOTS: (u32, u32) = (30, 365);
+/// Default of `retention.period` and of `retention.maxSnapshots`.
+const DEFAULT_RETENTION: u32 = 30;
+/// Range of `retention.period`, in days.
+const PERIOD_DAYS: RangeInclusive<u32> = 1..=3650;
+/// Range of `retention.maxSnapshots`.
+const MAX_SNAPSHOTS: RangeInclusive<u32> = MIN_COPIES_FOR_PERIOD..=365;
 const STORAGE_TYPE: &str = "auto.storage.type";
 
 /// Takes the whole section out of `values`, so that it never reaches a control plane.
@@ -47,8 +50,8 @@ pub(super) fn read(values: &mut Reader) -> SnapshotSettings {
 fn schedule(section: &mut Reader) -> Option<(Schedule, Retention)> {
     let needs_schedule = !section.peek("auto.retention").is_null() || !section.peek("auto.timezone").is_null();
     let retention = Retention {
-        period_days: number(section, "auto.retention.period", PERIOD_DAYS),
-        max_count: number(section, "auto.retention.maxSnapshots", MAX_SNAPSHOTS),
+        period_days: number(section, "auto.retention.period", &PERIOD_DAYS),
+        max_count: number(section, "auto.retention.maxSnapshots", &MAX_SNAPSHOTS),
     };
     let zone = section.string("auto.timezone");
     match section
@@ -63,13 +66,15 @@ fn schedule(section: &mut Reader) -> Option<(Schedule, Retention)> {
     }
 }
 
-fn number(section: &mut Reader, path: &str, (default, max): (u32, u32)) -> u32 {
+fn number(section: &mut Reader, path: &str, range: &RangeInclusive<u32>) -> u32 {
     let Some(text) = section.string(path) else {
-        return default;
+        return DEFAULT_RETENTION;
     };
-    let number = text.parse().ok().filter(|number| (1..=max).contains(number));
-    let reason = format!("must be a whole number from 1 to {max}");
-    number.or_else(|| section.reject(path, &reason)).unwrap_or(default)
+    let number = text.parse().ok().filter(|number| range.contains(number));
+    let reason = format!("must be a whole number from {} to {}", range.start(), range.end());
+    number
+        .or_else(|| section.reject(path, &reason))
+        .unwrap_or(DEFAULT_RETENTION)
 }
 
 fn bucket(section: &mut Reader) -> Option<ProjectBucket> {

@@ -84,7 +84,7 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     let mut processes = shop.tenant_processes("eu")?;
     processes.retain(|name, _| name.starts_with(&uid));
     ensure!(!processes.is_empty(), "the control plane was not found");
-    let values = json!({ "snapshots": { "auto": { "schedule": LEAP_DAY, "retention": { "maxSnapshots": 1 } } } });
+    let values = json!({ "snapshots": { "auto": { "schedule": LEAP_DAY, "retention": { "maxSnapshots": 3 } } } });
     ann.write("auto.yaml", values)?;
     ann.hanse("update dev -f auto.yaml --yes")?;
     run_schedule(&shop, "SnapshotCompleted")?;
@@ -98,12 +98,15 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     ann.hanse("sleep dev")?;
     let sleep = || shop.management("get vci dev -o=jsonpath={.status.phase}{.status.sleep}");
     let asleep = sleep()?;
-    run_schedule(&shop, "SnapshotCompleted")?;
-    wait_for_output("Schedule Manual", || {
+    for _ in 0..3 {
+        run_schedule(&shop, "SnapshotCompleted")?;
+        folders.update(&shop)?;
+    }
+    wait_for_output("Schedule Schedule Schedule Manual", || {
         shop.management("get vcs -o=jsonpath={.items[*].status.trigger}")
     })?;
     ann.hanse("snapshot create dev second")?;
-    ensure!(sleep()? == asleep && folders.files(&shop)?.len() == 3);
+    ensure!(sleep()? == asleep && folders.files(&shop)?.len() == 5);
     limit("manual-snapshots-per-tenant=2")?;
     ensure_fails(ann.hanse("snapshot create dev"), "exceeded quota")?;
     ann.hanse("snapshot delete dev second --yes")?;
@@ -113,7 +116,7 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     limit("snapshots=1")?;
     run_schedule(&shop, "QuotaExceeded")?;
     limit("snapshots-")?;
-    ensure!(folders.files(&shop)?.len() == 2);
+    ensure!(folders.files(&shop)?.len() == 4);
 
     // Every verb on the object is not enough without cluster-admin.
     ensure!(bob.hanse("snapshot list")?.is_empty());
