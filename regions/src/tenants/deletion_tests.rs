@@ -407,6 +407,27 @@ async fn deletion_and_purge_converge_when_the_coordinator_is_lost_after_any_writ
 }
 
 #[tokio::test]
+async fn conditions_name_the_restore_that_a_tenant_cluster_waits_for() {
+    let sim = two_regions().await;
+    *sim.agents["eu"].behaviour.lock() = AgentBehaviour::Slow;
+    sim.create_vci("demo", Some("eu")).await;
+    sim.run_until_quiet().await;
+
+    for (command, is_waiting) in [("hanse backup restore FILE", true), ("", false)] {
+        edit(&sim, "demo", |vci| {
+            vci.status.store.restore_command = command.to_owned()
+        })
+        .await;
+        sim.run_until_quiet().await;
+
+        let status = sim.vci("demo").await.unwrap().status;
+        let ready = status.conditions.unmet("Ready").unwrap();
+        assert_eq!(ready.reason == "WaitingForRestore", is_waiting, "{ready:?}");
+        assert!(ready.message.contains(command));
+    }
+}
+
+#[tokio::test]
 async fn deletion_during_creation_retains_only_what_has_run() {
     for writes in 0..5 {
         let mut sim = two_regions().await;

@@ -361,6 +361,7 @@ fn compute_status(
     if let Some(version) = report.map(|r| &r.kubernetes_version).filter(|v| !v.is_empty()) {
         tenant.status.kubernetes_version.clone_from(version);
     }
+    restore::explain_missing_data(&tenant.status, &mut observed);
     sleep_status::explain(&host, tenant, &mut observed);
     let has_no_data = restore::observe(cache, spec, now, &mut tenant.status, &mut observed);
     let applied = match tenant.status.helm {

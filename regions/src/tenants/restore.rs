@@ -1,7 +1,8 @@
-//! The status of a tenant cluster that is stopped for a restore (docs/design/0061-restore.md).
+//! The status of a tenant cluster that is stopped for a restore, or waits for one (docs/design/0061-restore.md).
 
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_api::fleet::intent::TenantState;
+use hanse_api::fleet::store_group::restore_notice;
 use hanse_api::services::restore::RestorePhase;
 use hanse_api::tenants::VciStatus;
 use hanse_api::{Condition, Timestamp};
@@ -36,6 +37,21 @@ pub(crate) fn observe(
         }
     }
     has_failed
+}
+
+/// Replaces the `observed` symptoms of a tenant cluster whose data is missing with their cause and its remedy.
+pub(crate) fn explain_missing_data(status: &VciStatus, observed: &mut [Condition]) {
+    let command = &status.store.restore_command;
+    if command.is_empty() {
+        return;
+    }
+
+    let message = format!("its data is missing, and it {}", restore_notice(command));
+    for condition in observed {
+        if [DEPLOYED, READY, ONLINE].contains(&condition.kind.as_str()) && !condition.is_true() {
+            *condition = Condition::no(&condition.kind, "WaitingForRestore", &message);
+        }
+    }
 }
 
 fn has_stopped(cache: &ManagementCache, store: &TenantStoreSpec) -> bool {

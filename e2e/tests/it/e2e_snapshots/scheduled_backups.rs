@@ -175,6 +175,8 @@ fn group_that_waits_for_a_restore_keeps_its_backups() -> Result<()> {
         wait_for_text(command, || step(&site, line))?;
     }
     wait_for_text(command, || site.run("hanse doctor || true"))?;
+    let ready = r#"get vci bank -o=jsonpath={.status.conditions[?(@.type=="Ready")].message}"#;
+    wait_for_text(command, || site.management(ready))?;
 
     let config = site.region_dir("eu").join("server.toml");
     let config = config.display();

@@ -28,7 +28,9 @@ const DRAIN_RETRY: Duration = Duration::from_secs(24 * 3600);
 /// Returns the time from which a failing tenant cluster may move. No wait begins before `trusted_since`.
 pub(super) fn due_at(status: &VciStatus, policy_wait: Duration, trusted_since: Timestamp) -> Option<Timestamp> {
     let is_stopped = status.is_asleep() || status.restore.as_ref().is_some_and(|restore| restore.holds_tenant());
-    let since = status.placement.failing_since.filter(|_| !is_stopped)?;
+    // No host can start a tenant cluster whose data is missing.
+    let has_data = status.store.restore_command.is_empty();
+    let since = status.placement.failing_since.filter(|_| has_data && !is_stopped)?;
     let shortest = match status.conditions.unmet(READY)?.reason.as_str() {
         "Unhealthy" | "DeployFailed" if status.helm.is_none() => MIN_FAILURE_WAIT,
         _ => MIN_START_WAIT,
