@@ -47,6 +47,8 @@ pub enum SnapshotPhase {
     Running,
     /// It can be restored.
     Completed,
+    /// It had completed, but its file is missing or damaged. The message gives the reason.
+    Unreadable,
     /// It was not taken. The message gives the reason.
     Failed,
 }
@@ -54,7 +56,7 @@ pub enum SnapshotPhase {
 impl SnapshotPhase {
     /// Returns true if the snapshot has completed or failed.
     pub const fn is_finished(self) -> bool {
-        matches!(self, Self::Completed | Self::Failed)
+        matches!(self, Self::Completed | Self::Unreadable | Self::Failed)
     }
 }
 
@@ -86,7 +88,7 @@ pub struct ProjectBucket {
 pub struct SnapshotStatus {
     /// Progress.
     pub phase: SnapshotPhase,
-    /// Why it has failed, or why its file cannot be deleted.
+    /// Why it has failed, or why its file cannot be read or deleted.
     #[serde(skip_serializing_if = "is_default")]
     pub message: String,
     /// Why it was taken.

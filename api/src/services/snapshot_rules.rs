@@ -148,6 +148,16 @@ pub fn is_restorable(snapshot: &Snapshot) -> bool {
     snapshot.status.phase == SnapshotPhase::Completed && snapshot.metadata.deletion_timestamp.is_none()
 }
 
+/// Returns true if the file of a snapshot was stored and is not being deleted. A restore may name such a snapshot even
+/// if it is unreadable, because the file may be back.
+pub fn has_file(snapshot: &Snapshot) -> bool {
+    let was_stored = matches!(
+        snapshot.status.phase,
+        SnapshotPhase::Completed | SnapshotPhase::Unreadable
+    );
+    was_stored && snapshot.metadata.deletion_timestamp.is_none()
+}
+
 /// Checks that Kubernetes `running`, such as `1.34` or `v1.34.3`, can read what version `written` has stored. As in an
 /// upgrade, it must have the same minor version or the next one.
 ///

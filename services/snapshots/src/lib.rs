@@ -4,10 +4,12 @@
 //! - [`transfers`]: writes and deletes the files. `queue` shares the capacity for that among projects, and
 //!   `failure_budget` slows down a tenant cluster whose snapshots keep failing.
 //! - [`schedules`], [`retention`]: request the snapshots of `snapshots.auto`, and delete old ones.
+//! - `checks`: notices files that are lost or damaged.
 //! - [`restore`]: restores and clones tenant clusters.
 //! - `files`, `records`, `cache`: access to the files, to the stored objects and to their cache.
 
 mod cache;
+mod checks;
 mod error;
 mod failure_budget;
 mod files;
@@ -31,6 +33,7 @@ pub use retention::SnapshotRetention;
 pub use schedules::Schedules;
 pub use transfers::Transfers;
 
+use checks::Checks;
 use hanse_controller::{Manager, Scope};
 use hanse_runtime::metrics::Registry;
 use restore::RestoreCache;
@@ -56,6 +59,11 @@ pub fn register(manager: &mut Manager, files: Files, registry: &Registry) {
         tenure.run(restore_cache, restores.for_region(region));
         let transfers = Transfers::new(files.clone(), region, metrics.clone(), Arc::clone(cache));
         tenure.run(cache, transfers);
+        let checks = Checks {
+            files: files.clone(),
+            region: region.to_owned(),
+        };
+        tenure.run(cache, checks);
         if region.is_empty() {
             tenure.run(cache, Schedules);
             tenure.run(cache, SnapshotRetention);

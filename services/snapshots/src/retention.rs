@@ -16,7 +16,7 @@ use hanse_api::fleet::uptime::Expiry;
 use hanse_api::services::Snapshot;
 use hanse_api::services::retention::{Retention, StoredCopy};
 use hanse_api::services::snapshot::{SnapshotPhase, SnapshotTrigger};
-use hanse_api::services::snapshot_rules::{is_used_by, owner_of};
+use hanse_api::services::snapshot_rules::{has_file, is_restorable, is_used_by, owner_of};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::limits::project_limits;
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of, uptime};
@@ -76,30 +76,23 @@ impl Reconciler for SnapshotRetention {
             return plan;
         }
         let scheduled = settings.schedule.as_ref().map(|(_, retention)| *retention);
-        for (phase, trigger) in [
-            (SnapshotPhase::Completed, SnapshotTrigger::Schedule),
-            (SnapshotPhase::Completed, SnapshotTrigger::Restore),
-            (SnapshotPhase::Failed, SnapshotTrigger::Manual),
-            (SnapshotPhase::Failed, SnapshotTrigger::Schedule),
-            (SnapshotPhase::Failed, SnapshotTrigger::Restore),
+        for (trigger, retention) in [
+            (SnapshotTrigger::Schedule, scheduled),
+            (SnapshotTrigger::Restore, Some(SAFETY_RETENTION)),
+            (SnapshotTrigger::Manual, None),
         ] {
-            let mut group = snapshots.clone();
-            group.retain(|cached| cached.object.status.phase == phase && cached.object.status.trigger == trigger);
+            let mut stored = snapshots.clone();
+            stored.retain(|cached| cached.object.status.trigger == trigger);
+            let mut failed = stored.clone();
 
-            let copies = Vec::from_iter(group.iter().map(|cached| as_copy(&cached.object)));
-            let expired_by = |retention: Retention| retention.expired(&copies, |_, _| true);
-            let indexes = match (phase, trigger) {
-                (SnapshotPhase::Failed, _) => Vec::from_iter(0..group.len().saturating_sub(MAX_FAILED)),
-                (_, SnapshotTrigger::Restore) => expired_by(SAFETY_RETENTION),
-                _ => scheduled.map(expired_by).unwrap_or_default(),
-            };
-
-            for &expired in indexes.into_iter().filter_map(|index| group.get(index)) {
-                if !cache.is_in_use(&expired.object) {
-                    let reason = format!("snapshot {} is past its retention", expired.object.metadata.name);
-                    plan = plan.then(reason, Step::Delete(expired.clone(), group.last().copied().cloned()));
-                }
+            stored.retain(|cached| has_file(&cached.object));
+            if let Some(retention) = retention {
+                let copies = Vec::from_iter(stored.iter().map(|cached| as_copy(&cached.object)));
+                plan = plan_deletions(plan, cache, &stored, retention.expired(&copies, |_, _| true));
             }
+
+            failed.retain(|cached| cached.object.status.phase == SnapshotPhase::Failed);
+            plan = plan_deletions(plan, cache, &failed, 0..failed.len().saturating_sub(MAX_FAILED));
         }
         plan
     }
@@ -134,6 +127,25 @@ impl Reconciler for SnapshotRetention {
             }
         }
     }
+}
+
+/// Adds the deletion of the snapshots of `group` that have one of the `indexes` and are not in use.
+fn plan_deletions(
+    mut plan: Plan<Step>,
+    cache: &SnapshotCache,
+    group: &[&CachedObject<Snapshot>],
+    indexes: impl IntoIterator<Item = usize>,
+) -> Plan<Step> {
+    let newest_usable = group.iter().rfind(|cached| is_restorable(&cached.object));
+    let successor = newest_usable.or(group.last()).copied();
+
+    for &expired in indexes.into_iter().filter_map(|index| group.get(index)) {
+        if !cache.is_in_use(&expired.object) {
+            let reason = format!("snapshot {} is past its retention", expired.object.metadata.name);
+            plan = plan.then(reason, Step::Delete(expired.clone(), successor.cloned()));
+        }
+    }
+    plan
 }
 
 fn as_copy(snapshot: &Snapshot) -> StoredCopy<'static> {

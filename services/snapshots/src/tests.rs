@@ -207,6 +207,19 @@ fn retention_keeps_the_last_good_snapshot_manual_ones_and_those_in_use() {
 }
 
 #[test]
+fn unreadable_snapshot_replaces_nothing() {
+    let mut fixture = Fixture::new();
+    fixture.snapshot(1, "Schedule", "Completed");
+    fixture.snapshot(2, "Schedule", "Unreadable");
+    fixture.snapshot(3, "Schedule", "Completed");
+    fixture.snapshot(4, "Schedule", "Unreadable");
+    assert!(fixture.retention(4).is_empty());
+
+    fixture.snapshot(5, "Schedule", "Completed");
+    assert_eq!(fixture.retention(5), ["s1", "s2"]);
+}
+
+#[test]
 fn jump_of_the_clock_neither_expires_snapshots_nor_suspends_the_schedule() {
     let mut fixture = Fixture::new();
     fixture.tenant["spec"]["template"] = json!(definition("schedule: '0 0 * * *', retention: {period: 2}"));

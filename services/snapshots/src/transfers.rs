@@ -5,14 +5,16 @@
 //! cancels its upload. `status.region` names the lease that is responsible, and a step hands a snapshot over if its
 //! data belongs elsewhere.
 //!
-//! **Guarantees.** `Completed` is committed only after the whole file is stored. The tenant's object is never written,
-//! and its control plane is never contacted. No file is deleted while a restore uses it.
+//! **Guarantees.** `Completed` is committed only after the whole file is stored, and the files of the earlier
+//! snapshots have been checked. The tenant's object is never written, and its control plane is never contacted. No file
+//! is deleted while a restore uses it.
 //!
 //! **Assumptions.** No restore starts from a snapshot that is being deleted.
 //!
 //! **Caveats.** A file that cannot be deleted within [`ABANDON_AFTER`] is left behind, without its key.
 
-use crate::cache::SnapshotCache;
+use crate::cache::{SnapshotCache, tenant_key};
+use crate::checks::{self, Depth};
 use crate::error::SnapshotError;
 use crate::failure_budget::FailureBudget;
 use crate::files::{Files, folder};
@@ -27,7 +29,7 @@ use hanse_api::access::limits::{SNAPSHOT_STORAGE_BYTES, UNLIMITED};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_of_namespace;
 use hanse_api::services::Snapshot;
-use hanse_api::services::snapshot::{FINALIZER_SNAPSHOT, SnapshotPhase, SnapshotStatus};
+use hanse_api::services::snapshot::{FINALIZER_SNAPSHOT, SnapshotPhase, SnapshotStatus, SnapshotTrigger};
 use hanse_api::services::snapshot_rules::{is_used_by, record_source};
 use hanse_api::services::storage::StoredFile;
 use hanse_api::tenants::VirtualClusterInstance;
@@ -265,6 +267,14 @@ impl Transfers {
             }
             result => result.map_err(|error| message(&error)),
         };
+        if result.is_ok() {
+            // Retention acts as soon as this snapshot has completed, and must not count on a file that is lost.
+            let earlier = self
+                .cache
+                .read(|cache| checks::stored_in(cache, &tenant_key(snapshot), &self.region));
+            Box::pin(checks::check(ctx, &self.files, &earlier, Depth::Size)).await?;
+        }
+
         let written = tenant.as_ref().map(Stored::written).transpose()?;
         let describe = |status: &mut SnapshotStatus| {
             (status.finished_at, status.sequence) = (Some(ctx.clock.wall()), sequence);
@@ -361,10 +371,16 @@ impl Transfers {
             stored = storage.put(&path, content) => stored,
             never = report_progress(ctx, snapshot, &written) => match never {},
         };
-        match written.load(Ordering::Relaxed) > available {
-            true => Err(SnapshotError::QuotaExceeded { max }),
-            false => Ok(stored?),
+        if written.load(Ordering::Relaxed) > available {
+            return Err(SnapshotError::QuotaExceeded { max });
         }
+
+        let file = stored?;
+        // A manual snapshot replaces neither another one nor the tenant's data.
+        if snapshot.status.trigger != SnapshotTrigger::Manual {
+            storage.verify(&file).await?;
+        }
+        Ok(file)
     }
 
     async fn delete(

@@ -21,6 +21,9 @@ pub(crate) trait Backend: Send + Sync {
     /// Returns the size and the content of a file. The content is never longer than the size.
     async fn read(&self, path: &str) -> Result<(u64, Chunks<'static>), StorageError>;
 
+    /// Returns the size of a file.
+    async fn size(&self, path: &str) -> Result<u64, StorageError>;
+
     /// Deletes a file, if it exists.
     async fn delete(&self, path: &str) -> Result<(), StorageError>;
 

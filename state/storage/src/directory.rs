@@ -68,6 +68,11 @@ impl Backend for Directory {
         Ok((size, chunks.boxed()))
     }
 
+    async fn size(&self, path: &str) -> Result<u64, StorageError> {
+        let path = self.root.join(path);
+        blocking(move || Ok(File::open(path)?.metadata()?.len())).await
+    }
+
     async fn delete(&self, path: &str) -> Result<(), StorageError> {
         let folder = path.rsplit_once('/').map(|(folder, _)| self.root.join(folder));
         let path = self.root.join(path);

@@ -180,6 +180,20 @@ impl Storage {
         Ok(())
     }
 
+    /// Checks that a file has its size and that its key can be opened, without downloading it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key cannot be opened, or the file is inaccessible or has the wrong size.
+    pub async fn check_size(&self, file: &StoredFile) -> Result<(), StorageError> {
+        self.open_key(file)?;
+        let size = self.limited(self.backend.size(checked(&file.path)?)).await;
+        if matches!(size, Err(StorageError::NotFound)) {
+            self.check_directory(file).await?;
+        }
+        require_size(file, size?)
+    }
+
     /// Deletes a file, if it still exists.
     ///
     /// # Errors
@@ -279,18 +293,7 @@ impl Storage {
             self.check_directory(file).await?;
         }
         let (size, chunks) = opened?;
-        if size != file.size_bytes {
-            let change = if size < file.size_bytes {
-                "truncated"
-            } else {
-                "modified"
-            };
-            let reason = format!(
-                "it was {change} or replaced, and has {size} bytes instead of {}",
-                file.size_bytes
-            );
-            return Err(StorageError::Damaged(reason));
-        }
+        require_size(file, size)?;
         let download = Download {
             chunks,
             digest: Context::new(&SHA256),
@@ -321,6 +324,17 @@ impl Storage {
     async fn limited<T>(&self, operation: impl Future<Output = Result<T, StorageError>>) -> Result<T, StorageError> {
         timeout(&*self.deps.clock, OPERATION_TIMEOUT, operation).await?
     }
+}
+
+fn require_size(file: &StoredFile, size: u64) -> Result<(), StorageError> {
+    let expected = file.size_bytes;
+    if size == expected {
+        return Ok(());
+    }
+
+    let change = if size < expected { "truncated" } else { "modified" };
+    let reason = format!("it was {change} or replaced, and has {size} bytes instead of {expected}");
+    Err(StorageError::Damaged(reason))
 }
 
 /// The content of a manifest.

@@ -32,16 +32,24 @@ fn only_an_intact_snapshot_replaces_the_data_and_the_restore_can_be_undone() -> 
     let intact = fs::read(&path)?;
     let mut tampered = intact.clone();
     *tampered.last_mut().context("the file is empty")? ^= 1;
-    for damaged in [&intact[..intact.len() / 2], &tampered] {
-        fs::write(&path, damaged)?;
-        ensure_fails(run("snapshot restore work --yes"), "data is unchanged")?;
-        ensure!(names()? == "new");
-    }
-    ensure_fails(run("snapshot restore work --into copy"), "does not start")?;
+    let name = snapshot["metadata"]["name"]
+        .as_str()
+        .context("the snapshot has no name")?;
+    let phase = || installation.management(&format!("get vcs {name} -o=jsonpath={{.status.phase}}"));
+
+    fs::write(&path, tampered)?;
+    ensure_fails(run("snapshot restore work --yes"), "data is unchanged")?;
+    ensure!(phase()? == "Unreadable", "a damaged snapshot is still the default");
+
+    let restore = format!("snapshot restore work {name}");
+    fs::write(&path, &intact[..intact.len() / 2])?;
+    ensure_fails(run(&format!("{restore} --yes")), "data is unchanged")?;
+    ensure_fails(run(&format!("{restore} --into copy")), "does not start")?;
+    ensure!(names()? == "new");
 
     fs::write(&path, intact)?;
-    run("snapshot restore work --yes")?;
-    ensure!(names()? == "old");
+    run(&format!("{restore} --yes"))?;
+    ensure!(names()? == "old" && phase()? == "Completed");
     let copy = status(&installation, "copy")?;
     ensure!(
         copy["phase"] == "Failed" && copy["kubernetesVersion"].is_null(),

@@ -180,7 +180,9 @@ async fn retention_deletes_only_own_expired_backups(storage: &Storage, foreign: 
     let in_progress = storage.put("backups/20241008T000000Z-b.age", content(1)).await?;
     assert_eq!(prune(storage, 4).await?, own[1..]);
     assert_fails(storage.verify(&abandoned).await, "missing");
+    assert_fails(storage.check_size(&abandoned).await, "missing");
     storage.verify(&in_progress).await?;
+    storage.check_size(&in_progress).await?;
 
     // A clock jumps ahead and is corrected. That expires nothing, and the backups stay in their order.
     for number in [400, 4] {

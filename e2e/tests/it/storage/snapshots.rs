@@ -105,7 +105,16 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     wait_for_output("Schedule Schedule Schedule Manual", || {
         shop.management("get vcs -o=jsonpath={.items[*].status.trigger}")
     })?;
+
+    // Each snapshot checks the files of the earlier ones.
+    let file = shop.management("get vcs first -o=jsonpath={.status.file.path}")?;
+    let file = shop.home().join("storage").join(file);
+    fs::remove_file(&file)?;
     ann.hanse("snapshot create dev second")?;
+    wait_for_output("Unreadable", || {
+        shop.management("get vcs first -o=jsonpath={.status.phase}")
+    })?;
+    fs::write(&file, &first[0])?;
     ensure!(sleep()? == asleep && folders.files(&shop)?.len() == 5);
     limit("manual-snapshots-per-tenant=2")?;
     ensure_fails(ann.hanse("snapshot create dev"), "exceeded quota")?;

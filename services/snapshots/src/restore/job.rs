@@ -2,6 +2,7 @@
 
 use super::copy::{self, Progress};
 use super::{Failure, Restores, working_region};
+use crate::checks::{self, Depth};
 use bytes::Bytes;
 use hanse_api::Reason;
 use hanse_api::fleet::internal::StagingSpace;
@@ -16,6 +17,7 @@ use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::objects::{ObjectError, Op, Stored, retry_on_conflict};
 use hanse_state::pb::command::Ownership;
 use hanse_state::{Access, GroupId};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -152,14 +154,16 @@ impl Job<'_> {
         let staging = self.staging.clone().with_epoch(attempt.cast_unsigned());
         let (id, fence) = (staging.space.tenant(), attempt.cast_unsigned());
         ctx.tenants.create(id, fence, StoreLimits::default()).await?;
-        let file = self.restores.files.read(&snapshot).await;
-        let file = file.map_err(|error| Failure::Fatal(crate::transfers::message(&error)))?;
-        let progress = Progress::default();
-        let (tenant, is_clone) = (&snapshot.spec.tenant_uid, restore.is_clone());
-        let origin = copy::Origin { tenant, is_clone };
-        let work = copy::stage(ctx, file, &staging, &self.target, &store.spec, origin, &progress);
-        self.with_progress(Box::pin(work), &progress, snapshot.status.bytes)
-            .await??;
+
+        let staged = Box::pin(self.stage(&snapshot, &staging, &store)).await;
+        if let Err(Failure::Fatal(_)) = &staged {
+            // If the file is the cause, the next restore must not choose it again.
+            let suspects = [Arc::new(snapshot.clone())];
+            Box::pin(checks::check(ctx, &self.restores.files, &suspects, Depth::Content)).await?;
+        }
+        staged?;
+        checks::set_phase(ctx, &snapshot, SnapshotPhase::Completed, "").await?;
+
         // This early check saves the tenant a restart. The one that counts is in `commit`.
         Box::pin(self.admit()).await?;
         let next = if restore.is_clone() {
@@ -168,6 +172,21 @@ impl Job<'_> {
             RestorePhase::Stopping
         };
         Ok(self.enter(next, Vec::new()).await?)
+    }
+
+    /// Copies the file of `snapshot` into `staging`.
+    async fn stage(&self, snapshot: &Snapshot, staging: &Access, store: &TenantStore) -> Result<(), Failure> {
+        let file = self.restores.files.read(snapshot).await;
+        let file = file.map_err(|error| Failure::Fatal(crate::transfers::message(&error)))?;
+
+        let progress = Progress::default();
+        let origin = copy::Origin {
+            tenant: &snapshot.spec.tenant_uid,
+            is_clone: self.restore.is_clone(),
+        };
+        let work = copy::stage(self.ctx, file, staging, &self.target, &store.spec, origin, &progress);
+        self.with_progress(Box::pin(work), &progress, snapshot.status.bytes)
+            .await?
     }
 
     /// Waits for the safety snapshot, and then makes the staged data the tenant's.
@@ -256,7 +275,7 @@ impl Job<'_> {
         };
         let problem = match snapshot.status.phase {
             _ if snapshot.metadata.uid != *id => "its name is taken",
-            SnapshotPhase::Failed => &snapshot.status.message,
+            SnapshotPhase::Failed | SnapshotPhase::Unreadable => &snapshot.status.message,
             phase => return Ok(phase.is_finished()),
         };
         Err(Failure::Fatal(format!(

@@ -127,6 +127,13 @@ impl Backend for Bucket {
         Ok((size, parts.boxed()))
     }
 
+    async fn size(&self, path: &str) -> Result<u64, StorageError> {
+        // The response to a HEAD request would have no error code.
+        let options = GetOptions::new().with_range(Some(0..1_u64));
+        let response = call(self.store.get_opts(&self.location(path), options)).await?;
+        Ok(response.meta.size)
+    }
+
     async fn delete(&self, path: &str) -> Result<(), StorageError> {
         match call(self.store.delete(&self.location(path))).await {
             Err(StorageError::NotFound) => Ok(()),

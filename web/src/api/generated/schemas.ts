@@ -5037,6 +5037,11 @@ export interface components {
                  * @description Time at which its tenant clusters, secrets and snapshots are purged.
                  */
                 expires?: string;
+                /**
+                 * @description Uptime of the installation, in seconds, that must also be reached first. A clock that jumps ahead therefore
+                 *     purges nothing.
+                 */
+                expiresUptimeSeconds?: number;
                 /** @description The project as it was when it was deleted. */
                 project?: Record<string, unknown>;
             };
@@ -5062,6 +5067,11 @@ export interface components {
                  * @description Time at which its data is purged. Absent if it is orphaned.
                  */
                 expires?: string;
+                /**
+                 * @description Uptime of the installation, in seconds, that must also be reached first. A clock that jumps ahead therefore
+                 *     purges nothing.
+                 */
+                expiresUptimeSeconds?: number;
                 /** @description The labels, annotations, spec and status that are restored. */
                 instance?: Record<string, unknown>;
                 /** @description Name of the tenant cluster. */
@@ -5861,6 +5871,11 @@ export interface components {
                  * @description Time at which it is deleted because its tenant cluster was deleted. Absent while the tenant cluster exists.
                  */
                 expires?: string;
+                /**
+                 * @description Uptime of the installation, in seconds, that must also be reached first. A clock that jumps ahead therefore
+                 *     deletes nothing.
+                 */
+                expiresUptimeSeconds?: number;
                 /** @description Location, checksum and sealed key of the file, once it has completed. */
                 file?: {
                     /** @description Identifies the directory that the file was written to. It is empty for a bucket. */
@@ -5886,13 +5901,13 @@ export interface components {
                 instance?: Record<string, unknown>;
                 /** @description Kubernetes version of the tenant cluster. During an upgrade, it is the new one. */
                 kubernetesVersion?: string;
-                /** @description Why it has failed, or why its file cannot be deleted. */
+                /** @description Why it has failed, or why its file cannot be read or deleted. */
                 message?: string;
                 /**
                  * @description Progress.
                  * @enum {string}
                  */
-                phase?: "Pending" | "Running" | "Completed" | "Failed";
+                phase?: "Pending" | "Running" | "Completed" | "Unreadable" | "Failed";
                 /** @description Address range of the tenant cluster's pods, if it has private nodes. */
                 podCIDR?: string;
                 /** @description Region whose servers handle the file. Without a bucket, the file is in the storage of that region. */
@@ -5924,6 +5939,8 @@ export interface components {
                  * @enum {string}
                  */
                 trigger?: "Manual" | "Schedule" | "Restore";
+                /** @description Uptime of the installation when it was taken, in seconds. The period of retention must pass in these too. */
+                uptimeSeconds?: number;
             };
         };
         /** @description An HTTPS endpoint that receives the signed lifecycle events of its project, at least once. In the namespace `vcluster-platform`, it receives those of all projects. */

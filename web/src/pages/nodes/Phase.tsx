@@ -7,6 +7,7 @@ const STYLES = new Map<string, { tone: Tone; icon?: LucideIcon }>([
   ['Completed', { tone: 'success', icon: CircleCheck }],
   ['Degraded', { tone: 'warning', icon: TriangleAlert }],
   ['Failed', { tone: 'danger', icon: CircleX }],
+  ['Unreadable', { tone: 'danger', icon: CircleX }],
   ['Deleting', { tone: 'warning', icon: Trash2 }],
   ['Draining', { tone: 'warning', icon: Trash2 }],
   ['Releasing', { tone: 'warning', icon: Trash2 }],

@@ -23,7 +23,9 @@ export function busyReason(tenant: Tenant): string | false {
 /** Returns why a snapshot can be neither restored nor cloned. */
 export function unusableReason(snapshot: Snapshot): string | false {
   if (snapshot.metadata.deletionTimestamp) return 'This snapshot is being deleted.';
-  return snapshot.status?.phase !== 'Completed' && 'This snapshot has not completed.';
+  // The file of an unreadable snapshot may be back, and a restore verifies it first.
+  const phase = snapshot.status?.phase;
+  return phase !== 'Completed' && phase !== 'Unreadable' && 'This snapshot has not completed.';
 }
 
 export function undeletableReason(tenant: Tenant, { metadata }: Snapshot): string | false {

@@ -185,7 +185,7 @@ impl Call<'_> {
             let message = format!("the tenant cluster has no snapshot {name:?}; see `hanse snapshot list`");
             Status::new(Reason::NotFound, message)
         })?;
-        if !snapshot_rules::is_restorable(&found) {
+        if !snapshot_rules::has_file(&found) {
             let problem = format!("{name:?}: it has not completed, or is being deleted; choose another snapshot");
             return Err(self.invalid("snapshot", &problem));
         }

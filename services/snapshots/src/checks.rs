@@ -1,0 +1,158 @@
+//! The `snapshot_checks` controller: finds the snapshots whose files are lost or damaged, and those that are back.
+//!
+//! **Flow.** The files of a tenant cluster's snapshots are checked every hour, before each further snapshot completes,
+//! and when a restore cannot read one. The result is the phase `Completed` or `Unreadable`.
+//!
+//! **Caveats.** A routine check compares only the key and the size, so a restore is the first to notice other damage.
+//! An error of the whole storage changes no phase.
+
+use crate::cache::SnapshotCache;
+use crate::error::SnapshotError;
+use crate::files::Files;
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::services::Snapshot;
+use hanse_api::services::snapshot::SnapshotPhase;
+use hanse_api::services::snapshot_rules::has_file;
+use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_runtime::clock::timeout;
+use hanse_state::objects::retry_on_conflict;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum duration of the checks of one tenant cluster. A project's bucket may be slow on purpose.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How much of a file is checked.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Depth {
+    /// Its key and its size.
+    Size,
+    /// All of its content.
+    Content,
+}
+
+/// Reconciler that checks the files of snapshots. Its keys are tenant keys.
+pub(crate) struct Checks {
+    pub(crate) files: Files,
+    /// Region of the lease. Empty for the fleet.
+    pub(crate) region: String,
+}
+
+#[async_trait]
+impl Reconciler for Checks {
+    type Cache = SnapshotCache;
+    type Key = ObjectRef;
+    type Step = Vec<Arc<Snapshot>>;
+
+    const NAME: &'static str = "snapshot_checks";
+    const RESYNC_INTERVAL: Duration = Duration::from_secs(3600);
+
+    fn affected_keys(&self, _cache: &SnapshotCache, _tenant: &ObjectRef) -> Vec<ObjectRef> {
+        Vec::new()
+    }
+
+    fn keys(&self, cache: &SnapshotCache) -> Vec<ObjectRef> {
+        cache.tenant_keys()
+    }
+
+    fn plan(&self, cache: &SnapshotCache, key: &ObjectRef, _now: Timestamp) -> Plan<Self::Step> {
+        let snapshots = stored_in(cache, key, &self.region);
+        if snapshots.is_empty() {
+            return Plan::converged();
+        }
+        Plan::one("files may have been lost", snapshots)
+    }
+
+    async fn step(&self, ctx: &StepCtx, snapshots: &Self::Step) -> Result<StepOutcome, StepError> {
+        check(ctx, &self.files, snapshots, Depth::Size).await?;
+        Ok(StepOutcome::Converged)
+    }
+}
+
+/// Returns the snapshots of a tenant cluster whose files the lease of `region` handles, newest first.
+pub(crate) fn stored_in(cache: &SnapshotCache, tenant: &ObjectRef, region: &str) -> Vec<Arc<Snapshot>> {
+    let all = cache.snapshots_of(tenant).into_iter().rev();
+    let own = all.filter(|cached| has_file(&cached.object) && cached.object.status.region == region);
+    own.map(|cached| Arc::clone(&cached.object)).collect()
+}
+
+/// Checks the files of `snapshots` for at most [`CHECK_TIMEOUT`], and updates their phases.
+pub(crate) async fn check(
+    ctx: &StepCtx,
+    files: &Files,
+    snapshots: &[Arc<Snapshot>],
+    depth: Depth,
+) -> Result<(), StepError> {
+    let deadline = ctx.clock.mono() + CHECK_TIMEOUT;
+    for snapshot in snapshots {
+        let left = deadline.saturating_sub(ctx.clock.mono());
+        let Ok(result) = timeout(ctx.clock.as_ref(), left, Box::pin(read(files, snapshot, depth))).await else {
+            tracing::warn!(
+                namespace = snapshot.namespace(),
+                snapshot = snapshot.name(),
+                "the storage is too slow to check all snapshots"
+            );
+            break;
+        };
+
+        match result {
+            Ok(()) => set_phase(ctx, snapshot, SnapshotPhase::Completed, "").await?,
+            Err(SnapshotError::Storage(error)) if error.is_bad_file() => {
+                set_phase(ctx, snapshot, SnapshotPhase::Unreadable, &error.to_string()).await?;
+            }
+            Err(error) => tracing::debug!(snapshot = snapshot.name(), %error, "cannot check the file of a snapshot"),
+        }
+    }
+    Ok(())
+}
+
+async fn read(files: &Files, snapshot: &Snapshot, depth: Depth) -> Result<(), SnapshotError> {
+    let file = snapshot.status.file.as_ref().ok_or(SnapshotError::NoFile)?;
+    let storage = files.storage(snapshot).await?;
+    match (depth, snapshot.status.phase) {
+        // A file of the right size may have been found damaged.
+        (Depth::Content, _) | (_, SnapshotPhase::Unreadable) => Ok(storage.verify(file).await?),
+        (Depth::Size, _) => Ok(storage.check_size(file).await?),
+    }
+}
+
+/// Gives a snapshot that has a file the `phase`, unless it has it already.
+pub(crate) async fn set_phase(
+    ctx: &StepCtx,
+    snapshot: &Snapshot,
+    phase: SnapshotPhase,
+    message: &str,
+) -> Result<(), StepError> {
+    if snapshot.status.phase == phase {
+        return Ok(());
+    }
+
+    tracing::warn!(
+        namespace = snapshot.namespace(),
+        snapshot = snapshot.name(),
+        ?phase,
+        problem = message,
+        "the state of a snapshot's file has changed"
+    );
+    retry_on_conflict(|| Box::pin(try_set_phase(ctx, snapshot, phase, message))).await
+}
+
+async fn try_set_phase(
+    ctx: &StepCtx,
+    snapshot: &Snapshot,
+    phase: SnapshotPhase,
+    message: &str,
+) -> Result<(), StepError> {
+    let snapshots = ctx.objects.api::<Snapshot>().within(snapshot.namespace());
+    let latest = snapshots.get_opt(snapshot.name()).await?;
+    let Some(mut latest) = latest.filter(|latest| latest.metadata.uid == snapshot.metadata.uid && has_file(latest))
+    else {
+        return Ok(());
+    };
+
+    latest.status.phase = phase;
+    message.clone_into(&mut latest.status.message);
+    ctx.commit(vec![latest.update()?]).await?;
+    Ok(())
+}
