@@ -96,3 +96,25 @@ fn majority_shows_the_last_contact_and_what_a_write_off_loses() {
     assert!(!is_written_off());
     assert!(user.run(&["region", "write-off", "eu", "--yes"]).code == 0 && is_written_off());
 }
+
+#[test]
+fn promotion_is_withdrawn_only_while_it_waits() {
+    let is_requested = Arc::new(AtomicBool::new(true));
+    let server = Server::start(move |method, _, body| {
+        if method == "PUT" {
+            let sent: serde_json::Value = serde_json::from_str(body).unwrap();
+            is_requested.store(sent["spec"]["promoteLearner"] == true, Ordering::Relaxed);
+        }
+        let promote = is_requested.load(Ordering::Relaxed);
+        let spec = json!({"voters": ["eu-1"], "learner": "us-1", "promoteLearner": promote});
+        (200, json!({"metadata": {"name": "eu-local"}, "spec": spec}).to_string())
+    });
+    let user = User::new();
+    user.log_in(&server);
+
+    let abort = ["store-group", "promote", "eu-local", "--abort"];
+    let first = user.run(&abort);
+    assert!(first.code == 0 && first.out.contains("was aborted"), "{first:?}");
+    let second = user.run(&abort);
+    assert!(second.code != 0 && second.err.contains("not waiting"), "{second:?}");
+}

@@ -9,6 +9,7 @@ use hanse_chaos_tests::joining_server::{JoiningServer, wait_for_voters};
 use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
 use hanse_e2e::{Installation, ensure_fails, wait_for_output, wait_for_text};
+use hanse_runtime::fault_injection::DISK_DELAY_VARIABLE;
 use hanse_testkit::blocking::eventually;
 use serde_json::Value;
 use std::fs;
@@ -316,13 +317,34 @@ fn regional_group_is_restored_after_each_of_two_recoveries() -> Result<()> {
     site.finish()
 }
 
+/// Begins a move of bank to us-local, and kills the only server of that group when it has a part of the data.
+fn lose_target_in_the_copy(site: &Installation) -> Result<()> {
+    step(site, "kill us")?;
+    let delay_millis = site.scratch_path("disk-delay");
+    fs::write(&delay_millis, "0")?;
+    site.run(&format!(
+        "{DISK_DELAY_VARIABLE}={} hanse start us",
+        delay_millis.display()
+    ))?;
+    site.wait_for("hanse store-group list | grep 'us-local .*Ready'")?;
+    fs::write(&delay_millis, "500")?;
+
+    eventually("a partial copy", || {
+        // The coordinator drops the request until it has noticed that the group is back.
+        step(site, "move bank --store-group us-local --no-wait")?;
+        let store = site.json("get bank")?["status"]["store"].take();
+        ensure!(store["migration"]["copiedBytes"].as_u64() > Some(0), "{store}");
+        Ok(())
+    })?;
+    site.process("server", "us")?.kill()
+}
+
 #[test]
 fn move_is_aborted_while_its_target_is_down() -> Result<()> {
     let site = Installation::up()?;
     step(&site, "store-group create eu-local --region eu")?;
     step(&site, "store-group create us-local --region us")?;
     create_bank(&site)?;
-    site.wait_for("hanse store-group list | grep 'us-local .*Ready'")?;
     let wait_for_autonomy = || {
         eventually("the autonomy of bank", || {
             let store = site.json("get bank")?["status"]["store"].take();
@@ -332,16 +354,24 @@ fn move_is_aborted_while_its_target_is_down() -> Result<()> {
     };
     wait_for_autonomy()?;
 
-    site.process("server", "us")?.kill()?;
-    eventually("the request", || {
-        step(&site, "move bank --store-group us-local --no-wait")
-    })?;
+    // Each fills about one page of the copy, whose progress is first reported after eight pages.
+    site.write("page", "x".repeat(1_000_000))?;
+    for page in 0..32 {
+        // A response of this size occasionally stalls (see docs/STATUS.md), although the object has been created.
+        let create = format!("create configmap page-{page} --from-file=page");
+        eventually("a page", || match site.kubectl(BANK, &create) {
+            Err(error) if !format!("{error:#}").contains("already exists") => Err(error),
+            _ => Ok(()),
+        })?;
+    }
+
+    lose_target_in_the_copy(&site)?;
     site.wait_for("(hanse doctor || true) | grep 'hanse move bank --project default --abort'")?;
     step(&site, "move bank --abort")?;
     wait_for_autonomy()?;
     write(&site, BANK, "aborted")?;
 
-    step(&site, "move bank --store-group us-local --no-wait")?;
+    lose_target_in_the_copy(&site)?;
     eventually("the warning", || {
         refused(&site, "region write-off us", "the move of default/bank")
     })?;
@@ -352,7 +382,7 @@ fn move_is_aborted_while_its_target_is_down() -> Result<()> {
 
     step(&site, "move bank --store-group eu")?;
     step(&site, "start us")?;
-    step(&site, "move bank --store-group us-local")?;
+    eventually("the move", || step(&site, "move bank --store-group us-local"))?;
     wait_for_text("written-off", || site.kubectl(BANK, "get configmaps"))?;
     site.finish()
 }
