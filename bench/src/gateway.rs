@@ -2,10 +2,11 @@
 //! interleaved in one run.
 //!
 //! - *direct*: directly to the API server with the agent's keys, impersonating the caller. The API server does the same
-//!   work as behind the gateway: impersonation, authorization and queueing. This is the baseline for the other routes.
+//!   work as behind the gateway. The caller is an administrator, and thus exempt from authorization and queueing. This
+//!   is the baseline for the other routes.
 //! - *gateway*: through a context created by `hanse connect`.
 //! - *nginx*: like *direct*, but through an nginx that only terminates and re-establishes TLS.
-//! - *master*: directly, as a member of `system:masters`, for which the API server skips that work.
+//! - *master*: directly, without impersonation.
 //!
 //! ```text
 //! cargo xtask bench gateway [--requests N]
