@@ -341,6 +341,8 @@ pub fn replace_rendered(instance: &mut VirtualClusterInstance, definition: Defin
     *rendered.replace(Box::new(definition)).unwrap_or_default()
 }
 
+/// Condition that is false while an object inside the tenant cluster blocks new pods or a repair.
+pub const UNBLOCKED: &str = "Unblocked";
 /// Maximum number of simulated nodes per tenant cluster.
 pub const MAX_SIMULATED_NODES: u32 = 1000;
 /// Maximum number of GPUs per simulated node.

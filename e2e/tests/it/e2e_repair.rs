@@ -150,6 +150,7 @@ fn sleep_asks_before_it_stops_a_webhook_that_guards_its_own_pod() -> Result<()> 
     installation.hanse("sleep own --yes")?;
     installation.hanse("wake own")?;
     wait_for_obstacle(&installation, "own", &format!("{CULPRIT} blocks new pods"))?;
+    wait_for_text("of their own: default/own", || installation.run("hanse doctor || true"))?;
     installation.kubectl(context, "delete mutatingwebhookconfiguration guard")?;
     wait_for_output("", || obstacle(&installation, "own"))?;
     installation.finish()

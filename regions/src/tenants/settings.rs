@@ -7,6 +7,7 @@ use hanse_api::nodes::addons::{ADDONS_READY, AddonHealth, AddonState};
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::config::admission::definition_path;
 use hanse_api::tenants::version_catalog::VERSION_SUPPORTED;
+use hanse_api::tenants::virtual_cluster_instance::UNBLOCKED;
 use hanse_api::tenants::{NodeKind, VciStatus, VirtualClusterInstance};
 use hanse_api::{Condition, Conditions};
 use hanse_nodes::withheld;
@@ -15,8 +16,6 @@ use hanse_nodes::withheld;
 const OBJECTS_SYNCED: &str = "ObjectsSynced";
 /// Set to `False` while objects that have left the definition are kept. Absent otherwise.
 pub(crate) const OBJECTS_PRUNED: &str = "ObjectsPruned";
-/// Set to `False` while an object inside the tenant cluster blocks a repair or new pods. Absent otherwise.
-const UNBLOCKED: &str = "Unblocked";
 
 /// Records the network settings once the host has the tenant cluster, removes the conditions that no longer apply, and
 /// returns the others.

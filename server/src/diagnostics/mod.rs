@@ -16,6 +16,7 @@ use hanse_api::fleet::{Cluster, MigrationPhase, StoreGroup};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::store_usage::{STORE_FULL, STORE_NEARLY_FULL, STORE_PRESSURE};
+use hanse_api::tenants::virtual_cluster_instance::UNBLOCKED;
 use hanse_consensus::Node;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::{ObjectError, Objects};
@@ -39,12 +40,19 @@ async fn running_moves(objects: &Objects) -> Result<Vec<MoveFacts>, ObjectError>
     Ok(moves.collect())
 }
 
-/// Adds the tenant clusters whose store is full or nearly full.
-async fn add_stores(objects: &Objects, facts: &mut InstallationFacts) -> Result<(), ObjectError> {
-    let has_pressure = |tenant: &VirtualClusterInstance| tenant.status.conditions.is_true(STORE_PRESSURE);
-    for tenant in objects.api().local().select(has_pressure).await? {
+/// Adds the tenant clusters whose store is full or nearly full, and those that an object of their own blocks.
+async fn add_tenants(objects: &Objects, facts: &mut InstallationFacts) -> Result<(), ObjectError> {
+    let is_blocked = |tenant: &VirtualClusterInstance| tenant.status.conditions.unmet(UNBLOCKED).is_some();
+    let has_problem =
+        |tenant: &VirtualClusterInstance| is_blocked(tenant) || tenant.status.conditions.is_true(STORE_PRESSURE);
+
+    for tenant in objects.api().local().select(has_problem).await? {
         let project = project_of_namespace(tenant.namespace()).unwrap_or_default();
         let name = format!("{project}/{}", tenant.name());
+
+        if is_blocked(&tenant) {
+            facts.blocked_tenants.push(name.clone());
+        }
 
         let pressure = tenant.status.conditions.met(STORE_PRESSURE);
         match pressure.map(|pressure| pressure.reason.as_str()) {
@@ -81,7 +89,7 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
             .problems
             .push(Problem::new(Check::Moves, &error, "Read this server's log.")),
     }
-    if let Err(error) = add_stores(objects, &mut facts).await {
+    if let Err(error) = add_tenants(objects, &mut facts).await {
         let problem = Problem::new(Check::Stores, &error, "Read this server's log.");
         facts.problems.push(problem);
     }

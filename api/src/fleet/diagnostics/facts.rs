@@ -32,6 +32,8 @@ pub struct InstallationFacts {
     pub full_stores: Vec<String>,
     /// Tenant clusters whose store is nearly full, in the same way.
     pub nearly_full_stores: Vec<String>,
+    /// Tenant clusters in which one of their own objects blocks pods or a repair, in the same way.
+    pub blocked_tenants: Vec<String>,
     /// The store groups that wait for a restore, with its command.
     pub restore_commands: BTreeMap<String, String>,
     /// Scheduled backups, if they are configured. Only a gateway reports them.
@@ -72,6 +74,8 @@ pub enum Check {
     Agents,
     /// Space in the stores of tenant clusters.
     Stores,
+    /// Damage inside tenant clusters.
+    Tenants,
     /// Scheduled backups.
     Backups,
 }
@@ -92,6 +96,7 @@ impl Check {
             Self::Moves => "moves",
             Self::Agents => "agents",
             Self::Stores => "stores",
+            Self::Tenants => "tenants",
             Self::Backups => "backups",
         }
     }

@@ -108,6 +108,7 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     findings.extend(agents(&facts.agents));
     findings.extend(stores("full", &facts.full_stores));
     findings.extend(stores("nearly full", &facts.nearly_full_stores));
+    findings.extend(blocked_tenants(&facts.blocked_tenants));
     findings.extend(facts.backups.as_ref().map(|status| backups(None, status, now)));
     for (name, command) in &facts.restore_commands {
         let finding = Finding::new(Check::Backups, &format!("store group {name}"), "it waits for a restore");
@@ -472,6 +473,13 @@ fn stores(state: &str, tenants: &[String]) -> Option<Finding> {
     let names = first_names(tenants.iter().map(String::as_str))?;
     let remedy = "Delete objects in these tenant clusters, or raise their limits (see docs/guides/limits.md).";
     Some(Finding::new(Check::Stores, INSTALLATION, format!("{state}: {names}")).warn_if(true, remedy))
+}
+
+fn blocked_tenants(tenants: &[String]) -> Option<Finding> {
+    let names = first_names(tenants.iter().map(String::as_str))?;
+    let message = format!("blocked by an object of their own: {names}");
+    let remedy = "`hanse get NAME --project PROJECT` names the object (see docs/guides/repair.md).";
+    Some(Finding::new(Check::Tenants, INSTALLATION, message).warn_if(true, remedy))
 }
 
 /// Lists the agents that match, or returns `None` if there are none.

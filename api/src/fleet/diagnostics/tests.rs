@@ -22,7 +22,7 @@ fn healthy() -> Value {
     let mut servers = ["a", "b", "c"].map(server);
     servers[0]["groups"]["local"] = json!({"leader": true, "appliedIndex": 50_000});
     json!({
-        "fullStores": [], "nearlyFullStores": [],
+        "fullStores": [], "nearlyFullStores": [], "blockedTenants": [],
         "observer": "a", "servers": servers, "agents": [agent], "regionalGroups": {}, "cutOffGroups": {},
         "lacksBackups": false, "groupBackups": {}, "restoreCommands": {},
     })
@@ -83,6 +83,7 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
         ("/agents/0/online", json!(false), "agents Warning"),
         ("/fullStores", json!(["shop/web"]), "stores Warning"),
         ("/nearlyFullStores", json!(["shop/web"]), "stores Warning"),
+        ("/blockedTenants", json!(["shop/web"]), "tenants Warning"),
     ] {
         let mut facts = healthy();
         let prefix = if path.starts_with('/') { "" } else { "/servers/1/" };
