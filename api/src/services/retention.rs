@@ -149,6 +149,31 @@ impl Retention {
         (0..copies.len()).filter(|index| !kept.contains(index)).collect()
     }
 
+    /// Returns the indexes of the `copies` that replace the [expired](Self::expired) ones: the [`irreplaceable`] ones,
+    /// and the complete ones that remain before and after each expired one. It is empty if none has expired.
+    ///
+    /// The caller must have read these files to their end before it deletes anything.
+    pub fn replacements(
+        &self,
+        copies: &[StoredCopy<'_>],
+        is_needed: impl Fn(&str, Timestamp) -> bool,
+    ) -> BTreeSet<usize> {
+        let expired = self.expired(copies, &is_needed);
+        if expired.is_empty() {
+            return BTreeSet::new();
+        }
+
+        let remains = |index: &usize| copies[*index].is_complete && expired.binary_search(index).is_err();
+        let remaining = BTreeSet::from_iter((0..copies.len()).filter(remains));
+
+        let mut replacements = irreplaceable(copies, is_needed);
+        for &index in &expired {
+            replacements.extend(remaining.range(..index).next_back());
+            replacements.extend(remaining.range(index..).next());
+        }
+        replacements
+    }
+
     /// Returns the index of the newest complete copy that is a whole period older than the newest complete one.
     fn start_of_period(&self, copies: &[StoredCopy<'_>]) -> Option<usize> {
         let period = Duration::from_secs(u64::from(self.period_days) * 86_400);

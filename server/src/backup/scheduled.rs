@@ -306,6 +306,8 @@ impl ScheduledBackups {
         let schedule = spec.parse_schedule().map_err(AttemptError::from)?;
         let storage = storage.map_err(AttemptError::from)?;
         let mut catalog = Catalog::read(&storage).await.map_err(AttemptError::from)?;
+        let rechecked = Box::pin(catalog.recheck(&state.status.backups)).await;
+        rechecked.map_err(AttemptError::from)?;
         self.observe(&catalog, &schedule, state);
 
         if !self.is_due(series, &state.status).await.map_err(AttemptError::from)? {

@@ -3,20 +3,23 @@
 //! **Flow.** The files of a tenant cluster's snapshots are checked every hour, before each further snapshot completes,
 //! and when a restore cannot read one. The result is the phase `Completed` or `Unreadable`.
 //!
-//! **Caveats.** A routine check compares only the key and the size, so a restore is the first to notice other damage.
-//! An error of the whole storage changes no phase.
+//! **Caveats.** A routine check compares only the key and the size. A file is read to its end only if it is about to
+//! replace another one, or if a restore has failed. An error of the whole storage changes no phase.
 
-use crate::cache::SnapshotCache;
+use crate::cache::{SnapshotCache, tenant_key};
 use crate::error::SnapshotError;
 use crate::files::Files;
+use crate::retention::{as_copy, retention_of};
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::services::Snapshot;
+use hanse_api::services::retention::StoredCopy;
 use hanse_api::services::snapshot::SnapshotPhase;
 use hanse_api::services::snapshot_rules::has_file;
-use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_controller::{ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome};
 use hanse_runtime::clock::timeout;
 use hanse_state::objects::retry_on_conflict;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,7 +74,7 @@ impl Reconciler for Checks {
 }
 
 /// Returns the snapshots of a tenant cluster whose files the lease of `region` handles, newest first.
-pub(crate) fn stored_in(cache: &SnapshotCache, tenant: &ObjectRef, region: &str) -> Vec<Arc<Snapshot>> {
+fn stored_in(cache: &SnapshotCache, tenant: &ObjectRef, region: &str) -> Vec<Arc<Snapshot>> {
     let all = cache.snapshots_of(tenant).into_iter().rev();
     let own = all.filter(|cached| has_file(&cached.object) && cached.object.status.region == region);
     own.map(|cached| Arc::clone(&cached.object)).collect()
@@ -86,25 +89,86 @@ pub(crate) async fn check(
 ) -> Result<(), StepError> {
     let deadline = ctx.clock.mono() + CHECK_TIMEOUT;
     for snapshot in snapshots {
-        let left = deadline.saturating_sub(ctx.clock.mono());
-        let Ok(result) = timeout(ctx.clock.as_ref(), left, Box::pin(read(files, snapshot, depth))).await else {
+        check_until(ctx, files, snapshot, depth, deadline).await?;
+    }
+    Ok(())
+}
+
+/// Checks the files of the snapshots before `new`, which is stored and about to complete. Retention then acts at once,
+/// and must not count on a file that is lost. This takes at most [`CHECK_TIMEOUT`].
+pub(crate) async fn check_earlier(
+    ctx: &StepCtx,
+    files: &Files,
+    cache: &SharedCache<SnapshotCache>,
+    new: &Snapshot,
+) -> Result<(), StepError> {
+    let deadline = ctx.clock.mono() + CHECK_TIMEOUT;
+    let tenant = tenant_key(new);
+    let trigger = new.status.trigger;
+
+    let mut series = Vec::new();
+    for stored in cache.read(|cache| stored_in(cache, &tenant, &new.status.region)) {
+        let mut snapshot = Snapshot::clone(&stored);
+        snapshot.status.phase = check_until(ctx, files, &stored, Depth::Size, deadline).await?;
+        if snapshot.status.trigger == trigger && snapshot.metadata.deletion_timestamp.is_none() {
+            series.push(snapshot);
+        }
+    }
+    series.reverse();
+
+    let retention = cache.read(|cache| retention_of(cache.tenant(&tenant)?.1, trigger));
+    let Some(retention) = retention else {
+        return Ok(());
+    };
+    let newest = StoredCopy {
+        is_complete: true,
+        ..as_copy(new)
+    };
+
+    // Each round reads one more file. If that is damaged, others take its place.
+    let mut checked = BTreeSet::from([series.len()]);
+    loop {
+        let copies = Vec::from_iter(series.iter().map(as_copy).chain([newest]));
+        let replacements = retention.replacements(&copies, |_, _| true);
+        let Some(&index) = replacements.difference(&checked).next() else {
+            return Ok(());
+        };
+        checked.insert(index);
+        series[index].status.phase = check_until(ctx, files, &series[index], Depth::Content, deadline).await?;
+    }
+}
+
+/// Checks the file of `snapshot`, unless that takes beyond `deadline`. Returns the phase that it has afterwards.
+async fn check_until(
+    ctx: &StepCtx,
+    files: &Files,
+    snapshot: &Snapshot,
+    depth: Depth,
+    deadline: Duration,
+) -> Result<SnapshotPhase, StepError> {
+    let left = deadline.saturating_sub(ctx.clock.mono());
+    if left.is_zero() {
+        return Ok(snapshot.status.phase);
+    }
+
+    let (phase, message) = match timeout(ctx.clock.as_ref(), left, Box::pin(read(files, snapshot, depth))).await {
+        Ok(Ok(())) => (SnapshotPhase::Completed, String::new()),
+        Ok(Err(SnapshotError::Storage(error))) if error.is_bad_file() => (SnapshotPhase::Unreadable, error.to_string()),
+        Ok(Err(error)) => {
+            tracing::debug!(snapshot = snapshot.name(), %error, "cannot check the file of a snapshot");
+            return Ok(snapshot.status.phase);
+        }
+        Err(_elapsed) => {
             tracing::warn!(
                 namespace = snapshot.namespace(),
                 snapshot = snapshot.name(),
                 "the storage is too slow to check all snapshots"
             );
-            break;
-        };
-
-        match result {
-            Ok(()) => set_phase(ctx, snapshot, SnapshotPhase::Completed, "").await?,
-            Err(SnapshotError::Storage(error)) if error.is_bad_file() => {
-                set_phase(ctx, snapshot, SnapshotPhase::Unreadable, &error.to_string()).await?;
-            }
-            Err(error) => tracing::debug!(snapshot = snapshot.name(), %error, "cannot check the file of a snapshot"),
+            return Ok(snapshot.status.phase);
         }
-    }
-    Ok(())
+    };
+    set_phase(ctx, snapshot, phase, &message).await?;
+    Ok(phase)
 }
 
 async fn read(files: &Files, snapshot: &Snapshot, depth: Depth) -> Result<(), SnapshotError> {

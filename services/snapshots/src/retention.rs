@@ -16,7 +16,7 @@ use hanse_api::fleet::uptime::Expiry;
 use hanse_api::services::Snapshot;
 use hanse_api::services::retention::{Retention, StoredCopy};
 use hanse_api::services::snapshot::{SnapshotPhase, SnapshotTrigger};
-use hanse_api::services::snapshot_rules::{has_file, is_restorable, is_used_by, owner_of};
+use hanse_api::services::snapshot_rules::{SnapshotSettings, has_file, is_restorable, is_used_by, owner_of};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::limits::project_limits;
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of, uptime};
@@ -75,18 +75,17 @@ impl Reconciler for SnapshotRetention {
         if !plan.steps.is_empty() {
             return plan;
         }
-        let scheduled = settings.schedule.as_ref().map(|(_, retention)| *retention);
-        for (trigger, retention) in [
-            (SnapshotTrigger::Schedule, scheduled),
-            (SnapshotTrigger::Restore, Some(SAFETY_RETENTION)),
-            (SnapshotTrigger::Manual, None),
+        for trigger in [
+            SnapshotTrigger::Schedule,
+            SnapshotTrigger::Restore,
+            SnapshotTrigger::Manual,
         ] {
             let mut stored = snapshots.clone();
             stored.retain(|cached| cached.object.status.trigger == trigger);
             let mut failed = stored.clone();
 
             stored.retain(|cached| has_file(&cached.object));
-            if let Some(retention) = retention {
+            if let Some(retention) = retention_of(settings, trigger) {
                 let copies = Vec::from_iter(stored.iter().map(|cached| as_copy(&cached.object)));
                 plan = plan_deletions(plan, cache, &stored, retention.expired(&copies, |_, _| true));
             }
@@ -148,7 +147,16 @@ fn plan_deletions(
     plan
 }
 
-fn as_copy(snapshot: &Snapshot) -> StoredCopy<'static> {
+/// Returns the retention of a tenant cluster's snapshots with `trigger`, or `None` if they are all kept.
+pub(crate) fn retention_of(settings: &SnapshotSettings, trigger: SnapshotTrigger) -> Option<Retention> {
+    match trigger {
+        SnapshotTrigger::Schedule => settings.schedule.as_ref().map(|(_, retention)| *retention),
+        SnapshotTrigger::Restore => Some(SAFETY_RETENTION),
+        SnapshotTrigger::Manual => None,
+    }
+}
+
+pub(crate) fn as_copy(snapshot: &Snapshot) -> StoredCopy<'static> {
     let status = &snapshot.status;
     let uptime = Duration::from_secs(status.uptime_seconds);
     let series_age = match status.trigger {

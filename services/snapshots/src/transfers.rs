@@ -13,8 +13,8 @@
 //!
 //! **Caveats.** A file that cannot be deleted within [`ABANDON_AFTER`] is left behind, without its key.
 
-use crate::cache::{SnapshotCache, tenant_key};
-use crate::checks::{self, Depth};
+use crate::cache::SnapshotCache;
+use crate::checks;
 use crate::error::SnapshotError;
 use crate::failure_budget::FailureBudget;
 use crate::files::{Files, folder};
@@ -268,11 +268,11 @@ impl Transfers {
             result => result.map_err(|error| message(&error)),
         };
         if result.is_ok() {
-            // Retention acts as soon as this snapshot has completed, and must not count on a file that is lost.
-            let earlier = self
-                .cache
-                .read(|cache| checks::stored_in(cache, &tenant_key(snapshot), &self.region));
-            Box::pin(checks::check(ctx, &self.files, &earlier, Depth::Size)).await?;
+            let mut new = snapshot.clone();
+            new.status.region.clone_from(&self.region);
+            new.status.taken_at = Some(ctx.clock.wall());
+            new.status.uptime_seconds = uptime_seconds;
+            Box::pin(checks::check_earlier(ctx, &self.files, &self.cache, &new)).await?;
         }
 
         let written = tenant.as_ref().map(Stored::written).transpose()?;

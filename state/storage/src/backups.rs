@@ -8,7 +8,7 @@ use crate::error::StorageError;
 use crate::storage::{ByteStream, Storage};
 use futures::{StreamExt, TryStreamExt, stream};
 use hanse_api::Timestamp;
-use hanse_api::services::retention::{Retention, Schedule, StoredCopy, irreplaceable};
+use hanse_api::services::retention::{Retention, Schedule, StoredCopy};
 use hanse_api::services::storage::StoredFile;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
@@ -103,7 +103,7 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Reads the catalog. It checks the manifests of the backups, but not their content.
+    /// Reads the catalog. It checks the manifests and the sizes of the backups, but not their content.
     ///
     /// # Errors
     ///
@@ -229,12 +229,10 @@ impl Catalog {
             let copies = Vec::from_iter(readable.iter().map(|entry| entry.as_copy()));
             let name_of = |index: usize| readable[index].backup.name.clone();
 
-            let expired = Vec::from_iter(retention.expired(&copies, &is_needed).into_iter().map(name_of));
-            let mut replacements = irreplaceable(&copies, &is_needed).into_iter();
-            let unverified = replacements.find(|index| !readable[*index].is_verified).map(name_of);
-            match unverified {
-                Some(name) if !expired.is_empty() => self.verify(&name).await?,
-                _ => break expired,
+            let mut replacements = retention.replacements(&copies, &is_needed).into_iter();
+            match replacements.find(|index| !readable[*index].is_verified).map(name_of) {
+                Some(name) => self.verify(&name).await?,
+                None => break Vec::from_iter(retention.expired(&copies, &is_needed).into_iter().map(name_of)),
             }
         };
 
@@ -244,6 +242,20 @@ impl Catalog {
             self.entries.retain(|entry| entry.backup.name != name);
         }
         delete_leftovers(&self.storage, now).await
+    }
+
+    /// Reads those of the `earlier` backups again that had a problem, if their manifests and sizes show none.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the storage fails.
+    pub async fn recheck(&mut self, earlier: &[Backup]) -> Result<(), StorageError> {
+        for backup in earlier.iter().filter(|backup| backup.problem.is_some()) {
+            if self.readable().any(|entry| entry.backup.name == backup.name) {
+                self.verify(&backup.name).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Reads a backup to its end, and records the result.
@@ -264,12 +276,16 @@ impl Catalog {
 }
 
 async fn read_entry(storage: &Storage, name: String, time: Timestamp, has_data: bool) -> Result<Entry, StorageError> {
-    let manifest = if has_data {
-        manifest(storage, &name).await
-    } else {
-        Err(StorageError::NotFound)
+    let read = async {
+        if !has_data {
+            return Err(StorageError::NotFound);
+        }
+        let (file, description) = manifest(storage, &name).await?;
+        storage.check_size(&file).await?;
+        Ok((file, description))
     };
-    match manifest {
+
+    match read.await {
         Err(error @ StorageError::Unreachable(_)) => Err(error),
         // One file that cannot be read must not prevent further backups.
         manifest => Ok(Entry::new(name, time, manifest)),

@@ -245,3 +245,34 @@ fn missed_times_result_in_one_run() {
     assert_eq!(daily.due(day(5), day(5)), None);
     assert_eq!(daily.next_after(day(5)), Some(day(6)));
 }
+
+#[test]
+fn expired_copy_is_replaced_by_the_complete_ones_around_it() {
+    let retention = Retention {
+        period_days: 10,
+        max_count: 4,
+    };
+    let copy = |number: i64| {
+        let age = Duration::from_millis((number * DAY).unsigned_abs());
+        StoredCopy {
+            time: day(number),
+            series_age: age,
+            uptime: age,
+            is_complete: true,
+            tenants: &[],
+        }
+    };
+
+    for (days, expired, replacements) in [
+        (&[0, 1, 2][..], &[][..], &[][..]),
+        (&[0, 1, 5, 11], &[0], &[1, 3]),
+        (&[0, 1, 4, 7, 8], &[1], &[0, 2, 4]),
+    ] {
+        let copies = Vec::from_iter(days.iter().copied().map(copy));
+        assert_eq!(retention.expired(&copies, |_, _| true), expired);
+        assert_eq!(
+            Vec::from_iter(retention.replacements(&copies, |_, _| true)),
+            replacements
+        );
+    }
+}

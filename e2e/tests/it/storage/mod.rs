@@ -92,7 +92,7 @@ async fn incomplete_or_damaged_backup_replaces_nothing() -> Result<()> {
         all.push(add_backup(&storage, number, Contents { tenants, missing }).await?);
     }
     fs::write(dir.path().join(format!("backups/{}.age", all[1].name)), "")?;
-    all.remove(2);
+    all.drain(1..=2);
     assert_eq!(prune(&storage, 6).await?, all);
 
     for number in 7..=10 {
@@ -101,6 +101,29 @@ async fn incomplete_or_damaged_backup_replaces_nothing() -> Result<()> {
         all.push(add_backup(&storage, number, Contents { tenants, missing }).await?);
     }
     assert_eq!(prune(&storage, 10).await?, all);
+    Ok(())
+}
+
+#[tokio::test]
+async fn backup_is_kept_if_the_one_that_would_replace_it_was_modified() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let storage = directory(dir.path());
+    let mut all = Vec::new();
+    for number in 1..=4 {
+        all.push(add_backup(&storage, number, Contents::default()).await?);
+    }
+
+    // The period of two days would begin with this one.
+    let path = dir.path().join(format!("backups/{}.age", all[1].name));
+    let mut content = fs::read(&path)?;
+    *content.last_mut().unwrap() ^= 1;
+    fs::write(&path, content)?;
+    assert_eq!(prune(&storage, 4).await?, all);
+
+    all[1].problem = Some("found earlier".to_owned());
+    let mut catalog = Catalog::read(&storage).await?;
+    catalog.recheck(&all).await?;
+    ensure!(catalog.backups()[1].problem.is_some());
     Ok(())
 }
 

@@ -67,6 +67,40 @@ impl Folders {
     }
 }
 
+/// Modifies two of three scheduled snapshots, which are as many as are kept, and takes another one. Whichever snapshot
+/// would expire, a modified one would replace it.
+fn modified_snapshot_replaces_nothing(shop: &Installation, folders: &mut Folders) -> Result<()> {
+    let scheduled = |field: &str| {
+        let path = format!("{{.items[?(@.status.trigger=='Schedule')].{field}}}");
+        shop.management(&format!("get vcs --sort-by=.status.sequence -o=jsonpath={path}"))
+    };
+
+    for path in scheduled("status.file.path")?.split(' ').take(2) {
+        let file = shop.home().join("storage").join(path);
+        let mut content = fs::read(&file)?;
+        *content.last_mut().unwrap() ^= 1;
+        fs::write(&file, content)?;
+    }
+
+    run_schedule(shop, "SnapshotCompleted")?;
+    folders.update(shop)?;
+    let phases = scheduled("status.phase")?;
+    let mut phases = Vec::from_iter(phases.split(' '));
+    phases.sort_unstable();
+    assert_eq!(phases, ["Completed", "Completed", "Completed", "Unreadable"]);
+
+    for name in scheduled("metadata.name")?.split(' ').take(2) {
+        shop.management(&format!("delete vcs {name}"))?;
+    }
+
+    // The second of these makes retention delete a snapshot.
+    for _ in 0..2 {
+        run_schedule(shop, "SnapshotCompleted")?;
+        folders.update(shop)?;
+    }
+    Ok(())
+}
+
 #[test]
 fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     let shop = Installation::shared("snapshots")?;
@@ -98,10 +132,11 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     ann.hanse("sleep dev")?;
     let sleep = || shop.management("get vci dev -o=jsonpath={.status.phase}{.status.sleep}");
     let asleep = sleep()?;
-    for _ in 0..3 {
+    for _ in 0..2 {
         run_schedule(&shop, "SnapshotCompleted")?;
         folders.update(&shop)?;
     }
+    modified_snapshot_replaces_nothing(&shop, &mut folders)?;
     wait_for_output("Schedule Schedule Schedule Manual", || {
         shop.management("get vcs -o=jsonpath={.items[*].status.trigger}")
     })?;
