@@ -3,7 +3,7 @@
 
 use crate::error::AgentError;
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::StreamExt as _;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_tunnel::{StoreHead, Uplink, full_body, take_refusal};
@@ -147,13 +147,15 @@ impl KeySpace {
         self.call("DeleteRange", KeyRange::below(directory, 0)).await
     }
 
-    /// Replaces each value below `directory` for which `edit` returns another, unless it changes meanwhile.
+    /// Replaces each value below `directory` for which `edit` returns another, unless it changes meanwhile. A
+    /// write that fails does not hold up the others.
     pub(super) async fn edit_all(
         &self,
         directory: &str,
         mut edit: impl FnMut(&[u8]) -> Option<Vec<u8>>,
     ) -> Result<(), AgentError> {
         let mut range = KeyRange::below(directory, PAGE_KEYS);
+        let mut outcome = Ok(());
         loop {
             let page: RangeResponse = match self.call("Range", range.clone()).await {
                 Err(AgentError::Store { source, .. }) if source.is::<LengthLimitError>() && range.limit > 1 => {
@@ -162,17 +164,19 @@ impl KeySpace {
                 }
                 page => page?,
             };
-            let Some(last) = page.kvs.last() else { return Ok(()) };
+            let Some(last) = page.kvs.last() else { return outcome };
             range.key = [last.key.as_slice(), b"\0"].concat();
             let edited = |old: KeyValue| edit(&old.value).map(|value| replacement(old.key, old.mod_revision, value));
             let writes: Vec<_> = page.kvs.into_iter().filter_map(edited).collect();
-            futures::stream::iter(writes)
+            let mut results = futures::stream::iter(writes)
                 .map(|write| self.call::<()>("Txn", write))
-                .buffer_unordered(CONCURRENT_WRITES)
-                .try_collect::<()>()
-                .await?;
+                .buffer_unordered(CONCURRENT_WRITES);
+            while let Some(result) = results.next().await {
+                outcome = outcome.and(result);
+            }
+
             if !page.more {
-                return Ok(());
+                return outcome;
             }
         }
     }

@@ -10,6 +10,7 @@ use hanse_api::fleet::intent::printable_prefix;
 use hanse_api::tenants::protobuf::{METADATA, RawMessage, SPEC, edit_object, encode};
 use hanse_k8s::MAX_IDENTIFIER_CHARS;
 use hanse_runtime::supervisor::error_chain;
+use serde_json::Value;
 
 /// Name of the match condition that exempts the control plane.
 const EXEMPTION_NAME: &str = "hanse.dev/control-plane";
@@ -45,7 +46,7 @@ const WRITTEN_RESOURCES: [(&str, &[&str]); 9] = [
 const MAX_NAMED_POLICIES: usize = 4;
 
 /// The APIServices of the stable APIs that kube-apiserver serves itself.
-pub(crate) const BUILT_IN_API_SERVICES: [&str; 20] = [
+pub(crate) const BUILT_IN_API_SERVICES: [&str; 21] = [
     "v1.",
     "v1.admissionregistration.k8s.io",
     "v1.apiextensions.k8s.io",
@@ -66,9 +67,10 @@ pub(crate) const BUILT_IN_API_SERVICES: [&str; 20] = [
     "v1.resource.k8s.io",
     "v1.scheduling.k8s.io",
     "v1.storage.k8s.io",
+    "v2.autoscaling",
 ];
 
-// Field numbers from the `generated.proto` files of k8s.io/api/admissionregistration/v1 and k8s.io/kube-aggregator.
+// Field numbers from the `generated.proto` files of k8s.io/api/admissionregistration/v1.
 const NAME: u32 = 1;
 const WEBHOOKS: u32 = 2;
 const WEBHOOK_RULES: u32 = 3;
@@ -83,9 +85,6 @@ const RULE: u32 = 2;
 const RULE_GROUPS: u32 = 1;
 const RULE_RESOURCES: u32 = 3;
 const CONDITION_EXPRESSION: u32 = 2;
-const API_SERVICE_BACKEND: u32 = 1;
-const API_SERVICE_SKIPS_VERIFICATION: u32 = 4;
-const API_SERVICE_CA_BUNDLE: u32 = 5;
 
 /// Exempts the control plane from the webhooks and policies that match its writes, and takes the built-in APIs back
 /// from APIServices that send them elsewhere. It is idempotent, and an API server may be running.
@@ -215,29 +214,27 @@ fn with_exemption(message: &RawMessage<'_>, conditions: u32) -> Option<Vec<u8>> 
     Some([message.without(&[conditions]), encode(&kept)].concat())
 }
 
-/// Returns the stored APIService of a built-in API without its Service, or `None` for any other.
+/// Returns the stored APIService of a built-in API without its Service, or `None` for any other. Unlike the other
+/// kinds, it is stored as JSON.
 fn serve_locally(stored: &[u8]) -> Option<Vec<u8>> {
-    edit_object(stored, |api_service| {
-        let name = api_service.child(METADATA)?.get(NAME)?;
-        let spec = api_service.child(SPEC)?;
-        let is_built_in = BUILT_IN_API_SERVICES.iter().any(|known| known.as_bytes() == name);
-        if !is_built_in || spec.get(API_SERVICE_BACKEND).is_none() {
-            return None;
-        }
+    let mut api_service: Value = serde_json::from_slice(stored).ok()?;
+    let name = api_service["metadata"]["name"].as_str()?;
+    if !BUILT_IN_API_SERVICES.contains(&name) {
+        return None;
+    }
 
-        let remote_fields = [
-            API_SERVICE_BACKEND,
-            API_SERVICE_SKIPS_VERIFICATION,
-            API_SERVICE_CA_BUNDLE,
-        ];
-        Some(api_service.with(&[(SPEC, &spec.without(&remote_fields))]))
-    })
+    let spec = api_service.get_mut("spec")?.as_object_mut()?;
+    spec.remove("service").filter(|service| !service.is_null())?;
+    spec.remove("caBundle");
+    spec.remove("insecureSkipTLSVerify");
+    Some(api_service.to_string().into_bytes())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use hanse_api::tenants::protobuf::{ENVELOPE_OBJECT, MAGIC};
+    use serde_json::json;
 
     const UNKNOWN_FIELD: (u32, &[u8]) = (999, b"from a later version");
 
@@ -290,11 +287,12 @@ mod tests {
 
     #[test]
     fn only_built_in_apis_are_taken_back() {
-        let api_service = |name: &str, spec: &[(u32, &[u8])]| {
-            stored(&[(METADATA, &encode(&[(NAME, name.as_bytes())])), (SPEC, &encode(spec))])
+        let api_service = |name: &str, spec: &Value| {
+            let object = json!({ "metadata": { "name": name }, "spec": spec });
+            object.to_string().into_bytes()
         };
-        let remote = [(API_SERVICE_BACKEND, b"".as_slice()), UNKNOWN_FIELD];
-        let local = api_service("v1.apps", &[UNKNOWN_FIELD]);
+        let remote = json!({ "group": "apps", "insecureSkipTLSVerify": true, "service": { "name": "dead" } });
+        let local = api_service("v1.apps", &json!({ "group": "apps" }));
 
         assert_eq!(serve_locally(&api_service("v1.apps", &remote)), Some(local.clone()));
         assert_eq!(serve_locally(&local), None);
