@@ -7,7 +7,7 @@
 use super::key_space::KeySpace;
 use crate::error::AgentError;
 use hanse_api::fleet::intent::printable_prefix;
-use hanse_api::tenants::protobuf::{METADATA, RawMessage, SPEC, edit_object, encode};
+use hanse_api::tenants::protobuf::{METADATA, RawMessage, SPEC, STATUS, edit_object, encode};
 use hanse_k8s::MAX_IDENTIFIER_CHARS;
 use hanse_runtime::supervisor::error_chain;
 use serde_json::Value;
@@ -42,8 +42,18 @@ const WRITTEN_RESOURCES: [(&str, &[&str]); 9] = [
     ),
     ("scheduling.k8s.io", &["priorityclasses"]),
 ];
-/// Maximum number of policies that are named.
-const MAX_NAMED_POLICIES: usize = 4;
+/// The namespaces in which a start creates objects.
+const WRITTEN_NAMESPACES: [&str; 3] = ["default", "kube-public", "kube-system"];
+/// The entries of a ResourceQuota that count those objects.
+const WRITTEN_COUNTS: [&str; 5] = [
+    "count/rolebindings.rbac.authorization.k8s.io",
+    "count/roles.rbac.authorization.k8s.io",
+    "count/serviceaccounts",
+    "count/services",
+    "services",
+];
+/// Maximum number of objects of one kind that are named.
+const MAX_NAMED: usize = 4;
 
 /// The APIServices of the stable APIs that kube-apiserver serves itself.
 pub(crate) const BUILT_IN_API_SERVICES: [&str; 21] = [
@@ -70,8 +80,10 @@ pub(crate) const BUILT_IN_API_SERVICES: [&str; 21] = [
     "v2.autoscaling",
 ];
 
-// Field numbers from the `generated.proto` files of k8s.io/api/admissionregistration/v1.
+// Field numbers from the `generated.proto` files of k8s.io/api.
 const NAME: u32 = 1;
+const QUOTA_LIMITS: u32 = 1;
+const MAP_KEY: u32 = 1;
 const WEBHOOKS: u32 = 2;
 const WEBHOOK_RULES: u32 = 3;
 const VALIDATING_WEBHOOK_CONDITIONS: u32 = 11;
@@ -86,11 +98,11 @@ const RULE_GROUPS: u32 = 1;
 const RULE_RESOURCES: u32 = 3;
 const CONDITION_EXPRESSION: u32 = 2;
 
-/// Exempts the control plane from the webhooks and policies that match its writes, and takes the built-in APIs back
-/// from APIServices that send them elsewhere. It is idempotent, and an API server may be running.
+/// Exempts the control plane from the webhooks, policies and quotas that match its writes, and takes the built-in APIs
+/// back from APIServices that send them elsewhere. It is idempotent, and an API server may be running.
 ///
-/// Returns the policies that can still block a start. They have parameters, and if those are missing, a policy rejects
-/// a request before it evaluates its match conditions.
+/// Returns descriptions of the objects that can still block a start: quotas, which a running controller manager puts
+/// back into effect, and policies with parameters. If those are missing, a policy ignores its match conditions.
 ///
 /// A failure is only logged. The tenant can cause one, for example with a full store, and most starts need no edit.
 pub(crate) async fn remove(keys: &KeySpace) -> Vec<String> {
@@ -108,7 +120,7 @@ pub(crate) async fn remove(keys: &KeySpace) -> Vec<String> {
 
 /// Does the work of [`remove`]. A kind that fails does not hold up the others.
 async fn edit_all_kinds(keys: &KeySpace) -> Result<Vec<String>, AgentError> {
-    let (validating, mutating, api_services, validating_policies, mutating_policies) = tokio::join!(
+    let (validating, mutating, api_services, validating_policies, mutating_policies, quotas) = tokio::join!(
         keys.edit_all("/registry/validatingwebhookconfigurations", |stored| {
             exempt_from_webhooks(stored, VALIDATING_WEBHOOK_CONDITIONS)
         }),
@@ -122,15 +134,58 @@ async fn edit_all_kinds(keys: &KeySpace) -> Result<Vec<String>, AgentError> {
             "ValidatingAdmissionPolicy"
         ),
         exempt_from_policies(keys, "/registry/mutatingadmissionpolicies", "MutatingAdmissionPolicy"),
+        suspend_quotas(keys),
     );
 
     validating.and(mutating).and(api_services)?;
-    Ok([validating_policies?, mutating_policies?].concat())
+    Ok([validating_policies?, mutating_policies?, quotas?].concat())
 }
 
-/// Describes the `policies` that [`remove`] has returned, for a start that does not finish.
-pub(crate) fn describe(policies: &[String]) -> String {
-    format!("check that the parameters of {} exist", policies.join(" and "))
+/// Returns the remedy for a start that does not finish, given the `blockers` that [`remove`] has returned.
+pub(crate) fn describe(blockers: &[String]) -> String {
+    format!("check {}", blockers.join(" and "))
+}
+
+/// Returns the name of an object, for a message.
+fn name_of(object: &RawMessage<'_>) -> Option<String> {
+    let text = String::from_utf8_lossy(object.child(METADATA)?.get(NAME)?);
+    Some(printable_prefix(&text, MAX_IDENTIFIER_CHARS))
+}
+
+/// Suspends the limits on the objects that a start creates, and returns the quotas that have such limits.
+///
+/// Admission enforces the limits in the status. The controller manager copies them from the spec again when it starts.
+async fn suspend_quotas(keys: &KeySpace) -> Result<Vec<String>, AgentError> {
+    let mut quotas = Vec::new();
+    for namespace in WRITTEN_NAMESPACES {
+        let edit = |stored: &[u8]| {
+            edit_object(stored, |quota| {
+                if quota.child(SPEC)?.all(QUOTA_LIMITS).any(limits_a_start) && quotas.len() < MAX_NAMED {
+                    quotas.push(format!("ResourceQuota {namespace}/{}", name_of(&quota)?));
+                }
+                Some(quota.with(&[(STATUS, &without_limits_on_a_start(&quota.child(STATUS)?)?)]))
+            })
+        };
+        keys.edit_all(&format!("/registry/resourcequotas/{namespace}"), edit)
+            .await?;
+    }
+    Ok(quotas)
+}
+
+/// Returns true if an encoded entry of a quota's limits is one of [`WRITTEN_COUNTS`].
+fn limits_a_start(entry: &[u8]) -> bool {
+    let key = RawMessage::parse(entry).and_then(|entry| entry.get(MAP_KEY));
+    WRITTEN_COUNTS.iter().any(|count| key == Some(count.as_bytes()))
+}
+
+/// Returns the `status` of a quota without those entries, or `None` if it has none.
+fn without_limits_on_a_start(status: &RawMessage<'_>) -> Option<Vec<u8>> {
+    if !status.all(QUOTA_LIMITS).any(limits_a_start) {
+        return None;
+    }
+    let kept = status.all(QUOTA_LIMITS).filter(|entry| !limits_a_start(entry));
+    let kept = Vec::from_iter(kept.map(|entry| (QUOTA_LIMITS, entry)));
+    Some([status.without(&[QUOTA_LIMITS]), encode(&kept)].concat())
 }
 
 async fn exempt_from_policies(keys: &KeySpace, directory: &str, kind: &str) -> Result<Vec<String>, AgentError> {
@@ -138,9 +193,8 @@ async fn exempt_from_policies(keys: &KeySpace, directory: &str, kind: &str) -> R
     let edit = |stored: &[u8]| {
         edit_object(stored, |policy| {
             let spec = policy.child(SPEC).filter(policy_matches_a_start)?;
-            if spec.get(POLICY_PARAM_KIND).is_some() && with_parameters.len() < MAX_NAMED_POLICIES {
-                let name = String::from_utf8_lossy(policy.child(METADATA)?.get(NAME)?);
-                with_parameters.push(format!("{kind} {}", printable_prefix(&name, MAX_IDENTIFIER_CHARS)));
+            if spec.get(POLICY_PARAM_KIND).is_some() && with_parameters.len() < MAX_NAMED {
+                with_parameters.push(format!("the parameters of {kind} {}", name_of(&policy)?));
             }
             Some(policy.with(&[(SPEC, &with_exemption(&spec, POLICY_CONDITIONS)?)]))
         })
@@ -283,6 +337,20 @@ mod tests {
         assert_eq!(exempt(&exempted), None);
         assert_eq!(exempt(&for_all(&condition(EXEMPTION_NAME, "true"))), Some(exempted));
         assert_eq!(exempt(&stored(&[(WEBHOOKS, &for_pods)])), None);
+    }
+
+    #[test]
+    fn quota_keeps_its_other_limits() {
+        let status = |keys: &[&str]| {
+            let entries = Vec::from_iter(keys.iter().map(|key| encode(&[(MAP_KEY, key.as_bytes())])));
+            encode(&Vec::from_iter(
+                entries.iter().map(|entry| (QUOTA_LIMITS, entry.as_slice())),
+            ))
+        };
+        let suspend = |status: &[u8]| without_limits_on_a_start(&RawMessage::parse(status).unwrap());
+
+        assert_eq!(suspend(&status(&["pods", "services"])), Some(status(&["pods"])));
+        assert_eq!(suspend(&status(&["pods"])), None);
     }
 
     #[test]

@@ -102,7 +102,7 @@ impl ApiTasks {
     }
 
     /// Removes the tenant's objects from the path of the API server whenever that does not serve. Publishes the
-    /// policies that may still be in its way to `blockers`.
+    /// objects that may still be in its way to `blockers`.
     fn unblock_starts(&self, host: &Host, intent: &TenantIntent, blockers: watch::Sender<Vec<String>>) {
         let keys = KeySpace {
             tenant: intent.tenant.clone(),

@@ -97,7 +97,7 @@ pub struct Probe {
     pub nodes: watch::Receiver<simulated_nodes::DesiredNodes>,
     /// A follower writes nothing.
     pub leadership: Leadership,
-    /// The tenant's admission policies that may reject the writes of a starting API server.
+    /// The tenant's policies and quotas that may reject the writes of a starting API server.
     pub blockers: watch::Receiver<Vec<String>>,
 }
 

@@ -3,8 +3,8 @@
 
 use crate::nodes::apply;
 use crate::tenants::damage::{
-    self, API_SERVICE, DEFAULT_ACCOUNT, FLOW_SCHEMA, POLICY, POLICY_WITHOUT_PARAMETERS, RBAC, RBAC_OF_CONTROLLERS,
-    SIMULATED_NODE, Victim, WEBHOOK,
+    self, API_SERVICE, DEFAULT_ACCOUNT, FLOW_SCHEMA, GUARD_OF_API_SERVICES, POLICY, POLICY_WITHOUT_PARAMETERS, QUOTA,
+    RBAC, RBAC_OF_CONTROLLERS, REDIRECTED_RBAC, SIMULATED_NODE, Victim, WEBHOOK,
 };
 use crate::tenants::{control_plane, obstacle, uid, wait_for_obstacle};
 use anyhow::{Context as _, Result, ensure};
@@ -97,6 +97,31 @@ fn owner_gets_in_while_a_policy_without_its_parameters_blocks_the_start() -> Res
     wait_for_obstacle(&installation, victim.name, victim.culprit)?;
 
     victim.remove_obstacles(&installation)?;
+    installation.finish()
+}
+
+#[test]
+fn start_succeeds_despite_a_quota_and_a_redirected_api() -> Result<()> {
+    let victim = Victim {
+        name: "quota",
+        damage: &[GUARD_OF_API_SERVICES, QUOTA, REDIRECTED_RBAC],
+        culprit: "ResourceQuota kube-system/none",
+    };
+    let installation = Installation::up_with_regions(&["eu"])?;
+    victim.create(&installation, "--simulated-nodes 0")?;
+    victim.inflict(&installation)?;
+
+    installation.hanse("sleep quota")?;
+    installation.hanse("wake quota")?;
+
+    let role = "-n kube-system get role system:controller:cloud-provider";
+    eventually("the default role", || victim.kubectl(&installation, role))?;
+    wait_for_text("roles", || {
+        victim.kubectl(
+            &installation,
+            "-n kube-system get quota none -o=jsonpath={.status.hard}",
+        )
+    })?;
     installation.finish()
 }
 

@@ -9,7 +9,7 @@ use crate::store::start_blockers;
 pub(crate) struct Starts {
     /// The pods that were starting at the last call.
     known: Vec<Instance>,
-    /// The tenant's admission policies that may still block a start.
+    /// The tenant's policies and quotas that may still block a start.
     pub(crate) blockers: Vec<String>,
 }
 

@@ -113,6 +113,38 @@ pub const RBAC_OF_CONTROLLERS: Damage = Damage::Commands(&[
     r#"patch clusterrolebinding system:kube-controller-manager system:kube-scheduler -p {"subjects":null}"#,
 ]);
 
+/// The API server cannot create this default role again.
+pub const QUOTA: Damage = Damage::Commands(&[
+    "-n kube-system create quota none --hard=count/roles.rbac.authorization.k8s.io=0",
+    "-n kube-system wait quota none --for=jsonpath={.status.used}",
+    "-n kube-system delete role system:controller:cloud-provider",
+]);
+
+/// Without the label, Kubernetes does not repair it. [`GUARD_OF_API_SERVICES`] keeps the agent from doing so.
+pub const REDIRECTED_RBAC: Damage = Damage::Commands(&[
+    "label apiservice v1.rbac.authorization.k8s.io kube-aggregator.kubernetes.io/automanaged-",
+    r#"patch apiservice v1.rbac.authorization.k8s.io --type=merge
+       -p {"spec":{"insecureSkipTLSVerify":true,"service":{"namespace":"default","name":"missing"}}}"#,
+]);
+
+/// A policy that lets nobody take an API back from a Service.
+pub const GUARD_OF_API_SERVICES: Damage = Damage::Objects(
+    "
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: remote}
+spec:
+  matchConstraints:
+    resourceRules: [{apiGroups: ['*'], apiVersions: ['*'], operations: [UPDATE], resources: [apiservices]}]
+  validations: [{expression: 'has(object.spec.service) || !has(oldObject.spec.service)'}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: remote}
+spec: {policyName: remote, validationActions: [Deny]}
+",
+);
+
 /// A vCluster does not start without it.
 pub const DEFAULT_ACCOUNT: Damage = Damage::Commands(&["delete serviceaccount default"]);
 

@@ -150,12 +150,12 @@ impl Worker<'_> {
         (self.failed_start(&problem, &remedy), true)
     }
 
-    /// Describes a start that has failed, with the tenant's policies that may be the cause.
+    /// Describes a start that has failed, with the tenant's objects that may be the cause.
     fn failed_start(&self, problem: &str, remedy: &str) -> String {
         if self.starts.blockers.is_empty() {
             return with_remedy(problem, remedy);
         }
-        let policies = start_blockers::describe(&self.starts.blockers);
-        with_remedy(problem, &format!("{remedy}, and {policies}"))
+        let advice = start_blockers::describe(&self.starts.blockers);
+        with_remedy(problem, &format!("{remedy}, and {advice}"))
     }
 }
