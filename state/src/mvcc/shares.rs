@@ -6,12 +6,13 @@
 const OBJECTS: &[u8] = b"/registry/";
 const EVENTS: &[u8] = b"events/";
 /// Objects that are created or grow when a control plane starts or is upgraded, when a node joins, when the agent
-/// restores the access of administrators, or when a namespace is deleted.
-const SYSTEM_OBJECTS: [&[u8]; 21] = [
+/// restores the access of administrators or updates its records, or when a namespace is deleted.
+const SYSTEM_OBJECTS: [&[u8]; 26] = [
     b"apiregistration.k8s.io/",
     b"certificatesigningrequests/",
     b"clusterrolebindings/",
     b"clusterroles/",
+    b"configmaps/kube-system/hanse-",
     b"csinodes/",
     b"flowschemas/",
     b"ipaddresses/",
@@ -19,6 +20,8 @@ const SYSTEM_OBJECTS: [&[u8]; 21] = [
     b"leases/kube-system/",
     b"masterleases/",
     b"minions/",
+    b"mutatingadmissionpolicies/",
+    b"mutatingwebhookconfigurations/",
     b"namespaces/",
     b"priorityclasses/",
     b"prioritylevelconfigurations/",
@@ -29,6 +32,8 @@ const SYSTEM_OBJECTS: [&[u8]; 21] = [
     b"roles/kube-system/",
     b"secrets/kube-system/bootstrap-token-",
     b"serviceaccounts/kube-system/",
+    b"validatingadmissionpolicies/",
+    b"validatingwebhookconfigurations/",
 ];
 /// Prefixes of the keys that Hanse keeps in a key space, and the key that kube-apiserver writes before it compacts.
 const SYSTEM_KEYS: [&[u8]; 3] = [b"hanse/", b"!hanse/", b"compact_rev_key"];
