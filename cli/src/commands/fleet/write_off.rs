@@ -54,7 +54,8 @@ async fn losses(management: &ManagementClient, region: &str) -> Result<Vec<Strin
         {
             let target = &migration.target;
             losses.push(format!(
-                "the move of {name} to store group {target}, with any writes that {target} has accepted"
+                "the move of {name} to store group {target}, with any writes that {target} has accepted; if its \
+                 previous group has already erased the data, it stays in {target} and needs a restore"
             ));
         }
     }
