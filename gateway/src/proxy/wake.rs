@@ -93,6 +93,21 @@ fn reject_passive(state: &GatewayState, tenant: &TrackedTenant, what: &str) -> B
     reject(state, tenant, "no-activity", &message)
 }
 
+/// Returns 503 if the tenant cluster waits for a restore. It has `Retry-After`, because the status is also set while
+/// the restore runs, and for a few seconds afterwards.
+fn require_data(tenant: &TrackedTenant) -> ApiResult<()> {
+    if !tenant.state().waits_for_restore {
+        return Ok(());
+    }
+
+    let name = &tenant.key.name;
+    let message =
+        format!("tenant cluster {name:?} waits for a restore by an administrator, because its data is missing");
+    Err(Box::new(
+        Status::new(Reason::ServiceUnavailable, message).retry_after(1),
+    ))
+}
+
 /// Checks a request of a user. Returns how it is tracked, and a hold unless it can be forwarded at once.
 pub(super) async fn check(
     state: &GatewayState,
@@ -119,6 +134,8 @@ pub(super) async fn check(
         let message = format!("tenant cluster {name:?} is asleep, so it has no processes and no logs: {message}");
         return Err(Box::new(Status::new(Reason::Conflict, message)));
     }
+    require_data(&tenant)?;
+
     let request = attributes(&identity.principal, info, headers);
     let mut tracked = track(Arc::clone(&tenant), &request, &identity.key, headers);
     tracked.activity.take_if(|_| identity.ignores_activity);
@@ -160,6 +177,8 @@ pub(super) async fn check_token(
     headers: &HeaderMap,
 ) -> ApiResult<(TrackedRequest, Option<Hold>)> {
     let tenant = state.sleep.tenant_on(InstanceKind::Tenant, project, name, host).await?;
+    require_data(&tenant)?;
+
     let request = attributes(principal, info, headers);
     if tenant.state().is_asleep() {
         let status = reject_passive(state, &tenant, "service account tokens never wake it");

@@ -41,6 +41,8 @@ pub(crate) struct SleepState {
     host: String,
     /// True if its host has changed, and its API server is not online on the new one yet.
     pub(crate) is_moving: bool,
+    /// True if its API server is offline, because its data is missing until an administrator restores it.
+    pub(crate) waits_for_restore: bool,
     /// What users who look at its workloads must know about its nodes.
     pub(crate) nodes_warning: Option<&'static str>,
     pub(crate) filter: ActivityFilter,
@@ -76,6 +78,7 @@ impl SleepState {
             is_stuck: vci.status.phase == Phase::Failed || vci.status.reason == "AgentOffline",
             host: vci.status.placement.cluster.clone(),
             is_moving: is_moving(&vci),
+            waits_for_restore: !vci.status.online && !vci.status.store.restore_command.is_empty(),
             nodes_warning: vci.status.nodes.and_then(hanse_api::tenants::NodeKind::warning),
             filter: ActivityFilter::new(annotations),
             watchers_ignored_until: sleep::watchers_ignored_until(&vci),

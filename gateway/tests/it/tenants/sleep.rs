@@ -317,6 +317,22 @@ async fn wait_is_bounded() {
 }
 
 #[tokio::test]
+async fn request_is_told_that_the_tenant_cluster_waits_for_a_restore() {
+    let servers = Servers::start(|_| {}).await;
+    let lose_data = |status: &mut Value| {
+        status["online"] = false.into();
+        status["store"]["restoreCommand"] = "hanse backup restore FILE".into();
+    };
+    servers.edit_status(lose_data).await;
+
+    let client = &servers.clients[0];
+    let is_rejected = async || get(client, PODS, "kubectl").await.code == 503;
+    eventually("the server to know of the loss", is_rejected).await.unwrap();
+    let response = get(client, PODS, "kubectl").await;
+    assert_rejected(&response, 503, "waits for a restore by an administrator");
+}
+
+#[tokio::test]
 async fn held_requests_count_against_the_streams_of_their_user() {
     let servers = Servers::start(|_| {}).await;
     let (fixture, admin) = (&servers.fixture, &servers.clients[0]);
