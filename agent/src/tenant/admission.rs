@@ -150,7 +150,7 @@ impl Webhooks {
     pub(super) fn blame(&self, error: &RepairError) -> Option<String> {
         let RepairError { object, reason, .. } = error;
         match self.quoted(reason, "webhook ") {
-            Some(culprit) => Some(format!("{culprit} blocks the repair of {object}: {reason}")),
+            Some(culprit) => Some(format!("{culprit} blocks the repair of {object}: {}", cause(reason))),
             // The API server names a policy or a quota itself.
             None => error.is_refusal.then(|| error.to_string()),
         }
@@ -191,8 +191,18 @@ impl Webhooks {
             return None;
         };
         let culprit = self.quoted(&message, "failed calling webhook ")?;
-        Some(format!("{culprit} blocks new pods in namespace {namespace}: {message}"))
+        let cause = cause(&message);
+        Some(format!("{culprit} blocks new pods in namespace {namespace}: {cause}"))
     }
+}
+
+/// Returns the response of the egress proxy if an error of the API server quotes one, or else the whole error. The
+/// text before that response has a path on the host, and would leave no room for it in the agent's report.
+fn cause(message: &str) -> &str {
+    let Some((call, proxy_error)) = message.split_once(": proxy error from ") else {
+        return message;
+    };
+    proxy_error.split_once(": ").map_or(call, |(_, response)| response)
 }
 
 /// Returns a pod that meets every Pod Security Standard, and so reaches the validating webhooks.
@@ -241,6 +251,23 @@ mod tests {
             };
             let expected = expected.map(|start| format!("{start}: {reason}"));
             assert_eq!(webhooks.blame(&error), expected);
+        }
+    }
+
+    #[test]
+    fn error_of_the_egress_proxy_is_reduced_to_its_response() {
+        let call = "failed calling webhook \"a.example.com\": Post \"https://[::1]:1/x\"";
+        let denial = "403 egress denied: ask the operator";
+
+        for (rest, expected) in [
+            (
+                format!(": proxy error from /run/egress while dialing [::1]:1, code 403: {denial}"),
+                denial,
+            ),
+            (": proxy error from /run/egr".to_owned(), call),
+            (String::new(), call),
+        ] {
+            assert_eq!(cause(&format!("{call}{rest}")), expected);
         }
     }
 
