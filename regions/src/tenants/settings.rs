@@ -105,7 +105,8 @@ fn unblocked(report: &TenantReport) -> Option<Condition> {
         return None;
     }
     let message = format!(
-        "{}; correct or delete that object with kubectl, as an administrator of the tenant cluster",
+        "{}; as an administrator of the tenant cluster, use kubectl to correct or delete the webhook configuration, \
+         admission policy or quota that causes this",
         report.obstacle
     );
     Some(Condition::no(UNBLOCKED, "BlockedByObject", message))
