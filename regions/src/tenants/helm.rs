@@ -17,10 +17,8 @@ use hanse_api::tenants::virtual_cluster_instance::{custom_roles, template_name};
 use hanse_controller::ObjectRef;
 
 use super::conditions::{CONFIGURATION_APPLIED, SYNCED};
-use super::upgrades::{APPLIED, PENDING, UPGRADING, desired_version};
+use super::upgrades::{APPLIED, PENDING, UPGRADING, desired_version, how_to_change};
 use crate::cache::ManagementCache;
-
-const REMEDY: &str = "correct the chart version or the values, for example with `hanse upgrade`";
 
 /// Returns true if the agent of `cluster` has the `helm` runtime.
 pub(crate) fn is_helm_host(cache: &ManagementCache, cluster: &str) -> bool {
@@ -212,6 +210,7 @@ pub(crate) fn observe(
     let desired = requested(cache, key, tenant, store);
     let kubernetes = desired_version(cache, key, tenant, store).version;
     super::upgrades::set_target_version(&mut tenant.status, kubernetes);
+    let how = how_to_change(tenant);
     let status = tenant.status.helm.as_mut()?;
     status.target_chart_version.clear();
     if let Ok(desired) = &desired {
@@ -224,11 +223,11 @@ pub(crate) fn observe(
     }
     match desired {
         Err((reason, message)) => Some(Condition::no(CONFIGURATION_APPLIED, reason, message)),
-        Ok(desired) => condition(status, &desired, report),
+        Ok(desired) => condition(status, &desired, report, how),
     }
 }
 
-fn condition(status: &HelmStatus, desired: &HelmConfig, report: Option<&TenantReport>) -> Option<Condition> {
+fn condition(status: &HelmStatus, desired: &HelmConfig, report: Option<&TenantReport>, how: &str) -> Option<Condition> {
     let no = |reason, message: String| Some(Condition::no(CONFIGURATION_APPLIED, reason, message));
     let (running, target) = (&status.chart_version, &desired.chart.version);
     let is_applied = status.applied.as_ref().map(|applied| applied == desired);
@@ -240,7 +239,9 @@ fn condition(status: &HelmStatus, desired: &HelmConfig, report: Option<&TenantRe
         (Some(false), Some(error), Some(_)) => no(UPGRADING, format!("rolling back to chart {running}: {error}")),
         (Some(false), Some(error), None) => no(
             "RolledBack",
-            format!("{error}; chart {running} keeps the previous values; {REMEDY}"),
+            format!(
+                "{error}; chart {running} keeps the previous values; correct the chart version or the values {how}"
+            ),
         ),
         (_, Some(error), _) => no("StartFailed", format!("the control plane does not start: {error}")),
         (None, ..) => None,

@@ -14,6 +14,7 @@ use hanse_api::fleet::{ClusterStatus, TenantStore};
 use hanse_api::nodes::drift::check_skew;
 use hanse_api::tenants::kubernetes_version::{self as rules, Selector, Version};
 use hanse_api::tenants::version_catalog::{Download, DownloadState};
+use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance, issuer};
 use hanse_api::{Condition, Conditions};
 use hanse_controller::{ObjectRef, SharedCache};
@@ -29,7 +30,15 @@ pub const PENDING: &str = "Pending";
 /// Reason of that condition once the configuration is in effect.
 pub const APPLIED: &str = "Applied";
 
-const REMEDY: &str = "correct the version or the configuration, for example with `hanse upgrade`";
+/// Returns the end of a remedy, which says how a user changes the settings of `tenant`.
+pub(super) fn how_to_change(tenant: &VirtualClusterInstance) -> &'static str {
+    match template_name(tenant) {
+        Some(_) => {
+            "in its template and run `hanse update NAME --sync`, or request another version with `hanse upgrade`"
+        }
+        None => "with `hanse upgrade`",
+    }
+}
 
 /// The version for a tenant's intent.
 pub(crate) struct DesiredVersion {
@@ -139,8 +148,9 @@ pub(crate) fn observe(
         control_plane: cache.config(object_ref).control_plane_of(tenant),
         ..TenantIntent::default()
     };
+    let how = how_to_change(tenant);
     let status = &mut tenant.status;
-    let condition = condition(status, &desired, report);
+    let condition = condition(status, &desired, report, how);
     if condition.as_ref().is_some_and(Condition::is_true) {
         status.control_plane.clone_from(&desired.control_plane);
     }
@@ -196,15 +206,22 @@ pub(crate) fn set_target_version(status: &mut VciStatus, desired: String) {
     status.target_kubernetes_version = if is_other { desired } else { String::new() };
 }
 
-fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantReport>) -> Option<Condition> {
+/// Returns the `ConfigurationApplied` condition. `how` is from [`how_to_change`].
+fn condition(
+    status: &VciStatus,
+    desired: &TenantIntent,
+    report: Option<&TenantReport>,
+    how: &str,
+) -> Option<Condition> {
     let no = |reason, message: String| Some(Condition::no(CONFIGURATION_APPLIED, reason, message));
     let running = &status.kubernetes_version;
     let applied = || {
         let message = format!("Kubernetes {running} with the requested configuration");
         Some(Condition::yes(CONFIGURATION_APPLIED, APPLIED, message))
     };
+    let correction = format!("correct the version or the configuration {how}");
     let rolled_back = |error: &str| {
-        let message = format!("{error}; Kubernetes {running} keeps the previous configuration; {REMEDY}");
+        let message = format!("{error}; Kubernetes {running} keeps the previous configuration; {correction}");
         no("RolledBack", message)
     };
     let digest = desired.config_digest();
@@ -216,7 +233,7 @@ fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantR
                 // The agent or the previous configuration is restarting.
                 return rolled_back(&failed.error);
             }
-            let remedy = "if its version or configuration is the cause, change that with `hanse upgrade`";
+            let remedy = format!("if its version or configuration is the cause, change that {how}");
             let message = format!("the control plane does not start: {}; {remedy}", failed.error);
             return no("StartFailed", message);
         }
@@ -235,13 +252,13 @@ fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantR
     if let Some(failed) = failed {
         let error = &failed.error;
         if is_serving {
-            let remedy = "if its version or arguments are the cause, change them with `hanse upgrade`";
+            let remedy = format!("if its version or arguments are the cause, change them {how}");
             let message = format!("the API server has the requested configuration, but {error}; {remedy}");
             return no(COMPONENT_FAILED, message);
         }
         if report.crashing {
             let problem = "a part of its control plane keeps exiting, and the latest change was rolled back";
-            return no(COMPONENT_FAILED, format!("{problem}: {error}; {REMEDY}"));
+            return no(COMPONENT_FAILED, format!("{problem}: {error}; {correction}"));
         }
         return rolled_back(error);
     }
