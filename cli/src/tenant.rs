@@ -8,6 +8,7 @@ use crate::output::progress::Step;
 use crate::suggest::name_list;
 use crate::wait::{Progress, Wait};
 use hanse_api::access::Project;
+use hanse_api::fleet::store_group::restore_notice;
 use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::name::{check_label, project_namespace};
 use hanse_api::tenants::version_catalog::VERSION_SUPPORTED;
@@ -19,6 +20,16 @@ use serde::de::DeserializeOwned;
 use std::time::Duration;
 
 const OBJECTS_SYNCED: &str = "ObjectsSynced";
+
+/// What a wait does if the tenant cluster needs a restore from a backup.
+#[derive(Clone, Copy)]
+pub(crate) enum MissingData {
+    /// Keeps waiting, because the status is still set for a few seconds after a restore.
+    Wait,
+    /// Fails at once.
+    #[cfg(feature = "server")]
+    Fail,
+}
 
 /// Returns the phase that is shown to users.
 pub(crate) fn phase(vci: &VirtualClusterInstance) -> &str {
@@ -253,6 +264,16 @@ impl<'a> Instance<'a> {
 
     /// Waits until the tenant's API server is ready through the gateway, and shows progress in `step`.
     pub(crate) async fn wait_ready(self, step: &mut Step, timeout: Duration) -> Result<()> {
+        self.wait_ready_with(step, timeout, MissingData::Wait).await
+    }
+
+    /// Like [`Self::wait_ready`], with a choice for a tenant cluster that waits for a restore.
+    pub(crate) async fn wait_ready_with(
+        self,
+        step: &mut Step,
+        timeout: Duration,
+        missing_data: MissingData,
+    ) -> Result<()> {
         let (project, name, get) = (self.project, self.name, self.get_command());
         let target = ContextTarget::Tenant {
             project: project.to_owned(),
@@ -269,6 +290,7 @@ impl<'a> Instance<'a> {
         self.wait_for(wait, async |vci| {
             require_not_terminating(vci)?;
             let status = waiting_for(vci);
+            let restore_command = &vci.status.store.restore_command;
             match vci.status.phase {
                 Phase::Failed => failure(
                     ErrorClass::Failed,
@@ -282,6 +304,14 @@ impl<'a> Instance<'a> {
                 _ if vci.status.is_asleep() => {
                     let hint = format!("wake it with `hanse wake {name} --project {project}`");
                     failure(ErrorClass::Conflict, "is asleep", &hint)
+                }
+                _ if !restore_command.is_empty() => {
+                    let notice = restore_notice(restore_command);
+                    match missing_data {
+                        MissingData::Wait => Ok(Progress::Waiting(format!("it {notice}"))),
+                        #[cfg(feature = "server")]
+                        MissingData::Fail => Err(Error::failed(format!("tenant cluster {name} {notice}"))),
+                    }
                 }
                 _ if vci.status.conditions.iter().any(is_revoked) => {
                     let hint = "see `hanse agent list`; it is placed automatically once an agent is available";

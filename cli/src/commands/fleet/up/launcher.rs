@@ -11,7 +11,7 @@ use crate::commands::tenants::create::{NewTenant, create_instance};
 use crate::objects;
 use crate::output::progress::Step;
 use crate::suggest::name_list;
-use crate::tenant::{self, Instance};
+use crate::tenant::{self, Instance, MissingData};
 use crate::wait::{Progress, Wait};
 use hanse_api::access::Project;
 use hanse_api::fleet::{Cluster, HostChangeReason, MemberRole, Server, StoreGroup};
@@ -372,7 +372,7 @@ impl<'a> Launcher<'a> {
             let (project, name) = (objects::project(&vci.metadata), vci.name());
             let mut step = self.step(&format!("tenant {name}"));
             match Instance::tenant(&self.management, project, name)
-                .wait_ready(&mut step, TENANT_RESTART_TIMEOUT)
+                .wait_ready_with(&mut step, TENANT_RESTART_TIMEOUT, MissingData::Fail)
                 .await
             {
                 Ok(()) => {
