@@ -9,6 +9,7 @@ use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
 use clap::{ArgGroup, Args};
 use hanse_api::Conditions as _;
+use hanse_api::fleet::store_status::ABORTED;
 use hanse_api::fleet::{MigrationPhase, MoveRequest, StoreStatus};
 use hanse_api::kinds::CLUSTERS;
 use hanse_api::quantity::format_bytes;
@@ -215,7 +216,7 @@ async fn move_store(
     let MoveRequest { from, .. } = management.call(path, &request).await?;
     let (wanted, [planned, started, done]) = match &args.store_group {
         Some(to) => (to, ["would move to", "is moving to", "moved to"]),
-        None => (&from, ["would stay in", "is returning to", "stays in"]),
+        None => (&from, ["would stay in", "is requested to stay in", "stays in"]),
     };
     if !args.abort && (args.dry_run || args.no_wait) {
         // Project members may not read store groups, so the target's region is known only after the move.
@@ -255,6 +256,11 @@ async fn move_store(
 /// Describes the running move to another store group.
 pub(super) fn describe_migration(store: &StoreStatus) -> Option<String> {
     let migration = store.migration.as_ref()?;
+    if migration.phase == MigrationPhase::Aborting && store.error == ABORTED {
+        // The new group may have taken over already, and then the move finishes.
+        return Some(format!("to {}, abort requested", migration.target));
+    }
+
     let [copied, total] = [migration.copied_bytes, migration.total_bytes].map(format_bytes);
     let state = match migration.phase {
         MigrationPhase::Pending => "waiting to start".to_owned(),
@@ -292,6 +298,11 @@ mod tests {
         let check = |store| store_progress(&serde_json::from_value(store).unwrap(), "us");
         let aborting = json!({"group": "us", "migration": {"target": "eu", "phase": "Aborting"}});
         assert_eq!(check(aborting).unwrap(), Progress::Waiting("to eu, aborting".into()));
+        let requested = json!({"group": "us", "migration": {"target": "eu", "phase": "Aborting"}, "error": ABORTED});
+        assert_eq!(
+            check(requested).unwrap(),
+            Progress::Waiting("to eu, abort requested".into())
+        );
         assert_eq!(
             check(json!({"group": "us", "region": "west", "error": "aborted"})).unwrap(),
             Progress::Done("west".to_owned())
