@@ -367,7 +367,8 @@ pub(crate) fn print_summary(
         return Ok(());
     }
     let mut table = Table::new(&["TENANT", "KEY SPACE", "KEYS", "LEASES", "BYTES", "HASH"]);
-    for space in &summary.spaces {
+    // A dropped key space is only the record that fences late writes to a purged tenant or a finished restore.
+    for space in summary.spaces.iter().filter(|space| !space.dropped) {
         table.row(vec![
             tenant_of(space, tenants).unwrap_or_default().to_owned(),
             name(space).to_owned(),

@@ -206,9 +206,11 @@ fn check_contains_tenant(args: &RestoreArgs, summary: &Summary, name: &str, id: 
         Some(_) => Ok(()),
         None => {
             let message = format!("{file} does not contain the key space of tenant cluster {project}/{name} ({id})");
-            let available: Vec<&str> = summary.spaces.iter().map(|space| space.space.tenant()).collect();
-            let available: Vec<&str> = available
-                .into_iter()
+            let available: Vec<&str> = summary
+                .spaces
+                .iter()
+                .filter(|space| !space.dropped)
+                .map(|space| space.space.tenant())
                 .filter(|id| !id.is_empty())
                 .take(MAX_LISTED_KEY_SPACES)
                 .collect();
