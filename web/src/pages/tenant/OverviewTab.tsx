@@ -51,6 +51,7 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
   const postponed = findCondition(tenant, 'AutoSleepBlocked');
   const deletion = findCondition(tenant, 'AutoDeletionScheduled');
   const pressure = findCondition(tenant, 'StorePressure');
+  const unblocked = findCondition(tenant, 'Unblocked');
   // Four conditions of a sleeping tenant cluster repeat what the notice says.
   const conditions = tenant.status?.conditions?.map((condition) =>
     condition.reason === 'Sleeping' ? { ...condition, message: undefined } : condition,
@@ -71,6 +72,11 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
       {pressure && (
         <Notice tone={pressure.reason === 'StoreFull' ? 'danger' : 'warning'}>
           {sentence(pressure.message ?? '')}
+        </Notice>
+      )}
+      {unblocked?.status === 'False' && (
+        <Notice tone="warning" title="An object inside this tenant cluster blocks it">
+          {sentence(unblocked.message ?? '')}
         </Notice>
       )}
       {postponed && <Notice title="Automatic sleep is postponed">{sentence(postponed.message ?? '')}</Notice>}
