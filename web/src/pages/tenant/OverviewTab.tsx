@@ -178,6 +178,8 @@ function StateNotice({ tenant }: { tenant: Tenant }) {
         )
       );
     case 'Pending':
+      // The page already has a notice for this, above its tabs.
+      if (tenant.status?.store?.restoreCommand) return null;
       return isUnschedulable(tenant) ? (
         <Notice tone="warning" title="Unschedulable">
           {message}
