@@ -1,4 +1,4 @@
-import { Text } from '@mantine/core';
+import { Stack, Text } from '@mantine/core';
 import { ApiError, type Refusal } from '@/api/client';
 import { ConfirmDialog } from './ConfirmDialog';
 import { openDialog } from './dialogHost';
@@ -26,16 +26,38 @@ export function refusalOf(dryRun: Promise<unknown>): Promise<Refusal | null> {
   );
 }
 
+/** Matches the losses of an upgrade that removes APIs, as `RemovedApis::lines` in the server words them. */
+const REMOVED_API = /^(the API|APIs that) /;
+
+/** Returns the texts of the dialog that confirms a loss. */
+function question({ name, losses }: Refusal) {
+  if (!losses.every((loss) => REMOVED_API.test(loss))) {
+    return {
+      title: `Accept the loss in ${name}?`,
+      body: <LossNotice losses={losses} />,
+      action: 'Accept and continue',
+    };
+  }
+  return {
+    title: `Upgrade ${name} although it removes APIs in use?`,
+    body: (
+      <Stack>
+        <LossNotice losses={losses} title="Clients can no longer use" />
+        <Text inherit>Move those clients to a newer version of the API first, or their requests will fail.</Text>
+      </Stack>
+    ),
+    action: 'Upgrade anyway',
+  };
+}
+
 /** Shows a loss, and fails unless the user accepts it. */
-export function confirmLoss({ name, losses }: Refusal): Promise<void> {
+export function confirmLoss(refusal: Refusal): Promise<void> {
   return new Promise((resolve, reject) => {
     openDialog((close) => (
       <ConfirmDialog
-        title={`Accept the loss in ${name}?`}
-        body={<LossNotice losses={losses} />}
-        action="Accept and continue"
+        {...question(refusal)}
         danger
-        typeToConfirm={name}
+        typeToConfirm={refusal.name}
         run={async () => resolve()}
         close={() => {
           close();
