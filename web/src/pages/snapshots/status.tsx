@@ -57,7 +57,7 @@ export function RestoreNotice({ tenant, snapshots }: NoticeProps) {
   );
 }
 
-/** Why the schedule or the newest snapshot has failed, if either has. */
+/** Why the schedule or the newest snapshot has failed, or else why a snapshot is unreadable. */
 export function FailureNotice({ tenant, snapshots }: NoticeProps) {
   const schedule = findCondition(tenant, 'ScheduledSnapshots');
   if (schedule?.status === 'False') {
@@ -68,11 +68,21 @@ export function FailureNotice({ tenant, snapshots }: NoticeProps) {
     );
   }
   const created = ({ metadata }: Snapshot) => Date.parse(metadata.creationTimestamp ?? '');
-  const [newest] = snapshots.toSorted((a, b) => created(b) - created(a));
-  if (newest?.status?.phase !== 'Failed') return null;
+  const newestFirst = snapshots.toSorted((a, b) => created(b) - created(a));
+  const [newest] = newestFirst;
+  if (newest?.status?.phase === 'Failed') {
+    return (
+      <Notice tone="danger" title={`Snapshot ${newest.metadata.name} has failed`}>
+        {sentence(newest.status.message ?? '')}
+      </Notice>
+    );
+  }
+
+  const unreadable = newestFirst.find(({ status }) => status?.phase === 'Unreadable');
+  if (!unreadable) return null;
   return (
-    <Notice tone="danger" title={`Snapshot ${newest.metadata.name} has failed`}>
-      {sentence(newest.status.message ?? '')}
+    <Notice tone="warning" title={`Snapshot ${unreadable.metadata.name} is unreadable`}>
+      {sentence(unreadable.status?.message ?? '')}
     </Notice>
   );
 }
