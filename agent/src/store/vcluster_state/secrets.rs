@@ -53,14 +53,19 @@ pub(super) fn pki_files(
 /// keys for all of them, which takes seconds.
 fn issue_all(pki: &TenantPki, namespace: &str, release: &str, now: Timestamp) -> Result<Files, PkiError> {
     let ca = Ca::load(&pki.ca.cert, &pki.ca.key)?;
-    let front_proxy_ca = front_proxy::derive_ca(&pki.ca)?;
-    // It need not move with the tenant.
+    // Neither needs to move with the tenant. The API server publishes its front-proxy CA when it starts.
+    let front_proxy_ca = Ca::generate("vcluster-front-proxy-ca", CERTIFICATE_DAYS, now)?;
     let etcd_ca = Ca::generate("etcd-ca", CERTIFICATE_DAYS, now)?;
     let mut files = Files::new();
     for name in ["ca", "server-ca", "client-ca"] {
         add_pair(&mut files, name, pki.ca.clone());
     }
-    add_pair(&mut files, "front-proxy-ca", front_proxy_ca.key_pair());
+
+    // The agent's own CA is only trusted. vCluster could not renew a certificate with it, because its key is Ed25519.
+    let mut front_proxy_bundle = front_proxy_ca.key_pair();
+    front_proxy_bundle.cert += front_proxy::derive_ca(&pki.ca)?.cert_pem();
+    add_pair(&mut files, "front-proxy-ca", front_proxy_bundle);
+
     add_pair(&mut files, "etcd-ca", etcd_ca.key_pair());
     add_pair(&mut files, "apiserver-kubelet-client", pki.kubelet_client.clone());
     for (name, issuer, spec) in [
