@@ -123,8 +123,7 @@ pub const QUOTA: Damage = Damage::Commands(&[
 /// Without the label, Kubernetes does not repair it. [`GUARD_OF_API_SERVICES`] keeps the agent from doing so.
 pub const REDIRECTED_RBAC: Damage = Damage::Commands(&[
     "label apiservice v1.rbac.authorization.k8s.io kube-aggregator.kubernetes.io/automanaged-",
-    r#"patch apiservice v1.rbac.authorization.k8s.io --type=merge
-       -p {"spec":{"insecureSkipTLSVerify":true,"service":{"namespace":"default","name":"missing"}}}"#,
+    r#"patch apiservice v1.rbac.authorization.k8s.io -p {"spec":{"service":{"namespace":"default","name":"x"}}}"#,
 ]);
 
 /// A policy that lets nobody take an API back from a Service.
