@@ -12,6 +12,7 @@ use hanse_api::fleet::store_group::restore_notice;
 use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::name::{check_label, project_namespace};
 use hanse_api::tenants::version_catalog::VERSION_SUPPORTED;
+use hanse_api::tenants::virtual_cluster_instance::UNBLOCKED;
 use hanse_api::tenants::{InstanceKind, Phase, VirtualClusterInstance};
 use hanse_api::{Condition, ConditionStatus, Conditions as _};
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -67,6 +68,14 @@ pub(crate) fn region(vci: &VirtualClusterInstance) -> &str {
 
 /// Describes what the tenant cluster is waiting for: the first condition that is not true, or else the status message.
 pub(crate) fn waiting_for(vci: &VirtualClusterInstance) -> String {
+    let obstacle = vci
+        .status
+        .conditions
+        .iter()
+        .find(|c| c.kind == UNBLOCKED && !c.is_true());
+    if let Some(obstacle) = obstacle.filter(|_| is_degraded(vci)) {
+        return format!("{}; {}", vci.status.message, obstacle.message);
+    }
     if is_degraded(vci) || phase(vci) == "Terminating" && !vci.status.message.is_empty() {
         return vci.status.message.clone();
     }
@@ -78,7 +87,7 @@ pub(crate) fn waiting_for(vci: &VirtualClusterInstance) -> String {
         "Relocated",
         "ScheduledSnapshots",
         "AddonsReady",
-        "Unblocked",
+        UNBLOCKED,
         "VersionSupported",
     ];
     let is_unmet = |c: &&Condition| !c.is_true() && !never_delaying.contains(&&*c.kind);

@@ -143,7 +143,8 @@ async fn edit_all_kinds(keys: &KeySpace) -> Result<Vec<String>, AgentError> {
 
 /// Returns the remedy for a start that does not finish, given the `blockers` that [`remove`] has returned.
 pub(crate) fn describe(blockers: &[String]) -> String {
-    format!("check {}", blockers.join(" and "))
+    let blockers = blockers.join(" and ");
+    format!("check {blockers}; `hanse tenant unblock` deletes a policy without the API server")
 }
 
 /// Returns the name of an object, for a message.

@@ -60,9 +60,12 @@ fn no_damage_prevents_an_operation_or_locks_out_the_owners() -> Result<()> {
     }
 
     for lines in REPAIRABLE {
-        for line in lines {
-            VICTIMS[0].kubectl(&installation, line)?;
-        }
+        // The agent may repair the object between two of the commands.
+        eventually("the damage", || {
+            let run = |line: &&str| VICTIMS[0].kubectl(&installation, line).map(drop);
+            lines.iter().try_for_each(run)
+        })?;
+
         let damaged_at = Instant::now();
         VICTIMS[0].wait_until_intact(&installation).context(lines[0])?;
         eventually("the node", || VICTIMS[0].kubectl(&installation, "get node sim-1"))?;
@@ -80,9 +83,13 @@ fn no_damage_prevents_an_operation_or_locks_out_the_owners() -> Result<()> {
     installation.finish()
 }
 
+/// Gives ann every verb on a tenant cluster, but only the role `edit` inside it.
+const MAY_ONLY_EDIT: &str =
+    "spec: {access: [{users: [ann], verbs: ['*']}], extraAccessRules: [{users: [ann], clusterRole: edit}]}";
+
 /// No exemption helps against this policy, so the API server exits for as long as it cannot write its default role.
 #[test]
-fn owner_gets_in_while_a_policy_without_its_parameters_blocks_the_start() -> Result<()> {
+fn owner_deletes_a_policy_without_its_parameters_that_blocks_the_start() -> Result<()> {
     let victim = Victim {
         name: "params",
         damage: &[POLICY_WITHOUT_PARAMETERS, RBAC],
@@ -93,10 +100,23 @@ fn owner_gets_in_while_a_policy_without_its_parameters_blocks_the_start() -> Res
 
     victim.inflict(&installation)?;
     installation.hanse("sleep params")?;
-    installation.hanse("wake params")?;
+    installation.hanse("wake params --no-wait")?;
     wait_for_obstacle(&installation, victim.name, victim.culprit)?;
 
-    victim.remove_obstacles(&installation)?;
+    let unblock = "tenant unblock params ValidatingAdmissionPolicy parameters --yes";
+    let ann = installation.add_user("ann", "user")?;
+    installation.management(&["patch", "vci", "params", "--type=merge", "-p", MAY_ONLY_EDIT])?;
+    wait_for_text("cannot manage", || Ok(format!("{:#?}", ann.hanse(unblock))))?;
+    ensure_fails(
+        installation.hanse("tenant unblock params Secret a --yes"),
+        "must be one of",
+    )?;
+
+    installation.hanse(unblock)?;
+    ensure_fails(installation.hanse(unblock), "has no such")?;
+    victim.wait_until_intact(&installation)?;
+    wait_for_output("", || obstacle(&installation, victim.name))?;
+    wait_for_text("/unblock", || installation.hanse("audit export"))?;
     installation.finish()
 }
 

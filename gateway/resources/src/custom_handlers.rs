@@ -15,7 +15,7 @@ use crate::kinds::nodes::{token, views};
 use crate::kinds::services::{cost, snapshot_restore};
 use crate::kinds::special::ALL;
 use crate::kinds::tenants::deleted_virtual_cluster::{is_restore, restore};
-use crate::kinds::tenants::{force_deletion, template_preview};
+use crate::kinds::tenants::{force_deletion, template_preview, unblock};
 use crate::request::{ManagementRequest, SpecialRequest};
 use crate::request_schemas::Empty;
 use hanse_api::access::Principal;
@@ -50,7 +50,7 @@ pub(crate) fn is_special(info: &RequestInfo) -> bool {
                 "agentrevocation" | "enrolmenttoken" | "accesskey" | "agentconfig" | "members"
             ) | (
                 "virtualclusterinstances",
-                "accesskey" | "deletionplan" | "forcedeletion" | "kubeconfig" | "move" | "nodetoken"
+                "accesskey" | "deletionplan" | "forcedeletion" | "kubeconfig" | "move" | "nodetoken" | "unblock"
             ) | ("users", "profile" | "signout")
                 | (
                     "users" | "teams",
@@ -141,7 +141,7 @@ async fn authorize(context: &Context, principal: &Principal, info: &RequestInfo)
     let (authz, tenants) = (AuthzContext::new(context, principal), &VIRTUAL_CLUSTER_INSTANCES);
     let (authorizer, namespace) = (&context.authorizer, info.namespace.as_str());
     let (verb, kind) = match (info.resource.as_str(), info.subresource.as_str()) {
-        ("virtualclusterinstances", "move" | "restore") => ("update", tenants),
+        ("virtualclusterinstances", "move" | "restore" | "unblock") => ("update", tenants),
         ("virtualclusterinstances", "deletionplan") => ("delete", tenants),
         ("virtualclusterinstances", subresource @ force_deletion::SUBRESOURCE) => {
             if info.verb != "create" {
@@ -177,6 +177,7 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<
         ["virtualclusterinstances", "kubeconfig", "create"] => Box::pin(credentials::kubeconfig(context, request)),
         ["virtualclusterinstances", "move", "create"] => Box::pin(moves::serve(context, request)),
         ["virtualclusterinstances", "nodetoken", "create"] => Box::pin(token::create(context, request)),
+        ["virtualclusterinstances", "unblock", "create"] => Box::pin(unblock::create(context, request)),
         [_, _, "create"] if snapshot_restore::handles(info) => Box::pin(snapshot_restore::serve(context, request)),
         ["deletedprojects", "restore", "create"] => Box::pin(deleted_project::restore(context, request)),
         ["deletedvirtualclusters", "restore", "create"] => Box::pin(restore(context, request)),

@@ -18,6 +18,7 @@ pub(crate) mod sleep;
 pub(crate) mod space;
 pub(crate) mod template;
 mod template_apps;
+mod unblock;
 pub(crate) mod undelete;
 pub(crate) mod update;
 pub(crate) mod upgrade;

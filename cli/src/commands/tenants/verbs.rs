@@ -1,6 +1,6 @@
 //! `hanse tenant`: the commands for tenant clusters. The everyday ones also work without the noun.
 
-use super::{connect, create, delete, list, logs, move_tenant, share, sleep, undelete, update, upgrade};
+use super::{connect, create, delete, list, logs, move_tenant, share, sleep, unblock, undelete, update, upgrade};
 use crate::app::App;
 use crate::commands::access::token;
 use crate::commands::block_on;
@@ -15,6 +15,8 @@ pub(crate) enum TenantCommand {
     Everyday(TenantVerb),
     /// List the Kubernetes versions that a project's tenant clusters can run
     Versions(upgrade::VersionsArgs),
+    /// Delete an admission policy or a webhook configuration that keeps a tenant cluster from starting
+    Unblock(unblock::UnblockArgs),
 }
 
 /// The subcommands of `tenant` that are also top-level commands.
@@ -68,6 +70,7 @@ pub(crate) fn run(app: &App, command: TenantCommand) -> Result<()> {
     let verb = match command {
         TenantCommand::Everyday(verb) => verb,
         TenantCommand::Versions(args) => return block_on(upgrade::versions(app, &args)),
+        TenantCommand::Unblock(args) => return block_on(unblock::run(app, &args)),
     };
     match verb {
         TenantVerb::Create(args) => block_on(create::create(app, *args)),

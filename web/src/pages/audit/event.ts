@@ -183,6 +183,7 @@ const SUBRESOURCES = new Map<string, Phrase>([
   ['restore', ['restored', 'restore']],
   ['eviction', ['evicted', 'evict']],
   ['forcedeletion', ['forced the deletion of', 'force the deletion of']],
+  ['unblock', ['unblocked', 'unblock']],
   ['tenantkeys', ['received the tenant keys of', 'receive the tenant keys of']],
 ]);
 

@@ -234,8 +234,8 @@ async fn require_control_of(authz: AuthzContext<'_>, namespace: &str, name: &str
         return Ok(());
     }
     let message = format!(
-        "User {:?} cannot manage the snapshots of this tenant cluster: they hold all of its Secrets, so that needs the \
-         verb \"update\" on it and the role {CLUSTER_ADMIN} inside it",
+        "User {:?} cannot manage the snapshots of this tenant cluster, or unblock it: both bypass its RBAC, so they need \
+         the verb \"update\" on it and the role {CLUSTER_ADMIN} inside it",
         principal.user
     );
     Err(Box::new(Status::new(Reason::Forbidden, message)))

@@ -11,5 +11,6 @@ pub(crate) mod space;
 pub(crate) mod template;
 pub(crate) mod template_admission;
 pub(crate) mod template_preview;
+pub(crate) mod unblock;
 pub(crate) mod version_catalog;
 pub(crate) mod virtual_cluster_instance;

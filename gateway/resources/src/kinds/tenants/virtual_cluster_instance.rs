@@ -82,6 +82,7 @@ impl TypedKind for VirtualClusterInstances {
             crate::kinds::fleet::placement::moves::MOVE,
             crate::kinds::nodes::token::NODE_TOKEN,
             crate::kinds::services::snapshot_restore::RESTORE,
+            super::unblock::UNBLOCK,
         ],
         listing: Listing::CopiedUnlessExtended,
         ..KindInfo::of::<Self::Object>(&VIRTUAL_CLUSTER_INSTANCES)
