@@ -197,7 +197,7 @@ impl Webhooks {
 }
 
 /// Returns the response of the egress proxy if an error of the API server quotes one, or else the whole error. The
-/// text before that response has a path on the host, and would leave no room for it in the agent's report.
+/// text before that response has a path on the host, and would leave no space for it in the agent's report.
 fn cause(message: &str) -> &str {
     let Some((call, proxy_error)) = message.split_once(": proxy error from ") else {
         return message;

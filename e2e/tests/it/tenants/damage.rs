@@ -126,7 +126,7 @@ pub const REDIRECTED_RBAC: Damage = Damage::Commands(&[
     r#"patch apiservice v1.rbac.authorization.k8s.io -p {"spec":{"service":{"namespace":"default","name":"x"}}}"#,
 ]);
 
-/// A policy that lets nobody take an API back from a Service.
+/// A policy that lets no user take an API back from a Service.
 pub const GUARD_OF_API_SERVICES: Damage = Damage::Objects(
     "
 apiVersion: admissionregistration.k8s.io/v1
