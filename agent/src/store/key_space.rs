@@ -67,13 +67,13 @@ struct RangeResponse {
 }
 
 #[derive(Message)]
-struct KeyValue {
+pub(super) struct KeyValue {
     #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
+    pub(super) key: Vec<u8>,
     #[prost(int64, tag = "3")]
     mod_revision: i64,
     #[prost(bytes = "vec", tag = "5")]
-    value: Vec<u8>,
+    pub(super) value: Vec<u8>,
 }
 
 /// A transaction with one comparison and one operation.
@@ -109,6 +109,21 @@ pub(super) struct PutRequest {
     pub(super) value: Vec<u8>,
 }
 
+/// The position in a listing of the keys below a directory.
+pub(super) struct Pages {
+    range: KeyRange,
+    is_finished: bool,
+}
+
+impl Pages {
+    pub(super) fn below(directory: &str) -> Self {
+        Self {
+            range: KeyRange::below(directory, PAGE_KEYS),
+            is_finished: false,
+        }
+    }
+}
+
 /// The key space of a tenant, at one host epoch.
 pub(crate) struct KeySpace {
     pub(crate) tenant: String,
@@ -133,8 +148,43 @@ impl KeySpace {
         Ok((!response.kvs.is_empty(), response.header.revision))
     }
 
+    /// Returns the value of `key`, if it exists.
+    pub(super) async fn get(&self, key: Vec<u8>) -> Result<Option<Vec<u8>>, AgentError> {
+        let range = KeyRange {
+            key,
+            ..KeyRange::default()
+        };
+        let response: RangeResponse = self.call("Range", range).await?;
+        Ok(response.kvs.into_iter().next().map(|found| found.value))
+    }
+
+    /// Writes `key` unless it exists.
+    pub(super) async fn create(&self, key: Vec<u8>, value: Vec<u8>) -> Result<(), AgentError> {
+        self.call("Txn", replacement(key, 0, value)).await
+    }
+
+    /// Returns the next keys of a listing with their values, or `None` at its end.
+    pub(super) async fn next_page(&self, pages: &mut Pages) -> Result<Option<Vec<KeyValue>>, AgentError> {
+        while !pages.is_finished {
+            let range = &mut pages.range;
+            let page: RangeResponse = match self.call("Range", range.clone()).await {
+                Err(AgentError::Store { source, .. }) if source.is::<LengthLimitError>() && range.limit > 1 => {
+                    range.limit /= 2;
+                    continue;
+                }
+                page => page?,
+            };
+            let Some(last) = page.kvs.last() else { break };
+
+            range.key = [last.key.as_slice(), b"\0"].concat();
+            pages.is_finished = !page.more;
+            return Ok(Some(page.kvs));
+        }
+        Ok(None)
+    }
+
     /// Deletes `key` if it exists.
-    pub(super) async fn delete(&self, key: &str) -> Result<(), AgentError> {
+    pub(super) async fn delete(&self, key: impl Into<Vec<u8>>) -> Result<(), AgentError> {
         let range = KeyRange {
             key: key.into(),
             ..KeyRange::default()
@@ -154,31 +204,19 @@ impl KeySpace {
         directory: &str,
         mut edit: impl FnMut(&[u8]) -> Option<Vec<u8>>,
     ) -> Result<(), AgentError> {
-        let mut range = KeyRange::below(directory, PAGE_KEYS);
+        let mut pages = Pages::below(directory);
         let mut outcome = Ok(());
-        loop {
-            let page: RangeResponse = match self.call("Range", range.clone()).await {
-                Err(AgentError::Store { source, .. }) if source.is::<LengthLimitError>() && range.limit > 1 => {
-                    range.limit /= 2;
-                    continue;
-                }
-                page => page?,
-            };
-            let Some(last) = page.kvs.last() else { return outcome };
-            range.key = [last.key.as_slice(), b"\0"].concat();
+        while let Some(page) = self.next_page(&mut pages).await? {
             let edited = |old: KeyValue| edit(&old.value).map(|value| replacement(old.key, old.mod_revision, value));
-            let writes: Vec<_> = page.kvs.into_iter().filter_map(edited).collect();
+            let writes: Vec<_> = page.into_iter().filter_map(edited).collect();
             let mut results = futures::stream::iter(writes)
                 .map(|write| self.call::<()>("Txn", write))
                 .buffer_unordered(CONCURRENT_WRITES);
             while let Some(result) = results.next().await {
                 outcome = outcome.and(result);
             }
-
-            if !page.more {
-                return outcome;
-            }
         }
+        outcome
     }
 
     async fn call<R: Message + Default>(&self, method: &str, request: impl Message) -> Result<R, AgentError> {

@@ -10,6 +10,7 @@ use crate::error::AgentError;
 use crate::proxy::api_proxy::ApiTarget;
 use crate::store::key_space::KeySpace;
 use crate::store::start_blockers;
+use crate::store::vcluster_state::services;
 use hanse_api::fleet::intent::{KeyPair, TenantIntent, TenantPki};
 use hanse_k8s::ApiClient;
 use hanse_runtime::backoff::Backoff;
@@ -41,6 +42,15 @@ pub(crate) fn keys(intent: &TenantIntent) -> Result<&TenantPki, AgentError> {
     intent.pki.as_ref().ok_or_else(|| AgentError::NoKeys {
         tenant: intent.tenant.clone(),
     })
+}
+
+fn key_space(host: &Host, intent: &TenantIntent) -> KeySpace {
+    KeySpace {
+        tenant: intent.tenant.clone(),
+        epoch: intent.epoch,
+        uplink: host.uplink.clone(),
+        clock: host.clock.clone(),
+    }
 }
 
 impl ApiTasks {
@@ -104,12 +114,7 @@ impl ApiTasks {
     /// Removes the tenant's objects from the path of the API server whenever that does not serve. Publishes the
     /// objects that may still be in its way to `blockers`.
     fn unblock_starts(&self, host: &Host, intent: &TenantIntent, blockers: watch::Sender<Vec<String>>) {
-        let keys = KeySpace {
-            tenant: intent.tenant.clone(),
-            epoch: intent.epoch,
-            uplink: host.uplink.clone(),
-            clock: host.clock.clone(),
-        };
+        let keys = key_space(host, intent);
         let mut health = self.health.clone();
         let rng = host.rng.clone();
         let work = Box::pin(async move {
@@ -129,6 +134,15 @@ impl ApiTasks {
 
         let leadership = host.leadership.clone();
         self.spawn(host, "start blockers", async move { leadership.lead(work).await });
+    }
+
+    /// Puts back the Services that the syncer of a relocated vCluster loses.
+    pub(crate) fn restore_lost_services(&self, host: &Host, intent: &TenantIntent) {
+        let keys = key_space(host, intent);
+        self.reconcile(host, "relocated Services", async move {
+            services::restore_lost(&keys).await;
+            Ok(())
+        });
     }
 
     /// Returns true if the tasks use `address` and the keys of `intent`.

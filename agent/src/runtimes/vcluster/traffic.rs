@@ -11,7 +11,7 @@ use crate::runtimes::hosted::observed::{Instance, Observed};
 use crate::runtimes::traffic::{self, API_PORT, Connection};
 use crate::tenant::api_tasks::{ApiTasks, keys};
 use crate::tenant::health::{Health, Origin};
-use hanse_api::fleet::intent::TenantIntent;
+use hanse_api::fleet::intent::{BackingStore, TenantIntent};
 use hanse_k8s::ApiClient;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -54,8 +54,15 @@ impl Traffic<'_> {
         let target = Arc::new(self.target(intent, address)?);
         let admin = self.admin.as_ref().map(|(admin, _)| admin);
 
+        let tasks = ApiTasks::start_with(self.host, intent, admin, address, origin, target)?;
+
+        let backing_store = intent.helm.as_ref().map(|helm| helm.backing_store);
+        if backing_store == Some(BackingStore::Platform) {
+            tasks.restore_lost_services(self.host, intent);
+        }
+
         self.standby = vec![Connection {
-            tasks: ApiTasks::start_with(self.host, intent, admin, address, origin, target)?,
+            tasks,
             pod,
             address,
             since: self.host.clock.mono(),

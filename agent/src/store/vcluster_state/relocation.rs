@@ -9,6 +9,7 @@
 //! These fields are immutable in the Kubernetes API, and the syncer starts together with the API server. So they are
 //! edited in the store. Protobuf field numbers never change, and all other fields keep their bytes.
 
+use super::services;
 use crate::error::AgentError;
 use crate::store::service::StoreGrant;
 use crate::store::start_blockers;
@@ -19,8 +20,6 @@ use hanse_api::tenants::protobuf::{METADATA, RawMessage, SPEC, STATUS, edit_obje
 const DELETION_TIMESTAMP: u32 = 9;
 const OWNER_REFERENCES: u32 = 13;
 const OWNER_IS_CONTROLLER: u32 = 6;
-const CLUSTER_IP: u32 = 3;
-const CLUSTER_IPS: u32 = 18;
 const RESTART_POLICY: u32 = 3;
 const NODE_NAME: u32 = 10;
 const EPHEMERAL_CONTAINERS: u32 = 34;
@@ -41,10 +40,12 @@ pub async fn prepare_install(grant: &StoreGrant) -> Result<(), AgentError> {
         keys.delete("/registry/ranges/serviceips"),
         keys.delete("/registry/services/specs/default/kubernetes"),
         keys.delete_all("/registry/ipaddresses"),
-        keys.edit_all("/registry/services/specs", release_cluster_ip),
         prepare_wake(grant),
         forget_deployed(grant),
     )?;
+
+    // This follows the deletion of the Service `kubernetes`, which needs no copy.
+    Box::pin(services::release_addresses(&keys)).await?;
     start_blockers::remove(&keys).await;
     keys.delete(RESTORED_KEY).await
 }
@@ -79,17 +80,6 @@ pub async fn is_restored(grant: &StoreGrant) -> Result<bool, AgentError> {
 /// Returns an error if the store is unavailable or rejects the epoch of `grant`.
 pub async fn prepare_wake(grant: &StoreGrant) -> Result<(), AgentError> {
     grant.key_space().edit_all("/registry/pods", unschedule).await
-}
-
-/// Returns a stored Service without its cluster IPs, or `None` if it has none.
-fn release_cluster_ip(stored: &[u8]) -> Option<Vec<u8>> {
-    edit_object(stored, |service| {
-        let spec = service.child(SPEC)?;
-        if matches!(spec.get(CLUSTER_IP)?, b"" | b"None") {
-            return None;
-        }
-        Some(service.with(&[(SPEC, &spec.without(&[CLUSTER_IP, CLUSTER_IPS]))]))
-    })
 }
 
 /// Returns a stored pod as it was before it was scheduled, or `None` if it must not start again or will be replaced.
@@ -127,16 +117,6 @@ mod tests {
         spec.extend(node.map(|node| (NODE_NAME, node.as_bytes())));
         let status = encode(&[(PHASE, phase.as_bytes()), (QOS_CLASS, b"BestEffort")]);
         stored(&[(METADATA, metadata), (SPEC, &encode(&spec)), (STATUS, &status)])
-    }
-
-    #[test]
-    fn service_loses_only_its_allocated_addresses() {
-        let service = |ip: &[u8]| stored(&[(SPEC, &encode(&[(CLUSTER_IP, ip), UNKNOWN_FIELD, (CLUSTER_IPS, ip)]))]);
-        let released = release_cluster_ip(&service(b"10.96.0.7")).unwrap();
-        assert_eq!(released, stored(&[(SPEC, &encode(&[UNKNOWN_FIELD]))]));
-        for unchanged in [released, service(b"None"), service(b""), b"{}".to_vec()] {
-            assert_eq!(release_cluster_ip(&unchanged), None);
-        }
     }
 
     #[test]

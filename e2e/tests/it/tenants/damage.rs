@@ -162,12 +162,18 @@ impl Victim {
         format!("hanse_{}_default", self.name)
     }
 
-    /// Creates the tenant cluster with `flags`. It gets a Service, which every operation must keep.
+    /// Creates the tenant cluster with `flags`. It gets a Service that fills a quota, and that every operation must keep.
     pub fn create(&self, installation: &Installation, flags: &str) -> Result<()> {
         installation.hanse(&format!("create {} {flags}", self.name))?;
         installation.hanse(&["connect", self.name])?;
-        self.kubectl(installation, "create service clusterip kept --tcp 80")
-            .map(drop)
+        for line in [
+            "create namespace kept",
+            "-n kept create service clusterip kept --tcp 80",
+            "-n kept create quota kept --hard=services=1",
+        ] {
+            self.kubectl(installation, line)?;
+        }
+        Ok(())
     }
 
     pub fn kubectl(&self, installation: &Installation, line: &str) -> Result<String> {
@@ -229,11 +235,13 @@ impl Victim {
         wait_for_output(expected, || self.kubectl(installation, bindings))?;
 
         for line in [
-            "get clusterrole/cluster-admin serviceaccount/default service/kept",
+            "get clusterrole/cluster-admin serviceaccount/default",
             "get --raw /apis/apps/v1/deployments",
         ] {
             eventually(line, || self.kubectl(installation, line))?;
         }
+        let address = "-n kept get service kept -o=jsonpath={.spec.clusterIP}";
+        wait_for_text(".", || self.kubectl(installation, address))?;
         wait_for_text("pods", || self.kubectl(installation, "get clusterrole view -o=yaml"))
     }
 }
