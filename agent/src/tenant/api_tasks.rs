@@ -9,8 +9,7 @@ use super::{Host, deprecated_apis, objects, secret_sync};
 use crate::error::AgentError;
 use crate::proxy::api_proxy::ApiTarget;
 use crate::store::key_space::KeySpace;
-use crate::store::start_blockers;
-use crate::store::vcluster_state::services;
+use crate::store::{relocated_services, start_blockers};
 use hanse_api::fleet::intent::{KeyPair, TenantIntent, TenantPki};
 use hanse_k8s::ApiClient;
 use hanse_runtime::backoff::Backoff;
@@ -140,7 +139,7 @@ impl ApiTasks {
     pub(crate) fn restore_lost_services(&self, host: &Host, intent: &TenantIntent) {
         let keys = key_space(host, intent);
         self.reconcile(host, "relocated Services", async move {
-            services::restore_lost(&keys).await;
+            relocated_services::restore_lost(&keys).await;
             Ok(())
         });
     }

@@ -3,11 +3,9 @@
 //! - `secrets`: the host Secrets with the tenant's PKI and with its certificate for the store.
 //! - `values`: the helm values that make the chart use them.
 //! - `relocation`: removes what the stored objects say about the previous host.
-//! - `services`: keeps the Services from being lost while they get new addresses.
 
 mod relocation;
 mod secrets;
-pub(crate) mod services;
 mod values;
 
 pub use relocation::{forget_deployed, is_restored, prepare_install, prepare_wake};

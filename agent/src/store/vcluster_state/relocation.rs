@@ -9,10 +9,9 @@
 //! These fields are immutable in the Kubernetes API, and the syncer starts together with the API server. So they are
 //! edited in the store. Protobuf field numbers never change, and all other fields keep their bytes.
 
-use super::services;
 use crate::error::AgentError;
 use crate::store::service::StoreGrant;
-use crate::store::start_blockers;
+use crate::store::{relocated_services, start_blockers};
 use hanse_api::services::restore::RESTORED_KEY;
 use hanse_api::tenants::protobuf::{METADATA, RawMessage, SPEC, STATUS, edit_object, encode};
 
@@ -45,7 +44,7 @@ pub async fn prepare_install(grant: &StoreGrant) -> Result<(), AgentError> {
     )?;
 
     // This follows the deletion of the Service `kubernetes`, which needs no copy.
-    Box::pin(services::release_addresses(&keys)).await?;
+    Box::pin(relocated_services::release_addresses(&keys)).await?;
     start_blockers::remove(&keys).await;
     keys.delete(RESTORED_KEY).await
 }

@@ -162,7 +162,7 @@ impl Victim {
         format!("hanse_{}_default", self.name)
     }
 
-    /// Creates the tenant cluster with `flags`. It gets a Service that fills a quota, and that every operation must keep.
+    /// Creates the tenant cluster with `flags`. It gets a Service that fills a quota, and must never be lost.
     pub fn create(&self, installation: &Installation, flags: &str) -> Result<()> {
         installation.hanse(&format!("create {} {flags}", self.name))?;
         installation.hanse(&["connect", self.name])?;

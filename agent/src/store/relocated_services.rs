@@ -4,8 +4,8 @@
 //! example by a quota that still counts the deleted Service, the syncer does not try again. The agent then puts the
 //! Service back, so that the syncer starts over.
 
+use super::key_space::{KeySpace, Pages};
 use crate::error::AgentError;
-use crate::store::key_space::{KeySpace, Pages};
 use hanse_api::tenants::protobuf::{SPEC, edit_object};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::supervisor::error_chain;
@@ -14,8 +14,10 @@ use std::time::Duration;
 const SERVICES: &str = "/registry/services/specs";
 /// Directory of the copies. The rest of each key is the same as in [`SERVICES`].
 const COPIES: &str = "hanse/relocated-services";
+/// Time after which the syncer has recreated every Service that its host accepts.
+const SYNC_TIME: Duration = Duration::from_secs(60);
 /// Intervals between the checks of the copies.
-const CHECK_INTERVALS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
+const CHECK_INTERVALS: Backoff = Backoff::new(Duration::from_secs(2), SYNC_TIME);
 
 // Field numbers from the `generated.proto` file of k8s.io/api/core/v1.
 const CLUSTER_IP: u32 = 3;
@@ -39,11 +41,13 @@ pub(super) async fn release_addresses(keys: &KeySpace) -> Result<(), AgentError>
     keys.edit_all(SERVICES, release_cluster_ip).await
 }
 
-/// Puts back the Services that the syncer has lost. Returns when every Service has its address, and no copy is left.
+/// Puts back the Services that the syncer has lost. Returns when no copy is left.
 pub(crate) async fn restore_lost(keys: &KeySpace) {
     for attempt in 0..u32::MAX {
-        keys.clock.sleep(CHECK_INTERVALS.delay(attempt)).await;
-        match Box::pin(check_copies(keys)).await {
+        let interval = CHECK_INTERVALS.delay(attempt);
+        keys.clock.sleep(interval).await;
+
+        match Box::pin(check_copies(keys, interval)).await {
             Ok(0) => return,
             Ok(_pending) => {}
             Err(error) => {
@@ -54,15 +58,17 @@ pub(crate) async fn restore_lost(keys: &KeySpace) {
     }
 }
 
-/// Restores or deletes each copy. Returns the number of Services that still wait for an address.
-async fn check_copies(keys: &KeySpace) -> Result<usize, AgentError> {
+/// Restores or deletes each copy. Returns the number that remain. `waited` is the time since the last check.
+///
+/// A Service that the syncer has left alone for long also loses its copy. Its owner could otherwise never delete it.
+async fn check_copies(keys: &KeySpace, waited: Duration) -> Result<usize, AgentError> {
     let mut pending = 0;
     let mut pages = Pages::below(COPIES);
     while let Some(copies) = keys.next_page(&mut pages).await? {
         for copy in copies {
             let key = move_key(&copy.key, COPIES, SERVICES);
             match keys.get(key.clone()).await? {
-                Some(service) if has_address(&service) => keys.delete(copy.key).await?,
+                Some(service) if has_address(&service) || waited >= SYNC_TIME => keys.delete(copy.key).await?,
                 Some(_) => pending += 1,
                 None => {
                     let service = String::from_utf8_lossy(&key).into_owned();
