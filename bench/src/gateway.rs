@@ -236,6 +236,7 @@ impl Nginx {
         };
         let server = cluster.server.clone().context("the kubeconfig names no server")?;
         let upstream = server.trim_start_matches("https://");
+
         let port = lease_port();
         let dir = tempfile::tempdir()?;
         let config = format!(
@@ -246,6 +247,7 @@ impl Nginx {
              proxy_ssl_certificate {cert};\nproxy_ssl_certificate_key {key};\n}}\n}}\n}}\n",
             dir = dir.path().display(),
         );
+
         let file = dir.path().join("nginx.conf");
         std::fs::write(&file, config)?;
         let child = Command::new(program)
@@ -254,6 +256,7 @@ impl Nginx {
             .spawn()
             .map(Background)
             .context("start nginx")?;
+
         cluster.server = Some(format!("https://127.0.0.1:{port}"));
         cluster.insecure_skip_tls_verify = Some(true);
         cluster.certificate_authority = None;
@@ -286,6 +289,7 @@ async fn run_interleaved(routes: &[Route], workload: Workload<'_>) -> Result<Vec
         for (route, name) in routes.iter().zip(&names) {
             clients.push(RouteClient::new(&route.client, workload.namespace, name).await?);
         }
+
         let mut order = Vec::from_iter(0..routes.len());
         let mut rng = SmallRng::seed_from_u64(number as u64);
         for iteration in 0..WARM_UP_REQUESTS + each {
@@ -302,6 +306,7 @@ async fn run_interleaved(routes: &[Route], workload: Workload<'_>) -> Result<Vec
         }
         Ok(clients.into_iter().map(|route_client| route_client.latencies).collect())
     };
+
     let mut found = vec![Vec::new(); routes.len()];
     for latencies in try_join_all((0..workload.workers).map(worker)).await? {
         found
@@ -426,17 +431,20 @@ async fn measure(installation: &Installation, context: &str, requests: usize) ->
     let caller = whoami(&gateway).await?;
     let as_caller = impersonating(caller.clone())?;
     let direct_config = direct_kubeconfig(&home, &cluster_id(&gateway).await?).await?;
+
     let route = |name, client| Route { name, client };
     let mut processes = Processes::find(&home.to_string_lossy())?;
     let mut routes = vec![
         route("direct", client(direct_config.clone(), None, as_caller.clone()).await?),
         route("gateway", gateway),
     ];
+
     let direct_identity = whoami(&routes[0].client).await?;
     ensure!(
         direct_identity == caller,
         "on the direct route, the caller is {direct_identity:?}, not {caller:?}"
     );
+
     // Keep nginx running until all measurements are done.
     let mut nginx_guard = None;
     if let Some(program) = hanse_testkit::optional_tool("nginx") {
@@ -448,6 +456,7 @@ async fn measure(installation: &Installation, context: &str, requests: usize) ->
         eprintln!("nginx is not on PATH, so its route is not measured");
     }
     routes.push(route("master", client(direct_config, None, Headers::new()).await?));
+
     let namespaces: Api<Namespace> = Api::all(routes[0].client.clone());
     let mut namespace = Namespace::default();
     namespace.metadata.name = Some(NAMESPACE.to_owned());

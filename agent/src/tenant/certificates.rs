@@ -92,6 +92,7 @@ pub(crate) fn ensure(
     let ca = Ca::load(&pki.ca.cert, &pki.ca.key).map_err(AgentError::keys(&owner))?;
     let front_proxy_ca = front_proxy::derive_ca(&pki.ca).map_err(AgentError::keys(&owner))?;
     dir.write("front-proxy-ca.crt", front_proxy_ca.cert_pem())?;
+
     for (name, ca, spec) in [
         (
             "apiserver",
@@ -110,9 +111,11 @@ pub(crate) fn ensure(
         dir.write(&format!("{name}.key"), &pair.key)?;
         dir.write(&format!("{name}.crt"), &pair.cert)?;
     }
+
     for (name, cert) in from_intent {
         dir.write(name, cert)?;
     }
+
     let issued = IssuanceRecord {
         authority,
         address,

@@ -223,6 +223,7 @@ pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
         })
     };
     status.members = servers.iter().filter_map(member).collect();
+
     let votes = status
         .members
         .iter()
@@ -233,7 +234,9 @@ pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
     status.leader = leader
         .map(|(server, _)| server.metadata.name.clone())
         .unwrap_or_default();
+
     (status.tenants, status.bytes, status.redundant) = (view.tenants, view.bytes, view.voters.len() >= 3);
+
     let problems = [
         (id.is_none(), "waiting until every server supports store groups"),
         (!status.established, "waiting for its servers to join"),
@@ -260,10 +263,12 @@ pub fn validate(old: Option<&StoreGroup>, new: &StoreGroup) -> Vec<Cause> {
     let immutable = "field is immutable; create another group, and move the tenant clusters to it";
     let too_many = format!("must name at most {MAX_VOTERS} servers, each once");
     let bad_name = name::check_label(new.name()).err();
+
     let mut causes = Vec::new();
     let mut reject = |fails: bool, field: &str, rule: &str| {
         causes.extend(fails.then(|| Cause::invalid(field, format!("Invalid value: {rule}"))));
     };
+
     if let Some(reason) = bad_name {
         reject(true, "metadata.name", &format!("{:?}: {reason}", new.name()));
     }

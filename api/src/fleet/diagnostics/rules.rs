@@ -103,12 +103,14 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
         let remedy = "Start its voters or repair the network. If its region is gone, run `hanse region write-off`.";
         findings.push(Finding::new(Check::Quorum, &format!("store group {name}"), message).fail_if(true, remedy));
     }
+
     findings.extend(versions(facts));
     findings.extend(facts.moves.iter().filter_map(|running| stuck_move(running, now)));
     findings.extend(agents(&facts.agents));
     findings.extend(stores("full", &facts.full_stores));
     findings.extend(stores("nearly full", &facts.nearly_full_stores));
     findings.extend(blocked_tenants(&facts.blocked_tenants));
+
     findings.extend(facts.backups.as_ref().map(|status| backups(None, status, now)));
     for (name, command) in &facts.restore_commands {
         let finding = Finding::new(Check::Backups, &format!("store group {name}"), "it waits for a restore");
@@ -122,6 +124,7 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     }
     let of_group = |(name, status): (&String, _)| backups(Some(name), status, now);
     findings.extend(facts.group_backups.iter().map(of_group));
+
     for server in &facts.servers {
         findings.extend(ports(server, &facts.observer));
         findings.extend(

@@ -156,6 +156,7 @@ async fn restore_group(app: &App, args: &RestoreArgs, group: &str, passphrase: O
          and other objects that were created later are deleted for good"
     );
     args.confirm.ask(app, &warning, "store group", group)?;
+
     let http = member_client(app, group).await?;
     let (mut table, mut results, mut failures) = (Table::new(&COLUMNS), Vec::new(), Vec::new());
     for vci in &tenants {
@@ -173,6 +174,7 @@ async fn restore_group(app: &App, args: &RestoreArgs, group: &str, passphrase: O
             Err(error) => failures.push(format!("{project}/{name}: {error}")),
         }
     }
+
     app.output.list(args.output.output, &results, &table)?;
     if failures.is_empty() {
         return Ok(());

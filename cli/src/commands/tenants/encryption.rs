@@ -70,12 +70,14 @@ async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
     if vci.status.encryption.is_none() {
         return Err(Error::failed(format!("{name} has no key to rotate")).with_hint(NOT_ENCRYPTED));
     }
+
     let request = app.rng.uuid();
     super::sleep::annotate(instance, |_| vec![(ANNOTATION_ROTATE, request.clone())]).await?;
     let follow = format!("`hanse encryption get {name} --project {project}` shows the progress");
     if args.no_wait {
         return app.output.line(&format!("requested a new key for {name}; {follow}"));
     }
+
     let mut step = Step::start(app.output, &app.clock, &format!("encryption key of {name}"));
     let wait = Wait::new(&mut step, args.timeout.timeout, |waited, status| {
         format!("the rotation is not complete after {waited}: {status}")
@@ -86,6 +88,7 @@ async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
         (false, text) => Ok(Progress::Waiting(text)),
     });
     let text = rotated.await?;
+
     step.done("rotated");
     app.output.line(&format!("{name}: {text}"))
 }

@@ -82,6 +82,7 @@ async fn sync(api: &ApiClient, tokens: &BTreeMap<String, Token>) -> Result<(), A
     let path = format!("{SECRETS}?labelSelector={CLAIM_UID}");
     let secrets = api.list(&path, MAX_SECRETS).await?.into_iter();
     let present: BTreeMap<String, String> = secrets.map(|s| (s.name, s.uid)).collect();
+
     // One failure must not keep other tokens from being created or revoked.
     let mut result = Ok(());
     for (name, uid) in &present {
@@ -91,6 +92,7 @@ async fn sync(api: &ApiClient, tokens: &BTreeMap<String, Token>) -> Result<(), A
             result = result.and(deleted.map_err(ApplyError::Api));
         }
     }
+
     if !tokens.is_empty() {
         // The group may create certificate signing requests, and nothing else.
         let (rbac, name) = ("rbac.authorization.k8s.io", "hanse:kubelet-bootstrap");
@@ -103,6 +105,7 @@ async fn sync(api: &ApiClient, tokens: &BTreeMap<String, Token>) -> Result<(), A
         let applied = Box::pin(apply(api, &path, &binding, Content::Reproducible)).await;
         result = result.and(applied.map(drop));
     }
+
     for (name, token) in tokens {
         if !present.contains_key(name) {
             let created = ignore_race(api.create(SECRETS, &token.to_secret(name)).await);

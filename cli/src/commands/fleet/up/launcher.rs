@@ -104,12 +104,14 @@ impl<'a> Launcher<'a> {
         let mut started = start_all(self.app, self.lock, &services).await?;
         let newly_started = started.len();
         started.extend(start_all(self.app, self.lock, &[Service::load_balancer(layout)]).await?);
+
         let ca = Trust::Pinned(self.installation.ca()?);
         let mut waiting = Vec::new();
         for (region, service) in regions.iter().zip(&services) {
             let http = HttpClient::new(BaseUrl::parse(&region.url())?, &ca, None, self.app.clock.clone())?;
             waiting.push((region.name.clone(), http, service.log.clone()));
         }
+
         let clock = &self.app.clock;
         let deadline = clock.mono() + SERVERS_TIMEOUT;
         let names = |all: &[(String, _, _)]| Vec::from_iter(all.iter().map(|(name, ..)| name.as_str())).join(", ");
@@ -164,6 +166,7 @@ impl<'a> Launcher<'a> {
             .iter()
             .map(|region| Service::in_region(layout, &region.name, Role::Agent))
             .collect();
+
         for (region, service) in regions.iter().zip(&services) {
             if service.running().is_none() {
                 let cluster = new_cluster(&region.name, &region.name);
@@ -171,8 +174,10 @@ impl<'a> Launcher<'a> {
                 self.ensure_enrolment_token(region).await?;
             }
         }
+
         let mut started = start_all(self.app, self.lock, &services).await?;
         let newly_started = started.len();
+
         let mut waiting = Vec::from_iter(regions.iter().map(|region| region.name.as_str()));
         let connected = Wait::new(&mut step, AGENTS_TIMEOUT, |waited, _| {
             format!("agents not connected after {waited}")
