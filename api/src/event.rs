@@ -133,4 +133,13 @@ impl Event {
             ..Self::default()
         }
     }
+
+    /// Makes this event the next version of `previous`, after `occurrences` more. Users can write `previous`, so only
+    /// fields of a fixed size are taken from it.
+    pub fn repeat(&mut self, previous: Self, occurrences: i64) {
+        self.metadata.uid = previous.metadata.uid;
+        self.metadata.creation_timestamp = previous.metadata.creation_timestamp;
+        self.first_timestamp = previous.first_timestamp;
+        self.count = previous.count.saturating_add(occurrences).clamp(1, i32::MAX.into());
+    }
 }

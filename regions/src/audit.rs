@@ -87,7 +87,7 @@ impl AuditAuthor for ServerAuthor {
                 Op::Delete { key, .. } => ("delete", key),
                 // A token is updated when an agent enrols or a server joins with it.
                 Op::Update { key, .. } if [ENROLMENT_TOKENS, JOIN_TOKENS].contains(&key.kind) => ("update", key),
-                Op::Update { .. } | Op::Require { .. } | Op::RequireNone { .. } => return None,
+                Op::Update { .. } | Op::Overwrite { .. } | Op::Require { .. } | Op::RequireNone { .. } => return None,
             };
             (key.kind.traits.audit == Audit::Always).then(|| self.event(verb, key).to_string())
         };

@@ -110,6 +110,14 @@ pub enum Op {
         /// Revision that the object must have.
         expected: i64,
     },
+    /// Creates or replaces an object, whatever its revision. It is for records in which a lost update does no harm,
+    /// and whose other writers must not be able to fail the commit. Commit hooks ignore it.
+    Overwrite {
+        /// Key of the object.
+        key: ObjectKey,
+        /// The new object, as JSON.
+        value: Bytes,
+    },
     /// Deletes an object whose revision is `expected`.
     Delete {
         /// Key of the object.
@@ -161,6 +169,7 @@ impl Op {
         match self {
             Self::Create { key, .. }
             | Self::Update { key, .. }
+            | Self::Overwrite { key, .. }
             | Self::Delete { key, .. }
             | Self::Require { key, .. }
             | Self::RequireNone { scope: key, .. } => key,
@@ -170,7 +179,7 @@ impl Op {
     /// Returns true if the operation is a write, and false if it is only a precondition.
     pub fn is_write(&self) -> bool {
         match self {
-            Self::Create { .. } | Self::Update { .. } | Self::Delete { .. } => true,
+            Self::Create { .. } | Self::Update { .. } | Self::Overwrite { .. } | Self::Delete { .. } => true,
             Self::Require { .. } | Self::RequireNone { .. } => false,
         }
     }
@@ -178,7 +187,7 @@ impl Op {
     /// Returns the revision that the precondition compares with.
     fn revision(&self) -> i64 {
         match self {
-            Self::Create { .. } => 0,
+            Self::Create { .. } | Self::Overwrite { .. } => 0,
             Self::Update { expected, .. } | Self::Delete { expected, .. } => *expected,
             Self::Require { revision, .. } => *revision,
             Self::RequireNone { after, .. } => *after,
@@ -232,6 +241,7 @@ impl Op {
     /// Evaluates the precondition, given the first object that the read from [`Op::condition`] returned.
     fn is_satisfied(&self, found: Option<&pb::KeyValue>) -> bool {
         match self {
+            Self::Overwrite { .. } => true,
             Self::RequireNone { .. } => found.is_none(),
             _ => found.map_or(0, |kv| kv.mod_revision) == self.revision(),
         }
@@ -565,10 +575,12 @@ impl Objects {
             }
             let (compare, read) = op.condition()?;
             let key = read.key.clone();
-            txn.compare.push(compare);
+            if !matches!(op, Op::Overwrite { .. }) {
+                txn.compare.push(compare);
+            }
             txn.failure.push(request(request_op::Request::RequestRange(read)));
             match op {
-                Op::Create { value, .. } | Op::Update { value, .. } => {
+                Op::Create { value, .. } | Op::Update { value, .. } | Op::Overwrite { value, .. } => {
                     let put = pb::PutRequest {
                         key,
                         value: value.clone(),

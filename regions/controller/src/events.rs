@@ -2,6 +2,9 @@
 //!
 //! There is one event per object and reason, with a count, so a flapping host does not flood the namespace. The caller
 //! commits an event in the same transaction as the change that it describes.
+//!
+//! Users can write events too, so nothing about a stored event may fail that transaction. The recorder overwrites it
+//! whatever its revision, and keeps none of its labels, annotations, owners or finalizers.
 
 use std::collections::BTreeMap;
 
@@ -65,13 +68,10 @@ impl<'a> Recorder<'a> {
             (meta.name, meta.namespace) = (name, Some(namespace.to_owned()));
             (meta.uid, meta.creation_timestamp) = (self.rng.uuid(), event.first_timestamp);
             let stored = self.objects.get_local(&key).await?;
-            // Users write events too. One that cannot be decoded is replaced.
+            // One that cannot be decoded starts over.
             let previous = stored.as_ref().and_then(|stored| json::from_slice(&stored.value).ok());
-            ops.push(Op::put(
-                key,
-                &aggregate(event, previous),
-                stored.map(|old| old.revision),
-            )?);
+            let value = serde_json::json!(aggregate(event, previous)).to_string().into();
+            ops.push(Op::Overwrite { key, value });
         }
         Ok(ops)
     }
@@ -91,8 +91,7 @@ fn name(object: &str, reason: &str) -> String {
 /// Counts `event` as a repetition of `previous`, unless that is about another object with the same name.
 fn aggregate(mut event: Event, previous: Option<Event>) -> Event {
     if let Some(previous) = previous.filter(|previous| previous.involved_object.uid == event.involved_object.uid) {
-        (event.metadata, event.first_timestamp) = (previous.metadata, previous.first_timestamp);
-        event.count = previous.count.saturating_add(1);
+        event.repeat(previous, 1);
     }
     event
 }

@@ -262,7 +262,7 @@ async fn admit_changes(attempt: &mut Attempt<'_>, ops: &[Op]) -> Result<Vec<Op>,
         let (key, value, expected) = match op {
             Op::Create { key, value } => (key, value, None),
             Op::Update { key, value, expected } => (key, value, Some(*expected)),
-            Op::Delete { .. } | Op::Require { .. } | Op::RequireNone { .. } => continue,
+            Op::Delete { .. } | Op::Overwrite { .. } | Op::Require { .. } | Op::RequireNone { .. } => continue,
         };
         let mut old = objects.get_local(key).await?;
         if old.as_ref().map(|old| old.revision) != expected {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hanse_api::fleet::store_group::IDS_NAME;
 use hanse_api::fleet::{StoreGroupIds, StoreStatus, TenantStore};
-use hanse_api::kinds::{PROJECTS, RETAINED_STORES, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{EVENTS, PROJECTS, RETAINED_STORES, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_controller::ObjectRef;
 use hanse_state::key_spaces::require_ownership;
 use hanse_state::migration::{Migration, Progress};
@@ -115,6 +115,24 @@ async fn migration_can_be_aborted_and_is_finished_by_another_server() {
     sim.cluster_offline("eu");
     sim.advance(Duration::from_secs(60)).await;
     assert_eq!(sim.store("shop").await.unwrap().spec.cluster, "eu");
+}
+
+#[tokio::test]
+async fn large_event_of_a_user_does_not_keep_a_move_from_ending() {
+    let sim = upgraded().await;
+    let key = ObjectKey::new(&EVENTS, "p-default", "shop.storemoved");
+    let labels = json!({ "padding": "x".repeat(1_400_000) });
+    sim.edit(key, |event| event["metadata"]["labels"] = labels).await;
+
+    let grow_and_request = |tenant: &mut Value| {
+        tenant["metadata"]["annotations"]["padding"] = "x".repeat(200_000).into();
+        tenant["status"]["store"]["migration"]["target"] = "eu-local".into();
+    };
+    sim.edit(tenant_ref("shop").key(VIRTUAL_CLUSTER_INSTANCES), grow_and_request)
+        .await;
+    sim.advance(Duration::from_secs(5)).await;
+    sim.run_until_quiet().await;
+    assert_stored(&sim, "shop", LOCAL, "eu-local").await;
 }
 
 /// Returns the key spaces of a group, which the test reaches even while the servers do not.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hanse_api::fleet::{IntentObject, TenantStore};
 use hanse_api::json;
-use hanse_api::kinds::PROVIDER_RECORDS;
+use hanse_api::kinds::{EVENTS, PROVIDER_RECORDS};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::ObjectRef;
 use hanse_controller::allowances::{fence_grants, surrender};
@@ -35,7 +35,7 @@ fn append(batch: &mut Batch, more: Batch) {
 
 fn fits(batch: &Batch, more: &Batch) -> bool {
     let size = |op: &Op| match op {
-        Op::Create { value, .. } | Op::Update { value, .. } => value.len(),
+        Op::Create { value, .. } | Op::Update { value, .. } | Op::Overwrite { value, .. } => value.len(),
         _ => 0,
     };
     let mut sides = batch.iter().zip(more);
@@ -151,6 +151,8 @@ fn put(key: &ObjectKey, object: &Value, expected: i64) -> Option<Op> {
     match (object.is_null(), expected) {
         (true, 0) => None,
         (true, _) => Some(Op::Delete { key, expected }),
+        // A user who keeps changing an event must not fail a batch that has the events of other projects.
+        (false, _) if key.kind == EVENTS => Some(Op::Overwrite { key, value }),
         (false, 0) => Some(Op::Create { key, value }),
         (false, _) => Some(Op::Update { key, value, expected }),
     }

@@ -182,8 +182,7 @@ fn add_event(management: &Value, region: &Value) -> Value {
         let counted = total.metadata.annotations.get(ANNOTATION_COUNTED);
         let counted = counted.and_then(|text| text.strip_prefix(uid.as_str())?.trim().parse::<i64>().ok());
         let added = count.saturating_sub(counted.unwrap_or(0));
-        event.count = total.count.saturating_add(added).clamp(1, i32::MAX.into());
-        (event.metadata, event.first_timestamp) = (total.metadata, total.first_timestamp);
+        event.repeat(total, added);
     }
     let counted = format!("{uid} {count}");
     event

@@ -125,7 +125,9 @@ impl Outbox {
         let (key, value, expected) = match op {
             Op::Create { key, value } => (key, value, 0),
             Op::Update { key, value, expected } => (key, value, *expected),
-            Op::Delete { .. } | Op::Require { .. } | Op::RequireNone { .. } => return Ok(Vec::new()),
+            Op::Delete { .. } | Op::Overwrite { .. } | Op::Require { .. } | Op::RequireNone { .. } => {
+                return Ok(Vec::new());
+            }
         };
         let subscribers = Subscribers::load(objects, &key.namespace).await?;
         if subscribers.webhooks.is_empty() {

@@ -131,7 +131,7 @@ impl AuditAuthor for AuditWriter {
                 Op::Create { value, .. } | Op::Update { value, .. } => {
                     json::from_slice::<Object<IgnoredAny, IgnoredAny>>(value).ok()
                 }
-                Op::Delete { .. } | Op::Require { .. } | Op::RequireNone { .. } => None,
+                Op::Delete { .. } | Op::Overwrite { .. } | Op::Require { .. } | Op::RequireNone { .. } => None,
             };
             let key = op.key();
             let mut reference = event::stored_object(key);

@@ -5,12 +5,16 @@
 use crate::fixture::{API, Fixture};
 use hanse_api::access::PROJECT_ADMIN;
 use hanse_api::audit_event::AuditEvent;
+use hanse_api::event::Notice;
 use hanse_api::fleet::DrillPhase;
-use hanse_api::kinds::{AUDIT_EVENTS, DELETED_PROJECTS, DRILLS, KindName, PROJECTS};
-use hanse_api::meta::Object;
+use hanse_api::kinds::{AUDIT_EVENTS, DELETED_PROJECTS, DRILLS, KindName, PROJECTS, declared_as_served};
+use hanse_api::meta::{Object, ObjectMeta};
 use hanse_apiserver::kind::{Kind, api_version};
+use hanse_controller::Recorder;
 use hanse_regions::audit::server_author;
 use hanse_resources::kinds::REGISTRY;
+use hanse_runtime::clock::SystemClock;
+use hanse_runtime::rng::SystemRng;
 use hanse_state::objects::ObjectKey;
 use hanse_testkit::eventually;
 use serde_json::{Value, json};
@@ -31,6 +35,7 @@ const KEPT: [&str; 8] = [
     "virtualclustersnapshots",
     "webhooks",
 ];
+const HOLD: &str = "example.com/hold";
 const SERVER: &str = "system:hanse:server:eu-1";
 
 #[tokio::test]
@@ -76,6 +81,47 @@ async fn every_served_kind_is_audited_collected_and_isolated() {
     admin.delete(&deleted).await.ok();
     for key in &contents {
         check_deleted(&fixture, key).await;
+    }
+}
+
+#[tokio::test]
+async fn stored_event_cannot_fail_a_commit_about_any_kind() {
+    let fixture = Fixture::start().await;
+    let clock = SystemClock::shared();
+    let rng = SystemRng::shared();
+    let recorder = Recorder::new(&fixture.objects, &clock, &rng);
+    let notices = [Notice::normal("Reserved", "")];
+
+    for kind in declared_as_served() {
+        let about = ObjectMeta {
+            name: kind.plural.to_owned(),
+            namespace: kind.namespaced.then(|| "p-default".to_owned()),
+            ..ObjectMeta::default()
+        };
+        let first = recorder.record(kind, &about, &notices).await.unwrap();
+        let key = first[0].key().clone();
+        fixture.objects.commit(first).await.unwrap();
+
+        let events = fixture.objects.api_of::<Value>(&key.kind).within(&key.namespace);
+        let tamper = async |text: &str| {
+            let change = |event: &mut Value| {
+                event["metadata"]["labels"] = json!({ "padding": text });
+                event["metadata"]["finalizers"] = json!([HOLD]);
+                Ok(())
+            };
+            events.update_with(&key.name, change).await.unwrap();
+        };
+        tamper("before the recorder reads it").await;
+        let second = recorder.record(kind, &about, &notices).await.unwrap();
+        tamper("before the commit").await;
+        fixture.objects.commit(second).await.unwrap();
+
+        let event = events.get(&key.name).await.unwrap().object;
+        assert_eq!(event["count"], 2, "{event}");
+        assert!(
+            event["metadata"]["labels"].is_null() && event["metadata"]["finalizers"].is_null(),
+            "{event}"
+        );
     }
 }
 
