@@ -2,8 +2,8 @@
 
 use hanse_meta::kinds::served;
 pub use hanse_meta::kinds::{
-    AUDIT_CHAINS, AUDIT_EVENTS, Access, Audit, HANSE_GROUP, InProject, KindName, LOFT_GROUP, STORAGE_GROUP, Subjects,
-    Traits,
+    AUDIT_CHAINS, AUDIT_EVENTS, Access, Audit, Control, HANSE_GROUP, InProject, KindName, LOFT_GROUP, STORAGE_GROUP,
+    Subjects, Traits,
 };
 
 /// API group of Kubernetes' roles and role bindings.
@@ -30,6 +30,7 @@ const fn internal(kind: &'static str, plural: &'static str, internal: Internal) 
         access: Access::None,
         subjects,
         project: InProject::No,
+        control: Control::None,
         shareable: false,
         sealed,
         secret: true,
@@ -54,6 +55,7 @@ const fn computed(group: &'static str, kind: &'static str, plural: &'static str,
         access: Access::None,
         subjects: Subjects::None,
         project: InProject::No,
+        control: Control::None,
         shareable: false,
         sealed: false,
         secret,

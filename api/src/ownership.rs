@@ -4,7 +4,8 @@
 //! (`metav1.OwnerReference`, `DeleteOptions`). The garbage collector gathers their inputs and carries out
 //! their decisions.
 
-use crate::kinds::KindName;
+use crate::kinds::{Control, KindName};
+use crate::name::project_of_namespace;
 use crate::status::Cause;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -26,6 +27,15 @@ pub fn owners(metadata: &Value) -> Vec<OwnerReference> {
     let items = metadata["ownerReferences"].as_array().map(Vec::as_slice);
     let read = |item: &Value| crate::json::decode(item).ok();
     items.unwrap_or_default().iter().filter_map(read).collect()
+}
+
+/// Returns true if a dependent in `dependent_namespace` may delay the deletion of an owner of `kind` in `namespace`. A
+/// cluster-scoped object has the empty namespace.
+///
+/// A project's members can keep a dependent for as long as they like, so it may delay only what is theirs.
+pub fn may_wait_for(kind: &KindName, namespace: &str, dependent_namespace: &str) -> bool {
+    kind.traits.control != Control::Owned
+        && project_of_namespace(namespace) == project_of_namespace(dependent_namespace)
 }
 
 /// Deletion propagation policy.

@@ -23,15 +23,15 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// Links between identity provider accounts and users.
     IDENTITIES: user_written(access::identity::Identity) = served(HANSE_GROUP, "Identity", "identities", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Credential, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Access keys as they are stored: by ID, with the hash of the secret.
     ACCESS_KEYS: user_written(access::access_key::AccessKey) = served(LOFT_GROUP, "AccessKey", "accesskeys", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Credential, project: InProject::No,
-        shareable: false, sealed: false, secret: true });
+        control: Control::None, shareable: false, sealed: false, secret: true });
     /// Grants that users have given to OIDC clients.
     OIDC_GRANTS: server_written(access::oidc::OidcGrant) = served(HANSE_GROUP, "OidcGrant", "oidcgrants", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Credential, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Times at which users signed out of all sessions, by user name.
     SIGN_OUTS: server_written(access::identity::SignOut) = internal("SignOut", "signouts",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::Credential, sealed: false });
@@ -174,194 +174,194 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// Teams.
     TEAMS: user_written(access::user::Team) = served(LOFT_GROUP, "Team", "teams", Traits {
         audit: Audit::Always, access: Access::List, subjects: Subjects::Named, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Projects, the policy boundary for tenant clusters.
     PROJECTS: user_written(access::project::Project) = served(LOFT_GROUP, "Project", "projects", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Named, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Deleted projects that can be restored.
     DELETED_PROJECTS: server_written(tenants::deleted::DeletedProject) =
         served(HANSE_GROUP, "DeletedProject", "deletedprojects", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Named, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::Owned, shareable: false, sealed: false, secret: false });
     /// Grants of access to connected clusters.
     CLUSTER_ACCESSES: user_written(access::cluster_access::ClusterAccess) =
         served(LOFT_GROUP, "ClusterAccess", "clusteraccesses", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Named, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Connected clusters.
     CLUSTERS: user_written(fleet::cluster::Cluster) = served(LOFT_GROUP, "Cluster", "clusters", Traits {
         audit: Audit::Always, access: Access::ListAndRules, subjects: Subjects::Named, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Templates of tenant clusters.
     VIRTUAL_CLUSTER_TEMPLATES: user_written(tenants::template::VirtualClusterTemplate) =
         served(LOFT_GROUP, "VirtualClusterTemplate", "virtualclustertemplates", Traits {
         audit: Audit::Always, access: Access::List, subjects: Subjects::Named, project: InProject::No,
-        shareable: false, sealed: true, secret: false });
+        control: Control::None, shareable: false, sealed: true, secret: false });
     /// Tenant clusters.
     VIRTUAL_CLUSTER_INSTANCES: user_written(tenants::virtual_cluster_instance::VirtualClusterInstance) =
         served(LOFT_GROUP, "VirtualClusterInstance", "virtualclusterinstances", Traits {
         audit: Audit::Always, access: Access::ListAndRules, subjects: Subjects::Named, project: InProject::Deleted,
-        shareable: true, sealed: true, secret: true });
+        control: Control::Shared, shareable: true, sealed: true, secret: true });
     /// Deleted tenant clusters that can be restored.
     DELETED_VIRTUAL_CLUSTERS: server_written(tenants::deleted::DeletedVirtualCluster) =
         served(HANSE_GROUP, "DeletedVirtualCluster", "deletedvirtualclusters", Traits {
         audit: Audit::Always, access: Access::ListAndRules, subjects: Subjects::Named, project: InProject::Kept,
-        shareable: false, sealed: true, secret: true });
+        control: Control::Owned, shareable: false, sealed: true, secret: true });
     /// Snapshots of tenant clusters.
     SNAPSHOTS: user_written(services::snapshot::Snapshot) =
         served(HANSE_GROUP, "VirtualClusterSnapshot", "virtualclustersnapshots", Traits {
         audit: Audit::Always, access: Access::OfTenant, subjects: Subjects::Named, project: InProject::Kept,
-        shareable: false, sealed: true, secret: true });
+        control: Control::Shared, shareable: false, sealed: true, secret: true });
     /// Secrets of a project.
     PROJECT_SECRETS: user_written(access::secret::ProjectSecret) =
         served(LOFT_GROUP, "ProjectSecret", "projectsecrets", Traits {
         audit: Audit::Always, access: Access::ListAndRules, subjects: Subjects::Named, project: InProject::Kept,
-        shareable: true, sealed: false, secret: true });
+        control: Control::None, shareable: true, sealed: false, secret: true });
     /// Secrets of the installation, in [`PLATFORM_NAMESPACE`].
     SHARED_SECRETS: user_written_as(access::secret::ProjectSecret) =
         served(LOFT_GROUP, "SharedSecret", "sharedsecrets", Traits {
         audit: Audit::Always, access: Access::ListAndRules, subjects: Subjects::Named, project: InProject::Kept,
-        shareable: false, sealed: false, secret: true });
+        control: Control::None, shareable: false, sealed: false, secret: true });
     /// Roles that administrators define.
     CLUSTER_ROLE_TEMPLATES: user_written(access::user::ClusterRoleTemplate) =
         served(LOFT_GROUP, "ClusterRoleTemplate", "clusterroletemplates", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Named, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Users.
     USERS: user_written(access::user::User) = served(LOFT_GROUP, "User", "users", Traits {
         audit: Audit::Always, access: Access::List, subjects: Subjects::Named, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Templates of spaces.
     SPACE_TEMPLATES: user_written_as(tenants::template::VirtualClusterTemplate) =
         served(LOFT_GROUP, "SpaceTemplate", "spacetemplates", Traits {
         audit: Audit::Always, access: Access::List, subjects: Subjects::Named, project: InProject::No,
-        shareable: false, sealed: true, secret: false });
+        control: Control::None, shareable: false, sealed: true, secret: false });
     /// Spaces: managed namespaces in connected clusters.
     SPACE_INSTANCES: user_written_as(tenants::virtual_cluster_instance::VirtualClusterInstance) =
         served(LOFT_GROUP, "SpaceInstance", "spaceinstances", Traits {
         audit: Audit::Always, access: Access::ListAndRules, subjects: Subjects::Named, project: InProject::Deleted,
-        shareable: true, sealed: true, secret: true });
+        control: Control::Shared, shareable: true, sealed: true, secret: true });
     /// The catalog of Helm charts and manifests.
     APPS: user_written(apps::app::App) = served(LOFT_GROUP, "App", "apps", Traits {
         audit: Audit::Always, access: Access::List, subjects: Subjects::Named, project: InProject::No,
-        shareable: false, sealed: true, secret: false });
+        control: Control::None, shareable: false, sealed: true, secret: false });
     /// Installed apps.
     APP_INSTANCES: user_written(apps::app_instance::AppInstance) =
         served(LOFT_GROUP, "AppInstance", "appinstances", Traits {
         audit: Audit::Always, access: Access::List, subjects: Subjects::Named, project: InProject::Deleted,
-        shareable: true, sealed: true, secret: true });
+        control: Control::Shared, shareable: true, sealed: true, secret: true });
     /// Identity providers for login, in addition to those in the servers' configuration files.
     IDENTITY_PROVIDERS: user_written(access::identity_provider::IdentityProvider) =
         served(HANSE_GROUP, "IdentityProvider", "identityproviders", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: true });
+        control: Control::None, shareable: false, sealed: false, secret: true });
     /// OIDC clients that use Hanse as their identity provider.
     OIDC_CLIENTS: user_written(access::oidc::OidcClient) = served(LOFT_GROUP, "OIDCClient", "oidcclients", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: true });
+        control: Control::None, shareable: false, sealed: false, secret: true });
     /// Sealed keys that sign tokens for OIDC clients.
     OIDC_KEYS: server_written(access::oidc::OidcKey) = served(HANSE_GROUP, "OidcKey", "oidckeys", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: true });
+        control: Control::None, shareable: false, sealed: false, secret: true });
     /// Sources of machines.
     NODE_PROVIDERS: user_written(nodes::provider::NodeProvider) =
         served(LOFT_GROUP, "NodeProvider", "nodeproviders", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Kinds of machines that providers offer.
     NODE_TYPES: server_written(nodes::node_type::NodeType) = served(LOFT_GROUP, "NodeType", "nodetypes", Traits {
         audit: Audit::Requests, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Labels, annotations and taints for nodes.
     NODE_PROFILES: user_written(nodes::profile::NodeProfile) =
         served(LOFT_GROUP, "NodeProfile", "nodeprofiles", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Requests for machines.
     NODE_CLAIMS: user_written(nodes::claim::NodeClaim) = served(LOFT_GROUP, "NodeClaim", "nodeclaims", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::Deleted,
-        shareable: false, sealed: true, secret: false });
+        control: Control::Owned, shareable: false, sealed: true, secret: false });
     /// Infrastructure that the machines of a tenant cluster share.
     NODE_ENVIRONMENTS: server_written(nodes::environment::NodeEnvironment) =
         served(LOFT_GROUP, "NodeEnvironment", "nodeenvironments", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::Deleted,
-        shareable: false, sealed: true, secret: false });
+        control: Control::Owned, shareable: false, sealed: true, secret: false });
     /// State of each tenant cluster's node pools.
     NODE_POOL_SETS: server_written(nodes::pool_set::NodePoolSet) =
         served(HANSE_GROUP, "NodePoolSet", "nodepoolsets", Traits {
         audit: Audit::Requests, access: Access::None, subjects: Subjects::None, project: InProject::Deleted,
-        shareable: false, sealed: true, secret: false });
+        control: Control::Owned, shareable: false, sealed: true, secret: false });
     /// GPUs that are held for projects.
     GPU_RESERVATIONS: user_written(nodes::gpu_reservation::GpuReservation) =
         served(HANSE_GROUP, "GpuReservation", "gpureservations", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Regions.
     REGIONS: user_written(fleet::region::Region) = served(HANSE_GROUP, "Region", "regions", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Servers.
     SERVERS: server_written(fleet::server::Server) = served(HANSE_GROUP, "Server", "servers", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Raft groups that store the objects of tenant clusters.
     STORE_GROUPS: user_written(fleet::store_group::StoreGroup) =
         served(HANSE_GROUP, "StoreGroup", "storegroups", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Rules for where tenant clusters run and fail over.
     PLACEMENT_POLICIES: user_written(fleet::placement_policy::PlacementPolicy) =
         served(HANSE_GROUP, "PlacementPolicy", "placementpolicies", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Rehearsals of the loss of a region.
     DRILLS: user_written(fleet::drill::Drill) = served(HANSE_GROUP, "Drill", "drills", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// The schedule and retention of backups.
     BACKUP_SCHEDULES: user_written(fleet::backup_schedule::BackupSchedule) =
         served(HANSE_GROUP, "BackupSchedule", "backupschedules", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Receivers of lifecycle events.
     WEBHOOKS: user_written(services::webhook::Webhook) = served(HANSE_GROUP, "Webhook", "webhooks", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::Kept,
-        shareable: false, sealed: true, secret: true });
+        control: Control::Shared, shareable: false, sealed: true, secret: true });
     /// The releases of Kubernetes that agents and nodes download.
     KUBERNETES_VERSIONS: user_written(tenants::version_catalog::KubernetesVersion) =
         served(HANSE_GROUP, "KubernetesVersion", "kubernetesversions", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// The prices at which usage is recorded.
     PRICE_LISTS: user_written(services::price_list::PriceList) =
         served(HANSE_GROUP, "PriceList", "pricelists", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Delivery progress of each audit sink.
     AUDIT_SINKS: untyped() = served(HANSE_GROUP, "AuditSink", "auditsinks", Traits {
         audit: Audit::Requests, access: Access::None, subjects: Subjects::None, project: InProject::No,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Kubernetes ConfigMaps.
     CONFIG_MAPS: untyped() = served("", "ConfigMap", "configmaps", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::Kept,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Kubernetes Secrets.
     SECRETS: untyped() = served("", "Secret", "secrets", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::Kept,
-        shareable: false, sealed: false, secret: true });
+        control: Control::None, shareable: false, sealed: false, secret: true });
     /// Kubernetes ServiceAccounts.
     SERVICE_ACCOUNTS: untyped() = served("", "ServiceAccount", "serviceaccounts", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::None, project: InProject::Kept,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
     /// Kubernetes events that controllers record about objects.
     EVENTS: untyped() = served("", "Event", "events", Traits {
         audit: Audit::Never, access: Access::None, subjects: Subjects::None, project: InProject::Ephemeral,
-        shareable: false, sealed: true, secret: false });
+        control: Control::None, shareable: false, sealed: true, secret: false });
     /// Kubernetes Leases.
     LEASES: untyped() = served("coordination.k8s.io", "Lease", "leases", Traits {
         audit: Audit::Never, access: Access::None, subjects: Subjects::None, project: InProject::Ephemeral,
-        shareable: false, sealed: false, secret: false });
+        control: Control::None, shareable: false, sealed: false, secret: false });
 
     // Resources that have no stored objects of their own.
 

@@ -35,6 +35,8 @@ pub struct Traits {
     pub subjects: Subjects,
     /// Whether objects belong to a project, and what its deletion does to them.
     pub project: InProject,
+    /// What a project's members may not do to objects, because controllers depend on them.
+    pub control: Control,
     /// True if a project's members can share objects. Each share then has a grantor, and is indexed.
     pub shareable: bool,
     /// True if objects are sealed whole in the store, because they can contain a password parameter, something that
@@ -99,6 +101,18 @@ pub enum InProject {
     Ephemeral,
 }
 
+/// The part that controllers have in objects that the members of a project can change or delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Control {
+    /// No rule applies, because the members cannot reach the objects, or can delay only their own work through them.
+    None,
+    /// Controllers write the objects too. Each change by a member fails a concurrent commit, so its rate is limited.
+    Shared,
+    /// As `Shared`, and controllers also create and remove the objects. Nothing else may delay their removal: clients
+    /// cannot add finalizers, and no deletion waits for a dependent.
+    Owned,
+}
+
 /// Describes a kind that the management API serves. It is namespaced if it belongs to a project.
 pub const fn served(group: &'static str, kind: &'static str, plural: &'static str, traits: Traits) -> KindName {
     KindName {
@@ -124,6 +138,7 @@ const AUDIT_LOG: Traits = Traits {
     access: Access::None,
     subjects: Subjects::None,
     project: InProject::No,
+    control: Control::None,
     shareable: false,
     sealed: false,
     secret: false,

@@ -3,7 +3,7 @@
 //! Objects are stored as received, so that fields of a later version or of vCluster Platform survive a round trip. Only
 //! the rules of each kind use typed access.
 
-use hanse_api::kinds::{FINALIZER_PREFIX, KindName};
+use hanse_api::kinds::{Control, FINALIZER_PREFIX, KindName};
 use hanse_api::ownership::{self, FINALIZER_FOREGROUND, FINALIZER_ORPHAN};
 pub use hanse_api::schema::drop_nulls;
 use hanse_api::status::Cause;
@@ -298,6 +298,19 @@ pub(crate) fn deduplicate_owners(object: &mut Value) -> Option<String> {
              such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
             duplicates.join(", ")
         )
+    })
+}
+
+/// Returns an error if a client adds a finalizer to an object that controllers own. `old` is null for a create.
+pub(crate) fn validate_owned_finalizers(kind: &KindName, old: &Value, new: &Value) -> Option<Cause> {
+    let existing = finalizers(old);
+    let is_added = finalizers(new).iter().any(|finalizer| !existing.contains(finalizer));
+    (is_added && kind.traits.control == Control::Owned).then(|| {
+        let message = format!(
+            "Forbidden: only the server adds finalizers to a {}; omit them",
+            kind.kind
+        );
+        Cause::forbidden("metadata.finalizers", message)
     })
 }
 

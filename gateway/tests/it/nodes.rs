@@ -251,12 +251,9 @@ async fn project_administrator_cannot_forge_or_drop_an_allocation() {
         &pat.merge(&path, &finalizers(&["example.com/keep"])).await,
         "metadata.finalizers",
     );
-    let owner = json!({
-        "apiVersion": NODE_CLAIMS.api_version(), "kind": "NodeClaim", "name": "a", "uid": "u", "blockOwnerDeletion": true,
-    });
-    let dependent = json!({ "metadata": { "name": "keep", "ownerReferences": [owner] } });
-    let config_maps = "/kubernetes/management/api/v1/namespaces/p-lab/configmaps";
-    assert_invalid(&pat.post(config_maps, &dependent).await, "metadata.ownerReferences");
+    let mut held = claim("b", &json!({}));
+    held["metadata"]["finalizers"] = json!(["hanse.dev/keep"]);
+    assert_invalid(&pat.post(CLAIMS, &held).await, "metadata.finalizers");
     pat.delete(&path).await.ok();
     pat.merge(&path, &finalizers(&[])).await.fails(403);
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::name::project_of_namespace;
-use hanse_api::ownership::{DeletionState, OwnerReference};
+use hanse_api::ownership::{DeletionState, OwnerReference, may_wait_for};
 use hanse_controller::{Cache, Delta, Handlers};
 use hanse_state::objects::ObjectKey;
 use serde::Deserialize;
@@ -52,6 +52,14 @@ fn needs_all_dependents(state: DeletionState) -> bool {
         state,
         DeletionState::WaitingForDependents | DeletionState::OrphaningDependents
     )
+}
+
+/// Returns true if `reference` has the kind and name of `owner`. The API server authorizes a blocking reference by
+/// those, so the UID alone must not block.
+fn refers_to(reference: &OwnerReference, owner: &ObjectKey) -> bool {
+    reference.group_version() == (owner.kind.group, owner.kind.version)
+        && reference.kind == owner.kind.kind
+        && reference.name == owner.name
 }
 
 /// Decodes the metadata that the graph needs. Objects that cannot be decoded are never collected.
@@ -207,8 +215,13 @@ impl Graph {
         let node = self.nodes.get(key)?;
         let dependents = || self.dependents.get(&node.uid).into_iter().flatten();
         // A self-reference does not block deletion.
-        let nodes = || dependents().filter(|d| *d != key).filter_map(|d| self.nodes.get(d));
-        let blocks = |d: &Node| d.owners.iter().any(|o| o.uid == node.uid && o.blocks());
+        let is_awaited = |d: &&ObjectKey| *d != key && may_wait_for(&key.kind, &key.namespace, &d.namespace);
+        let nodes = || dependents().filter(is_awaited).filter_map(|d| self.nodes.get(d));
+        let blocks = |d: &Node| {
+            d.owners
+                .iter()
+                .any(|o| o.uid == node.uid && o.blocks() && refers_to(o, key))
+        };
         Some(NodeInfo {
             uid: node.uid.clone(),
             state: node.state,
@@ -274,7 +287,10 @@ mod tests {
     fn meta(name: &str, owners: &[&str], finalizers: &[&str]) -> PartialMeta {
         let reference = |owner: &&str| {
             let (owner, blocks) = owner.strip_suffix('!').map_or((*owner, false), |o| (o, true));
-            json!({ "apiVersion": "v1", "kind": "K", "name": owner, "uid": owner, "blockOwnerDeletion": blocks })
+            json!({
+                "apiVersion": PROJECTS.api_version(), "kind": PROJECTS.kind, "name": owner, "uid": owner,
+                "blockOwnerDeletion": blocks,
+            })
         };
         let owners: Vec<_> = owners.iter().map(reference).collect();
         let mut meta = json!({ "uid": name, "ownerReferences": owners, "finalizers": finalizers });
@@ -319,6 +335,24 @@ mod tests {
         );
         let info = graph.node_info(&key("owner")).unwrap();
         assert!(!info.is_blocked && info.has_dependents && !info.has_all_dependents);
+    }
+
+    #[test]
+    fn reference_with_only_the_uid_of_an_owner_does_not_block_it() {
+        let forgeries: [fn(&mut OwnerReference); 3] = [
+            |reference| reference.api_version = "example.com/v1".to_owned(),
+            |reference| reference.kind = "Unknown".to_owned(),
+            |reference| reference.name = "own".to_owned(),
+        ];
+        for forge in forgeries {
+            let mut dependent = meta("a", &["owner!"], &[]);
+            forge(&mut dependent.owner_references[0]);
+
+            let mut graph = Graph::default();
+            graph.put(key("a"), dependent, 1);
+            graph.put(key("owner"), meta("owner", &[], &["foregroundDeletion"]), 2);
+            assert!(!graph.node_info(&key("owner")).unwrap().is_blocked);
+        }
     }
 
     #[test]

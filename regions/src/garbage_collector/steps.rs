@@ -11,14 +11,14 @@ use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, InProject, PROJECTS
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::ownership::{
     DeletionState, FINALIZER_FOREGROUND, FINALIZER_ORPHAN, GcAction, GcInput, OwnerReference, OwnerState, ServedKind,
-    decide_action, owners, policy_of,
+    decide_action, may_wait_for, owners, policy_of,
 };
 use hanse_api::status::Reason;
 use hanse_api::tenants::deletion::project;
 use hanse_api::{ObjectMeta, json};
 use hanse_controller::limits::project_limits;
 use hanse_controller::{StepCtx, StepError, StepOutcome};
-use hanse_state::objects::{ObjectError, ObjectKey, Op};
+use hanse_state::objects::{Conflict, ObjectError, ObjectKey, Op, retry_on_conflict};
 use serde_json::Value;
 
 use super::api_server::ApiServer;
@@ -81,13 +81,8 @@ pub(super) async fn execute(
             collect(ctx, api_server, object, action).await
         }
         Action::Orphan(dependents) => {
-            let owner_uids = [step.uid.clone()];
-            for key in dependents {
-                if let Some(dependent) = JsonObject::read(ctx, key).await? {
-                    dependent
-                        .update(ctx, |o| remove_owner_references(o, &owner_uids))
-                        .await?;
-                }
+            for dependent in dependents {
+                orphan(ctx, step, dependent).await?;
             }
             finalize(ctx, step, FINALIZER_ORPHAN).await
         }
@@ -103,6 +98,26 @@ pub(super) async fn execute(
             let ops = ctx.events().record(step.key.kind, &about, notices).await?;
             ctx.commit(ops).await
         }
+    }
+}
+
+/// Removes the references to the step's object from a dependent. One that keeps changing and may not delay the deletion
+/// keeps them, and is collected after its owner.
+async fn orphan(ctx: &StepCtx, step: &Step, key: &ObjectKey) -> Result<(), StepError> {
+    let owner_uids = std::slice::from_ref(&step.uid);
+    let attempt = || async move {
+        match JsonObject::read(ctx, key).await? {
+            Some(dependent) => dependent.update(ctx, |o| remove_owner_references(o, owner_uids)).await,
+            None => Ok(StepOutcome::Converged),
+        }
+    };
+
+    match retry_on_conflict(attempt).await {
+        Err(error) if error.is_conflict() && !may_wait_for(&step.key.kind, &step.key.namespace, &key.namespace) => {
+            tracing::warn!(dependent = %key, owner = %step.key, "cannot orphan a dependent that keeps changing");
+            Ok(())
+        }
+        result => result.map(drop),
     }
 }
 

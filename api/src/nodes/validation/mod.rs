@@ -9,7 +9,7 @@ mod tests;
 
 pub use provider::{MAX_NODE_TYPES, validate_provider};
 
-use super::claim::{FINALIZER, NodeClaimSpec};
+use super::claim::NodeClaimSpec;
 use super::{GpuReservation, NodeClaim, NodeProfile};
 use crate::nodes::findings::Findings;
 use crate::status::Cause;
@@ -33,11 +33,6 @@ pub fn validate_profile(profile: &NodeProfile) -> Vec<Cause> {
 pub fn validate_claim(old: Option<&NodeClaim>, new: &NodeClaim) -> Vec<Cause> {
     let mut findings = Findings::default();
     findings.text("spec.displayName", &new.spec.display_name);
-    // A claim holds its GPUs until it is gone, so another finalizer could keep them from other projects.
-    let is_known = |name: &String| name == FINALIZER || old.is_some_and(|old| old.metadata.finalizers.contains(name));
-    if !new.metadata.finalizers.iter().all(is_known) {
-        findings.forbidden("metadata.finalizers", "finalizers cannot be added to a node claim");
-    }
     health::check_power(&mut findings, old, new);
     let request = |claim: &NodeClaim| NodeClaimSpec {
         display_name: String::new(),

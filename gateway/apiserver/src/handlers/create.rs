@@ -247,12 +247,15 @@ async fn commit(
     } else {
         object::member_mut(&mut object, "spec");
     }
+    // The kind adds its own finalizer next.
+    let added_finalizer = object::validate_owned_finalizers(call.kind.stored_as(), &Value::Null, &object);
     call.kind.prepare(None, &mut object, call.principal)?;
     server
         .hooks
         .mutate(call.kind, call.principal, None, &mut object)
         .await?;
     let mut errors = object::validate_metadata(&object);
+    errors.extend(added_finalizer);
     errors.extend(call.kind.validate(None, &object));
     let name = object::name(&object).to_owned();
     errors::require_valid(names, &name, errors)?;

@@ -338,6 +338,7 @@ fn merge_and_validate(call: &ResourceRequest<'_>, old: &Value, new: Value) -> Ap
     };
     let mut causes = object::validate_metadata(&merged);
     causes.extend(object::validate_finalizer_update(old, &merged));
+    causes.extend(object::validate_owned_finalizers(call.kind.stored_as(), old, &merged));
     causes.extend(call.kind.validate(Some(old), &merged));
     errors::require_valid(call.kind.names(), call.name(), causes).map(|()| merged)
 }

@@ -62,7 +62,6 @@ impl Hooks for Context {
         new: &Value,
     ) -> ApiResult<()> {
         let (authz, written) = (AuthzContext::new(self, principal), Written { old, new });
-        super::nodes::claim::admit_dependent(kind.names(), new)?;
         limits::admit_change(authz, kind.stored_as(), written).await?;
         hooks(kind)?.admit_change(authz, written).await?;
         // The server copies the owner of a snapshot, and the owner and shares of an undeleted tenant cluster.

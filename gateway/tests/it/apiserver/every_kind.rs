@@ -7,7 +7,7 @@ use hanse_api::access::PROJECT_ADMIN;
 use hanse_api::audit_event::AuditEvent;
 use hanse_api::event::Notice;
 use hanse_api::fleet::DrillPhase;
-use hanse_api::kinds::{AUDIT_EVENTS, DELETED_PROJECTS, DRILLS, KindName, PROJECTS, declared_as_served};
+use hanse_api::kinds::{AUDIT_EVENTS, CONFIG_MAPS, DELETED_PROJECTS, DRILLS, KindName, PROJECTS, declared_as_served};
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_apiserver::kind::{Kind, api_version};
 use hanse_controller::Recorder;
@@ -15,7 +15,7 @@ use hanse_regions::audit::server_author;
 use hanse_resources::kinds::REGISTRY;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::SystemRng;
-use hanse_state::objects::ObjectKey;
+use hanse_state::objects::{ObjectKey, Op};
 use hanse_testkit::eventually;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -34,6 +34,14 @@ const KEPT: [&str; 8] = [
     "sharedsecrets",
     "virtualclustersnapshots",
     "webhooks",
+];
+/// The kinds whose objects controllers create and remove, and that the members of a project can reach.
+const OWNED: [&str; 5] = [
+    "deletedprojects",
+    "deletedvirtualclusters",
+    "nodeclaims",
+    "nodeenvironments",
+    "nodepoolsets",
 ];
 const HOLD: &str = "example.com/hold";
 const SERVER: &str = "system:hanse:server:eu-1";
@@ -56,6 +64,15 @@ async fn every_served_kind_is_audited_collected_and_isolated() {
         let (names, is_deletable) = (kind.names(), kind.info().verbs.contains(&"delete"));
         let key = create(&fixture, kind, is_deletable).await;
         check_isolation(&fixture, names, &key).await;
+        if OWNED.contains(&names.plural) && kind.info().verbs.contains(&"patch") {
+            let item = format!("{}/{}", path(names, &key.namespace), key.name);
+            let held = json!({ "metadata": { "finalizers": [HOLD] } });
+            let status = fixture.admin().merge(&item, &held).await.fails(422);
+            assert!(
+                status.to_string().contains("only the server adds finalizers"),
+                "{status}"
+            );
+        }
         if is_deletable && !NOT_COLLECTED.contains(&names.plural) {
             collected.push(key.clone());
         }
@@ -122,6 +139,46 @@ async fn stored_event_cannot_fail_a_commit_about_any_kind() {
             event["metadata"]["labels"].is_null() && event["metadata"]["finalizers"].is_null(),
             "{event}"
         );
+    }
+}
+
+#[tokio::test]
+async fn dependent_delays_only_what_its_project_owns() {
+    let fixture = Fixture::start().await;
+    let mut kinds = hanse_gateway::served_kinds();
+    kinds.retain(|kind| kind.is_deletable && !NOT_COLLECTED.contains(&kind.stored_as.plural));
+
+    let mut owners = Vec::new();
+    for (index, served) in kinds.iter().enumerate() {
+        let kind = served.stored_as;
+        let name = format!("owner-{index}");
+        let reference = json!({
+            "apiVersion": api_version(&kind), "kind": kind.kind, "name": name, "uid": name, "blockOwnerDeletion": true,
+        });
+        let dependent = json!({ "metadata": { "uid": "d", "finalizers": [HOLD], "ownerReferences": [reference] } });
+        let dependent_key = ObjectKey::new(&CONFIG_MAPS, "p-bobs", &name);
+
+        let namespace = match kind.namespaced {
+            true if OWNED.contains(&kind.plural) => "p-bobs",
+            true => "p-default",
+            false => "",
+        };
+        let owner = json!({ "metadata": {
+            "uid": name, "finalizers": ["foregroundDeletion"], "deletionTimestamp": "2026-01-01T00:00:00Z",
+        } });
+        let owner_key = ObjectKey::new(&kind, namespace, &name);
+
+        let ops = vec![
+            Op::put(dependent_key, &dependent, None).unwrap(),
+            Op::put(owner_key.clone(), &owner, None).unwrap(),
+        ];
+        fixture.objects.commit(ops).await.unwrap();
+        owners.push(owner_key);
+    }
+
+    for key in &owners {
+        let is_gone = async || fixture.objects.get(key).await.unwrap().is_none();
+        eventually(&format!("the deletion of {key}"), is_gone).await.unwrap();
     }
 }
 

@@ -19,16 +19,15 @@ use hanse_api::nodes::properties;
 use hanse_api::nodes::user_data::is_user_data;
 use hanse_api::nodes::validation::validate_claim;
 use hanse_api::nodes::{NodeClaim, NodeProfile, NodeProvider};
-use hanse_api::ownership::owners;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::{KindInfo, Listing};
-use hanse_apiserver::{errors, object};
 use hanse_state::objects::Op;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
 const KIND: &KindName = &NODE_CLAIMS;
@@ -189,22 +188,6 @@ fn pace_edit(old: &NodeClaim, new: &mut NodeClaim, now: Timestamp) -> ApiResult<
 
 fn forbidden(claim: &NodeClaim, reason: &str) -> Box<Status> {
     errors::forbidden(KIND, claim.name(), reason)
-}
-
-/// Rejects an object that would block the foreground deletion of a claim. A claim holds its GPUs until it is gone, so
-/// this could keep them from other projects.
-pub(in crate::kinds) fn admit_dependent(kind: &KindName, object: &Value) -> ApiResult<()> {
-    let references = owners(object::meta(object));
-    if references.iter().any(|owner| owner.kind == KIND.kind && owner.blocks()) {
-        let problem = "the deletion of a node claim cannot be blocked; remove blockOwnerDeletion";
-        return Err(errors::invalid_field(
-            kind,
-            object::name(object),
-            "metadata.ownerReferences",
-            problem,
-        ));
-    }
-    Ok(())
 }
 
 async fn project_of(backend: &Backend, claim: &NodeClaim) -> ApiResult<Project> {
