@@ -178,7 +178,7 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// Projects, the policy boundary for tenant clusters.
     PROJECTS: user_written(access::project::Project) = served(LOFT_GROUP, "Project", "projects", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Named, project: InProject::No,
-        control: Control::None, shareable: false, sealed: false, secret: false });
+        control: Control::Shared, shareable: false, sealed: false, secret: false });
     /// Deleted projects that can be restored.
     DELETED_PROJECTS: server_written(tenants::deleted::DeletedProject) =
         served(HANSE_GROUP, "DeletedProject", "deletedprojects", Traits {

@@ -106,7 +106,8 @@ pub enum InProject {
 pub enum Control {
     /// No rule applies, because the members cannot reach the objects, or can delay only their own work through them.
     None,
-    /// Controllers write the objects too. Each change by a member fails a concurrent commit, so its rate is limited.
+    /// Controllers write the objects too, or require their revision. Each change by a member fails a concurrent commit,
+    /// so its rate is limited.
     Shared,
     /// As `Shared`, and controllers also create and remove the objects. Nothing else may delay their removal: clients
     /// cannot add finalizers, and no deletion waits for a dependent.

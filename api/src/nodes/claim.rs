@@ -157,9 +157,6 @@ pub struct NodeClaimStatus {
     /// Time at which `requested` or `kubeletVersion` last changed.
     #[serde(skip_serializing_if = "is_default")]
     pub requested_at: Option<Timestamp>,
-    /// Time at which a member last changed the claim. The next change is accepted five seconds later.
-    #[serde(skip_serializing_if = "is_default")]
-    pub edited_at: Option<Timestamp>,
     /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]

@@ -99,8 +99,10 @@ async fn serve_api(
     let _buffered = state.limiter.reserve_body(&account, &body, state.deps.limits.body)?;
     let _list = state.limiter.list_permit(&account, &info.verb).await;
     state.limiter.check_unread_responses(&account)?;
-    // Marking an object for deletion makes it larger, but must work at any usage.
-    let quota = QuotaHook::for_account(&state.limiter, &account).filter(|_| head.method != Method::DELETE);
+    let quota = match head.method {
+        Method::DELETE => QuotaHook::for_deletion(&state.limiter, &account),
+        _ => QuotaHook::for_account(&state.limiter, &account),
+    };
     let is_read = matches!(head.method, Method::GET | Method::HEAD) && !issues_credentials(&info);
     let audited = (!is_read).then(|| state.audited_context(Arc::clone(&audit), quota));
     let (is_sensitive, head) = (is_sensitive(&info), Arc::new(head));

@@ -5,6 +5,7 @@
 //! one therefore fails and counts again.
 
 use super::charges::{Charges, Growth, hashed_name};
+use super::edits;
 use super::limiter::{Account, Limiter, describe, load_limits};
 use async_trait::async_trait;
 use hanse_api::access::limits::quota::{Exceeded, GRANTS, Quota, SESSIONS, Usage, stored_uid};
@@ -31,30 +32,35 @@ const PAGE_SIZE: i64 = 32;
 /// Enforces quotas on the commits of one request.
 pub(crate) struct QuotaHook {
     limiter: Arc<Limiter>,
-    /// `None` for a login, whose user is known only from what it writes.
-    account: Option<String>,
+    writer: Writer,
+}
+
+/// The kind of request that commits.
+enum Writer {
+    /// A request of the account with this name.
+    Account(String),
+    /// A deletion. Marking an object makes it larger, but must work at any usage, so only the rate of changes applies.
+    Deletion,
+    /// A login, whose user is known only from what it writes.
+    Login,
 }
 
 #[async_trait]
 impl CommitHook for QuotaHook {
     async fn commit(&self, objects: Objects, ops: Vec<Op>) -> Result<i64, ObjectError> {
-        if let Some(account) = &self.account {
-            return self.commit_within_quota(&objects, account, ops).await;
-        }
-        let Some((user, activity)) = ops.iter().find_map(login_activity) else {
-            return objects.commit(ops).await;
+        let budgets = edits::admit(&self.limiter, &ops)?;
+
+        let revision = match &self.writer {
+            Writer::Account(account) => self.commit_within_quota(&objects, account, ops).await?,
+            Writer::Deletion => objects.commit(ops).await?,
+            Writer::Login => self.commit_login(&objects, ops).await?,
         };
-        // These budgets are separate from the user's audit events and from each other, so that neither a stolen key nor
-        // an OIDC client can keep the user from logging in.
-        let usage = self.limiter.usage(&format!("{activity}/{user}"));
-        let rate = load_limits(&objects, &user).await?.get(&LOGINS_PER_MINUTE);
-        if let Some(seconds) = usage.events.delay(rate, Priority::Normal, self.limiter.clock.mono()) {
-            let usage = format!("has more than {rate} {activity} per minute");
-            let status = self.limiter.throttled(&user, &LOGINS_PER_MINUTE, &usage, seconds);
-            return Err(ObjectError::Rejected(status));
+
+        if !objects.is_dry_run() {
+            for budget in budgets {
+                budget.spend();
+            }
         }
-        let revision = self.commit_within_quota(&objects, &user, ops).await?;
-        usage.events.spend();
         Ok(revision)
     }
 }
@@ -102,7 +108,15 @@ impl QuotaHook {
     pub(crate) fn for_account(limiter: &Arc<Limiter>, account: &Account) -> Option<Self> {
         account.is_limited().then(|| Self {
             limiter: Arc::clone(limiter),
-            account: Some(account.name.clone()),
+            writer: Writer::Account(account.name.clone()),
+        })
+    }
+
+    /// Like [`Self::for_account`], for a request that deletes objects.
+    pub(crate) fn for_deletion(limiter: &Arc<Limiter>, account: &Account) -> Option<Self> {
+        account.is_limited().then(|| Self {
+            limiter: Arc::clone(limiter),
+            writer: Writer::Deletion,
         })
     }
 
@@ -110,12 +124,30 @@ impl QuotaHook {
     pub(crate) fn for_login(limiter: &Arc<Limiter>) -> Self {
         Self {
             limiter: Arc::clone(limiter),
-            account: None,
+            writer: Writer::Login,
         }
     }
 
     const fn is_login(&self) -> bool {
-        self.account.is_none()
+        matches!(self.writer, Writer::Login)
+    }
+
+    async fn commit_login(&self, objects: &Objects, ops: Vec<Op>) -> Result<i64, ObjectError> {
+        let Some((user, activity)) = ops.iter().find_map(login_activity) else {
+            return objects.commit(ops).await;
+        };
+        // These budgets are separate from the user's audit events and from each other, so that neither a stolen key nor
+        // an OIDC client can keep the user from logging in.
+        let usage = self.limiter.usage(&format!("{activity}/{user}"));
+        let rate = load_limits(objects, &user).await?.get(&LOGINS_PER_MINUTE);
+        if let Some(seconds) = usage.events.delay(rate, Priority::Normal, self.limiter.clock.mono()) {
+            let usage = format!("has more than {rate} {activity} per minute");
+            let status = self.limiter.throttled(&user, &LOGINS_PER_MINUTE, &usage, seconds);
+            return Err(ObjectError::Rejected(status));
+        }
+        let revision = self.commit_within_quota(objects, &user, ops).await?;
+        usage.events.spend();
+        Ok(revision)
     }
 
     async fn commit_within_quota(&self, objects: &Objects, account: &str, ops: Vec<Op>) -> Result<i64, ObjectError> {

@@ -234,8 +234,7 @@ async fn project_administrator_cannot_forge_or_drop_an_allocation() {
     assert!(status["allocation"].is_null() && status["pool"].is_null(), "{status}");
 
     let change = json!({ "status": forged["status"], "spec": { "displayName": "A" } });
-    let mut edited = pat.merge(&path, &change).await.ok()["status"].take();
-    assert!(edited.as_object_mut().unwrap().remove("editedAt").is_some());
+    let edited = pat.merge(&path, &change).await.ok()["status"].take();
     assert_eq!(edited, status);
     fixture
         .admin()
@@ -265,20 +264,19 @@ async fn project_administrator_cannot_forge_or_drop_an_allocation() {
 }
 
 #[tokio::test]
-async fn member_cannot_keep_a_claim_changing() {
+async fn member_cannot_keep_a_deleted_claim_changing() {
     let fixture = start().await;
-    let (pat, path) = (user(&fixture, "pat").await, format!("{CLAIMS}/a"));
+    let pat = user(&fixture, "pat").await;
     pat.post(CLAIMS, &claim("a", &json!({}))).await.ok();
-    let label = |n: u32| json!({ "metadata": { "labels": { "n": n.to_string() } }, "status": { "editedAt": null } });
-    let mut codes = Vec::new();
-    for n in 0..10 {
-        codes.push(pat.merge(&path, &label(n)).await.code.as_u16());
+
+    for policy in ["Foreground", "Orphan"].iter().cycle().take(500) {
+        let response = pat.delete(&format!("{CLAIMS}/a?propagationPolicy={policy}")).await;
+        if response.code != 200 {
+            response.fails(429);
+            return;
+        }
     }
-    assert!(codes[0] == 200 && codes.contains(&429), "{codes:?}");
-    pat.delete(&path).await.ok();
-    pat.delete(&path).await.ok();
-    pat.delete(&format!("{path}?propagationPolicy=Orphan")).await.fails(403);
-    pat.merge(&path, &label(10)).await.fails(403);
+    panic!("each deletion changed the claim, without a limit");
 }
 
 #[tokio::test]

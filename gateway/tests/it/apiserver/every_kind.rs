@@ -43,6 +43,16 @@ const OWNED: [&str; 5] = [
     "nodeenvironments",
     "nodepoolsets",
 ];
+/// The kinds in a project that its members can update, and that no controller has to write.
+const UNPACED: [&str; 7] = [
+    "configmaps",
+    "events",
+    "leases",
+    "projectsecrets",
+    "secrets",
+    "serviceaccounts",
+    "sharedsecrets",
+];
 const HOLD: &str = "example.com/hold";
 const SERVER: &str = "system:hanse:server:eu-1";
 
@@ -60,6 +70,7 @@ async fn every_served_kind_is_audited_collected_and_isolated() {
     fixture.put(&PROJECTS, "", "bobs", members).await;
 
     let (mut collected, mut contents) = (Vec::new(), Vec::new());
+    let mut paced = vec![format!("{API}/projects/default")];
     for &kind in &REGISTRY.kinds {
         let (names, is_deletable) = (kind.names(), kind.info().verbs.contains(&"delete"));
         let key = create(&fixture, kind, is_deletable).await;
@@ -73,6 +84,9 @@ async fn every_served_kind_is_audited_collected_and_isolated() {
                 "{status}"
             );
         }
+        if names.namespaced && kind.info().verbs.contains(&"patch") && !UNPACED.contains(&names.plural) {
+            paced.push(format!("{}/{}", path(names, &key.namespace), key.name));
+        }
         if is_deletable && !NOT_COLLECTED.contains(&names.plural) {
             collected.push(key.clone());
         }
@@ -81,6 +95,8 @@ async fn every_served_kind_is_audited_collected_and_isolated() {
             contents.push(ObjectKey::new(&key.kind, "p-bobs", "content"));
         }
     }
+
+    check_paced(&fixture, &paced).await;
 
     // An example can depend on earlier ones.
     for key in collected.iter().rev() {
@@ -223,6 +239,37 @@ async fn check_isolation(fixture: &Fixture, names: &KindName, key: &ObjectKey) {
         let all = bob.get(&path(names, "")).await;
         let is_filtered = all.code == 200 && !all.text.contains(&key.namespace);
         assert!(all.code == 403 || is_filtered, "{key}: {}", all.text);
+    }
+}
+
+/// Checks that an administrator of the project `default` cannot keep changing the objects at these paths.
+async fn check_paced(fixture: &Fixture, items: &[String]) {
+    let members = json!([{ "kind": "User", "name": "bob", "clusterRole": PROJECT_ADMIN }]);
+    let promotion = json!({ "spec": { "members": members } });
+    fixture
+        .admin()
+        .merge(&format!("{API}/projects/default"), &promotion)
+        .await
+        .ok();
+
+    let bob = fixture.bob();
+    let label = |n: u32| json!({ "metadata": { "labels": { "n": n.to_string() } } });
+    for item in items {
+        bob.wait_for_code(item, 200).await;
+        let mut response = bob.merge(item, &label(0)).await;
+        for n in 1..200 {
+            if response.code != 200 {
+                break;
+            }
+            response = bob.merge(item, &label(n)).await;
+        }
+        assert!(
+            response.text.contains("changes per minute"),
+            "{item}: {}",
+            response.text
+        );
+        assert!(response.fails(429)["details"]["retryAfterSeconds"].is_number());
+        fixture.admin().merge(item, &label(0)).await.ok();
     }
 }
 

@@ -1074,11 +1074,6 @@ export interface components {
                 createdFrom?: {
                     [key: string]: string;
                 };
-                /**
-                 * Format: date-time
-                 * @description Time at which a member last changed the claim. The next change is accepted five seconds later.
-                 */
-                editedAt?: string;
                 /** @description UID of the NodeEnvironment that the machine is in. The environment is not released before the machine. */
                 environmentUID?: string;
                 /** @description The fault for which the machine is quarantined if it is released now. */

@@ -6,7 +6,6 @@ use crate::columns::{Column, cell, cell_if_set, column, wide_column};
 use crate::kinds::access::project::require_active_project;
 use crate::kinds::tenants::template_admission::RESTRICTED;
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::access::grantors::ANNOTATION_TAKE_OVER;
 use hanse_api::access::{Principal, Project};
 use hanse_api::kinds::{KindName, NODE_CLAIMS, PROJECT_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
@@ -28,14 +27,10 @@ use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::{KindInfo, Listing};
 use hanse_state::objects::Op;
 use serde_json::json;
-use std::time::Duration;
 
 const KIND: &KindName = &NODE_CLAIMS;
 /// Pseudo-subresource on which the creation, power and deletion of a standalone machine are authorized.
 const STANDALONE: &str = "standalone";
-/// Minimum time between two changes of one claim by members.
-const EDIT_INTERVAL_SECONDS: u32 = 5;
-const BEING_RELEASED: &str = "it cannot be changed while its machine is being released; wait until it is gone";
 
 pub(in crate::kinds) struct NodeClaims;
 
@@ -110,10 +105,7 @@ impl TypedKind for NodeClaims {
             if old.spec.power != new.spec.power || reboots(old) != reboots(new) {
                 authorize(authz, "update", old).await?;
             }
-            return match authz.is_admin() {
-                true => Ok(()),
-                false => pace_edit(old, new, authz.backend.clock.wall()),
-            };
+            return Ok(());
         }
         if new.spec.provider_ref.is_empty() {
             if !new.spec.type_ref.is_empty() {
@@ -160,30 +152,9 @@ impl TypedKind for NodeClaims {
     ) -> ApiResult<DeletePlan> {
         if let Some(authz) = authz {
             authorize(authz, "delete", object).await?;
-            // Each change of the propagation policy would be another write. See `pace_edit`.
-            if object.metadata.deletion_timestamp.is_some() && !authz.is_admin() {
-                return Err(forbidden(object, BEING_RELEASED));
-            }
         }
         Ok(DeletePlan::default())
     }
-}
-
-/// Admits and records a member's change. Each one makes a controller's concurrent write fail, so continuous changes
-/// could keep the machine from being released.
-fn pace_edit(old: &NodeClaim, new: &mut NodeClaim, now: Timestamp) -> ApiResult<()> {
-    if old.metadata.deletion_timestamp.is_some() {
-        return Err(forbidden(old, BEING_RELEASED));
-    }
-    let edited_at = old.status.edited_at;
-    if edited_at.is_some_and(|time| now < time.plus(Duration::from_secs(EDIT_INTERVAL_SECONDS.into()))) {
-        let message = format!("a node claim can be changed once in {EDIT_INTERVAL_SECONDS} seconds; try again");
-        return Err(Box::new(
-            Status::new(Reason::TooManyRequests, message).retry_after(EDIT_INTERVAL_SECONDS),
-        ));
-    }
-    new.status.edited_at = Some(now);
-    Ok(())
 }
 
 fn forbidden(claim: &NodeClaim, reason: &str) -> Box<Status> {
