@@ -17,6 +17,8 @@ pub type NodeClaim = Object<NodeClaimSpec, NodeClaimStatus>;
 
 /// Finalizer that keeps a claim or an environment until its provider has released everything.
 pub const FINALIZER: &str = "hanse.dev/machine";
+/// Reason of the condition with which a claim waits for its node environment.
+pub const WAITING_FOR_ENVIRONMENT: &str = "WaitingForEnvironment";
 /// Condition: the claim has a node type, within all quotas and reservations.
 pub const SCHEDULED: &str = "Scheduled";
 /// Condition: the provider has created the machine.
@@ -124,7 +126,7 @@ pub struct NodeClaimStatus {
     /// What it holds. Quotas and reservations count it until the claim is gone.
     #[serde(skip_serializing_if = "is_default")]
     pub allocation: Option<Allocation>,
-    /// Time at which the machine was requested from its provider. It is billed from then until it is released.
+    /// Time at which the machine was allocated. It is billed from then until it is released.
     #[serde(skip_serializing_if = "is_default")]
     pub billed_since: Option<Timestamp>,
     /// The provider's ID of the machine.

@@ -266,6 +266,8 @@ fn allocation(
         claim.metadata.finalizers.push(FINALIZER.to_owned());
         let status = &mut claim.status;
         (status.coordinator, status.phase) = (region.to_owned(), "Provisioning".to_owned());
+        // The controller of claims may not get to it at once.
+        status.billed_since = Some(now);
         let message = format!("pool {} has chosen its node type", status.pool);
         status
             .conditions

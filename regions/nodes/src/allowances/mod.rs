@@ -11,15 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::access::quota::allowance::{Consumer, Demand, total};
 use hanse_api::access::quota::{Amounts, add, amount};
 use hanse_api::kinds::PLATFORM_NAMESPACE;
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::NodeClaim;
-use hanse_api::nodes::claim::{Allocation, NodeClaimSpec};
+use hanse_api::nodes::claim::{Allocation, NodeClaimSpec, SCHEDULED, WAITING_FOR_ENVIRONMENT};
 use hanse_api::nodes::properties::resolve;
 use hanse_api::quantity::Quantity;
+use hanse_api::{Conditions, Timestamp};
 use hanse_autoscaler::{Ledger, Shares, Totals, allocation, choose_type};
 use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::{ObjectError, Op};
@@ -154,6 +154,11 @@ fn wanted_by_claim(cache: &NodesCache, claim: &NodeClaim, now: Timestamp) -> Opt
     let (namespace, spec) = (claim.namespace(), &claim.spec);
     let owner = cache.owner(namespace, &spec.v_cluster_ref, &claim.status.tenant_uid);
     if !cache.reconciles_claim(claim) || is_releasing(claim) || !matches!(owner, Owner::Awake { .. } | Owner::Project) {
+        return None;
+    }
+    // It would not use what it is granted, and as the smallest request it would displace those of other projects.
+    let scheduled = claim.status.conditions.find(SCHEDULED);
+    if scheduled.is_some_and(|condition| condition.reason == WAITING_FOR_ENVIRONMENT) {
         return None;
     }
     let (project, types) = (cache.project(namespace)?, cache.launchable_types());

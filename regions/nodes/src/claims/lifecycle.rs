@@ -11,7 +11,7 @@ use hanse_api::condition::{clip, quote};
 use hanse_api::event::Notice;
 use hanse_api::nodes::claim::{
     Allocation, DRAINED, FINALIZER, HEALTHY, INITIALIZED, LAUNCHED, NodeClaimStatus, REGISTERED, Release, SCHEDULED,
-    TERMINATING,
+    TERMINATING, WAITING_FOR_ENVIRONMENT,
 };
 use hanse_api::nodes::credential::{JOIN_FAILED, POST_JOIN_FAILED, SUSPENDED};
 use hanse_api::nodes::profile::NodeProfileSpec;
@@ -30,6 +30,8 @@ use crate::release::{is_releasing, mark_deleted, release_machine};
 
 /// Time in which the node of a launched machine must register. It is Karpenter's.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Time for which a claim that holds capacity waits for its environment.
+pub(super) const ENVIRONMENT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Time in which a registered node must become initialized. Installing a GPU driver can take a large part of it.
 pub(super) const INITIALIZATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Time after its registration in which a node is usually initialized. Its claim names a remedy only after that.
@@ -92,8 +94,8 @@ pub(super) struct Decision {
     pub(super) events: Vec<Notice>,
     /// The call that should be running. Any other is cancelled.
     pub(super) call: Option<Call>,
-    /// True if the claim waits for an environment that does not exist.
-    pub(super) needs_environment: bool,
+    /// The machine that the claim has or would get, if it waits for an environment that does not exist.
+    pub(super) environment_for: Option<Allocation>,
     /// The node type that its provider had no capacity for.
     pub(super) exhausted_type: Option<String>,
     /// True if nothing is left of its machine, so that its credential ends.
@@ -143,6 +145,12 @@ impl<'a> Transition<'a> {
         if is_releasing(&self.next.claim) && self.drain() && self.terminate() {
             self.finish();
         }
+
+        // No other project can get allocated capacity, so no state holds it for free.
+        let status = self.status();
+        if status.allocation.is_some() {
+            status.billed_since.get_or_insert(now);
+        }
     }
 
     /// Binds the claim to its tenant cluster and allocates its machine. Returns true once it is scheduled.
@@ -168,8 +176,19 @@ impl<'a> Transition<'a> {
         };
         let mut message = "it is a machine of the user's own".to_owned();
         if self.has_provider() {
+            // The capacity stays free for others until the machine can be requested.
+            uid.clone_into(&mut self.status().tenant_uid);
+            if let Environment::Found(environment) = self.inputs.environment
+                && !self.check_environment(environment)
+            {
+                return false;
+            }
             match (self.inputs.allocate)(region) {
                 Ok(allocation) => {
+                    // An environment is created only for a claim that could get a machine.
+                    if !self.enter_environment(Some(allocation.clone())) {
+                        return false;
+                    }
                     message = format!("it has the node type {}", allocation.node_type);
                     self.status().allocation = Some(allocation);
                 }
@@ -189,11 +208,10 @@ impl<'a> Transition<'a> {
         if self.is_true(LAUNCHED) || !self.has_provider() {
             return true;
         }
-        if !self.enter_environment() {
+        if !self.enter_environment(self.next.claim.status.allocation.clone()) {
             return false;
         }
         let provider = self.next.claim.spec.provider_ref.clone();
-        self.next.claim.status.billed_since.get_or_insert(self.inputs.now);
         let error = match self.attempt(Verb::Create) {
             Attempt::Running if self.status().attempts == 0 => {
                 let message = format!("provider {provider} is creating the machine");
@@ -232,34 +250,56 @@ impl<'a> Transition<'a> {
         }
     }
 
-    /// Returns true once the claim has an environment, or if it needs none.
-    fn enter_environment(&mut self) -> bool {
+    /// Returns true once the claim has an environment, or if it needs none. A missing one is created for `machine`.
+    fn enter_environment(&mut self, machine: Option<Allocation>) -> bool {
         let environment = match self.inputs.environment {
             _ if !self.next.claim.status.environment_uid.is_empty() => return true,
             Environment::NotNeeded => return true,
             Environment::Missing => {
-                self.next.needs_environment = true;
-                let message = "its node environment is being created";
-                return self.wait("Provisioning", LAUNCHED, "WaitingForEnvironment", message);
+                self.next.environment_for = machine;
+                return self.wait_for_environment("its node environment is being created");
             }
             Environment::Found(environment) => environment,
         };
+        let is_ready = self.check_environment(environment);
+        if is_ready {
+            self.status().environment_uid.clone_from(&environment.metadata.uid);
+        }
+        is_ready
+    }
+
+    /// Returns true if the claim's machine can be created in `environment`. Otherwise the claim waits or fails.
+    fn check_environment(&mut self, environment: &NodeEnvironment) -> bool {
         let (meta, status) = (&environment.metadata, &environment.status);
         let is_usable = meta.deletion_timestamp.is_none() && status.tenant_uid == self.status().tenant_uid;
         match status.phase.as_str() {
-            "Available" if is_usable => {
-                self.status().environment_uid.clone_from(&meta.uid);
-                true
-            }
+            "Available" if is_usable => true,
             "Failed" if is_usable => {
                 let message = format!("node environment {} failed: {}", meta.name, status.message);
                 self.fail(LAUNCHED, "LaunchFailed", &message)
             }
             _ => {
                 let message = format!("it waits for node environment {}: {}", meta.name, status.message);
-                self.wait("Provisioning", LAUNCHED, "WaitingForEnvironment", &message)
+                self.wait_for_environment(&message)
             }
         }
+    }
+
+    /// Shows that the environment is not ready. A pool's claim has its capacity from the start, and gives that up after
+    /// [`ENVIRONMENT_TIMEOUT`]. Returns false.
+    fn wait_for_environment(&mut self, message: &str) -> bool {
+        if !self.is_true(SCHEDULED) {
+            return self.wait("Pending", SCHEDULED, WAITING_FOR_ENVIRONMENT, message);
+        }
+        if self.has_lasted(SCHEDULED, ENVIRONMENT_TIMEOUT) {
+            let message = format!(
+                "its node environment was not ready within {} minutes; `kubectl get nodeenvironments -o wide` \
+                 shows why",
+                ENVIRONMENT_TIMEOUT.as_secs() / 60
+            );
+            return self.fail(LAUNCHED, "LaunchFailed", &message);
+        }
+        self.wait("Provisioning", LAUNCHED, WAITING_FOR_ENVIRONMENT, message)
     }
 
     /// Follows the node of a machine that exists.

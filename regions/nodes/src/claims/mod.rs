@@ -71,7 +71,7 @@ impl Reconciler for Claims {
             Change::Claim(key) => vec![key.clone()],
             Change::Tenant(tenant) => cache.claims_naming(tenant),
             Change::Environment(environment) => {
-                let may_wait = |claim: &NodeClaim| claim.status.phase == "Provisioning";
+                let may_wait = |claim: &NodeClaim| matches!(claim.status.phase.as_str(), "Pending" | "Provisioning");
                 let keys = cache.claims.refs_in(&environment.namespace);
                 keys.filter(|key| cache.claims.object(key).is_some_and(may_wait))
                     .cloned()
@@ -270,8 +270,10 @@ fn writes_for(cache: &NodesCache, cached: &CachedObject<NodeClaim>, decision: &D
             writes.extend((provider != *old.object).then(|| Write::put(&provider, Some(old.revision))));
         }
         writes.push(Write::events(NODE_CLAIMS, &after.metadata, &events));
-    } else if decision.needs_environment {
-        writes.push(Write::put(&new_environment(cache, after), None));
+    } else if let Some(machine) = &decision.environment_for {
+        let mut allocated = after.clone();
+        allocated.status.allocation = Some(machine.clone());
+        writes.push(Write::put(&new_environment(cache, &allocated), None));
     }
     if before.status.allocation.is_none() && after.status.allocation.is_some() {
         writes.extend(LedgerGuard::for_claims(cache, after.namespace(), &[after]).advance());

@@ -16,8 +16,8 @@ use hanse_providers::{Machine, ProviderError};
 use serde_json::{Value, json};
 
 use super::lifecycle::{
-    DRAIN_GRACE, Decision, Environment, FAILURE_RETENTION, INITIALIZATION_TIMEOUT, Inputs, JOIN_TIMEOUT,
-    MIN_UPDATE_INTERVAL, Node, USUAL_STARTUP, decide,
+    DRAIN_GRACE, Decision, ENVIRONMENT_TIMEOUT, Environment, FAILURE_RETENTION, INITIALIZATION_TIMEOUT, Inputs,
+    JOIN_TIMEOUT, MIN_UPDATE_INTERVAL, Node, USUAL_STARTUP, decide,
 };
 use crate::cache::Owner;
 use crate::calls::{Call, MAX_ATTEMPTS, Outcome, Verb};
@@ -35,6 +35,8 @@ struct Case {
     profile: Option<NodeProfileSpec>,
     is_reporting: bool,
     node: Option<NodeReport>,
+    /// True if its provider has a module for environments.
+    needs_environment: bool,
     environment: Option<NodeEnvironment>,
     deadline: Option<Timestamp>,
     token_expires: Option<Timestamp>,
@@ -67,6 +69,7 @@ impl Case {
             profile: None,
             is_reporting: true,
             node: None,
+            needs_environment: false,
             environment: None,
             deadline: None,
             token_expires: None,
@@ -108,7 +111,11 @@ impl Case {
                 Some(node) => Node::Present(node),
                 None => Node::Absent,
             },
-            environment: (self.environment.as_ref()).map_or(Environment::NotNeeded, Environment::Found),
+            environment: match &self.environment {
+                Some(environment) => Environment::Found(environment),
+                None if self.needs_environment => Environment::Missing,
+                None => Environment::NotNeeded,
+            },
             profile: self.profile.as_ref(),
             startup_taints: self.claim.spec.startup_taints.clone(),
             drain_deadline: self.deadline,
@@ -225,19 +232,59 @@ fn claim_that_cannot_be_scheduled_says_why_and_calls_nothing() {
 
 #[test]
 fn machine_waits_for_an_environment_of_its_own_tenant() {
-    for (phase, tenant, verb, reason) in [
-        ("Available", "tenant-uid", Some(Verb::Create), "Launching"),
-        ("Available", "earlier-uid", None, "WaitingForEnvironment"),
-        ("Pending", "tenant-uid", None, "WaitingForEnvironment"),
-        ("Failed", "tenant-uid", Some(Verb::Delete), "LaunchFailed"),
+    for (phase, tenant, verb, kind, reason) in [
+        ("Available", "tenant-uid", Some(Verb::Create), LAUNCHED, "Launching"),
+        ("Available", "earlier-uid", None, SCHEDULED, "WaitingForEnvironment"),
+        ("Pending", "tenant-uid", None, SCHEDULED, "WaitingForEnvironment"),
+        ("Releasing", "tenant-uid", None, SCHEDULED, "WaitingForEnvironment"),
+        ("Failed", "tenant-uid", None, LAUNCHED, "LaunchFailed"),
     ] {
         let environment = json!({ "metadata": { "uid": "e" }, "status": { "phase": phase, "tenantUID": tenant } });
         let mut case = Case::new();
         case.environment = Some(serde_json::from_value(environment).unwrap());
         assert_eq!(case.settle().call.map(|call| call.verb), verb, "{phase} {tenant}");
-        assert_eq!(case.reason(LAUNCHED), reason);
-        assert_eq!(case.claim.status.environment_uid == "e", verb == Some(Verb::Create));
+
+        let status = &case.claim.status;
+        assert_eq!(status.allocation.is_some(), verb.is_some(), "{phase} {tenant}");
+        assert_eq!(status.billed_since.is_some(), verb.is_some(), "{phase} {tenant}");
+        assert_eq!(status.environment_uid == "e", verb.is_some());
+        assert_eq!(case.reason(kind), reason);
     }
+}
+
+#[test]
+fn environment_is_created_for_the_machine_that_a_claim_would_get() {
+    let mut case = Case::new();
+    case.needs_environment = true;
+    assert_eq!(case.settle().environment_for.unwrap().node_type, "dc.gpu");
+    assert_eq!(case.claim.status.allocation, None);
+
+    case.blocker = Some(Blocker {
+        reason: "NoCapacity",
+        message: String::new(),
+    });
+    assert_eq!(case.settle().environment_for, None);
+}
+
+#[test]
+fn claim_of_a_pool_is_billed_while_it_waits_for_its_environment_and_gives_up() {
+    let mut case = Case::new();
+    case.environment = Some(NodeEnvironment::default());
+    let status = &mut case.claim.status;
+    status.pool = "gpu".into();
+    status.allocation = Some(Allocation::default());
+    status
+        .conditions
+        .set(Condition::yes(SCHEDULED, SCHEDULED, ""), 1, case.now);
+
+    let waiting = case.settle();
+    assert_eq!(case.claim.status.billed_since, Some(case.now));
+    assert_eq!(waiting.requeue_at, Some(case.now.plus(ENVIRONMENT_TIMEOUT)));
+
+    case.wait(ENVIRONMENT_TIMEOUT);
+    case.complete(Verb::Delete, Ok(Machine::default()));
+    assert_eq!(case.reason(LAUNCHED), "LaunchFailed");
+    assert_eq!(case.claim.status.allocation, None);
 }
 
 #[test]

@@ -1041,7 +1041,7 @@ export interface components {
                 attempts?: number;
                 /**
                  * Format: date-time
-                 * @description Time at which the machine was requested from its provider. It is billed from then until it is released.
+                 * @description Time at which the machine was allocated. It is billed from then until it is released.
                  */
                 billedSince?: string;
                 /** @description Conditions that describe the current state. */
