@@ -76,6 +76,9 @@ pub struct StoreMigration {
     pub target: u32,
     /// ID of the previous group.
     pub source: u32,
+    /// Time at which it began. Without one, it holds none of the slots that projects share.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<Timestamp>,
     /// True if the target is given up. No call is routed to it, and the source serves again without its consent.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub abandoned: bool,

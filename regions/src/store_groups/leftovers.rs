@@ -101,6 +101,7 @@ async fn reopen(ctx: &StepCtx, group: u32, copy: &ClosedCopy, mut store: Stored<
             number: copy.number,
             source: group,
             target: spec.group_id(),
+            started_at: None,
             abandoned: false,
         });
         spec.abandon_migration(now);

@@ -187,6 +187,7 @@ async fn advance(ctx: &StepCtx, step: &Step) -> Result<Advance, StoreError> {
         source,
         target,
         abandoned,
+        ..
     } = step.migration;
     let [source, target] = [source, target].map(|id| ctx.tenants.in_group(GroupId(id)));
     let migration = Migration::new(source.as_ref(), target.as_ref(), &step.tenant, number);

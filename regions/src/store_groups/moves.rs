@@ -27,8 +27,10 @@ use super::choice::{available, may_use, project_of};
 use super::migration::FAILED;
 use crate::cache::{Change, ManagementCache};
 
-/// Maximum number of migrations that run at once. One project has at most half of them.
+/// Number of slots for migrations. One project runs at most half as many migrations at once.
 const MAX_RUNNING: usize = 4;
+/// Time after which a migration gives up its slot, whatever delays it. It continues, and still counts for its project.
+const SLOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Interval at which a migration that is requested or required looks for its turn.
 const TURN_INTERVAL: Duration = Duration::from_secs(2);
 /// Time after a failure or an abort for which no automatic migration of that tenant cluster begins.
@@ -102,6 +104,7 @@ impl Reconciler for StoreMoves {
                     number: step.store.revision.unsigned_abs(),
                     source: store.spec.group_id(),
                     target: target.status.id,
+                    started_at: Some(now),
                     abandoned: false,
                 });
                 status.error.clear();
@@ -166,16 +169,15 @@ impl StoreMoves {
         if is_busy || status.is_held_by_restore() || cache.groups.is_down(spec.group_id()) {
             return None;
         }
-        // A migration that waits for a group without quorum must not hold up the others.
-        let is_stuck = |store: &TenantStore| store.spec.group_ids().any(|id| cache.groups.is_down(id));
-        let mut running = Vec::from_iter(&cache.groups.migrating);
-        running.retain(|other| !cache.stores.object(other).is_some_and(is_stuck));
-        if !running.is_empty() && status.store.migration.is_none() && may_stay {
+        let running = running(cache);
+        let used_slots = used_slots(&running, now);
+        if used_slots > 0 && status.store.migration.is_none() && may_stay {
             self.waiting.lock().insert(key.clone());
-            return None;
+            // No change announces that a slot has expired.
+            return Some(Plan::requeue(now.plus(SLOT_TIMEOUT)));
         }
         let of_project = running.iter().filter(|other| other.namespace == key.namespace).count();
-        if running.len() >= MAX_RUNNING || of_project >= MAX_RUNNING / 2 {
+        if used_slots >= MAX_RUNNING || of_project >= MAX_RUNNING / 2 {
             return Some(Plan::requeue(now.plus(TURN_INTERVAL)));
         }
         let target = cache.groups.by_id(target)?;
@@ -186,6 +188,33 @@ impl StoreMoves {
         );
         Some(Plan::one(reason, step(Ok(target.clone()))))
     }
+}
+
+/// A migration that has begun.
+struct Running<'a> {
+    namespace: &'a str,
+    started_at: Option<Timestamp>,
+}
+
+/// Returns the migrations that have begun, except those that wait for a group without quorum.
+fn running(cache: &ManagementCache) -> Vec<Running<'_>> {
+    let mut running = Vec::new();
+    for key in &cache.groups.migrating {
+        if let Some(store) = cache.stores.object(key)
+            && !store.spec.group_ids().any(|id| cache.groups.is_down(id))
+        {
+            running.push(Running {
+                namespace: &key.namespace,
+                started_at: store.spec.migration.and_then(|migration| migration.started_at),
+            });
+        }
+    }
+    running
+}
+
+fn used_slots(running: &[Running<'_>], now: Timestamp) -> usize {
+    let starts = running.iter().filter_map(|migration| migration.started_at);
+    starts.filter(|start| now < start.plus(SLOT_TIMEOUT)).count()
 }
 
 fn is_bound(project: &CachedObject<Project>) -> bool {
@@ -237,4 +266,22 @@ fn automatic_target(
         chosen => chosen.ok()?,
     };
     Some(chosen.map_or(BUILT_IN_ID, |group| group.status.id)).filter(|id| *id != current.status.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::START;
+
+    #[test]
+    fn move_that_never_ends_gives_up_its_slot() {
+        let later = START.plus(SLOT_TIMEOUT / 2);
+        let running = [START, START, later].map(|start| Running {
+            namespace: "p-hostile",
+            started_at: Some(start),
+        });
+        assert_eq!(used_slots(&running, later), 3);
+        assert_eq!(used_slots(&running, START.plus(SLOT_TIMEOUT)), 1);
+        assert_eq!(used_slots(&running, later.plus(SLOT_TIMEOUT)), 0);
+    }
 }
