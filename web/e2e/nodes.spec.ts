@@ -84,6 +84,7 @@ async function reserve(page: Page, api: Api) {
   await dialog.getByLabel('End (UTC)').fill(new Date(Date.now() + 86_400_000).toISOString().slice(0, 16));
   await dialog.getByRole('button', { name: 'Reserve', exact: true }).click();
   await expect(page.getByRole('row', { name })).toContainText('Active');
+  await expect(page.getByRole('row', { name })).toContainText(`3 × ${name}.gpu`);
 
   await page.getByRole('row', { name }).getByRole('button').first().click();
   await dialog.getByRole('textbox', { name: 'Number of GPUs' }).fill('2');
@@ -145,8 +146,8 @@ test('an administrator offers GPUs, and a member uses them within a quota', asyn
   await api('POST', `${LOFT}/projects`, { metadata: { name }, spec: { allowedClusters: [{ name: '*' }], members } });
   await createProvider(page);
   await createProfile(page);
-  await restrictProject(page);
   await reserve(page, api);
+  await restrictProject(page);
   await startWork(page, api);
 
   await page.goto('about:blank');

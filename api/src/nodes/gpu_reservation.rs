@@ -4,9 +4,13 @@ use crate::meta::{Condition, Object, is_default};
 use crate::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// A reservation of GPUs. It has no namespace, because only administrators may make one.
 pub type GpuReservation = Object<GpuReservationSpec, GpuReservationStatus>;
+
+/// Numbers of machines, by the name of their node type.
+pub type Machines = BTreeMap<String, u32>;
 
 /// What is reserved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -36,6 +40,9 @@ pub struct GpuReservationStatus {
     /// `Upcoming`, `Active` or `Ended`.
     #[serde(skip_serializing_if = "is_default")]
     pub phase: String,
+    /// Number of machines that are held for the project, by node type.
+    #[serde(skip_serializing_if = "is_default")]
+    pub machines: Machines,
     /// Number of the reserved GPUs that the project's claims hold.
     #[serde(skip_serializing_if = "is_default")]
     pub used: u32,

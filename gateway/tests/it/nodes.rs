@@ -407,6 +407,38 @@ async fn concurrent_reservations_never_exceed_the_capacity() {
 }
 
 #[tokio::test]
+async fn reservation_is_stored_with_machines_that_its_project_may_claim() {
+    let fixture = start().await;
+    let rack = |name: &str| {
+        json!({
+            "name": name, "maxCapacity": 1,
+            "properties": { "hanse.dev/gpu-model": "l4" }, "resources": { "nvidia.com/gpu": "8" },
+        })
+    };
+    let provider = json!({ "simulated": { "nodeTypes": [rack("eu"), rack("us")] } });
+    fixture.put(&NODE_PROVIDERS, "", "dc", provider).await;
+    let admin = fixture.admin();
+    let only_eu = json!({ "spec": { "allowedNodeTypes": [{ "name": "dc.eu" }] } });
+    admin.merge(PROJECT, &only_eu).await.ok();
+
+    let path = format!("{HANSE}/gpureservations");
+    let reservation = |project: &str, gpus: u32| {
+        let spec = json!({ "project": project, "model": "l4", "gpus": gpus, "end": "2090-01-01T00:00:00Z" });
+        named(project, &spec)
+    };
+    assert_invalid(&admin.post(&path, &reservation("lab", 9)).await, "spec.gpus");
+
+    // The first reservation gets the machine that the second needs, and has to move.
+    for project in ["default", "lab"] {
+        let created = admin.post(&path, &reservation(project, 8)).await.ok();
+        assert_eq!(created["status"]["machines"], json!({ "dc.eu": 1 }));
+    }
+    let forged = json!({ "spec": { "gpus": 4 }, "status": { "machines": { "dc.eu": 1 } } });
+    let moved = admin.merge(&format!("{path}/default"), &forged).await.ok();
+    assert_eq!(moved["status"]["machines"], json!({ "dc.us": 1 }));
+}
+
+#[tokio::test]
 async fn gpu_report_and_quota_status_show_only_the_callers_projects() {
     let fixture = start().await;
     let (admin, bob, path) = (fixture.admin(), fixture.bob(), format!("{HANSE}/gpucapacities"));

@@ -24,6 +24,7 @@ use hanse_api::kinds::{
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::nodes::catalog::split_type_name;
 use hanse_api::nodes::claim::Allocation;
+use hanse_api::nodes::gpu_reservation::{GpuReservationSpec, Machines};
 use hanse_api::nodes::pool::PrivateNodes;
 use hanse_api::nodes::pool_set::NodePoolSetStatus;
 use hanse_api::nodes::profile::NodeProfileSpec;
@@ -65,7 +66,7 @@ pub enum Change {
     Provider(String),
     /// The status of a node type of the provider with this name.
     TypeStatus(String),
-    /// A machine was allocated or released, or an allowance has changed.
+    /// A machine was allocated or released, or an allowance or a project with a reservation has changed.
     Allocation {
         /// Namespace of its claim.
         namespace: String,
@@ -168,7 +169,7 @@ pub struct NodesCache {
     tenants: KindCache<Tenant>,
     claims_by_tenant: Index<ObjectRef>,
     /// The sum of `claims`.
-    usage: Arc<Usage>,
+    pub(crate) usage: Arc<Usage>,
     /// The latest result of [`Self::ledger`], until one of its inputs changes.
     latest_ledger: Mutex<Option<Arc<Ledger>>>,
     /// The claims and the tenant clusters that wait for a machine, by namespace.
@@ -224,6 +225,15 @@ fn ledger_entry(claim: &NodeClaim) -> Option<(&Allocation, &str, bool)> {
         claim.spec.provider_ref.as_str(),
         is_deleted,
     ))
+}
+
+/// Returns what the ledger reads of a reservation.
+fn terms_of(reservation: &GpuReservation) -> (GpuReservationSpec, Machines, Option<Timestamp>) {
+    (
+        reservation.spec.clone(),
+        reservation.status.machines.clone(),
+        reservation.metadata.deletion_timestamp,
+    )
 }
 
 fn holding_of_space(space: &VirtualClusterInstance) -> Holding {
@@ -292,8 +302,21 @@ impl NodesCache {
             changes.extend(self.tenants.refs_in(&namespace).cloned().map(Change::Tenant));
             changes.extend(self.claims.refs_in(&namespace).cloned().map(Change::Claim));
             changes.extend(self.environments.refs_in(&namespace).cloned().map(Change::Environment));
+            if self.has_reservation(&namespace) {
+                changes.push(Change::Allocation {
+                    namespace,
+                    is_shared: false,
+                });
+            }
         }
         changes
+    }
+
+    /// Returns true if the project that owns `namespace` has a reservation.
+    pub(crate) fn has_reservation(&self, namespace: &str) -> bool {
+        let project = project_of_namespace(namespace);
+        let mut reservations = self.reservations.objects();
+        reservations.any(|reservation| Some(reservation.spec.project.as_str()) == project)
     }
 
     fn apply_credential(&mut self, delta: &Delta) -> Vec<Change> {
@@ -546,8 +569,7 @@ impl Cache for NodesCache {
             })
             .on(GPU_RESERVATIONS, |c, delta| {
                 *c.latest_ledger.get_mut() = None;
-                let relevant = |one: &GpuReservation| (one.spec.clone(), one.metadata.deletion_timestamp);
-                c.reservations.apply_and_compare(delta, relevant).then_some(Change::All)
+                c.reservations.apply_and_compare(delta, terms_of).then_some(Change::All)
             })
             .on(PROJECTS, Self::apply_project)
             .on(SERVERS, |c, delta| {
@@ -675,6 +697,7 @@ mod tests {
         for (gpus, reclaims) in [(1, 0), (2, 1)] {
             let end = Timestamp::from_millis(9000);
             let spec = json!({ "project": "b", "model": "l4", "gpus": gpus, "start": now, "end": end });
+            let status = json!({ "machines": { "dc.gpu": gpus } });
             for (kind, namespace, name, object) in [
                 (NODE_PROVIDERS, "", "dc", provider.clone()),
                 (NODE_TYPES, "", "dc.gpu", json!(types[0])),
@@ -683,7 +706,7 @@ mod tests {
                     GPU_RESERVATIONS,
                     "",
                     "r",
-                    json!({ "metadata": { "name": "r" }, "spec": spec }),
+                    json!({ "metadata": { "name": "r" }, "spec": spec, "status": status }),
                 ),
             ] {
                 cache.apply(&Delta::put(
@@ -694,7 +717,11 @@ mod tests {
                 ));
             }
             let ledger = cache.ledger(now);
-            assert_eq!((ledger.reclaims().len(), ledger.shortage("l4") > 0), (reclaims, true));
+            assert_eq!(ledger.reclaims().len(), reclaims);
+
+            let reservation = all(&cache.reservations)[0];
+            let result = ledger.check_reservation(reservation, &Project::default(), &all(&cache.types));
+            assert_eq!(result.unwrap_err().reason, "GpusNotFree");
         }
     }
 

@@ -73,7 +73,7 @@ impl Reconciler for Catalog {
             if changes_types {
                 // The guard is valid for one commit. The next plan has the rest.
                 writes.truncate(MAX_WRITES - 1);
-                writes.extend(LedgerGuard::for_types(cache).advance());
+                writes.extend(LedgerGuard::for_fleet(cache).advance());
             }
             let pauses = own_types.iter().flat_map(|t| t.status.pause_ends());
             let mut plan = Plan::converged().with_requeue(pauses.filter(|until| *until > now).min());

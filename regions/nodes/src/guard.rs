@@ -40,8 +40,9 @@ impl LedgerGuard {
         Self { ledgers, unchanged }
     }
 
-    /// Returns the guard for a change of node types. It fails all allocations that were planned before the change.
-    pub(crate) fn for_types(cache: &NodesCache) -> Self {
+    /// Returns the guard for a change of node types, or of the machines that a reservation holds. It fails all
+    /// allocations that were planned before the change.
+    pub(crate) fn for_fleet(cache: &NodesCache) -> Self {
         Self::new(cache, BTreeSet::from([LEDGER_NAME.to_owned()]), Vec::new())
     }
 
@@ -145,7 +146,7 @@ fn ledgers_of(cache: &NodesCache, claim: &NodeClaim) -> Vec<String> {
 }
 
 fn capacity_ledger(node_type: &NodeType) -> String {
-    // A reservation spans all types of its GPU model.
+    // A reservation can span all types of its GPU model.
     let model = allocation(node_type, "").gpu_model;
     let scope = if model.is_empty() { node_type.name() } else { &model };
     ledger_name("capacity", scope, CAPACITY_LEDGERS)

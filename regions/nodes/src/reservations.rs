@@ -1,17 +1,21 @@
-//! The `gpu_reservations` controller: reports the state of reservations, and releases the machines whose GPUs they
-//! need when their windows start. The planner drains the nodes of tenant clusters before that.
+//! The `gpu_reservations` controller: keeps the machines of reservations assigned, reports their state, and releases
+//! the machines that they need when their windows start. The planner drains the nodes of tenant clusters before that.
+
+#[cfg(test)]
+mod tests;
 
 use async_trait::async_trait;
 use hanse_api::nodes::{GpuReservation, NodeClaim};
 use hanse_api::{Condition, Conditions, Timestamp};
-use hanse_autoscaler::{Ledger, Reclaim};
-use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_autoscaler::{Assignment, Inventory, Ledger, Overbooked, Reclaim, Supply, assign};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 
-use crate::cache::{Change, NodesCache};
+use crate::cache::{Change, NodesCache, all};
+use crate::guard::LedgerGuard;
 use crate::release::{is_releasing, mark_deleted, release_machine};
 use crate::writes::{self, Write};
 
-/// Condition of a reservation: enough GPUs are free or held by its project.
+/// Condition of a reservation: its project has all of its machines, or could claim them now.
 const SATISFIED: &str = "Satisfied";
 /// The only key. All reservations are planned from one ledger.
 const KEY: &str = "all";
@@ -20,17 +24,27 @@ const KEY: &str = "all";
 #[derive(Debug)]
 pub struct Reservations;
 
+/// A step of [`Reservations`].
+#[derive(Clone, Debug)]
+pub enum Step {
+    /// Changes the machines of reservations, in one commit.
+    Assign(Vec<Write>),
+    /// Releases claims and updates statuses, each in its own commit.
+    Enforce(Vec<Write>),
+}
+
 #[async_trait]
 impl Reconciler for Reservations {
     type Cache = NodesCache;
     type Key = &'static str;
-    type Step = Vec<Write>;
+    type Step = Step;
 
     const NAME: &'static str = "gpu_reservations";
 
     fn affected_keys(&self, cache: &NodesCache, change: &Change) -> Vec<&'static str> {
         match change {
-            Change::Allocation { is_shared: true, .. } | Change::All => self.keys(cache),
+            Change::Allocation { namespace, .. } if cache.has_reservation(namespace) => vec![KEY],
+            Change::Allocation { is_shared: true, .. } | Change::Provider(_) | Change::All => self.keys(cache),
             _ => Vec::new(),
         }
     }
@@ -39,27 +53,66 @@ impl Reconciler for Reservations {
         Vec::from_iter(cache.reservations.iter().next().map(|_| KEY))
     }
 
-    fn plan(&self, cache: &NodesCache, _key: &&'static str, now: Timestamp) -> Plan<Vec<Write>> {
-        cache.plan_if_settled(now, || {
-            let ledger = cache.ledger(now);
-            let mut writes = Vec::from_iter(ledger.reclaims().iter().filter_map(|r| reclaim(cache, r, now)));
-            for (_, cached) in cache.reservations.iter() {
-                let next = with_status(&cached.object, &ledger, now);
-                if next != *cached.object {
-                    writes.push(Write::put(&next, Some(cached.revision)));
-                }
-            }
-            let mut plan = Plan::converged().with_requeue(ledger.next_change());
-            if !writes.is_empty() {
-                plan = plan.then("a window or an allocation has changed", writes);
-            }
-            plan
-        })
+    fn plan(&self, cache: &NodesCache, _key: &&'static str, now: Timestamp) -> Plan<Step> {
+        cache.plan_if_settled(now, || plan(cache, now))
     }
 
-    async fn step(&self, ctx: &StepCtx, writes: &Vec<Write>) -> Result<StepOutcome, StepError> {
-        writes::commit_each(ctx, writes).await
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        match step {
+            Step::Assign(writes) => writes::commit(ctx, writes).await,
+            Step::Enforce(writes) => writes::commit_each(ctx, writes).await,
+        }
     }
+}
+
+fn plan(cache: &NodesCache, now: Timestamp) -> Plan<Step> {
+    let inventory = Inventory {
+        now,
+        supply: &Supply::new(cache.providers.objects()),
+        projects: &all(&cache.projects),
+        usage: &cache.usage,
+        reservations: &all(&cache.reservations),
+    };
+    let ledger = cache.ledger(now);
+    let plan = Plan::converged().with_requeue(ledger.next_change());
+
+    // The oldest come first, because they keep their machines if there are no longer enough.
+    let mut reservations = Vec::from_iter(cache.reservations.iter().map(|(_, cached)| cached));
+    reservations.sort_by_key(|cached| cached.object.metadata.creation_timestamp);
+
+    let mut writes = Vec::from_iter(ledger.reclaims().iter().filter_map(|r| reclaim(cache, r, now)));
+    for cached in reservations {
+        let assignment = assign(&cached.object, &inventory);
+        // Everything else derives from the assignments, so it waits for the next plan.
+        if assignment.machines != cached.object.status.machines {
+            let step = Step::Assign(assignment_writes(cache, cached, assignment));
+            return plan.then("other machines suit a reservation better", step);
+        }
+
+        let next = with_status(cache, &cached.object, assignment.problem, &ledger, now);
+        if next != *cached.object {
+            writes.push(Write::put(&next, Some(cached.revision)));
+        }
+    }
+
+    if writes.is_empty() {
+        return plan;
+    }
+    plan.then("a window or an allocation has changed", Step::Enforce(writes))
+}
+
+/// Returns the commit that stores an assignment. It fails the admissions and allocations that have missed it.
+fn assignment_writes(cache: &NodesCache, cached: &CachedObject<GpuReservation>, assignment: Assignment) -> Vec<Write> {
+    let moved = assignment.moved.into_iter();
+    let moved = moved.filter_map(|(name, machines)| Some((cache.reservations.get_by_name(&name)?, machines)));
+
+    let mut writes = LedgerGuard::for_fleet(cache).advance();
+    for (cached, machines) in moved.chain([(cached, assignment.machines)]) {
+        let mut reservation = GpuReservation::clone(&cached.object);
+        reservation.status.machines = machines;
+        writes.push(Write::put(&reservation, Some(cached.revision)));
+    }
+    writes
 }
 
 /// Returns the write that releases a machine at its deadline. A standalone one has no pods to drain, so it runs until
@@ -79,24 +132,35 @@ fn reclaim(cache: &NodesCache, reclaim: &Reclaim, now: Timestamp) -> Option<Writ
     (claim != *cached.object).then(|| Write::put(&claim, Some(cached.revision)))
 }
 
-fn with_status(before: &GpuReservation, ledger: &Ledger, now: Timestamp) -> GpuReservation {
-    let mut reservation = before.clone();
-    let (status, model) = (&mut reservation.status, &before.spec.model);
-    status.phase = ledger.reservation_phase(before).to_owned();
-    status.used = ledger.reservation_use(before);
-    let shortage = ledger.shortage(model);
-    let condition = match status.phase.as_str() {
-        "Active" if shortage > 0 && status.used < before.spec.gpus => {
-            let message = format!(
-                "reservations need {shortage} more {model} GPUs than are free; if this lasts, check that the claims of \
-                 other projects are being released, that no machines are quarantined, and that maxCapacity of the node \
-                 types was not lowered"
-            );
-            Condition::no(SATISFIED, "GpusNotFree", message)
-        }
-        "Active" => Condition::yes(SATISFIED, SATISFIED, "its GPUs are held for the project"),
-        phase => Condition::unknown(SATISFIED, phase, "the current time is outside its window"),
+fn with_status(
+    cache: &NodesCache,
+    before: &GpuReservation,
+    problem: Option<Overbooked>,
+    ledger: &Ledger,
+    now: Timestamp,
+) -> GpuReservation {
+    let phase = ledger.reservation_phase(before);
+    let condition = match problem {
+        Some(problem) => Condition::no(SATISFIED, "TooFewMachines", problem.0),
+        None if phase == "Active" => condition_of_active(cache, before, ledger),
+        None => Condition::unknown(SATISFIED, phase, "the current time is outside its window"),
     };
+
+    let mut reservation = before.clone();
+    let status = &mut reservation.status;
+    phase.clone_into(&mut status.phase);
+    status.used = ledger.reservation_use(before);
     status.conditions.set(condition, before.metadata.generation, now);
     reservation
+}
+
+fn condition_of_active(cache: &NodesCache, reservation: &GpuReservation, ledger: &Ledger) -> Condition {
+    let Some(project) = cache.projects.get_by_name(&reservation.spec.project) else {
+        let message = "its project is gone or cannot be decoded; repair the project, or delete the reservation";
+        return Condition::unknown(SATISFIED, "ProjectUnreadable", message);
+    };
+    match ledger.check_reservation(reservation, &project.object, &cache.launchable_types()) {
+        Ok(()) => Condition::yes(SATISFIED, SATISFIED, "its machines are held for the project"),
+        Err(blocker) => Condition::no(SATISFIED, blocker.reason, blocker.message),
+    }
 }

@@ -398,6 +398,7 @@ async fn tenant_with_an_invalid_definition_cannot_keep_reserved_gpus() {
     let start = world.sim.clock.wall().plus(Duration::from_secs(5));
     let end = start.plus(Duration::from_secs(3600));
     let spec = json!({ "project": "other", "model": "l4", "gpus": 1, "start": start, "end": end });
+    world.edit(PROJECTS, &ObjectRef::cluster_scoped("other"), |_| {}).await;
     let launch = ObjectRef::cluster_scoped("launch");
     world
         .edit(GPU_RESERVATIONS, &launch, |object| object["spec"] = spec)
@@ -426,6 +427,7 @@ async fn large_claims_cannot_keep_reserved_gpus() {
     let start = world.sim.clock.wall();
     let end = start.plus(Duration::from_secs(3600));
     let spec = json!({ "project": "other", "model": "l4", "gpus": 8, "start": start, "end": end });
+    world.edit(PROJECTS, &ObjectRef::cluster_scoped("other"), |_| {}).await;
     let launch = ObjectRef::cluster_scoped("launch");
     world
         .edit(GPU_RESERVATIONS, &launch, |object| object["spec"] = spec)

@@ -12,14 +12,14 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::GPU_RESERVATIONS;
 use hanse_api::name::check_subdomain;
 use hanse_api::nodes::GpuReservation;
-use hanse_api::nodes::gpu_reservation::GpuReservationSpec;
+use hanse_api::nodes::gpu_reservation::{GpuReservationSpec, Machines};
 use hanse_local::error::{Error, Result};
 use std::time::Duration;
 
 /// The subcommands of `reservation`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReservationCommand {
-    /// Hold GPUs for a project; it fails unless they fit beside the other reservations
+    /// Hold GPUs for a project; it fails unless whole machines that the project may claim are left
     Create(CreateArgs),
     /// List reservations
     #[command(visible_alias = "ls")]
@@ -100,6 +100,10 @@ pub(crate) async fn reservation(app: &App, command: &ReservationCommand) -> Resu
             objects::create(management.api(), &reservation).await?;
             let (gpus, model, project, end) = (spec.gpus, &spec.model, &spec.project, objects::cell(spec.end));
             let summary = format!("{name} created: {gpus} {model} GPUs for project {project}, until {end}");
+            if spec.start.is_none() {
+                app.output
+                    .note("it starts now, so other projects lose their machines if too few are free");
+            }
             app.output.line(&summary)
         }
         ReservationCommand::List { project, output } => {
@@ -115,12 +119,19 @@ pub(crate) async fn reservation(app: &App, command: &ReservationCommand) -> Resu
     }
 }
 
+/// Returns a text such as `dc.large=2,dc.small=1`.
+fn describe(machines: &Machines) -> String {
+    let entries = machines.iter().map(|(node_type, count)| format!("{node_type}={count}"));
+    Vec::from_iter(entries).join(",")
+}
+
 fn table(reservations: &[Served<GpuReservation>]) -> Table {
     let mut table = Table::new(&[
         "NAME",
         "PROJECT",
         "MODEL",
         "ALLOCATED",
+        "MACHINES",
         "PHASE",
         "START",
         "END",
@@ -129,12 +140,14 @@ fn table(reservations: &[Served<GpuReservation>]) -> Table {
     for reservation in reservations {
         let (spec, status) = (&reservation.spec, &reservation.status);
         let unmet = status.conditions.iter().find(|condition| condition.is_false());
+        let phase = if unmet.is_some() { "Degraded" } else { &status.phase };
         table.row(vec![
             reservation.metadata.name.clone(),
             spec.project.clone(),
             spec.model.clone(),
             format!("{}/{}", status.used, spec.gpus),
-            status.phase.clone(),
+            describe(&status.machines),
+            phase.to_owned(),
             objects::cell(spec.start),
             objects::cell(spec.end),
             unmet.map(|condition| condition.message.clone()).unwrap_or_default(),

@@ -1,20 +1,23 @@
 //! The machines that all projects hold, and what one of them may still claim.
 
 mod shares;
+mod stock;
 
 pub use shares::{Shares, Totals};
 
 use crate::blocker::Blocker;
-use crate::machine::{allocation, is_deleted, project_of, whole_units};
-use crate::reservation::{Supply, Window};
+use crate::machine::{allocation, project_of, whole_units};
+use crate::reservation::{Reservable, Window};
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
 use hanse_api::access::quota::node_amounts;
 use hanse_api::nodes::claim::{Allocation, Release};
+use hanse_api::nodes::gpu_reservation::GpuReservationSpec;
 use hanse_api::nodes::labels::GPU_QUOTA_PREFIX;
 use hanse_api::nodes::{GpuReservation, NodeClaim, NodeType};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use stock::{FOREVER, Hold, Stock};
 
 /// One limit on new machines. Machines that have a limit with the same key share it.
 pub(crate) struct Limit {
@@ -41,7 +44,7 @@ impl Limit {
     }
 }
 
-/// A claim whose GPUs another project has reserved.
+/// A claim whose machine another project has reserved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reclaim {
     /// Namespace of the claim.
@@ -119,91 +122,27 @@ impl Usage {
         counted.map(|(_, machines)| machines).sum()
     }
 
-    /// Returns the GPUs of `supply` that no claim holds.
-    fn free(&self, supply: &Supply) -> u64 {
-        let types = supply.types.iter();
-        let free = types.map(|(name, (machines, gpus))| machines.saturating_sub(count(&self.machines, name)) * gpus);
-        free.fold(0, u64::saturating_add)
+    /// Returns the number of machines of a node type.
+    pub(crate) fn claimed(&self, node_type: &str) -> u64 {
+        count(&self.machines, node_type)
     }
 
-    /// Returns the GPUs of `supply` that `project` holds.
-    fn held(&self, supply: &Supply, project: &str) -> u64 {
-        let held = |usage: &ProjectUsage| -> u64 {
-            let types = supply.types.iter();
-            types.map(|(name, (_, gpus))| count(&usage.machines, name) * gpus).sum()
-        };
-        self.projects.get(project).map_or(0, held)
+    /// Returns the number of machines of a node type that `project` has.
+    pub(crate) fn claimed_by(&self, project: &str, node_type: &str) -> u64 {
+        let usage = self.projects.get(project);
+        usage.map_or(0, |usage| count(&usage.machines, node_type))
     }
 }
-
-/// A reservation that is in effect.
-#[derive(Clone, Debug)]
-struct Hold {
-    start: Timestamp,
-    end: Timestamp,
-    name: String,
-    project: String,
-    gpus: u64,
-}
-
-/// The reservable GPUs of one model, and the reservations for them.
-#[derive(Clone, Debug, Default)]
-struct Model {
-    supply: Supply,
-    /// Sorted by start.
-    holds: Vec<Hold>,
-}
-
-impl Model {
-    /// Returns the reserved GPUs by project, in whole machines. Only windows that start by `until` count.
-    fn reserved(&self, until: Timestamp) -> BTreeMap<&str, u64> {
-        let mut by_project = BTreeMap::<&str, Vec<&Hold>>::new();
-        for hold in self.holds.iter().filter(|hold| hold.start <= until) {
-            by_project.entry(&hold.project).or_default().push(hold);
-        }
-        // Consecutive windows of one project need the same machines, so the peak counts and not the sum.
-        let peak = |holds: &[&Hold]| {
-            let at = |time: Timestamp| -> u64 {
-                let open = holds.iter().filter(|hold| hold.start <= time && time < hold.end);
-                open.map(|hold| hold.gpus).sum()
-            };
-            self.supply
-                .round_up(holds.iter().map(|hold| at(hold.start)).max().unwrap_or(0))
-        };
-        by_project
-            .iter()
-            .map(|(project, holds)| (*project, peak(holds)))
-            .collect()
-    }
-
-    /// Returns the reserved GPUs that each project does not hold yet.
-    fn outstanding(&self, usage: &Usage, until: Timestamp) -> BTreeMap<&str, u64> {
-        let mut reserved = self.reserved(until);
-        for (project, gpus) in &mut reserved {
-            *gpus = gpus.saturating_sub(usage.held(&self.supply, project));
-        }
-        reserved
-    }
-
-    /// Returns the start of the first window for which `usage` leaves too few GPUs.
-    fn first_shortage(&self, usage: &Usage) -> Option<Timestamp> {
-        let free = usage.free(&self.supply);
-        let is_met = |hold: &Hold| self.outstanding(usage, hold.start).values().sum::<u64>() <= free;
-        self.holds
-            .get(self.holds.partition_point(is_met))
-            .map(|hold| hold.start)
-    }
-}
-
-/// The time by which all windows have started.
-const FOREVER: Timestamp = Timestamp::from_millis(i64::MAX);
 
 /// The allocations of all claims at one time and revision. A claim counts until it is gone.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     now: Timestamp,
     usage: Arc<Usage>,
-    models: BTreeMap<String, Model>,
+    /// The reservations that are in effect.
+    reserved: Vec<GpuReservationSpec>,
+    /// The node types of which those hold machines, by name.
+    stocks: BTreeMap<String, Stock>,
     reclaims: Vec<Reclaim>,
     next_change: Option<Timestamp>,
     shares: Shares,
@@ -219,7 +158,7 @@ impl Ledger {
         Self::with_usage(now, types, Arc::new(usage), || claims.to_vec(), reservations)
     }
 
-    /// Returns the ledger for `usage`, which is the sum of `claims`. They are read only if a reservation lacks GPUs.
+    /// Returns the ledger for `usage`, which is the sum of `claims`. They are read only if a reservation needs one.
     pub fn with_usage<'a>(
         now: Timestamp,
         types: &[&NodeType],
@@ -232,28 +171,41 @@ impl Ledger {
             usage,
             ..Self::default()
         };
-        for (model, supply) in Supply::by_model(types) {
-            ledger.models.entry(model).or_default().supply = supply;
-        }
+
         let mut changes = Vec::from_iter(types.iter().flat_map(|t| t.status.pause_ends()));
+        let mut holds = BTreeMap::<&str, Vec<Hold>>::new();
         for reservation in reservations.iter().filter(|r| r.metadata.deletion_timestamp.is_none()) {
-            let (spec, window) = (&reservation.spec, Window::of(reservation, now));
+            let window = Window::of(reservation, now);
             changes.extend([window.effective, window.start, window.end]);
-            if window.is_in_effect(now) {
-                ledger.models.entry(spec.model.clone()).or_default().holds.push(Hold {
-                    start: window.start,
-                    end: window.end,
+            if !window.is_in_effect(now) {
+                continue;
+            }
+            ledger.reserved.push(reservation.spec.clone());
+            for (node_type, machines) in &reservation.status.machines {
+                holds.entry(node_type).or_default().push(Hold {
+                    window,
                     name: reservation.metadata.name.clone(),
-                    project: spec.project.clone(),
-                    gpus: u64::from(spec.gpus),
+                    project: reservation.spec.project.clone(),
+                    machines: u64::from(*machines),
                 });
             }
         }
-        for model in ledger.models.values_mut() {
-            model.holds.sort_by(|a, b| (a.start, &a.name).cmp(&(b.start, &b.name)));
-        }
         ledger.next_change = changes.into_iter().filter(|time| *time > now).min();
-        ledger.reclaims = ledger.find_reclaims(claims);
+
+        for node_type in types {
+            let name = &node_type.metadata.name;
+            if let Some(holds) = holds.remove(name.as_str())
+                && let Some(reservable) = Reservable::of(node_type)
+            {
+                ledger.stocks.insert(name.clone(), Stock::new(name, reservable, holds));
+            }
+        }
+
+        for stock in ledger.stocks.values() {
+            if stock.first_shortage(&ledger.usage).is_some() {
+                ledger.reclaims.extend(stock.reclaims(&ledger.usage, claims(), now));
+            }
+        }
         ledger
     }
 
@@ -269,7 +221,7 @@ impl Ledger {
 
     /// Returns the number of machines of a node type.
     pub fn claimed(&self, node_type: &str) -> u32 {
-        u32::try_from(count(&self.usage.machines, node_type)).unwrap_or(u32::MAX)
+        u32::try_from(self.usage.claimed(node_type)).unwrap_or(u32::MAX)
     }
 
     /// Returns the claims to release for reservations. [`plan`](crate::plan) releases those of its tenant cluster, and
@@ -293,41 +245,74 @@ impl Ledger {
         }
     }
 
-    /// Returns `status.used` of a reservation. A project's GPUs count towards its earliest reservation first.
+    /// Returns `status.used` of a reservation: the GPUs of those of its machines that its project has claimed.
     pub fn reservation_use(&self, reservation: &GpuReservation) -> u32 {
-        let project = &reservation.spec.project;
-        let Some(model) = self.models.get(&reservation.spec.model) else {
-            return 0;
-        };
-        let mut held = self.usage.held(&model.supply, project);
-        for hold in model.holds.iter().filter(|hold| hold.project == *project) {
-            if hold.name == reservation.metadata.name {
-                return u32::try_from(held.min(hold.gpus)).unwrap_or(u32::MAX);
+        let stocks = self.stocks.values();
+        let gpus = stocks.map(|stock| stock.claimed_for(reservation, &self.usage) * stock.reservable.gpus);
+        let gpus = gpus.fold(0, u64::saturating_add);
+        u32::try_from(gpus).unwrap_or(u32::MAX).min(reservation.spec.gpus)
+    }
+
+    /// Checks that `project` could now claim all machines of its active `reservation` that it does not have yet.
+    /// `types` are the node types whose providers accept claims.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first reason why it could not.
+    pub fn check_reservation(
+        &self,
+        reservation: &GpuReservation,
+        project: &Project,
+        types: &[&NodeType],
+    ) -> Result<(), Blocker> {
+        let mut needed = BTreeMap::<String, u64>::new();
+        for (name, machines) in &reservation.status.machines {
+            let node_type = types.iter().find(|node_type| node_type.metadata.name == *name);
+            let stock = self.stocks.get(name);
+            let claimed = stock.map_or(0, |stock| stock.claimed_for(reservation, &self.usage));
+            let unclaimed = u64::from(*machines).saturating_sub(claimed);
+            if unclaimed == 0 {
+                continue;
             }
-            held = held.saturating_sub(hold.gpus);
+
+            let Some((node_type, stock)) = node_type.zip(stock) else {
+                let message = format!("node type {name} is not available; check `hanse provider list`");
+                return Err(Blocker::new("NodeProviderUnavailable", message));
+            };
+            let shortage = stock.shortage(&self.usage, self.now);
+            if shortage > 0 {
+                let message = format!(
+                    "reservations need {shortage} more machines of node type {name} than are free; if this lasts, \
+                     check that the claims of other projects are being released, and that no machines are quarantined"
+                );
+                return Err(Blocker::new("GpusNotFree", message));
+            }
+
+            for limit in self.limits(project, node_type, &allocation(node_type, "")) {
+                let total = needed.entry(limit.key).or_default();
+                *total = total.saturating_add(limit.amount.saturating_mul(unclaimed));
+                if *total > limit.remaining {
+                    return Err(limit.blocker);
+                }
+            }
         }
-        0
+        Ok(())
     }
 
-    /// Returns the number of GPUs of `model` that reservations in effect need, and that are not free. It is above zero
-    /// while nodes are reclaimed, and if `maxCapacity` was lowered after the reservations were made.
-    pub fn shortage(&self, model: &str) -> u64 {
-        let free = self.models.get(model).map_or(0, |m| self.usage.free(&m.supply));
-        self.outstanding(model).saturating_sub(free)
-    }
-
-    /// Returns the reserved GPUs of `model` that their projects do not hold yet.
+    /// Returns the GPUs of `model` in the reserved machines that their projects have not claimed yet.
     pub(crate) fn outstanding(&self, model: &str) -> u64 {
-        let sum = |model: &Model| -> u64 { model.outstanding(&self.usage, FOREVER).values().sum() };
-        self.models.get(model).map_or(0, sum)
+        let stocks = self.stocks.values().filter(|stock| stock.reservable.model == model);
+        let gpus = stocks.map(|stock| {
+            let machines: u64 = stock.outstanding(&self.usage, FOREVER).values().sum();
+            machines.saturating_mul(stock.reservable.gpus)
+        });
+        gpus.fold(0, u64::saturating_add)
     }
 
     /// Returns the model, the project and the GPUs of each reservation that is in effect.
     pub(crate) fn holds(&self) -> impl Iterator<Item = (&str, &str, u64)> {
-        self.models.iter().flat_map(|(name, model)| {
-            let holds = model.holds.iter();
-            holds.map(move |hold| (name.as_str(), hold.project.as_str(), hold.gpus))
-        })
+        let specs = self.reserved.iter();
+        specs.map(|spec| (spec.model.as_str(), spec.project.as_str(), u64::from(spec.gpus)))
     }
 
     /// Checks that `project` may claim one more machine of `node_type`.
@@ -407,27 +392,25 @@ impl Ledger {
         limits
     }
 
+    /// Returns the limit that keeps `project` off the machines that other projects have reserved.
     fn reservation_limit(&self, project: &str, machine: &Allocation) -> Option<Limit> {
-        let name = &machine.gpu_model;
-        let model = self.models.get(name)?;
-        model.supply.types.get(&machine.node_type)?;
-        let mut outstanding = model.outstanding(&self.usage, FOREVER);
-        let own = outstanding.remove(project).unwrap_or(0);
+        let name = &machine.node_type;
+        let stock = self.stocks.get(name)?;
+        let mut outstanding = stock.outstanding(&self.usage, FOREVER);
+        outstanding.remove(project);
         let others: u64 = outstanding.values().sum();
-        // When one window follows another, the earlier one keeps its GPUs until the later one starts.
-        let own = match model.outstanding(&self.usage, self.now) {
-            started if started.values().any(|gpus| *gpus > 0) => started.get(project).copied().unwrap_or(0),
-            _ => own,
-        };
+
+        // When one window follows another, the earlier one keeps its machines until it ends.
+        let own = stock.outstanding(&self.usage, self.now).remove(project).unwrap_or(0);
         let message = format!(
-            "the remaining {name} GPUs are reserved for other projects; wait for their reservations to end, use \
-             another GPU model, or ask an administrator for a GpuReservation"
+            "the remaining machines of node type {name} are reserved for other projects; wait for their reservations \
+             to end, allow other node types, or ask an administrator for a GpuReservation"
         );
         (others > 0).then(|| Limit {
             key: format!("reserved/{name}"),
             total: u64::MAX,
-            remaining: self.usage.free(&model.supply).saturating_sub(others).max(own),
-            amount: u64::from(machine.gpus),
+            remaining: stock.free(&self.usage).saturating_sub(others).max(own),
+            amount: 1,
             blocker: Blocker::new("GpusReserved", message),
         })
     }
@@ -435,73 +418,18 @@ impl Ledger {
     /// Returns the limit within which machines of this type count towards the reservations of `project`, or `None` if
     /// the next one would not.
     pub(crate) fn own_reservation(&self, project: &str, machine: &Allocation) -> Option<Limit> {
-        let name = &machine.gpu_model;
-        let model = self.models.get(name)?;
-        model.supply.types.get(&machine.node_type)?;
-        let (remaining, amount) = (
-            *model.outstanding(&self.usage, self.now).get(project)?,
-            u64::from(machine.gpus),
+        let name = &machine.node_type;
+        let stock = self.stocks.get(name)?;
+        let remaining = stock.outstanding(&self.usage, self.now).remove(project)?;
+        let message = format!(
+            "the project uses all of its reserved machines of node type {name}, and can get no others; see `hanse gpus`"
         );
-        let message =
-            format!("the project uses all of its reserved {name} GPUs, and can get no others; see `hanse gpus`");
-        (amount <= remaining).then(|| Limit {
+        (remaining > 0).then(|| Limit {
             key: format!("own-reservation/{name}"),
             total: u64::MAX,
             remaining,
-            amount,
+            amount: 1,
             blocker: Blocker::new("NoCapacity", message),
         })
-    }
-
-    /// Chooses the newest claims that no reservation covers, until the reservations fit.
-    fn find_reclaims<'a>(&self, claims: impl Fn() -> Vec<&'a NodeClaim>) -> Vec<Reclaim> {
-        let mut reclaims = Vec::new();
-        for (name, model) in &self.models {
-            if model.first_shortage(&self.usage).is_none() {
-                continue;
-            }
-            let mut candidates = Vec::from_iter(allocated(&claims()));
-            candidates.retain(|(_, machine)| model.supply.types.contains_key(&machine.node_type));
-            candidates.sort_by_key(|&(claim, _)| (claim.metadata.creation_timestamp, &claim.metadata.name));
-            let (mut usage, reserved) = (Usage::clone(&self.usage), model.reserved(FOREVER));
-            // Claims that are being deleted come first. They are listed too, because a tenant can block a drain that
-            // has no deadline.
-            candidates.sort_by_key(|(claim, _)| is_deleted(claim));
-            for &(claim, machine) in candidates.iter().rev() {
-                let Some(start) = model.first_shortage(&usage) else {
-                    break;
-                };
-                let project = project_of(claim);
-                let kept = usage
-                    .held(&model.supply, project)
-                    .saturating_sub(u64::from(machine.gpus));
-                if is_deleted(claim) || kept >= reserved.get(project).copied().unwrap_or(0) {
-                    usage.remove(claim);
-                    reclaims.push(reclaim(claim, name, start.max(self.now)));
-                }
-            }
-        }
-        reclaims
-    }
-}
-
-fn allocated<'a>(claims: &[&'a NodeClaim]) -> impl Iterator<Item = (&'a NodeClaim, &'a Allocation)> {
-    claims
-        .iter()
-        .filter_map(|&claim| Some((claim, claim.status.allocation.as_ref()?)))
-}
-
-fn reclaim(claim: &NodeClaim, model: &str, deadline: Timestamp) -> Reclaim {
-    Reclaim {
-        namespace: claim.metadata.namespace.clone().unwrap_or_default(),
-        name: claim.metadata.name.clone(),
-        release: Release {
-            reason: "Reserved".to_owned(),
-            message: format!(
-                "another project has reserved these {model} GPUs; ask an administrator for a GpuReservation to keep \
-                 GPUs"
-            ),
-            deadline: Some(deadline),
-        },
     }
 }

@@ -1,8 +1,10 @@
-//! Time windows of reservations, and the GPUs that can be reserved.
+//! Time windows of reservations, and the machines that can be reserved.
 
 use crate::machine::{allocation, is_spot};
 use hanse_api::Timestamp;
-use hanse_api::nodes::{GpuReservation, NodeType};
+use hanse_api::access::quota::{Amounts, node_amounts};
+use hanse_api::nodes::catalog::node_type;
+use hanse_api::nodes::{GpuReservation, NodeProvider, NodeType};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -10,9 +12,9 @@ use std::time::Duration;
 pub const RESERVATION_LEAD: Duration = Duration::from_secs(600);
 
 /// The times of a reservation.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
-    /// Time from which its GPUs are held.
+    /// Time from which its machines are held.
     pub(crate) effective: Timestamp,
     pub(crate) start: Timestamp,
     pub(crate) end: Timestamp,
@@ -34,89 +36,71 @@ impl Window {
         self.effective <= time && time < self.end
     }
 
-    fn contains(self, time: Timestamp) -> bool {
+    pub(crate) fn contains(self, time: Timestamp) -> bool {
         self.start <= time && time < self.end
     }
 }
 
-/// The GPUs of one model that can be reserved: those of on-demand types with a `maxCapacity`.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Supply {
-    /// Maximum number of machines and GPUs per machine, by node type.
-    pub(crate) types: BTreeMap<String, (u64, u64)>,
+/// A node type that can be reserved: an on-demand type with GPUs and a `maxCapacity`.
+#[derive(Clone, Debug)]
+pub(crate) struct Reservable {
+    pub(crate) model: String,
+    /// GPUs of one machine. It is not zero.
+    pub(crate) gpus: u64,
+    pub(crate) cost: u64,
+    /// What one machine counts for in quotas.
+    pub(crate) amounts: Amounts,
+    /// Number of machines that exist.
+    pub(crate) declared: u64,
+    /// Number of those that are in service.
+    pub(crate) usable: u64,
+}
+
+impl Reservable {
+    pub(crate) fn of(node_type: &NodeType) -> Option<Self> {
+        let capacity = u64::from(node_type.spec.max_capacity?);
+        let machine = allocation(node_type, "");
+        if machine.gpus == 0 || is_spot(&machine.properties) {
+            return None;
+        }
+
+        Some(Self {
+            amounts: node_amounts(&node_type.spec.provider_ref, &machine.gpu_model, machine.gpus),
+            model: machine.gpu_model,
+            gpus: u64::from(machine.gpus),
+            cost: machine.cost,
+            declared: capacity,
+            usable: capacity,
+        })
+    }
+}
+
+/// The node types that can be reserved.
+#[derive(Clone, Debug)]
+pub struct Supply {
+    pub(crate) types: BTreeMap<String, Reservable>,
 }
 
 impl Supply {
-    pub(crate) fn by_model(types: &[&NodeType]) -> BTreeMap<String, Self> {
-        let mut supplies = BTreeMap::<String, Self>::new();
-        for node_type in types.iter().filter(|t| !is_spot(&t.spec.properties)) {
-            let machine = allocation(node_type, "");
-            if let Some(machines) = node_type.spec.max_capacity.filter(|n| *n > 0 && machine.gpus > 0) {
-                let supply = supplies.entry(machine.gpu_model).or_default();
-                let size = (u64::from(machines), u64::from(machine.gpus));
-                supply.types.insert(machine.node_type, size);
+    /// Returns the supply that `providers` declare. The stored node types lag behind a provider that was just applied.
+    pub fn new<'a>(providers: impl IntoIterator<Item = &'a NodeProvider>) -> Self {
+        let mut types = BTreeMap::new();
+        for provider in providers {
+            if provider.metadata.deletion_timestamp.is_some() {
+                continue;
+            }
+            for declared in provider.spec.node_types() {
+                let node_type = node_type(provider, declared);
+                let Some(mut reservable) = Reservable::of(&node_type) else {
+                    continue;
+                };
+                reservable.declared = u64::from(declared.max_capacity.unwrap_or(0));
+                if provider.status.phase == "Failed" {
+                    reservable.usable = 0;
+                }
+                types.insert(node_type.metadata.name, reservable);
             }
         }
-        supplies
+        Self { types }
     }
-
-    pub(crate) fn total(&self) -> u64 {
-        let gpus = self.types.values().map(|(machines, gpus)| machines * gpus);
-        gpus.fold(0, u64::saturating_add)
-    }
-
-    /// Rounds a project's reserved GPUs up to whole machines, because projects do not share one.
-    pub(crate) fn round_up(&self, gpus: u64) -> u64 {
-        let smallest = self.types.values().map(|(_, gpus)| *gpus).min();
-        gpus.next_multiple_of(smallest.unwrap_or(1))
-    }
-}
-
-/// Reason why there are too few GPUs for a reservation, with the remedy.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Overbooked(pub String);
-
-/// Checks that a new or changed reservation fits beside `others` at every time of its window. An entry of `others` with
-/// the same name is ignored. Claims do not matter, because they are reclaimed.
-///
-/// # Errors
-///
-/// Returns a message for the field `spec.gpus` if the model cannot be reserved or has too few GPUs.
-pub fn check_reservation(
-    new: &GpuReservation,
-    others: &[&GpuReservation],
-    types: &[&NodeType],
-    now: Timestamp,
-) -> Result<(), Overbooked> {
-    let (model, window) = (&new.spec.model, Window::of(new, now));
-    let Some(supply) = Supply::by_model(types).remove(model) else {
-        return Err(Overbooked(format!(
-            "no on-demand node type with a maxCapacity has GPUs of the model {model:?}; choose another model, or set \
-             maxCapacity in the NodeProvider"
-        )));
-    };
-    let competes = |other: &&GpuReservation| other.spec.model == *model && other.metadata.name != new.metadata.name;
-    let all = others.iter().copied().filter(competes).chain([new]);
-    let all = Vec::from_iter(all.map(|reservation| (&reservation.spec, Window::of(reservation, now))));
-    // The demand only rises when a window starts.
-    let mut times = Vec::from_iter(all.iter().map(|(_, other)| other.start.max(now)));
-    times.retain(|time| window.contains(*time));
-    times.sort();
-    times.dedup();
-    for time in times {
-        let mut by_project = BTreeMap::<&str, u64>::new();
-        for (spec, _) in all.iter().filter(|(_, other)| other.contains(time)) {
-            *by_project.entry(&spec.project).or_default() += u64::from(spec.gpus);
-        }
-        let needed: u64 = by_project.values().map(|gpus| supply.round_up(*gpus)).sum();
-        if needed > supply.total() {
-            return Err(Overbooked(format!(
-                "reservations would need {needed} {model} GPUs in whole machines at {time}, but only {} can be \
-                 reserved; reserve fewer, or choose another window",
-                supply.total()
-            )));
-        }
-    }
-    Ok(())
 }

@@ -14,7 +14,7 @@ const WAITING: &str = "WaitingForAllowance";
 
 impl Fleet {
     /// Adds a tenant cluster with a static pool. `path` is its namespace and name.
-    async fn scale(&mut self, path: &str, model: &str, nodes: u32) {
+    pub(crate) async fn scale(&mut self, path: &str, model: &str, nodes: u32) {
         let selector = json!([{ "property": "hanse.dev/gpu-model", "value": model }]);
         let pools = json!([{ "name": "gpu", "quantity": nodes, "nodeTypeSelector": selector }]);
         let values = json!({ "enabled": true, "autoNodes": [{ "provider": "dc", "static": pools }] });
@@ -32,7 +32,7 @@ impl Fleet {
         self.put(TENANT_STORES, path, json!({ "spec": store })).await;
     }
 
-    async fn run<R: Reconciler<Cache = NodesCache>>(&mut self, reconciler: R) {
+    pub(crate) async fn run<R: Reconciler<Cache = NodesCache>>(&mut self, reconciler: R) {
         for key in reconciler.keys(&self.cache) {
             for planned in reconciler.plan(&self.cache, &key, NOW).steps {
                 let Ok(StepOutcome::Committed(commit)) = reconciler.step(&self.ctx, &planned.step).await else {
@@ -50,7 +50,7 @@ impl Fleet {
         }
     }
 
-    fn pools(&self) -> Pools {
+    pub(crate) fn pools(&self) -> Pools {
         Pools::new(Scope::Fleet, Arc::new(ManualClock::new(NOW)))
     }
 
@@ -63,7 +63,7 @@ impl Fleet {
     }
 
     /// Returns the number of a tenant cluster's claims, and why it has no more.
-    fn state(&self, path: &str) -> (usize, &str) {
+    pub(crate) fn state(&self, path: &str) -> (usize, &str) {
         let key = path
             .split_once('/')
             .map(|(namespace, name)| ObjectRef::new(namespace, name))
@@ -188,9 +188,11 @@ async fn allocation_fails_if_its_limit_was_granted_away_since_its_plan() {
 async fn registries_together_leave_the_reserved_gpus_free() {
     let [mut management, mut region] = registries("p-free/eu", "l4").await;
     let spec = json!({ "project": "quota", "model": "l4", "gpus": 1, "end": Timestamp::from_millis(9000) });
+    let status = json!({ "machines": { "dc.rack1": 1 } });
     for (side, tenant) in [(&mut management, "p-free/us"), (&mut region, "p-free/eu")] {
         side.put(NODE_TYPES, "dc.cloud", json!({ "spec": {} })).await;
-        side.put(GPU_RESERVATIONS, "r", json!({ "spec": spec })).await;
+        side.put(GPU_RESERVATIONS, "r", json!({ "spec": spec, "status": status }))
+            .await;
         side.scale(tenant, "l4", 1).await;
     }
     settle(&mut management, &mut region, true).await;

@@ -20,10 +20,18 @@ import { useReport } from './useReport';
 const NEW_RESERVATION: GpuReservation = { metadata: { name: '' }, spec: { gpus: 8 } };
 
 const DRAIN_NOTE =
-  'If other projects hold GPUs that the reservation needs, their newest nodes are drained, and pods that remain at ' +
-  'the start are deleted.';
+  'It holds whole machines that the project may claim. If too few are free, the newest nodes of other projects are ' +
+  'drained, and pods that remain at the start are deleted.';
 
-const phaseOf = ({ status }: GpuReservation) => status?.phase ?? 'Pending';
+const problemOf = ({ status }: GpuReservation) => status?.conditions?.find((one) => one.status === 'False')?.message;
+
+const phaseOf = (reservation: GpuReservation) =>
+  problemOf(reservation) ? 'Degraded' : (reservation.status?.phase ?? 'Pending');
+
+const machinesOf = ({ status }: GpuReservation) =>
+  Object.entries(status?.machines ?? {})
+    .map(([nodeType, count]) => `${count} × ${nodeType}`)
+    .join(', ');
 
 function timeColumn(id: 'start' | 'end', header: string): Column<GpuReservation> {
   return {
@@ -44,12 +52,7 @@ const COLUMNS: Column<GpuReservation>[] = [
     width: 120,
     facet: true,
     value: phaseOf,
-    cell: (reservation) => (
-      <Phase
-        phase={phaseOf(reservation)}
-        hint={reservation.status?.conditions?.find(({ status }) => status === 'False')?.message}
-      />
-    ),
+    cell: (reservation) => <Phase phase={phaseOf(reservation)} hint={problemOf(reservation)} />,
   },
   { id: 'project', header: 'Project', facet: true, value: ({ spec }) => spec?.project },
   { id: 'model', header: 'Model', facet: true, value: ({ spec }) => spec?.model },
@@ -62,6 +65,12 @@ const COLUMNS: Column<GpuReservation>[] = [
     cell: ({ metadata, spec, status }) => (
       <Share count={status?.used} limit={spec?.gpus} label={`Allocated GPUs of ${metadata.name}`} />
     ),
+  },
+  {
+    id: 'machines',
+    header: 'Machines',
+    value: machinesOf,
+    cell: (reservation) => <span title={machinesOf(reservation)}>{machinesOf(reservation)}</span>,
   },
   timeColumn('start', 'Start'),
   timeColumn('end', 'End'),

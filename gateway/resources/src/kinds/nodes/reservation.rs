@@ -1,20 +1,20 @@
 //! GPU reservations.
 
-use super::{advance_ledger, declared_types, phase_cell};
+use super::{advance_ledger, phase_cell};
 use crate::admission::{AuthzContext, TypedKind, find};
 use crate::columns::{Column, cell, column};
 use async_trait::async_trait;
 use hanse_api::access::{Principal, Project};
 use hanse_api::kinds::{GPU_RESERVATIONS, KindName, PROJECTS};
-use hanse_api::nodes::GpuReservation;
 use hanse_api::nodes::validation::validate_reservation;
+use hanse_api::nodes::{GpuReservation, NodeClaim, NodeProvider};
 use hanse_api::ownership::OwnerReference;
 use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_apiserver::kind::{KindInfo, Listing};
-use hanse_autoscaler::check_reservation;
-use hanse_state::objects::Op;
+use hanse_autoscaler::{Assignment, Inventory, Supply, Usage, assign};
+use hanse_state::objects::{Op, Stored};
 use serde_json::json;
 
 const KIND: &KindName = &GPU_RESERVATIONS;
@@ -26,8 +26,9 @@ impl TypedKind for GpuReservations {
     type Object = GpuReservation;
 
     const INFO: KindInfo = KindInfo {
-        description: "GPUs of one model that are held for a project during a time window. It must fit beside the \
-            other reservations, can only shrink afterwards, and is deleted with its project.",
+        description: "GPUs of one model that are held for a project during a time window, as whole machines that the \
+            project may claim. It must fit beside the other reservations and into the project's quotas, can only \
+            shrink afterwards, and is deleted with its project.",
         example: || {
             json!({
                 "metadata": { "name": "launch" },
@@ -66,8 +67,9 @@ impl TypedKind for GpuReservations {
         validate_reservation(old, new)
     }
 
-    /// Makes the project the owner, so that the reservation does not pass to a later project of the same name.
-    async fn mutate(authz: AuthzContext<'_>, _old: Option<&GpuReservation>, new: &mut GpuReservation) -> ApiResult<()> {
+    /// Makes the project the owner, so that the reservation does not pass to a later project of the same name, and
+    /// gives a new reservation its machines.
+    async fn mutate(authz: AuthzContext<'_>, old: Option<&GpuReservation>, new: &mut GpuReservation) -> ApiResult<()> {
         let project = find(authz.backend.objects.api::<Project>(), &new.spec.project).await?;
         if let Some(project) = project.filter(|_| new.metadata.owner_references.is_empty()) {
             new.metadata.owner_references.push(OwnerReference {
@@ -78,6 +80,11 @@ impl TypedKind for GpuReservations {
                 ..OwnerReference::default()
             });
         }
+
+        if old.is_none() {
+            let others = authz.backend.objects.api::<GpuReservation>().select(|_| true).await?;
+            new.status.machines = assign_new(authz.backend, new, &others).await?.machines;
+        }
         Ok(())
     }
 
@@ -86,12 +93,65 @@ impl TypedKind for GpuReservations {
             let problem = format!("project {:?} does not exist", new.spec.project);
             return Err(errors::invalid_field(KIND, new.name(), "spec.project", &problem));
         };
+
         let guard = advance_ledger(backend).await?;
         let others = backend.objects.api::<GpuReservation>().select(|_| true).await?;
-        let types = declared_types(backend).await?;
-        let others = Vec::from_iter(others.iter().map(|other| &other.object));
-        check_reservation(new, &others, &Vec::from_iter(&types), backend.clock.wall())
-            .map_err(|problem| errors::invalid_field(KIND, new.name(), "spec.gpus", &problem.0))?;
-        Ok(vec![project.require(), guard])
+        let mut assignment = assign_new(backend, new, &others).await?;
+        if let Some(problem) = assignment.problem {
+            return Err(errors::invalid_field(KIND, new.name(), "spec.gpus", &problem.0));
+        }
+
+        // `mutate` ran before the guard was read. If its choice is out of date, a precondition that cannot hold makes
+        // the server repeat the whole creation.
+        if assignment.machines != new.status.machines {
+            return Ok(vec![Op::Require {
+                key: project.key,
+                revision: 0,
+            }]);
+        }
+
+        let mut ops = vec![project.require(), guard];
+        for mut other in others {
+            if let Some(machines) = assignment.moved.remove(&other.key.name) {
+                other.status.machines = machines;
+                ops.push(other.update()?);
+            }
+        }
+        Ok(ops)
     }
+}
+
+/// Returns the machines for a reservation that is not stored yet.
+async fn assign_new(
+    backend: &Backend,
+    new: &GpuReservation,
+    others: &[Stored<GpuReservation>],
+) -> ApiResult<Assignment> {
+    let providers = backend.objects.api::<NodeProvider>().select(|_| true).await?;
+
+    let reservations = Vec::from_iter(others.iter().map(|other| &other.object));
+    let has_reservation = |project: &Project| {
+        let mut all = reservations.iter().copied().chain([new]);
+        all.any(|reservation| reservation.spec.project == project.name())
+    };
+    let projects = backend.objects.api::<Project>().select(has_reservation).await?;
+
+    // The claims are added up as they are read, because their projects control their size.
+    let mut usage = Usage::default();
+    let count = |claim: &NodeClaim| {
+        usage.add(claim);
+        false
+    };
+    backend.objects.api::<NodeClaim>().select(count).await?;
+
+    let mut unassigned = new.clone();
+    unassigned.status.machines.clear();
+    let inventory = Inventory {
+        now: backend.clock.wall(),
+        supply: &Supply::new(providers.iter().map(|provider| &provider.object)),
+        projects: &Vec::from_iter(projects.iter().map(|project| &project.object)),
+        usage: &usage,
+        reservations: &reservations,
+    };
+    Ok(assign(&unassigned, &inventory))
 }

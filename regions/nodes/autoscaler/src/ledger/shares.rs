@@ -1,6 +1,7 @@
 //! The limits of a ledger as sums, so that they can be divided between regions.
 
-use super::{FOREVER, Ledger, Limit, Model, count};
+use super::stock::{FOREVER, Stock};
+use super::{Ledger, Limit};
 use crate::blocker::Blocker;
 use crate::machine::whole_units;
 use hanse_api::access::Project;
@@ -39,12 +40,13 @@ impl Totals {
     }
 }
 
-impl Model {
-    /// Returns the limits that protect reservations: the key, the GPUs, and the projects that do not count. One is for
-    /// the projects without a reservation, and one for those together with each project that has one.
-    fn unreserved(&self, name: &str) -> Vec<(String, u64, Vec<&str>)> {
+impl Stock {
+    /// Returns the limits that protect reservations: the key, the machines, and the projects that do not count. One is
+    /// for the projects without a reservation, and one for those together with each project that has one.
+    fn unreserved(&self) -> Vec<(String, u64, Vec<&str>)> {
+        let name = &self.node_type;
         let reserved = self.reserved(FOREVER);
-        let rest = self.supply.total().saturating_sub(reserved.values().sum());
+        let rest = self.reservable.usable.saturating_sub(reserved.values().sum());
         let limits = reserved
             .clone()
             .into_iter()
@@ -78,16 +80,12 @@ impl Ledger {
     pub fn fleet_totals(&self, types: &[&NodeType]) -> Totals {
         let mut totals = Totals::default();
         for (name, limit) in types.iter().filter_map(|t| Some((t.name(), t.spec.max_capacity?))) {
-            totals.insert(
-                format!("{CAPACITY}{name}"),
-                limit.into(),
-                count(&self.usage.machines, name),
-            );
+            totals.insert(format!("{CAPACITY}{name}"), limit.into(), self.usage.claimed(name));
         }
-        for (name, model) in &self.models {
-            for (key, limit, exempt) in model.unreserved(name) {
+        for (name, stock) in &self.stocks {
+            for (key, limit, exempt) in stock.unreserved() {
                 let projects = self.usage.projects.keys().filter(|p| !exempt.contains(&p.as_str()));
-                totals.insert(key, limit, projects.map(|p| self.usage.held(&model.supply, p)).sum());
+                totals.insert(key, limit, projects.map(|p| self.usage.claimed_by(p, name)).sum());
             }
         }
         totals
@@ -97,12 +95,10 @@ impl Ledger {
     pub fn amounts(&self, project: &str, provider: &str, machine: &Allocation) -> Amounts {
         let mut amounts = node_amounts(provider, &machine.gpu_model, machine.gpus);
         amounts.insert(format!("{CAPACITY}{}", machine.node_type), Quantity::ONE);
-        if let Some(model) = self.models.get(&machine.gpu_model)
-            && let Some((_, gpus)) = model.supply.types.get(&machine.node_type)
-        {
-            let limits = model.unreserved(&machine.gpu_model).into_iter();
+        if let Some(stock) = self.stocks.get(&machine.node_type) {
+            let limits = stock.unreserved().into_iter();
             let limits = limits.filter(|(.., exempt)| !exempt.contains(&project));
-            amounts.extend(limits.map(|(key, ..)| (key, Quantity::whole(*gpus))));
+            amounts.extend(limits.map(|(key, ..)| (key, Quantity::ONE)));
         }
         amounts
     }
@@ -130,7 +126,10 @@ fn blocker(key: &str, machine: &Allocation, is_used_up: bool) -> Blocker {
     let (reason, what) = if key.starts_with(CAPACITY) {
         ("NoCapacity", format!("the machines of node type {}", machine.node_type))
     } else if key.starts_with(UNRESERVED) {
-        ("GpusReserved", format!("the unreserved {} GPUs", machine.gpu_model))
+        (
+            "GpusReserved",
+            format!("the unreserved machines of node type {}", machine.node_type),
+        )
     } else if key.starts_with(GPU_QUOTA_PREFIX) {
         ("GpuQuotaExceeded", format!("the project's quota {key}"))
     } else {

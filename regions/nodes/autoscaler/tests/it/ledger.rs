@@ -4,24 +4,23 @@ use hanse_api::nodes::claim::NodeClaimSpec;
 use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_COUNT, GPU_MODEL, SPOT};
 use hanse_api::nodes::{GpuReservation, NodeClaim};
 use hanse_autoscaler::scenario::{PROJECT, PROVIDER, Scenario, map, named, shape};
-use hanse_autoscaler::{allocation, capacity_report, check_reservation, choose_type};
+use hanse_autoscaler::{allocation, capacity_report, choose_type};
 use std::time::Duration;
 
 fn minute(s: &Scenario, minutes: u64) -> Timestamp {
     s.now.plus(Duration::from_secs(minutes * 60))
 }
 
-/// Returns a reservation whose window is given in minutes from now.
-fn reservation(s: &Scenario, project: &str, gpus: u32, (start, end): (u64, u64)) -> GpuReservation {
+/// Adds a reservation that holds machines of the first type. Its window is given in minutes from now.
+fn reserve(s: &mut Scenario, project: &str, gpus: u32, (start, end): (u64, u64)) {
     let mut reservation: GpuReservation = named(&format!("{project}-{start}"));
     let spec = &mut reservation.spec;
     (spec.project, spec.model, spec.gpus) = (project.to_owned(), "h100".to_owned(), gpus);
     (spec.start, spec.end) = (Some(minute(s, start)), Some(minute(s, end)));
-    reservation
-}
 
-fn reserve(s: &mut Scenario, project: &str, gpus: u32, window: (u64, u64)) {
-    let reservation = reservation(s, project, gpus, window);
+    let machine = allocation(&s.types[0], "");
+    let machines = gpus.div_ceil(machine.gpus);
+    reservation.status.machines.insert(machine.node_type, machines);
     s.reservations.push(reservation);
 }
 
@@ -121,11 +120,20 @@ fn newest_nodes_are_reclaimed_once_by_the_start_of_the_window() {
     assert_eq!(plan.release[0].name, s.claims[2].metadata.name);
     assert_eq!(plan.release[0].release.deadline, Some(start));
     assert!(is_idle(&s.plan()));
-    assert_eq!(s.ledger().shortage("h100"), 1);
+
+    let check = |s: &Scenario| {
+        let types = Vec::from_iter(&s.types);
+        let result = s
+            .ledger()
+            .check_reservation(&s.reservations[0], &named("other"), &types);
+        result.map_err(|blocker| blocker.reason)
+    };
+    s.now = start;
+    assert_eq!(check(&s), Err("GpusNotFree"));
     remove_released(&mut s);
     s.set_pending("job", shape(1, 1, 1), 1);
     assert_eq!(waiting(&s.plan()), ["GpusReserved"]);
-    assert_eq!(s.ledger().shortage("h100"), 0);
+    assert_eq!(check(&s), Ok(()));
 }
 
 #[test]
@@ -161,24 +169,6 @@ fn consecutive_reservations_of_one_project_hold_the_same_gpus() {
     reserve(&mut s, "other", 2, (0, 5));
     reserve(&mut s, "other", 2, (5, 60));
     assert!(is_idle(&s.plan()));
-}
-
-#[test]
-fn new_reservation_must_fit_in_whole_machines_throughout_its_window() {
-    let mut s = scenario();
-    s.types[3].spec.max_capacity = Some(2);
-    reserve(&mut s, "a", 4, (60, 120));
-    let fits = |s: &Scenario, project: &str, gpus: u32, window: (u64, u64)| {
-        let (others, types) = (Vec::from_iter(&s.reservations), Vec::from_iter(&s.types));
-        check_reservation(&reservation(s, project, gpus, window), &others, &types, s.now).is_ok()
-    };
-    assert!(fits(&s, "b", 8, (0, 180)));
-    assert!(!fits(&s, "b", 9, (0, 180)));
-    assert!(fits(&s, "a", 12, (0, 180)));
-    assert!(fits(&s, "b", 16, (0, 60)) && fits(&s, "b", 16, (120, 180)));
-    assert!(fits(&s, "a", 16, (60, 120)), "it replaces itself");
-    s.types[3].spec.properties.insert(CAPACITY_TYPE.into(), SPOT.into());
-    assert!(!fits(&s, "b", 1, (0, 60)));
 }
 
 #[test]

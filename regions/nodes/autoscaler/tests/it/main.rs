@@ -1,5 +1,7 @@
 //! Tests of the planner and the ledger through their public interface.
 
+#![allow(clippy::unwrap_used, reason = "these are tests")]
+
 mod arrivals;
 mod disruption;
 mod drift;
@@ -9,5 +11,6 @@ mod ledger;
 mod properties;
 mod provisioning;
 mod requests;
+mod reservations;
 mod support;
 mod topology;
