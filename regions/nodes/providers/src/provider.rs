@@ -95,6 +95,15 @@ pub struct MachineRequest {
 }
 
 impl MachineRequest {
+    /// Returns the ID that is common to the machines that may reach each other: the UID of the tenant cluster, or that
+    /// of the project for a standalone machine. Unlike a name, it never passes to another customer.
+    pub(crate) fn network_id(&self) -> &str {
+        match self.claim.status.tenant_uid.as_str() {
+            "" => &self.project_uid,
+            uid => uid,
+        }
+    }
+
     /// Returns the requested type among those that a provider declares.
     pub(crate) fn declared_type<'a>(
         &self,

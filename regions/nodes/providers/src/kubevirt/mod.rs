@@ -1,15 +1,17 @@
 //! The provider that creates a KubeVirt VirtualMachine for each claim.
 //!
-//! The VirtualMachines are the inventory. The Secret with the user data is created after its VirtualMachine and deleted
-//! before it, so an interrupted call leaves no Secret that the inventory does not lead to.
+//! The VirtualMachines are the inventory. A machine's NetworkPolicy and the Secret with its user data are created after
+//! its VirtualMachine and deleted before it, so an interrupted call leaves nothing that the inventory does not lead to.
 
 mod manifest;
+mod network;
 
 use crate::deps::ProviderDeps;
 use crate::namespace::{Metadata, Namespace, Resource, SECRETS, object_name};
 use crate::provider::{ConnectionTest, Machine, MachineRequest, NodeProvider, Operation, ProviderError};
 use async_trait::async_trait;
 use hanse_api::nodes::provider::KubeVirtProvider;
+use network::POLICIES;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -96,20 +98,20 @@ impl KubeVirt {
     async fn start(&self, request: &MachineRequest, operation: &Operation) -> Result<Machine, ProviderError> {
         let uid = request.claim.metadata.uid.as_str();
         if self.find(uid).await?.is_none() {
-            let manifest = manifest::virtual_machine(&self.spec, request, &self.namespace.labels(uid))?;
+            let labels = network::machine_labels(&self.namespace, request);
+            let manifest = manifest::virtual_machine(&self.spec, request, &labels)?;
+            self.namespace.create(POLICIES, network::default_deny()).await?;
             self.namespace.create(VIRTUAL_MACHINES, manifest).await?;
         }
+
         let mut machine = self.get(uid).await?;
+        let policy = network::allow_peers(&self.namespace, request);
+        self.namespace.create(POLICIES, owned_by(&machine, policy)).await?;
         if !request.user_data.is_empty() {
-            let mut secret = self.namespace.user_data_secret(uid, "userdata", &request.user_data);
-            secret["metadata"]["ownerReferences"] = json!([{
-                "apiVersion": "kubevirt.io/v1",
-                "kind": "VirtualMachine",
-                "name": machine.metadata.name,
-                "uid": machine.metadata.uid,
-            }]);
-            self.namespace.create(SECRETS, secret).await?;
+            let secret = self.namespace.user_data_secret(uid, "userdata", &request.user_data);
+            self.namespace.create(SECRETS, owned_by(&machine, secret)).await?;
         }
+
         let mut poll = self.namespace.poll(TIMEOUT, operation.log.clone());
         loop {
             let duration = poll.observe(format!("The VirtualMachine is {}", state(&machine)));
@@ -153,7 +155,10 @@ impl KubeVirt {
     }
 
     async fn release(&self, claim_uid: &str, operation: &Operation) -> Result<(), ProviderError> {
-        self.namespace.delete(SECRETS, &object_name(claim_uid)).await?;
+        for resource in [SECRETS, POLICIES] {
+            self.namespace.delete(resource, &object_name(claim_uid)).await?;
+        }
+
         let mut poll = self.namespace.poll(TIMEOUT, operation.log.clone());
         loop {
             // The instance holds the GPUs, and can outlast its VirtualMachine.
@@ -185,6 +190,17 @@ impl KubeVirt {
             addresses: addresses.filter(|address| !address.is_empty()).collect(),
         }
     }
+}
+
+/// Returns `object` with `machine` as its owner.
+fn owned_by(machine: &Object, mut object: Value) -> Value {
+    object["metadata"]["ownerReferences"] = json!([{
+        "apiVersion": "kubevirt.io/v1",
+        "kind": "VirtualMachine",
+        "name": machine.metadata.name,
+        "uid": machine.metadata.uid,
+    }]);
+    object
 }
 
 fn has_ephemeral_disk(machine: &Object) -> bool {
@@ -235,7 +251,14 @@ impl NodeProvider for KubeVirt {
     async fn test(&self, test: &mut ConnectionTest) -> Result<(), ProviderError> {
         let namespace = self.namespace.dry_run();
         namespace.test(&[VIRTUAL_MACHINES, INSTANCES], test).await?;
-        for resource in [VIRTUAL_MACHINES, INSTANCES] {
+        test.begin("create networkpolicies");
+        namespace.create(POLICIES, network::default_deny()).await?;
+        test.pass("it is permitted");
+        test.skip(
+            "network",
+            "only two machines show whether the cluster's network plugin enforces NetworkPolicies",
+        );
+        for resource in [VIRTUAL_MACHINES, INSTANCES, POLICIES] {
             test.begin(&format!("delete {}", resource.plural));
             namespace.delete(resource, &object_name(&test.uid)).await?;
             test.pass("it is permitted");
@@ -247,8 +270,9 @@ impl NodeProvider for KubeVirt {
         test.pass("it is permitted");
         for declared in test.node_types(&self.spec.node_types)? {
             test.begin(&format!("node type {}", declared.name));
-            let labels = namespace.labels(&test.uid);
-            let manifest = manifest::virtual_machine(&self.spec, &test.machine(declared), &labels)?;
+            let request = test.machine(declared);
+            let labels = network::machine_labels(&namespace, &request);
+            let manifest = manifest::virtual_machine(&self.spec, &request, &labels)?;
             let created = namespace.create(VIRTUAL_MACHINES, manifest).await;
             test.tried(created, "the cluster accepts its VirtualMachine in a dry run")?;
         }

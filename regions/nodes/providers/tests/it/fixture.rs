@@ -172,6 +172,13 @@ pub fn request(node_type: &str) -> MachineRequest {
     }
 }
 
+/// Returns the request of a new claim of the tenant cluster with this UID.
+pub fn tenant_request(node_type: &str, tenant_uid: &str) -> MachineRequest {
+    let mut request = request(node_type);
+    tenant_uid.clone_into(&mut request.claim.status.tenant_uid);
+    request
+}
+
 pub fn uid(request: &MachineRequest) -> &str {
     &request.claim.metadata.uid
 }

@@ -2,7 +2,7 @@
 
 use crate::cluster::{self, Cluster, SECRETS, with_operator};
 use crate::conformance::{self, Infrastructure};
-use crate::fixture::{Fixture, request, uid};
+use crate::fixture::{Fixture, request, tenant_request, uid};
 use async_trait::async_trait;
 use futures::FutureExt as _;
 use hanse_providers::ProviderError;
@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 const MACHINES: &str = "/apis/kubevirt.io/v1/namespaces/machines/virtualmachines";
 const INSTANCES: &str = "/apis/kubevirt.io/v1/namespaces/machines/virtualmachineinstances";
+const POLICIES: &str = "/apis/networking.k8s.io/v1/namespaces/machines/networkpolicies";
 
 struct KubeVirt(Arc<Cluster>);
 
@@ -31,7 +32,7 @@ impl KubeVirt {
 
     /// Deletes all machines and their objects.
     async fn reset(&self) {
-        for path in [MACHINES, INSTANCES, SECRETS] {
+        for path in [MACHINES, INSTANCES, SECRETS, POLICIES] {
             self.0.clear(path).await;
         }
     }
@@ -148,7 +149,8 @@ impl Infrastructure for KubeVirt {
     }
 
     async fn other_objects(&self) -> usize {
-        self.0.list(SECRETS).await.len()
+        let of_claims = format!("{POLICIES}?labelSelector=hanse.dev/node-claim-uid");
+        self.0.list(SECRETS).await.len() + self.0.list(&of_claims).await.len()
     }
 }
 
@@ -159,6 +161,7 @@ async fn provider_works_with_a_real_api_server() {
     let cases = [
         conforms(&kubevirt).boxed_local(),
         machine_with_a_gpu_and_an_imported_disk_starts(&kubevirt).boxed_local(),
+        machine_accepts_connections_only_from_its_own_tenant(&kubevirt).boxed_local(),
         delete_waits_until_the_instance_is_gone(&kubevirt).boxed_local(),
         connection_test_tries_each_type_and_creates_nothing(&kubevirt).boxed_local(),
         only_a_machine_that_keeps_its_disks_has_power_control(&kubevirt).boxed_local(),
@@ -189,6 +192,55 @@ async fn machine_with_a_gpu_and_an_imported_disk_starts(kubevirt: &KubeVirt) {
     let machines = kubevirt.0.list(MACHINES).await;
     let disk = &machines[0]["spec"]["dataVolumeTemplates"][0]["metadata"]["name"];
     assert_eq!(*disk, format!("hanse-{}-root", uid(&request)));
+}
+
+/// Returns true if a label selector matches the pod of a VirtualMachine.
+fn selects(selector: &Value, machine: &Value) -> bool {
+    let labels = &machine["spec"]["template"]["metadata"]["labels"];
+    let mut values = selector["matchLabels"].as_object().into_iter().flatten();
+    let mut expressions = selector["matchExpressions"].as_array().into_iter().flatten();
+    values.all(|(key, value)| labels[key] == *value)
+        && expressions.all(|it| it["operator"] == "Exists" && labels[it["key"].as_str().unwrap()].is_string())
+}
+
+/// Returns true if a network plugin would let one VirtualMachine connect to another.
+fn admits(policies: &[Value], from: &Value, to: &Value) -> bool {
+    let specs = policies.iter().map(|policy| &policy["spec"]);
+    let applying = Vec::from_iter(specs.filter(|spec| selects(&spec["podSelector"], to)));
+    let rules = applying.iter().filter_map(|spec| spec["ingress"].as_array()).flatten();
+    let mut peers = rules.flat_map(|rule| rule["from"].as_array().unwrap());
+    applying.is_empty() || peers.any(|peer| selects(&peer["podSelector"], from))
+}
+
+async fn machine_accepts_connections_only_from_its_own_tenant(kubevirt: &KubeVirt) {
+    let fixture = kubevirt.fixture();
+    // The names of the tenant clusters are the same. Standalone machines have no tenant.
+    let tenants = ["a", "a", "b", "", ""];
+    let mut requests = tenants.map(|tenant| tenant_request("small", tenant));
+    "uid-other".clone_into(&mut requests[4].project_uid);
+    let creation = async {
+        for request in &requests {
+            fixture.create(request).await.unwrap();
+        }
+    };
+    with_operator(async || kubevirt.reconcile().await, creation).await;
+
+    let listed = kubevirt.0.list(MACHINES).await;
+    let machines = requests.each_ref().map(|request| {
+        let name = format!("hanse-{}", uid(request));
+        listed.iter().find(|it| it["metadata"]["name"] == name).unwrap()
+    });
+    let mut policies = kubevirt.0.list(POLICIES).await;
+    let networks = ["a", "a", "b", "research", "other"];
+    for (from, source) in machines.iter().zip(networks) {
+        for (to, target) in machines.iter().zip(networks) {
+            assert_eq!(admits(&policies, from, to), source == target, "{source} to {target}");
+        }
+    }
+
+    // A machine is closed before its own policy is created, and after that is deleted.
+    policies.retain(|policy| policy["metadata"]["ownerReferences"].is_null());
+    assert!(!admits(&policies, machines[2], machines[0]));
 }
 
 async fn misspelled_field_and_missing_operator_are_errors(kubevirt: &KubeVirt) {
