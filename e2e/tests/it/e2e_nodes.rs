@@ -5,6 +5,7 @@ mod autonomy;
 mod csi;
 mod machine;
 mod mirror;
+mod networks;
 mod stock_os;
 
 use anyhow::{Context as _, Result, ensure};

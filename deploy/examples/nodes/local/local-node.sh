@@ -10,7 +10,9 @@
 # It needs root, and hanse on PATH. LOCAL_NODE_TOOLS names the directory that install.sh or addons.sh has filled, and
 # LOCAL_NODE_STATE the directory for the files of all nodes.
 #
-# All nodes share the network 198.18.0.0/24 with this machine. The addresses from 198.18.0.200 are for load balancers.
+# The nodes and this machine have addresses in 198.18.0.0/24. Those from 198.18.0.200 are for load balancers.
+# LOCAL_NODE_NETWORK names the network that `start` puts a node into. Nodes of different networks cannot reach each
+# other. All of them reach this machine, and the nodes that have no network, such as a cluster that runs the servers.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 bridge=hanse-nodes
@@ -53,10 +55,61 @@ has_interface() { ip link show "$1" &>/dev/null; }
 # Prints a MAC address that is fixed for each IP address, so that no ARP cache is stale after a node is replaced.
 mac_address() { printf '02:00:c6:12:00:%02x' "$1"; }
 
-# Connects the node to the bridge. All settings belong to the interfaces, and end with them.
+# add_bridge NAME [OPTION...]
+#
+# Creates a bridge unless it exists. Its rule keeps a machine that forwards packets from routing between nodes.
+add_bridge() {
+  [ -n "$(ip rule show iif "$1")" ] || ip rule add priority 1 iif "$1" to 198.18.0.0/24 prohibit
+  has_interface "$1" || ip link add "$@" up type bridge
+}
+
+remove_bridge() {
+  [ -z "$(ip rule show iif "$1")" ] || ip rule delete iif "$1"
+  ip link delete "$1"
+}
+
+# Creates the bridge hanse-bKEY of a network, and links it to the machine's bridge through the port hanse-pKEY. A bridge
+# passes no frames between its isolated ports.
+add_network() {
+  local key=$1
+  # Otherwise the machine would also answer for its address on this bridge.
+  add_bridge "hanse-b$key" arp off
+  has_interface "hanse-p$key" || ip link add "hanse-p$key" type veth peer name "hanse-u$key"
+  ip link set "hanse-p$key" master $bridge
+  ip link set "hanse-p$key" type bridge_slave isolated on
+  ip link set "hanse-p$key" up
+  ip link set "hanse-u$key" master "hanse-b$key" up
+}
+
+remove_empty_networks() {
+  local key
+  for key in $(ip -brief link show type bridge | sed -n 's/^hanse-b\([0-9a-f]\{8\}\) .*/\1/p'); do
+    if [[ $(ip -brief link show master "hanse-b$key") = *hanse-node* ]]; then continue; fi
+    if has_interface "hanse-p$key"; then ip link delete "hanse-p$key"; fi
+    remove_bridge "hanse-b$key"
+  done
+}
+
+# Attaches the interface of the node with the address 198.18.0.N to its network.
+attach() {
+  local n=$1 master=$bridge port=hanse-node$1 key
+  if [ -s "$dir/network" ]; then
+    key=$(sha256sum <"$dir/network" | cut -c 1-8)
+    add_network "$key"
+    master=hanse-b$key
+    port=hanse-p$key
+  fi
+  ip link set "hanse-node$n" alias "$id" master "$master" up
+
+  # A node of another network must not receive this node's packets by announcing its IP or MAC address.
+  ip neighbour replace "198.18.0.$n" lladdr "$(mac_address "$n")" dev $bridge nud permanent
+  bridge fdb replace "$(mac_address "$n")" dev "$port" master static sticky
+}
+
+# Gives the node an address and an interface. The settings belong to the interfaces, and end with them.
 connect() {
   local pid=$1 n
-  has_interface $bridge || ip link add $bridge address "$(mac_address 1)" up type bridge
+  add_bridge $bridge address "$(mac_address 1)"
   ip address replace 198.18.0.1/24 dev $bridge
   # The servers of `hanse up` listen on loopback addresses.
   echo 1 >/proc/sys/net/ipv4/conf/$bridge/route_localnet
@@ -65,7 +118,7 @@ connect() {
     if has_interface "hanse-node$n"; then continue; fi
     echo "$n" >"$dir/address"
     ip link add "hanse-node$n" type veth peer name eth0 address "$(mac_address "$n")" netns "$pid"
-    ip link set "hanse-node$n" alias "$id" master $bridge up
+    attach "$n"
     nsenter --target "$pid" --net sh -ec "
       echo 1 >/proc/sys/net/ipv4/conf/eth0/route_localnet
       ip link set lo up
@@ -79,15 +132,16 @@ connect() {
   fail "all addresses are in use; stop another node"
 }
 
-# Removes the node's interface, and the bridge with the last one.
+# Removes the node's interface, and each bridge with its last node.
 disconnect() {
   local interface
   has_interface $bridge || return 0
-  for interface in $(ip -oneline link show master $bridge | awk -F '[ @]' "/ alias $id\$/ { print \$2 }"); do
+  for interface in $(ip -oneline link show type veth | awk -F '[ @]' "/ alias $id\$/ { print \$2 }"); do
     # The kernel removes it too, within some seconds of the node's end.
     ip link delete "$interface" 2>/dev/null || true
   done
-  [ -n "$(ip link show master $bridge)" ] || ip link delete $bridge
+  remove_empty_networks
+  [ -n "$(ip link show master $bridge)" ] || remove_bridge $bridge
 }
 
 # Starts the first process, which runs the given script.
@@ -125,6 +179,7 @@ start() {
     mkdir -m 700 "$dir" "$dir/log"
     mkdir -m 755 "$dir/lib" "$dir/volumes"
     ln -s "$(realpath "$LOCAL_NODE_TOOLS")" "$dir/tools"
+    printf %s "${LOCAL_NODE_NETWORK:-}" >"$dir/network"
     launch "$user_data"
   fi
   wait_for_user_data

@@ -6,10 +6,11 @@ locals {
   settings = var.vcluster.nodeType.spec.properties
   # The script finds the node by the UID of its claim, so a repeated run starts no second one.
   node = {
-    LOCAL_NODE_ID     = var.vcluster.nodeClaim.metadata.uid
-    LOCAL_NODE_SCRIPT = local.settings["local.hanse.dev/script"]
-    LOCAL_NODE_TOOLS  = local.settings["local.hanse.dev/tools"]
-    LOCAL_NODE_STATE  = lookup(local.settings, "local.hanse.dev/state", "")
+    LOCAL_NODE_ID      = var.vcluster.nodeClaim.metadata.uid
+    LOCAL_NODE_NETWORK = var.vcluster.networkID
+    LOCAL_NODE_SCRIPT  = local.settings["local.hanse.dev/script"]
+    LOCAL_NODE_TOOLS   = local.settings["local.hanse.dev/tools"]
+    LOCAL_NODE_STATE   = lookup(local.settings, "local.hanse.dev/state", "")
   }
 }
 

@@ -29,7 +29,7 @@ fn entries(dir: impl AsRef<Path>) -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).collect()
 }
 
-/// Returns one line for each interface, mount, cgroup, setting and path of this machine that a node could affect.
+/// Returns one line for each interface, routing rule, mount, cgroup, setting and path that a node could affect.
 fn snapshot() -> Result<BTreeSet<String>> {
     let mut lines = BTreeSet::new();
     let hierarchies = entries("/sys/fs/cgroup");
@@ -49,6 +49,7 @@ fn snapshot() -> Result<BTreeSet<String>> {
         lines.insert(path.display().to_string());
     }
     lines.extend(fs::read_to_string("/proc/self/mounts")?.lines().map(str::to_owned));
+    lines.extend(Command::new("ip").arg("rule").run()?.lines().map(str::to_owned));
     for name in SYSCTLS.split(' ') {
         let value = fs::read_to_string(Path::new("/proc/sys").join(name)).unwrap_or_default();
         lines.insert(format!("{name}={}", value.trim()));

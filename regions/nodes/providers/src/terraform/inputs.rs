@@ -55,6 +55,7 @@ impl Inputs {
         let mut input = shared(provider, &request.project, &claim.spec.v_cluster_ref, &claim.metadata);
         input["properties"] = json!(properties);
         input["requirements"] = json!(requirements);
+        input["networkID"] = json!(request.network_id());
         input["nodeClaim"] = json!({ "metadata": identity(&claim.metadata), "spec": claim.spec });
         input["nodeType"] = json!({ "metadata": { "name": node_type.metadata.name }, "spec": node_type.spec });
         let mut secrets = tokens(&request.user_data, &claim.metadata);
