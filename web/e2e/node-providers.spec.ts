@@ -47,7 +47,7 @@ test('a cloud preset needs its IDs, and amounts are stored with their units', as
   await choose(dialog, 'Cloud preset', 'AWS');
   await expect(dialog.getByText('This module has never been run against AWS')).toBeVisible();
   await expect(create).toBeDisabled();
-  for (const key of ['image', 'subnet', 'security-group']) {
+  for (const key of ['image', 'subnet']) {
     await dialog.getByRole('textbox', { name: `aws.hanse.dev/${key}` }).fill('id');
   }
   const cost = dialog.getByRole('textbox', { name: 'Cost per hour' });

@@ -43,7 +43,7 @@ resource "aws_instance" "node" {
   ami                    = local.settings["aws.hanse.dev/image"]
   instance_type          = local.settings["node.kubernetes.io/instance-type"]
   subnet_id              = local.settings["aws.hanse.dev/subnet"]
-  vpc_security_group_ids = [local.settings["aws.hanse.dev/security-group"]]
+  vpc_security_group_ids = [var.vcluster.nodeEnvironment.outputs.infrastructure.security_group]
   user_data_base64       = sensitive(base64encode(var.vcluster.userData))
 
   dynamic "instance_market_options" {

@@ -9,7 +9,6 @@ spec:
     aws.hanse.dev/region: eu-central-1
     aws.hanse.dev/image: ami-0123456789abcdef0
     aws.hanse.dev/subnet: subnet-0123456789abcdef0
-    aws.hanse.dev/security-group: sg-0123456789abcdef0
     topology.kubernetes.io/zone: eu-central-1a
   terraform:
     credentialsSecret: aws
@@ -19,6 +18,13 @@ spec:
         branch: main
         subPath: deploy/examples/nodes/aws
       timeout: 20m
+    nodeEnvironmentTemplate:
+      infrastructure:
+        git:
+          repository: https://git.example.com/infrastructure/hanse.git
+          branch: main
+          subPath: deploy/examples/nodes/aws/environment
+        timeout: 20m
     nodeTypes:
       - name: l4
         properties:

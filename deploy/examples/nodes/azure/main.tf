@@ -22,6 +22,7 @@ locals {
   location = local.settings["azure.hanse.dev/location"]
   name     = "hanse-${var.vcluster.nodeClaim.metadata.uid}"
   tags     = { hanse-project = var.vcluster.project }
+  tenant   = var.vcluster.nodeEnvironment.outputs.infrastructure
 }
 
 provider "azurerm" {
@@ -46,6 +47,30 @@ import {
   id       = each.value
 }
 
+data "azurerm_network_interface" "existing" {
+  count               = length(data.azurerm_resources.existing["interface"].resources)
+  resource_group_name = local.group
+  name                = local.name
+}
+
+import {
+  for_each = toset([
+    for found in data.azurerm_network_interface.existing : found.id
+    if try(length(found.network_security_group_id), 0) > 0
+  ])
+  to = azurerm_network_interface_security_group_association.node
+  id = "${each.value}|${local.tenant.network_security_group}"
+}
+
+import {
+  for_each = toset([
+    for found in data.azurerm_network_interface.existing : found.id
+    if try(length(found.ip_configuration[0].application_security_group_ids), 0) > 0
+  ])
+  to = azurerm_network_interface_application_security_group_association.node
+  id = "${each.value}|${local.tenant.application_security_group}"
+}
+
 import {
   for_each = toset(data.azurerm_resources.existing["machine"].resources[*].id)
   to       = azurerm_linux_virtual_machine.node
@@ -65,7 +90,23 @@ resource "azurerm_network_interface" "node" {
   }
 }
 
+resource "azurerm_network_interface_security_group_association" "node" {
+  network_interface_id      = azurerm_network_interface.node.id
+  network_security_group_id = local.tenant.network_security_group
+}
+
+resource "azurerm_network_interface_application_security_group_association" "node" {
+  network_interface_id          = azurerm_network_interface.node.id
+  application_security_group_id = local.tenant.application_security_group
+}
+
 resource "azurerm_linux_virtual_machine" "node" {
+  # The machine must never run without the rules of its tenant cluster.
+  depends_on = [
+    azurerm_network_interface_security_group_association.node,
+    azurerm_network_interface_application_security_group_association.node,
+  ]
+
   name                  = local.name
   resource_group_name   = local.group
   location              = local.location

@@ -19,6 +19,13 @@ spec:
         branch: main
         subPath: deploy/examples/nodes/azure
       timeout: 20m
+    nodeEnvironmentTemplate:
+      infrastructure:
+        git:
+          repository: https://git.example.com/infrastructure/hanse.git
+          branch: main
+          subPath: deploy/examples/nodes/azure/environment
+        timeout: 20m
     nodeTypes:
       - name: a100
         properties:

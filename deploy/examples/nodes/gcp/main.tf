@@ -60,6 +60,7 @@ resource "google_compute_instance" "node" {
   machine_type = local.settings["node.kubernetes.io/instance-type"]
   metadata     = { user-data = sensitive(var.vcluster.userData) }
   labels       = { hanse-project = var.vcluster.project }
+  tags         = [var.vcluster.nodeEnvironment.outputs.infrastructure.network_tag]
 
   boot_disk {
     initialize_params {

@@ -18,6 +18,13 @@ spec:
         branch: main
         subPath: deploy/examples/nodes/gcp
       timeout: 20m
+    nodeEnvironmentTemplate:
+      infrastructure:
+        git:
+          repository: https://git.example.com/infrastructure/hanse.git
+          branch: main
+          subPath: deploy/examples/nodes/gcp/environment
+        timeout: 20m
     nodeTypes:
       - name: l4
         properties:

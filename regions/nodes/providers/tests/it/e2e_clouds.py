@@ -1,4 +1,4 @@
-"""Serves moto's AWS API on a loopback port, with two faults and a view of its instances."""
+"""Serves moto's AWS API on a loopback port, with two faults and a view of its instances and security groups."""
 
 import io
 import json
@@ -19,16 +19,26 @@ subnet = ec2.get_default_subnets()["eu-central-1a"]
 properties = {
     "aws.hanse.dev/image": next(iter(ec2.amis)),
     "aws.hanse.dev/subnet": subnet.id,
-    "aws.hanse.dev/security-group": ec2.create_security_group("nodes", "nodes", subnet.vpc_id).id,
 }
 launches = []
 
 
+def view():
+    instances = [
+        {"id": each.id, "state": each.state, "groups": [group.id for group in each.dynamic_group_list]}
+        for each in ec2.all_instances()
+    ]
+    sources = {
+        group.id: [rule.source_group.get("GroupId") or rule.ip_range for rule in group.ingress_rules]
+        for group in ec2.describe_security_groups()
+        if group.name != "default"
+    }
+    return {"properties": properties, "instances": instances, "launches": launches, "sources": sources}
+
+
 def serve(environ, respond):
     if environ["PATH_INFO"] == "/view":
-        instances = [{"id": each.id, "state": each.state} for each in ec2.all_instances()]
-        view = {"properties": properties, "instances": instances, "launches": launches}
-        return Response(json.dumps(view))(environ, respond)
+        return Response(json.dumps(view()))(environ, respond)
     request = Request(environ)
     body, form = request.get_data(), request.form.to_dict()
     environ["wsgi.input"] = io.BytesIO(body)

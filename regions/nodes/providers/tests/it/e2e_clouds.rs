@@ -3,11 +3,12 @@
 use crate::fixture::{Fixture, JOIN_TOKEN, request};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hanse_providers::{ProviderAccess, ProviderError};
+use hanse_providers::{EnvironmentRequest, MachineRequest, MemoryRecords, ProviderAccess, ProviderError};
 use hanse_testkit::{
     Run as _, TIMEOUT, eventually, eventually_within, lease_port, mirror_tofu_plugin, repo_path, tool,
 };
 use serde_json::{Value, json};
+use std::sync::Arc;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
@@ -33,6 +34,8 @@ impl Ec2 {
         let read = |name: &str| std::fs::read_to_string(repo_path("deploy/examples/nodes/aws").join(name)).unwrap();
         let mut spec = serde_saphyr::from_str::<Value>(&read("provider.yaml")).unwrap()["spec"].take();
         spec["terraform"]["nodeTemplate"] = json!({ "inline": read("main.tf") });
+        spec["terraform"]["nodeEnvironmentTemplate"]["infrastructure"] =
+            json!({ "inline": read("environment/main.tf") });
         let types = spec["terraform"]["nodeTypes"].as_array_mut().unwrap();
         types.retain(|declared| declared["name"] == node_type);
         for (key, value) in ec2.view()["properties"].as_object().unwrap() {
@@ -66,11 +69,67 @@ impl Ec2 {
     }
 }
 
+/// Creates the environment of a tenant cluster, and returns a request for a machine in it.
+async fn request_in(fixture: &Fixture, environment_uid: &str, node_type: &str) -> MachineRequest {
+    let mut environment = EnvironmentRequest::default();
+    environment_uid.clone_into(&mut environment.environment.metadata.uid);
+    let operation = fixture.log.operation();
+    let created = fixture.provider().create_environment(&environment, &operation).await;
+    created.unwrap_or_else(|error| panic!("{error}\n{}", fixture.log.text()));
+
+    MachineRequest {
+        environment_uid: Some(environment_uid.to_owned()),
+        ..request(node_type)
+    }
+}
+
+#[tokio::test]
+async fn each_tenant_has_a_security_group_that_admits_only_itself() {
+    let (ec2, fixture) = Ec2::start("l4").await;
+    for environment in ["bank", "thief"] {
+        fixture
+            .create(&request_in(&fixture, environment, "l4").await)
+            .await
+            .unwrap();
+    }
+
+    let view = ec2.view();
+    let groups = [0, 1].map(|index| &view["instances"][index]["groups"]);
+    assert_ne!(groups[0], groups[1], "{view}");
+    for own in groups {
+        assert_eq!(view["sources"][own[0].as_str().unwrap()], *own, "{view}");
+    }
+}
+
+#[tokio::test]
+async fn security_group_of_a_killed_run_is_adopted_and_released() {
+    let (ec2, mut fixture) = Ec2::start("l4").await;
+    request_in(&fixture, "bank", "l4").await;
+    let sources = ec2.view()["sources"].take();
+    assert_eq!(sources.as_object().unwrap().len(), 1, "{sources}");
+
+    // A killed run has saved no state.
+    fixture.deps.records = Arc::new(MemoryRecords::default());
+    request_in(&fixture, "bank", "l4").await;
+    assert_eq!(ec2.view()["sources"], sources);
+
+    let operation = fixture.log.operation();
+    fixture
+        .provider()
+        .delete_environment("bank", None, &operation)
+        .await
+        .unwrap();
+    assert_eq!(ec2.view()["sources"], json!({}));
+}
+
 #[tokio::test]
 async fn instance_is_created_switched_off_and_on_and_released() {
-    let ((ec2, fixture), request) = (Ec2::start("l4").await, request("l4"));
-    fixture.test(&["Passed plan of l4"]).await;
-    assert!(ec2.states().is_empty());
+    let (ec2, fixture) = Ec2::start("l4").await;
+    fixture
+        .test(&["Passed plan of the environment", "Passed module of l4"])
+        .await;
+    assert_eq!(ec2.view()["sources"], json!({}));
+    let request = request_in(&fixture, "bank", "l4").await;
     let machine = fixture.create(&request).await.unwrap();
     let view = ec2.view();
     let id = view["instances"][0]["id"].as_str().unwrap();
@@ -89,7 +148,8 @@ async fn instance_is_created_switched_off_and_on_and_released() {
 
 #[tokio::test]
 async fn spot_instance_of_a_killed_run_is_adopted_and_released() {
-    let ((ec2, fixture), mut request) = (Ec2::start("l4-spot").await, request("l4-spot"));
+    let (ec2, fixture) = Ec2::start("l4-spot").await;
+    let mut request = request_in(&fixture, "bank", "l4-spot").await;
     request.claim.metadata.name = "unanswered".to_owned();
     let is_launched = async || ec2.view()["launches"][0].is_object();
     tokio::select! {
@@ -107,7 +167,8 @@ async fn spot_instance_of_a_killed_run_is_adopted_and_released() {
 
 #[tokio::test]
 async fn lack_of_capacity_is_recognized_and_leaves_nothing() {
-    let ((ec2, fixture), mut request) = (Ec2::start("l4").await, request("l4"));
+    let (ec2, fixture) = Ec2::start("l4").await;
+    let mut request = request_in(&fixture, "bank", "l4").await;
     request.claim.metadata.name = "sold-out".to_owned();
     let result = fixture.create(&request).await;
     assert!(matches!(result, Err(ProviderError::NoCapacity(_))), "{result:?}");

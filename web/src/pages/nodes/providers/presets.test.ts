@@ -15,3 +15,15 @@ test.each(PRESETS)('the preset $label has a field for each setting that its modu
   expect(JSON.stringify(draft.spec?.properties)).not.toMatch(/example|0123|ID|KEY/);
   expect(missingProperty(draft)).toMatch(/^Enter the shared property/);
 });
+
+test.each(PRESETS)('the machines of $label use all that its environment creates for their tenant', (preset) => {
+  const { spec } = preset.provider;
+  const environment = spec?.terraform?.nodeEnvironmentTemplate?.infrastructure;
+  expect(environment?.git).toBeUndefined();
+  const matches = (pattern: RegExp) => [...(environment?.inline ?? '').matchAll(pattern)].map(([, name]) => name);
+  expect(Object.keys(spec?.properties ?? {})).toEqual(expect.arrayContaining(matches(/local\.settings\["([^"]+)"\]/g)));
+
+  const outputs = matches(/^output "(\w+)"/gm);
+  expect(outputs).not.toEqual([]);
+  for (const name of outputs) expect(preset.module).toContain(`.${name}`);
+});
