@@ -6,6 +6,7 @@
 //! - [`labels`], `resource_list`, [`scheduling`]: labels, resources, requirements, taints and tolerations.
 //! - [`catalog`], [`devices`]: derives the node types of a provider, and their DRA devices.
 //! - [`drift`]: what a machine was created from, and the version skew of its kubelet.
+//! - [`separation`]: whether a provider separates the networks of tenant clusters.
 //! - [`pool`]: the pools in a tenant cluster's `vcluster.yaml`.
 //! - [`gpus`], [`capacity`]: what counts as a GPU, and the capacity report.
 //! - [`health`], [`power`]: repair rules, validation Jobs, quarantine and power control.
@@ -40,6 +41,7 @@ pub mod provider;
 pub mod report;
 mod resource_list;
 pub mod scheduling;
+pub mod separation;
 pub mod setup;
 pub mod user_data;
 pub mod validation;

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::time::Duration;
 
+/// Condition: the machines of one tenant cluster cannot reach those of another.
+pub const TENANTS_SEPARATED: &str = "TenantsSeparated";
 /// Time limit of a connection test.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -32,6 +34,10 @@ pub struct NodeProviderSpec {
     /// has reported. The default is 3.
     #[serde(skip_serializing_if = "is_default")]
     pub max_quarantined_per_project: Option<u32>,
+    /// States that its modules, or something outside Hanse, keep the machines of one tenant cluster from reaching those
+    /// of another. Hanse cannot verify this. It changes only the condition `TenantsSeparated`, and `hanse doctor`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub separates_tenants: bool,
     /// Nodes without machines, which kwok runs.
     #[serde(skip_serializing_if = "is_default")]
     pub simulated: Option<SimulatedProvider>,
@@ -250,6 +256,21 @@ pub struct KubeVirtProvider {
     pub virtual_machine_template: Option<Value>,
 }
 
+impl KubeVirtProvider {
+    /// Returns the template of one of its node types, with that type's patch applied. It is null if there is none.
+    pub fn template_of(&self, declared: &ProviderNodeType) -> Value {
+        let own = declared.virtual_machine_template.as_ref();
+        let mut template = own
+            .or(self.virtual_machine_template.as_ref())
+            .cloned()
+            .unwrap_or_default();
+        if let Some(patch) = &declared.merge_virtual_machine_template {
+            crate::json::merge(&mut template, patch);
+        }
+        template
+    }
+}
+
 /// A provider of Metal3 hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -365,10 +386,12 @@ pub fn requested_test(provider: &NodeProvider) -> Option<&ProviderTest> {
 
 /// Returns the state of a provider that users see. A `Degraded` one accepts claims, but its latest check has failed.
 pub fn shown_phase(provider: &NodeProvider) -> &str {
+    // A provider whose tenants share a network still works.
+    let is_failure = |condition: &Condition| condition.is_false() && condition.kind != TENANTS_SEPARATED;
     match provider.status.phase.as_str() {
         _ if provider.metadata.deletion_timestamp.is_some() => "Terminating",
         "" => "Pending",
-        "Available" if provider.status.conditions.iter().any(Condition::is_false) => "Degraded",
+        "Available" if provider.status.conditions.iter().any(is_failure) => "Degraded",
         phase => phase,
     }
 }

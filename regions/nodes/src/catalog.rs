@@ -7,7 +7,7 @@ use hanse_api::kinds::NODE_TYPES;
 use hanse_api::nodes::catalog::node_types;
 use hanse_api::nodes::node_type::{ALL_CLAIMED, NodeTypeCapacity};
 use hanse_api::nodes::provider::{ProviderTest, requested_test};
-use hanse_api::nodes::{NodeProvider, NodeType};
+use hanse_api::nodes::{NodeProvider, NodeType, separation};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_autoscaler::Ledger;
 use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome};
@@ -138,7 +138,7 @@ fn update_status(node_type: &mut NodeType, ledger: &Ledger, now: Timestamp) {
     status.conditions.set(condition, metadata.generation, now);
 }
 
-/// Returns a provider with its phase and `Ready` condition.
+/// Returns a provider with its phase, and the conditions `Ready` and `TenantsSeparated`.
 fn with_status(before: &NodeProvider, now: Timestamp) -> NodeProvider {
     let mut provider = before.clone();
     crate::quarantine::return_machines(&mut provider);
@@ -166,13 +166,16 @@ fn with_status(before: &NodeProvider, now: Timestamp) -> NodeProvider {
     status.phase = phase.to_owned();
     let condition = Condition::new(READY, reason == READY, reason, message);
     status.conditions.set(condition, metadata.generation, now);
+
+    let separated = separation::condition(&before.spec);
+    status.conditions.set(separated, metadata.generation, now);
     provider
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::nodes::provider::shown_phase;
+    use hanse_api::nodes::provider::{Metal3Provider, TENANTS_SEPARATED, shown_phase};
 
     #[test]
     fn only_an_available_provider_is_ready() {
@@ -188,5 +191,15 @@ mod tests {
             assert_eq!(shown_phase(&provider), shown);
             assert_eq!(provider.status.conditions.is_true(READY), shown == "Available");
         }
+    }
+
+    #[test]
+    fn provider_with_a_shared_network_says_so_and_is_available() {
+        let mut provider = NodeProvider::default();
+        provider.spec.metal3 = Some(Metal3Provider::default());
+
+        let provider = with_status(&provider, Timestamp::default());
+        assert!(provider.status.conditions.find(TENANTS_SEPARATED).unwrap().is_false());
+        assert_eq!(shown_phase(&provider), "Available");
     }
 }

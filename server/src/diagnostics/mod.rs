@@ -14,6 +14,7 @@ use hanse_api::Conditions;
 use hanse_api::fleet::diagnostics::facts::{AgentFacts, Check, InstallationFacts, MoveFacts, Problem};
 use hanse_api::fleet::{Cluster, MigrationPhase, StoreGroup};
 use hanse_api::name::project_of_namespace;
+use hanse_api::nodes::{NodeProvider, separation};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::store_usage::{STORE_FULL, STORE_NEARLY_FULL, STORE_PRESSURE};
 use hanse_api::tenants::virtual_cluster_instance::UNBLOCKED;
@@ -64,6 +65,19 @@ async fn add_tenants(objects: &Objects, facts: &mut InstallationFacts) -> Result
     Ok(())
 }
 
+/// Adds the node providers that may not separate tenant clusters.
+async fn add_shared_networks(objects: &Objects, facts: &mut InstallationFacts) -> Result<(), ObjectError> {
+    for provider in objects.api::<NodeProvider>().local().select(|_| true).await? {
+        let separated = separation::condition(&provider.spec);
+        if !separated.is_true() {
+            facts
+                .shared_networks
+                .insert(provider.name().to_owned(), separated.message);
+        }
+    }
+    Ok(())
+}
+
 /// Collects the facts as a running server sees them.
 pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock) -> InstallationFacts {
     let members = node.members();
@@ -91,6 +105,10 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
     }
     if let Err(error) = add_tenants(objects, &mut facts).await {
         let problem = Problem::new(Check::Stores, &error, "Read this server's log.");
+        facts.problems.push(problem);
+    }
+    if let Err(error) = add_shared_networks(objects, &mut facts).await {
+        let problem = Problem::new(Check::Networks, &error, "Read this server's log.");
         facts.problems.push(problem);
     }
     match objects

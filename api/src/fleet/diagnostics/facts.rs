@@ -34,6 +34,8 @@ pub struct InstallationFacts {
     pub nearly_full_stores: Vec<String>,
     /// Tenant clusters in which one of their own objects blocks pods or a repair, in the same way.
     pub blocked_tenants: Vec<String>,
+    /// The node providers that may not separate tenant clusters, with the cause. Only a gateway reports them.
+    pub shared_networks: BTreeMap<String, String>,
     /// The store groups that wait for a restore, with its command.
     pub restore_commands: BTreeMap<String, String>,
     /// Scheduled backups, if they are configured. Only a gateway reports them.
@@ -76,6 +78,8 @@ pub enum Check {
     Stores,
     /// Damage inside tenant clusters.
     Tenants,
+    /// Separation of the machines of tenant clusters.
+    Networks,
     /// Scheduled backups.
     Backups,
 }
@@ -97,6 +101,7 @@ impl Check {
             Self::Agents => "agents",
             Self::Stores => "stores",
             Self::Tenants => "tenants",
+            Self::Networks => "networks",
             Self::Backups => "backups",
         }
     }

@@ -46,7 +46,7 @@ pub enum Severity {
 pub struct Finding {
     /// The topic.
     pub check: Check,
-    /// A server, a store group, a tenant cluster, `agents` or `installation`.
+    /// A server, a store group, a tenant cluster, a node provider, `agents` or `installation`.
     pub subject: String,
     /// The outcome.
     pub status: Severity,
@@ -111,6 +111,12 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     findings.extend(stores("nearly full", &facts.nearly_full_stores));
     findings.extend(blocked_tenants(&facts.blocked_tenants));
 
+    for (name, cause) in &facts.shared_networks {
+        let finding = Finding::new(Check::Networks, &format!("node provider {name}"), cause);
+        let remedy = "Until tenant clusters are separated, allow these node types only to projects that trust each \
+                      other. See \"Separate tenants\" in docs/guides/node-providers.md.";
+        findings.push(finding.warn_if(true, remedy));
+    }
     findings.extend(facts.backups.as_ref().map(|status| backups(None, status, now)));
     for (name, command) in &facts.restore_commands {
         let finding = Finding::new(Check::Backups, &format!("store group {name}"), "it waits for a restore");

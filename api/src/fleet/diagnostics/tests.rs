@@ -22,7 +22,7 @@ fn healthy() -> Value {
     let mut servers = ["a", "b", "c"].map(server);
     servers[0]["groups"]["local"] = json!({"leader": true, "appliedIndex": 50_000});
     json!({
-        "fullStores": [], "nearlyFullStores": [], "blockedTenants": [],
+        "fullStores": [], "nearlyFullStores": [], "blockedTenants": [], "sharedNetworks": {},
         "observer": "a", "servers": servers, "agents": [agent], "regionalGroups": {}, "cutOffGroups": {},
         "lacksBackups": false, "groupBackups": {}, "restoreCommands": {},
     })
@@ -81,6 +81,7 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
         ("/agents/0/version", json!("1.3.2"), "versions Warning"),
         ("/agents/0/version", json!("1.5.0"), "versions Failed"),
         ("/agents/0/online", json!(false), "agents Warning"),
+        ("/sharedNetworks", json!({"racks": "no network"}), "networks Warning"),
         ("/fullStores", json!(["shop/web"]), "stores Warning"),
         ("/nearlyFullStores", json!(["shop/web"]), "stores Warning"),
         ("/blockedTenants", json!(["shop/web"]), "tenants Warning"),

@@ -86,7 +86,9 @@ async fn list(app: &App, format: Format) -> Result<()> {
             spec.metal3.as_ref().map(|_| "metal3"),
         ];
         let phase = hanse_api::nodes::provider::shown_phase(provider);
-        let unmet = status.conditions.iter().find(|condition| !condition.is_true());
+        // A shared network must not hide a failure.
+        let unmet = status.conditions.iter().filter(|condition| !condition.is_true());
+        let unmet = unmet.min_by_key(|condition| condition.kind == hanse_api::nodes::provider::TENANTS_SEPARATED);
         table.row(vec![
             provider.metadata.name.clone(),
             kinds.into_iter().flatten().collect(),

@@ -5,6 +5,8 @@ kind: NodeProvider
 metadata:
   name: aws
 spec:
+  # The environment module does that.
+  separatesTenants: true
   properties:
     aws.hanse.dev/region: eu-central-1
     aws.hanse.dev/image: ami-0123456789abcdef0

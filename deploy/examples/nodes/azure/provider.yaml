@@ -5,6 +5,8 @@ kind: NodeProvider
 metadata:
   name: azure
 spec:
+  # The environment module does that.
+  separatesTenants: true
   properties:
     azure.hanse.dev/location: westeurope
     azure.hanse.dev/resource-group: nodes

@@ -5,6 +5,8 @@ kind: NodeProvider
 metadata:
   name: gcp
 spec:
+  # The environment module does that.
+  separatesTenants: true
   properties:
     gcp.hanse.dev/project: example
     gcp.hanse.dev/image: projects/example/global/images/family/hanse-node

@@ -4,6 +4,7 @@ kind: NodeProvider
 metadata:
   name: local
 spec:
+  separatesTenants: true
   properties:
     local.hanse.dev/script: "$NODES/local-node.sh"
     local.hanse.dev/tools: "$NODES/tools"

@@ -63,11 +63,27 @@ fn nodes_of(journey: &Journey, machine: &Machine, tenant: &str, count: usize) ->
     })
 }
 
+/// Creates the provider. Its status and `hanse doctor` warn until it states that it separates tenants.
+fn add_provider(journey: &Journey, machine: &Machine) -> Result<()> {
+    let status = "get nodeprovider local -o=jsonpath={.status.conditions[?(@.type=='TenantsSeparated')].status}";
+    let mut provider = provider(machine)?;
+    for (is_declared, expected) in [(false, "Unknown"), (true, "True")] {
+        provider["spec"]["separatesTenants"] = is_declared.into();
+        journey.0.apply(MANAGEMENT, &provider)?;
+        journey.wait_for(MANAGEMENT, status, expected)?;
+
+        // The other checks depend on this machine.
+        let report = journey.0.run("hanse doctor || true")?;
+        ensure!(report.contains("node provider local") != is_declared, "{report}");
+    }
+    Ok(())
+}
+
 #[test]
 fn node_reaches_only_the_nodes_of_its_own_tenant() -> Result<()> {
     let machine = Machine::new()?;
     let journey = Journey::start()?;
-    journey.0.apply(MANAGEMENT, provider(&machine)?)?;
+    add_provider(&journey, &machine)?;
     for (tenant, nodes) in [("bank", "2"), ("thief", "1")] {
         let file = journey.0.write("vcluster.yaml", VALUES.replace("NODES", nodes))?;
         journey

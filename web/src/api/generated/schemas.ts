@@ -1542,6 +1542,11 @@ export interface components {
                 properties?: {
                     [key: string]: string;
                 };
+                /**
+                 * @description States that its modules, or something outside Hanse, keep the machines of one tenant cluster from reaching those
+                 *     of another. Hanse cannot verify this. It changes only the condition `TenantsSeparated`, and `hanse doctor`.
+                 */
+                separatesTenants?: boolean;
                 /** @description Nodes without machines, which kwok runs. */
                 simulated?: {
                     /** @description Names of the types for which it reports that it has no capacity. */
@@ -5143,7 +5148,7 @@ export interface components {
                 startedAt?: string;
             };
         };
-        /** @description GPUs of one model that are held for a project during a time window. It must fit beside the other reservations, can only shrink afterwards, and is deleted with its project. */
+        /** @description GPUs of one model that are held for a project during a time window, as whole machines that the project may claim. It must fit beside the other reservations and into the project's quotas, can only shrink afterwards, and is deleted with its project. */
         "dev.hanse.v1.GpuReservation": {
             /** @description Group and version of this object. */
             apiVersion?: string;
@@ -5193,6 +5198,10 @@ export interface components {
                     /** @description Type of the condition, in CamelCase. */
                     type: string;
                 }[];
+                /** @description Number of machines that are held for the project, by node type. */
+                machines?: {
+                    [key: string]: number;
+                };
                 /** @description `Upcoming`, `Active` or `Ended`. */
                 phase?: string;
                 /** @description Number of the reserved GPUs that the project's claims hold. */

@@ -21,14 +21,7 @@ pub(super) fn virtual_machine(
     labels: &Value,
 ) -> Result<Value, ProviderError> {
     let declared = request.declared_type(&provider.node_types)?;
-    let own = declared.virtual_machine_template.as_ref();
-    let mut template = own
-        .or(provider.virtual_machine_template.as_ref())
-        .cloned()
-        .unwrap_or_default();
-    if let Some(patch) = &declared.merge_virtual_machine_template {
-        merge(&mut template, patch);
-    }
+    let template = provider.template_of(declared);
     if !template["spec"]["template"]["spec"].is_object() {
         let message = "virtualMachineTemplate has no spec.template.spec; set it in the NodeProvider";
         return Err(ProviderError::Invalid(message.to_owned()));

@@ -1,4 +1,4 @@
-import { Autocomplete, Group, Select, Stack, TagsInput, Text, Textarea, TextInput } from '@mantine/core';
+import { Autocomplete, Checkbox, Group, Select, Stack, TagsInput, Text, Textarea, TextInput } from '@mantine/core';
 import { useState } from 'react';
 import { useList } from '@/api/live';
 import { CLUSTERS } from '@/api/resources';
@@ -47,6 +47,13 @@ export function ProviderFields({ editor }: Props) {
       {kind === 'terraform' && <Terraform editor={editor} />}
       {(kind === 'kubeVirt' || kind === 'metal3') && <ClusterRef editor={editor} kind={kind} />}
       {kind === 'kubeVirt' && <KubeVirt editor={editor} />}
+      {kind !== 'simulated' && (
+        <Checkbox
+          label="Tenant clusters have separate networks"
+          description="States that a module or your network keeps their machines apart. Hanse cannot verify this."
+          {...editor.flag('spec.separatesTenants')}
+        />
+      )}
       <MapField
         editor={editor}
         path={['spec', 'properties']}

@@ -54,16 +54,20 @@ export function kindLabel(provider: NodeProvider): string | undefined {
   return kind && KIND_LABELS[kind];
 }
 
-/** Returns why the provider may not work, if its latest check has failed. */
+/** Returns why the provider needs attention: its latest check has failed, or its tenants may share a network. */
 export function providerProblem(provider: NodeProvider): string | undefined {
-  const unmet = provider.status?.conditions?.find(({ status }) => status === 'False');
+  const conditions = provider.status?.conditions ?? [];
+  const failure = conditions.find(({ status, type }) => status === 'False' && type !== 'TenantsSeparated');
+  const unmet = failure ?? conditions.find(({ status, type }) => status !== 'True' && type === 'TenantsSeparated');
   return unmet && (unmet.message ?? unmet.reason ?? unmet.type);
 }
 
 /** Returns the word that users see, as in the CLI. */
 export function providerPhase(provider: NodeProvider): string {
   const { metadata, status } = provider;
-  if (!metadata.deletionTimestamp && status?.phase === 'Available' && providerProblem(provider)) return 'Degraded';
+  // A provider whose tenants share a network still works.
+  const hasFailed = status?.conditions?.some((it) => it.status === 'False' && it.type !== 'TenantsSeparated');
+  if (!metadata.deletionTimestamp && status?.phase === 'Available' && hasFailed) return 'Degraded';
   return metadata.deletionTimestamp ? 'Terminating' : (status?.phase ?? 'Pending');
 }
 
@@ -85,6 +89,7 @@ export function withKind(draft: NodeProvider, kind: ProviderKind): NodeProvider 
   const without = (value: object, keys: string[]) =>
     Object.fromEntries(Object.entries(value).filter(([key]) => !keys.includes(key)));
   const nodeTypes = declaredTypes(draft).map((type) => without(type, SPECIFIC));
-  const spec: object = { ...without(draft.spec ?? {}, KINDS), [kind]: { ...STARTERS[kind], nodeTypes } };
+  const shared = without(draft.spec ?? {}, [...KINDS, 'separatesTenants']);
+  const spec: object = { ...shared, [kind]: { ...STARTERS[kind], nodeTypes } };
   return { ...draft, spec };
 }
