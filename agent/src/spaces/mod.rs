@@ -257,7 +257,7 @@ impl Shared {
     /// expected once its role bindings are gone.
     async fn release_objects(&self, intent: &SpaceIntent) {
         let _permit = self.passes.acquire().await;
-        if let Err(error) = objects::release(self.objects_client(intent)).await {
+        if let Err(error) = objects::release(self.objects_client(intent), self.inventory(intent)).await {
             tracing::debug!(
                 namespace = intent.namespace,
                 error,
@@ -272,6 +272,12 @@ impl Shared {
             namespace: intent.namespace.clone(),
             identity: hanse_api::tenants::space::identity(&intent.space, OBJECTS_USER, ["admin"]),
         })
+    }
+
+    /// Returns the place of the list of a space's applied objects.
+    fn inventory(&self, intent: &SpaceIntent) -> objects::Storage {
+        let api = ApiClient::new(self.client.clone(), self.host.clock.clone());
+        objects::Storage::in_namespace(api, &intent.namespace, &intent.space)
     }
 
     async fn pass(&self, limits: &NamespaceLimits<'_>, intent: &SpaceIntent) -> Result<(), Unfinished> {
@@ -315,7 +321,9 @@ impl Shared {
             ready: true,
             ..Health::default()
         });
-        let objects = ObjectSyncer::new(host, &intent.space, desired, &health).run_with(self.objects_client(intent));
+        let inventory = self.inventory(intent);
+        let objects = ObjectSyncer::new(host, &intent.space, desired, &health)
+            .run_with(self.objects_client(intent), move |_epoch| inventory.clone());
         let [project_secrets, shared_secrets] = [false, true].map(|shared| {
             let syncer = SecretSyncer {
                 scope: SecretScope {

@@ -125,6 +125,7 @@ impl Pages {
 }
 
 /// The key space of a tenant, at one host epoch.
+#[derive(Clone)]
 pub(crate) struct KeySpace {
     pub(crate) tenant: String,
     pub(crate) epoch: u64,
@@ -149,13 +150,18 @@ impl KeySpace {
     }
 
     /// Returns the value of `key`, if it exists.
-    pub(super) async fn get(&self, key: Vec<u8>) -> Result<Option<Vec<u8>>, AgentError> {
+    pub(crate) async fn get(&self, key: Vec<u8>) -> Result<Option<Vec<u8>>, AgentError> {
         let range = KeyRange {
             key,
             ..KeyRange::default()
         };
         let response: RangeResponse = self.call("Range", range).await?;
         Ok(response.kvs.into_iter().next().map(|found| found.value))
+    }
+
+    /// Writes `key`.
+    pub(crate) async fn put(&self, key: Vec<u8>, value: Vec<u8>) -> Result<(), AgentError> {
+        self.call("Put", PutRequest { key, value }).await
     }
 
     /// Writes `key` unless it exists.

@@ -8,7 +8,6 @@ use super::simulated_nodes::DesiredNodes;
 use super::{Host, deprecated_apis, objects, secret_sync};
 use crate::error::AgentError;
 use crate::proxy::api_proxy::ApiTarget;
-use crate::store::key_space::KeySpace;
 use crate::store::{relocated_services, start_blockers};
 use hanse_api::fleet::intent::{KeyPair, TenantIntent, TenantPki};
 use hanse_k8s::ApiClient;
@@ -41,15 +40,6 @@ pub(crate) fn keys(intent: &TenantIntent) -> Result<&TenantPki, AgentError> {
     intent.pki.as_ref().ok_or_else(|| AgentError::NoKeys {
         tenant: intent.tenant.clone(),
     })
-}
-
-fn key_space(host: &Host, intent: &TenantIntent) -> KeySpace {
-    KeySpace {
-        tenant: intent.tenant.clone(),
-        epoch: intent.epoch,
-        uplink: host.uplink.clone(),
-        clock: host.clock.clone(),
-    }
 }
 
 impl ApiTasks {
@@ -113,7 +103,7 @@ impl ApiTasks {
     /// Removes the tenant's objects from the path of the API server whenever that does not serve. Publishes the
     /// objects that may still be in its way to `blockers`.
     fn unblock_starts(&self, host: &Host, intent: &TenantIntent, blockers: watch::Sender<Vec<String>>) {
-        let keys = key_space(host, intent);
+        let keys = host.key_space(&intent.tenant, intent.epoch);
         let mut health = self.health.clone();
         let rng = host.rng.clone();
         let work = Box::pin(async move {
@@ -137,7 +127,7 @@ impl ApiTasks {
 
     /// Puts back the Services that the syncer of a relocated vCluster loses.
     pub(crate) fn restore_lost_services(&self, host: &Host, intent: &TenantIntent) {
-        let keys = key_space(host, intent);
+        let keys = host.key_space(&intent.tenant, intent.epoch);
         self.reconcile(host, "relocated Services", async move {
             relocated_services::restore_lost(&keys).await;
             Ok(())

@@ -31,6 +31,7 @@ use crate::proxy::api_proxy::{ApiTarget, Targets};
 use crate::proxy::egress;
 use crate::records::Records;
 use crate::self_upgrade::SelfUpgrade;
+use crate::store::key_space::KeySpace;
 use futures::stream::BoxStream;
 use hanse_api::fleet::intent::{AppTask, ApplyResult, SpaceIntent, SpaceReport, TenantReport};
 use hanse_api::nodes::addons::AddonHealth;
@@ -158,6 +159,16 @@ impl Host {
     /// Waits for a client of the connected cluster's own API. Never returns if the agent has no access to it.
     pub async fn cluster_client(&self) -> kube::Client {
         self.cluster_access.wait().await.0.clone()
+    }
+
+    /// Returns a client of the key space of `tenant`, which the servers accept only at the host epoch `epoch`.
+    pub(crate) fn key_space(&self, tenant: &str, epoch: u64) -> KeySpace {
+        KeySpace {
+            tenant: tenant.to_owned(),
+            epoch,
+            uplink: self.uplink.clone(),
+            clock: self.clock.clone(),
+        }
     }
 }
 

@@ -3,18 +3,17 @@
 //! The watch of a kind starts before its objects are applied, so no later change is missed. An object is applied again
 //! only if an event shows another resource version than the one that the last apply returned.
 
-use super::inventory::{self, Inventory, Removal, limit_range_id};
+use super::inventory::{self, Inventory, Removal, Storage, limit_range_id};
 use super::runs::{self, Existing, Step};
 use crate::tenant::apply::{ApplyError, apply};
 use crate::tenant::settings::ADDON_NAMESPACES;
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
-use hanse_api::tenants::config::objects::{
-    INVENTORY_NAME, MAX_CLAIMS, Manifest, ObjectBundle, ObjectId, parse_manifests,
-};
+use hanse_api::tenants::config::objects::{MAX_CLAIMS, Manifest, ObjectBundle, ObjectId, parse_manifests};
 use hanse_k8s::{ApiClient, ApiError, Change, Metadata, Object, Resource, Selection, optional};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
+use hanse_runtime::supervisor::error_chain;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -93,7 +92,8 @@ pub(super) struct Applier {
     /// Resource versions of the objects that are known to be in sync, by path. It is empty for an object that has
     /// run to completion and is gone.
     applied: BTreeMap<String, String>,
-    /// The inventory as the tenant cluster has it. `None` until it is read.
+    storage: Storage,
+    /// The inventory as the storage has it. `None` until it is read, and after a write whose outcome is unknown.
     recorded: Option<Inventory>,
     /// The objects that the last pass has not pruned, because they may hold data.
     retained: BTreeSet<ObjectId>,
@@ -102,9 +102,10 @@ pub(super) struct Applier {
 }
 
 impl Applier {
-    pub(super) fn new(api: ApiClient) -> Self {
+    pub(super) fn new(api: ApiClient, storage: Storage) -> Self {
         Self {
             api,
+            storage,
             resources: BTreeMap::new(),
             watches: BTreeMap::new(),
             events: SelectAll::new(),
@@ -170,20 +171,23 @@ impl Applier {
             Event::Namespace => self.has_drifted = true,
             // Events may be lost, or a kind may be gone.
             Event::Ended => {
-                *self = Self::new(self.api.clone());
-                self.has_drifted = true;
+                *self = Self {
+                    recorded: self.recorded.take(),
+                    has_drifted: true,
+                    ..Self::new(self.api.clone(), self.storage.clone())
+                };
             }
         }
     }
 
     /// Applies the objects that are not known to be in sync, and prunes those that are no longer desired. The error
     /// describes the first failure. An object that fails does not hold up the others.
-    pub(super) async fn pass(&mut self, desired: &DesiredObjects, inventory: &mut Inventory) -> Result<(), BoxError> {
+    pub(super) async fn pass(&mut self, desired: &DesiredObjects) -> Result<(), BoxError> {
         self.has_drifted = false;
         self.resources.retain(|_, resource| matches!(resource, Ok(Some(_))));
         self.watches.retain(|_, has_started| *has_started);
 
-        self.load(inventory).await?;
+        let mut inventory = self.inventory().await?;
         let wanted = desired.ids();
         let stale = inventory.update(&wanted);
         self.record(inventory).await?;
@@ -202,7 +206,7 @@ impl Applier {
         }
         for manifest in others {
             let outcome = if runs::runs_to_completion(manifest) {
-                self.run_once(manifest, inventory).await
+                self.run_once(manifest).await
             } else {
                 self.apply(manifest).await
             };
@@ -210,6 +214,7 @@ impl Applier {
         }
 
         self.retained.clear();
+        let mut inventory = self.inventory().await?;
         for id in stale {
             match self.prune(&id, &wanted).await {
                 Ok(()) if self.retained.contains(&id) => {}
@@ -231,8 +236,7 @@ impl Applier {
     /// Removes the finalizer of an interrupted start from every object of the stored inventory. The error describes the
     /// first failure.
     pub(super) async fn release_all(&mut self) -> Result<(), String> {
-        let mut inventory = Inventory::new(self.api.namespace());
-        self.load(&mut inventory).await?;
+        let inventory = self.inventory().await?;
 
         let mut outcome = Ok(());
         for id in &inventory.ids {
@@ -249,32 +253,31 @@ impl Applier {
         }
     }
 
-    async fn load(&mut self, inventory: &mut Inventory) -> Result<(), String> {
-        if self.recorded.is_none() {
-            let stored = optional(self.api.get::<inventory::Stored>(&inventory_path(inventory)).await);
-            let mut recorded = Inventory::new(self.api.namespace());
-            if let Some(stored) = stored.map_err(|error| describe("read", &inventory.id(), error))? {
-                recorded.merge(&stored);
-                inventory.merge(&stored);
-            }
-            self.recorded = Some(recorded);
+    /// Returns the stored inventory.
+    async fn inventory(&mut self) -> Result<Inventory, String> {
+        if let Some(recorded) = &self.recorded {
+            return Ok(recorded.clone());
         }
-        Ok(())
+
+        let stored = Box::pin(self.storage.read()).await;
+        let mut stored =
+            stored.map_err(|error| format!("cannot read the list of applied objects: {}", error_chain(&*error)))?;
+        if let Some(namespace) = self.api.namespace() {
+            stored.confine(namespace);
+        }
+        Ok(self.recorded.insert(stored).clone())
     }
 
-    /// Writes the inventory, or deletes it if it has become empty.
-    async fn record(&mut self, inventory: &Inventory) -> Result<(), String> {
-        let has_changed = self.recorded.as_ref() != Some(inventory);
-        if has_changed {
-            self.applied.remove(&inventory_path(inventory));
+    /// Stores `inventory`, if it has changed.
+    async fn record(&mut self, inventory: Inventory) -> Result<(), String> {
+        if self.recorded.as_ref() == Some(&inventory) {
+            return Ok(());
         }
-        if !inventory.ids.is_empty() {
-            self.apply(&inventory.manifest()).await?;
-        } else if has_changed {
-            let removed = self.delete(&inventory_path(inventory)).await;
-            removed.map_err(|error| describe("remove", &inventory.id(), error))?;
-        }
-        self.recorded = Some(inventory.clone());
+
+        self.recorded = None;
+        let written = Box::pin(self.storage.write(&inventory)).await;
+        written.map_err(|error| format!("cannot write the list of applied objects: {}", error_chain(&*error)))?;
+        self.recorded = Some(inventory);
         Ok(())
     }
 
@@ -324,7 +327,7 @@ impl Applier {
     }
 
     /// Starts an object that runs to completion, unless this version of its manifest has been started before.
-    async fn run_once(&mut self, manifest: &Manifest, inventory: &mut Inventory) -> Result<(), String> {
+    async fn run_once(&mut self, manifest: &Manifest) -> Result<(), String> {
         let id = &manifest.id;
         let location = self.locate(id).await?;
         let path = &location.path;
@@ -336,9 +339,9 @@ impl Applier {
         for _ in 0..MAX_RUN_STEPS {
             let existing = optional(self.api.get::<Existing>(path).await);
             let existing = existing.map_err(|error| describe("read", id, error))?;
-            // A run that is only in memory would not survive a crash.
-            let recorded = self.recorded.as_ref().and_then(|recorded| recorded.runs.get(id));
-            let step = runs::next_step(&version, recorded.map(String::as_str), existing.as_ref());
+            let mut inventory = self.inventory().await?;
+            let recorded = inventory.runs.get(id).map(String::as_str);
+            let step = runs::next_step(&version, recorded, existing.as_ref());
             let metadata = existing.map(|existing| existing.metadata).unwrap_or_default();
 
             match step {
@@ -541,10 +544,6 @@ fn labelled(mut body: Value) -> Value {
         metadata.remove("namespace");
     }
     body
-}
-
-fn inventory_path(inventory: &Inventory) -> String {
-    Resource::core("configmaps", true).path(&inventory.id().namespace, INVENTORY_NAME)
 }
 
 fn describe(verb: &str, id: &ObjectId, error: ApiError) -> String {

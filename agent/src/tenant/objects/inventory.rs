@@ -1,35 +1,82 @@
 //! The list of the objects that the agent has applied, from which it prunes those that a definition no longer has.
 //! It also records which objects that run to completion have been started.
 //!
-//! It is a ConfigMap in the tenant cluster, so it outlives the agent's files and moves with the tenant. The tenant's
-//! administrator can edit it, and so its entries are validated and bounded.
+//! It is kept beside those objects, so that it outlives the agent's files, but where the tenant can neither delete it
+//! nor block its changes.
 
-use super::runs::VERSION_DIGITS;
+use crate::store::key_space::KeySpace;
 use crate::tenant::apply::Content;
 use hanse_api::tenants::config::objects::{
-    DATA_KINDS, INVENTORY_NAME, LIMIT_RANGE_NAME, MAX_OBJECTS, Manifest, ObjectId, may_own_claims,
+    DATA_KINDS, INVENTORY_KEY, LIMIT_RANGE_NAME, MAX_OBJECTS, ObjectId, may_own_claims,
 };
-use serde::Deserialize;
-use serde_json::json;
+use hanse_k8s::{ApiClient, Resource};
+use hanse_runtime::BoxError;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Namespace of the ConfigMap in a tenant cluster.
-const NAMESPACE: &str = "kube-system";
 /// Maximum number of entries that wait to be pruned. Further ones are forgotten, and their objects remain.
 const MAX_STALE: usize = 2 * MAX_OBJECTS;
 
-/// The part of the ConfigMap that is read.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Stored {
-    data: StoredData,
+/// The place in which an inventory is kept.
+#[derive(Clone)]
+pub(crate) enum Storage {
+    /// The tenant's key space, with which it moves and is restored.
+    KeySpace(KeySpace),
+    /// An annotation of the host namespace, if the objects are stored in the connected cluster.
+    Namespace {
+        api: ApiClient,
+        path: String,
+        annotation: String,
+    },
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct StoredData {
-    objects: String,
-    runs: String,
+impl Storage {
+    /// Returns the storage in the host `namespace` of the space or vCluster with the UID `owner`. `api` must have the
+    /// agent's own identity.
+    pub(crate) fn in_namespace(api: ApiClient, namespace: &str, owner: &str) -> Self {
+        Self::Namespace {
+            api,
+            path: Resource::core("namespaces", false).path("", namespace),
+            // The name of a namespace can pass to another owner.
+            annotation: format!("hanse.dev/applied-objects-{owner}"),
+        }
+    }
+
+    /// Returns the stored inventory, which is empty if there is none.
+    pub(super) async fn read(&self) -> Result<Inventory, BoxError> {
+        let encoded = match self {
+            Self::KeySpace(keys) => keys.get(INVENTORY_KEY.into()).await?,
+            Self::Namespace { api, path, annotation } => {
+                let namespace: Value = api.get(path).await?;
+                namespace["metadata"]["annotations"][annotation].as_str().map(Vec::from)
+            }
+        };
+
+        match encoded {
+            Some(encoded) => Ok(Inventory::decode(&encoded)?),
+            None => Ok(Inventory::default()),
+        }
+    }
+
+    pub(super) async fn write(&self, inventory: &Inventory) -> Result<(), BoxError> {
+        let encoded = inventory.encode();
+        match self {
+            Self::KeySpace(keys) => keys.put(INVENTORY_KEY.into(), encoded.into()).await?,
+            Self::Namespace { api, path, annotation } => {
+                let patch = json!({ "metadata": { "annotations": { annotation: encoded } } });
+                api.merge(path, &patch).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The encoding of an [`Inventory`].
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    objects: Vec<ObjectId>,
+    runs: Vec<(ObjectId, String)>,
 }
 
 /// Returns the ID of the LimitRange in `namespace`. The entry for `default` stands for all namespaces.
@@ -52,43 +99,31 @@ pub(super) struct Inventory {
     pub(super) ids: BTreeSet<ObjectId>,
     /// For the objects that run to completion, the version of the manifest that was last started.
     pub(super) runs: BTreeMap<ObjectId, String>,
-    /// For a space, the namespace of the ConfigMap and of all entries.
-    namespace: Option<String>,
 }
 
 impl Inventory {
-    pub(super) fn new(namespace: Option<&str>) -> Self {
-        Self {
-            namespace: namespace.map(str::to_owned),
-            ..Self::default()
-        }
+    /// Decodes an inventory. It can come from a snapshot that a user has supplied, so it is validated and bounded.
+    fn decode(encoded: &[u8]) -> serde_json::Result<Self> {
+        let stored: Stored = serde_json::from_str(&String::from_utf8_lossy(encoded))?;
+        let valid = stored.objects.into_iter().filter(|id| id.check().is_ok());
+        let ids = BTreeSet::from_iter(valid.take(MAX_OBJECTS + MAX_STALE));
+
+        let mut runs = BTreeMap::from_iter(stored.runs);
+        runs.retain(|id, _| ids.contains(id));
+        Ok(Self { ids, runs })
     }
 
-    /// Returns the ID of the ConfigMap.
-    pub(super) fn id(&self) -> ObjectId {
-        core_id(
-            "ConfigMap",
-            self.namespace.as_deref().unwrap_or(NAMESPACE),
-            INVENTORY_NAME,
-        )
+    fn encode(&self) -> String {
+        let stored = Stored {
+            objects: Vec::from_iter(self.ids.clone()),
+            runs: Vec::from_iter(self.runs.clone()),
+        };
+        json!(stored).to_string()
     }
 
-    /// Adds the valid entries of the ConfigMap. A run that is already known is never older than the stored one.
-    pub(super) fn merge(&mut self, stored: &Stored) {
-        let ids: Vec<ObjectId> = serde_json::from_str(&stored.data.objects).unwrap_or_default();
-        let own_id = self.id();
-        let is_inside = |entry: &ObjectId| self.namespace.as_ref().is_none_or(|only| *only == entry.namespace);
-        let valid = ids
-            .into_iter()
-            .filter(|entry| entry.check().is_ok() && *entry != own_id && is_inside(entry));
-        self.ids.extend(valid.take(MAX_OBJECTS + MAX_STALE));
-
-        let runs: Vec<(ObjectId, String)> = serde_json::from_str(&stored.data.runs).unwrap_or_default();
-        for (id, version) in runs {
-            if self.ids.contains(&id) && version.len() == VERSION_DIGITS {
-                self.runs.entry(id).or_insert(version);
-            }
-        }
+    /// Removes the entries that are outside the namespace of a space.
+    pub(super) fn confine(&mut self, namespace: &str) {
+        self.ids.retain(|id| id.namespace == namespace);
     }
 
     /// Adds `wanted`, and returns the other entries in the order in which to prune them.
@@ -98,20 +133,6 @@ impl Inventory {
         self.runs.retain(|id, _| wanted.contains(id));
         stale.sort_by_key(|entry| std::cmp::Reverse(entry.rank()));
         stale
-    }
-
-    /// Returns the ConfigMap.
-    pub(super) fn manifest(&self) -> Manifest {
-        let body = json!({
-            "apiVersion": "v1",
-            "kind": "ConfigMap",
-            "metadata": { "name": INVENTORY_NAME },
-            "data": {
-                "objects": json!(self.ids).to_string(),
-                "runs": json!(Vec::from_iter(&self.runs)).to_string(),
-            },
-        });
-        Manifest { id: self.id(), body }
     }
 }
 
@@ -169,22 +190,16 @@ pub(super) fn content(id: &ObjectId) -> Content {
 mod tests {
     use super::*;
 
-    fn stored(ids: BTreeSet<ObjectId>, runs: BTreeMap<ObjectId, String>) -> Stored {
-        let inventory = Inventory {
-            ids,
-            runs,
-            namespace: None,
-        };
-        serde_json::from_value(inventory.manifest().body).unwrap()
+    fn after_storing(ids: BTreeSet<ObjectId>, runs: BTreeMap<ObjectId, String>) -> Inventory {
+        Inventory::decode(Inventory { ids, runs }.encode().as_bytes()).unwrap()
     }
 
     #[test]
     fn run_is_remembered_while_its_object_is_in_the_definition() {
         let pod = core_id("Pod", "default", "once");
         let wanted = BTreeSet::from([pod.clone()]);
-        let runs = BTreeMap::from([(pod, "0".repeat(VERSION_DIGITS))]);
-        let mut inventory = Inventory::default();
-        inventory.merge(&stored(wanted.clone(), runs.clone()));
+        let runs = BTreeMap::from([(pod, "1".to_owned())]);
+        let mut inventory = after_storing(wanted.clone(), runs.clone());
 
         inventory.update(&wanted);
         assert_eq!(inventory.runs, runs);
@@ -196,8 +211,8 @@ mod tests {
     fn inventory_of_a_space_ignores_other_namespaces() {
         let own = core_id("ResourceQuota", "own", "a");
         let ids = BTreeSet::from([own.clone(), core_id("ResourceQuota", "other", "a")]);
-        let mut inventory = Inventory::new(Some("own"));
-        inventory.merge(&stored(ids, BTreeMap::new()));
+        let mut inventory = after_storing(ids, BTreeMap::new());
+        inventory.confine("own");
         assert_eq!(inventory.ids, BTreeSet::from([own]));
     }
 
@@ -226,13 +241,8 @@ mod tests {
     #[test]
     fn edited_inventory_is_validated_and_bounded() {
         let mut ids = BTreeSet::from_iter((0..5000).map(|n| core_id("Secret", "a", &n.to_string())));
-        ids.extend([
-            Inventory::default().id(),
-            core_id("Node", "a", ".."),
-            core_id("Node", "../b", "c"),
-        ]);
-        let mut inventory = Inventory::default();
-        inventory.merge(&stored(ids, BTreeMap::new()));
+        ids.extend([core_id("Node", "a", ".."), core_id("Node", "../b", "c")]);
+        let mut inventory = after_storing(ids, BTreeMap::new());
         let wanted = BTreeSet::from([limit_range_id("default")]);
         let stale = inventory.update(&wanted);
         assert_eq!((stale.len(), inventory.ids.len()), (MAX_STALE, MAX_STALE + 1));

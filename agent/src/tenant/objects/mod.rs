@@ -3,7 +3,7 @@
 //! The intent has only a digest. The objects come with a store call and stay in memory, because they may be Secrets.
 //! Once they are applied, this task sends no request until one of its watches reports a change.
 //!
-//! - `inventory`: the list of applied objects, which is kept in the tenant cluster.
+//! - `inventory`: the list of applied objects, and the places in which it is kept.
 //! - `runs`: the decisions about objects that run to completion, such as Jobs.
 //! - `applier`: one pass over the objects, and the watches that make the next one necessary.
 
@@ -11,12 +11,13 @@ mod applier;
 mod inventory;
 mod runs;
 
+pub(crate) use self::inventory::Storage;
+
 use self::applier::{Applier, DesiredObjects};
-use self::inventory::Inventory;
 use super::Host;
 use super::health::Health;
 use crate::error::AgentError;
-use hanse_api::fleet::intent::{ApplyResult, TenantIntent};
+use hanse_api::fleet::intent::{ApplyResult, BackingStore, TenantIntent};
 use hanse_api::tenants::config::objects::{GET_OBJECTS_PATH, MAX_BUNDLE_BYTES, ObjectBundle};
 use hanse_k8s::ApiClient;
 use hanse_runtime::backoff::Backoff;
@@ -46,9 +47,9 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Removes the agent's finalizers before a space is deleted, because the inventory and the permissions for that are
 /// deleted with it. The error describes the first failure.
-pub(crate) async fn release(api: ApiClient) -> Result<(), String> {
+pub(crate) async fn release(api: ApiClient, storage: Storage) -> Result<(), String> {
     let clock = api.clock.clone();
-    let mut applier = Applier::new(api);
+    let mut applier = Applier::new(api, storage);
     let released = timeout(&*clock, RELEASE_TIMEOUT, Box::pin(applier.release_all())).await;
     released.unwrap_or_else(|_elapsed| Err("the API server is too slow".to_owned()))
 }
@@ -86,12 +87,23 @@ impl ObjectSyncer {
     /// Runs until the future is dropped or the tenant is no longer managed. Failures are reported and retried.
     pub(crate) async fn run(self, client: Client) -> Result<(), AgentError> {
         let api = ApiClient::new(client, self.host.clock.clone());
-        self.run_with(api).await
+        let helm = self.desired.borrow().as_ref().and_then(|intent| intent.helm.clone());
+        let Some(helm) = helm.filter(|helm| helm.backing_store == BackingStore::Cluster) else {
+            let host = self.host.clone();
+            let tenant = self.tenant.clone();
+            let storage = |epoch| Storage::KeySpace(host.key_space(&tenant, epoch));
+            return self.run_with(api, storage).await;
+        };
+
+        let cluster = ApiClient::new(self.host.cluster_client().await, self.host.clock.clone());
+        let storage = Storage::in_namespace(cluster, &helm.namespace, &self.tenant);
+        self.run_with(api, |_epoch| storage.clone()).await
     }
 
-    /// Like [`Self::run`], with a client that may be confined to the namespace of a space.
-    pub(crate) async fn run_with(mut self, api: ApiClient) -> Result<(), AgentError> {
-        let (mut desired, mut inventory) = (self.desired.clone(), Inventory::new(api.namespace()));
+    /// Like [`Self::run`], with a client that may be confined to the namespace of a space. `storage` returns the place
+    /// of the inventory at a host epoch.
+    pub(crate) async fn run_with(mut self, api: ApiClient, storage: impl Fn(u64) -> Storage) -> Result<(), AgentError> {
+        let mut desired = self.desired.clone();
         loop {
             let target = target_of(desired.borrow_and_update().as_ref());
             let changed = async {
@@ -102,8 +114,8 @@ impl ObjectSyncer {
             };
             let is_managed = match &target {
                 // A pass can be dropped at any point, because it records objects before it applies them.
-                Some(target) => tokio::select! {
-                    () = self.sync(&api, target, &mut inventory) => false,
+                Some(target @ (epoch, _digest)) => tokio::select! {
+                    () = self.sync(&api, target, storage(*epoch)) => false,
                     is_managed = changed => is_managed,
                 },
                 None => changed.await,
@@ -115,18 +127,18 @@ impl ObjectSyncer {
     }
 
     /// Keeps the objects of `target` in sync. Returns when the API server's health is no longer published.
-    async fn sync(&mut self, api: &ApiClient, target: &Target, inventory: &mut Inventory) {
+    async fn sync(&mut self, api: &ApiClient, target: &Target, storage: Storage) {
         let mut objects = self.fetch(target).await;
         if let Some(namespace) = api.namespace() {
             objects.confine(namespace);
         }
 
         let clock = self.host.clock.clone();
-        let mut applier = Applier::new(api.clone());
+        let mut applier = Applier::new(api.clone(), storage);
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let mut last_outcome = None;
         while self.health.wait_for(|health| health.ready).await.is_ok() {
-            let passed = timeout(&*clock, PASS_TIMEOUT, applier.pass(&objects, inventory)).await;
+            let passed = timeout(&*clock, PASS_TIMEOUT, applier.pass(&objects)).await;
             let result =
                 passed.unwrap_or_else(|_elapsed| Err("the API server is too slow to apply all objects".into()));
             let is_settled = result.is_ok() && applier.is_watching_all();

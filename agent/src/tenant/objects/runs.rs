@@ -15,7 +15,7 @@ pub(super) const FINALIZER: &str = "hanse.dev/record-run";
 /// Annotation with the version of the manifest from which an object was created.
 const VERSION_ANNOTATION: &str = "hanse.dev/manifest-version";
 /// Number of hexadecimal digits of a version.
-pub(super) const VERSION_DIGITS: usize = 16;
+const VERSION_DIGITS: usize = 16;
 
 /// Groups and kinds whose objects always run to completion.
 const KINDS: [(&str, &str); 17] = [

@@ -39,8 +39,8 @@ pub const MAX_CLAIMS: usize = 1000;
 pub const MAX_KINDS: usize = 32;
 /// Name of the LimitRange of `policies.limitRange`.
 pub const LIMIT_RANGE_NAME: &str = "hanse-limit-range";
-/// Name of the ConfigMap in `kube-system` that lists the applied objects.
-pub const INVENTORY_NAME: &str = "hanse-applied-objects";
+/// Key in a tenant's key space that lists the applied objects.
+pub const INVENTORY_KEY: &str = "hanse/applied-objects";
 
 /// Returns true for StatefulSets and custom resources, whose volume claims may be deleted with them. `kind` is compared
 /// without regard to case.
@@ -232,10 +232,7 @@ pub fn parse_manifests(text: &str) -> Result<Vec<Manifest>, InvalidYaml> {
     for (index, body) in bodies.into_iter().enumerate() {
         let manifest = Manifest::new(body).map_err(|reason| InvalidYaml(format!("object {}: {reason}", index + 1)))?;
         let id = &manifest.id;
-        if matches!(
-            (id.kind.as_str(), id.name.as_str()),
-            ("ConfigMap", INVENTORY_NAME) | ("LimitRange", LIMIT_RANGE_NAME)
-        ) {
+        if id.kind == "LimitRange" && id.name == LIMIT_RANGE_NAME {
             return Err(InvalidYaml(format!("{id} has a name that is reserved for Hanse")));
         }
         if !names.insert([id.group(), id.kind.as_str(), id.namespace.as_str(), id.name.as_str()].join("/")) {

@@ -408,7 +408,7 @@ fn invalid_objects_are_rejected_and_not_delivered() {
         (manifest("Secret", ""), "metadata.name"),
         (manifest("a/b", "x"), "kind"),
         (manifest("Secret", "a").repeat(2), "twice"),
-        (manifest("ConfigMap", objects::INVENTORY_NAME), "reserved"),
+        (manifest("LimitRange", objects::LIMIT_RANGE_NAME), "reserved"),
         (
             String::from_iter((0..=MAX_OBJECTS).map(|n| manifest("Secret", &n.to_string()))),
             "200 objects",

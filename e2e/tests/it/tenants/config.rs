@@ -308,7 +308,7 @@ mod e2e_recovery {
         check_objects(&installation)?;
         make_own_changes(&installation)?;
 
-        // Only the inventory in the tenant cluster tells the next agent about the objects.
+        // Only the inventory in the tenant's store tells the next agent about the objects.
         installation.process("agent", "eu")?.kill()?;
         shrink_definition(&installation)?;
         installation.ensure_up()?;
@@ -316,49 +316,32 @@ mod e2e_recovery {
         installation.finish()
     }
 
-    /// Rejects every inventory that records a run, as if the agent had stopped just before it wrote one.
-    const DENY_RECORDS: &str = r#"
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata: {name: deny}
-spec:
-  matchConstraints:
-    resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [configmaps]}]
-  validations:
-    - expression: "!has(object.data) || !('runs' in object.data) || object.data.runs == '[]'"
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata: {name: deny}
-spec: {policyName: deny, validationActions: [Deny]}
-"#;
-
     #[test]
-    fn job_runs_once_although_the_agent_is_killed_before_it_records_the_run() -> Result<()> {
+    fn job_runs_once_although_the_tenant_deletes_and_forbids_config_maps() -> Result<()> {
         let mut installation = Installation::up_with_regions(&["eu"])?;
         installation.create_project("config")?;
         create_tenant(&installation)?;
-        installation.apply(TENANT, DENY_RECORDS)?;
-        wait_for_text("denied", || {
-            let line = "create configmap a --from-literal=runs=a --dry-run=server";
-            ensure_fails(installation.kubectl(TENANT, line), "deny")
-        })?;
-
         define_runs(&installation, "v1", "first")?;
-        wait_for_text("Z", || {
-            installation.kubectl(TENANT, "get job migrate -o=jsonpath={.metadata.deletionTimestamp}")
-        })?;
+        wait_for_job_runs(&installation, 1)?;
+
+        for line in [
+            "-n kube-system create quota none --hard=configmaps=0",
+            "-n kube-system wait quota none --for=jsonpath={.status.used}",
+            "-n kube-system delete configmaps --all",
+        ] {
+            installation.kubectl(TENANT, line)?;
+        }
         installation.process("agent", "eu")?.kill()?;
         installation.ensure_up()?;
-        wait_for_text("deleted", || {
-            installation.kubectl(TENANT, "delete validatingadmissionpolicybinding deny")
-        })?;
-        wait_for_job_runs(&installation, 1)?;
 
         // Sleep removes everything that the agent has on its host.
         installation.hanse("sleep team -p config --yes")?;
         installation.hanse("wake team -p config")?;
+        installation.kubectl(TENANT, "-n kube-system delete quota none")?;
         define_runs(&installation, "v1", "woken")?;
+
+        let jobs = installation.kubectl(TENANT, "get jobs -o=name")?;
+        ensure!(jobs.is_empty(), "the Job runs again: {jobs}");
         wait_for_job_runs(&installation, 1)?;
         installation.finish()
     }

@@ -1,6 +1,7 @@
 //! Decides what a restore does with each stored object of a snapshot.
 
 use bytes::Bytes;
+use hanse_api::tenants::config::objects::INVENTORY_KEY;
 use hanse_api::tenants::secret_sync::LABEL_PROJECT_SECRET;
 use hanse_state::pb::KeyValue;
 use prost::Message;
@@ -18,6 +19,8 @@ pub(super) const MACHINE_PREFIXES: [&str; 6] = [
 ];
 /// Prefix of the keys that Hanse itself keeps in a key space.
 const OWN_PREFIX: &str = "hanse/";
+/// Those of them that describe the tenant's objects, and are restored with them.
+const RECORD_KEYS: [&str; 1] = [INVENTORY_KEY];
 /// Prefix of the host names that a vCluster has given to its objects.
 const MAPPINGS_PREFIX: &str = "/vcluster/mappings/";
 /// Endings of the keys of ConfigMaps that publish CAs. The API server would add a clone's CA to that of its source.
@@ -68,8 +71,10 @@ pub(super) fn treatment(stored: &KeyValue, is_clone: bool) -> Treatment {
     let under = |prefix: &str| stored.key.starts_with(prefix.as_bytes());
     let ends = |suffix: &str| stored.key.ends_with(suffix.as_bytes());
     let is_of_source = under(MAPPINGS_PREFIX) || under("/registry/configmaps/") && CA_CONFIG_MAPS.into_iter().any(ends);
+    let is_own = under(OWN_PREFIX) && !RECORD_KEYS.iter().any(|key| stored.key == key.as_bytes());
+
     // Keys with a lease are Events and the addresses of API servers, which expire within an hour.
-    if stored.lease != 0 || under(OWN_PREFIX) || MACHINE_PREFIXES.into_iter().any(under) || is_clone && is_of_source {
+    if stored.lease != 0 || is_own || MACHINE_PREFIXES.into_iter().any(under) || is_clone && is_of_source {
         return Treatment::Skip;
     }
     let emptied = under("/registry/secrets/").then(|| without_issued_data(&stored.value, is_clone));
@@ -102,6 +107,7 @@ mod tests {
             ("/registry/secrets/kube-system/bootstrap-token-abcdef", false, false),
             ("/registry/volumeattachments/csi-1", false, false),
             ("hanse/quota", false, false),
+            (INVENTORY_KEY, true, true),
         ] {
             let stored = KeyValue {
                 key: key.into(),
