@@ -8,6 +8,7 @@ use super::simulated_nodes::DesiredNodes;
 use super::{Host, deprecated_apis, objects, secret_sync};
 use crate::error::AgentError;
 use crate::proxy::api_proxy::ApiTarget;
+use crate::store::key_space::KeySpace;
 use crate::store::{relocated_services, start_blockers};
 use hanse_api::fleet::intent::{KeyPair, TenantIntent, TenantPki};
 use hanse_k8s::ApiClient;
@@ -27,6 +28,7 @@ pub(crate) struct ApiTasks {
     address: SocketAddr,
     /// The client certificate from the intent.
     admin: KeyPair,
+    key_space: KeySpace,
     pub(crate) target: Arc<ApiTarget>,
     pub(crate) client: kube::Client,
     client_without_retries: kube::Client,
@@ -82,6 +84,7 @@ impl ApiTasks {
         let tasks = Self {
             address,
             admin: pki.admin.clone(),
+            key_space: host.key_space(&intent.tenant, intent.epoch),
             client: health::renewing_client(&target, address, pki, None)?,
             client_without_retries: health::client_without_retries(&target, address, pki)?,
             target,
@@ -95,15 +98,15 @@ impl ApiTasks {
         tasks.spawn(host, "probe", probe.run(health_tx));
         // The API server of a vCluster cannot be probed before it has started, so its worker does this.
         if intent.helm.is_none() && origin != Origin::External {
-            tasks.unblock_starts(host, intent, blockers_tx);
+            tasks.unblock_starts(host, blockers_tx);
         }
         Ok(tasks)
     }
 
     /// Removes the tenant's objects from the path of the API server whenever that does not serve. Publishes the
     /// objects that may still be in its way to `blockers`.
-    fn unblock_starts(&self, host: &Host, intent: &TenantIntent, blockers: watch::Sender<Vec<String>>) {
-        let keys = host.key_space(&intent.tenant, intent.epoch);
+    fn unblock_starts(&self, host: &Host, blockers: watch::Sender<Vec<String>>) {
+        let keys = self.key_space.clone();
         let mut health = self.health.clone();
         let rng = host.rng.clone();
         let work = Box::pin(async move {
@@ -126,8 +129,8 @@ impl ApiTasks {
     }
 
     /// Puts back the Services that the syncer of a relocated vCluster loses.
-    pub(crate) fn restore_lost_services(&self, host: &Host, intent: &TenantIntent) {
-        let keys = host.key_space(&intent.tenant, intent.epoch);
+    pub(crate) fn restore_lost_services(&self, host: &Host) {
+        let keys = self.key_space.clone();
         self.reconcile(host, "relocated Services", async move {
             relocated_services::restore_lost(&keys).await;
             Ok(())
@@ -188,7 +191,7 @@ impl ApiTasks {
         self.reconcile(host, "objects", object_syncer.run(self.client.clone()));
         self.reconcile(host, "secrets", secret_syncer.run(self.client.clone()));
         let api = ApiClient::new(self.client.clone(), host.clock.clone());
-        let recorder = deprecated_apis::run(tenant.to_owned(), api, desired.clone());
+        let recorder = deprecated_apis::run(self.key_space.clone(), api, desired.clone());
         self.reconcile(host, "deprecated APIs", recorder);
         let node_syncer = NodeSyncer::new(host, tenant, desired, &self.health);
         self.while_serving(host, "nodes", node_syncer.run(self.client_without_retries.clone()));
@@ -200,7 +203,7 @@ impl ApiTasks {
         let is_serving = self.health.borrow().serving;
         if is_serving && host.leadership.is_leader() {
             let api = ApiClient::new(self.client.clone(), host.clock.clone());
-            deprecated_apis::record(self.target.tenant(), &api).await;
+            deprecated_apis::record(&self.key_space, &api).await;
         }
     }
 

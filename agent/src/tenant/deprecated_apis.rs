@@ -1,43 +1,45 @@
-//! Copies the deprecated APIs in use from the metrics of a tenant's API server to a ConfigMap, which outlives that
+//! Copies the deprecated APIs in use from the metrics of a tenant's API server to its key space, which outlives that
 //! process. The servers read it before an upgrade ([`hanse_api::tenants::deprecated_apis`]).
 
 use crate::error::AgentError;
+use crate::store::key_space::KeySpace;
 use hanse_api::fleet::intent::TenantIntent;
-use hanse_api::tenants::deprecated_apis::{RECORD_NAME, RECORD_NAMESPACE};
-use hanse_k8s::{ApiClient, ApiError, Resource};
+use hanse_api::tenants::deprecated_apis::{DeprecatedApis, RECORD_KEY};
+use hanse_k8s::ApiClient;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
+use hanse_runtime::supervisor::error_chain;
 use serde_json::json;
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// Interval between copies. An API server that crashes or loses its host forgets the first uses in that time.
 const INTERVAL: Duration = Duration::from_secs(300);
-/// Timeout of one copy. A tenant can delay its own sleep by that much.
+/// Timeout of one copy. A slow API server delays its own stop by that much.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Adds the APIs in use to the ConfigMap. A failure is only logged, because nothing may wait for a tenant's consent.
-pub(super) async fn record(tenant: &str, api: &ApiClient) {
-    let outcome = timeout(&*api.clock, TIMEOUT, Box::pin(copy(api))).await;
-    if let Err(error) = outcome.unwrap_or(Err(ApiError::Timeout)) {
-        tracing::info!(tenant, %error, "cannot record the deprecated APIs in use");
+/// Adds the APIs in use to the record. A failure is only logged, because it must not keep an API server from stopping.
+pub(super) async fn record(keys: &KeySpace, api: &ApiClient) {
+    let outcome = timeout(&*api.clock, TIMEOUT, Box::pin(copy(keys, api))).await;
+    if let Err(error) = outcome.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        let error = error_chain(&*error);
+        tracing::info!(tenant = keys.tenant, error, "cannot record the deprecated APIs in use");
     }
 }
 
-async fn copy(api: &ApiClient) -> Result<(), ApiError> {
-    let used = api.deprecated_apis().await?;
+async fn copy(keys: &KeySpace, api: &ApiClient) -> Result<(), BoxError> {
+    let mut used = api.deprecated_apis().await?;
     if used.is_empty() {
         return Ok(());
     }
 
-    // A merge keeps the entries from earlier API servers, and stores nothing if there is no new one.
-    let config_maps = Resource::core("configmaps", true);
-    let body = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": RECORD_NAME }, "data": used });
-    match api.merge(&config_maps.path(RECORD_NAMESPACE, RECORD_NAME), &body).await {
-        Err(ApiError::Rejected { code: 404, .. }) => {
-            api.create(&config_maps.collection(Some(RECORD_NAMESPACE)), &body).await
-        }
-        merged => merged,
+    let stored = keys.get(RECORD_KEY.into()).await?;
+    let recorded = DeprecatedApis::from_record(&stored.unwrap_or_default());
+    used.extend(&recorded);
+    if used != recorded {
+        keys.put(RECORD_KEY.into(), json!(used).to_string().into()).await?;
     }
+    Ok(())
 }
 
 /// Returns what makes a runtime replace the API server when it changes.
@@ -47,7 +49,7 @@ fn configuration(intent: Option<&TenantIntent>) -> Option<(String, u64)> {
 
 /// Records the APIs periodically, and when the API server is about to be replaced, until the future is dropped.
 pub(super) async fn run(
-    tenant: String,
+    keys: KeySpace,
     api: ApiClient,
     mut desired: watch::Receiver<Option<TenantIntent>>,
 ) -> Result<(), AgentError> {
@@ -59,6 +61,6 @@ pub(super) async fn run(
             () = api.clock.sleep(INTERVAL) => {}
             true = changed => {}
         }
-        record(&tenant, &api).await;
+        record(&keys, &api).await;
     }
 }

@@ -2,7 +2,7 @@
 //! (docs/design/0036-runtimes-and-upgrades.md).
 //!
 //! kube-apiserver lists them in a metric (KEP-1693), which starts empty whenever it restarts. The agent therefore
-//! copies them to a ConfigMap in the tenant cluster. The tenant controls both, so entries are validated and bounded.
+//! copies them to the tenant's key space. The tenant influences the metric, so entries are validated and bounded.
 
 use super::VirtualClusterInstance;
 use super::config::TenantConfig;
@@ -13,10 +13,8 @@ use crate::name::check_subdomain;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Namespace of the ConfigMap.
-pub const RECORD_NAMESPACE: &str = "kube-system";
-/// Name of the ConfigMap, whose `data` is a [`DeprecatedApis`].
-pub const RECORD_NAME: &str = "hanse-deprecated-apis";
+/// Key in a tenant's key space whose value is a [`DeprecatedApis`] as JSON.
+pub const RECORD_KEY: &str = "hanse/deprecated-apis";
 /// Start of the lines of the metric.
 const METRIC_PREFIX: &str = "apiserver_requested_deprecated_apis{";
 /// Maximum number of APIs. Further ones are ignored. No release of Kubernetes has had as many deprecated ones.
@@ -32,8 +30,16 @@ fn minor_version(text: &str) -> Option<Version> {
 }
 
 impl DeprecatedApis {
+    /// Returns the valid entries of the value of [`RECORD_KEY`].
+    pub fn from_record(record: &[u8]) -> Self {
+        let entries: BTreeMap<String, String> = serde_json::from_slice(record).unwrap_or_default();
+        let mut apis = Self::default();
+        apis.extend(&Self(entries));
+        apis
+    }
+
     /// Adds an API, unless the entry is malformed or its removal is not scheduled.
-    pub fn add(&mut self, name: &str, removed_in: &str) {
+    fn add(&mut self, name: &str, removed_in: &str) {
         if self.0.len() < MAX_APIS && check_subdomain(name).is_ok() && minor_version(removed_in).is_some() {
             self.0.entry(name.to_owned()).or_insert_with(|| removed_in.to_owned());
         }

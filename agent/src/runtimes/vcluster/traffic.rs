@@ -58,7 +58,7 @@ impl Traffic<'_> {
 
         let backing_store = intent.helm.as_ref().map(|helm| helm.backing_store);
         if backing_store == Some(BackingStore::Platform) {
-            tasks.restore_lost_services(self.host, intent);
+            tasks.restore_lost_services(self.host);
         }
 
         self.standby = vec![Connection {

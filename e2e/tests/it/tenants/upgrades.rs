@@ -80,7 +80,9 @@ async fn project_user_upgrades_and_rolls_back_without_a_failed_request() -> Resu
 
     ann.kubectl(CONTEXT, &["get", REMOVED_API])?;
     fails("upgrade old --kubernetes 1.34", REMOVED_API)?;
-    // The API server forgets the use when it stops.
+    // The API server forgets the use when it stops, and the tenant must not be able to block its record.
+    ann.kubectl(CONTEXT, "-n kube-system create quota none --hard=configmaps=0")?;
+    ann.kubectl(CONTEXT, "-n kube-system wait quota none --for=jsonpath={.status.used}")?;
     ann.hanse("sleep old")?;
     fails("upgrade old --kubernetes 1.34", REMOVED_API)?;
     ann.hanse("wake old")?;

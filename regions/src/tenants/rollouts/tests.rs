@@ -343,9 +343,8 @@ async fn controllers_keep_a_spec_as_it_was_written() {
 async fn rollout_skips_a_tenant_that_uses_an_api_that_the_new_version_removes() {
     let names = ["eu-a", "eu-b"];
     let sim = installation(&names).await;
-    let record = b"k8s\0\x12\x1a\x12\x18\x0a\x10things.v1beta1.a\x12\x041.37";
-    let key = "/registry/configmaps/kube-system/hanse-deprecated-apis";
-    sim.put_in_tenant("eu-a", key, record).await;
+    let record = br#"{"things.v1beta1.a": "1.37"}"#;
+    sim.put_in_tenant("eu-a", "hanse/deprecated-apis", record).await;
 
     // The fake agents have only one version, so the other tenant cluster fails after it has received the change.
     annotate(&sim, ANNOTATION_MAX_FAILURES, "1").await;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use hanse_api::tenants::config::objects::INVENTORY_KEY;
+use hanse_api::tenants::deprecated_apis;
 use hanse_api::tenants::secret_sync::LABEL_PROJECT_SECRET;
 use hanse_state::pb::KeyValue;
 use prost::Message;
@@ -20,7 +21,7 @@ pub(super) const MACHINE_PREFIXES: [&str; 6] = [
 /// Prefix of the keys that Hanse itself keeps in a key space.
 const OWN_PREFIX: &str = "hanse/";
 /// Those of them that describe the tenant's objects, and are restored with them.
-const RECORD_KEYS: [&str; 1] = [INVENTORY_KEY];
+const RECORD_KEYS: [&str; 2] = [INVENTORY_KEY, deprecated_apis::RECORD_KEY];
 /// Prefix of the host names that a vCluster has given to its objects.
 const MAPPINGS_PREFIX: &str = "/vcluster/mappings/";
 /// Endings of the keys of ConfigMaps that publish CAs. The API server would add a clone's CA to that of its source.
