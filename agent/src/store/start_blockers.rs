@@ -2,13 +2,14 @@
 //!
 //! A starting API server writes the default objects that are missing, and so does the syncer of a vCluster. These
 //! writes pass through the tenant's admission, and both programs exit if they keep failing. The responsible objects are
-//! edited in the store, because the API is not available yet, or is itself what they block.
+//! edited in the store, because the API is not available yet, or is itself what they block. If the agent cannot
+//! reach the store, it makes the same edits through the starting API server, which uses the same encoding.
 
 use super::key_space::KeySpace;
-use crate::error::AgentError;
 use hanse_api::fleet::intent::printable_prefix;
 use hanse_api::tenants::protobuf::{METADATA, RawMessage, SPEC, STATUS, edit_object, encode};
-use hanse_k8s::MAX_IDENTIFIER_CHARS;
+use hanse_k8s::{ApiClient, MAX_IDENTIFIER_CHARS};
+use hanse_runtime::BoxError;
 use hanse_runtime::supervisor::error_chain;
 use serde_json::Value;
 
@@ -23,10 +24,24 @@ const EXEMPTION: &str = "!(request.userInfo.username == 'system:apiserver' || \
     request.userInfo.username == 'kubernetes-super-admin' && 'system:masters' in request.userInfo.groups && \
     request.resource.resource in ['services', 'configmaps', 'subjectaccessreviews', 'tokenreviews'] || \
     request.userInfo.username == 'hanse:agent' && 'system:masters' in request.userInfo.groups && \
-    request.resource.resource == 'apiservices')";
+    request.resource.resource in ['apiservices', 'mutatingwebhookconfigurations', 'resourcequotas', \
+    'validatingwebhookconfigurations'])";
 /// The resources of those writes, by API group. An object whose rules match none of them is left as it is.
-const WRITTEN_RESOURCES: [(&str, &[&str]); 9] = [
-    ("", &["configmaps", "namespaces", "serviceaccounts", "services"]),
+const WRITTEN_RESOURCES: [(&str, &[&str]); 10] = [
+    (
+        "",
+        &[
+            "configmaps",
+            "namespaces",
+            "resourcequotas",
+            "serviceaccounts",
+            "services",
+        ],
+    ),
+    (
+        "admissionregistration.k8s.io",
+        &["mutatingwebhookconfigurations", "validatingwebhookconfigurations"],
+    ),
     ("apiregistration.k8s.io", &["apiservices"]),
     ("authentication.k8s.io", &["tokenreviews"]),
     ("authorization.k8s.io", &["subjectaccessreviews"]),
@@ -54,6 +69,9 @@ const WRITTEN_COUNTS: [&str; 5] = [
 ];
 /// Maximum number of objects of one kind that are named.
 const MAX_NAMED: usize = 4;
+/// Maximum number of objects of one kind that are edited through the API.
+const MAX_LISTED: usize = 1000;
+const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
 /// The APIServices of the stable APIs that kube-apiserver serves itself.
 pub(crate) const BUILT_IN_API_SERVICES: [&str; 21] = [
@@ -98,47 +116,125 @@ const RULE_GROUPS: u32 = 1;
 const RULE_RESOURCES: u32 = 3;
 const CONDITION_EXPRESSION: u32 = 2;
 
-/// Exempts the control plane from the webhooks, policies and quotas that match its writes, and takes the built-in APIs
-/// back from APIServices that send them elsewhere. It is idempotent, and an API server may be running.
-///
-/// Returns descriptions of the objects that can still block a start: quotas, which a running controller manager puts
-/// back into effect, and policies with parameters. If those are missing, a policy ignores its match conditions.
+/// The way to the objects of a tenant.
+pub(crate) enum Objects {
+    /// Its key space.
+    Store(KeySpace),
+    /// The kube-apiserver of a vCluster whose state is in its host. The edits themselves pass through admission, so
+    /// those of webhooks and quotas may succeed only after those of policies.
+    Api(ApiClient),
+}
+
+/// The objects of one kind, in one namespace if it has any.
+struct Collection {
+    /// The directory in the store.
+    directory: String,
+    /// The path in the API.
+    path: String,
+    /// The suffix of an object's path through which the edited part is written.
+    subresource: &'static str,
+    /// The encoding in the store.
+    media_type: &'static str,
+}
+
+impl Collection {
+    fn of_admission(resource: &str) -> Self {
+        Self {
+            directory: format!("/registry/{resource}"),
+            path: format!("/apis/admissionregistration.k8s.io/v1/{resource}"),
+            subresource: "",
+            media_type: PROTOBUF,
+        }
+    }
+
+    fn of_api_services() -> Self {
+        Self {
+            directory: "/registry/apiregistration.k8s.io/apiservices".to_owned(),
+            path: "/apis/apiregistration.k8s.io/v1/apiservices".to_owned(),
+            subresource: "",
+            media_type: "application/json",
+        }
+    }
+
+    fn of_quotas(namespace: &str) -> Self {
+        Self {
+            directory: format!("/registry/resourcequotas/{namespace}"),
+            path: format!("/api/v1/namespaces/{namespace}/resourcequotas"),
+            subresource: "/status",
+            media_type: PROTOBUF,
+        }
+    }
+}
+
+impl Objects {
+    /// Replaces each object for which `edit` returns another. One that fails does not hold up the others.
+    async fn edit_all(
+        &self,
+        collection: Collection,
+        mut edit: impl FnMut(&[u8]) -> Option<Vec<u8>>,
+    ) -> Result<(), BoxError> {
+        let api = match self {
+            Self::Store(keys) => return Ok(keys.edit_all(&collection.directory, edit).await?),
+            Self::Api(api) => api,
+        };
+
+        // An older release may not serve the kind.
+        let listed = hanse_k8s::optional(api.list(&collection.path, MAX_LISTED).await)?;
+        let mut outcome = Ok(());
+        for object in listed.into_iter().flatten() {
+            let path = format!("{}/{}{}", collection.path, object.name, collection.subresource);
+            let edited = api.edit_encoded(&path, collection.media_type, &mut edit).await;
+            outcome = outcome.and(edited);
+        }
+        Ok(outcome?)
+    }
+}
+
+/// Does [`try_remove`] in a key space, and returns the objects that can still block a start.
 ///
 /// A failure is only logged. The tenant can cause one, for example with a full store, and most starts need no edit.
 pub(crate) async fn remove(keys: &KeySpace) -> Vec<String> {
-    let outcome = Box::pin(edit_all_kinds(keys)).await;
-    outcome.unwrap_or_else(|error| {
-        let error = error_chain(&error);
+    let mut blockers = Vec::new();
+    if let Err(error) = Box::pin(try_remove(&Objects::Store(keys.clone()), &mut blockers)).await {
+        let error = error_chain(&*error);
         tracing::warn!(
             tenant = keys.tenant,
             error,
             "cannot exempt a control plane from admission"
         );
-        Vec::new()
-    })
+    }
+    blockers
 }
 
-/// Does the work of [`remove`]. A kind that fails does not hold up the others.
-async fn edit_all_kinds(keys: &KeySpace) -> Result<Vec<String>, AgentError> {
-    let (validating, mutating, api_services, validating_policies, mutating_policies, quotas) = tokio::join!(
-        keys.edit_all("/registry/validatingwebhookconfigurations", |stored| {
+/// Exempts the control plane from the webhooks, policies and quotas that match its writes, and takes the built-in APIs
+/// back from APIServices that send them elsewhere. It is idempotent, and an API server may be running. A kind that
+/// fails does not hold up the others.
+///
+/// Adds to `blockers` the objects that can still block a start: quotas, which a running controller manager puts back
+/// into effect, and policies with parameters. If those are missing, a policy ignores its match conditions.
+pub(crate) async fn try_remove(objects: &Objects, blockers: &mut Vec<String>) -> Result<(), BoxError> {
+    let mut mutating_policies = Vec::new();
+    let mut quotas = Vec::new();
+    let outcomes = tokio::join!(
+        objects.edit_all(Collection::of_admission("validatingwebhookconfigurations"), |stored| {
             exempt_from_webhooks(stored, VALIDATING_WEBHOOK_CONDITIONS)
         }),
-        keys.edit_all("/registry/mutatingwebhookconfigurations", |stored| {
+        objects.edit_all(Collection::of_admission("mutatingwebhookconfigurations"), |stored| {
             exempt_from_webhooks(stored, MUTATING_WEBHOOK_CONDITIONS)
         }),
-        keys.edit_all("/registry/apiregistration.k8s.io/apiservices", serve_locally),
-        exempt_from_policies(
-            keys,
-            "/registry/validatingadmissionpolicies",
-            "ValidatingAdmissionPolicy"
-        ),
-        exempt_from_policies(keys, "/registry/mutatingadmissionpolicies", "MutatingAdmissionPolicy"),
-        suspend_quotas(keys),
+        objects.edit_all(Collection::of_api_services(), serve_locally),
+        objects.edit_all(Collection::of_admission("validatingadmissionpolicies"), |stored| {
+            exempt_from_policy(stored, "ValidatingAdmissionPolicy", blockers)
+        }),
+        objects.edit_all(Collection::of_admission("mutatingadmissionpolicies"), |stored| {
+            exempt_from_policy(stored, "MutatingAdmissionPolicy", &mut mutating_policies)
+        }),
+        suspend_quotas(objects, &mut quotas),
     );
 
-    validating.and(mutating).and(api_services)?;
-    Ok([validating_policies?, mutating_policies?, quotas?].concat())
+    blockers.append(&mut mutating_policies);
+    blockers.append(&mut quotas);
+    <[_; 6]>::from(outcomes).into_iter().collect()
 }
 
 /// Returns the remedy for a start that does not finish, given the `blockers` that [`remove`] has returned.
@@ -153,11 +249,10 @@ fn name_of(object: &RawMessage<'_>) -> Option<String> {
     Some(printable_prefix(&text, MAX_IDENTIFIER_CHARS))
 }
 
-/// Suspends the limits on the objects that a start creates, and returns the quotas that have such limits.
+/// Suspends the limits on the objects that a start creates, and adds the quotas that have such limits to `quotas`.
 ///
 /// Admission enforces the limits in the status. The controller manager copies them from the spec again when it starts.
-async fn suspend_quotas(keys: &KeySpace) -> Result<Vec<String>, AgentError> {
-    let mut quotas = Vec::new();
+async fn suspend_quotas(objects: &Objects, quotas: &mut Vec<String>) -> Result<(), BoxError> {
     for namespace in WRITTEN_NAMESPACES {
         let edit = |stored: &[u8]| {
             edit_object(stored, |quota| {
@@ -167,10 +262,9 @@ async fn suspend_quotas(keys: &KeySpace) -> Result<Vec<String>, AgentError> {
                 Some(quota.with(&[(STATUS, &without_limits_on_a_start(&quota.child(STATUS)?)?)]))
             })
         };
-        keys.edit_all(&format!("/registry/resourcequotas/{namespace}"), edit)
-            .await?;
+        objects.edit_all(Collection::of_quotas(namespace), edit).await?;
     }
-    Ok(quotas)
+    Ok(())
 }
 
 /// Returns true if an encoded entry of a quota's limits is one of [`WRITTEN_COUNTS`].
@@ -189,20 +283,16 @@ fn without_limits_on_a_start(status: &RawMessage<'_>) -> Option<Vec<u8>> {
     Some([status.without(&[QUOTA_LIMITS]), encode(&kept)].concat())
 }
 
-async fn exempt_from_policies(keys: &KeySpace, directory: &str, kind: &str) -> Result<Vec<String>, AgentError> {
-    let mut with_parameters = Vec::new();
-    let edit = |stored: &[u8]| {
-        edit_object(stored, |policy| {
-            let spec = policy.child(SPEC).filter(policy_matches_a_start)?;
-            if spec.get(POLICY_PARAM_KIND).is_some() && with_parameters.len() < MAX_NAMED {
-                with_parameters.push(format!("the parameters of {kind} {}", name_of(&policy)?));
-            }
-            Some(policy.with(&[(SPEC, &with_exemption(&spec, POLICY_CONDITIONS)?)]))
-        })
-    };
-
-    keys.edit_all(directory, edit).await?;
-    Ok(with_parameters)
+/// Returns a stored policy of the given `kind` with the exemption, or `None` if it does not need that. Adds it to
+/// `with_parameters` if it can block a start nevertheless.
+fn exempt_from_policy(stored: &[u8], kind: &str, with_parameters: &mut Vec<String>) -> Option<Vec<u8>> {
+    edit_object(stored, |policy| {
+        let spec = policy.child(SPEC).filter(policy_matches_a_start)?;
+        if spec.get(POLICY_PARAM_KIND).is_some() && with_parameters.len() < MAX_NAMED {
+            with_parameters.push(format!("the parameters of {kind} {}", name_of(&policy)?));
+        }
+        Some(policy.with(&[(SPEC, &with_exemption(&spec, POLICY_CONDITIONS)?)]))
+    })
 }
 
 /// Returns a stored webhook configuration with the exemption in each webhook that needs it, or `None` if none does.

@@ -337,6 +337,15 @@ pub(crate) fn pod_component_client(tenant: &str, address: SocketAddr, pki: &Tena
     build_client(tenant, address, Some("127.0.0.1"), pki, None, false)
 }
 
+/// Builds a client for the kube-apiserver behind the proxy of a vCluster. Its certificate names only `localhost`.
+pub(crate) fn vcluster_api_server_client(
+    tenant: &str,
+    address: SocketAddr,
+    pki: &TenantPki,
+) -> Result<Client, AgentError> {
+    build_client(tenant, address, Some("localhost"), pki, None, false)
+}
+
 fn build_client(
     tenant: &str,
     address: SocketAddr,

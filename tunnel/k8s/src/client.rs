@@ -344,6 +344,29 @@ impl ApiClient {
         patched.map(|_object: IgnoredAny| ())
     }
 
+    /// Reads the object at `path` in the encoding `media_type`, and replaces it if `edit` returns another.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a request fails, or the object has changed meanwhile.
+    pub async fn edit_encoded(
+        &self,
+        path: &str,
+        media_type: &'static str,
+        edit: impl FnOnce(&[u8]) -> Option<Vec<u8>>,
+    ) -> Result<(), ApiError> {
+        let current = self.fetch(Method::GET, path, media_type, None).await?;
+        let Some(edited) = edit(&current) else {
+            return Ok(());
+        };
+
+        let mut request = self.request(Method::PUT, path, JSON, None)?;
+        let content_type = http::HeaderValue::from_static(media_type);
+        request.headers_mut().insert(CONTENT_TYPE, content_type);
+        *request.body_mut() = Body::from(edited);
+        self.in_time(self.dispatch(request)).await.map(drop)
+    }
+
     /// Removes `finalizer` from the object at `path`, if its `metadata` has it. Unlike an update, this does not
     /// conflict with changes of other fields.
     ///

@@ -14,11 +14,13 @@
 //! - `cluster`: requests to the connected cluster.
 //! - `traffic`: switches requests from one control plane pod to the next.
 //! - `controllers`: checks the controller manager of a new pod.
+//! - `own_store`: keeps the objects of a tenant whose state is in its host from blocking a start.
 //! - `deployed`: protects what vCluster itself has installed in the tenant.
 
 mod cluster;
 mod controllers;
 mod deployed;
+mod own_store;
 mod plan;
 mod record;
 mod shared;

@@ -9,6 +9,7 @@ mod secrets;
 mod values;
 
 pub use relocation::{forget_deployed, is_restored, prepare_install, prepare_wake};
+pub(crate) use values::KUBE_API_SERVER_PORT;
 pub use values::StateValues;
 
 use super::service::StoreGrant;

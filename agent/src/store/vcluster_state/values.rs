@@ -17,6 +17,8 @@ const KEYS_ANNOTATION: &str = "hanse.dev/encryption-keys";
 /// Name and mount path of the volume with the credentials for the store.
 const VOLUME: &str = "hanse-store";
 const MOUNT_PATH: &str = "/run/hanse-store";
+/// Port of the kube-apiserver behind the proxy of a vCluster.
+pub(crate) const KUBE_API_SERVER_PORT: u16 = 6443;
 
 /// The values that Hanse adds to those of a tenant. They contain no secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,7 +70,9 @@ impl StateValues {
         let encryption = self.encryption.as_ref().filter(|_| !self.yields_to(values));
         let plane = entry(values, &["controlPlane"]);
         *entry(plane, &["statefulSet", "pods", "annotations", CREDENTIALS_ANNOTATION]) = json!(self.credentials_digest);
-        let Some((address, secret)) = &self.store else { return };
+        let Some((address, secret)) = &self.store else {
+            return expose_kube_api_server(values);
+        };
         let file = |name| format!("{MOUNT_PATH}/{name}");
         *entry(plane, &["backingStore"]) = json!({ "etcd": { "external": {
             "enabled": true,
@@ -95,6 +99,19 @@ impl StateValues {
             }
         }
     }
+}
+
+/// Lets the agent reach kube-apiserver while the vCluster starts. It accepts the same credentials as the proxy in front
+/// of it, which the chart also opens to every source.
+fn expose_kube_api_server(values: &mut Value) {
+    let args = entry(values, &["controlPlane", "distro", "k8s", "apiServer", "extraArgs"]);
+    append(args, json!("--bind-address=0.0.0.0"));
+
+    let ingress = entry(values, &["policies", "networkPolicy", "controlPlane", "ingress"]);
+    append(
+        ingress,
+        json!({ "ports": [{ "port": KUBE_API_SERVER_PORT, "protocol": "TCP" }] }),
+    );
 }
 
 /// Returns the value at `path`, and creates the objects that lead to it.

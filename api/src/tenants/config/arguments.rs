@@ -102,8 +102,16 @@ const OPTIONAL_PLUGINS: &[&str] = &[
     "PodNodeSelector",
     "PodTolerationRestriction",
 ];
-/// Admission plugins that only set defaults.
-const DEFAULTING_PLUGINS: &[&str] = &["DefaultIngressClass", "DefaultStorageClass", "DefaultTolerationSeconds"];
+/// Admission plugins that only set defaults, or that only enforce objects which a tenant's administrator can delete.
+const DISPENSABLE_PLUGINS: &[&str] = &[
+    "DefaultIngressClass",
+    "DefaultStorageClass",
+    "DefaultTolerationSeconds",
+    "MutatingAdmissionPolicy",
+    "MutatingAdmissionWebhook",
+    "ValidatingAdmissionPolicy",
+    "ValidatingAdmissionWebhook",
+];
 
 /// Arguments of all processes. Higher log levels record the bodies of requests.
 const COMMON: &[(&str, Rule)] = &[
@@ -120,7 +128,7 @@ pub(super) const API_SERVER: AllowList = AllowList {
     rules: &[
         ("default-not-ready-toleration-seconds", Rule::Integer(0, 86_400)),
         ("default-unreachable-toleration-seconds", Rule::Integer(0, 86_400)),
-        ("disable-admission-plugins", Rule::List(DEFAULTING_PLUGINS)),
+        ("disable-admission-plugins", Rule::List(DISPENSABLE_PLUGINS)),
         ("enable-admission-plugins", Rule::List(OPTIONAL_PLUGINS)),
         ("event-ttl", Rule::Duration("1m", "24h")),
         ("kubernetes-service-node-port", Rule::Integer(0, 65_535)),

@@ -1,10 +1,12 @@
 //! The webhook and RBAC rows of the suite `repair`, under the runtimes `helm` and `pod`.
 
-use crate::tenants::damage::{self, DEFAULT_ACCOUNT, RBAC, RBAC_OF_CONTROLLERS, Victim, WEBHOOK};
+use crate::tenants::damage::{
+    self, DEFAULT_ACCOUNT, Damage, POLICY, POLICY_WITHOUT_PARAMETERS, QUOTA, RBAC, RBAC_OF_CONTROLLERS, Victim, WEBHOOK,
+};
 use crate::tenants::status;
 use anyhow::{Result, ensure};
 use hanse_e2e::connected::{CLUSTER, REGION};
-use hanse_e2e::{Installation, MANAGEMENT, wait_for_output};
+use hanse_e2e::{Installation, MANAGEMENT, wait_for_output, wait_for_text};
 use hanse_testkit::local_node_dir;
 
 /// The cluster on which the tenant clusters start, and which is killed.
@@ -79,4 +81,53 @@ fn no_damage_prevents_an_operation_on_a_connected_cluster() -> Result<()> {
     installation
         .hanse(&["cluster", "remove", FIRST, "--keep-agent"])
         .map(drop)
+}
+
+/// The agent cannot edit the store of this vCluster.
+#[test]
+fn no_damage_prevents_the_start_of_a_vcluster_whose_state_is_in_its_host() -> Result<()> {
+    const NAME: &str = "own-store";
+    let victim = |damage: &'static [Damage], culprit| Victim {
+        name: NAME,
+        damage,
+        culprit,
+    };
+    let installation = Installation::attach()?;
+    let hanse = |verb: &str, flags: &str| installation.hanse(&format!("{verb} {NAME} {flags}"));
+
+    installation.defer(&format!(
+        "kubectl --context {MANAGEMENT} delete placementpolicy {NAME} --ignore-not-found"
+    ));
+    installation.defer(&format!(
+        "if hanse get {NAME}; then hanse delete {NAME} --purge --force --yes; fi"
+    ));
+    hanse("placement-policy create", "--backing-store cluster")?;
+
+    let woken = victim(&[WEBHOOK, RBAC, DEFAULT_ACCOUNT], "ValidatingWebhookConfiguration dead");
+    let flags = format!("--cluster {CLUSTER} --placement-policy {NAME} --kubernetes 1.33");
+    woken.create(&installation, &flags)?;
+    woken.inflict(&installation)?;
+    hanse("sleep", "--yes")?;
+    hanse("wake", "")?;
+    woken.recover(&installation)?;
+
+    // The policy also rejects the agent's edits of the webhook and the quota.
+    let upgraded = victim(&[QUOTA, WEBHOOK, POLICY, RBAC], "deny-all");
+    upgraded.inflict(&installation)?;
+    hanse("upgrade", "--kubernetes 1.34")?;
+    upgraded.recover(&installation)?;
+    upgraded.kubectl(&installation, "-n kube-system delete quota none")?;
+
+    // No exemption helps against this policy, so its owner starts the vCluster without policies.
+    let blocked = victim(&[POLICY_WITHOUT_PARAMETERS, RBAC], "");
+    blocked.inflict(&installation)?;
+    hanse("sleep", "--yes")?;
+    hanse("wake", "--no-wait")?;
+    wait_for_text("ValidatingAdmissionPolicy parameters", || hanse("get", ""))?;
+
+    let values = "controlPlane: {distro: {k8s: {apiServer: {extraArgs: \
+                  [--disable-admission-plugins=ValidatingAdmissionPolicy]}}}}";
+    let values = installation.write("without-policies.yaml", values)?;
+    hanse("update", &format!("--values {values} --yes"))?;
+    blocked.remove_obstacles(&installation)
 }

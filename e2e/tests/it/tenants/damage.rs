@@ -202,7 +202,7 @@ impl Victim {
     }
 
     /// Checks that the tenant cluster is ready, that it names its problem, and that its owner can solve that.
-    fn recover(&self, installation: &Installation) -> Result<()> {
+    pub fn recover(&self, installation: &Installation) -> Result<()> {
         wait_for_output(
             "\"Ready\"",
             || Ok(status(installation, self.name)?["phase"].to_string()),

@@ -7,6 +7,7 @@ mod changes;
 mod report;
 
 use super::cluster::Cluster;
+use super::own_store::Unblockers;
 use super::plan::{self, Change, Probed, Progress, Step, Stop};
 use super::record::Record;
 use super::shared::HelmRuntime;
@@ -110,6 +111,7 @@ pub(super) struct Worker<'a> {
     /// Description of the last exit of a failing pod.
     last_exit: Option<(Instance, String)>,
     starts: Starts,
+    unblockers: Unblockers,
 }
 
 impl<'a> Worker<'a> {
@@ -143,6 +145,7 @@ impl<'a> Worker<'a> {
             upgrade_permit: None,
             last_exit: None,
             starts: Starts::default(),
+            unblockers: Unblockers::default(),
         }
     }
 
@@ -226,6 +229,7 @@ impl<'a> Worker<'a> {
     fn aim_at(&mut self, goal: Goal, target: &str) {
         if self.attempt.goal != goal {
             (self.watches, self.pending, self.upgrade_permit) = (None, None, None);
+            self.unblockers = Unblockers::default();
             self.traffic.close();
         }
         if self.attempt.goal != goal || self.attempt.target != target {
@@ -402,8 +406,10 @@ impl<'a> Worker<'a> {
         self.record.served = self.traffic.serving().map(|pod| pod.fingerprint.to_owned());
         self.save().await?;
 
-        if let Some(grant) = self.grant.as_ref().filter(|_| self.is_leader) {
-            self.starts.unblock(&self.observed, grant).await;
+        match &self.grant {
+            _ if !self.is_leader => {}
+            Some(grant) => self.starts.unblock(&self.observed, grant).await,
+            None => self.unblockers.follow(&self.traffic, intent, &self.observed)?,
         }
         Ok(next)
     }

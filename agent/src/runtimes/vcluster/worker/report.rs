@@ -152,10 +152,18 @@ impl Worker<'_> {
 
     /// Describes a start that has failed, with the tenant's objects that may be the cause.
     fn failed_start(&self, problem: &str, remedy: &str) -> String {
-        if self.starts.blockers.is_empty() {
+        let blockers = [self.starts.blockers.clone(), self.unblockers.blockers()].concat();
+        if blockers.is_empty() {
             return with_remedy(problem, remedy);
         }
-        let advice = start_blockers::describe(&self.starts.blockers);
-        with_remedy(problem, &format!("{remedy}, and {advice}"))
+
+        let advice = match self.grant {
+            Some(_) => start_blockers::describe(&blockers),
+            None => format!(
+                "check {}; docs/guides/repair.md shows how to start without policies",
+                blockers.join(" and ")
+            ),
+        };
+        with_remedy(problem, &advice)
     }
 }

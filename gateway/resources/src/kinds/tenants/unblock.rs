@@ -68,8 +68,10 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
     let store = context.api::<TenantStore>().within(namespace).get_opt(name).await?;
     let has_store = store.is_some_and(|store| store.spec.tenant == tenant.metadata.uid);
     if !has_store || is_external(&tenant) || tenant.status.has_state_in_cluster() {
-        let message =
-            format!("Hanse does not store the objects of tenant cluster {name:?}; use kubectl to delete this");
+        let message = format!(
+            "Hanse does not store the objects of tenant cluster {name:?}; use kubectl to delete this; \
+             docs/guides/repair.md shows how to start a vCluster without its policies"
+        );
         return Err(Status::new(Reason::Conflict, message).into());
     }
 
