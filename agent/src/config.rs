@@ -6,7 +6,7 @@ mod limits;
 mod pod;
 
 pub use helm::HelmConfig;
-pub use limits::{AllowList, Feature, LimitsConfig};
+pub use limits::{AllowList, Feature, LimitsConfig, ObjectLimit};
 pub use pod::PodConfig;
 
 use crate::paths::{ISOLATION_DIR_MAX, Layout, SOCKET_PATH_MAX};

@@ -3,7 +3,7 @@
 use hanse_api::access::quota::Amounts;
 use hanse_api::quantity::Quantity;
 use serde::{Deserialize, Serialize};
-use std::num::NonZeroU32;
+use std::collections::BTreeMap;
 
 /// Limits of every vCluster and space.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,8 +13,8 @@ pub struct LimitsConfig {
     pub admission_policy: bool,
     /// Maximum grace period of a pod, in seconds.
     pub max_grace_period_seconds: u32,
-    /// Maximum number of pods, Services, Secrets, ConfigMaps and volume claims in a namespace, each.
-    pub max_objects: NonZeroU32,
+    /// Limits that replace or add to the default ones, by resource, as in `secrets` or `jobs.batch`.
+    pub objects: BTreeMap<String, ObjectLimit>,
     /// The most that the cluster adds to a pod of a vCluster, by resource name.
     pub pod_overhead: Amounts,
     /// What the admission policy allows in addition to its defaults.
@@ -26,7 +26,7 @@ impl Default for LimitsConfig {
         Self {
             admission_policy: true,
             max_grace_period_seconds: 600,
-            max_objects: const { NonZeroU32::new(5000).unwrap() },
+            objects: BTreeMap::new(),
             // vCluster adds an init container of this size to the pods of StatefulSets.
             pod_overhead: Amounts::from([
                 ("cpu".to_owned(), Quantity::from_millis(30)),
@@ -35,6 +35,16 @@ impl Default for LimitsConfig {
             allow: AllowList::default(),
         }
     }
+}
+
+/// What one namespace may store of one resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ObjectLimit {
+    /// Maximum number of objects.
+    pub count: u32,
+    /// Maximum size of one object as text, in KiB.
+    pub kib: u32,
 }
 
 /// Additions to the allow-list of the admission policy.
@@ -82,4 +92,6 @@ pub enum Feature {
     ResourceClaims,
     /// NetworkPolicies of a space's users that allow traffic beyond its namespace.
     NetworkPolicies,
+    /// Events that users, their pods or a syncer record. Only the agent counts them, with a delay.
+    Events,
 }

@@ -3,13 +3,16 @@
 //! The cluster's own API server enforces them, so they hold while the agent or a vCluster's syncer does not work.
 //!
 //! - `meter`: the samples of what pods request, for bills.
-//! - `policy`: the admission policy, which all namespaces share.
+//! - `policy`: the admission policies, which all namespaces share.
 //! - `quota`: the ResourceQuotas for what the servers have granted to one namespace.
+//! - `storage`: the number and the size of the objects of each resource.
 
 mod meter;
 mod policy;
 mod quota;
+mod storage;
 
+use self::storage::{StorageLimits, TOO_MANY_EVENTS};
 use crate::config::LimitsConfig;
 use crate::host_namespace::{Owner, OwnerKind};
 use crate::tenant::Host;
@@ -177,6 +180,7 @@ impl<'a> NamespaceLimits<'a> {
             return Ok(None);
         };
         let reserved = self.apply_policy(&api).await?;
+        self.limit_events(&api, &namespace).await?;
         let (mut grant, mut response) = (Grant::default(), None);
         if desired.has_quota {
             // This also repairs the quotas while no server is reachable.
@@ -207,6 +211,13 @@ impl<'a> NamespaceLimits<'a> {
             *expiry = self.host.clock.mono() + POLICY_TTL;
         }
         Ok(reserved.clone())
+    }
+
+    /// Makes the cluster reject new Events while `namespace` has too many, because no ResourceQuota counts them.
+    async fn limit_events(&self, api: &ApiClient, namespace: &Namespace) -> Result<(), ApiError> {
+        let limits = StorageLimits::new(self.config());
+        let is_full = limits.has_too_many_events(api, &namespace.name_any()).await?;
+        annotate(api, namespace, TOO_MANY_EVENTS, is_full.then(|| "true".to_owned())).await
     }
 
     fn usage(&self, desired: &Desired, enforced: Option<&Enforced>) -> HostUsage {
@@ -261,16 +272,12 @@ impl<'a> NamespaceLimits<'a> {
             overdue = self.overdue(api, &namespace.name_any(), &used).await?;
             add(&mut used, &overdue);
         }
-        let mut hard = quota::hard(&grant.limits, &used, self.config().max_objects.get());
+        let mut hard = quota::hard(&grant.limits, &used, StorageLimits::new(self.config()).hard());
         for (name, limit) in &mut hard {
             *limit = limit.minus(amount(&overdue, name));
         }
         let gpus = Some(quota::limited_gpus(&hard)).filter(|names| !names.is_empty());
-        if namespace.annotations().get(LIMITED_GPUS) != gpus.as_ref() {
-            let patch = json!({"metadata": {"annotations": {LIMITED_GPUS: gpus}}});
-            api.merge(&format!("/api/v1/namespaces/{}", namespace.name_any()), &patch)
-                .await?;
-        }
+        annotate(api, namespace, LIMITED_GPUS, gpus).await?;
         let is_scoped = |(name, _): &(String, Quantity)| self.owner.kind == OwnerKind::Tenant && quota::is_scoped(name);
         let (scoped, others): (Amounts, Amounts) = hard.into_iter().partition(is_scoped);
         let scope =
@@ -308,6 +315,17 @@ impl<'a> NamespaceLimits<'a> {
 
 fn path(desired: &Desired) -> String {
     format!("/api/v1/namespaces/{}", desired.namespace)
+}
+
+/// Sets or removes an annotation of `namespace`.
+async fn annotate(api: &ApiClient, namespace: &Namespace, key: &str, value: Option<String>) -> Result<(), ApiError> {
+    if namespace.annotations().get(key) == value.as_ref() {
+        return Ok(());
+    }
+
+    let path = format!("/api/v1/namespaces/{}", namespace.name_any());
+    let patch = json!({"metadata": {"annotations": {key: value}}});
+    api.merge(&path, &patch).await
 }
 
 /// A ResourceQuota that the agent maintains.

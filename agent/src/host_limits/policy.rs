@@ -1,5 +1,6 @@
-//! The cluster-wide objects behind the limits: the admission policy, and the PriorityClass of control planes.
+//! The cluster-wide objects behind the limits: the admission policies, and the PriorityClass of control planes.
 
+use super::storage::{OTHER_KIB, StorageLimits, is_measurable};
 use super::{CONTROL_PLANE_CLASS, LimitsError};
 use crate::config::{AllowList, LimitsConfig};
 use crate::host_namespace::{LABEL_CLUSTER, cluster_label};
@@ -35,27 +36,77 @@ fn policy_name(cluster: &str) -> String {
     format!("hanse-{}", cluster_label(cluster))
 }
 
-/// Returns the spec of the admission policy for the namespaces of `cluster`.
-fn spec(cluster: &str, max_grace: u32, allow: &AllowList) -> Result<Value, ApiError> {
-    let mut spec: Value = serde_saphyr::from_str(include_str!("policy.yaml")).map_err(|_| ApiError::Malformed)?;
-    let variable = |name: &str, expression: String| json!({"name": name, "expression": expression});
-    let mut variables = vec![
-        variable("max_grace", max_grace.to_string()),
-        variable("other_devices", json!(OTHER_DEVICES).to_string()),
-    ];
-    for (name, list) in json!(allow).as_object().into_iter().flatten() {
-        let annotation = format!("namespaceObject.metadata.?annotations[?'allow.hanse.dev/{name}']");
-        // A namespace cannot add PriorityClasses, because its quota exempts all that are not on the list.
-        let expression = match name.as_str() {
-            "priority_classes" => list.to_string(),
-            _ => format!("{list} + {annotation}.optMap(text, text.split(',')).orValue([])"),
-        };
-        variables.push(variable(name, expression));
+/// An admission policy and its binding, which have the same name.
+struct Policy {
+    name: String,
+    spec: Value,
+    /// The `paramRef` of the binding, if the policy has a parameter.
+    parameters: Option<Value>,
+}
+
+fn variable(name: &str, expression: &str) -> Value {
+    json!({"name": name, "expression": expression})
+}
+
+/// Returns the variable for the list `name` of an [`AllowList`], which an annotation of the namespace can extend.
+fn allowed(name: &str, list: &Value) -> Value {
+    // A namespace cannot add PriorityClasses, because its quota exempts all that are not on the list.
+    if name == "priority_classes" {
+        return variable(name, &list.to_string());
     }
+
+    let annotation = format!("namespaceObject.metadata.?annotations[?'allow.hanse.dev/{name}']");
+    let expression = format!("{list} + {annotation}.optMap(text, text.split(',')).orValue([])");
+    variable(name, &expression)
+}
+
+/// Returns the spec in `yaml` for the namespaces of `cluster`, with further `variables` before its own.
+fn spec(yaml: &str, cluster: &str, mut variables: Vec<Value>) -> Result<Value, ApiError> {
+    let mut spec: Value = serde_saphyr::from_str(yaml).map_err(|_| ApiError::Malformed)?;
     variables.extend(spec["variables"].as_array().into_iter().flatten().cloned());
     spec["variables"] = variables.into();
-    spec["matchConstraints"]["namespaceSelector"] = json!({"matchLabels": {LABEL_CLUSTER: cluster_label(cluster)}});
+    spec["matchConstraints"]["namespaceSelector"]["matchLabels"] = json!({LABEL_CLUSTER: cluster_label(cluster)});
     Ok(spec)
+}
+
+/// Returns the policies for the namespaces of `cluster`. An API server learns of them in this order, so [`probe`] needs
+/// to find only the last.
+fn policies(cluster: &str, config: &LimitsConfig, allow: &AllowList) -> Result<[Policy; 3], ApiError> {
+    let limits = StorageLimits::new(config);
+    let reserve = vec![variable("counts", &json!(limits.counts()).to_string())];
+    let storage = vec![
+        variable("sizes", &json!(limits.sizes()).to_string()),
+        variable("other_size", &OTHER_KIB.to_string()),
+        variable("is_measurable", &is_measurable()),
+        allowed("features", &json!(allow.features)),
+    ];
+
+    let mut general = vec![
+        variable("max_grace", &config.max_grace_period_seconds.to_string()),
+        variable("other_devices", &json!(OTHER_DEVICES).to_string()),
+    ];
+    for (name, list) in json!(allow).as_object().into_iter().flatten() {
+        general.push(allowed(name, list));
+    }
+
+    let name = policy_name(cluster);
+    Ok([
+        Policy {
+            name: format!("{name}.reserve"),
+            spec: spec(include_str!("reserve.yaml"), cluster, reserve)?,
+            parameters: Some(json!({"selector": {}, "parameterNotFoundAction": "Allow"})),
+        },
+        Policy {
+            name: format!("{name}.storage"),
+            spec: spec(include_str!("storage.yaml"), cluster, storage)?,
+            parameters: None,
+        },
+        Policy {
+            name,
+            spec: spec(include_str!("policy.yaml"), cluster, general)?,
+            parameters: None,
+        },
+    ])
 }
 
 /// Grants [`MANAGER`] its role, and returns a client that impersonates it.
@@ -69,6 +120,8 @@ async fn manager(api: &ApiClient) -> Result<ApiClient, ApiError> {
             {"apiGroups": [ADMISSION], "resources": policies, "verbs": ["get", "create", "patch", "delete"]},
             {"apiGroups": ["scheduling.k8s.io"], "resources": ["priorityclasses"], "verbs": ["list", "create"]},
             {"apiGroups": ["storage.k8s.io"], "resources": ["storageclasses"], "verbs": ["list"]},
+            // The author of a policy must be able to read its parameters.
+            {"apiGroups": [""], "resources": ["resourcequotas"], "verbs": ["get", "list"]},
         ],
     });
     api.apply(&format!("/apis/{RBAC}/v1/clusterroles/{MANAGER}"), &role)
@@ -121,11 +174,22 @@ pub(super) async fn apply(api: &ApiClient, cluster: &str, config: &LimitsConfig)
         .tolerations
         .extend(NODE_TAINTS.map(|taint| format!("node.kubernetes.io/{taint}")));
     reserved.retain(|name| !allow.priority_classes.contains(name));
-    let name = policy_name(cluster);
-    let policy = spec(cluster, config.max_grace_period_seconds, &allow)?;
-    let binding = json!({"policyName": name, "validationActions": ["Deny"]});
+    for policy in policies(cluster, config, &allow)? {
+        install(&api, policy, config.admission_policy).await?;
+    }
+    Ok(reserved)
+}
+
+/// Applies `policy` and its binding, or deletes them if it is not enabled.
+async fn install(api: &ApiClient, policy: Policy, is_enabled: bool) -> Result<(), LimitsError> {
+    let name = policy.name;
+    let mut binding = json!({"policyName": name, "validationActions": ["Deny"]});
+    if let Some(parameters) = policy.parameters {
+        binding["paramRef"] = parameters;
+    }
+
     for (resource, kind, spec) in [
-        ("validatingadmissionpolicies", "ValidatingAdmissionPolicy", policy),
+        ("validatingadmissionpolicies", "ValidatingAdmissionPolicy", policy.spec),
         (
             "validatingadmissionpolicybindings",
             "ValidatingAdmissionPolicyBinding",
@@ -135,13 +199,13 @@ pub(super) async fn apply(api: &ApiClient, cluster: &str, config: &LimitsConfig)
         let path = format!("/apis/{ADMISSION}/v1/{resource}/{name}");
         let version = format!("{ADMISSION}/v1");
         let object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec});
-        if config.admission_policy {
+        if is_enabled {
             optional(api.apply(&path, &object).await)?.ok_or(LimitsError::Unsupported)?;
         } else {
             api.delete_with(&path, &json!({})).await?;
         }
     }
-    Ok(reserved)
+    Ok(())
 }
 
 /// Succeeds if the API server enforces the policy in the namespace at `path`. A new policy takes about a second.

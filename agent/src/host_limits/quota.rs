@@ -8,9 +8,6 @@ use hanse_api::quantity::Quantity;
 use serde_json::Value;
 use std::time::Duration;
 
-/// The objects whose number is limited even without a quota, because they fill the cluster's etcd.
-const BOUNDED: [&str; 5] = ["configmaps", "persistentvolumeclaims", "pods", "secrets", "services"];
-
 /// Returns the name under which Kubernetes counts `name`. It counts only the requests of devices and huge pages, which
 /// equal their limits.
 fn host_name(name: &str) -> String {
@@ -37,11 +34,10 @@ fn total_gpus(amounts: &Amounts, whole: &str) -> Quantity {
     parts.fold(Quantity::ZERO, |sum, (name, units)| sum.plus(gpus(name, *units)))
 }
 
-/// Returns the hard limits for the granted `limits`, in a namespace whose quotas have counted `used`.
-pub(super) fn hard(limits: &Amounts, used: &Amounts, max_objects: u32) -> Amounts {
-    let bound = |resource| (format!("count/{resource}"), Quantity::whole(max_objects.into()));
-    let mut hard = Amounts::from(BOUNDED.map(bound));
-    hard.insert("pods".to_owned(), Quantity::whole(max_objects.into()));
+/// Returns the hard limits for the granted `limits`, in a namespace whose quotas have counted `used`. `counts` apply
+/// even without a grant.
+pub(super) fn hard(limits: &Amounts, used: &Amounts, counts: Amounts) -> Amounts {
+    let mut hard = counts;
     for (name, limit) in limits {
         let lowest = hard.entry(host_name(name)).or_insert(Quantity::MAX);
         *lowest = (*limit).min(*lowest);
@@ -132,7 +128,7 @@ mod tests {
             (["1", "7"], ["1", "0"], ["1", "0"]),
             (["1", "0"], ["0", "7"], ["0", "0"]),
         ] {
-            let mut hard = hard(&amounts(granted), &amounts(used), 1);
+            let mut hard = hard(&amounts(granted), &amounts(used), Amounts::new());
             hard.retain(|name, _| NAMES.contains(&name.as_str()));
             assert_eq!(hard, amounts(expected), "{granted:?} {used:?}");
         }
@@ -158,7 +154,7 @@ mod tests {
     #[test]
     fn limit_of_a_device_is_enforced_as_a_request() {
         let limits = Amounts::from([("limits.nvidia.com/gpu".to_owned(), Quantity::ONE)]);
-        let hard = hard(&limits, &Amounts::new(), 1);
+        let hard = hard(&limits, &Amounts::new(), Amounts::new());
         assert_eq!(
             (hard[NAMES[0]], limited_gpus(&hard).as_str()),
             (Quantity::ONE, "nvidia.com/gpu")

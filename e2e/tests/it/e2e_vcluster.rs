@@ -10,6 +10,7 @@ mod helm_tenants;
 mod repair;
 mod restore;
 mod spaces;
+mod storage_limits;
 mod templates;
 
 use anyhow::{Context as _, Result, ensure};

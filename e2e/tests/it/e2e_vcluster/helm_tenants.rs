@@ -79,7 +79,7 @@ const HOSTILE_VALUES: [(&str, &str); 14] = [
 ];
 
 /// Creates a project and a user of it, both with this name, and logs in as that user.
-fn member(admin: &Installation, name: &str) -> Result<Installation> {
+pub(super) fn member(admin: &Installation, name: &str) -> Result<Installation> {
     admin.hanse(&["user", "create", name])?;
     admin.defer(&format!("hanse user delete {name} --yes"));
     admin.hanse(&["project", "create", name])?;
