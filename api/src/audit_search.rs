@@ -104,7 +104,8 @@ impl AuditFilter {
     }
 }
 
-fn result_of(event: &AuditEvent) -> &'static str {
+/// Returns the one of [`RESULTS`] that describes the event.
+pub fn result_of(event: &AuditEvent) -> &'static str {
     match &event.response_status {
         _ if event.annotation(DECISION) == "forbid" => "Denied",
         Some(status) if status.code < 400 => "Succeeded",
@@ -114,7 +115,7 @@ fn result_of(event: &AuditEvent) -> &'static str {
 }
 
 /// Returns the name of the project that the event concerns.
-fn project_of(event: &AuditEvent) -> Option<&str> {
+pub fn project_of(event: &AuditEvent) -> Option<&str> {
     match event.annotation(TARGET).split_once('/') {
         Some(("tenant" | "space", instance)) => return Some(instance.split_once('/')?.0),
         // The namespaces of a connected cluster have nothing to do with projects, whatever they are called.

@@ -22,8 +22,8 @@ const SALT_LEN: usize = 16;
 const HASH_LEN: usize = 32;
 /// Maximum number of concurrent hashes.
 const MAX_CONCURRENT: usize = 2;
-/// Maximum number of queued hashes. Further requests are rejected with 429.
-const MAX_QUEUED: usize = 32;
+/// Maximum number of queued hashes. Beyond it, the largest holder gets 429.
+const MAX_QUEUED: u64 = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
