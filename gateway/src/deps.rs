@@ -95,7 +95,7 @@ pub trait Passthrough: Send + Sync + 'static {
 pub struct Limits {
     /// Maximum number of open connections.
     pub connections: usize,
-    /// Maximum number of short requests in flight. Further requests get 429.
+    /// Maximum number of short requests in flight. Beyond it, the largest holder gets 429.
     pub requests: usize,
     /// Maximum number of long-running requests (watch, logs, exec) in flight.
     pub streams: usize,

@@ -4,7 +4,7 @@ use crate::deps::{GatewayDeps, Passthrough};
 use crate::error::GatewayError;
 use crate::flow_control::FlowController;
 use crate::gzip::Gzip;
-use crate::limits::Limiter;
+use crate::limits::{Limiter, Shares};
 use crate::listener;
 use crate::metrics::GatewayMetrics;
 use crate::sleep::SleepTracker;
@@ -45,7 +45,6 @@ use parking_lot::Mutex;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 
 /// The gateway of one server. Cheap to clone.
 #[derive(Clone)]
@@ -70,7 +69,7 @@ impl Gateway {
         deps.supervisor
             .spawn(TaskKind::Controller, "flow control", adjust_limit);
         let recorder = start_audit(&deps);
-        let limiter = Arc::new(Limiter::new(&deps, context.authorizer.rbac().clone()));
+        let limiter = Arc::new(Limiter::new(&deps, Arc::clone(&context.authorizer)));
         let abort_stalled = Arc::clone(&limiter).abort_stalled_responses(shutdown.phase(Phase::Controllers));
         deps.supervisor
             .spawn(TaskKind::Controller, "stalled responses", abort_stalled);
@@ -88,8 +87,7 @@ impl Gateway {
             passthrough: OnceLock::new(),
             hosts: LookupCache::default(),
             regional_recorders: Mutex::default(),
-            requests: Arc::new(Semaphore::new(deps.limits.requests)),
-            streams: Arc::new(Semaphore::new(deps.limits.streams)),
+            shares: Shares::new(&deps),
             management_flow,
             proxy_flow: FlowController::new(deps.limits.requests, deps.clock.clone()),
             gzip: Gzip::default(),

@@ -4,7 +4,7 @@
 
 use crate::client_address::proxy_protocol;
 use crate::error::GatewayError;
-use crate::limits::{Connection, Connections};
+use crate::limits::Connection;
 use crate::middleware::ClientAddress;
 use crate::proxy::unprefixed::add_prefix;
 use crate::router::router;
@@ -16,6 +16,7 @@ use hanse_runtime::cork::Cork;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
+use hanse_shares::Eviction;
 use hanse_tunnel::{ClientHello, TCP_ALPN, TcpHandshake, TunnelIo};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -27,7 +28,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio_rustls::server::TlsStream;
 use tower::ServiceExt as _;
 
@@ -79,8 +79,6 @@ pub(crate) async fn serve(
     tls: Arc<ServerConfig>,
 ) -> Result<(), GatewayError> {
     let router = router(&state);
-    let permits = Arc::new(Semaphore::new(state.deps.limits.connections));
-    let connections = Connections::default();
     let mut failures = 0;
     loop {
         let accepted = tokio::select! {
@@ -98,36 +96,22 @@ pub(crate) async fn serve(
             }
         };
         failures = 0;
-        // Waiting for a connection to end would let one client lock out all others.
-        if permits.available_permits() == 0 {
-            connections.close_one();
-        }
-        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
-            return Ok(());
-        };
-        let slot = connections.add();
+
+        let eviction = Eviction::default();
+        let connection = Arc::new(state.shares.admit_connection(peer.ip(), &eviction));
         let (task_state, tls, router) = (Arc::clone(&state), Arc::clone(&tls), router.clone());
         state
             .deps
             .supervisor
             .spawn(TaskKind::Request, "gateway connection", async move {
-                let _permit = permit;
                 let _gauge_guard = GaugeGuard::new(&task_state.metrics.connections);
-                let serving = serve_connection(
-                    Arc::clone(&task_state),
-                    router,
-                    tls,
-                    stream,
-                    peer.ip(),
-                    Arc::clone(&slot.connection),
-                );
-                let result = slot.close.run_until_cancelled(Box::pin(serving)).await;
-                let result = result.unwrap_or_else(|| Err("the server has reached its connection limit".to_owned()));
+                let serving = serve_connection(Arc::clone(&task_state), router, tls, stream, peer.ip(), connection);
+                let result = eviction.run(Box::pin(serving)).await;
+                let result = result.unwrap_or_else(|over_share| Err(over_share.to_string()));
                 if let Err(error) = result {
                     // Peers may disconnect at any time, so this is not a server error.
                     tracing::debug!(%peer, error, "connection closed with an error");
                 }
-                drop(slot);
                 Ok(())
             });
     }
@@ -153,7 +137,7 @@ async fn serve_connection(
         request.extensions_mut().insert(ClientAddress(client));
         let (state, router) = (Arc::clone(&request_state), router.clone());
         async move {
-            add_prefix(&state, &mut request).await;
+            add_prefix(&state, client, &mut request).await;
             router.oneshot(request).await
         }
     });
@@ -211,6 +195,7 @@ async fn accept_tls(
     let deadline = clock.mono() + limit;
     let hello = timeout(clock, limit, async {
         let peer = read_proxy_header(state, &mut stream, peer).await?;
+        connection.set_source(peer);
         ClientHello::read(&mut stream).await.map(|hello| (hello, peer))
     });
     let (hello, peer) = hello.await.map_err(std::io::Error::other)??;
@@ -218,7 +203,6 @@ async fn accept_tls(
         && let Some(name) = hello.server_name()
         && let Some(tenant) = passthrough.tenant(&name)
     {
-        connection.set_holder(&format!("host name {tenant}"));
         let (read, write) = stream.into_split();
         let io = TunnelIo::new(tokio::io::join(std::io::Cursor::new(hello.bytes).chain(read), write));
         return tokio::select! {

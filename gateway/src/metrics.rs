@@ -86,7 +86,7 @@ impl GatewayMetrics {
             ),
             rejected: counter(
                 "hanse_gateway_requests_rejected_total",
-                "Number of requests rejected because of a concurrency limit.",
+                "Number of requests that flow control rejected.",
             ),
         }
     }

@@ -6,18 +6,19 @@
 //! 2. Catch panics, so that a panic fails only its own request, with 500.
 //! 3. Record metrics and a span for all later steps.
 //! 4. Serve health probes, the version and the files of the web UI, which must work when nothing else does.
-//! 5. Take an in-flight permit before doing any lookup for an unauthenticated client ([`limit_in_flight`]).
+//! 5. Take a permit of the source address before doing any lookup, and end a request that loses a share
+//!    ([`limit_in_flight`]).
 //! 6. Serve the login endpoints, if login is enabled. They need no credentials ([`login`]).
 //!    Likewise, forward requests with a tenant cluster's own tokens ([`crate::proxy::service_account`]).
 //! 7. Authenticate. Every later response, including 404, requires credentials ([`authenticate`]).
-//! 8. Apply impersonation, and the limits of the caller's identity ([`crate::limits`]).
+//! 8. Apply impersonation, the limits of the caller's identity, and its project's share ([`crate::limits`]).
 //! 9. In the handler: apply flow control between users (docs/design/0020-flow-control.md).
 //! 10. In the handler: authorize and serve the request. Short requests have a timeout.
 
 use crate::limits::{Account, Connection, QuotaHook};
 use crate::partition;
 use crate::route::{Resolver, Route};
-use crate::state::{GatewayState, InFlightPermit};
+use crate::state::{AnonymousPermit, GatewayState, InFlightPermit};
 use axum::extract::{FromRequestParts, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -37,13 +38,17 @@ use hanse_oidc::route::LoginRoute;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::traces::Span;
-use http::header::{AUTHORIZATION, CACHE_CONTROL, CONNECTION, COOKIE, HeaderValue, LINK, WWW_AUTHENTICATE};
+use hanse_shares::{Eviction, Holder, OverShare, Share};
+use http::header::{AUTHORIZATION, CACHE_CONTROL, CONNECTION, COOKIE, HeaderValue, LINK, UPGRADE, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{Extensions, HeaderMap, Method, Version};
 use http_body_util::BodyExt as _;
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+
+/// Maximum size in bytes of the body of a request to a login endpoint.
+const MAX_LOGIN_BODY_BYTES: usize = 16 << 10;
 
 /// IP address of the client. The listener adds it to every request.
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +65,12 @@ pub(crate) struct ApiError(pub(crate) Box<Status>);
 impl From<Box<Status>> for ApiError {
     fn from(status: Box<Status>) -> Self {
         Self(status)
+    }
+}
+
+impl From<OverShare> for ApiError {
+    fn from(over_share: OverShare) -> Self {
+        Self(over_share.into())
     }
 }
 
@@ -222,8 +233,56 @@ pub(crate) async fn limit_in_flight(
     mut request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    request.extensions_mut().insert(state.acquire_in_flight_permit()?);
-    Ok(next.run(request).await)
+    let observed = request.extensions().get::<Observed>().ok_or_else(internal_error)?;
+    let eviction = Eviction::default();
+    let permit = AnonymousPermit {
+        share: Arc::new(state.shares.admit_anonymous(observed.audit.source, &eviction)),
+        eviction: eviction.clone(),
+    };
+    request.extensions_mut().insert(permit);
+
+    let is_read = request.method().is_safe() && !request.headers().contains_key(UPGRADE);
+    let response = eviction.run(next.run(request)).await;
+    response.map_err(|over_share| ApiError(evicted(over_share, is_read)))
+}
+
+/// Returns the error for a request that has lost a share. Clients repeat a request that gets 429, so a write that may
+/// have begun gets the same error as after a timeout.
+fn evicted(over_share: OverShare, is_read: bool) -> Box<Status> {
+    if is_read || over_share.holder.is_anonymous() {
+        return over_share.into();
+    }
+    let OverShare { limit, holder } = over_share;
+    let message = format!(
+        "the request was interrupted, because this server has reached its limit {limit:?} and {holder} has more than \
+         its share; check whether it took effect before you retry"
+    );
+    Box::new(Status::new(Reason::Timeout, message))
+}
+
+/// A request to a login endpoint whose body has arrived.
+pub(crate) struct Login {
+    pub(crate) head: Parts,
+    pub(crate) body: body::Body,
+    /// The login slot.
+    pub(crate) share: Share,
+    pub(crate) eviction: Eviction,
+}
+
+/// Reads the body of a login, and only then takes a login slot, because anyone can withhold a body.
+pub(crate) async fn admit_login(state: &GatewayState, source: IpAddr, request: Request) -> Result<Login, ApiError> {
+    let (mut head, body) = request.map(request_body).into_parts();
+    let permit: AnonymousPermit = take(&mut head.extensions)?;
+    let reading = body::read(&head.headers, body, MAX_LOGIN_BODY_BYTES);
+    let bytes = state.with_timeout(reading).await?;
+
+    let eviction = permit.release()?;
+    Ok(Login {
+        head,
+        body: body::full(bytes),
+        share: state.shares.logins.acquire(&Holder::source(source), 1, &eviction)?,
+        eviction,
+    })
 }
 
 /// Step 6. The request goes on to authentication if login is disabled or the path names no valid provider.
@@ -248,9 +307,9 @@ pub(crate) async fn login(
     else {
         return Ok(next.run(request).await);
     };
-    let mut request = request.map(request_body);
-    let _login = state.limiter.reserve_login(audit.source)?;
-    let _in_flight = take::<InFlightPermit>(request.extensions_mut())?.outside_reserve(&state.limiter)?;
+    let login = admit_login(&state, audit.source, request).await?;
+    let _share = login.share;
+    let request = Request::from_parts(login.head, login.body);
     let result = serve_login(&state, oidc, request, login_route.clone(), Arc::clone(&audit)).await;
     let response = count_rejected_login(&state, &audit, &login_route, result)?;
     if changes_cookie(response.headers()) {
@@ -266,7 +325,7 @@ pub(crate) async fn authenticate(
     next: Next,
 ) -> Result<Response, ApiError> {
     let Observed { route, audit } = take(request.extensions_mut())?;
-    let in_flight: InFlightPermit = take(request.extensions_mut())?;
+    let permit: AnonymousPermit = take(request.extensions_mut())?;
     let is_regional = partition::admit_regional(&state, &route, &audit);
     let is_current = is_regional && matches!(route, Route::Tenant { .. });
     let authenticator = &state.context.authenticator;
@@ -281,11 +340,15 @@ pub(crate) async fn authenticate(
     let principal = impersonate(&state, &mut identity, request.headers(), &route).await;
     let audited_as = principal.as_ref().unwrap_or(&identity.principal);
     audit.set_user(&identity.principal, &identity.key, audited_as);
-    let account = state.limiter.account(&identity, audited_as, request.version()).await?;
+
+    let eviction = permit.eviction.clone();
+    let account = state.limiter.account(&identity, audited_as, route.project(), eviction);
+    let account = account.await?;
+    permit.release()?;
     if let Some(connection) = request.extensions().get::<Arc<Connection>>() {
-        connection.set_holder(&account.name);
+        connection.set_caller(&account.holder);
     }
-    let in_flight = admit_account(&state, &account, &audit, in_flight)?;
+    let in_flight = admit_account(&state, &account, &audit)?;
     let principal = principal?;
     let freshness = authenticator.freshness();
     let (started, stale_age) = (state.deps.clock.mono(), freshness.stale_age());
@@ -309,21 +372,17 @@ pub(crate) async fn authenticate(
     Ok(response)
 }
 
-/// Fails with 429 if the account causes audit events too fast, or only the reserve for administrators is left.
+/// Fails with 429 if the account causes audit events too fast, or has its share of a full server.
 pub(crate) fn admit_account(
     state: &GatewayState,
     account: &Account,
     audit_context: &AuditContext,
-    in_flight: InFlightPermit,
 ) -> ApiResult<InFlightPermit> {
-    if !account.is_limited() {
-        return Ok(in_flight);
-    }
     let admitted = state
         .limiter
         .admit_audited(account, audit_context, &state.deps.audit_policy);
     admitted.inspect_err(|status| audit_denial(state, audit_context, status.code, &status.message))?;
-    in_flight.outside_reserve(&state.limiter)
+    state.acquire_in_flight_permit(account)
 }
 
 /// Adds the impersonation that the headers ask for to `caller`, and returns the effective principal.
@@ -450,7 +509,7 @@ async fn audit_response(state: &GatewayState, audit_context: &AuditContext, resp
     }
 }
 
-/// Handles an unauthenticated login request. It counts against the in-flight limit like any other request.
+/// Handles an unauthenticated login request.
 pub(crate) async fn serve_login(
     state: &GatewayState,
     oidc: &Oidc,

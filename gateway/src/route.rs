@@ -4,7 +4,7 @@
 //! between a slash and `%2F`.
 
 use hanse_api::access::Target;
-use hanse_api::name::check_label;
+use hanse_api::name::{check_label, project_of_namespace};
 use hanse_apiserver::query::decode;
 use hanse_audit::context::Destination;
 use hanse_oidc::route::LoginRoute;
@@ -66,6 +66,18 @@ impl Route {
     /// Returns true if the route never needs credentials and is neither audited nor traced.
     pub(crate) const fn is_public(&self) -> bool {
         matches!(self, Self::Health | Self::Version | Self::Ui | Self::Issuer)
+    }
+
+    /// Returns the project that the path names. It may not exist, and the caller may have no access to it.
+    pub(crate) fn project(&self) -> Option<&str> {
+        match self {
+            Self::Tenant { project, .. } | Self::Space { project, .. } => Some(project),
+            Self::Management { rest } => {
+                let (_, below) = rest.split_once("/namespaces/")?;
+                project_of_namespace(split_segment(below).0)
+            }
+            _ => None,
+        }
     }
 
     /// Parses `/kubernetes/management[/...]`.

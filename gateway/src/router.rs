@@ -30,7 +30,7 @@ enum Access {
     Anonymous,
     /// Anyone, if login is enabled. Otherwise the endpoint is treated as unknown.
     Login,
-    /// Anyone, within the limits of login requests. The handler checks the credentials that the request contains.
+    /// Anyone. The handler checks the credentials that the request contains, and applies further limits.
     Session,
     /// Authenticated callers. The handler authorizes them, and only then checks the method.
     Authenticated,

@@ -22,11 +22,11 @@ use hanse_api::tenants::secret_sync::{MAX_REQUESTED_SECRETS, SecretSyncRequest, 
 use hanse_api::tenants::virtual_cluster_instance::access;
 use hanse_auth::permission_changes::PermissionChanges;
 use hanse_runtime::clock::timeout;
+use hanse_shares::{Eviction, Holder, Share};
 use hanse_state::objects::ObjectKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// Delay after a change, so that a burst of changes is handled in one pass.
 const DEBOUNCE: Duration = Duration::from_millis(200);
@@ -39,7 +39,7 @@ struct Subscription {
     changes: PermissionChanges,
     /// Returns true while the requesting agent still hosts the tenant cluster.
     is_hosted: Box<dyn Fn() -> bool + Send + Sync>,
-    _permit: OwnedSemaphorePermit,
+    _share: Share,
     /// Connected cluster whose agent receives the secrets.
     cluster: String,
     namespace: String,
@@ -66,14 +66,17 @@ impl Gateway {
         request: SecretSyncRequest,
         is_hosted: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Option<BoxStream<'static, Bytes>> {
-        let permit = Arc::clone(&self.state.streams).try_acquire_owned().ok()?;
+        let holder = Holder::of_namespace(&instance.namespace).member("synced secrets");
+        let eviction = Eviction::default();
+        let share = self.state.shares.streams.acquire(&holder, 1, &eviction).ok()?;
+
         let valid_names = request.secrets.into_iter().filter(|name| check_subdomain(name).is_ok());
         let subscription = Subscription {
             state: Arc::clone(&self.state),
             // Subscribe before the first read, so that no change is missed.
             changes: self.state.context.authorizer.permission_changes(),
             is_hosted: Box::new(is_hosted),
-            _permit: permit,
+            _share: share,
             cluster: cluster.to_owned(),
             namespace: instance.namespace,
             tenant: instance.name,
@@ -88,7 +91,7 @@ impl Gateway {
             let line = subscription.next(first).await?;
             Some((line, (subscription, false)))
         });
-        Some(lines.boxed())
+        Some(lines.take_until(async move { eviction.wait().await }).boxed())
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::deps::{GatewayDeps, Passthrough};
 use crate::flow_control::{FlowController, FlowPermit};
 use crate::gzip::Gzip;
-use crate::limits::{Account, Limiter, QuotaHook, RequestHooks, Reservation};
+use crate::limits::{Account, Limiter, QuotaHook, RequestHooks, Reservation, Shares};
 use crate::metrics::GatewayMetrics;
 use crate::sleep::SleepTracker;
 use crate::web_ui::WebUi;
@@ -19,14 +19,15 @@ use hanse_auth::metrics::LoginMetrics;
 use hanse_auth::rbac_cache::LookupCache;
 use hanse_auth::throttle::LoginThrottle;
 use hanse_resources::context::Context;
+use hanse_runtime::clock::timeout;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::shutdown::{Phase, Shutdown};
 use hanse_runtime::supervisor::TaskKind;
+use hanse_shares::{Eviction, OverShare, Share};
 use http::request::Parts;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Finds the namespace and name of the tenant cluster with a UID.
 type TenantNames = Box<dyn Fn(&str) -> Option<(String, String)> + Send + Sync>;
@@ -43,11 +44,9 @@ pub(crate) struct GatewayState {
     pub(crate) hosts: LookupCache<(String, String)>,
     /// Sleep state and activity of the tenant clusters that are in use.
     pub(crate) sleep: Arc<SleepTracker>,
-    /// Limits the number of short requests in flight.
-    pub(crate) requests: Arc<Semaphore>,
-    /// Limits the number of long-running requests.
-    pub(crate) streams: Arc<Semaphore>,
-    /// Limits per identity, and the reserve for administrators.
+    /// The capacity that all customers share.
+    pub(crate) shares: Shares,
+    /// Limits per identity.
     pub(crate) limiter: Arc<Limiter>,
     /// Enforces the quotas of projects.
     pub(crate) project_quotas: Arc<hanse_quota::InstanceQuotas>,
@@ -69,21 +68,33 @@ pub(crate) struct GatewayState {
     pub(crate) shutdown: Shutdown,
 }
 
-/// Permit for one short request. It is shared only because request extensions must be `Clone`.
+/// Permit for a request whose caller is not known yet. It is shared only because request extensions must be `Clone`.
 #[derive(Clone)]
-pub(crate) struct InFlightPermit {
-    _permit: Arc<OwnedSemaphorePermit>,
-    _shared: Option<Arc<Reservation>>,
+pub(crate) struct AnonymousPermit {
+    pub(crate) share: Arc<Share>,
+    pub(crate) eviction: Eviction,
 }
 
-impl InFlightPermit {
-    /// Keeps the request out of the reserve for administrators. Fails with 429 if only the reserve is left.
-    pub(crate) fn outside_reserve(self, limiter: &Limiter) -> ApiResult<Self> {
-        Ok(Self {
-            _shared: Some(Arc::new(limiter.reserve_request()?)),
-            ..self
-        })
+impl AnonymousPermit {
+    /// Returns the permit, and keeps the signal for the request's next shares. Fails if the permit was lost, so that a
+    /// request that gets this error has had no effect.
+    pub(crate) fn release(self) -> Result<Eviction, OverShare> {
+        drop(self.share);
+        self.eviction.check()?;
+        Ok(self.eviction)
     }
+}
+
+/// Permit for one short request of a known caller.
+#[derive(Clone)]
+pub(crate) struct InFlightPermit {
+    _share: Arc<Share>,
+}
+
+/// Permit for the memory of one request body.
+pub(crate) struct BodyPermit {
+    _share: Share,
+    _reservation: Option<Reservation>,
 }
 
 /// The permits that a request holds after flow control has admitted it.
@@ -94,21 +105,39 @@ pub(crate) struct Seat {
 
 /// Permit for one long-running request. Released on drop.
 pub(crate) struct StreamPermit {
-    _permit: OwnedSemaphorePermit,
-    _reservations: Vec<Reservation>,
+    _share: Share,
+    _reservation: Option<Reservation>,
     _gauge_guard: GaugeGuard,
 }
 
 impl GatewayState {
     /// Acquires a permit for a short request, or fails with 429.
-    pub(crate) fn acquire_in_flight_permit(&self) -> ApiResult<InFlightPermit> {
-        let permit = Arc::clone(&self.requests)
-            .try_acquire_owned()
-            .map_err(|_| self.too_many_requests())?;
+    pub(crate) fn acquire_in_flight_permit(&self, account: &Account) -> ApiResult<InFlightPermit> {
+        let share = self.shares.requests.acquire(&account.holder, 1, &account.eviction)?;
         Ok(InFlightPermit {
-            _permit: Arc::new(permit),
-            _shared: None,
+            _share: Arc::new(share),
         })
+    }
+
+    /// Acquires the memory for a body that is about to be buffered, or fails with 429. A body of unknown length counts
+    /// as the largest.
+    pub(crate) fn acquire_body_permit(
+        &self,
+        account: &Account,
+        body: &impl http_body::Body,
+    ) -> ApiResult<Option<BodyPermit>> {
+        if body.is_end_stream() {
+            return Ok(None);
+        }
+        let length = body.size_hint().upper().unwrap_or(u64::MAX);
+        let bytes = length.min(self.deps.limits.body as u64);
+
+        let reservation = self.limiter.reserve_body(account, bytes)?;
+        let pool = &self.shares.request_bytes;
+        Ok(Some(BodyPermit {
+            _share: pool.acquire(&account.holder, bytes, &account.eviction)?,
+            _reservation: reservation,
+        }))
     }
 
     /// Acquires a seat for a request of `caller`. Fails with 429 if the caller has too many requests.
@@ -126,24 +155,31 @@ impl GatewayState {
         })
     }
 
-    /// Acquires a permit for a long-running request, or fails with 429.
+    /// Acquires a permit for a long-running request, or fails with 429. The request must end on its account's eviction.
     pub(crate) fn acquire_stream_permit(&self, account: &Account) -> ApiResult<StreamPermit> {
-        let reservations = self.limiter.reserve_stream(account)?;
-        let permit = Arc::clone(&self.streams)
-            .try_acquire_owned()
-            .map_err(|_| self.too_many_requests())?;
+        let reservation = self.limiter.reserve_stream(account)?;
         Ok(StreamPermit {
-            _permit: permit,
-            _reservations: reservations,
+            _share: self.shares.streams.acquire(&account.holder, 1, &account.eviction)?,
+            _reservation: reservation,
             _gauge_guard: GaugeGuard::new(&self.metrics.streams),
         })
     }
 
-    /// Returns a 429 error. The request had no effect.
+    /// Returns the 429 error of flow control. The request had no effect.
     fn too_many_requests(&self) -> Box<Status> {
         self.metrics.rejected.inc();
-        let message = "this server is handling too many requests; try again later";
+        let message = "this caller has reached the limit on its requests in flight on this server; try again later";
         Box::new(Status::new(Reason::TooManyRequests, message).retry_after(1))
+    }
+
+    /// Runs `work` within the timeout of a short request.
+    pub(crate) async fn with_timeout<T>(&self, work: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
+        let limit = self.deps.limits.request;
+        let result = timeout(self.deps.clock.as_ref(), limit, work).await;
+        result.unwrap_or_else(|_| {
+            let message = format!("the request did not complete within {} s; try again", limit.as_secs());
+            Err(Box::new(Status::new(Reason::Timeout, message)))
+        })
     }
 
     /// Returns a context whose writes are audited as part of this request, and are subject to `quota`.

@@ -1,12 +1,14 @@
 //! Metrics of logins.
 
 use hanse_runtime::metrics::{IntCounter, IntCounterVec, Registry, counter, counter_vec, register};
+use hanse_shares::Meter;
 
 /// Counters of failed and throttled logins. Cheap to clone.
 #[derive(Clone)]
 pub struct LoginMetrics {
     failed: IntCounter,
     throttled: IntCounterVec,
+    pub(crate) hashes: Meter,
 }
 
 impl LoginMetrics {
@@ -24,6 +26,7 @@ impl LoginMetrics {
         Self {
             failed: register(registry, failed),
             throttled: register(registry, throttled),
+            hashes: Meter::registered("password-hashes", registry),
         }
     }
 

@@ -275,6 +275,19 @@ impl SubjectIndex {
         })
     }
 
+    /// Returns the projects that name `principal` or one of its teams, or `None` if the index is not up to date.
+    pub(crate) fn projects_naming(&self, principal: &Principal) -> Option<BTreeSet<String>> {
+        let everyone = Subject::User("*".to_owned());
+        let mut subjects = Subject::for_principal(principal);
+        subjects.retain(|subject| *subject != everyone);
+
+        let projects = self.kinds.iter().find(|kind_index| kind_index.kind == PROJECTS)?;
+        projects.query(|live, _| {
+            let objects = subjects.iter().flat_map(|one| live.index.objects_with_subject(one));
+            objects.map(|(_, name)| name.clone()).collect()
+        })
+    }
+
     /// Maintains the indexes until `stop` is cancelled.
     ///
     /// # Errors

@@ -43,7 +43,10 @@ pub(crate) async fn serve(
         identity: caller.identity,
         has_started: false,
     };
-    let body = StreamBody::new(futures::stream::unfold(heartbeat, next_line)).boxed_unsync();
+    let eviction = caller.account.eviction;
+    let lines = futures::stream::unfold(heartbeat, next_line);
+    let lines = futures::StreamExt::take_until(lines, async move { eviction.wait().await });
+    let body = StreamBody::new(lines).boxed_unsync();
     Ok(response::with_body(StatusCode::OK, "application/x-ndjson", body))
 }
 

@@ -2,8 +2,8 @@
 //!
 //! Anyone may read them. They come from this server's caches, so a request reaches neither the leader nor the tenant.
 
-use crate::middleware::{ApiError, take};
-use crate::state::{GatewayState, InFlightPermit};
+use crate::middleware::ApiError;
+use crate::state::GatewayState;
 use axum::extract::{Path, Request, State};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{Reason, Status};
@@ -25,8 +25,8 @@ pub(crate) async fn serve(
     Path(uid): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let (mut head, _) = request.into_parts();
-    let _in_flight = take::<InFlightPermit>(&mut head.extensions)?.outside_reserve(&state.limiter)?;
+    // The head keeps the permit of the source address.
+    let (head, _) = request.into_parts();
     let find_name = state.tenant_names.get();
     let found = find_name.and_then(|find_name| find_name(&uid));
     let tenant = found

@@ -96,7 +96,7 @@ async fn serve_api(
     let _seat = state
         .acquire_seat(&state.management_flow, &account.name, cost, in_flight)
         .await?;
-    let _buffered = state.limiter.reserve_body(&account, &body, state.deps.limits.body)?;
+    let _buffered = state.acquire_body_permit(&account, &body)?;
     let _list = state.limiter.list_permit(&account, &info.verb).await;
     state.limiter.check_unread_responses(&account)?;
     let quota = match head.method {
@@ -127,7 +127,7 @@ async fn serve_api(
     }
     let buffered = http_body::Body::size_hint(response.body()).lower();
     let response = state.gzip.compress(&head.headers, response);
-    Ok(state.limiter.track_response(&account, "", response, buffered))
+    Ok(state.limiter.track_response(&account, response, buffered))
 }
 
 /// Rejects a write if this server has no quorum. Returns the query with which any other request is served.
@@ -295,12 +295,14 @@ fn watch_terminator(
     };
     let grant = Grant::new(identity.clone(), principal.clone(), &info.verb, target);
     let (permit, state) = (state.acquire_stream_permit(account)?, Arc::clone(state));
+    let eviction = account.eviction.clone();
     let end = move |filtered: bool| {
         let end = async move {
             let _permit = permit;
             tokio::select! {
                 ending = state.context.authorizer.revoked(grant.filtered(filtered)) => ending,
                 () = state.drain() => EndReason::Terminated,
+                _over_share = eviction.wait() => EndReason::Terminated,
             }
         };
         end.boxed()

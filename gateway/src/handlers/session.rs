@@ -3,11 +3,11 @@
 
 use crate::limits::{Account, QuotaHook};
 use crate::middleware::{
-    ApiError, Authenticated, Observed, admit_account, count_login_request, count_rejected_login, request_body,
+    ApiError, Authenticated, Observed, admit_account, admit_login, count_login_request, count_rejected_login,
     serve_login, take,
 };
 use crate::partition;
-use crate::state::{GatewayState, InFlightPermit};
+use crate::state::GatewayState;
 use axum::extract::{Request, State};
 use futures::FutureExt as _;
 use hanse_api::kinds::ACCESS_KEYS;
@@ -21,7 +21,7 @@ use hanse_auth::authn::browser::{session_from_key, sign_in_link};
 use hanse_auth::authn::cookie::{CookieDecision, clear_cookie, set_cookie};
 use hanse_oidc::config::Oidc;
 use hanse_oidc::route::LoginRoute;
-use hanse_runtime::clock::timeout;
+use hanse_shares::Eviction;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
@@ -53,7 +53,7 @@ struct SessionRequest {
     state: Arc<GatewayState>,
     audit: Arc<AuditContext>,
     head: Parts,
-    in_flight: InFlightPermit,
+    eviction: Eviction,
 }
 
 fn forbidden(message: &str) -> Box<Status> {
@@ -74,35 +74,25 @@ fn no_store(mut response: Response) -> Response {
     response
 }
 
-/// Runs `work` within the timeout of a short request.
-pub(super) async fn with_timeout<T>(state: &GatewayState, work: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
-    let limit = state.deps.limits.request;
-    let result = timeout(state.deps.clock.as_ref(), limit, work).await;
-    result.unwrap_or_else(|_| {
-        let message = format!("the request did not complete within {} s; try again", limit.as_secs());
-        Err(Box::new(Status::new(Reason::Timeout, message)))
-    })
-}
-
 /// Handles `/auth/session`. It has the limits of a login endpoint, but is served even if login is disabled.
-pub(crate) async fn serve(State(state): State<Arc<GatewayState>>, request: Request) -> Result<Response, ApiError> {
-    let (mut head, body) = request.map(request_body).into_parts();
-    let Observed { audit, .. } = take(&mut head.extensions)?;
-    let _login = state.limiter.reserve_login(audit.source)?;
-    let in_flight = take::<InFlightPermit>(&mut head.extensions)?.outside_reserve(&state.limiter)?;
-    let method = head.method.clone();
+pub(crate) async fn serve(State(state): State<Arc<GatewayState>>, mut request: Request) -> Result<Response, ApiError> {
+    let Observed { audit, .. } = take(request.extensions_mut())?;
+    let login = admit_login(&state, audit.source, request).await?;
+    let _share = login.share;
+
+    let method = login.head.method.clone();
     let request = SessionRequest {
         state: Arc::clone(&state),
         audit: Arc::clone(&audit),
-        head,
-        in_flight,
+        head: login.head,
+        eviction: login.eviction,
     };
     let work = match method {
-        Method::POST => request.sign_in(body).boxed(),
+        Method::POST => request.sign_in(login.body).boxed(),
         Method::DELETE => request.sign_out().boxed(),
         _ => return Err(method_not_allowed().into()),
     };
-    let result = with_timeout(&state, work).await;
+    let result = state.with_timeout(work).await;
     let response = count_rejected_login(&state, &audit, &LoginRoute::PasswordSession, result)?;
     Ok(no_store(response))
 }
@@ -186,8 +176,11 @@ impl SessionRequest {
     async fn admit(&self, identity: &Identity) -> ApiResult<Account> {
         let (state, principal) = (&self.state, &identity.principal);
         self.audit.set_user(principal, &identity.key, principal);
-        let account = state.limiter.account(identity, principal, self.head.version).await?;
-        admit_account(state, &account, &self.audit, self.in_flight.clone())?;
+        let account = state
+            .limiter
+            .account(identity, principal, None, self.eviction.clone())
+            .await?;
+        admit_account(state, &account, &self.audit)?;
         Ok(account)
     }
 
@@ -260,7 +253,7 @@ pub(crate) async fn link(
         let committed = commit(&state, &caller.audit, &caller.account, ops).await;
         committed.map_err(Box::<Status>::from)
     };
-    with_timeout(&state, store.boxed()).await?;
+    state.with_timeout(store.boxed()).await?;
     let value = json!({ "code": link.secret, "expiresInSeconds": link.lifetime.as_secs() });
     Ok(no_store(response::json(StatusCode::OK, &value)))
 }

@@ -1,8 +1,8 @@
-//! What each identity uses of this server: streams, buffered bodies and the rate of audit events. Also keeps a reserve
-//! of the server's capacity for administrators.
+//! What each identity uses of this server: streams, buffered bodies and the rate of audit events. Also decides which
+//! customer is charged for its requests.
 
 use super::pool::{Pool, Reservation};
-use super::responses::{CHECK_INTERVAL, Delivery, Responses};
+use super::responses::{CHECK_INTERVAL, Responses, count_body};
 use crate::deps::GatewayDeps;
 use hanse_api::access::limits::{AUDIT_EVENTS_PER_MINUTE, Limit, LimitValues, REQUEST_BYTES, RESPONSE_BYTES, STREAMS};
 use hanse_api::access::{AccessKey, GROUP_ADMINS, GROUP_TEAM_PREFIX, Owner, Principal};
@@ -13,31 +13,22 @@ use hanse_audit::budget::{EventBudget, Priority};
 use hanse_audit::context::AuditContext;
 use hanse_audit::policy::AuditPolicy;
 use hanse_auth::authn::Identity;
-use hanse_auth::rbac_cache::{LookupCache, RbacCache};
-use hanse_auth::throttle::network;
+use hanse_auth::authz::Authorizer;
+use hanse_auth::rbac_cache::LookupCache;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{IntCounterVec, counter_vec, register};
+use hanse_shares::{Eviction, Holder};
 use hanse_state::objects::{ObjectError, Objects};
-use hanse_tunnel::TunnelIo;
-use http::Version;
 use parking_lot::Mutex;
-use std::collections::HashMap;
-use std::net::IpAddr;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-/// One in this many requests, streams and connections of a server is reserved for administrators.
-const RESERVE_DIVISOR: usize = 10;
-/// Maximum bytes of request bodies that a server buffers for all callers other than administrators.
-const SHARED_REQUEST_BYTES: u64 = 512 << 20;
-/// Requests to the login endpoints, which need no credentials, may be one in this many requests of a server.
-const LOGIN_SHARE_DIVISOR: usize = 4;
-/// Maximum number of such requests in flight from one address.
-const MAX_LOGINS_PER_ADDRESS: u64 = 50;
-/// Maximum number of machines of one project that download the server's binary at the same time.
-const MAX_DOWNLOADS_PER_PROJECT: u64 = 32;
+/// Time for which the projects of a user are remembered.
+const PROJECTS_TTL: Duration = Duration::from_secs(1);
 /// Maximum number of lists that a server builds for one account at once. Their size is known only afterwards.
 const MAX_CONCURRENT_LISTS: usize = 16;
 /// Audit events per minute that all unauthenticated clients together may cause in full detail.
@@ -49,23 +40,11 @@ const SERVICE_ACCOUNTS_PREFIX: &str = "service accounts of project ";
 /// Number of entries from which those without any usage are removed. The threshold is twice the number that remain.
 const MIN_SWEEP_THRESHOLD: usize = 1024;
 
-/// The part of a server's capacity that is not reserved for administrators.
-struct SharedPool {
-    pool: Pool,
-    max: u64,
-}
-
-impl SharedPool {
-    fn new(max: u64) -> Self {
-        Self {
-            pool: Pool::default(),
-            max,
-        }
-    }
-
-    fn without_reserve(total: usize) -> Self {
-        Self::new((total - total / RESERVE_DIVISOR) as u64)
-    }
+/// The projects that name a user or a team.
+#[derive(Default)]
+struct KnownProjects {
+    names: BTreeSet<String>,
+    expires: Duration,
 }
 
 /// Permits for building lists.
@@ -84,6 +63,7 @@ pub(super) struct ServerUsage {
     request_bytes: Pool,
     response_bytes: Pool,
     lists: ListPermits,
+    projects: Mutex<KnownProjects>,
     pub(super) events: Arc<EventBudget>,
     /// Orders this server's writes to one quota, which would otherwise fail each other's preconditions.
     pub(super) writer: Arc<tokio::sync::Mutex<()>>,
@@ -96,8 +76,10 @@ pub(crate) struct Account {
     pub(crate) name: String,
     /// `None` for an administrator, who has no limits.
     limited: Option<(Arc<LimitValues>, Arc<ServerUsage>)>,
-    /// True if a stream occupies a whole connection.
-    is_http1: bool,
+    /// The party whose share of the server the request uses.
+    pub(crate) holder: Holder,
+    /// Ends the request if it loses one of its shares.
+    pub(crate) eviction: Eviction,
 }
 
 impl Account {
@@ -139,46 +121,37 @@ struct UsageTable {
 pub(crate) struct Limiter {
     objects: Objects,
     pub(super) clock: SharedClock,
-    rbac: RbacCache,
+    authorizer: Arc<Authorizer>,
     limits: LookupCache<Arc<LimitValues>>,
     usage: Mutex<UsageTable>,
-    requests: SharedPool,
-    streams: SharedPool,
-    connections: SharedPool,
-    request_bytes: SharedPool,
-    logins: SharedPool,
     responses: Responses,
     anonymous_events: Arc<EventBudget>,
     rejections: IntCounterVec,
 }
 
 impl Limiter {
-    pub(crate) fn new(deps: &GatewayDeps, rbac: RbacCache) -> Self {
+    pub(crate) fn new(deps: &GatewayDeps, authorizer: Arc<Authorizer>) -> Self {
         let help = "Number of requests rejected because of a limit of an identity or a project.";
         let rejections = counter_vec("hanse_gateway_limit_rejections_total", help, &["limit"]);
         Self {
             objects: deps.objects.clone(),
             clock: deps.clock.clone(),
-            rbac,
+            authorizer,
             limits: LookupCache::default(),
             usage: Mutex::default(),
-            requests: SharedPool::without_reserve(deps.limits.requests),
-            streams: SharedPool::without_reserve(deps.limits.streams),
-            connections: SharedPool::without_reserve(deps.limits.connections),
-            request_bytes: SharedPool::new(SHARED_REQUEST_BYTES),
-            logins: SharedPool::new(deps.limits.requests.div_ceil(LOGIN_SHARE_DIVISOR) as u64),
-            responses: Responses::default(),
+            responses: Responses::new(&deps.metrics),
             anonymous_events: Arc::default(),
             rejections: register(&deps.metrics, rejections),
         }
     }
 
-    /// Returns the account of a request that `caller` makes as `effective`.
+    /// Returns the account of a request that `caller` makes as `effective`. `project` is the one that it names.
     pub(crate) async fn account(
         &self,
         caller: &Identity,
         effective: &Principal,
-        version: Version,
+        project: Option<&str>,
+        eviction: Eviction,
     ) -> ApiResult<Account> {
         // The holder of the credential pays, so that neither team keys nor impersonation multiply a limit. Only an
         // administrator who impersonates a user acts on that user's account.
@@ -190,8 +163,14 @@ impl Limiter {
             true => Box::pin(self.creator_of_team_key(&caller.key)).await?,
             false => None,
         };
-        let holder = creator.as_ref().unwrap_or(&caller.principal.user);
-        let name = if is_admin { &effective.user } else { holder };
+        let payer = if is_admin { effective } else { &caller.principal };
+        let name = creator.as_ref().unwrap_or(&payer.user);
+        let customer = if is_limited {
+            self.customer_of(payer, project)
+        } else {
+            Holder::operator()
+        };
+
         let limited = match is_limited {
             true => Some((self.cached_limits(name).await?, self.usage(name))),
             false => None,
@@ -199,18 +178,40 @@ impl Limiter {
         Ok(Account {
             name: name.clone(),
             limited,
-            is_http1: version < Version::HTTP_2,
+            holder: customer.member(name),
+            eviction,
         })
+    }
+
+    /// Returns the project that is charged for a request of `principal`.
+    ///
+    /// Anyone can name any project, so `named` counts only if the principal belongs to it. Every other request is
+    /// charged to the first of the principal's projects, so that more users get a customer no larger share.
+    fn customer_of(&self, principal: &Principal, named: Option<&str>) -> Holder {
+        let usage = self.usage(&principal.user);
+        let mut projects = usage.projects.lock();
+        let now = self.clock.mono();
+        if now >= projects.expires
+            && let Some(names) = self.authorizer.projects_naming(principal)
+        {
+            let expires = now + PROJECTS_TTL;
+            *projects = KnownProjects { names, expires };
+        }
+
+        let own = named.and_then(|name| projects.names.get(name));
+        let project = own.or_else(|| projects.names.first());
+        project.map_or_else(Holder::unassigned, |name| Holder::project(name))
     }
 
     /// Returns the account that all service accounts of a project's tenant clusters share. Users can create more of
     /// both, so neither may have limits of its own.
-    pub(crate) async fn service_accounts(&self, project: &str, version: Version) -> ApiResult<Account> {
+    pub(crate) async fn service_accounts(&self, project: &str, eviction: Eviction) -> ApiResult<Account> {
         let name = format!("{SERVICE_ACCOUNTS_PREFIX}{project}");
         Ok(Account {
             limited: Some((self.cached_limits(&name).await?, self.usage(&name))),
+            holder: Holder::project(project).member(&name),
             name,
-            is_http1: version < Version::HTTP_2,
+            eviction,
         })
     }
 
@@ -225,7 +226,7 @@ impl Limiter {
             let users = [binding.creator.unwrap_or_default().user, key.object.spec.user];
             if let Some(user) = users.iter().find(|user| !user.is_empty()) {
                 let owner = Owner::user(user);
-                let is_admin = self.rbac.principal_of(&owner).await?.is_in(GROUP_ADMINS);
+                let is_admin = self.authorizer.rbac().principal_of(&owner).await?.is_in(GROUP_ADMINS);
                 return Ok((!is_admin).then_some(owner.user));
             }
             let Some(parent) = binding.parent else { break };
@@ -235,7 +236,7 @@ impl Limiter {
     }
 
     async fn cached_limits(&self, name: &str) -> ApiResult<Arc<LimitValues>> {
-        let version = self.rbac.version();
+        let version = self.authorizer.rbac().version();
         if let Some(limits) = self.limits.get(name.as_bytes(), version) {
             return Ok(limits);
         }
@@ -282,77 +283,28 @@ impl Limiter {
         Box::new(Status::new(Reason::TooManyRequests, message).retry_after(retry_after))
     }
 
-    fn reserve_shared(&self, shared: &SharedPool, amount: u64) -> ApiResult<Reservation> {
-        shared.pool.reserve(amount, shared.max).map_err(|_| {
-            self.count_rejection("administrator-reserve");
-            let message = "this server is handling too many requests; try again later";
-            Box::new(Status::new(Reason::TooManyRequests, message).retry_after(1))
+    /// Reserves one of the account's long-running requests, or fails with 429.
+    pub(crate) fn reserve_stream(&self, account: &Account) -> ApiResult<Option<Reservation>> {
+        let Some((limits, usage)) = &account.limited else {
+            return Ok(None);
+        };
+        let max = limits.get(&STREAMS);
+        usage.streams.reserve(1, max).map(Some).map_err(|used| {
+            let usage = format!("has {used} of {max} allowed watches and other streams open");
+            self.throttled(&account.name, &STREAMS, &usage, 1)
         })
     }
 
-    /// Reserves a short request of a caller other than an administrator, or fails with 429.
-    pub(crate) fn reserve_request(&self) -> ApiResult<Reservation> {
-        self.reserve_shared(&self.requests, 1)
-    }
-
-    /// Reserves a request to a login endpoint, or fails with 429. Anyone can keep such a request open by withholding
-    /// its body.
-    pub(crate) fn reserve_login(&self, source: IpAddr) -> ApiResult<[Reservation; 2]> {
-        let usage = self.usage(&format!("address/{}", network(source)));
-        let own = usage.streams.reserve(1, MAX_LOGINS_PER_ADDRESS).map_err(|_| {
-            self.count_rejection("logins-in-flight");
-            let message = "too many login requests from this address are in progress; try again later";
-            Box::new(Status::new(Reason::TooManyRequests, message).retry_after(1))
-        })?;
-        Ok([own, self.reserve_shared(&self.logins, 1)?])
-    }
-
-    /// Reserves a download by a machine of the project that has this namespace, or fails with 429.
-    pub(crate) fn reserve_download(&self, namespace: &str) -> ApiResult<[Reservation; 2]> {
-        let usage = self.usage(&format!("downloads/{namespace}"));
-        let own = usage.streams.reserve(1, MAX_DOWNLOADS_PER_PROJECT).map_err(|_| {
-            self.count_rejection("node-downloads");
-            let message = "too many machines of this project are downloading hanse; try again later";
-            Box::new(Status::new(Reason::TooManyRequests, message).retry_after(1))
-        })?;
-        Ok([own, self.reserve_shared(&self.streams, 1)?])
-    }
-
-    /// Reserves a long-running request, or fails with 429.
-    pub(crate) fn reserve_stream(&self, account: &Account) -> ApiResult<Vec<Reservation>> {
+    /// Reserves `bytes` of the account's buffered request bodies, or fails with 429.
+    pub(crate) fn reserve_body(&self, account: &Account, bytes: u64) -> ApiResult<Option<Reservation>> {
         let Some((limits, usage)) = &account.limited else {
-            return Ok(Vec::new());
+            return Ok(None);
         };
-        let max = limits.get(&STREAMS);
-        let own = usage.streams.reserve(1, max).map_err(|used| {
-            let usage = format!("has {used} of {max} allowed watches and other streams open");
-            self.throttled(&account.name, &STREAMS, &usage, 1)
-        })?;
-        let mut reservations = vec![own, self.reserve_shared(&self.streams, 1)?];
-        if account.is_http1 {
-            reservations.push(self.reserve_shared(&self.connections, 1)?);
-        }
-        Ok(reservations)
-    }
-
-    /// Reserves memory for a request body that is about to be buffered, or fails with 429. A body of unknown length
-    /// counts as `max_body` bytes.
-    pub(crate) fn reserve_body(
-        &self,
-        account: &Account,
-        body: &impl http_body::Body,
-        max_body: usize,
-    ) -> ApiResult<Vec<Reservation>> {
-        let Some((limits, usage)) = account.limited.as_ref().filter(|_| !body.is_end_stream()) else {
-            return Ok(Vec::new());
-        };
-        let bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(max_body as u64);
         let max = limits.get(&REQUEST_BYTES);
-        let own = usage.request_bytes.reserve(bytes, max).map_err(|used| {
+        usage.request_bytes.reserve(bytes, max).map(Some).map_err(|used| {
             let usage = format!("has {used} of {max} allowed bytes of request bodies in progress");
             self.throttled(&account.name, &REQUEST_BYTES, &usage, 1)
-        })?;
-        Ok(vec![own, self.reserve_shared(&self.request_bytes, bytes)?])
+        })
     }
 
     /// Waits until the account may build another list, if the request has one of the verbs that do.
@@ -375,46 +327,33 @@ impl Limiter {
         Err(self.throttled(&account.name, &RESPONSE_BYTES, &usage, 1))
     }
 
-    /// Counts a response against the account until it is read. `buffered` bytes of it are in memory. `source` is the
-    /// connected cluster that sends it, or empty.
-    pub(crate) fn track_response(
-        &self,
-        account: &Account,
-        source: &str,
-        response: Response,
-        buffered: u64,
-    ) -> Response {
+    /// Counts a response against the account until it is read, and aborts it if too many are stalled. `buffered` bytes
+    /// of it are in memory.
+    pub(crate) fn track_response(&self, account: &Account, response: Response, buffered: u64) -> Response {
         let Some((_, usage)) = &account.limited else {
             return response;
         };
         let memory = usage.response_bytes.add(buffered);
-        response.map(|body| self.responses.track_body(&account.name, source, body, memory))
+        response.map(|body| self.responses.track_body(&account.holder, body, memory))
     }
 
-    /// Like [`Self::track_response`], for an upgraded connection.
-    pub(crate) fn track_upgrade(
-        &self,
-        account: &Account,
-        source: &str,
-        io: TunnelIo,
-    ) -> (TunnelIo, Option<Arc<Delivery>>) {
-        if !account.is_limited() {
-            return (io, None);
-        }
-        let (io, delivery) = self.responses.track_upgrade(&account.name, source, io);
-        (io, Some(delivery))
+    /// Counts each chunk of a proxied response against the account until it is sent. The tunnel limits the rest.
+    pub(crate) fn count_proxied_response(account: &Account, response: Response) -> Response {
+        let Some((_, usage)) = &account.limited else {
+            return response;
+        };
+        let memory = usage.response_bytes.add(0);
+        response.map(|body| count_body(&account.holder, body, memory))
     }
 
-    /// Aborts the responses of accounts that leave too many unread, until `stop` is cancelled.
+    /// Aborts the responses of the holders that leave the most unread, until `stop` is cancelled.
     pub(crate) async fn abort_stalled_responses(self: Arc<Self>, stop: CancellationToken) -> Result<(), BoxError> {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 () = self.clock.sleep(CHECK_INTERVAL) => {}
             }
-            for _ in 0..self.responses.abort_stalled() {
-                self.count_rejection("stalled-responses");
-            }
+            self.responses.abort_stalled();
         }
     }
 

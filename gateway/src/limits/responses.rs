@@ -1,28 +1,27 @@
 //! Responses that a client has not read yet.
 //!
-//! They occupy memory, which counts against the identity's `response-bytes`. A proxied one also occupies a part of the
-//! tunnel's receive window, which all tenant clusters of an agent share. An identity may therefore have only a few
-//! responses that it does not read, and further ones are aborted.
+//! They occupy memory, which counts against the identity's `response-bytes`. A response of the management API is in
+//! memory as a whole, so only a few may be stalled, and beyond those the largest holder's are aborted.
 
 use super::pool::Reservation;
 use bytes::Bytes;
 use hanse_apiserver::body::Body;
 use hanse_runtime::BoxError;
-use hanse_tunnel::TunnelIo;
+use hanse_runtime::metrics::Registry;
+use hanse_shares::{Capacity, Holder, Ledger, Meter};
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
-use std::collections::HashMap;
-use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, ReadBuf, ReadHalf};
-use tokio::sync::Notify;
 
-/// Maximum number of stalled responses of one account from one source. They fill a third of a tunnel's window.
-const MAX_STALLED: usize = 4;
+/// Maximum number of stalled responses.
+const MAX_STALLED: Capacity = Capacity {
+    total: 64,
+    per_customer: 8,
+};
 /// Interval between two calls of [`Responses::abort_stalled`].
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A response is stalled if data has waited for this many checks, and the client has read less than [`MIN_PROGRESS`].
@@ -31,21 +30,20 @@ const STALLED_CHECKS: u32 = 4;
 const MIN_PROGRESS: usize = 256 << 10;
 
 /// The responses in progress of all callers other than administrators, oldest first.
-#[derive(Default)]
-pub(super) struct Responses(Mutex<Vec<Weak<Delivery>>>);
+pub(super) struct Responses {
+    deliveries: Mutex<Vec<Weak<Delivery>>>,
+    meter: Meter,
+}
 
 /// One response on its way to a client.
-pub(crate) struct Delivery {
-    account: String,
-    /// Connected cluster that sends the response. It is empty for the management API.
-    source: String,
+struct Delivery {
+    holder: Holder,
     state: Mutex<DeliveryState>,
-    aborted: Notify,
 }
 
 #[derive(Default)]
 struct DeliveryState {
-    /// The rest of the body, and the memory that it occupies. `None` after an abort, and for an upgraded connection.
+    /// The rest of the body, and the memory that it occupies. `None` after an abort.
     body: Option<(Body, Reservation)>,
     /// True if the client has everything that the source has sent.
     is_caught_up: bool,
@@ -66,65 +64,66 @@ impl DeliveryState {
 }
 
 impl Delivery {
-    /// Completes when the response is aborted.
-    pub(crate) async fn aborted(&self) {
-        self.aborted.notified().await;
+    fn new(holder: &Holder, body: Body, memory: Reservation) -> Arc<Self> {
+        Arc::new(Self {
+            holder: holder.clone(),
+            state: Mutex::new(DeliveryState {
+                body: Some((body, memory)),
+                ..DeliveryState::default()
+            }),
+        })
+    }
+
+    /// Counts a check, and returns true if the response is stalled.
+    fn check_stalled(&self) -> bool {
+        let mut state = self.state.lock();
+        if state.is_caught_up || state.body.is_none() {
+            return false;
+        }
+        state.checks = state.checks.saturating_add(1);
+        state.checks >= STALLED_CHECKS
     }
 }
 
+/// Adds each chunk of `body` to the pool of `memory` until it is sent.
+pub(super) fn count_body(holder: &Holder, body: Body, memory: Reservation) -> Body {
+    BodyExt::boxed_unsync(TrackedBody(Delivery::new(holder, body, memory)))
+}
+
 impl Responses {
-    fn add(&self, account: &str, source: &str, body: Option<(Body, Reservation)>) -> Arc<Delivery> {
-        let delivery = Arc::new(Delivery {
-            account: account.to_owned(),
-            source: source.to_owned(),
-            state: Mutex::new(DeliveryState {
-                body,
-                ..DeliveryState::default()
-            }),
-            aborted: Notify::new(),
-        });
-        self.0.lock().push(Arc::downgrade(&delivery));
-        delivery
+    pub(super) fn new(registry: &Registry) -> Self {
+        Self {
+            deliveries: Mutex::default(),
+            meter: Meter::registered("stalled-responses", registry),
+        }
     }
 
-    /// Tracks a response body. `memory` is what it occupies already.
-    pub(super) fn track_body(&self, account: &str, source: &str, body: Body, memory: Reservation) -> Body {
-        BodyExt::boxed_unsync(TrackedBody(self.add(account, source, Some((body, memory)))))
+    /// Like [`count_body`], for a body that may be aborted. `memory` is what it occupies already.
+    pub(super) fn track_body(&self, holder: &Holder, body: Body, memory: Reservation) -> Body {
+        let delivery = Delivery::new(holder, body, memory);
+        self.deliveries.lock().push(Arc::downgrade(&delivery));
+        BodyExt::boxed_unsync(TrackedBody(delivery))
     }
 
-    /// Tracks what a cluster sends on an upgraded connection. The caller must drop the stream if it is aborted.
-    pub(super) fn track_upgrade(&self, account: &str, source: &str, io: TunnelIo) -> (TunnelIo, Arc<Delivery>) {
-        let delivery = self.add(account, source, None);
-        let (read, write) = tokio::io::split(io);
-        let read = TrackedRead(read, Arc::clone(&delivery));
-        (TunnelIo::new(tokio::io::join(read, write)), delivery)
-    }
-
-    /// Aborts the stalled responses beyond [`MAX_STALLED`], and returns their number.
-    pub(super) fn abort_stalled(&self) -> usize {
+    /// Aborts the stalled responses beyond [`MAX_STALLED`].
+    pub(super) fn abort_stalled(&self) {
         let deliveries: Vec<Arc<Delivery>> = {
-            let mut all = self.0.lock();
+            let mut all = self.deliveries.lock();
             all.retain(|delivery| delivery.strong_count() > 0);
             all.iter().filter_map(Weak::upgrade).collect()
         };
-        let mut stalled: HashMap<(&str, &str), usize> = HashMap::new();
-        let mut aborted = Vec::new();
-        for delivery in &deliveries {
-            let mut state = delivery.state.lock();
-            state.checks = state.checks.saturating_add(u32::from(!state.is_caught_up));
-            if state.checks < STALLED_CHECKS {
-                continue;
-            }
-            let key = (delivery.account.as_str(), delivery.source.as_str());
-            let count = stalled.entry(key).or_default();
-            *count += 1;
-            if *count > MAX_STALLED {
-                state.record_read(None);
-                aborted.push(state.body.take());
-                delivery.aborted.notify_one();
-            }
+
+        let mut stalled = Ledger::new(MAX_STALLED);
+        for delivery in deliveries.iter().filter(|delivery| delivery.check_stalled()) {
+            stalled.add(&delivery.holder, 1, delivery);
         }
-        aborted.len()
+
+        for (_, delivery) in stalled.shed() {
+            let body = delivery.state.lock().body.take();
+            drop(body);
+            self.meter.evictions.inc();
+        }
+        self.meter.used.set(stalled.used().cast_signed());
     }
 }
 
@@ -178,44 +177,32 @@ impl http_body::Body for TrackedBody {
     }
 }
 
-struct TrackedRead(ReadHalf<TunnelIo>, Arc<Delivery>);
-
-impl AsyncRead for TrackedRead {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let before = buf.filled().len();
-        let polled = Pin::new(&mut self.0).poll_read(cx, buf);
-        let bytes = Some(buf.filled().len() - before).filter(|bytes| *bytes > 0);
-        self.1.state.lock().record_read(bytes);
-        polled
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::pool::Pool;
     use super::*;
-    use futures::FutureExt as _;
     use hanse_apiserver::body;
-    use tokio::io::AsyncReadExt as _;
-
-    fn check(responses: &Responses) -> usize {
-        (0..STALLED_CHECKS).map(|_| responses.abort_stalled()).sum()
-    }
 
     #[tokio::test]
-    async fn only_stalled_responses_beyond_the_limit_are_aborted() {
-        let (responses, pool) = (Responses::default(), Pool::default());
-        let track = |account: &str| {
+    async fn only_stalled_responses_beyond_the_share_of_their_project_are_aborted() {
+        let responses = Responses::new(&Registry::new());
+        let pool = Pool::default();
+        let track = |project: &str, user: u64| {
+            let holder = Holder::project(project).member(&user.to_string());
             let chunks = vec![Bytes::from(vec![0; MIN_PROGRESS]); 8];
-            responses.track_body(account, "eu", body::chunks(chunks), pool.add(0))
+            responses.track_body(&holder, body::chunks(chunks), pool.add(0))
         };
-        let kept: Vec<Body> = (0..MAX_STALLED).map(|_| track("ann")).collect();
-        let (mut reading, mut excess, other) = (track("ann"), track("ann"), track("bob"));
+        let other = track("shop", 0);
+        let mut reading = track("hostile", 0);
+        let mut oldest = track("hostile", 0);
+        let kept = Vec::from_iter((1..=MAX_STALLED.per_customer).map(|user| track("hostile", user)));
+
         for _ in 0..STALLED_CHECKS {
             reading.frame().await.unwrap().unwrap();
             responses.abort_stalled();
         }
-        assert!(excess.frame().await.unwrap().is_err());
+
+        assert!(oldest.frame().await.unwrap().is_err());
         for body in kept.into_iter().chain([reading, other]) {
             assert!(body.collect().await.is_ok());
         }
@@ -223,26 +210,12 @@ mod tests {
 
     #[tokio::test]
     async fn chunk_counts_until_it_is_sent() {
-        let (responses, pool) = (Responses::default(), Pool::default());
-        let mut body = responses.track_body("ann", "", body::full("abc"), pool.add(3));
+        let pool = Pool::default();
+        let mut body = count_body(&Holder::operator(), body::full("abc"), pool.add(3));
         let frame = body.frame().await;
         drop(body);
         assert_eq!(pool.used(), 3);
         drop(frame);
         assert_eq!(pool.used(), 0);
-    }
-
-    #[tokio::test]
-    async fn upgraded_connection_is_aborted_only_if_it_is_not_read() {
-        let responses = Responses::default();
-        let track = || {
-            let (near, far) = tokio::io::duplex(8);
-            (responses.track_upgrade("ann", "eu", TunnelIo::new(near)), far)
-        };
-        let _kept: Vec<_> = (0..MAX_STALLED).map(|_| track()).collect();
-        let (((mut idle, _), _idle_peer), ((_io, excess), _peer)) = (track(), track());
-        assert!(idle.read_u8().now_or_never().is_none());
-        assert_eq!(check(&responses), 1);
-        assert!(excess.aborted().now_or_never().is_some());
     }
 }

@@ -5,6 +5,7 @@ use super::redirect::rewrite_location;
 use super::retry::{Failure, RetryDecision, decide};
 use super::stream::{GuardedBody, RetryableBody, StreamEnd};
 use super::{Credential, Upstream, UpstreamRequest};
+use crate::limits::Limiter;
 use crate::sleep::TrackedRequest;
 use crate::state::{GatewayState, StreamPermit};
 use futures::FutureExt;
@@ -67,9 +68,7 @@ pub(super) async fn serve(state: Arc<GatewayState>, mut outgoing: UpstreamReques
     check_response(&outgoing, head.status, &mut head.headers)?;
     let end = is_long_running.then(|| stream_end(&state, &outgoing));
     let response = build_response(head.status, head.headers, response_body, end, stream_permit);
-    Ok(state
-        .limiter
-        .track_response(&outgoing.account, &outgoing.cluster, response, 0))
+    Ok(Limiter::count_proxied_response(&outgoing.account, response))
 }
 
 /// Returns true if the request is read-only, so that it may be repeated.
@@ -224,6 +223,7 @@ pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) 
         outgoing.upstream.clone(),
     );
     let watch = outgoing.info.verb == "watch";
+    let eviction = outgoing.account.eviction.clone();
     let stream = outgoing.tracked.as_ref().map(TrackedRequest::open_stream);
     let (tracked, host) = (outgoing.tracked.clone(), outgoing.cluster.clone());
     async move {
@@ -253,6 +253,7 @@ pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) 
         };
         tokio::select! {
             _ending = revoked => StreamEnd::Abort,
+            _over_share = eviction.wait() => StreamEnd::Abort,
             () = asleep => if watch { StreamEnd::Clean } else { StreamEnd::Abort },
             () = moved => if watch { StreamEnd::Clean } else { StreamEnd::Abort },
             () = state.drain() => {

@@ -8,7 +8,7 @@ use super::{AdmittedRequest, Credential, Upstream, dispatch, parse_request, upgr
 use crate::limits::Connection;
 use crate::middleware::{ApiError, Observed, admit_account, request_body, take};
 use crate::route::Route;
-use crate::state::GatewayState;
+use crate::state::{AnonymousPermit, GatewayState};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
@@ -66,20 +66,24 @@ async fn serve(
 ) -> Result<body::Response, ApiError> {
     let mut request = request.map(request_body);
     let Observed { route, audit } = take(request.extensions_mut())?;
-    let in_flight = take(request.extensions_mut())?;
+    let permit: AnonymousPermit = take(request.extensions_mut())?;
     let Route::Tenant { project, name, rest } = route else {
         return Err(unknown_path().into());
     };
-    let account = state.limiter.service_accounts(&project, request.version()).await?;
+    let account = state
+        .limiter
+        .service_accounts(&project, permit.eviction.clone())
+        .await?;
+    permit.release()?;
     if let Some(connection) = request.extensions().get::<Arc<Connection>>() {
-        connection.set_holder(&account.name);
+        connection.set_caller(&account.holder);
     }
     let impersonation = parse_headers(request.headers())?;
     let audited_as = impersonation
         .as_ref()
         .map_or(&caller.principal, ImpersonationRequest::requested);
     audit.set_user(&caller.principal, "", audited_as);
-    let in_flight = admit_account(&state, &account, &audit, in_flight)?;
+    let in_flight = admit_account(&state, &account, &audit)?;
     let mut seat = state
         .acquire_seat(&state.proxy_flow, &account.name, 1, in_flight)
         .await?;

@@ -11,7 +11,6 @@ use super::headers::{response_headers, sandbox};
 use super::retry::{RetryDecision, decide};
 use super::stream::StreamEnd;
 use super::upgrade::{Protocol, is_granted};
-use crate::limits::Delivery;
 use crate::state::{GatewayState, StreamPermit};
 use futures::future::BoxFuture;
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -64,22 +63,10 @@ pub(super) async fn serve(
                 return Err(Box::new(Status::new(Reason::BadGateway, message)));
             }
             let end = stream_end(&state, &outgoing);
-            let (io, delivery) = state.limiter.track_upgrade(&outgoing.account, &outgoing.cluster, io);
-            spawn_splice(&state, client, io, Box::pin(end_or_abort(end, delivery)), stream_permit);
+            spawn_splice(&state, client, io, end, stream_permit);
             Ok(switching_protocols(response.headers(), protocol))
         }
         UpgradeOutcome::NotSwitched(upstream) => forward_rejection(&state, &outgoing, upstream).await,
-    }
-}
-
-/// Completes with `end`, or when the connection is aborted because the client does not read it.
-async fn end_or_abort(end: BoxFuture<'static, StreamEnd>, delivery: Option<Arc<Delivery>>) -> StreamEnd {
-    let Some(delivery) = delivery else {
-        return end.await;
-    };
-    tokio::select! {
-        reason = end => reason,
-        () = delivery.aborted() => StreamEnd::Abort,
     }
 }
 

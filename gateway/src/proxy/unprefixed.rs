@@ -6,25 +6,30 @@
 use super::{Upstream, path_prefix};
 use crate::state::GatewayState;
 use hanse_api::access::Scope;
+use hanse_shares::Eviction;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, Request, Uri};
+use std::net::IpAddr;
 
 /// Adds the path of the only cluster that the request's credential is valid for, if the request needs it.
-pub(crate) async fn add_prefix<B>(state: &GatewayState, request: &mut Request<B>) {
+pub(crate) async fn add_prefix<B>(state: &GatewayState, client: IpAddr, request: &mut Request<B>) {
     let (uri, headers) = (request.uri(), request.headers());
     if matches!(
         uri.path().split('/').nth(1),
         Some("api" | "apis" | "openapi" | "version")
     ) && headers.contains_key(AUTHORIZATION)
-        && let Some(uri) = Box::pin(prefixed(state, uri, headers)).await
+        && let Some(uri) = Box::pin(prefixed(state, client, uri, headers)).await
     {
         *request.uri_mut() = uri;
     }
 }
 
-async fn prefixed(state: &GatewayState, uri: &Uri, headers: &HeaderMap) -> Option<Uri> {
-    let _in_flight = state.acquire_in_flight_permit().ok()?;
-    let identity = state.context.authenticator.authenticate(headers, true).await.ok()?;
+async fn prefixed(state: &GatewayState, client: IpAddr, uri: &Uri, headers: &HeaderMap) -> Option<Uri> {
+    let eviction = Eviction::default();
+    let _share = state.shares.admit_anonymous(client, &eviction);
+    let authenticating = state.context.authenticator.authenticate(headers, true);
+    let identity = eviction.run(authenticating).await.ok()?.ok()?;
+
     let prefix = path_prefix(&only_upstream(&identity.principal.scope)?).filter(|path| !path.contains('*'))?;
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(format!("{prefix}{}", uri.path_and_query()?).parse().ok()?);

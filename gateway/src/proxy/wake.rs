@@ -228,10 +228,7 @@ impl Hold {
         let permits = self.tenant.resume_permits(&account.name);
         let permit = timeout(clock.as_ref(), state.deps.limits.request, permits.acquire_owned()).await;
         let permit = permit.map_err(|_| self.not_ready(state))?.ok();
-        let mut in_flight = state.acquire_in_flight_permit()?;
-        if account.is_limited() {
-            in_flight = in_flight.outside_reserve(&state.limiter)?;
-        }
+        let in_flight = state.acquire_in_flight_permit(account)?;
         let seat = state.acquire_seat(&state.proxy_flow, &account.name, 1, in_flight);
         Ok((seat.await?, permit))
     }

@@ -25,7 +25,7 @@ async fn start() -> Fixture {
 }
 
 /// Returns a client whose connections reach the gateway from `source`, and begin with `header`.
-async fn relayed(client: Client, source: &'static str, header: &'static [u8]) -> Client {
+pub async fn relayed(client: Client, source: &'static str, header: &'static [u8]) -> Client {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (addr, gateway) = (listener.local_addr().unwrap(), client.addr);
     tokio::spawn(async move {

@@ -1,11 +1,16 @@
 //! Tests that one caller's flood of requests does not affect other callers.
 
-use crate::fixture::{API, DEMO, Fixture, plain};
+use crate::client_addresses::relayed;
+use crate::fixture::{API, Client, DEMO, Fixture, plain, soon};
 use hanse_api::kinds::PROJECTS;
-use hanse_gateway::Limits;
+use hanse_gateway::{Limits, Oidc};
+use hanse_runtime::clock::SystemClock;
 use hanse_testkit::eventually;
 use serde_json::json;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flooding_caller_is_throttled_and_others_are_served() {
@@ -41,4 +46,45 @@ async fn flooding_caller_is_throttled_and_others_are_served() {
     admin.get(&format!("{API}/projects")).await.ok();
     flood.into_iter().for_each(|request| request.abort());
     admin.wait_for_code(&path, 200).await;
+}
+
+/// Sends the head of a login and withholds its body. Returns the connection once the server has reacted.
+async fn withhold_login(client: &Client) -> impl Sized + use<> {
+    let head = "POST /auth/session HTTP/1.1\r\nhost: a\r\ncontent-type: application/json\r\n\
+                expect: 100-continue\r\ncontent-length: 100\r\n\r\n";
+    let mut stream = client.tls(b"http/1.1").await;
+    stream.write_all(head.as_bytes()).await.unwrap();
+    soon(stream.read_u8()).await.unwrap();
+    stream
+}
+
+#[tokio::test]
+async fn withheld_logins_stop_neither_other_logins_nor_machines_nor_users() {
+    let fixture = Fixture::with(|deps| {
+        let ttl = Duration::from_secs(3600);
+        let sealer = deps.sealer.clone();
+        let oidc = Oidc::new(Vec::new(), sealer, "https://hanse.example", ttl, &SystemClock::shared());
+        deps.oidc = Some(Arc::new(oidc.unwrap().with_passwords(true)));
+        deps.limits.requests = 8;
+    })
+    .await;
+
+    let mut held = Vec::new();
+    for source in ["127.0.0.1", "127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0.5"] {
+        let attacker = relayed(fixture.client(None), source, b"").await;
+        for _ in 0..4 {
+            held.push(withhold_login(&attacker).await);
+        }
+    }
+
+    // The second address is one of the attacker's, as it is behind a load balancer that hides addresses.
+    for source in ["127.0.0.6", "127.0.0.1"] {
+        let anonymous = relayed(fixture.client(None), source, b"").await;
+        anonymous.get("/auth/info").await.ok();
+        // The server gets as far as checking the join token.
+        anonymous.get("/node/hanse/amd64").await.fails(401);
+
+        let user = relayed(fixture.bob(), source, b"").await;
+        user.get(&format!("{API}/projects")).await.ok();
+    }
 }

@@ -28,6 +28,7 @@ use hanse_apiserver::backend::Backend;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::Objects;
 use roles::roles_for;
+use std::collections::BTreeSet;
 
 /// Makes all access decisions of the gateway. It reads the local replica, so it works without a quorum.
 pub struct Authorizer {
@@ -63,6 +64,12 @@ impl Authorizer {
             tenant_tokens: LookupCache::default(),
             passthrough: LookupCache::default(),
         }
+    }
+
+    /// Returns the projects that name `principal` or one of its teams, or `None` if that is not known at the moment. It
+    /// decides who is charged for a request, and grants nothing.
+    pub fn projects_naming(&self, principal: &Principal) -> Option<BTreeSet<String>> {
+        self.subject_index.projects_naming(principal)
     }
 
     /// Returns the cache of teams and roles.

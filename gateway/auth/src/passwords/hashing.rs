@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::rng::Rng;
+use hanse_shares::{Capacity, Eviction, Holder, Meter, Pool};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -23,7 +24,7 @@ const HASH_LEN: usize = 32;
 /// Maximum number of concurrent hashes.
 const MAX_CONCURRENT: usize = 2;
 /// Maximum number of queued hashes. Beyond it, the largest holder gets 429.
-const MAX_QUEUED: u64 = 128;
+const MAX_QUEUED: u64 = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -58,16 +59,7 @@ impl PasswordHash {
 #[derive(Clone, Debug)]
 pub(super) struct PasswordHasher {
     running: Arc<Semaphore>,
-    admitted: Arc<Semaphore>,
-}
-
-impl Default for PasswordHasher {
-    fn default() -> Self {
-        Self {
-            running: Arc::new(Semaphore::new(MAX_CONCURRENT)),
-            admitted: Arc::new(Semaphore::new(MAX_CONCURRENT + MAX_QUEUED)),
-        }
-    }
+    queue: Pool,
 }
 
 fn internal_error(error: &dyn std::fmt::Display) -> Box<Status> {
@@ -87,10 +79,22 @@ fn derive(password: &str, salt: &[u8], cost: Cost) -> Result<[u8; HASH_LEN], arg
 }
 
 impl PasswordHasher {
-    pub(super) async fn hash(&self, rng: &dyn Rng, password: Zeroizing<String>) -> ApiResult<PasswordHash> {
+    pub(super) fn new(meter: Meter) -> Self {
+        Self {
+            running: Arc::new(Semaphore::new(MAX_CONCURRENT)),
+            queue: Pool::new(Capacity::of(MAX_QUEUED), meter),
+        }
+    }
+
+    pub(super) async fn hash(
+        &self,
+        holder: &Holder,
+        rng: &dyn Rng,
+        password: Zeroizing<String>,
+    ) -> ApiResult<PasswordHash> {
         let mut salt = [0; SALT_LEN];
         rng.fill(&mut salt);
-        let hash = self.compute(password, salt.to_vec(), COST).await?;
+        let hash = self.compute(holder, password, salt.to_vec(), COST).await?;
         Ok(PasswordHash {
             cost: COST,
             salt: STANDARD.encode(salt),
@@ -99,21 +103,34 @@ impl PasswordHasher {
     }
 
     /// Returns true if `hashed` is the hash of `password`.
-    pub(super) async fn verify(&self, hashed: &PasswordHash, password: Zeroizing<String>) -> ApiResult<bool> {
+    pub(super) async fn verify(
+        &self,
+        holder: &Holder,
+        hashed: &PasswordHash,
+        password: Zeroizing<String>,
+    ) -> ApiResult<bool> {
         let salt = STANDARD.decode(&hashed.salt).map_err(|error| internal_error(&error))?;
-        let hash = self.compute(password, salt, hashed.cost).await?;
+        let hash = self.compute(holder, password, salt, hashed.cost).await?;
         let stored = STANDARD.decode(&hashed.hash).map_err(|error| internal_error(&error))?;
         Ok(verify_slices_are_equal(&hash, &stored).is_ok())
     }
 
-    async fn compute(&self, password: Zeroizing<String>, salt: Vec<u8>, cost: Cost) -> ApiResult<[u8; HASH_LEN]> {
-        let busy =
-            || Box::new(Status::new(Reason::TooManyRequests, "too many logins at once; try again").retry_after(2));
-        let admitted = Arc::clone(&self.admitted).try_acquire_owned().map_err(|_| busy())?;
-        let permit = Arc::clone(&self.running).acquire_owned().await.map_err(|_| busy())?;
+    async fn compute(
+        &self,
+        holder: &Holder,
+        password: Zeroizing<String>,
+        salt: Vec<u8>,
+        cost: Cost,
+    ) -> ApiResult<[u8; HASH_LEN]> {
+        let eviction = Eviction::default();
+        let place = self.queue.acquire(holder, 1, &eviction)?;
+        let permit = eviction.run(Arc::clone(&self.running).acquire_owned()).await?;
+        let permit = permit.map_err(|error| internal_error(&error))?;
+        drop(place);
+
         let task = tokio::task::spawn_blocking(move || {
-            // Hold the permits until the hash is done, even if the caller has stopped waiting.
-            let _permits = (permit, admitted);
+            // Hold the permit until the hash is done, even if the caller has stopped waiting.
+            let _permit = permit;
             derive(&password, &salt, cost)
         });
         match task.await {
@@ -151,23 +168,30 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_same_password_verifies_and_dummy_matches_none() {
-        let (hasher, rng) = (PasswordHasher::default(), SeededRng::new(7));
-        let hashed = hasher.hash(&rng, secret("correct horse")).await.unwrap();
-        assert!(hasher.verify(&hashed, secret("correct horse")).await.unwrap());
-        assert!(!hasher.verify(&hashed, secret("Correct horse")).await.unwrap());
-        let again = hasher.hash(&rng, secret("correct horse")).await.unwrap();
-        assert!(again != hashed, "each hash must have its own salt");
-        assert!(!hasher.verify(&PasswordHash::dummy(), secret("")).await.unwrap());
+        let hasher = PasswordHasher::new(Meter::new("hashes"));
+        let rng = SeededRng::new(7);
+        let holder = Holder::operator();
+        let hash = async || hasher.hash(&holder, &rng, secret("correct horse")).await.unwrap();
+        let verify = async |hashed: &PasswordHash, text| hasher.verify(&holder, hashed, secret(text)).await.unwrap();
+
+        let hashed = hash().await;
+        assert!(verify(&hashed, "correct horse").await);
+        assert!(!verify(&hashed, "Correct horse").await);
+        assert!(hash().await != hashed, "each hash must have its own salt");
+        assert!(!verify(&PasswordHash::dummy(), "").await);
     }
 
     #[tokio::test]
-    async fn full_queue_is_rejected_with_429() {
-        let hasher = PasswordHasher::default();
-        let all = u32::try_from(MAX_CONCURRENT + MAX_QUEUED).unwrap();
-        let held = Arc::clone(&hasher.admitted).try_acquire_many_owned(all).unwrap();
-        let error = hasher.verify(&PasswordHash::dummy(), secret("x")).await.unwrap_err();
+    async fn full_queue_rejects_only_the_network_that_fills_it() {
+        let hasher = PasswordHasher::new(Meter::new("hashes"));
+        let flood = Holder::source([192, 0, 2, 1].into());
+        let _held = hasher.queue.acquire(&flood, MAX_QUEUED, &Eviction::default()).unwrap();
+
+        let dummy = PasswordHash::dummy();
+        let error = hasher.verify(&flood, &dummy, secret("x")).await.unwrap_err();
         assert_eq!(error.code, 429);
-        drop(held);
-        assert!(!hasher.verify(&PasswordHash::dummy(), secret("x")).await.unwrap());
+
+        let other = Holder::source([192, 0, 2, 2].into());
+        assert!(!hasher.verify(&other, &dummy, secret("x")).await.unwrap());
     }
 }

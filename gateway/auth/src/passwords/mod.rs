@@ -20,6 +20,7 @@ use hanse_api::name::check_subdomain;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::{Backend, new_object};
 use hanse_runtime::pki::sha256_hex;
+use hanse_shares::Holder;
 use hanse_state::objects::{Op, Page, Stored};
 use hashing::{PasswordHash, PasswordHasher};
 use parking_lot::Mutex;
@@ -62,7 +63,7 @@ impl Passwords {
     /// Creates the state, with no attempts counted yet.
     pub fn new(limits: LoginLimits, metrics: LoginMetrics, subject_index: SubjectIndex) -> Self {
         Self {
-            hasher: PasswordHasher::default(),
+            hasher: PasswordHasher::new(metrics.hashes.clone()),
             guesses: Arc::new(Mutex::new(PasswordThrottle::new(limits))),
             metrics,
             subject_index,
@@ -170,7 +171,9 @@ pub async fn verify_password(
     let hashed = candidate
         .as_ref()
         .map_or_else(PasswordHash::dummy, |(_, _, hashed)| hashed.clone());
-    let is_correct = password.len() <= MAX_PASSWORD_BYTES && passwords.hasher.verify(&hashed, password).await?;
+    let holder = Holder::source(source);
+    let is_correct =
+        password.len() <= MAX_PASSWORD_BYTES && passwords.hasher.verify(&holder, &hashed, password).await?;
     let Some((user, stored, _)) = candidate.filter(|_| is_correct) else {
         return Ok(None);
     };
@@ -219,7 +222,8 @@ pub(crate) async fn set_password_op(
     password: Zeroizing<String>,
 ) -> ApiResult<Op> {
     let (name, uid) = (&user.metadata.name, &user.metadata.uid);
-    let hashed = passwords.hasher.hash(backend.rng.as_ref(), password).await?;
+    let holder = Holder::unassigned().member(name);
+    let hashed = passwords.hasher.hash(&holder, backend.rng.as_ref(), password).await?;
     let sealed = serde_json::to_vec(&hashed).map(|plain| {
         let plain = Zeroizing::new(plain);
         backend.sealer.seal(backend.rng.as_ref(), &plain, &seal_purpose(uid))

@@ -244,7 +244,7 @@ async fn login_at_the_session_limit_ends_the_oldest_session() {
 }
 
 #[tokio::test]
-async fn streams_are_limited_per_identity_and_administrators_have_a_reserve() {
+async fn streams_are_limited_per_identity_and_the_largest_holder_loses_one() {
     let fixture = start(|deps| deps.limits.streams = 10).await;
     let (bob, eve) = (fixture.bob(), eve(&fixture));
     set_limit(&fixture, "users/bob", "streams", "2").await;
@@ -258,8 +258,14 @@ async fn streams_are_limited_per_identity_and_administrators_have_a_reserve() {
     for _ in 0..7 {
         held.push(eve.watch(WATCH).await);
     }
-    assert_fails(&eve.get(WATCH).await, 429, "this server is handling too many");
-    let _reserved = fixture.admin().watch(WATCH).await;
+    let mut newest = eve.watch(WATCH).await;
+    assert_fails(
+        &eve.get(WATCH).await,
+        429,
+        r#"limit \"streams\", and project \"default\""#,
+    );
+    let _admitted = fixture.admin().watch(WATCH).await;
+    while newest.next().await.is_some() {}
     drop(held);
     bob.wait_for_code(&proxied, 200).await;
 }
@@ -314,16 +320,30 @@ async fn buffered_bodies_are_limited_per_identity() {
 }
 
 #[tokio::test]
-async fn slow_requests_of_many_users_leave_a_reserve_for_administrators() {
+async fn more_users_get_a_project_no_more_requests() {
     let fixture = start(|deps| deps.limits.requests = 10).await;
-    let mut held = Vec::new();
-    for n in 0..9 {
-        let name = format!("user-{n}");
-        fixture.user(&name, &[]).await;
-        fixture.key(&name, &name).await;
-        held.push(stall(&fixture.client(Some(access_key(&name, &format!("{name}-secret"))))).await);
+    let names = Vec::from_iter((0..11).map(|n| format!("user-{n}")));
+    let member = |name| json!({ "kind": "User", "name": name, "clusterRole": "loft-management-project-user" });
+    let members = Vec::from_iter(names.iter().map(member));
+    let spec = json!({ "members": members });
+    fixture.put(&PROJECTS, "", "hostile", spec).await;
+    let mut users = Vec::new();
+    for name in &names {
+        fixture.user(name, &[]).await;
+        fixture.key(name, name).await;
+        users.push(fixture.client(Some(access_key(name, &format!("{name}-secret")))));
     }
-    fixture.bob().get(OWN_KEYS).await.fails(429);
+
+    let mut held = Vec::new();
+    for user in &users[..10] {
+        held.push(stall(user).await);
+    }
+    // Naming another project does not charge it.
+    let rejected = users[10].get(TENANTS).await;
+    assert_fails(&rejected, 429, r#"limit \"requests\", and project \"hostile\""#);
+    assert_eq!(rejected.headers["retry-after"], "1");
+
+    fixture.bob().get(OWN_KEYS).await.ok();
     fixture.admin().get(OWN_KEYS).await.ok();
 }
 
@@ -402,28 +422,6 @@ async fn idle_anonymous_connections_do_not_lock_out_users() {
     }
     soon(fixture.admin().post(MAPS, &named("a"))).await.ok();
     assert_eq!(watch.brief().await, "ADDED a");
-}
-
-#[tokio::test]
-async fn slow_login_requests_do_not_lock_out_users() {
-    let fixture = start(|deps| {
-        let (url, ttl) = ("https://hanse.example", Duration::from_secs(3600));
-        let oidc = Oidc::new(Vec::new(), deps.sealer.clone(), url, ttl, &SystemClock::shared()).unwrap();
-        deps.oidc = Some(Arc::new(oidc.with_passwords(true)));
-        deps.limits.requests = 10;
-    })
-    .await;
-    let head = "POST /auth/password/login HTTP/1.1\r\nhost: a\r\ncontent-type: application/json\r\n\
-                expect: 100-continue\r\ncontent-length: 100\r\n\r\n";
-    let (mut held, mut status) = (Vec::new(), [0; 12]);
-    for _ in 0..9 {
-        let mut stream = fixture.client(None).tls(b"http/1.1").await;
-        stream.write_all(head.as_bytes()).await.unwrap();
-        soon(stream.read_exact(&mut status)).await.unwrap();
-        held.push(stream);
-    }
-    assert_eq!(&status, b"HTTP/1.1 429");
-    fixture.bob().get(TENANTS).await.ok();
 }
 
 #[tokio::test]

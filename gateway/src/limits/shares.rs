@@ -1,0 +1,82 @@
+//! The resources of a server that all customers share (docs/design/0074-fair-shares.md).
+
+use crate::deps::GatewayDeps;
+use hanse_shares::{Capacity, Eviction, Holder, Meter, Pool, Share};
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Maximum bytes of request bodies that a server buffers.
+const MAX_REQUEST_BYTES: usize = 512 << 20;
+/// A server has one slot for logins per this many slots for requests.
+const REQUESTS_PER_LOGIN: usize = 4;
+/// Maximum number of machines that download the server's binary at the same time.
+const MAX_DOWNLOADS: usize = 64;
+
+/// The pools of one server.
+pub(crate) struct Shares {
+    connections: Pool,
+    /// Requests whose caller is not known yet, including logins whose body has not arrived.
+    anonymous_requests: Pool,
+    /// Logins whose body has arrived.
+    pub(crate) logins: Pool,
+    /// Short requests of known callers.
+    pub(crate) requests: Pool,
+    /// Long-running requests.
+    pub(crate) streams: Pool,
+    /// Bytes of buffered request bodies.
+    pub(crate) request_bytes: Pool,
+    /// Downloads of the server's binary.
+    pub(crate) downloads: Pool,
+}
+
+impl Shares {
+    pub(crate) fn new(deps: &GatewayDeps) -> Self {
+        let limits = &deps.limits;
+        let pool = |limit, capacity: usize| {
+            let meter = Meter::registered(limit, &deps.metrics);
+            Pool::new(Capacity::of(capacity as u64), meter)
+        };
+        Self {
+            connections: pool("connections", limits.connections),
+            anonymous_requests: pool("anonymous-requests", limits.requests),
+            logins: pool("logins", limits.requests.div_ceil(REQUESTS_PER_LOGIN)),
+            requests: pool("requests", limits.requests),
+            streams: pool("streams", limits.streams),
+            request_bytes: pool("request-bytes", MAX_REQUEST_BYTES),
+            downloads: pool("downloads", MAX_DOWNLOADS),
+        }
+    }
+
+    /// Admits a connection from `peer`. Waiting for another one to end would let one client lock out all others.
+    pub(crate) fn admit_connection(&self, peer: IpAddr, eviction: &Eviction) -> Connection {
+        Connection {
+            share: self.connections.displace(&Holder::source(peer), eviction),
+            has_caller: AtomicBool::new(false),
+        }
+    }
+
+    /// Admits a request from `source`, until its caller is known.
+    pub(crate) fn admit_anonymous(&self, source: IpAddr, eviction: &Eviction) -> Share {
+        self.anonymous_requests.displace(&Holder::source(source), eviction)
+    }
+}
+
+/// The connection that a request arrived on. The listener adds it to every request.
+pub(crate) struct Connection {
+    share: Share,
+    has_caller: AtomicBool,
+}
+
+impl Connection {
+    /// Charges the connection to the client that a trusted proxy has named.
+    pub(crate) fn set_source(&self, source: IpAddr) {
+        self.share.reassign(&Holder::source(source));
+    }
+
+    /// Charges the connection to its caller. Only the first call has an effect.
+    pub(crate) fn set_caller(&self, holder: &Holder) {
+        if !self.has_caller.swap(true, Ordering::Relaxed) {
+            self.share.reassign(holder);
+        }
+    }
+}
