@@ -6,7 +6,7 @@
 //! - `client_address`: the PROXY protocol and `X-Forwarded-For`, from trusted proxies only.
 //! - `router`: the table of all endpoints; `route`: the strict parser for the paths below `/kubernetes`.
 //! - `middleware`: the steps before every handler; `flow_control`: fairness between users.
-//! - `limits`: quotas, streams and rates per identity and project, and the reserve for administrators.
+//! - `limits`: quotas, streams and rates per identity and project, and the fair shares of the server's capacity.
 //! - `handlers`: probes, version, metrics, the management API, backups and restores.
 //! - `keyring`: the interface through which administrators rotate keys.
 //! - `partition`: marks stale responses and rejects writes while the server has no quorum.
@@ -59,7 +59,7 @@ pub use hanse_audit::sinks::{AuditSinkFiles, AuditSinks, SinkConfigError};
 pub use hanse_auth::authn::{ACCESS_KEY_PREFIX, ENROLMENT_TOKEN_PREFIX, access_key, enrolment_token};
 pub use hanse_auth::authz::Authorizer;
 pub use hanse_auth::freshness::{ConfirmationFile, DEFAULT_MAX_STALENESS};
-pub use hanse_auth::throttle::{LoginLimits, Rate, network as client_network};
+pub use hanse_auth::throttle::{LoginLimits, Rate};
 pub use hanse_oidc::config::{Oidc, OidcFiles};
 pub use hanse_oidc::error::ProviderConfigError;
 pub use hanse_oidc::relying_party::settings::OidcIssuer;

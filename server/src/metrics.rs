@@ -51,8 +51,9 @@ pub(crate) fn export_engine(registry: &Registry, engine: SharedEngine) {
     });
 }
 
-/// Exports which transport agents and nodes use.
+/// Exports which transport agents and nodes use, and the shares of the tunnel.
 pub(crate) fn export_tunnel(registry: &Registry, hub: Hub) {
+    hub.register_shares(registry);
     metrics::register_callback(registry, "tunnel_transports", move || {
         let sessions = metrics::gauge_vec(
             "hanse_tunnel_sessions",

@@ -1,46 +1,69 @@
-//! Keeps streams that are not being read from blocking their connection.
+//! Keeps streams that are not being read from blocking their connection, and from filling the memory of the process.
 //!
-//! Unread data counts against the receive window of the whole connection, so a few slow clients could stop the requests
-//! of all others. While few streams have a backlog, flow control slows their senders as usual. When there are enough of
-//! them to fill the window, their data is moved to memory. If that takes too much, the largest backlogs are aborted.
+//! The QUIC library buffers up to a window of unread data for each stream, and does not tell how much. That data also
+//! counts against the window of the whole connection, so a few slow clients could stop the requests of all others.
+//!
+//! A connection, a project and the process may therefore each have only a few slow streams, whose senders flow control
+//! holds back as usual. The data of further ones is moved to memory, where it is counted, and the streams are aborted
+//! if that takes too much. In both steps, the largest holder loses.
 
 use crate::error_code::Code;
 use crate::stream::{RecvHalf, StreamError};
 use bytes::Bytes;
+use hanse_runtime::clock::Clock;
+use hanse_shares::{Capacity, GrantId, Holder, Ledger, Meter};
 use parking_lot::Mutex;
-use std::cmp::Reverse;
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
 
 /// Size of one read into a backlog, in bytes.
 const CHUNK_BYTES: usize = 16 << 10;
+/// Interval at which the limits are applied.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Bytes per interval from which a reader is not slow, even if it never catches up.
+const MIN_PROGRESS: usize = 256 << 10;
 
-/// Limits on the backlogs of one connection.
+/// Limits on the backlogs of one process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BacklogLimits {
-    /// Number of streams with a backlog from which their data is moved to memory.
-    pub(crate) streams: usize,
-    /// Bytes that are moved from one stream at a time.
+    /// Number of slow streams of one connection that are left to flow control.
+    pub(crate) slow_per_connection: u64,
+    /// Number of slow streams of the process that are left to flow control.
+    pub(crate) slow: Capacity,
+    /// Bytes that are moved from one of the others at a time.
     pub(crate) step_bytes: usize,
-    /// Bytes that all backlogs may hold in memory.
-    pub(crate) total_bytes: usize,
+    /// Bytes that the backlogs may hold in memory.
+    pub(crate) bytes: Capacity,
+}
+
+/// Returns the holder of the streams of a tenant cluster. Either name is empty if it is unknown.
+pub(crate) fn holder_of(project: &str, tenant: &str) -> Holder {
+    Holder::project_or_unassigned(project).member(tenant)
 }
 
 struct State<R> {
     recv: R,
+    /// `None` for the tunnel's own streams.
+    holder: Option<Holder>,
     /// Data that was taken from `recv` ahead of the reader, and its size.
     chunks: VecDeque<Bytes>,
     bytes: usize,
+    /// Bytes read since the last check. A reader that has caught up counts as having read [`MIN_PROGRESS`].
+    progress: usize,
     /// True if nothing follows `chunks` other than `error`.
     ended: bool,
     error: Option<io::Error>,
     /// The reader's waker. `recv` remembers only one, so reading ahead must use the same.
     waker: Waker,
 }
+
+type SharedState<R> = Arc<Mutex<State<R>>>;
 
 impl<R: RecvHalf> State<R> {
     /// Moves data that has arrived to memory, until the backlog has at least `target` bytes.
@@ -62,35 +85,75 @@ impl<R: RecvHalf> State<R> {
         }
     }
 
+    /// Returns true if data is waiting, and the reader has made little progress since the last call.
+    fn check_slow(&mut self, scratch: &mut [u8]) -> bool {
+        if std::mem::take(&mut self.progress) >= MIN_PROGRESS {
+            return false;
+        }
+        // Only a read shows whether data is waiting.
+        self.read_ahead(1, scratch);
+        self.bytes > 0 && !self.ended
+    }
+
+    fn holder(&self) -> Holder {
+        self.holder.clone().unwrap_or_else(Holder::operator)
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if let Some(mut chunk) = self.chunks.pop_front() {
+            let len = chunk.len().min(buf.remaining());
+            buf.put_slice(&chunk.split_to(len));
+            self.bytes -= len;
+            if !chunk.is_empty() {
+                self.chunks.push_front(chunk);
+            }
+            return Poll::Ready(Ok(()));
+        }
+        if self.ended {
+            return Poll::Ready(self.error.take().map_or(Ok(()), Err));
+        }
+        Pin::new(&mut self.recv).poll_read(cx, buf)
+    }
+
     fn stop(&mut self, code: Code) {
         self.recv.stop(code);
         self.chunks = VecDeque::new();
         self.bytes = 0;
         self.ended = true;
     }
+
+    fn abort(&mut self) {
+        self.stop(Code::Cancelled);
+        self.error = Some(StreamError::Reset(Code::Cancelled).into());
+        self.waker.wake_by_ref();
+    }
 }
 
 /// The receive half of a stream whose backlog is tracked by [`Backlogs`].
-pub(crate) struct TrackedRecv<R>(Arc<Mutex<State<R>>>);
+pub(crate) struct TrackedRecv<R> {
+    state: SharedState<R>,
+    /// A backlog can outlive its connection, and must still be counted.
+    _streams: Arc<Streams<R>>,
+}
+
+impl<R> TrackedRecv<R> {
+    /// Returns a handle for charging the backlog, after the stream has been passed on.
+    pub(crate) fn backlog(&self) -> Backlog<R> {
+        Backlog(Arc::downgrade(&self.state))
+    }
+}
 
 impl<R: RecvHalf> AsyncRead for TrackedRecv<R> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let mut state = self.0.lock();
-        if let Some(mut chunk) = state.chunks.pop_front() {
-            let len = chunk.len().min(buf.remaining());
-            buf.put_slice(&chunk.split_to(len));
-            state.bytes -= len;
-            if !chunk.is_empty() {
-                state.chunks.push_front(chunk);
-            }
-            return Poll::Ready(Ok(()));
-        }
-        if state.ended {
-            return Poll::Ready(state.error.take().map_or(Ok(()), Err));
-        }
-        let outcome = Pin::new(&mut state.recv).poll_read(cx, buf);
+        let mut state = self.state.lock();
+        let before = buf.filled().len();
+        let outcome = state.poll_read(cx, buf);
+
         if outcome.is_pending() {
             state.waker.clone_from(cx.waker());
+            state.progress = MIN_PROGRESS;
+        } else {
+            state.progress = state.progress.saturating_add(buf.filled().len() - before);
         }
         outcome
     }
@@ -98,73 +161,175 @@ impl<R: RecvHalf> AsyncRead for TrackedRecv<R> {
 
 impl<R: RecvHalf> RecvHalf for TrackedRecv<R> {
     fn stop(&mut self, code: Code) {
-        self.0.lock().stop(code);
+        self.state.lock().stop(code);
+    }
+}
+
+/// A handle to the backlog of one stream.
+pub(crate) struct Backlog<R>(Weak<Mutex<State<R>>>);
+
+impl<R> Backlog<R> {
+    /// Charges the stream's unread data to `holder`.
+    pub(crate) fn charge_to(&self, holder: Holder) {
+        if let Some(state) = self.0.upgrade() {
+            state.lock().holder = Some(holder);
+        }
+    }
+}
+
+/// A list that does not keep its items alive.
+struct WeakList<T>(Mutex<Vec<Weak<T>>>);
+
+impl<T> WeakList<T> {
+    const fn new() -> Self {
+        Self(Mutex::new(Vec::new()))
+    }
+
+    fn push(&self, item: &Arc<T>) {
+        let mut items = self.0.lock();
+        if items.len() == items.capacity() {
+            items.retain(|item| item.strong_count() > 0);
+            let alive = items.len();
+            items.reserve(alive);
+        }
+        items.push(Arc::downgrade(item));
+    }
+
+    fn alive(&self) -> Vec<Arc<T>> {
+        self.0.lock().iter().filter_map(Weak::upgrade).collect()
     }
 }
 
 /// The receive halves of one connection.
-pub(crate) struct Backlogs<R>(Mutex<Vec<Weak<Mutex<State<R>>>>>);
+pub(crate) struct Streams<R>(WeakList<Mutex<State<R>>>);
 
-impl<R: RecvHalf> Backlogs<R> {
-    pub(crate) fn new() -> Self {
-        Self(Mutex::new(Vec::new()))
+impl<R: RecvHalf> Streams<R> {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self(WeakList::new()))
     }
 
     /// Tracks `recv` until the result is dropped.
-    pub(crate) fn track(&self, recv: R) -> TrackedRecv<R> {
+    pub(crate) fn track(self: &Arc<Self>, recv: R) -> TrackedRecv<R> {
         let state = Arc::new(Mutex::new(State {
             recv,
+            holder: None,
             chunks: VecDeque::new(),
             bytes: 0,
+            progress: MIN_PROGRESS,
             ended: false,
             error: None,
             waker: Waker::noop().clone(),
         }));
-        let mut streams = self.0.lock();
-        if streams.len() == streams.capacity() {
-            streams.retain(|stream| stream.strong_count() > 0);
-            let open = streams.len();
-            streams.reserve(open);
+        self.0.push(&state);
+        TrackedRecv {
+            state,
+            _streams: Arc::clone(self),
         }
-        streams.push(Arc::downgrade(&state));
-        TrackedRecv(state)
+    }
+}
+
+/// A slow stream, and the grant for the data that it has in memory.
+struct SlowStream<R> {
+    state: SharedState<R>,
+    holder: Holder,
+    grant: GrantId,
+}
+
+/// The backlogs of all connections of a hub or a dialer.
+pub(crate) struct Backlogs<R> {
+    limits: BacklogLimits,
+    connections: WeakList<Streams<R>>,
+    pub(crate) meter: Meter,
+}
+
+impl<R: RecvHalf> Backlogs<R> {
+    pub(crate) fn new(limits: BacklogLimits) -> Self {
+        Self {
+            limits,
+            connections: WeakList::new(),
+            meter: Meter::new("tunnel-bytes"),
+        }
     }
 
-    /// Frees the connection's window if it may be full. Returns the number of streams that were aborted.
-    pub(crate) fn relieve(&self, limits: BacklogLimits) -> usize {
-        let streams: Vec<Arc<Mutex<State<R>>>> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
+    /// Applies the limits to a connection from now on.
+    pub(crate) fn include(&self, streams: &Arc<Streams<R>>) {
+        self.connections.push(streams);
+    }
+
+    /// Applies the limits periodically.
+    pub(crate) async fn run(&self, clock: &dyn Clock) -> Infallible {
+        loop {
+            clock.sleep(CHECK_INTERVAL).await;
+            self.relieve();
+        }
+    }
+
+    fn relieve(&self) {
         let mut scratch = vec![0; CHUNK_BYTES];
-        let mut behind = 0;
-        for stream in &streams {
-            let mut state = stream.lock();
-            // Only a read shows whether data is waiting.
-            state.read_ahead(1, &mut scratch);
-            behind += usize::from(state.bytes > 0 && !state.ended);
+        let mut memory = Ledger::new(self.limits.bytes);
+        let crowded = self.find_crowded(&mut memory, &mut scratch);
+        self.abort_excess(&mut memory);
+
+        for stream in crowded {
+            let mut state = stream.state.lock();
+            let target = state.bytes + self.limits.step_bytes;
+            state.read_ahead(target, &mut scratch);
+            let bytes = state.bytes as u64;
+            drop(state);
+
+            memory.release(stream.grant);
+            memory.add(&stream.holder, bytes, stream.state);
+            self.abort_excess(&mut memory);
         }
-        let mut sizes = Vec::with_capacity(streams.len());
-        for stream in &streams {
-            let mut state = stream.lock();
-            if behind >= limits.streams {
-                let target = state.bytes + limits.step_bytes;
-                state.read_ahead(target, &mut scratch);
+        self.meter.used.set(memory.used().cast_signed());
+    }
+
+    /// Adds all backlogs to `memory`, and returns the slow streams that cannot be left to flow control.
+    fn find_crowded(&self, memory: &mut Ledger<SharedState<R>>, scratch: &mut [u8]) -> Vec<SlowStream<R>> {
+        let mut crowded = Vec::new();
+        let mut of_process = Ledger::new(self.limits.slow);
+
+        for connection in self.connections.alive() {
+            let mut slow = Vec::new();
+            for stream in connection.0.alive() {
+                let mut state = stream.lock();
+                let is_slow = state.check_slow(scratch);
+                if state.bytes == 0 {
+                    continue;
+                }
+                let holder = state.holder();
+                let grant = memory.add(&holder, state.bytes as u64, Arc::clone(&stream));
+                drop(state);
+                if is_slow {
+                    slow.push(SlowStream {
+                        state: stream,
+                        holder,
+                        grant,
+                    });
+                }
             }
-            sizes.push((state.bytes, stream));
-        }
-        sizes.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
-        let mut total: usize = sizes.iter().map(|(bytes, _)| *bytes).sum();
-        let mut aborted = 0;
-        for (bytes, stream) in sizes {
-            if total <= limits.total_bytes {
-                break;
+
+            let mut of_connection = Ledger::new(Capacity::of(self.limits.slow_per_connection));
+            for stream in slow {
+                of_connection.add(&stream.holder.clone(), 1, stream);
             }
-            let mut state = stream.lock();
-            state.stop(Code::Cancelled);
-            state.error = Some(StreamError::Reset(Code::Cancelled).into());
-            state.waker.wake_by_ref();
-            total -= bytes;
-            aborted += 1;
+            crowded.extend(of_connection.shed());
+            for (holder, stream) in of_connection.into_grants() {
+                of_process.add(&holder, 1, stream);
+            }
         }
-        aborted
+
+        crowded.extend(of_process.shed());
+        crowded.into_iter().map(|(_, stream)| stream).collect()
+    }
+
+    fn abort_excess(&self, memory: &mut Ledger<SharedState<R>>) {
+        for (holder, stream) in memory.shed() {
+            stream.lock().abort();
+            self.meter.evictions.inc();
+            // A customer decides how often this happens.
+            tracing::debug!(%holder, "aborted a stream that was read too slowly");
+        }
     }
 }
 
@@ -172,6 +337,13 @@ impl<R: RecvHalf> Backlogs<R> {
 mod tests {
     use super::*;
     use tokio::io::AsyncReadExt;
+
+    const LIMITS: BacklogLimits = BacklogLimits {
+        slow_per_connection: 2,
+        slow: Capacity::of(4),
+        step_bytes: 4 * CHUNK_BYTES,
+        bytes: Capacity::of(32 * CHUNK_BYTES as u64),
+    };
 
     /// A stream whose data has all arrived.
     struct Arrived(io::Cursor<Vec<u8>>);
@@ -190,24 +362,53 @@ mod tests {
         (0..=250_u8).cycle().take(chunks * CHUNK_BYTES).collect()
     }
 
+    /// Returns a stream of `project` on a connection of its own.
+    fn stream(backlogs: &Backlogs<Arrived>, project: &str, tenant: usize, chunks: usize) -> TrackedRecv<Arrived> {
+        let connection = Streams::new();
+        backlogs.include(&connection);
+        let recv = connection.track(Arrived(io::Cursor::new(data(chunks))));
+        recv.backlog().charge_to(holder_of(project, &tenant.to_string()));
+        recv
+    }
+
     #[tokio::test]
-    async fn only_the_largest_of_many_backlogs_is_aborted() {
-        let limits = BacklogLimits {
-            streams: 2,
-            step_bytes: 100 * CHUNK_BYTES,
-            total_bytes: 10 * CHUNK_BYTES,
-        };
-        let backlogs: Backlogs<Arrived> = Backlogs::new();
-        let mut large = backlogs.track(Arrived(io::Cursor::new(data(20))));
-        // A single slow reader is left to flow control.
+    async fn more_connections_and_tenants_get_a_project_no_more_memory() {
+        let backlogs = Backlogs::new(LIMITS);
+        let mut large = stream(&backlogs, "shop", 0, 100);
+        let small = Vec::from_iter((0..20).map(|tenant| stream(&backlogs, "hostile", tenant, 6)));
+
         for _ in 0..20 {
-            assert_eq!(backlogs.relieve(limits), 0);
+            backlogs.relieve();
+            assert!(backlogs.meter.used.get() <= LIMITS.bytes.total.cast_signed());
         }
-        let mut small = backlogs.track(Arrived(io::Cursor::new(data(3))));
-        assert_eq!(backlogs.relieve(limits), 1);
+
         let mut received = Vec::new();
-        assert!(large.read_to_end(&mut received).await.is_err());
-        small.read_to_end(&mut received).await.unwrap();
-        assert!(received == data(3), "the data of a backlog has changed");
+        large.read_to_end(&mut received).await.unwrap();
+        assert!(received == data(100));
+
+        let mut aborted = 0;
+        for mut stream in small {
+            let mut received = Vec::new();
+            match stream.read_to_end(&mut received).await {
+                Ok(_) => assert!(received == data(6), "the data of a backlog has changed"),
+                Err(_) => aborted += 1,
+            }
+        }
+        assert!((10..20).contains(&aborted), "{aborted}");
+    }
+
+    #[tokio::test]
+    async fn readers_that_make_progress_are_left_to_flow_control() {
+        let backlogs = Backlogs::new(LIMITS);
+        let mut streams = Vec::from_iter((0..20).map(|tenant| stream(&backlogs, "shop", tenant, 50)));
+
+        let mut buffer = vec![0; MIN_PROGRESS];
+        for _ in 0..3 {
+            backlogs.relieve();
+            assert_eq!(backlogs.meter.used.get(), 0);
+            for stream in &mut streams {
+                stream.read_exact(&mut buffer).await.unwrap();
+            }
+        }
     }
 }

@@ -17,6 +17,7 @@ use crate::wire::{self, EnrolRequest, EnrolResponse};
 use bytes::Bytes;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::{BoxError, pki};
+use hanse_shares::{Eviction, OverShare};
 use std::fmt;
 use std::time::Duration;
 
@@ -308,12 +309,22 @@ fn verify_response(
     Ok(())
 }
 
-/// Serves one enrolment. `limit` bounds each wait for the unauthenticated peer, but not the server's own decision.
+/// Closes the connection of a client whose network has used up its share of the enrolments.
+pub(crate) fn reject(conn: &Conn, over_share: &OverShare) -> TunnelError {
+    conn.close(Code::Busy, &over_share.to_string());
+    TunnelError::Busy {
+        peer: "this server".to_owned(),
+    }
+}
+
+/// Serves one enrolment. `limit` and `eviction` end the waits for the unauthenticated peer, but not the server's own
+/// decision.
 pub(crate) async fn serve(
     conn: &Conn,
     events: &dyn ServerEvents,
     nodes: Option<&dyn NodeEnrolments>,
     limit: Duration,
+    eviction: &Eviction,
     clock: &SharedClock,
 ) -> Result<(), TunnelError> {
     let peer = conn.peer();
@@ -324,7 +335,8 @@ pub(crate) async fn serve(
         let request: EnrolRequest = wire::read(Kind::EnrolRequest, bytes)?;
         Ok((request, FrameWriter::new(send, peer), guard))
     };
-    let received = timeout(&**clock, limit, receive).await;
+    let received = eviction.run(timeout(&**clock, limit, receive)).await;
+    let received = received.map_err(|over_share| reject(conn, &over_share))?;
     let (request, mut writer, _guard) = received.map_err(TunnelError::deadline("an enrolment"))??;
     let response = match decide(&request, events, nodes).await {
         Ok(response) => response,
@@ -343,7 +355,14 @@ pub(crate) async fn serve(
         writer.stopped().await;
         Ok(())
     };
-    let sent = timeout(&**clock, limit, send_response).await;
+    let sending = timeout(&**clock, limit, send_response);
+    let sent = if response.refusal.is_empty() {
+        // The token is used up, so the certificate must not get lost.
+        sending.await
+    } else {
+        let sent = eviction.run(sending).await;
+        sent.map_err(|over_share| reject(conn, &over_share))?
+    };
     sent.map_err(TunnelError::deadline("an enrolment"))?
 }
 

@@ -319,6 +319,10 @@ pub trait ServerEvents: Send + Sync + 'static {
     async fn has_no_agent(&self, _cluster: &str) -> bool {
         true
     }
+    /// Returns the project of the tenant cluster with this ID, which is charged for its relayed connections.
+    fn project_of(&self, _tenant: &str) -> Option<String> {
+        None
+    }
     /// Handles an agent's observation report.
     async fn report(&self, cluster: &str, report: Bytes);
     /// Handles a report for the registry of a store group. Returns false if the agent should try another server.

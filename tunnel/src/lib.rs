@@ -13,7 +13,7 @@
 //! - `exchange`, [`wire`], [`frame`]: one HTTP exchange, its protobuf messages and their framing.
 //! - [`stream`], `quic`, [`settings`]: the byte stream abstraction, its QUIC implementation and transport settings.
 //! - `packet_stream`, [`address`]: QUIC over TCP where UDP is blocked, and addresses.
-//! - `backlog`: keeps streams that are not being read from blocking their connection.
+//! - `backlog`: keeps streams that are not being read from blocking their connection or filling the memory.
 //! - [`error`], [`error_code`]: errors, and the codes that report them to the peer.
 //! - [`testing`]: test doubles for other crates.
 

@@ -16,7 +16,7 @@ mod socket;
 pub(crate) use client::connect_without_certificate;
 pub(crate) use client::{Connector, Side, VerifiedPath, connect_to_enrol, over_stream};
 
-use crate::backlog::{BacklogLimits, Backlogs, TrackedRecv};
+use crate::backlog::{Backlog, BacklogLimits, Backlogs, Streams, TrackedRecv};
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::identity::{
@@ -31,6 +31,7 @@ use futures::future::BoxFuture;
 use hanse_runtime::clock::Clock;
 use hanse_runtime::pki::cert_key_sha256;
 use hanse_runtime::rng::SharedRng;
+use hanse_shares::Capacity;
 use quinn::crypto::rustls::{HandshakeData, QuicServerConfig};
 use quinn::{ConnectionError, VarInt};
 use rustls_pki_types::CertificateDer;
@@ -59,13 +60,18 @@ const NODE_LIVENESS: Liveness = Liveness {
     idle: Duration::from_secs(15),
 };
 /// Limits on the data of streams that are not being read. Twelve such streams would fill [`CONNECTION_WINDOW`].
-const BACKLOG_LIMITS: BacklogLimits = BacklogLimits {
-    streams: 10,
+pub(crate) const BACKLOG_LIMITS: BacklogLimits = BacklogLimits {
+    slow_per_connection: 9,
+    slow: Capacity {
+        total: 64,
+        per_customer: 9,
+    },
     step_bytes: STREAM_WINDOW as usize,
-    total_bytes: 256 << 20,
+    bytes: Capacity {
+        total: 128 << 20,
+        per_customer: CONNECTION_WINDOW as u64,
+    },
 };
-/// Interval at which [`BACKLOG_LIMITS`] are applied.
-const BACKLOG_INTERVAL: Duration = Duration::from_millis(250);
 /// Receive window of a connection whose peer is not authenticated, in bytes.
 const UNAUTHENTICATED_WINDOW: u32 = 256 << 10;
 /// Maximum unacknowledged bytes per connection.
@@ -384,7 +390,7 @@ pub(crate) struct Conn {
     peer: Arc<str>,
     allowed: Arc<AtomicU32>,
     in_use: Arc<AtomicU32>,
-    backlogs: Arc<Backlogs<RawRecv>>,
+    streams: Arc<Streams<RawRecv>>,
 }
 
 /// Counts a stream that the peer has opened as in use, until this guard is dropped.
@@ -404,7 +410,7 @@ impl Conn {
             peer: peer.into(),
             allowed: Arc::new(AtomicU32::new(allowed)),
             in_use: Arc::default(),
-            backlogs: Arc::new(Backlogs::new()),
+            streams: Streams::new(),
         }
     }
 
@@ -459,7 +465,7 @@ impl Conn {
             closed: false,
         };
         send.set_stream_priority(priority);
-        Ok((send, self.backlogs.track(RawRecv { inner: recv })))
+        Ok((send, self.streams.track(RawRecv { inner: recv })))
     }
 
     /// Accepts the next stream that the peer opens. Doubles the stream limit, up to `streams_max`, when more than three
@@ -482,21 +488,15 @@ impl Conn {
                     inner: send,
                     closed: false,
                 },
-                self.backlogs.track(RawRecv { inner: recv }),
+                self.streams.track(RawRecv { inner: recv }),
             ),
             guard,
         ))
     }
 
-    /// Keeps streams that are not being read from blocking the others. Never returns.
-    pub(crate) async fn relieve_backlogs(&self, clock: &dyn Clock) {
-        loop {
-            clock.sleep(BACKLOG_INTERVAL).await;
-            let aborted = self.backlogs.relieve(BACKLOG_LIMITS);
-            if aborted > 0 {
-                tracing::warn!(peer = self.peer(), aborted, "aborted streams that were read too slowly");
-            }
-        }
+    /// Lets `backlogs` keep the streams that are not being read from blocking the others.
+    pub(crate) fn limit_backlogs(&self, backlogs: &QuicBacklogs) {
+        backlogs.include(&self.streams);
     }
 
     /// Returns the number of streams that the peer has open.
@@ -610,6 +610,12 @@ impl Drop for QuicSend {
 
 /// Receive half of a QUIC stream.
 pub(crate) type QuicRecv = TrackedRecv<RawRecv>;
+
+/// Handle to the backlog of a QUIC stream.
+pub(crate) type QuicBacklog = Backlog<RawRecv>;
+
+/// The backlogs of the QUIC connections of a hub or a dialer.
+pub(crate) type QuicBacklogs = Backlogs<RawRecv>;
 
 /// Receive half of a QUIC stream, without its backlog.
 pub(crate) struct RawRecv {

@@ -15,6 +15,7 @@ use crate::stream::{RecvHalf, SendHalf};
 use crate::wire::{self, DialHead};
 use bytes::BytesMut;
 use hanse_runtime::clock::{Clock, timeout};
+use hanse_shares::Holder;
 use prost::Message;
 use std::time::Duration;
 
@@ -44,19 +45,21 @@ pub(crate) async fn dial(
     limit: Duration,
     clock: &dyn Clock,
 ) -> Result<TunnelIo, DialError> {
-    dial_after(BytesMut::new(), conn, head, limit, clock).await
+    dial_after(BytesMut::new(), conn, head, head.holder(), limit, clock).await
 }
 
-/// Like [`dial`], but sends the encoded `frames` before the request.
+/// Like [`dial`], but sends the encoded `frames` before the request, and charges unread data to `holder`.
 pub(crate) async fn dial_after(
     frames: BytesMut,
     conn: &Conn,
     head: &DialHead,
+    holder: Holder,
     limit: Duration,
     clock: &dyn Clock,
 ) -> Result<TunnelIo, DialError> {
     let exchange = async {
         let (send, recv) = conn.open(0).await?;
+        recv.backlog().charge_to(holder);
         let mut writer = FrameWriter::new(send, conn.peer());
         let mut reader = FrameReader::new(recv, Grammar::Dial, conn.peer(), Code::Cancelled);
         *writer.buffer() = frames;

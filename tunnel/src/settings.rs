@@ -84,7 +84,8 @@ pub struct Settings {
     pub store_streams: u32,
     /// Maximum number of store calls per connection. It suffices for the highest capacity of an agent, 2,000 tenants.
     pub store_streams_max: u32,
-    /// Maximum number of streams of any other connection.
+    /// Maximum number of streams of any other connection. It exceeds the sum of the requests, streams and relayed
+    /// connections that a server divides among projects, so that no project can take them all.
     pub streams_max: u32,
     /// Maximum number of store calls and reports in flight on a server. Further ones are rejected without being read.
     pub exchanges_max: usize,
@@ -92,9 +93,9 @@ pub struct Settings {
     pub sessions_max: usize,
     /// Number of handshakes in progress above which new clients must first validate their address (QUIC Retry).
     pub retry_above: usize,
-    /// Maximum number of handshakes in progress. One address can use half of them.
+    /// Maximum number of handshakes in progress. Networks share them fairly.
     pub handshakes_max: usize,
-    /// Maximum number of enrolments in progress. One address can use half of them.
+    /// Maximum number of enrolments in progress. Networks share them fairly.
     pub enrolments_max: usize,
 }
 
@@ -127,7 +128,7 @@ impl Default for Settings {
             request_streams: 256,
             store_streams: 512,
             store_streams_max: 150_000,
-            streams_max: 8192,
+            streams_max: 32_768,
             exchanges_max: 200_000,
             sessions_max: 16_384,
             retry_above: 50,

@@ -2,9 +2,11 @@
 //!
 //! All incoming data is validated here, once. A decoded head has a valid method, path and header map.
 
+use crate::backlog::holder_of;
 use crate::error::TunnelError;
 use crate::frame::{self, Kind};
 use bytes::{Bytes, BytesMut};
+use hanse_shares::Holder;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use prost::Message;
 
@@ -79,6 +81,8 @@ pub struct RequestHead {
     pub request_id: String,
     /// Destination of the request.
     pub target: Target,
+    /// Project that is charged for unread data, or empty if there is none.
+    pub project: String,
     /// Signed identity of the caller (`assertion`).
     pub assertion: Vec<u8>,
     /// Method.
@@ -131,6 +135,9 @@ pub struct DialHead {
     /// The destination as that node sees it, as `host:port`.
     #[prost(string, tag = "4")]
     pub address: String,
+    /// Project that is charged for unread data, or empty if it is unknown. Only servers set it.
+    #[prost(string, tag = "5")]
+    pub project: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -158,6 +165,8 @@ struct WireRequest {
     headers: Vec<WireHeader>,
     #[prost(bool, tag = "7")]
     upgrade: bool,
+    #[prost(string, tag = "8")]
+    project: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -394,7 +403,24 @@ pub(crate) fn check_name(kind: Kind, what: &str, name: &str) -> Result<(), Tunne
     ))
 }
 
+impl DialHead {
+    /// Returns the holder of the connection's unread data.
+    pub(crate) fn holder(&self) -> Holder {
+        holder_of(&self.project, &self.tenant)
+    }
+}
+
 impl RequestHead {
+    /// Returns the holder of the exchange's unread data.
+    pub(crate) fn holder(&self) -> Holder {
+        match &self.target {
+            Target::Tenant { id } | Target::TenantWithToken { id } | Target::Logs { id } => {
+                holder_of(&self.project, id)
+            }
+            Target::Cluster | Target::GpuSamples => holder_of(&self.project, ""),
+        }
+    }
+
     /// Appends the head to `out` as a frame.
     pub(crate) fn put(&self, out: &mut BytesMut) -> Result<(), TunnelError> {
         let wire = WireRequest {
@@ -405,6 +431,7 @@ impl RequestHead {
             path_and_query: self.path_and_query.as_str().to_owned(),
             headers: wire_headers(&self.headers),
             upgrade: self.upgrade,
+            project: self.project.clone(),
         };
         put(Kind::RequestHead, &wire, out)
     }
@@ -414,6 +441,7 @@ impl RequestHead {
         let kind = Kind::RequestHead;
         let wire: WireRequest = read(kind, bytes)?;
         check_name(kind, "the request id", &wire.request_id)?;
+        check_name(kind, "the project", &wire.project)?;
         check_name(kind, "the tenant", &wire.tenant)?;
         let method = Method::from_bytes(wire.method.as_bytes())
             .map_err(|_bad| TunnelError::malformed(kind.name(), "invalid method"))?;
@@ -427,6 +455,7 @@ impl RequestHead {
         Ok(Self {
             request_id: wire.request_id,
             target: Target::from_wire(wire.tenant),
+            project: wire.project,
             assertion: wire.assertion,
             method,
             path_and_query,
@@ -524,6 +553,7 @@ mod tests {
         headers.append("accept", HeaderValue::from_bytes(b"\xc3\xa4").unwrap());
         RequestHead {
             request_id: "r-1".into(),
+            project: String::new(),
             target: Target::Tenant { id: "t1".into() },
             assertion: vec![1, 2],
             method: Method::PATCH,

@@ -27,6 +27,7 @@ pub async fn dial_from_node(
         epoch,
         node: node.to_owned(),
         address: address.to_owned(),
+        ..DialHead::default()
     };
     uplink.dial(head).await
 }

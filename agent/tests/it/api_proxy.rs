@@ -236,6 +236,7 @@ impl Fixture {
         }
         RequestHead {
             request_id: "r1".into(),
+            project: String::new(),
             target,
             assertion: self.signer.sign(&claims).unwrap(),
             method: Method::GET,

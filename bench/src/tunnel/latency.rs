@@ -71,6 +71,7 @@ impl ServerEvents for Echo {
 fn head(n: usize) -> RequestHead {
     RequestHead {
         request_id: format!("r-{n}"),
+        project: String::new(),
         target: Target::Cluster,
         assertion: vec![7; 600],
         method: http::Method::POST,

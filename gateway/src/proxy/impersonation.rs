@@ -83,6 +83,7 @@ pub(super) async fn review(
 ) -> ApiResult<()> {
     let head = RequestHead {
         request_id: request_id.to_owned(),
+        project: String::new(),
         target: target.clone(),
         assertion: sign_assertion(&state.deps, request_id, caller.clone(), cluster, target)?,
         method: Method::POST,

@@ -331,6 +331,12 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
     }
     let span = Span::client("tunnel", &mut headers).with("hanse.cluster", &admitted.cluster);
 
+    let project = match &admitted.upstream {
+        Upstream::Tenant { project, .. } | Upstream::Space { project, .. } | Upstream::Logs { project, .. } => {
+            project.as_str()
+        }
+        Upstream::Cluster { .. } => admitted.account.holder.project_name().unwrap_or_default(),
+    };
     let head = RequestHead {
         request_id: audit.id.clone(),
         assertion: sign_assertion(
@@ -341,6 +347,7 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
             &admitted.target,
         )?,
         target: admitted.target,
+        project: project.to_owned(),
         method: request.method().clone(),
         path_and_query: path_and_query(&info, request.uri().query())?,
         headers,

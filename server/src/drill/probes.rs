@@ -122,6 +122,7 @@ async fn request(drills: &Drills, cluster: &str, id: &str) -> Result<(), BoxErro
     })?;
     let head = RequestHead {
         request_id,
+        project: String::new(),
         target,
         assertion,
         method: Method::GET,

@@ -13,6 +13,7 @@ use futures::StreamExt;
 use hanse_api::access::quota::host::{GRANT_PATH, REQUESTS_PATH};
 use hanse_api::apps::protocol::{APP_CALL_PATH, MAX_CALL_BYTES};
 use hanse_api::kinds::AGENT_KEYS;
+use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::InstanceKind;
 use hanse_api::tenants::config::objects as tenant_objects;
 use hanse_api::tenants::secret_sync::{FOLLOW_SECRETS_PATH, MAX_REQUEST_BYTES, SecretSyncRequest};
@@ -260,6 +261,11 @@ impl ServerEvents for TunnelHandlers {
             self.objects.get(&ObjectKey::new(&AGENT_KEYS, "", cluster)).await,
             Ok(None)
         )
+    }
+
+    fn project_of(&self, tenant: &str) -> Option<String> {
+        let (namespace, _) = self.regions.get()?.hosts().namespaced_name(tenant)?;
+        project_of_namespace(&namespace).map(str::to_owned)
     }
 
     async fn report(&self, cluster: &str, report: Bytes) {

@@ -99,6 +99,7 @@ impl ClusterApi for TunnelClusterApi {
         }
         let head = RequestHead {
             request_id,
+            project: String::new(),
             target: to.target.clone(),
             assertion,
             method: request.method,

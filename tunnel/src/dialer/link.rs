@@ -297,7 +297,10 @@ async fn drain_when_removed(dialer: &Inner, link: &Link, removed: &CancellationT
 async fn run_watchdog(dialer: &Inner, link: &Link) {
     match link.protocol {
         Protocol::Store => watchdog::watch(dialer, link).await,
-        Protocol::Control | Protocol::Node => link.conn.relieve_backlogs(&*dialer.deps.clock).await,
+        Protocol::Control | Protocol::Node => {
+            link.conn.limit_backlogs(&dialer.backlogs);
+            std::future::pending().await
+        }
         Protocol::Enrol => std::future::pending().await,
     }
 }
@@ -411,10 +414,13 @@ async fn serve_request(
     _guard: StreamGuard,
 ) -> Result<(), TunnelError> {
     let clock = &*dialer.deps.clock;
+    let backlog = streams.1.backlog();
     let accepting = server::accept(streams, link.conn.peer());
     let (head, exchange) = timeout(clock, dialer.settings.handshake_timeout, accepting)
         .await
         .map_err(TunnelError::deadline("the head of a request"))??;
+    backlog.charge_to(head.holder());
+
     match head {
         Head::Request(head) if head.upgrade => {
             let handler: futures::future::BoxFuture<'_, UpgradeOutcome> = dialer.events.upgrade(&link.server, head);

@@ -26,7 +26,7 @@ use crate::frame::Kind;
 use crate::hub::TunnelDeps;
 use crate::identity::{Credentials, Identity, Protocol};
 use crate::interface::{AgentEvents, Body, Transport, TunnelIo, Uplink};
-use crate::quic::{Connector, VerifiedPath};
+use crate::quic::{BACKLOG_LIMITS, Connector, QuicBacklogs, VerifiedPath};
 use crate::relay;
 use crate::settings::Settings;
 use crate::wire::{self, DialHead, ReplicaState, StoreHead};
@@ -204,6 +204,7 @@ struct Inner {
     highest_term: AtomicU64,
     // The requests and relayed connections that servers have opened.
     exchanges: TaskTracker,
+    backlogs: QuicBacklogs,
     version: String,
     servers: RwLock<Servers>,
     // Cancelling a server's token ends its connection tasks.
@@ -277,6 +278,7 @@ impl Dialer {
             state: watch::Sender::default(),
             highest_term: AtomicU64::new(0),
             exchanges: TaskTracker::new(),
+            backlogs: QuicBacklogs::new(BACKLOG_LIMITS),
             version: config.version,
             servers: RwLock::default(),
             connected_to: Mutex::default(),
@@ -555,6 +557,14 @@ impl Inner {
     fn spawn_tasks(self: &Arc<Self>) {
         let supervisor = &self.deps.supervisor;
         self.spawn_reports(None, self.reports.subscribe());
+
+        let dialer = Arc::clone(self);
+        supervisor.spawn(TaskKind::Session, "tunnel backlogs", async move {
+            let relieving = dialer.backlogs.run(&*dialer.deps.clock);
+            dialer.stopping().run_until_cancelled(relieving).await;
+            Ok(())
+        });
+
         for protocol in self.protocols() {
             let dialer = Arc::clone(self);
             supervisor.spawn(TaskKind::Session, "tunnel load balancer", async move {

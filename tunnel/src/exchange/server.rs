@@ -10,6 +10,7 @@ use crate::interface::{Body, TunnelIo, UpgradeOutcome, take_refusal};
 use crate::stream::{BiStream, RecvHalf, SendHalf};
 use crate::wire::{self, DialHead, RequestHead, StoreHead};
 use hanse_runtime::clock::Clock;
+use hanse_shares::Holder;
 use http_body_util::BodyExt;
 
 /// The head of an incoming exchange.
@@ -21,6 +22,17 @@ pub(crate) enum Head {
     Store(StoreHead),
     /// A request for a relayed connection.
     Dial(DialHead),
+}
+
+impl Head {
+    /// Returns the holder of the exchange's unread data.
+    pub(crate) fn holder(&self) -> Holder {
+        match self {
+            Self::Request(head) => head.holder(),
+            Self::Dial(head) => head.holder(),
+            Self::Store(head) => Holder::unassigned().member(&head.tenant),
+        }
+    }
 }
 
 /// An exchange whose head has been read.

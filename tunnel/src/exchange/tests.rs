@@ -21,6 +21,7 @@ fn head(upgrade: bool) -> BytesMut {
     let mut out = BytesMut::new();
     let head = RequestHead {
         request_id: "r".into(),
+        project: String::new(),
         target: Target::Cluster,
         assertion: vec![],
         method: Method::POST,

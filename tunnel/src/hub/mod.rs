@@ -9,7 +9,6 @@ mod peers;
 mod renewal;
 mod replicas;
 mod session;
-mod slots;
 mod tcp;
 
 pub use isolation::BlockedAgents;
@@ -24,21 +23,22 @@ use crate::identity::{Credentials, Identity, Protocol};
 use crate::interface::{
     AgentAuthority, AgentHub, Body, NodeEnrolments, ServerEvents, SessionInfo, TcpHandshake, UpgradeOutcome,
 };
-use crate::quic::{Conn, IncomingConn, Listener, QuicRecv, QuicSend};
+use crate::quic::{BACKLOG_LIMITS, Conn, IncomingConn, Listener, QuicBacklogs, QuicRecv, QuicSend};
 use crate::settings::Settings;
 use crate::wire::{self, RequestHead};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use hanse_api::Timestamp;
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::metrics::Registry;
 use hanse_runtime::opaque::Opaque;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_shares::{Capacity, Eviction, Holder, Meter, Pool, Share};
 use parking_lot::RwLock;
 use replicas::{AgentSessions, Recipient};
 use session::Session;
-use slots::{Slot, Slots};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -117,8 +117,9 @@ struct Inner {
     changes: watch::Sender<u64>,
     next_session: AtomicU64,
     next_use: AtomicU64,
-    handshakes: Slots,
-    enrolments: Slots,
+    handshakes: Pool,
+    enrolments: Pool,
+    backlogs: QuicBacklogs,
     draining: CancellationToken,
     exchanges: TaskTracker,
 }
@@ -164,6 +165,7 @@ impl Hub {
             authority.is_some(),
             rng,
         )?;
+        let pool = |limit, capacity: usize| Pool::new(Capacity::of(capacity as u64), Meter::new(limit));
         let inner = Arc::new(Inner {
             name,
             version: config.version,
@@ -180,8 +182,9 @@ impl Hub {
             changes: watch::Sender::new(0),
             next_session: AtomicU64::new(1),
             next_use: AtomicU64::new(1),
-            handshakes: Slots::new(config.settings.handshakes_max),
-            enrolments: Slots::new(config.settings.enrolments_max),
+            handshakes: pool("tunnel-handshakes", config.settings.handshakes_max),
+            enrolments: pool("enrolments", config.settings.enrolments_max),
+            backlogs: QuicBacklogs::new(BACKLOG_LIMITS),
             settings: config.settings,
             draining: CancellationToken::new(),
             exchanges: TaskTracker::new(),
@@ -192,13 +195,10 @@ impl Hub {
             accepting.accept().await
         });
         let draining = Arc::clone(&inner);
-        supervisor.spawn(TaskKind::Session, "tunnel drain", async move {
-            draining
-                .deps
-                .supervisor
-                .shutdown_token()
-                .phase(Phase::Agents)
-                .cancelled()
+        supervisor.spawn(TaskKind::Session, "tunnel backlogs and drain", async move {
+            let stopping = draining.deps.supervisor.shutdown_token().phase(Phase::Agents);
+            stopping
+                .run_until_cancelled(draining.backlogs.run(&*draining.deps.clock))
                 .await;
             draining.drain().await;
             Ok(())
@@ -215,6 +215,13 @@ impl Hub {
     /// Returns an error if the socket's address cannot be read.
     pub fn local_addr(&self) -> Result<SocketAddr, TunnelError> {
         self.inner.listener.local_addr()
+    }
+
+    /// Exports the metrics of the resources that clients and projects share.
+    pub fn register_shares(&self, registry: &Registry) {
+        self.inner.handshakes.meter().register(registry);
+        self.inner.enrolments.meter().register(registry);
+        self.inner.backlogs.meter.register(registry);
     }
 
     /// Replaces the accepted agent keys, and disconnects agents whose key is no longer accepted.
@@ -303,13 +310,16 @@ impl Hub {
             })
     }
 
-    async fn open(&self, conn: &Conn, priority: i32) -> Result<(QuicSend, QuicRecv), TunnelError> {
+    /// Opens a stream whose unread data is charged to `holder`.
+    async fn open(&self, conn: &Conn, priority: i32, holder: Holder) -> Result<(QuicSend, QuicRecv), TunnelError> {
         let wait = self.inner.settings.connect_timeout;
-        timeout(&*self.inner.deps.clock, wait, conn.open(priority))
+        let (send, recv) = timeout(&*self.inner.deps.clock, wait, conn.open(priority))
             .await
             .map_err(|_elapsed| TunnelError::Busy {
                 peer: conn.peer().to_owned(),
-            })?
+            })??;
+        recv.backlog().charge_to(holder);
+        Ok((send, recv))
     }
 
     /// Runs an exchange, and periodically probes the agent while waiting for the response. If the agent is dead, its
@@ -341,7 +351,7 @@ impl Hub {
         let session = self.session(cluster, Recipient::of(&head.target))?;
         let mut frame = BytesMut::new();
         head.put(&mut frame)?;
-        let streams = self.open(&session.conn, 0).await?;
+        let streams = self.open(&session.conn, 0, head.holder()).await?;
         let call = client::call(streams, session.conn.peer(), frame, body, &self.inner.deps.supervisor);
         self.with_liveness_probes(&session, std::pin::pin!(call)).await
     }
@@ -349,8 +359,9 @@ impl Hub {
     async fn upgrade_locally(&self, cluster: &str, head: RequestHead) -> Result<UpgradeOutcome, TunnelError> {
         let session = self.session(cluster, Recipient::of(&head.target))?;
         let mut frame = BytesMut::new();
+        let holder = head.holder();
         RequestHead { upgrade: true, ..head }.put(&mut frame)?;
-        let streams = self.open(&session.conn, PRIORITY_INTERACTIVE).await?;
+        let streams = self.open(&session.conn, PRIORITY_INTERACTIVE, holder).await?;
         self.with_liveness_probes(&session, client::upgrade(streams, session.conn.peer(), frame))
             .await
     }
@@ -435,6 +446,11 @@ impl Inner {
         self.by_cluster(AgentSessions::datagrams)
     }
 
+    /// Returns the project of a tenant cluster, or an empty name if it is unknown.
+    fn project_of(&self, tenant: &str) -> String {
+        self.events.project_of(tenant).unwrap_or_default()
+    }
+
     /// Returns true if the agent of `cluster` may connect with this key.
     fn accepts_key(&self, cluster: &str, key: &str) -> bool {
         let keys = self.agent_keys.read();
@@ -456,28 +472,36 @@ impl Inner {
                 // The listener was closed by an explicit drain.
                 return Ok(());
             };
-            let Some(slot) = self.handshakes.try_acquire(incoming.remote().ip()) else {
-                incoming.refuse();
+            // Validation comes first, so that a forged address cannot evict the handshakes of others.
+            let is_busy = self.handshakes.used() >= self.settings.retry_above as u64;
+            let Some(incoming) = incoming.validate_address_if(is_busy) else {
                 continue;
             };
-            let is_busy = self.handshakes.in_use() > self.settings.retry_above;
-            let Some(incoming) = incoming.validate_address_if(is_busy) else {
+
+            let eviction = Eviction::default();
+            let holder = Holder::source(incoming.remote().ip());
+            let Ok(share) = self.handshakes.acquire(&holder, 1, &eviction) else {
+                incoming.refuse();
                 continue;
             };
             let hub = Arc::clone(&self);
             self.deps
                 .supervisor
                 .spawn(TaskKind::Session, "tunnel session", async move {
-                    hub.serve_connection(incoming, slot).await;
+                    hub.serve_connection(incoming, share, eviction).await;
                     Ok(())
                 });
         }
     }
 
-    async fn serve_connection(self: Arc<Self>, incoming: IncomingConn, slot: Slot) {
+    async fn serve_connection(self: Arc<Self>, incoming: IncomingConn, share: Share, eviction: Eviction) {
         let clock = Arc::clone(&self.deps.clock);
-        let handshake = timeout(&*clock, self.settings.handshake_timeout, incoming.handshake()).await;
-        drop(slot);
+        let handshake = timeout(&*clock, self.settings.handshake_timeout, incoming.handshake());
+        let Ok(handshake) = eviction.run(handshake).await else {
+            return;
+        };
+        drop(share);
+
         let outcome = match handshake {
             Ok(Ok((conn, protocol, name))) => tokio::select! {
                 outcome = self.serve_protocol(conn.clone(), protocol, name) => outcome,
@@ -510,15 +534,14 @@ impl Inner {
     }
 
     async fn enrol(&self, conn: Conn) -> Result<(), TunnelError> {
-        let Some(_slot) = self.enrolments.try_acquire(conn.remote().ip()) else {
-            conn.close(Code::Busy, "too many enrolments at once; try again");
-            return Err(TunnelError::Busy {
-                peer: format!("server {}", self.name),
-            });
-        };
-        let (limit, clock) = (self.settings.handshake_timeout, &self.deps.clock);
+        let eviction = Eviction::default();
+        let holder = Holder::source(conn.remote().ip());
+        let share = self.enrolments.acquire(&holder, 1, &eviction);
+        let _share = share.map_err(|over_share| crate::enrol::reject(&conn, &over_share))?;
+
         let nodes = self.nodes.events.get().map(|events| &**events as &dyn NodeEnrolments);
-        let outcome = crate::enrol::serve(&conn, &*self.events, nodes, limit, clock).await;
+        let limit = self.settings.handshake_timeout;
+        let outcome = crate::enrol::serve(&conn, &*self.events, nodes, limit, &eviction, &self.deps.clock).await;
         conn.close(Code::None, "enrolment finished");
         outcome
     }

@@ -6,6 +6,7 @@
 use super::renewal::AgentCertificate;
 use super::replicas::Recipient;
 use super::{Hub, Inner, PRIORITY_CONTROL, RELAY_INITIAL_STREAMS};
+use crate::backlog::holder_of;
 use crate::error::{DialError, TunnelError, printable};
 use crate::error_code::Code;
 use crate::exchange::reader::FrameReader;
@@ -13,10 +14,11 @@ use crate::exchange::server;
 use crate::exchange::writer::FrameWriter;
 use crate::frame::{self, Grammar, Kind};
 use crate::interface::{NodeEnrolments, NodeGrant, Transport, TunnelIo, Upstream};
-use crate::quic::{Conn, QuicRecv, QuicSend};
+use crate::quic::{Conn, QuicBacklog, QuicRecv, QuicSend};
 use crate::relay;
 use crate::wire::{self, DialHead, Drain, Welcome};
 use async_trait::async_trait;
+use bytes::BytesMut;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::opaque::Opaque;
@@ -129,6 +131,7 @@ impl Hub {
             tenant: node.tenant.clone(),
             node: node.name.clone(),
             address: address.to_owned(),
+            project: self.inner.project_of(&node.tenant),
             ..DialHead::default()
         };
         if !is_local && let Some(outcome) = self.dial_from_remote_node(&head).await {
@@ -149,7 +152,17 @@ impl Hub {
             address: address.to_owned(),
             ..DialHead::default()
         };
-        relay::dial(&session.conn, &head, relay::SERVER_TIMEOUT, &*self.inner.deps.clock).await
+        let holder = holder_of(&self.inner.project_of(&node.tenant), &node.tenant);
+        let clock = &*self.inner.deps.clock;
+        relay::dial_after(
+            BytesMut::new(),
+            &session.conn,
+            &head,
+            holder,
+            relay::SERVER_TIMEOUT,
+            clock,
+        )
+        .await
     }
 
     /// Connects to the API server of `tenant` through the agent of `cluster`.
@@ -160,6 +173,7 @@ impl Hub {
     pub async fn dial_api_server(&self, cluster: &str, tenant: &str) -> Result<TunnelIo, DialError> {
         let head = DialHead {
             tenant: tenant.to_owned(),
+            project: self.inner.project_of(tenant),
             ..DialHead::default()
         };
         match self.relay_for(cluster, Recipient::Any).await {
@@ -185,9 +199,12 @@ pub(super) async fn serve_agent_dial(
     cluster: &str,
     writer: FrameWriter<QuicSend>,
     mut reader: FrameReader<QuicRecv>,
+    backlog: QuicBacklog,
 ) -> Result<(), TunnelError> {
     let clock = &*inner.deps.clock;
     let head = relay::read_head(&mut reader, inner.settings.handshake_timeout, clock).await?;
+    backlog.charge_to(holder_of(&inner.project_of(&head.tenant), &head.tenant));
+
     let hub = Hub {
         inner: Opaque::new(Arc::clone(inner)),
     };
@@ -239,6 +256,7 @@ async fn serve(inner: &Arc<Inner>, conn: &Conn, claim: String) -> Result<(), Tun
         recheck: Notify::new(),
     });
     let _registration = Registration::new(inner, &session)?;
+    conn.limit_backlogs(&inner.backlogs);
     let (clock, limit) = (&*inner.deps.clock, inner.settings.handshake_timeout);
     let (writer, reader) = timeout(clock, limit, exchange_hello(inner, conn))
         .await
@@ -426,6 +444,10 @@ async fn serve_node_dial(
     session: &Session,
     (send, recv): (QuicSend, QuicRecv),
 ) -> Result<(), TunnelError> {
+    let tenant = &session.grant.tenant;
+    recv.backlog()
+        .charge_to(holder_of(&hub.inner.project_of(tenant), tenant));
+
     let (peer, clock) = (session.conn.peer(), &*hub.inner.deps.clock);
     let mut reader = FrameReader::new(recv, Grammar::Dial, peer, Code::None);
     let writer = FrameWriter::new(send, peer);

@@ -299,6 +299,10 @@ impl Inner {
 }
 
 async fn serve(hub: &Arc<Inner>, session: &Arc<Session>, (writer, reader): ControlStream) -> CloseReason {
+    if session.protocol == Protocol::Control {
+        session.conn.limit_backlogs(&hub.backlogs);
+    }
+
     let is_watched = session.protocol == Protocol::Store && !session.replica.is_empty();
     let work = async {
         let outcome = tokio::select! {
@@ -306,7 +310,6 @@ async fn serve(hub: &Arc<Inner>, session: &Arc<Session>, (writer, reader): Contr
             outcome = read_control(hub, session, reader) => outcome,
             () = hub.watch_replica(session), if is_watched => Ok(()),
             outcome = accept(hub, session) => outcome,
-            () = session.conn.relieve_backlogs(&*hub.deps.clock), if session.protocol == Protocol::Control => Ok(()),
         };
         if let Err(error) = outcome {
             session.conn.close(error.code(), &error.to_string());
@@ -477,6 +480,7 @@ async fn report_or_dial(
     _guard: StreamGuard,
 ) -> Result<(), TunnelError> {
     let peer = session.conn.peer();
+    let backlog = recv.backlog();
     let mut reader = FrameReader::new(recv, Grammar::Report, peer, Code::None);
     let mut writer = FrameWriter::new(send, peer);
     let peeking = timeout(
@@ -485,7 +489,7 @@ async fn report_or_dial(
         reader.begins_with(Kind::Dial),
     );
     if peeking.await.map_err(TunnelError::deadline("a report"))?? {
-        return nodes::serve_agent_dial(hub, &session.info.cluster, writer, reader).await;
+        return nodes::serve_agent_dial(hub, &session.info.cluster, writer, reader, backlog).await;
     }
     let is_regional = reader.begins_with(Kind::RegionalReport).await?;
     let Ok(_permit) = session.reports[usize::from(is_regional)].try_acquire() else {

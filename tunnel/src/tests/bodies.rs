@@ -1,6 +1,7 @@
 //! Tests of requests, bodies, upgrades and cancellation.
 
 use super::*;
+use hanse_runtime::metrics::{Registry, encode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,6 +20,13 @@ fn megabytes(count: u64, taken: Arc<AtomicU64>) -> Body {
         }
     });
     StreamBody::new(chunks).boxed_unsync()
+}
+
+fn request_of(project: &str, path: &str) -> RequestHead {
+    RequestHead {
+        project: project.to_owned(),
+        ..request(path)
+    }
 }
 
 async fn requests_carry_bodies_and_trailers(transport: Transport) {
@@ -114,8 +122,9 @@ async fn unread_responses_do_not_block_the_connection(transport: Transport) {
     server.wait_for_agents(&["eu"]).await;
     // Together, their stream windows exceed the connection's window.
     let mut unread = Vec::new();
-    for _ in 0..16 {
-        let response = soon("head", server.hub.request("eu", request("/"), empty_body())).await;
+    for project in 0..16 {
+        let head = request_of(&project.to_string(), "/");
+        let response = soon("head", server.hub.request("eu", head, empty_body())).await;
         unread.push(response.unwrap());
     }
     for _ in 0..3 {
@@ -125,6 +134,43 @@ async fn unread_responses_do_not_block_the_connection(transport: Transport) {
     }
     let late = soon("late body", unread.remove(0).into_body().collect()).await;
     assert_eq!(late.unwrap().to_bytes().len(), 8 * MIB);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unread_responses_of_one_project_do_not_abort_the_slow_response_of_another() {
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
+    let handler: Handler = Box::new(|head, _| {
+        let count = if head.path_and_query == "/list" { 20 } else { 7 };
+        Box::pin(async move { Response::new(megabytes(count, Arc::default())) })
+    });
+    let _agent = fixture.agent("eu", &[("s1", server.address)], handler);
+    server.wait_for_agents(&["eu"]).await;
+    let get = async |project: &str, path: &str| {
+        let response = server.hub.request("eu", request_of(project, path), empty_body());
+        soon("head", response).await.unwrap().into_body()
+    };
+
+    // This is the largest response, but not that of the largest holder.
+    let list = get("shop", "/list").await;
+    let unread = futures::future::join_all((0..50).map(|_| get("hostile", "/watch"))).await;
+
+    let metrics = Registry::new();
+    server.hub.register_shares(&metrics);
+    let value = |name: &str| {
+        let text = encode(&metrics.gather());
+        let prefix = format!("hanse_share_{name}{{limit=\"tunnel-bytes\"}} ");
+        let value = text.lines().find_map(|line| line.strip_prefix(&prefix));
+        value.unwrap().parse::<usize>().unwrap()
+    };
+    let mostly_aborted = async || value("evictions_total") >= 25;
+    eventually("the unread responses to be aborted", mostly_aborted)
+        .await
+        .unwrap();
+
+    assert!(value("used") <= 49 * MIB);
+    assert_eq!(soon("list", list.collect()).await.unwrap().to_bytes().len(), 20 * MIB);
+    drop(unread);
 }
 
 async fn request_bodies_are_streamed(transport: Transport) {

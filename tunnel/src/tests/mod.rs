@@ -406,6 +406,7 @@ fn echo() -> Handler {
 fn request(path: &str) -> RequestHead {
     RequestHead {
         request_id: "r-1".into(),
+        project: String::new(),
         target: Target::Cluster,
         assertion: vec![],
         method: Method::GET,

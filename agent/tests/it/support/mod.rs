@@ -188,6 +188,7 @@ impl FakeGateway {
         };
         RequestHead {
             request_id: "r".into(),
+            project: String::new(),
             target: self.target.clone(),
             assertion: self.signer.sign(&claims).unwrap(),
             method: request.method().clone(),

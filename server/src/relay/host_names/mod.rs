@@ -6,14 +6,14 @@
 #[cfg(test)]
 mod tests;
 
-use super::connection_budget::{Budget, Limits, Permit};
 use async_trait::async_trait;
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::host_name::{HostNameSettings, TenantDomain};
-use hanse_gateway::{Authorizer, Gateway, Passthrough, SleepTracker, client_network};
+use hanse_gateway::{Authorizer, Gateway, Passthrough, SleepTracker};
 use hanse_regions::Regions;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, GaugeGuard, IntCounterVec, IntGauge, Registry};
+use hanse_shares::{Capacity, Eviction, Holder, Meter, Pools};
 use hanse_tunnel::{DialError, Hub, TunnelIo, splice};
 use rustls::AlertDescription;
 use std::io;
@@ -22,19 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 
-/// Limits for the tenant clusters of one host. With those of nodes, they leave streams for the gateway's requests.
-const TENANTS_OF_HOST: Limits = Limits {
-    per_member: 256,
-    shared: 768,
-    reserved: 16,
+/// Connections to the tenant clusters of one host. With those of nodes, they leave streams for the gateway's requests.
+const CONNECTIONS_OF_HOST: Capacity = Capacity {
     total: 1536,
-};
-/// Limits for the clients of one tenant cluster.
-const CLIENTS_OF_TENANT: Limits = Limits {
-    per_member: 64,
-    shared: 192,
-    reserved: 4,
-    total: TENANTS_OF_HOST.per_member,
+    per_customer: 512,
 };
 /// Minimum time for which a connection counts against the limits, so that they also bound the rate of handshakes.
 const MIN_CHARGE: Duration = Duration::from_secs(1);
@@ -46,6 +37,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 struct Route {
     /// Host cluster and host epoch.
     host: (String, u64),
+    project: String,
     settings: HostNameSettings,
     is_asleep: bool,
     is_suspended: bool,
@@ -76,14 +68,14 @@ impl Tenants for LiveTenants {
             let (vci, store) = cache.placed(key)?;
             let route = Route {
                 host: (store.spec.cluster.clone(), store.spec.epoch),
+                project: project_of_namespace(&key.namespace)?.to_owned(),
                 settings: cache.config(key).host_name.clone()?,
                 is_asleep: vci.object.status.is_asleep(),
                 is_suspended: false,
             };
             Some((key.clone(), route))
         })?;
-        let project = project_of_namespace(&key.namespace)?;
-        route.is_suspended = !self.authorizer.allows_passthrough(project, &key.name).await;
+        route.is_suspended = !self.authorizer.allows_passthrough(&route.project, &key.name).await;
         Some(route)
     }
 
@@ -117,8 +109,7 @@ struct HostNames {
     domain: TenantDomain,
     tenants: Arc<dyn Tenants>,
     clock: SharedClock,
-    by_tenant: Budget,
-    by_client: Budget,
+    by_host: Pools,
     attempts: IntCounterVec,
     open: IntGauge,
 }
@@ -147,28 +138,23 @@ impl HostNames {
             domain,
             tenants,
             clock,
-            by_tenant: Budget::new(TENANTS_OF_HOST),
-            by_client: Budget::new(CLIENTS_OF_TENANT),
+            by_host: Pools::new(
+                CONNECTIONS_OF_HOST,
+                Meter::registered("host-name-connections", registry),
+            ),
             attempts: metrics::register(registry, attempts),
             open: metrics::register(registry, open),
         }
     }
 
-    /// Returns the host of `tenant` if `client` may be connected to it now.
-    async fn check(&self, tenant: &str, client: IpAddr) -> Result<(String, u64), Rejection> {
+    /// Returns the route of `tenant` if `client` may be connected to it now.
+    async fn check(&self, tenant: &str, client: IpAddr) -> Result<Route, Rejection> {
         match self.tenants.route(tenant).await.ok_or(UNKNOWN)? {
             route if !route.settings.allows(client) => Err(DENIED),
             route if route.is_suspended => Err(SUSPENDED),
             route if route.is_asleep => Err(ASLEEP),
-            route => Ok(route.host),
+            route => Ok(route),
         }
-    }
-
-    fn acquire(&self, cluster: &str, tenant: &str, client: IpAddr) -> Option<[Permit; 2]> {
-        let of_client = self
-            .by_client
-            .acquire(tenant, &format!("{tenant} {}", client_network(client)))?;
-        Some([of_client, self.by_tenant.acquire(cluster, tenant)?])
     }
 
     async fn reject(&self, mut io: TunnelIo, Rejection(result, alert): Rejection) -> io::Result<()> {
@@ -187,7 +173,11 @@ impl HostNames {
         self.attempts.with_label_values(&["connected"]).inc();
         let _counted = GaugeGuard::new(&self.open);
         let revoked = async {
-            while self.check(tenant, client).await.is_ok_and(|current| current == *host) {
+            while self
+                .check(tenant, client)
+                .await
+                .is_ok_and(|current| current.host == *host)
+            {
                 self.clock.sleep(CHECK_INTERVAL).await;
             }
         };
@@ -205,14 +195,24 @@ impl Passthrough for HostNames {
     }
 
     async fn serve(&self, tenant: &str, client: IpAddr, io: TunnelIo) -> io::Result<()> {
-        let host = match self.check(tenant, client).await {
-            Ok(host) => host,
+        let route = match self.check(tenant, client).await {
+            Ok(route) => route,
             Err(rejection) => return self.reject(io, rejection).await,
         };
-        let Some(_permits) = self.acquire(&host.0, tenant, client) else {
+
+        let holder = Holder::project(&route.project).member(tenant).client(client);
+        let eviction = Eviction::default();
+        let Ok(_share) = self.by_host.of(&route.host.0).acquire(&holder, 1, &eviction) else {
             return self.reject(io, LIMITED).await;
         };
-        let (result, ()) = tokio::join!(self.relay(&host, tenant, client, io), self.clock.sleep(MIN_CHARGE));
+
+        let relaying = async {
+            tokio::join!(
+                self.relay(&route.host, tenant, client, io),
+                self.clock.sleep(MIN_CHARGE)
+            )
+        };
+        let (result, ()) = eviction.run(relaying).await.map_err(io::Error::other)?;
         result
     }
 }

@@ -77,7 +77,7 @@ async fn open_connection_ends_when_it_is_no_longer_allowed() {
 #[tokio::test]
 async fn flood_from_one_network_leaves_capacity_for_other_clients_and_tenants() {
     let (relay, _, clock) = setup();
-    for host in 0..CLIENTS_OF_TENANT.per_member {
+    for host in 0..CONNECTIONS_OF_HOST.per_customer {
         connect(&relay, "a", &format!("2001:db8::{host}")).await.unwrap();
     }
     assert_eq!(connect(&relay, "a", "2001:db8::f").await.err(), Some(LIMITED.1));

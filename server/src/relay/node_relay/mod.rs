@@ -7,7 +7,6 @@
 mod tests;
 
 use super::agent_sync::{list_local, server_list};
-use super::connection_budget::{Budget, NODES};
 use super::tunnel_handlers::TunnelHandlers;
 use async_trait::async_trait;
 use hanse_api::Conditions;
@@ -26,6 +25,7 @@ use hanse_runtime::metrics::{self, GaugeGuard, IntCounterVec, IntGaugeVec, Regis
 use hanse_runtime::pki::Ca;
 use hanse_runtime::seal::{SealError, Sealer};
 use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
+use hanse_shares::{Capacity, Eviction, Holder, Meter, Pools};
 use hanse_state::Registries;
 use hanse_state::objects::{ObjectError, ObjectEvent, Objects};
 use hanse_tunnel::{
@@ -42,6 +42,12 @@ const HOST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const MIN_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before a watch is restarted.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Connections of the nodes of one host's tenant clusters, in one direction. They share the streams of the agent's
+/// connection with users' requests.
+const CONNECTIONS_OF_HOST: Capacity = Capacity {
+    total: 6144,
+    per_customer: 4096,
+};
 /// Maximum length of the address that an agent asks for: a DNS name and a port.
 const MAX_ADDRESS_BYTES: usize = 260;
 
@@ -49,6 +55,8 @@ const MAX_ADDRESS_BYTES: usize = 260;
 trait Tenants: Send + Sync {
     /// Returns the host cluster and host epoch of `tenant`.
     fn host(&self, tenant: &str) -> Option<(String, u64)>;
+    /// Returns the namespace of `tenant`.
+    fn namespace(&self, tenant: &str) -> Option<String>;
     /// Returns the sealed keys of `tenant`, and the settings of its control plane.
     fn settings(&self, tenant: &str) -> Option<(String, ControlPlaneConfig)>;
 }
@@ -56,6 +64,11 @@ trait Tenants: Send + Sync {
 impl Tenants for OnceLock<Regions> {
     fn host(&self, tenant: &str) -> Option<(String, u64)> {
         self.get()?.hosts().host(tenant)
+    }
+
+    fn namespace(&self, tenant: &str) -> Option<String> {
+        let (namespace, _) = self.get()?.hosts().namespaced_name(tenant)?;
+        Some(namespace)
     }
 
     fn settings(&self, tenant: &str) -> Option<(String, ControlPlaneConfig)> {
@@ -112,13 +125,13 @@ impl Metrics {
 /// The connections of one direction.
 struct Direction {
     label: &'static str,
-    budget: Budget,
+    by_host: Pools,
 }
 
 impl Direction {
-    fn new(label: &'static str) -> Self {
-        let budget = Budget::new(NODES);
-        Self { label, budget }
+    fn new(label: &'static str, meter: Meter) -> Self {
+        let by_host = Pools::new(CONNECTIONS_OF_HOST, meter);
+        Self { label, by_host }
     }
 }
 
@@ -166,8 +179,8 @@ pub(crate) fn start(
         sealer: handlers.join_handler.keyring.sealer(),
         clock: Arc::clone(&handlers.clock),
         metrics: Metrics::new(registry),
-        from_node: Direction::new("from_node"),
-        to_node: Direction::new("to_node"),
+        from_node: Direction::new("from_node", Meter::registered("connections-from-nodes", registry)),
+        to_node: Direction::new("to_node", Meter::registered("connections-to-nodes", registry)),
     };
     relay.serve(hub, supervisor);
     let hub = hub.clone();
@@ -316,7 +329,8 @@ impl NodeRelay {
         self.tenants.host(tenant).ok_or_else(unknown)
     }
 
-    /// Runs `dial` within the limits. The connection ends once `host` no longer hosts `tenant` at that epoch.
+    /// Runs `dial` within the limits. The connection ends once `host` no longer hosts `tenant` at that epoch, or a
+    /// smaller holder needs its share.
     async fn connect(
         &self,
         direction: &Direction,
@@ -324,17 +338,23 @@ impl NodeRelay {
         host: &(String, u64),
         dial: impl Future<Output = Result<TunnelIo, DialError>>,
     ) -> Result<Upstream, DialError> {
-        let permit = direction.budget.acquire(&host.0, tenant).ok_or_else(|| {
-            DialError::Unavailable("the tenant cluster has too many connections to and from its nodes".to_owned())
-        })?;
+        let namespace = self.tenants.namespace(tenant).unwrap_or_default();
+        let holder = Holder::of_namespace(&namespace).member(tenant);
+        let eviction = Eviction::default();
+        let share = direction.by_host.of(&host.0).acquire(&holder, 1, &eviction);
+        let share = share.map_err(|over_share| DialError::Unavailable(over_share.to_string()))?;
+
         let io = dial.await?;
         let counted = GaugeGuard::new(&self.metrics.connections.with_label_values(&[direction.label]));
         let (tenants, clock) = (Arc::clone(&self.tenants), Arc::clone(&self.clock));
         let (tenant, host) = (tenant.to_owned(), Some(host.clone()));
         let until = Box::pin(async move {
-            let _held = (permit, counted);
+            let _held = (share, counted);
             while tenants.host(&tenant) == host {
-                clock.sleep(HOST_CHECK_INTERVAL).await;
+                tokio::select! {
+                    () = clock.sleep(HOST_CHECK_INTERVAL) => {}
+                    _over_share = eviction.wait() => return,
+                }
             }
         });
         Ok(Upstream { io, until })

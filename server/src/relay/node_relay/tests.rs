@@ -39,6 +39,10 @@ impl Tenants for Placement {
         self.hosts.lock().unwrap().get(tenant).cloned()
     }
 
+    fn namespace(&self, _tenant: &str) -> Option<String> {
+        Some("p-shop".to_owned())
+    }
+
     fn settings(&self, tenant: &str) -> Option<(String, ControlPlaneConfig)> {
         let config = ControlPlaneConfig {
             service_cidr: "172.20.0.0/16".into(),
@@ -150,8 +154,8 @@ impl Fixture {
             sealer: sealer.clone(),
             clock: deps.clock.clone(),
             metrics: Metrics::new(&Registry::new()),
-            from_node: Direction::new("from_node"),
-            to_node: Direction::new("to_node"),
+            from_node: Direction::new("from_node", Meter::new("from")),
+            to_node: Direction::new("to_node", Meter::new("to")),
         };
         relay.serve(&hub, &deps.supervisor);
         let server = json!({ "spec": { "tunnel": hub.local_addr().unwrap().to_string() } });
@@ -256,6 +260,7 @@ fn kubelet(tenant: &str, epoch: u64, node: &str) -> DialHead {
         epoch,
         node: node.into(),
         address: "127.0.0.1:10250".into(),
+        ..DialHead::default()
     }
 }
 

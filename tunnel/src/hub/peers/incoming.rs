@@ -49,6 +49,7 @@ pub(super) async fn accept(hub: &Hub, conn: &Conn) -> Result<Infallible, TunnelE
 
 async fn serve(hub: &Hub, peer: &str, (send, recv): (QuicSend, QuicRecv)) -> Result<(), TunnelError> {
     let clock = &*hub.inner.deps.clock;
+    let backlog = recv.backlog();
     let reading = async {
         let mut reader = FrameReader::new(recv, Grammar::Peer, peer, Code::None);
         let route: Route = wire::read(Kind::Route, reader.message(&[Kind::Route]).await?.1)?;
@@ -61,6 +62,8 @@ async fn serve(hub: &Hub, peer: &str, (send, recv): (QuicSend, QuicRecv)) -> Res
     let (cluster, (head, exchange)) = timeout(clock, hub.inner.settings.handshake_timeout, reading)
         .await
         .map_err(TunnelError::deadline("the head of a relayed request"))??;
+    backlog.charge_to(head.holder());
+
     match head {
         Head::Request(head) if head.upgrade => {
             let upgrade = async {

@@ -30,7 +30,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 const ANNOUNCEMENTS: u8 = 1;
 /// First byte of a connection for requests.
 const REQUESTS: u8 = 2;
-/// Maximum number of streams that one server relays through another. It is several times the limit of one agent, so
+/// Maximum number of streams that one server relays through another. It is twice the limit of one agent, so
 /// that one agent cannot use them all.
 const STREAMS_MAX: u32 = 65_536;
 
@@ -206,10 +206,7 @@ impl PeerRelay {
 
     /// Keeps slow readers from blocking `conn`, and returns the reason for its end.
     async fn until_closed(&self, conn: &Conn) -> TunnelError {
-        let reason = tokio::select! {
-            ended = conn.closed() => ended.message,
-            () = conn.relieve_backlogs(&*self.hub.inner.deps.clock) => String::new(),
-        };
-        TunnelError::lost(conn.peer(), reason)
+        conn.limit_backlogs(&self.hub.inner.backlogs);
+        TunnelError::lost(conn.peer(), conn.closed().await.message)
     }
 }

@@ -96,7 +96,8 @@ impl Hub {
         let deadline = clock.mono() + relay::SERVER_TIMEOUT;
         for conn in links {
             let limit = deadline.checked_sub(clock.mono())?;
-            let outcome = async { relay::dial_after(route("", false)?, &conn, head, limit, clock).await }.await;
+            let outcome =
+                async { relay::dial_after(route("", false)?, &conn, head, head.holder(), limit, clock).await }.await;
             if !outcome.as_ref().is_err_and(DialError::retryable) {
                 return Some(peers.count("to_node", outcome));
             }
@@ -129,7 +130,7 @@ impl Relay<'_> {
         let exchange = async {
             let mut frames = route(self.cluster, false)?;
             head.put(&mut frames)?;
-            let streams = self.hub.open(&self.conn, 0).await?;
+            let streams = self.hub.open(&self.conn, 0, head.holder()).await?;
             client::call(streams, self.conn.peer(), frames, body, &self.hub.inner.deps.supervisor).await
         };
         self.hub.inner.peers.count("request", exchange.await)
@@ -139,8 +140,9 @@ impl Relay<'_> {
     pub(in crate::hub) async fn upgrade(self, head: RequestHead) -> Result<UpgradeOutcome, TunnelError> {
         let exchange = async {
             let mut frames = route(self.cluster, true)?;
+            let holder = head.holder();
             RequestHead { upgrade: true, ..head }.put(&mut frames)?;
-            let streams = self.hub.open(&self.conn, PRIORITY_INTERACTIVE).await?;
+            let streams = self.hub.open(&self.conn, PRIORITY_INTERACTIVE, holder).await?;
             client::upgrade(streams, self.conn.peer(), frames).await
         };
         self.hub.inner.peers.count("upgrade", exchange.await)
@@ -149,7 +151,15 @@ impl Relay<'_> {
     /// Relays a node's connection to its API server.
     pub(in crate::hub) async fn dial(self, head: &DialHead) -> Result<TunnelIo, DialError> {
         let (limit, clock) = (relay::SERVER_TIMEOUT, &*self.hub.inner.deps.clock);
-        let outcome = relay::dial_after(route(self.cluster, false)?, &self.conn, head, limit, clock).await;
+        let outcome = relay::dial_after(
+            route(self.cluster, false)?,
+            &self.conn,
+            head,
+            head.holder(),
+            limit,
+            clock,
+        )
+        .await;
         self.hub.inner.peers.count("from_node", outcome)
     }
 }
