@@ -40,6 +40,7 @@ use hanse_resources::template_metrics::TemplateMetrics;
 use hanse_runtime::opaque::Opaque;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
+use hanse_shares::Meter;
 use hanse_state::objects::{ObjectKey, Op, Stored, StoredObject};
 use parking_lot::Mutex;
 use std::fmt;
@@ -276,7 +277,15 @@ fn start_audit(deps: &GatewayDeps) -> Recorder {
     let stop = shutdown.phase(Phase::Controllers);
     supervisor.spawn(TaskKind::Controller, "audit", writer.run(stop.clone()));
     let sink_names = audit_sinks.names();
-    let retention_task = retention::run(objects.clone(), clock.clone(), limits.audit.clone(), sink_names, stop);
+    let meter = Meter::registered("audit-events", metrics);
+    let retention_task = retention::run(
+        objects.clone(),
+        clock.clone(),
+        limits.audit.clone(),
+        sink_names,
+        meter,
+        stop,
+    );
     supervisor.spawn(TaskKind::Controller, "audit retention", retention_task);
     sinks::start(audit_sinks, objects, clock, rng, metrics, supervisor, &shutdown);
     recorder

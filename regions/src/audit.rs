@@ -11,6 +11,7 @@ use hanse_controller::StepCtx;
 use hanse_controller::spool::Spool;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
+use hanse_shares::Holder;
 use hanse_state::objects::{AuditAuthor, ObjectKey, Objects, Op, StoredObject};
 use std::sync::Arc;
 
@@ -122,14 +123,15 @@ fn event_text(stored: &StoredObject) -> Option<&str> {
 
 impl Spool for RegionalLog {
     const KIND: KindName = AUDIT_EVENTS;
+    /// A flood must not push out the evidence of what preceded it.
+    const KEEPS_FIRST: bool = true;
 
     fn limit(&self) -> i64 {
         self.limit.into()
     }
 
-    /// Keeps the oldest events, so that a flood cannot push out the evidence of what preceded it.
-    fn discard_after(&self, first: &str) -> Option<String> {
-        Some(hanse_api::audit::name(sequence(first) + u64::from(self.limit) - 1))
+    fn holder(&self, record: &StoredObject) -> Holder {
+        Holder::of_stored_event(&record.value)
     }
 
     /// Appends the events, and one that counts those which are missing before or among them.
@@ -231,8 +233,25 @@ mod tests {
         logs.forwarder(0).trim().await.unwrap();
         logs.forwarder(0).forward().await.unwrap();
         let mut received = logs.received().await;
-        assert_eq!(received.pop().unwrap(), "199 events of this server's region were lost");
-        assert_eq!(received, Vec::from_iter((1..=100_u64).chain([300])));
+        assert_eq!(received.pop().unwrap(), "209 events of this server's region were lost");
+        assert_eq!(received, Vec::from_iter((1..=90_u64).chain([300])));
+    }
+
+    #[tokio::test]
+    async fn flood_in_a_cut_off_region_does_not_discard_the_events_of_another_project() {
+        let logs = Logs::new(0).await;
+        for (namespace, numbers) in [("p-hostile", 1..=200_u64), ("p-shop", 201..=220)] {
+            for number in numbers {
+                let event = format!(r#"{{"number":{number},"objectRef":{{"namespace":"{namespace}"}}}}"#);
+                logs.region.record_audit_events(vec![event]).await.unwrap();
+            }
+        }
+
+        logs.forwarder(0).trim().await.unwrap();
+        logs.forwarder(0).forward().await.unwrap();
+        let mut received = logs.received().await;
+        received.retain(Value::is_number);
+        assert_eq!(received, Vec::from_iter((1..=71_u64).chain(201..=220)));
     }
 
     #[test]

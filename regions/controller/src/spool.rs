@@ -10,9 +10,11 @@ use hanse_api::kinds::{KindName, SPOOL_RECEIPTS};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::metrics::{self, Registry};
 use hanse_runtime::pki::sha256_hex;
+use hanse_shares::{Holder, excess};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Page, Stored, StoredObject};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +22,10 @@ use std::time::Duration;
 const BATCH_SIZE: usize = 63;
 /// Number of records per read. It exceeds a batch, because each read counts the whole backlog.
 const PAGE_SIZE: i64 = 630;
+/// Number of records per read while trimming.
+const TRIM_PAGE_SIZE: i64 = 4 * PAGE_SIZE;
+/// Trimming reads all records, so it frees one in this many places at once.
+const TRIM_DIVISOR: i64 = 10;
 /// Delay after an error, and when there is nothing to move.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which the backlog is measured and trimmed.
@@ -29,13 +35,15 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(15);
 pub trait Spool: Clone + Send + Sync + 'static {
     /// Kind of the records.
     const KIND: KindName;
+    /// True if a holder that is over its share loses its last records instead of its first.
+    const KEEPS_FIRST: bool = false;
 
     /// Returns how many records may wait before some are discarded.
     fn limit(&self) -> i64;
 
-    /// Returns the name after which records are discarded, given that of the first. By default, the first ones are.
-    fn discard_after(&self, _first: &str) -> Option<String> {
-        None
+    /// Returns the holder of a record. By default, that is the project of its namespace.
+    fn holder(&self, record: &StoredObject) -> Holder {
+        Holder::of_namespace(&record.namespace)
     }
 
     /// Returns how many of the first `records` may share a transaction. The first is always sent.
@@ -187,31 +195,77 @@ impl<S: Spool> Forwarder<S> {
         Ok((receipt.object, Some(receipt.revision)))
     }
 
-    /// Discards records beyond the limit. The last one always stays.
+    /// Discards records of the largest holders if there are too many. The last one always stays.
     ///
     /// # Errors
     ///
     /// Returns an error if the regional registry is unavailable, or another server has taken over.
     pub async fn trim(&self) -> Result<(), StepError> {
+        let all = self.ctx.objects.list(&S::KIND, None, page(1, None)).await?;
+        self.counts.lock().unsent = all.remaining + i64::from(!all.items.is_empty());
+        let limit = self.spool.limit();
+        if all.remaining <= limit {
+            return Ok(());
+        }
+
+        let usage = self.usage().await?;
+        let losses = excess(&usage, (limit - limit / TRIM_DIVISOR).unsigned_abs());
+        let mut positions = BTreeMap::<Holder, u64>::new();
+        let mut is_lost = |record: &StoredObject| {
+            let holder = self.spool.holder(record);
+            let used = usage.get(&holder).copied().unwrap_or(0);
+            let lost = losses.get(&holder).copied().unwrap_or(0);
+            let range = if S::KEEPS_FIRST { used - lost..used } else { 0..lost };
+
+            let position = positions.entry(holder).or_default();
+            *position += 1;
+            range.contains(&(*position - 1))
+        };
+
+        let mut after = None;
         loop {
-            let all = self.ctx.objects.list(&S::KIND, None, page(1, None)).await?;
-            let first = all.items.first();
-            self.counts.lock().unsent = all.remaining + i64::from(first.is_some());
-            let excess = all.remaining - self.spool.limit();
-            let Some(first) = first.filter(|_| excess > 0) else {
-                return Ok(());
-            };
-            let after = self.spool.discard_after(&first.name);
-            let page = page(excess.min(PAGE_SIZE), after.map(|name| (first.namespace.clone(), name)));
-            let list = self.ctx.objects.list(&S::KIND, None, page).await?;
-            self.delete(&list.items).await?;
-            let count = list.items.len() as u64;
-            self.counts.lock().discarded += count;
-            tracing::warn!(spool = self.key.name, count, "discarded records, because too many wait");
-            if excess <= PAGE_SIZE || !list.more {
-                return Ok(());
+            let mut records = self.next_but_last(&mut after).await?;
+            records.retain(&mut is_lost);
+            self.delete(&records).await?;
+            self.counts.lock().discarded += records.len() as u64;
+            if after.is_none() {
+                break;
             }
         }
+
+        let count: u64 = losses.values().sum();
+        tracing::warn!(spool = self.key.name, count, "discarded records, because too many wait");
+        Ok(())
+    }
+
+    /// Returns the number of records of each holder, without the last record.
+    async fn usage(&self) -> Result<BTreeMap<Holder, u64>, StepError> {
+        let mut usage = BTreeMap::new();
+        let mut after = None;
+        loop {
+            for record in self.next_but_last(&mut after).await? {
+                *usage.entry(self.spool.holder(&record)).or_default() += 1;
+            }
+            if after.is_none() {
+                return Ok(usage);
+            }
+        }
+    }
+
+    /// Returns the page of records behind `after`, and moves that on. At the end, it becomes `None`, and the last
+    /// record is left out.
+    async fn next_but_last(&self, after: &mut Option<(String, String)>) -> Result<Vec<StoredObject>, StepError> {
+        let page = page(TRIM_PAGE_SIZE, after.take());
+        let mut list = self.ctx.objects.list(&S::KIND, None, page).await?;
+        if list.more {
+            *after = list
+                .items
+                .last()
+                .map(|last| (last.namespace.clone(), last.name.clone()));
+        } else {
+            list.items.pop();
+        }
+        Ok(list.items)
     }
 
     async fn delete(&self, records: &[StoredObject]) -> Result<(), StepError> {

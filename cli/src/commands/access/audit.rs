@@ -288,19 +288,37 @@ async fn follow(app: &App, args: &EventFilterArgs, format: Format) -> Result<()>
     }
 }
 
+/// Annotation of an exported event that the chain no longer reaches.
+const DETACHED: &str = "audit.hanse.dev/detached";
+
 /// Result of a successful verification.
 struct VerifyReport {
     events: u64,
+    /// Number of older events that the chain no longer reaches.
+    detached: u64,
     first: u64,
     head: Head,
 }
 
 fn show(app: &App, report: &VerifyReport, format: Format) -> Result<()> {
-    let VerifyReport { events, first, head } = report;
+    let VerifyReport {
+        events,
+        detached,
+        first,
+        head,
+    } = report;
     let Head { sequence, hash, .. } = head;
-    let document = json!({ "verified": true, "events": events, "first": first, "last": sequence, "hash": hash });
+    let document = json!({
+        "verified": true, "events": events, "detached": detached, "first": first, "last": sequence, "hash": hash,
+    });
     if app.output.print_document(format, &document)? {
         return Ok(());
+    }
+    if *detached > 0 {
+        app.output.note(&format!(
+            "{detached} older events match their own hashes, but retention has removed the events that linked them to \
+             the chain"
+        ));
     }
     if *events == 0 {
         return app.output.line("audit log verified: it has no events");
@@ -318,6 +336,7 @@ fn show(app: &App, report: &VerifyReport, format: Format) -> Result<()> {
 /// Verifies a hash chain and checks that it contains the checkpoint, if one is given.
 struct ChainCheck<'a> {
     verifier: Verifier,
+    detached: u64,
     first: u64,
     checkpoint: Option<&'a (u64, String)>,
     checkpoint_seen: bool,
@@ -327,6 +346,7 @@ impl<'a> ChainCheck<'a> {
     fn new(anchor: Option<Head>, checkpoint: Option<&'a (u64, String)>) -> Result<Self> {
         let mut check = Self {
             verifier: Verifier::new(anchor.clone(), sha256_hex),
+            detached: 0,
             first: anchor.as_ref().map_or(0, |anchor| anchor.sequence.saturating_add(1)),
             checkpoint,
             checkpoint_seen: checkpoint.is_none(),
@@ -346,6 +366,12 @@ impl<'a> ChainCheck<'a> {
             self.compare_checkpoint(&last)?;
         }
         Ok(())
+    }
+
+    /// Counts an event in front of the chain. `result` tells whether it matches its own hash.
+    fn detached(&mut self, result: std::result::Result<(), audit::ChainError>) -> Result<()> {
+        self.detached += 1;
+        result.map_err(|error| verification_error(&error.to_string()))
     }
 
     fn compare_checkpoint(&mut self, position: &Head) -> Result<()> {
@@ -378,6 +404,7 @@ impl<'a> ChainCheck<'a> {
         }
         Ok(VerifyReport {
             events: self.verifier.count(),
+            detached: self.detached,
             first: self.first,
             head: end,
         })
@@ -390,21 +417,46 @@ fn verification_error(reason: &str) -> Error {
     )
 }
 
-async fn verify(management: &ManagementClient, checkpoint: Option<&(u64, String)>) -> Result<VerifyReport> {
-    let records = management.api_of::<Record>(&AUDIT_EVENTS);
-    let revision = records.revision().await?;
-    // Read the anchor, the head and the events at one revision, because the log grows and is trimmed concurrently.
-    let (chains, mut heads) = (management.api_of::<Value>(&AUDIT_CHAINS), Vec::new());
+/// The positions between which the chain is complete.
+struct ChainEnds {
+    anchor: Head,
+    head: Head,
+}
+
+async fn chain_ends(management: &ManagementClient, revision: &str) -> Result<ChainEnds> {
+    let mut heads = Vec::new();
     let keep = |document| {
         heads.extend(hanse_api::json::decode::<Object<Option<Head>, Value>>(&document));
         Ok(())
     };
-    chains.for_each(Some(&revision), keep).await?;
+    let chains = management.api_of::<Value>(&AUDIT_CHAINS);
+    chains.for_each(Some(revision), keep).await?;
+
     let find_head = |name: &str| heads.iter().find(|object| object.name() == name)?.spec.clone();
     let head = find_head(HEAD).unwrap_or_else(|| Head::start(0));
     let anchor = find_head(ANCHOR).unwrap_or_else(|| Head::start(head.group));
+    Ok(ChainEnds { anchor, head })
+}
+
+/// Returns true if retention has removed a later event, so that the chain no longer reaches this one.
+fn is_detached(document: &Value, anchor: u64) -> bool {
+    document["spec"]["sequence"]
+        .as_u64()
+        .is_some_and(|sequence| sequence < anchor)
+}
+
+async fn verify(management: &ManagementClient, checkpoint: Option<&(u64, String)>) -> Result<VerifyReport> {
+    let records = management.api_of::<Record>(&AUDIT_EVENTS);
+    let revision = records.revision().await?;
+    // Read the anchor, the head and the events at one revision, because the log grows and is trimmed concurrently.
+    let ChainEnds { anchor, head } = chain_ends(management, &revision).await?;
+
+    let start = anchor.sequence;
     let mut check = ChainCheck::new(Some(anchor), checkpoint)?;
     let verify = |document| {
+        if is_detached(&document, start) {
+            return check.detached(Verifier::new(None, sha256_hex).verify_object(&document));
+        }
         let result = check.verifier.verify_object(&document);
         check.event(result)
     };
@@ -417,7 +469,11 @@ fn verify_file(file: &Path, checkpoint: Option<&(u64, String)>) -> Result<Verify
     let mut check = ChainCheck::new(None, checkpoint)?;
     for (number, line) in reader.lines().enumerate() {
         let line = line.map_err(|error| Error::io("read", file, &error))?;
-        let event = serde_json::from_str(&line).ok().and_then(audit::import);
+        let exported = serde_json::from_str::<Value>(&line).ok();
+        let is_detached = exported
+            .as_ref()
+            .is_some_and(|event| event["annotations"][DETACHED] == "true");
+        let event = exported.and_then(audit::import);
         let Some((link, event)) = event else {
             return Err(verification_error(&format!(
                 "line {} of {} is not an exported event",
@@ -425,6 +481,10 @@ fn verify_file(file: &Path, checkpoint: Option<&(u64, String)>) -> Result<Verify
                 file.display()
             )));
         };
+        if is_detached && check.verifier.count() == 0 {
+            check.detached(Verifier::new(None, sha256_hex).verify_event(&link, &event))?;
+            continue;
+        }
         let result = check.verifier.verify_event(&link, &event);
         check.event(result)?;
     }
@@ -432,10 +492,26 @@ fn verify_file(file: &Path, checkpoint: Option<&(u64, String)>) -> Result<Verify
 }
 
 async fn export(app: &App, file: Option<&Path>) -> Result<()> {
-    let records = app.management()?.api_of::<Record>(&AUDIT_EVENTS);
+    let management = app.management()?;
+    let records = management.api_of::<Record>(&AUDIT_EVENTS);
+    let revision = records.revision().await?;
+    let anchor = match chain_ends(&management, &revision).await {
+        Ok(ends) => ends.anchor.sequence,
+        // A role may grant the events alone.
+        Err(error) if error.kind() == ErrorClass::Denied => 0,
+        Err(error) => return Err(error),
+    };
+    let exported = |document: &Value| {
+        let mut event = audit::export(document);
+        if is_detached(document, anchor) && event.is_object() {
+            event["annotations"][DETACHED] = "true".into();
+        }
+        event
+    };
+
     let Some(file) = file else {
-        let print = |document| app.output.line(&audit::export(&document).to_string());
-        return records.for_each(None, print).await;
+        let print = |document| app.output.line(&exported(&document).to_string());
+        return records.for_each(Some(&revision), print).await;
     };
     let opened = write_options(files::PRIVATE).create_new(true).open(file);
     let write_error = |error: std::io::Error| Error::io("write", file, &error);
@@ -443,9 +519,9 @@ async fn export(app: &App, file: Option<&Path>) -> Result<()> {
     let mut written = 0u64;
     let write = |document| {
         written += 1;
-        writeln!(out, "{}", audit::export(&document)).map_err(write_error)
+        writeln!(out, "{}", exported(&document)).map_err(write_error)
     };
-    records.for_each(None, write).await?;
+    records.for_each(Some(&revision), write).await?;
     let out = out.into_inner().map_err(|error| write_error(error.into_error()))?;
     out.sync_all().map_err(write_error)?;
     app.output.line(&format!("{written} events in {}", file.display()))
@@ -455,6 +531,30 @@ async fn export(app: &App, file: Option<&Path>) -> Result<()> {
 mod tests {
     use super::*;
     use crate::client::decoded;
+
+    #[test]
+    fn export_may_have_gaps_only_in_front_of_its_chain() {
+        let mut head = Head::start(0);
+        let mut events = Vec::new();
+        for revision in 1..=5 {
+            let event = r#"{"annotations":{}}"#;
+            let link = head.chain(revision, 0, event, sha256_hex);
+            head = link.head();
+            events.push(audit::export(&serde_json::from_str(&link.to_object(event)).unwrap()));
+        }
+        let mut detached = events[0].clone();
+        detached["annotations"][DETACHED] = "true".into();
+
+        let verify = |lines: [&Value; 3]| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, lines.map(ToString::to_string).join("\n")).unwrap();
+            verify_file(file.path(), None).ok()
+        };
+        let report = verify([&detached, &events[3], &events[4]]).unwrap();
+        assert_eq!([report.detached, report.events, report.first], [1, 2, 4]);
+        assert!(verify([&events[0], &events[3], &events[4]]).is_none());
+        assert!(verify([&events[3], &detached, &events[4]]).is_none());
+    }
 
     fn object() -> Record {
         decoded(json!({

@@ -5,7 +5,7 @@ use hanse_api::audit::{ANCHOR, ChainError, HEAD, Head, Verifier};
 use hanse_api::audit_event::{ACTION, AuditEvent, AuditUser, CHANGES, ObjectReference};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, PROJECTS};
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectKey, Op};
+use hanse_state::objects::{ObjectKey, Op, Page};
 use hanse_testkit::eventually;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -437,4 +437,31 @@ async fn project_administrator_reads_only_the_events_of_that_project() {
     ] {
         bob.get(&format!("{EVENTS}?{query}")).await.fails(403);
     }
+}
+
+#[tokio::test]
+async fn search_finds_the_events_between_the_gaps_that_retention_leaves() {
+    let fixture = Fixture::start().await;
+    let objects = &fixture.objects;
+    for (verb, batches) in [("kept", 6), ("flood", 24), ("kept", 1), ("flood", 12), ("kept", 1)] {
+        for _ in 0..batches {
+            let events = vec![json!({ "verb": verb }).to_string(); 50];
+            objects.record_audit_events(events).await.unwrap();
+        }
+    }
+
+    let all = objects.list(&AUDIT_EVENTS, None, Page::default()).await.unwrap().items;
+    let flood = Vec::from_iter(all.iter().filter(|stored| stored.value.ends_with(br#""flood"}}"#)));
+    assert_eq!(flood.len(), 1800);
+    for batch in flood.chunks(100) {
+        let deletions = batch.iter().map(|stored| Op::Delete {
+            key: ObjectKey::new(&AUDIT_EVENTS, "", &stored.name),
+            expected: stored.revision,
+        });
+        objects.commit(deletions.collect()).await.unwrap();
+    }
+
+    let search = format!("{EVENTS}?verb=kept&last=500&since=2001-01-01T00:00:00Z");
+    let found = fixture.admin().get(&search).await.ok();
+    assert_eq!(found["items"].as_array().unwrap().len(), 400);
 }

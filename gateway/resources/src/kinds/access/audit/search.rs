@@ -6,7 +6,7 @@
 use crate::admission::AuthzContext;
 use crate::context::Context;
 use hanse_api::access::Principal;
-use hanse_api::audit::{self, ANCHOR, HEAD, Head};
+use hanse_api::audit::{self, HEAD, Head};
 use hanse_api::audit_search::{AuditFilter, AuditRecord, MAX_RESULTS, PROJECT_SUBRESOURCE, project_view};
 use hanse_api::json::decode;
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, PROJECTS};
@@ -22,7 +22,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 /// Maximum number of events that one request reads. The response then has `continue`, even if it has no items.
-const MAX_SCANNED: u64 = 5000;
+const MAX_SCANNED: u16 = 5000;
 /// Number of events in one read of the store.
 const CHUNK: u16 = 250;
 /// Number of results if the request has no `last`.
@@ -68,10 +68,11 @@ pub(crate) async fn serve(context: &Context, principal: &Principal, query: &Quer
         _ => objects.revision().await?,
     };
     let head = chain_end(objects, HEAD).await?;
+    // Retention leaves the older events of small projects in front of the anchor.
+    let first = event_from(objects, 1).await?;
+    let before_first = first.map_or(head, |stored| sequence_of(&stored).saturating_sub(1));
     let mut range = Range {
-        after: chain_end(objects, ANCHOR)
-            .await?
-            .max(number(query, "after")?.unwrap_or(0)),
+        after: before_first.max(number(query, "after")?.unwrap_or(0)),
         last: head.min(number(query, "continue")?.unwrap_or(head)),
     };
     let mut view = View::Full;
@@ -152,9 +153,28 @@ fn read(stored: &StoredObject) -> AuditRecord {
     parsed.and_then(|value| decode(&value).ok()).unwrap_or_default()
 }
 
-async fn event(objects: &Objects, sequence: u64) -> ApiResult<Option<StoredObject>> {
+fn sequence_of(stored: &StoredObject) -> u64 {
+    stored.name.parse().unwrap_or(0)
+}
+
+/// Returns up to `limit` events with a sequence number above `after`.
+async fn events_after(objects: &Objects, after: u64, limit: u16) -> ApiResult<Vec<StoredObject>> {
+    let page = Page {
+        limit: limit.into(),
+        after: Some((String::new(), audit::name(after))),
+        revision: 0,
+        local: true,
+    };
+    Ok(objects.list(&AUDIT_EVENTS, None, page).await?.items)
+}
+
+/// Returns the event with this sequence number, or the next one if retention has removed it.
+async fn event_from(objects: &Objects, sequence: u64) -> ApiResult<Option<StoredObject>> {
     let key = ObjectKey::new(&AUDIT_EVENTS, "", audit::name(sequence));
-    Ok(objects.get_local(&key).await?)
+    match objects.get_local(&key).await? {
+        Some(stored) => Ok(Some(stored)),
+        None => Ok(events_after(objects, sequence, 1).await?.pop()),
+    }
 }
 
 /// Returns the sequence number in the AuditChain object `name`, or 0.
@@ -171,19 +191,19 @@ async fn enter_project(objects: &Objects, name: &str, range: &mut Range, head: u
     let all = Range { after: 0, last: head };
     let before = bisect(objects, all, |stored| stored.created < project.created).await?;
     range.after = range.after.max(before);
-    let creation = event(objects, before + 1).await?;
+    let creation = event_from(objects, before + 1).await?;
     let creation = creation.filter(|stored| stored.created == project.created);
     Ok(View::Project {
         created: creation.map_or_else(String::new, |stored| read(&stored).status.request_received_timestamp),
     })
 }
 
-/// Returns the last number in `range` whose event `is_early`, or `range.after`. An expired event counts as early.
+/// Returns the last number in `range` whose event `is_early`, or `range.after`. A removed event counts as the next.
 async fn bisect(objects: &Objects, range: Range, is_early: impl Fn(&StoredObject) -> bool) -> ApiResult<u64> {
     let Range { mut after, mut last } = range;
     while after < last {
         let middle = after + (last - after).div_ceil(2);
-        if event(objects, middle).await?.as_ref().is_none_or(&is_early) {
+        if event_from(objects, middle).await?.as_ref().is_none_or(&is_early) {
             after = middle;
         } else {
             last = middle - 1;
@@ -199,20 +219,31 @@ async fn scan(
     wanted: usize,
     select: impl Fn(&StoredObject) -> Option<Value>,
 ) -> ApiResult<Vec<Value>> {
-    let (mut items, end) = (Vec::new(), range.after.max(range.last.saturating_sub(MAX_SCANNED)));
-    while range.last > end && items.len() < wanted {
-        let start = end.max(range.last.saturating_sub(CHUNK.into()));
-        let page = Page {
-            limit: CHUNK.into(),
-            after: Some((String::new(), audit::name(start))),
-            revision: 0,
-            local: true,
-        };
-        let (chunk, last) = (objects.list(&AUDIT_EVENTS, None, page).await?, audit::name(range.last));
+    let mut items = Vec::new();
+    // The store reads only forwards, and retention leaves gaps, so this many numbers are expected to fill a chunk.
+    let mut span = u64::from(CHUNK);
+    for _ in 0..MAX_SCANNED / CHUNK {
+        if range.last <= range.after || items.len() == wanted {
+            break;
+        }
+
+        let start = range.after.max(range.last.saturating_sub(span));
+        let mut chunk = events_after(objects, start, CHUNK).await?;
+        let end = chunk.last().map_or(start, sequence_of);
+        if chunk.len() == usize::from(CHUNK) && end < range.last {
+            span = (span / 2).max(CHUNK.into());
+            continue;
+        }
+
+        chunk.retain(|stored| sequence_of(stored) <= range.last);
+        if chunk.len() < usize::from(CHUNK) / 2 {
+            span = span.saturating_mul(2);
+        }
+
         range.last = start;
-        for stored in chunk.items.iter().rev().filter(|stored| stored.name <= last) {
+        for stored in chunk.iter().rev() {
             if items.len() == wanted {
-                range.last = stored.name.parse().unwrap_or(start);
+                range.last = sequence_of(stored);
                 break;
             }
             items.extend(select(stored));
