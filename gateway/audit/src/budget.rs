@@ -4,13 +4,12 @@
 //! An event is paid for when it is built, because only then is it certain to exist. Concurrent requests can therefore
 //! overdraw a budget, and the debt delays later requests.
 
+use hanse_shares::rate::Bucket;
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// Number of minutes of its rate that an identity may spend at once.
-const BURST_MINUTES: u128 = 5;
-/// Cost of one event. In this unit, a rate of one event per minute repays 1 per nanosecond.
-const EVENT_COST: u128 = 60_000_000_000;
+/// An identity may spend the events of this long at once.
+const BURST: Duration = Duration::from_secs(300);
 /// Bytes of written objects that cost as much as one event. Every version of an object is kept until it is compacted.
 pub(crate) const BYTES_PER_EVENT: usize = 64 << 10;
 
@@ -23,56 +22,62 @@ pub enum Priority {
     High,
 }
 
-/// A leaky bucket of events. The time is an argument.
+/// A token bucket of events. The time is an argument.
 #[derive(Debug, Default)]
-pub struct EventBudget(Mutex<Bucket>);
+pub struct EventBudget(Mutex<State>);
 
+/// The bucket, and what [`EventBudget::delay`] was last called with.
 #[derive(Debug, Default)]
-struct Bucket {
-    level: u128,
-    per_minute: u128,
-    updated: Duration,
+struct State {
+    bucket: Bucket,
+    /// Time in which the rate pays for one event.
+    cost: Duration,
+    now: Duration,
 }
 
-impl Bucket {
-    fn drain(&mut self, now: Duration) {
-        let elapsed = now.saturating_sub(self.updated).as_nanos();
-        self.level = self.level.saturating_sub(elapsed.saturating_mul(self.per_minute));
-        self.updated = self.updated.max(now);
+impl State {
+    /// Converts the debt to another rate, so that raising a limit helps at once.
+    fn set_cost(&mut self, cost: Duration) {
+        if cost != self.cost && !self.cost.is_zero() {
+            let events = self.bucket.debt(self.now).div_duration_f64(self.cost);
+            self.bucket = Bucket::default();
+            self.bucket.charge(cost.mul_f64(events), self.now);
+        }
+        self.cost = cost;
     }
 }
 
 impl EventBudget {
     /// Pays for one event.
     pub fn spend(&self) {
-        self.0.lock().level += EVENT_COST;
+        self.spend_bytes(BYTES_PER_EVENT);
     }
 
     /// Pays for `bytes` of written objects.
     pub(crate) fn spend_bytes(&self, bytes: usize) {
-        self.0.lock().level += EVENT_COST * bytes as u128 / BYTES_PER_EVENT as u128;
+        let State { bucket, cost, now } = &mut *self.0.lock();
+        bucket.charge(cost.mul_f64(bytes as f64 / BYTES_PER_EVENT as f64), *now);
     }
 
     /// Returns the seconds until another event fits at a rate of `per_minute`, or `None` if it fits now.
     pub fn delay(&self, per_minute: u64, priority: Priority, now: Duration) -> Option<u32> {
-        let mut bucket = self.0.lock();
-        bucket.drain(now);
-        bucket.per_minute = per_minute.max(1).into();
-        let bursts = match priority {
-            Priority::Normal => 1,
-            Priority::High => 2,
+        let cost = Duration::from_secs(60) / u32::try_from(per_minute.max(1)).unwrap_or(u32::MAX);
+        let burst = match priority {
+            Priority::Normal => BURST,
+            Priority::High => BURST * 2,
         };
-        let capacity = bucket.per_minute * BURST_MINUTES * bursts * EVENT_COST;
-        let excess = (bucket.level + EVENT_COST).saturating_sub(capacity);
-        let seconds = excess.div_ceil(bucket.per_minute * 1_000_000_000);
-        (excess > 0).then(|| u32::try_from(seconds).unwrap_or(u32::MAX))
+
+        let mut state = self.0.lock();
+        state.now = now;
+        state.set_cost(cost);
+        let delay = state.bucket.delay(cost, burst, now);
+        let seconds = delay.as_nanos().div_ceil(Duration::from_secs(1).as_nanos());
+        (seconds > 0).then(|| u32::try_from(seconds).unwrap_or(u32::MAX))
     }
 
     /// Returns true if nothing is left to repay, so that forgetting the budget changes nothing.
     pub fn is_unused(&self, now: Duration) -> bool {
-        let mut bucket = self.0.lock();
-        bucket.drain(now);
-        bucket.level == 0
+        self.0.lock().bucket.debt(now).is_zero()
     }
 }
 

@@ -9,12 +9,13 @@
 //! ([`PasswordThrottle`]).
 
 use hanse_api::status::{Reason, Status};
-use std::collections::BTreeMap;
+use hanse_runtime::cache::GenerationalCache;
+use hanse_shares::rate::Buckets;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
-/// Maximum number of tracked addresses or accounts. Beyond it, those with the fewest failures are evicted.
-const MAX_BUCKETS: usize = 10_000;
+/// Number of recent addresses for which unreported failures and successful logins are remembered.
+const REMEMBERED_ADDRESSES: usize = 10_000;
 
 /// A token bucket rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +38,11 @@ impl Rate {
 
     fn interval(self) -> Duration {
         Duration::from_secs(60) / self.per_minute.max(1)
+    }
+
+    /// Counts one event of `key`, or returns the time until this rate allows it.
+    fn take<K: Ord>(self, buckets: &mut Buckets<K>, key: K, now: Duration) -> Result<(), Duration> {
+        buckets.take(key, self.interval(), self.interval() * self.burst.max(1), now)
     }
 }
 
@@ -110,6 +116,8 @@ pub struct LoginThrottle {
     addresses: Buckets<IpAddr>,
     accounts: Buckets<String>,
     requests: Buckets<IpAddr>,
+    /// Number of failures of each address that no audit event has reported yet.
+    unreported: GenerationalCache<u64>,
 }
 
 impl LoginThrottle {
@@ -120,6 +128,7 @@ impl LoginThrottle {
             addresses: Buckets::default(),
             accounts: Buckets::default(),
             requests: Buckets::default(),
+            unreported: GenerationalCache::new(REMEMBERED_ADDRESSES),
         }
     }
 
@@ -130,18 +139,20 @@ impl LoginThrottle {
     ///
     /// Returns the limit that was exceeded.
     pub fn record_failure(&mut self, address: IpAddr, account: Option<&str>, now: Duration) -> Result<u64, Throttled> {
-        let by_address = self.addresses.take(network(address), self.limits.by_address, now);
+        let by_address = self.limits.by_address.take(&mut self.addresses, network(address), now);
         let by_account = match account {
-            Some(account) => self.accounts.take(account.to_owned(), self.limits.by_account, now),
+            Some(account) => self.limits.by_account.take(&mut self.accounts, account.to_owned(), now),
             None => Ok(()),
         };
         let throttled = |limit| move |retry_after| Throttled { limit, retry_after };
         let counted = by_address
             .map_err(throttled("address"))
             .and(by_account.map_err(throttled("account")));
-        let unreported = self.addresses.0.entry(network(address)).or_default();
-        unreported.unreported = unreported.unreported.saturating_add(1);
-        counted.map(|()| std::mem::take(&mut unreported.unreported))
+
+        let key = network(address).to_string().into_bytes();
+        let failures = self.unreported.get(&key).unwrap_or(0).saturating_add(1);
+        self.unreported.put(key, if counted.is_ok() { 0 } else { failures });
+        counted.map(|()| failures)
     }
 
     /// Counts a request to a login endpoint, and fails if the address has exceeded its limit.
@@ -150,7 +161,7 @@ impl LoginThrottle {
     ///
     /// Returns the limit that was exceeded.
     pub fn record_request(&mut self, address: IpAddr, now: Duration) -> Result<(), Throttled> {
-        let taken = self.requests.take(network(address), self.limits.requests, now);
+        let taken = self.limits.requests.take(&mut self.requests, network(address), now);
         taken.map_err(|retry_after| Throttled {
             limit: "requests",
             retry_after,
@@ -172,7 +183,8 @@ pub(crate) struct PasswordThrottle {
     account_addresses: Buckets<(String, IpAddr)>,
     accounts: Buckets<String>,
     /// Addresses from which each account has logged in. Guesses from elsewhere cannot lock the owner out there.
-    trusted: Buckets<(String, IpAddr)>,
+    /// The value is the time at which that ends.
+    trusted: GenerationalCache<Duration>,
 }
 
 impl PasswordThrottle {
@@ -183,7 +195,7 @@ impl PasswordThrottle {
             addresses: Buckets::default(),
             account_addresses: Buckets::default(),
             accounts: Buckets::default(),
-            trusted: Buckets::default(),
+            trusted: GenerationalCache::new(REMEMBERED_ADDRESSES),
         }
     }
 
@@ -210,18 +222,17 @@ impl PasswordThrottle {
         let (address, limits) = (network(address), self.limits);
         let key = (account.to_owned(), address);
         let throttled = |limit| move |retry_after| Throttled { limit, retry_after };
-        let trusted = self.trusted.0.get(&key).is_some_and(|bucket| bucket.full_at > now);
-        self.addresses
-            .take(address, limits.by_address, now)
-            .map_err(throttled("address"))?;
-        self.account_addresses
-            .take(key, self.address_rate(), now)
-            .map_err(throttled("account"))?;
+        let trusted_until = self.trusted.get(&trust_key(account, address));
+        let trusted = trusted_until.is_some_and(|until| until > now);
+        let by_address = limits.by_address.take(&mut self.addresses, address, now);
+        by_address.map_err(throttled("address"))?;
+        let by_both = self.address_rate().take(&mut self.account_addresses, key, now);
+        by_both.map_err(throttled("account"))?;
         if trusted {
             return Ok(());
         }
         let per_server = limits.account_passwords.per_server(self.servers);
-        let account = self.accounts.take(account.to_owned(), per_server, now);
+        let account = per_server.take(&mut self.accounts, account.to_owned(), now);
         account.map_err(throttled("account"))
     }
 
@@ -229,89 +240,24 @@ impl PasswordThrottle {
     pub(crate) fn record_success(&mut self, address: IpAddr, account: &str, now: Duration) {
         let address = network(address);
         let key = (account.to_owned(), address);
-        self.addresses.refund(&address, self.limits.by_address);
-        self.account_addresses.refund(&key, self.address_rate());
+        self.addresses.refund(&address, self.limits.by_address.interval());
+        self.account_addresses.refund(&key, self.address_rate().interval());
         let per_server = self.limits.account_passwords.per_server(self.servers);
-        self.accounts.refund(account, per_server);
-        self.trusted.set(key, now + TRUSTED_ADDRESS_TTL, now);
+        self.accounts.refund(account, per_server.interval());
+        self.trusted.put(trust_key(account, address), now + TRUSTED_ADDRESS_TTL);
     }
+}
+
+fn trust_key(account: &str, network: IpAddr) -> Vec<u8> {
+    format!("{network} {account}").into_bytes()
 }
 
 /// Returns the rate limiting key for an address. IPv6 addresses are grouped by /64, because one client usually controls
 /// the whole prefix.
-pub fn network(address: IpAddr) -> IpAddr {
+fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(v4) => v4.into(),
         IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() & (u128::MAX << 64)).into(),
-    }
-}
-
-/// Token bucket of one key, in the form of the generic cell rate algorithm (GCRA).
-#[derive(Clone, Copy, Debug, Default)]
-struct Bucket {
-    /// Time at which the bucket is full again.
-    full_at: Duration,
-    /// Number of failures that no audit event has reported yet.
-    unreported: u64,
-}
-
-#[derive(Debug)]
-struct Buckets<K>(BTreeMap<K, Bucket>);
-
-impl<K> Default for Buckets<K> {
-    fn default() -> Self {
-        Self(BTreeMap::new())
-    }
-}
-
-impl<K: Ord + Clone> Buckets<K> {
-    /// Takes one token, or returns the time until one is available.
-    fn take(&mut self, key: K, rate: Rate, now: Duration) -> Result<(), Duration> {
-        let interval = rate.interval();
-        let full_at = self.0.get(&key).map_or(now, |bucket| bucket.full_at.max(now));
-        let burst_end = now + interval * rate.burst.max(1);
-        let new_full_at = full_at + interval;
-        if new_full_at > burst_end {
-            return Err(new_full_at - burst_end);
-        }
-        self.set(key, new_full_at, now);
-        Ok(())
-    }
-
-    /// Sets the time at which the bucket is full again.
-    fn set(&mut self, key: K, full_at: Duration, now: Duration) {
-        if self.0.len() >= MAX_BUCKETS && !self.0.contains_key(&key) {
-            self.evict(now);
-        }
-        self.0.entry(key).or_default().full_at = full_at;
-    }
-
-    /// Returns the token of one [`Buckets::take`].
-    fn refund<Q: Ord + ?Sized>(&mut self, key: &Q, rate: Rate)
-    where
-        K: std::borrow::Borrow<Q>,
-    {
-        if let Some(bucket) = self.0.get_mut(key) {
-            bucket.full_at = bucket.full_at.saturating_sub(rate.interval());
-        }
-    }
-
-    /// Evicts full buckets and, if that is not enough, the half with the fewest tokens used.
-    fn evict(&mut self, now: Duration) {
-        self.0.retain(|_, bucket| bucket.full_at > now);
-        if self.0.len() >= MAX_BUCKETS {
-            let mut full_at: Vec<Duration> = self.0.values().map(|bucket| bucket.full_at).collect();
-            let median = full_at.len() / 2;
-            let (_, median, _) = full_at.select_nth_unstable(median);
-            let median = *median;
-            let mut capacity = MAX_BUCKETS / 2;
-            // Many buckets may tie with the median. Evict those that exceed the capacity.
-            self.0.retain(|_, Bucket { full_at, .. }| {
-                let keep = *full_at > median || *full_at == median && capacity > 0;
-                capacity = capacity.saturating_sub(usize::from(keep));
-                keep
-            });
-        }
     }
 }
 
@@ -486,20 +432,5 @@ mod tests {
         assert_eq!(network(address("2001:db8::1")), network(address("2001:db8::ffff:1")));
         assert_ne!(network(address("2001:db8::1")), network(address("2001:db8:0:1::1")));
         assert_eq!(network(address("::ffff:192.0.2.1")), address("192.0.2.1"));
-    }
-
-    #[test]
-    fn eviction_bounds_memory_and_keeps_the_worst_offenders() {
-        let (mut throttle, client) = (throttle(), address("192.0.2.1"));
-        for _ in 0..5 {
-            assert_eq!(throttle.record_failure(client, None, SECOND), Ok(1));
-        }
-        for n in 0..3 * u32::try_from(MAX_BUCKETS).unwrap() {
-            let other = IpAddr::from((0x0a00_0000 + n).to_be_bytes());
-            assert_eq!(throttle.record_failure(other, Some(&format!("key-{n}")), SECOND), Ok(1));
-            assert!(throttle.addresses.0.len() <= MAX_BUCKETS);
-        }
-        assert!(throttle.accounts.0.len() <= MAX_BUCKETS);
-        assert_eq!(throttle.record_failure(client, None, SECOND), throttled("address", 2));
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hanse_controller::ObjectRef;
+use hanse_shares::rate::Buckets;
 
 /// Minimum time between two reports of one tenant cluster to one server.
 const TENANT_REPORT_INTERVAL: Duration = Duration::from_millis(200);
@@ -20,29 +21,28 @@ const SLOW_PLAN: Duration = Duration::from_millis(20);
 /// Length of that pause, as a multiple of the plan's duration.
 const PAUSE_FACTOR: u32 = 4;
 
-/// The rates of reports. Each map holds the time up to which a rate is used, and past times are removed.
+/// The rates of reports.
 #[derive(Default)]
 pub(crate) struct ReportRates {
-    tenants: BTreeMap<ObjectRef, Duration>,
+    tenants: Buckets<ObjectRef>,
     /// By namespace.
-    projects: BTreeMap<String, Duration>,
+    projects: Buckets<String>,
 }
 
 impl ReportRates {
     /// Charges a report of `bytes`, and returns the time for which it must wait. Returns `None`, and charges nothing,
     /// if the project has used up its rate. A queue for the whole project could outlast the timeout of every call.
     pub(crate) fn admit(&mut self, tenant: &ObjectRef, bytes: usize, now: Duration) -> Option<Duration> {
-        self.tenants.retain(|_, time| *time > now);
-        self.projects.retain(|_, time| *time > now);
-        let cost = |rate: u64| Duration::from_millis(bytes as u64 * 1000 / rate);
-        let of_project = self.projects.entry(tenant.namespace.clone()).or_insert(now);
-        if *of_project >= now + PROJECT_BURST {
+        if self.projects.debt(&tenant.namespace, now) >= PROJECT_BURST {
             return None;
         }
-        *of_project += cost(PROJECT_BYTES_PER_SECOND).max(PROJECT_REPORT_INTERVAL);
-        let of_tenant = self.tenants.entry(tenant.clone()).or_insert(now);
-        let wait = of_tenant.saturating_sub(now);
-        *of_tenant += cost(TENANT_BYTES_PER_SECOND).max(TENANT_REPORT_INTERVAL);
+        let wait = self.tenants.debt(tenant, now);
+
+        let cost = |rate: u64| Duration::from_millis(bytes as u64 * 1000 / rate);
+        let of_project = cost(PROJECT_BYTES_PER_SECOND).max(PROJECT_REPORT_INTERVAL);
+        self.projects.charge(tenant.namespace.clone(), of_project, now);
+        let of_tenant = cost(TENANT_BYTES_PER_SECOND).max(TENANT_REPORT_INTERVAL);
+        self.tenants.charge(tenant.clone(), of_tenant, now);
         Some(wait)
     }
 }

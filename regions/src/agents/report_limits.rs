@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hanse_api::fleet::intent::{AgentReport, printable_prefix};
 use hanse_api::fleet::internal::IntentSpec;
+use hanse_shares::rate::Bucket;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -193,20 +194,17 @@ pub(crate) const WRITE_RATE: Rate = Rate {
     burst: 60,
 };
 
-/// State of a rate limit, by the generic cell rate algorithm.
+/// State of a rate limit.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Allowance {
-    /// Time at which all operations so far are within the rate.
-    used_until: Duration,
-}
+pub(crate) struct Allowance(Bucket);
 
 impl Allowance {
     /// Returns true if an operation on `bytes` may happen at `now`, and counts it in that case.
     pub(crate) fn take(&mut self, rate: Rate, bytes: usize, now: Duration) -> bool {
-        let allowed = self.used_until < now + rate.interval * rate.burst;
+        let allowed = self.0.debt(now) < rate.interval * rate.burst;
         if allowed {
             let operations = u32::try_from(bytes / rate.bytes + 1).unwrap_or(u32::MAX);
-            self.used_until = self.used_until.max(now) + rate.interval * operations;
+            self.0.charge(rate.interval * operations, now);
         }
         allowed
     }

@@ -1,7 +1,7 @@
 //! Bounds the rate at which the snapshots of one tenant cluster fail, because each failure notifies webhooks.
 
+use hanse_shares::rate::Buckets;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Number of failures that do not delay the next snapshot.
@@ -9,22 +9,19 @@ const BURST: u32 = 5;
 /// Interval between failures beyond those. It is also that of the fastest schedule.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// The monotonic time at which the budget of each tenant cluster is full again, by UID. Full budgets are not stored.
+/// The budget of each tenant cluster, by UID.
 #[derive(Debug, Default)]
-pub(crate) struct FailureBudget(Mutex<BTreeMap<String, Duration>>);
+pub(crate) struct FailureBudget(Mutex<Buckets<String>>);
 
 impl FailureBudget {
     /// Records a failure.
     pub(crate) fn charge(&self, tenant: &str, now: Duration) {
-        let mut budgets = self.0.lock();
-        budgets.retain(|_, full_at| *full_at > now);
-        *budgets.entry(tenant.to_owned()).or_insert(now) += INTERVAL;
+        self.0.lock().charge(tenant.to_owned(), INTERVAL, now);
     }
 
     /// Returns the time that the tenant cluster's next snapshot must wait.
     pub(crate) fn delay(&self, tenant: &str, now: Duration) -> Duration {
-        let full_at = self.0.lock().get(tenant).copied().unwrap_or_default();
-        full_at.saturating_sub(now + INTERVAL * BURST)
+        self.0.lock().debt(tenant, now).saturating_sub(INTERVAL * BURST)
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::context::event::serialize_bounded;
 use crate::event_class::EventClass;
 use hanse_api::audit_event::{AuditEvent, AuditUser, COUNT, TARGET};
+use hanse_shares::rate::Buckets;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -38,12 +39,11 @@ struct Summary {
     count: u64,
 }
 
-/// Events that have not been stored yet. Its maps have entries only for accounts that were active recently.
+/// Events that have not been stored yet.
 pub(super) struct EventBuffer {
     /// Time in which a budget grows by one event.
     interval: Duration,
-    /// Time at which each budget is full again (the generic cell rate algorithm).
-    full_at: BTreeMap<(String, EventClass), Duration>,
+    budgets: Buckets<(String, EventClass)>,
     events: Vec<String>,
     /// Summaries by account and by their common fields. `None` is the key for requests beyond [`MAX_SUMMARIES`].
     summaries: BTreeMap<String, BTreeMap<Option<String>, Summary>>,
@@ -54,7 +54,7 @@ impl EventBuffer {
     pub(super) fn new(events_per_minute: u32, now: Duration) -> Self {
         Self {
             interval: Duration::from_secs(60) / events_per_minute.max(1),
-            full_at: BTreeMap::new(),
+            budgets: Buckets::default(),
             events: Vec::new(),
             summaries: BTreeMap::new(),
             last_summary: now,
@@ -71,13 +71,8 @@ impl EventBuffer {
         if self.is_full() {
             return Err(FULL_RETRY_DELAY);
         }
-        let full_at = self.full_at.entry((account.to_owned(), class)).or_default();
-        let next = (*full_at).max(now) + self.interval;
-        if next > now + BURST {
-            return Err(next - (now + BURST));
-        }
-        *full_at = next;
-        Ok(())
+        self.budgets
+            .take((account.to_owned(), class), self.interval, BURST, now)
     }
 
     /// Adds an event, which must have been paid for if it is protected. Returns false if it went into a summary.
@@ -103,7 +98,6 @@ impl EventBuffer {
         let mut events = std::mem::take(&mut self.events);
         if is_last || now >= self.last_summary + SUMMARY_INTERVAL {
             self.last_summary = now;
-            self.full_at.retain(|_, full_at| *full_at > now);
             for (account, summaries) in std::mem::take(&mut self.summaries) {
                 for (key, summary) in summaries {
                     events.push(summary.into_event(&account, key.is_none()));
@@ -177,7 +171,7 @@ mod tests {
         let summaries = counts(&buffer.flush(SUMMARY_INTERVAL, false));
         assert_eq!(summaries.len(), MAX_SUMMARIES + 1);
         assert_eq!(summaries.iter().sum::<u64>(), 4990);
-        assert!(buffer.flush(BURST, false).is_empty() && buffer.full_at.is_empty());
+        assert!(buffer.flush(BURST, false).is_empty());
     }
 
     #[test]
