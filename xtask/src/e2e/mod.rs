@@ -78,6 +78,8 @@ enum Suite {
     Certificates,
     /// Node pools under quotas, and through the loss of their coordinator
     Autoscaling,
+    /// Withheld logins and unread watches fail no request of another customer
+    Fairness,
     /// Snapshots and backups on a real S3 server, and interrupted restores
     Snapshots,
     /// Dashboards and alerts with a real Prometheus, usage, and webhooks
