@@ -53,6 +53,7 @@ mod spaces;
 pub mod store;
 pub mod tenant;
 pub mod tools;
+mod write_rates;
 
 pub use agent::{Agent, Deps, stop_all};
 pub use config::{AgentConfig, IsolationConfig, PortRange, ServerEntry, SimulationConfig};

@@ -49,6 +49,12 @@ pub(crate) fn limit_failures(registry: &Registry) -> IntCounter {
     register(registry, metrics::counter("hanse_agent_limit_failures_total", help))
 }
 
+/// Registers the counter of pauses of a namespace's writes.
+pub(crate) fn write_pauses(registry: &Registry) -> IntCounter {
+    let help = "Pauses of the writes of a vCluster or a space that has exceeded its rate.";
+    register(registry, metrics::counter("hanse_agent_write_pauses_total", help))
+}
+
 /// Registers the counter of lost audit events.
 pub(crate) fn lost_audit_events(registry: &Registry) -> IntCounter {
     let help = "Audit events of tenants' API servers that could not be written to disk.";

@@ -4,6 +4,9 @@ use hanse_api::access::quota::Amounts;
 use hanse_api::quantity::Quantity;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+const DEFAULT_WRITE_KIB_PER_SECOND: NonZeroU32 = NonZeroU32::new(512).unwrap();
 
 /// Limits of every vCluster and space.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,6 +18,8 @@ pub struct LimitsConfig {
     pub max_grace_period_seconds: u32,
     /// Limits that replace or add to the default ones, by resource, as in `secrets` or `jobs.batch`.
     pub objects: BTreeMap<String, ObjectLimit>,
+    /// Average rate at which one namespace may write objects, in KiB of JSON per second.
+    pub write_kib_per_second: NonZeroU32,
     /// The most that the cluster adds to a pod of a vCluster, by resource name.
     pub pod_overhead: Amounts,
     /// What the admission policy allows in addition to its defaults.
@@ -27,6 +32,7 @@ impl Default for LimitsConfig {
             admission_policy: true,
             max_grace_period_seconds: 600,
             objects: BTreeMap::new(),
+            write_kib_per_second: DEFAULT_WRITE_KIB_PER_SECOND,
             // vCluster adds an init container of this size to the pods of StatefulSets.
             pod_overhead: Amounts::from([
                 ("cpu".to_owned(), Quantity::from_millis(30)),

@@ -16,6 +16,7 @@ use self::storage::{StorageLimits, TOO_MANY_EVENTS};
 use crate::config::LimitsConfig;
 use crate::host_namespace::{Owner, OwnerKind};
 use crate::tenant::Host;
+use crate::write_rates::{WRITES_PAUSED, WriteRates};
 use futures::future::OptionFuture;
 use hanse_api::access::quota::host::{GRANT_PATH, Grant, HostUsage, MAX_CALL_BYTES};
 use hanse_api::access::quota::{Amounts, add, amount, growth};
@@ -23,12 +24,14 @@ use hanse_api::quantity::Quantity;
 use hanse_k8s::{ApiClient, ApiError, Lines, Selection, optional};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;
+use hanse_runtime::supervisor::TaskKind;
 use hanse_tunnel::{Body, StoreHead, full_body};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify, watch};
 
@@ -49,6 +52,8 @@ const RESYNC_MAX: Duration = Duration::from_secs(30);
 const EXCESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for which the cluster-wide objects are not checked again.
 const POLICY_TTL: Duration = Duration::from_secs(15);
+/// Interval at which the write rate of a namespace is checked. A check sends no request unless the result changes.
+const WRITE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time within which a server must send a grant.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -132,7 +137,82 @@ impl<'a> NamespaceLimits<'a> {
         intent: watch::Receiver<T>,
         select: fn(&T) -> Option<Desired>,
     ) -> Infallible {
-        self.host.leadership.lead(self.keep_maintaining(intent, select)).await
+        let work = async {
+            tokio::select! {
+                never = self.keep_limiting_writes(intent.clone(), select) => never,
+                never = self.keep_maintaining(intent, select) => never,
+            }
+        };
+        self.host.leadership.lead(work).await
+    }
+
+    /// Pauses the writes to the namespace whenever they exceed their rate. It never waits for a server.
+    async fn keep_limiting_writes<T>(
+        &self,
+        intent: watch::Receiver<T>,
+        select: fn(&T) -> Option<Desired>,
+    ) -> Infallible {
+        // It is unknown at first, because an earlier agent may have left a pause.
+        let mut is_paused = None;
+        loop {
+            self.host.clock.sleep(WRITE_CHECK_INTERVAL).await;
+            let desired = select(&intent.borrow());
+            let (Some(desired), Some(rates)) = (desired, self.host.write_rates.get()) else {
+                continue;
+            };
+
+            let needs_pause = rates.needs_pause(&desired.namespace, is_paused == Some(true), self.host.clock.mono());
+            if is_paused == Some(needs_pause) {
+                continue;
+            }
+            let outcome = Box::pin(self.pause_writes(&desired, needs_pause)).await;
+            if let Err(error) = &outcome {
+                self.host.limit_failures.inc();
+                tracing::warn!(namespace = desired.namespace, %error, "failed to limit a namespace's writes");
+            }
+            is_paused = outcome.ok().map(|()| needs_pause);
+        }
+    }
+
+    async fn pause_writes(&self, desired: &Desired, is_paused: bool) -> Result<(), ApiError> {
+        let api = self.api().await;
+        let namespace: Option<Namespace> = optional(api.get(&path(desired)).await)?;
+        let Some(namespace) = namespace.filter(|found| self.owner.owns(found)) else {
+            return Ok(());
+        };
+
+        if is_paused {
+            self.host.write_pauses.inc();
+            tracing::info!(namespace = desired.namespace, "pausing the writes of a namespace");
+        }
+        annotate(&api, &namespace, WRITES_PAUSED, is_paused.then(|| "true".to_owned())).await
+    }
+
+    /// Starts the watches that meter the writes of all namespaces. They run until the agent stops or no longer leads.
+    async fn start_metering_writes(&self, api: &ApiClient) -> Result<Arc<WriteRates>, ApiError> {
+        let manager = policy::manager(api, self.config()).await?;
+        let rates = Arc::new(WriteRates::new(self.config().write_kib_per_second));
+
+        for resource in StorageLimits::new(self.config()).resources() {
+            let name = format!("meter of {resource}");
+            let resource = resource.to_owned();
+            let rates = rates.clone();
+            let manager = manager.clone();
+            let rng = self.host.rng.clone();
+            let meter = self
+                .host
+                .leadership
+                .lead(async move { rates.meter(manager, &resource, rng).await });
+
+            let shutdown = self.host.supervisor.shutdown_token();
+            self.host.supervisor.spawn(TaskKind::BestEffort, name, async move {
+                tokio::select! {
+                    () = shutdown.cancelled() => Ok(()),
+                    never = meter => match never {},
+                }
+            });
+        }
+        Ok(rates)
     }
 
     async fn keep_maintaining<T>(
@@ -181,6 +261,10 @@ impl<'a> NamespaceLimits<'a> {
         };
         let reserved = self.apply_policy(&api).await?;
         self.limit_events(&api, &namespace).await?;
+        if self.config().admission_policy {
+            let start = || self.start_metering_writes(&api);
+            self.host.write_rates.get_or_try_init(start).await?;
+        }
         let (mut grant, mut response) = (Grant::default(), None);
         if desired.has_quota {
             // This also repairs the quotas while no server is reachable.

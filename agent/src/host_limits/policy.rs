@@ -110,11 +110,11 @@ fn policies(cluster: &str, config: &LimitsConfig, allow: &AllowList) -> Result<[
 }
 
 /// Grants [`MANAGER`] its role, and returns a client that impersonates it.
-async fn manager(api: &ApiClient) -> Result<ApiClient, ApiError> {
+pub(super) async fn manager(api: &ApiClient, config: &LimitsConfig) -> Result<ApiClient, ApiError> {
     // `hanse cluster remove` removes everything with this label.
     let metadata = json!({"name": MANAGER, "labels": {CLUSTER_MARKERS.label: "policy"}});
     let policies = ["validatingadmissionpolicies", "validatingadmissionpolicybindings"];
-    let role = json!({
+    let mut role = json!({
         "apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRole", "metadata": metadata,
         "rules": [
             {"apiGroups": [ADMISSION], "resources": policies, "verbs": ["get", "create", "patch", "delete"]},
@@ -124,6 +124,14 @@ async fn manager(api: &ApiClient) -> Result<ApiClient, ApiError> {
             {"apiGroups": [""], "resources": ["resourcequotas"], "verbs": ["get", "list"]},
         ],
     });
+    if let Some(rules) = role["rules"].as_array_mut().filter(|_| config.admission_policy) {
+        // The writes of these resources are metered.
+        for resource in StorageLimits::new(config).resources() {
+            let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+            rules.push(json!({"apiGroups": [group], "resources": [plural], "verbs": ["list", "watch"]}));
+        }
+    }
+
     api.apply(&format!("/apis/{RBAC}/v1/clusterroles/{MANAGER}"), &role)
         .await?;
     let bindings = format!("/apis/{RBAC}/v1/clusterrolebindings");
@@ -152,7 +160,7 @@ async fn classes<K: DeserializeOwned>(api: &ApiClient, path: &str) -> Result<Vec
 
 /// Creates or repairs the objects. Returns the PriorityClasses that only control planes can have.
 pub(super) async fn apply(api: &ApiClient, cluster: &str, config: &LimitsConfig) -> Result<Vec<String>, LimitsError> {
-    let api = manager(api).await?;
+    let api = manager(api, config).await?;
     let mut priorities: Vec<PriorityClass> = classes(&api, PRIORITY_CLASSES).await?;
     let mut reserved = Vec::from_iter(priorities.iter().map(ResourceExt::name_any));
     if !reserved.iter().any(|name| name == CONTROL_PLANE_CLASS) {

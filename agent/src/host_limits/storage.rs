@@ -70,6 +70,11 @@ impl<'a> StorageLimits<'a> {
         Self(limits)
     }
 
+    /// Returns the resources that customers may create.
+    pub(super) fn resources(&self) -> Vec<&'a str> {
+        Vec::from_iter(self.0.keys().copied())
+    }
+
     /// Returns the maximum number of objects of each resource that a ResourceQuota can count.
     pub(super) fn counts(&self) -> BTreeMap<&str, u32> {
         let counted = self.0.iter().filter(|(name, _)| **name != EVENTS);

@@ -56,6 +56,18 @@ validations:
     expression: >-
       !variables.isCreation || variables.resource != 'events' ||
       !namespaceObject.metadata.?annotations[?'hanse.dev/too-many-events'].hasValue()
+  # During a pause, pods are still replaced and evicted, a control plane keeps its leases, and a deletion finishes.
+  - reason: Forbidden
+    message: >-
+      this namespace has written too much too quickly; try again shortly, or ask the cluster's administrator to raise
+      limits.write_kib_per_second
+    expression: >-
+      !namespaceObject.metadata.?annotations[?'hanse.dev/writes-paused'].hasValue() ||
+      variables.subresource in ['eviction', 'token'] || request.resource.group == 'authorization.k8s.io' ||
+      variables.resource == 'leases.coordination.k8s.io' &&
+      namespaceObject.metadata.labels['hanse.dev/owner-kind'] == 'tenant' ||
+      variables.isHost && (has(namespaceObject.metadata.deletionTimestamp) ||
+      variables.is_measurable && variables.bytes <= 16 * 1024)
   # Each field manager that applies a Scale adds an entry to the workload, which the policy does not see.
   - message: a request for the scale subresource cannot choose its field manager; remove fieldManager
     expression: >-

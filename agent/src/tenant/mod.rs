@@ -100,6 +100,10 @@ pub struct Host {
     pub(crate) limits: crate::config::LimitsConfig,
     /// The time at which their admission policy is applied again, and the PriorityClasses that it does not allow.
     pub(crate) applied_policy: tokio::sync::Mutex<(Duration, Vec<String>)>,
+    /// What their namespaces have written recently, once there is one.
+    pub(crate) write_rates: tokio::sync::OnceCell<Arc<crate::write_rates::WriteRates>>,
+    /// Number of times that a namespace has exceeded its write rate.
+    pub(crate) write_pauses: hanse_runtime::metrics::IntCounter,
     /// Number of failed attempts to maintain those limits.
     pub(crate) limit_failures: hanse_runtime::metrics::IntCounter,
     /// The upgrade of the agent itself.

@@ -54,7 +54,7 @@ const LAYERS: &[(&str, &str)] = &[
         "meta api template runtime shares state tunnel controller quota providers nodes",
     ),
     ("node", "meta api runtime tunnel"),
-    ("agent", "meta api runtime tunnel k8s"),
+    ("agent", "meta api runtime shares tunnel k8s"),
     (
         "server",
         "meta api runtime shares storage state etcd tunnel k8s consensus controller quota usage snapshots \

@@ -154,6 +154,22 @@ fn space_stores_a_bounded_number_of_bytes() -> Result<()> {
 }
 
 #[test]
+fn space_that_keeps_rewriting_an_object_is_paused_alone() -> Result<()> {
+    let (_admin, member) = spaces::start("space-churn")?;
+    member.hanse("space create calm -p space-churn -t space-churn --set color=red")?;
+    member.run("head -c 1000000 /dev/urandom > data; kubectl create configmap large --from-file data")?;
+
+    // Each revision is 1.3 MB as JSON, so about 100 use up the burst.
+    let rewrite = "for round in $(seq 300); do kubectl annotate --overwrite configmap large round=$round; done";
+    ensure_fails(member.run(rewrite), "written too much too quickly")?;
+    member.run("hanse space connect calm -p space-churn; kubectl create configmap calm")?;
+
+    member.hanse("space connect dev -p space-churn")?;
+    member.run("kubectl delete configmap large")?;
+    member.wait_for("kubectl create configmap again").map(drop)
+}
+
+#[test]
 fn vcluster_at_its_limit_upgrades_and_wakes() -> Result<()> {
     let admin = Installation::attach()?;
     let user = helm_tenants::member(&admin, "filler")?;
