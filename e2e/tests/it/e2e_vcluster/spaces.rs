@@ -121,6 +121,10 @@ fn space_runs_pods_sleeps_wakes_and_is_deleted_with_its_project() -> Result<()> 
     ensure_fails(member.run("hanse space sleep dev -p space-life"), "1 pod: ")?;
     member.run("hanse space sleep dev -p space-life --until-woken --yes")?;
     ensure!(!admin.run(&format!("{host} get pods"))?.contains("Running"));
+    // The error names only one quota, and the template's is full until the host has counted the pods again.
+    admin.run(&format!(
+        "{host} wait quota size --for=jsonpath={{.status.used.pods}}=0"
+    ))?;
     ensure_fails(
         admin.run(&format!("{host} create -f - <<< '{pod}'")),
         "hanse-space-sleep",
