@@ -62,6 +62,9 @@ pub(crate) enum AuditCommand {
         /// Checkpoint printed by an earlier `verify`; the log must contain it, which detects a complete rewrite
         #[arg(long, value_name = "SEQUENCE:HASH", value_parser = parse_checkpoint)]
         checkpoint: Option<(u64, String)>,
+        /// Accept older events that the chain does not link to the checkpoint, although they could be forged
+        #[arg(long, requires = "checkpoint")]
+        allow_detached: bool,
         #[command(flatten)]
         output: OutputArgs,
     },
@@ -111,6 +114,7 @@ pub(crate) async fn audit(app: &App, command: &AuditCommand) -> Result<()> {
         AuditCommand::Verify {
             file,
             checkpoint,
+            allow_detached,
             output,
         } => {
             let checkpoint = checkpoint.as_ref();
@@ -118,6 +122,10 @@ pub(crate) async fn audit(app: &App, command: &AuditCommand) -> Result<()> {
                 Some(file) => verify_file(file, checkpoint)?,
                 None => verify(&app.management()?, checkpoint).await?,
             };
+
+            if checkpoint.is_some() && !allow_detached {
+                require_no_detached(&report)?;
+            }
             show(app, &report, output.output)
         }
         AuditCommand::Export { file } => export(app, file.as_deref()).await,
@@ -300,6 +308,21 @@ struct VerifyReport {
     head: Head,
 }
 
+/// Fails if the chain does not reach every event. A checkpoint proves nothing about the others, and a forger can make
+/// any event look as if retention had detached it.
+fn require_no_detached(report: &VerifyReport) -> Result<()> {
+    let VerifyReport { detached, first, .. } = report;
+    if *detached == 0 {
+        return Ok(());
+    }
+
+    let message = format!("the checkpoint does not cover {detached} events before event {first}");
+    Err(Error::failed(message).with_hint(
+        "retention or a forger has removed their links; compare them with an earlier export or a sink, and pass \
+         --allow-detached to verify the rest",
+    ))
+}
+
 fn show(app: &App, report: &VerifyReport, format: Format) -> Result<()> {
     let VerifyReport {
         events,
@@ -316,8 +339,8 @@ fn show(app: &App, report: &VerifyReport, format: Format) -> Result<()> {
     }
     if *detached > 0 {
         app.output.note(&format!(
-            "{detached} older events match their own hashes, but retention has removed the events that linked them to \
-             the chain"
+            "{detached} older events are not verified, because the events that linked them to the chain are gone; \
+             retention does that when projects record different amounts"
         ));
     }
     if *events == 0 {
@@ -552,6 +575,8 @@ mod tests {
         };
         let report = verify([&detached, &events[3], &events[4]]).unwrap();
         assert_eq!([report.detached, report.events, report.first], [1, 2, 4]);
+        assert!(require_no_detached(&report).is_err());
+        assert!(require_no_detached(&verify([&events[2], &events[3], &events[4]]).unwrap()).is_ok());
         assert!(verify([&events[0], &events[3], &events[4]]).is_none());
         assert!(verify([&events[3], &detached, &events[4]]).is_none());
     }
