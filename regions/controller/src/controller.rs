@@ -19,14 +19,15 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use hanse_api::Timestamp;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;
-use hanse_runtime::work_queue::{HOT_LOOP_THRESHOLD, WorkQueue};
+use hanse_runtime::work_queue::HOT_LOOP_THRESHOLD;
 use hanse_state::objects::Conflict;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::SharedCache;
-use crate::erased::{AffectedKeys, ErasedReconciler, ErasedStep, erase};
+use crate::erased::{AffectedKeys, ErasedChanges, ErasedReconciler, ErasedStep, erase};
 use crate::error::{StepError, chain};
+use crate::fair_queue::{FairQueue, QueueKey};
 use crate::reconciler::{Plan, PlannedStep, Reconciler, StepCtx, StepOutcome};
 
 /// Consecutive failures after which the failure is reported in a condition. The key is still retried, with the maximum
@@ -50,6 +51,8 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SCAN_DELAY: Duration = Duration::from_millis(20);
 /// Interval at which a busy controller counts the keys that are due.
 const BACKLOG_COUNT_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of pending changes that are received after each run.
+const CHANGES_PER_RUN: usize = 64;
 
 /// Reason why a controller stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,13 +105,13 @@ pub struct Controller<K> {
     max_hot_loop_delay: Duration,
     ctx: StepCtx,
     stats: SharedStats,
-    queue: WorkQueue<K>,
+    queue: FairQueue<K>,
     backoffs: BTreeMap<K, Backoff>,
     resync_at: Duration,
     count_due_at: Duration,
 }
 
-impl<K: Ord + Clone + Display + Send + Sync + 'static> Controller<K> {
+impl<K: QueueKey + Display + Send + Sync + 'static> Controller<K> {
     /// Creates a controller that plans from `cache`. All writes use the fence in `ctx`.
     pub fn new<R: Reconciler<Key = K>>(
         reconciler: R,
@@ -123,7 +126,7 @@ impl<K: Ord + Clone + Display + Send + Sync + 'static> Controller<K> {
             max_hot_loop_delay: R::MAX_HOT_LOOP_DELAY,
             ctx,
             stats,
-            queue: WorkQueue::new(R::CONCURRENCY),
+            queue: FairQueue::new(R::CONCURRENCY),
             backoffs: BTreeMap::new(),
             resync_at: Duration::ZERO,
             count_due_at: Duration::ZERO,
@@ -155,11 +158,9 @@ impl<K: Ord + Clone + Display + Send + Sync + 'static> Controller<K> {
                     }
                     // A plan without steps never waits, so a resync would keep this thread from Raft and requests.
                     tokio::task::coop::consume_budget().await;
+                    self.receive_pending(changes.as_mut());
                 }
-                change = changes.recv() => match change {
-                    Some(affected_keys) => self.wake(affected_keys),
-                    None => self.resync_at = Duration::ZERO,
-                },
+                change = changes.recv() => self.receive(change),
                 () = self.ctx.clock.sleep(wait), if is_ready => {}
                 () = reconciler.cache().ready(), if !is_ready => {}
             }
@@ -189,6 +190,24 @@ impl<K: Ord + Clone + Display + Send + Sync + 'static> Controller<K> {
                 let outcome = execute(reconciler.as_ref(), &ctx, &key, plan).await;
                 (key, outcome)
             }));
+        }
+    }
+
+    /// Receives the changes that have arrived. While one project has a backlog, some run has always just finished, so
+    /// the keys of other projects would not even be queued.
+    fn receive_pending(&mut self, changes: &mut dyn ErasedChanges<K>) {
+        for _ in 0..CHANGES_PER_RUN {
+            let Some(change) = changes.recv().now_or_never() else {
+                return;
+            };
+            self.receive(change);
+        }
+    }
+
+    fn receive(&mut self, change: Option<AffectedKeys<K>>) {
+        match change {
+            Some(affected_keys) => self.wake(affected_keys),
+            None => self.resync_at = Duration::ZERO,
         }
     }
 
@@ -372,6 +391,7 @@ async fn execute_steps<K: Display>(
 mod tests {
     use super::*;
     use crate::cache::{Cache, Handlers};
+    use crate::object_ref::ObjectRef;
     use crate::reconciler::Fence;
     use crate::scope::Scope;
     use async_trait::async_trait;
@@ -405,6 +425,12 @@ mod tests {
         gave_up: Vec<String>,
     }
 
+    /// Returns the key that is written as `name` or `namespace/name`.
+    fn parse(key: &str) -> ObjectRef {
+        let (namespace, name) = key.split_once('/').unwrap_or(("", key));
+        ObjectRef::new(namespace, name)
+    }
+
     /// Test reconciler. Keys that start with `bad` always fail, `check` always has a step that finds
     /// nothing to do, `busy` never converges, and the others converge after one step.
     struct Scripted {
@@ -415,32 +441,33 @@ mod tests {
     #[async_trait]
     impl Reconciler for Scripted {
         type Cache = Keys;
-        type Key = String;
+        type Key = ObjectRef;
         type Step = String;
         const NAME: &'static str = "scripted";
         const CONCURRENCY: usize = 3;
         const MAX_HOT_LOOP_DELAY: Duration = Duration::from_millis(200);
 
-        fn affected_keys(&self, _cache: &Keys, change: &String) -> Vec<String> {
+        fn affected_keys(&self, _cache: &Keys, change: &String) -> Vec<ObjectRef> {
             assert_ne!(change, "panic in change");
-            vec![change.clone()]
+            vec![parse(change)]
         }
 
-        fn keys(&self, _cache: &Keys) -> Vec<String> {
-            self.keys.clone()
+        fn keys(&self, _cache: &Keys) -> Vec<ObjectRef> {
+            self.keys.iter().map(|key| parse(key)).collect()
         }
 
-        fn scanned_objects(&self, _cache: &Keys, key: &String) -> usize {
-            usize::from(key == "scan") * 5000
+        fn scanned_objects(&self, _cache: &Keys, key: &ObjectRef) -> usize {
+            usize::from(key.name == "scan") * 5000
         }
 
-        fn plan(&self, _cache: &Keys, key: &String, _now: Timestamp) -> Plan<String> {
+        fn plan(&self, _cache: &Keys, key: &ObjectRef, _now: Timestamp) -> Plan<String> {
+            let key = key.to_string();
             assert_ne!(key, "panic in plan");
-            let done = self.log.lock().done.contains(key);
+            let done = self.log.lock().done.contains(&key);
             if done {
                 Plan::converged()
             } else {
-                Plan::one("to do", key.clone())
+                Plan::one("to do", key)
             }
         }
 
@@ -466,8 +493,8 @@ mod tests {
             Ok(StepOutcome::Done)
         }
 
-        fn on_give_up(&self, _cache: &Keys, key: &String, _now: Timestamp, _failure: &str) -> Plan<String> {
-            self.log.lock().gave_up.push(key.clone());
+        fn on_give_up(&self, _cache: &Keys, key: &ObjectRef, _now: Timestamp, _failure: &str) -> Plan<String> {
+            self.log.lock().gave_up.push(key.to_string());
             Plan::converged()
         }
     }
@@ -559,6 +586,37 @@ mod tests {
         harness.log.lock().done.extend(keys.iter().cloned());
         assert_eq!(run.now_or_never(), None);
         assert!((1..1000).contains(&harness.stats.lock().plans));
+    }
+
+    #[tokio::test]
+    async fn slow_keys_of_one_project_do_not_delay_another() {
+        let keys = Vec::from_iter((0..100).map(|n| format!("p-a/{n}")));
+        let (harness, run) = start(&Vec::from_iter(keys.iter().map(String::as_str)));
+        tokio::pin!(run);
+        assert_eq!(run.as_mut().now_or_never(), None);
+
+        // The clock stands still, so no step ends.
+        harness.cache.update(|_| vec!["p-b/x".into()]);
+        tokio::select! {
+            exit = run => panic!("{exit:?}"),
+            () = harness.until(|log| log.steps.iter().any(|(_, step)| step == "p-b/x")) => {}
+        }
+    }
+
+    #[tokio::test]
+    async fn many_quick_keys_of_one_project_do_not_delay_another() {
+        let keys = Vec::from_iter((0..5000).map(|n| format!("p-a/{n}")));
+        let (harness, run) = start(&Vec::from_iter(keys.iter().map(String::as_str)));
+        harness.log.lock().done.extend(keys.iter().cloned());
+        tokio::pin!(run);
+        assert_eq!(run.as_mut().now_or_never(), None);
+
+        harness.cache.update(|_| vec!["p-b/x".into()]);
+        tokio::select! {
+            exit = run => panic!("{exit:?}"),
+            () = harness.until(|log| !log.steps.is_empty()) => {}
+        }
+        assert!(harness.stats.lock().plans < 1000);
     }
 
     #[tokio::test]

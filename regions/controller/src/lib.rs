@@ -4,6 +4,7 @@
 //!
 //! - [`reconciler`]: the trait, with a pure `plan` and an effectful `step`, and the fenced commit.
 //! - [`controller`]: the loop that runs a reconciler, with a work queue, backoff and resync.
+//! - [`fair_queue`]: that work queue, which divides the workers among projects.
 //! - [`manager`]: collects the caches and controllers of all features.
 //! - [`cache`]: the state that reconcilers plan from, made of the parts in [`kind_cache`].
 //! - [`reflector`]: watches each kind once, and hands every [`delta`] to all caches.
@@ -22,6 +23,7 @@ pub mod delta;
 mod erased;
 pub mod error;
 pub mod events;
+pub mod fair_queue;
 pub mod kind_cache;
 pub mod lease;
 pub mod limits;
@@ -40,6 +42,7 @@ pub use controller::ControllerStats;
 pub use delta::Delta;
 pub use error::StepError;
 pub use events::Recorder;
+pub use fair_queue::{FairQueue, QueueKey};
 pub use kind_cache::{CachedObject, Index, KindCache};
 pub use manager::{Controllers, Manager, Regional, Tenure};
 pub use object_ref::ObjectRef;

@@ -25,6 +25,7 @@ use crate::cache::Cache;
 use crate::delta::MANAGED_FIELDS;
 use crate::error::StepError;
 use crate::events::Recorder;
+use crate::fair_queue::QueueKey;
 use crate::scope::Scope;
 
 /// Timeout for one commit.
@@ -38,13 +39,13 @@ pub trait Reconciler: Send + Sync + 'static {
     /// State that plans are made from.
     type Cache: Cache;
     /// Work queue key. It identifies an object and carries no data, which is read from the cache.
-    type Key: Ord + Clone + Display + Debug + Send + Sync + 'static;
+    type Key: QueueKey + Display + Debug + Send + Sync + 'static;
     /// One effect of a plan.
     type Step: Debug + Send + Sync + 'static;
 
     /// Name of the controller in logs and status.
     const NAME: &'static str;
-    /// Maximum number of keys reconciled concurrently.
+    /// Maximum number of keys reconciled concurrently. One project gets at most seven eighths, and at least one.
     const CONCURRENCY: usize = 8;
     /// Interval at which every key is reconciled, even without changes.
     const RESYNC_INTERVAL: Duration = Duration::from_secs(300);

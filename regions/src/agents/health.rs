@@ -23,7 +23,9 @@ use hanse_api::event::Notice;
 use hanse_api::fleet::{Cluster, ClusterStatus, Region};
 use hanse_api::kinds::OBSERVATIONS;
 use hanse_api::{Condition, Conditions, Timestamp};
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, key_of};
+use hanse_controller::{
+    CachedObject, ObjectRef, Plan, QueueKey, Reconciler, Scope, StepCtx, StepError, StepOutcome, key_of,
+};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_state::objects::Op;
 
@@ -64,6 +66,12 @@ pub enum HealthKey {
     Cluster(String),
     /// A region.
     Region(String),
+}
+
+impl QueueKey for HealthKey {
+    fn holder(&self) -> String {
+        self.to_string()
+    }
 }
 
 impl fmt::Display for HealthKey {

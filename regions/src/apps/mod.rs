@@ -30,7 +30,7 @@ use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_api::tenants::{VirtualClusterInstance, sleep};
 use hanse_api::{Condition, Conditions, ObjectMeta, Timestamp};
 use hanse_controller::{
-    ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, key_of, update_or_remove,
+    ObjectRef, Plan, QueueKey, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, key_of, update_or_remove,
 };
 use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
 use hanse_state::objects::{ObjectError, Op};
@@ -56,6 +56,14 @@ pub enum Key {
     Instance(ObjectRef),
     /// The `charts` and `apps` in the definition of a tenant cluster or space.
     Definition(DestinationKey),
+}
+
+impl QueueKey for Key {
+    fn holder(&self) -> String {
+        match self {
+            Self::Instance(key) | Self::Definition((_, key)) => key.holder(),
+        }
+    }
 }
 
 impl fmt::Display for Key {

@@ -10,11 +10,11 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use hanse_api::fleet::RegistryHeartbeat;
 use hanse_api::fleet::delegation::{CUT_OFF_AFTER, HEARTBEAT_INTERVAL, INCOMPLETE_HEARTBEAT, RegistryHeartbeatSpec};
 use hanse_api::kinds::{MERGE_BASES, REGISTRY_HEARTBEATS};
+use hanse_controller::FairQueue;
 use hanse_controller::{Manager, Regional, SharedCache, StepCtx, key_of};
 use hanse_nodes::Inspector;
 use hanse_runtime::clock::{Clock, timeout};
 use hanse_runtime::metrics::{self, IntCounter, Registry};
-use hanse_runtime::work_queue::WorkQueue;
 use hanse_state::keys::{REGISTRY_PREFIX, object_key, prefix_end};
 use hanse_state::objects::{Conflict, ObjectError, Op, Page};
 use hanse_state::pb::event::EventType;
@@ -229,7 +229,7 @@ async fn follow(link: &Link<'_>, backlog: &watch::Sender<Backlog>, errors: &IntC
     let mut region = load(link, REGION, &mut view, &mut behind).await?;
     let mut management = load(link, MANAGEMENT, &mut view, &mut behind).await?;
     // Tenant clusters wait for the shared objects, so they must not take all slots.
-    let mut queues = [WorkQueue::<Unit>::new(KINDS.len()), WorkQueue::new(CONCURRENCY)];
+    let mut queues = [FairQueue::<Unit>::new(KINDS.len()), FairQueue::new(CONCURRENCY)];
     let lane = |unit: &Unit| usize::from(matches!(unit, Unit::Tenant(_)));
     let (mut woken, mut runs) = (Vec::from_iter(behind), FuturesUnordered::new());
     let mut settled = BTreeMap::<Unit, Settled>::new();
@@ -256,7 +256,7 @@ async fn follow(link: &Link<'_>, backlog: &watch::Sender<Backlog>, errors: &IntC
                 (unit, known, result)
             });
         }
-        let due = queues.iter().filter_map(WorkQueue::next_due).min();
+        let due = queues.iter().filter_map(FairQueue::next_due).min();
         tokio::select! {
             item = region.next() => woken = observe(link, &mut view, REGION, item)?,
             Some((unit, known, result)) = runs.next() => {
@@ -278,7 +278,7 @@ async fn follow(link: &Link<'_>, backlog: &watch::Sender<Backlog>, errors: &IntC
 
 /// Ends the run of a unit. Returns false if the heartbeat should wait for another attempt.
 fn finish(
-    queue: &mut WorkQueue<Unit>,
+    queue: &mut FairQueue<Unit>,
     unit: &Unit,
     result: Result<(), SyncError>,
     now: Duration,

@@ -31,6 +31,16 @@ pub(super) enum Unit {
     Tenant(ObjectRef),
 }
 
+impl hanse_controller::QueueKey for Unit {
+    fn holder(&self) -> String {
+        match self {
+            Self::Shared => String::new(),
+            Self::Kind(index) => index.to_string(),
+            Self::Tenant(tenant) => tenant.namespace.clone(),
+        }
+    }
+}
+
 impl Unit {
     /// Returns the key of the base of an object. It also records whose the object is, after its claim is gone.
     pub(super) fn base_key(&self, group: u32, (kind, object): &Key) -> ObjectKey {
