@@ -1,13 +1,13 @@
 //! The ownership graph, which is the garbage collector's cache.
 //!
 //! Tracks objects that have owner references, owners that wait for their dependents, and projects that wait for their
-//! contents to be deleted. It performs no I/O.
+//! contents to be deleted. Of all other objects it keeps only what a dependent needs to know. It performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::name::project_of_namespace;
-use hanse_api::ownership::{DeletionState, OwnerReference, may_wait_for};
+use hanse_api::ownership::{DeletionState, OwnerReference, OwnerState, may_wait_for};
 use hanse_controller::{Cache, Delta, Handlers};
 use hanse_state::objects::ObjectKey;
 use serde::Deserialize;
@@ -33,6 +33,14 @@ impl PartialMeta {
     pub(super) fn state(&self) -> DeletionState {
         let finalizers = self.finalizers.iter().map(String::as_str);
         DeletionState::new(self.deletion_timestamp.is_some(), finalizers)
+    }
+
+    /// Returns what the object's dependents need to know about it.
+    pub(super) fn identity(&self) -> Identity {
+        Identity {
+            uid: self.uid.clone(),
+            state: self.state(),
+        }
     }
 
     /// Returns true for a terminating project that waits for its contents to be deleted.
@@ -73,6 +81,29 @@ fn decode_metadata(delta: &Delta) -> Option<PartialMeta> {
     }
 }
 
+/// The UID and deletion state of an object that may be an owner.
+#[derive(Debug)]
+pub(super) struct Identity {
+    uid: String,
+    state: DeletionState,
+}
+
+impl Identity {
+    /// Returns the state of the owner of `reference`, which has this object's kind and name.
+    pub(super) fn owner_state(&self, reference: &OwnerReference) -> OwnerState {
+        match self.state {
+            _ if self.uid != reference.uid => OwnerState::Absent,
+            DeletionState::WaitingForDependents => OwnerState::WaitingForDependents,
+            DeletionState::Live | DeletionState::OrphaningDependents | DeletionState::Terminating => {
+                OwnerState::Present
+            }
+        }
+    }
+}
+
+/// An owner reference, with the state of the owner if the graph has an object of that name.
+pub(super) type KnownOwner = (OwnerReference, Option<OwnerState>);
+
 #[derive(Debug)]
 struct Node {
     uid: String,
@@ -80,6 +111,8 @@ struct Node {
     awaits_contents: bool,
     owners: Vec<OwnerReference>,
     revision: i64,
+    /// Revision since which `owners` has not changed.
+    owners_revision: i64,
 }
 
 /// The graph's view of an object that is to be reconciled.
@@ -98,13 +131,15 @@ pub(super) struct NodeInfo {
     pub(super) dependents: Vec<ObjectKey>,
 }
 
-/// Ownership graph. Its size is proportional to the number of objects that have owners.
+/// Ownership graph. Its size is proportional to the number of objects, and independent of their sizes.
 #[derive(Debug, Default)]
 pub struct Graph {
     /// The collected kinds.
     kinds: Vec<KindName>,
     /// Revision up to which the events of all kinds are known to have been applied.
     synced_revision: i64,
+    /// All objects that can be decoded.
+    identities: BTreeMap<ObjectKey, Identity>,
     nodes: BTreeMap<ObjectKey, Node>,
     /// Dependents, keyed by the owner's UID.
     dependents: HashMap<String, BTreeSet<ObjectKey>>,
@@ -124,7 +159,10 @@ impl Cache for Graph {
             match decode_metadata(delta) {
                 meta if delta.is_deleted => graph.remove(&key, &meta.unwrap_or_default().uid),
                 Some(meta) => graph.put(key, meta, delta.revision),
-                None => Vec::new(),
+                None => {
+                    graph.identities.remove(&key);
+                    Vec::new()
+                }
             }
         };
         let kinds = self.kinds.iter();
@@ -155,6 +193,7 @@ impl Graph {
             Some(uid) if uid != meta.uid => self.remove(&key, &uid),
             _ => Vec::new(),
         };
+        self.identities.insert(key.clone(), meta.identity());
         let before = self.take(&key);
         let (state, is_tracked) = (meta.state(), meta.is_tracked());
         let awaits_contents = [PROJECTS, DELETED_PROJECTS].contains(&key.kind) && meta.is_terminating_project();
@@ -173,6 +212,8 @@ impl Graph {
         if !is_tracked {
             return affected;
         }
+        let with_same_owners = before.as_ref().filter(|b| b.owners == owners);
+        let owners_revision = with_same_owners.map_or(revision, |b| b.owners_revision);
         if before.is_none_or(|b| b.owners != owners || b.state != state) {
             affected.push(key.clone());
         }
@@ -189,6 +230,7 @@ impl Graph {
             awaits_contents,
             owners,
             revision,
+            owners_revision,
         };
         self.nodes.insert(key, node);
         affected
@@ -196,6 +238,7 @@ impl Graph {
 
     /// Records a deleted object, and returns the objects to reconcile.
     fn remove(&mut self, key: &ObjectKey, uid: &str) -> Vec<ObjectKey> {
+        self.identities.remove(key);
         let node = self.take(key);
         let mut affected: Vec<ObjectKey> = self.dependents_of(uid).collect();
         if let Some(node) = node {
@@ -235,6 +278,27 @@ impl Graph {
                 _ => Vec::new(),
             },
         })
+    }
+
+    /// Returns the owners of a tracked object. `locate` returns the key that a reference names.
+    ///
+    /// Returns `None` if the graph has another UID for a name, and may only be lagging behind the reference.
+    pub(super) fn owners(
+        &self,
+        key: &ObjectKey,
+        locate: impl Fn(&OwnerReference) -> Option<ObjectKey>,
+    ) -> Option<Vec<KnownOwner>> {
+        let node = self.nodes.get(key)?;
+        let mut owners = Vec::new();
+        for reference in &node.owners {
+            let identity = locate(reference).and_then(|owner| self.identities.get(&owner));
+            let state = identity.map(|identity| identity.owner_state(reference));
+            if state == Some(OwnerState::Absent) && node.owners_revision > self.synced_revision {
+                return None;
+            }
+            owners.push((reference.clone(), state));
+        }
+        Some(owners)
     }
 
     /// Returns the project that contains the object, if that project is terminating.

@@ -5,8 +5,8 @@
 //! current, so no state has to be transferred. Plans that need all dependents of an object wait until
 //! the graph has caught up with the change that triggered them.
 //!
-//! **Steps.** The graph does not contain live owners, so steps read them, and the object itself, from the store. Every
-//! write requires the revision that was read. Deletions pass the admission of the [`ApiServer`].
+//! **Steps.** Steps read the object itself from the store, and those owners that the graph does not have. Every write
+//! requires the revision that was read. Deletions pass the admission of the [`ApiServer`].
 
 mod api_server;
 mod graph;
@@ -20,14 +20,14 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::event::Notice;
 use hanse_api::kinds::{EVENTS, KindName};
-use hanse_api::ownership::{DeletionState, ServedKind};
+use hanse_api::ownership::{DeletionState, OwnerReference, OwnerState, ServedKind};
 use hanse_controller::{Manager, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::ObjectKey;
 
 pub use api_server::ApiServer;
 pub use graph::Graph;
-use steps::Action;
 pub use steps::Step;
+use steps::{Action, locate_owner};
 
 /// Delay before planning again while the graph catches up.
 const GRAPH_LAG_DELAY: Duration = Duration::from_millis(20);
@@ -98,7 +98,16 @@ impl Reconciler for GarbageCollector {
         }
         match info.state {
             DeletionState::Live => {
+                let locate = |reference: &OwnerReference| locate_owner(&self.kinds, &key.namespace, reference).ok();
+                let Some(known) = graph.owners(key, locate) else {
+                    return Plan::requeue(now.plus(GRAPH_LAG_DELAY));
+                };
+                if known.iter().all(|(_, state)| *state == Some(OwnerState::Present)) {
+                    return plan;
+                }
+
                 let action = Action::CheckOwners {
+                    known,
                     has_dependents: info.has_dependents,
                     in_cycle: info.in_cycle,
                 };
@@ -155,6 +164,42 @@ mod tests {
         graph.on_synced(7);
         let plan = collector.plan(&graph, &key, START);
         assert!(matches!(plan.steps[0].step.action, Action::FinishForeground));
+    }
+
+    #[test]
+    fn owners_that_the_graph_has_are_not_read() {
+        let mut collector = GarbageCollector::new(Arc::new(NoApiServer));
+        collector.kinds.push(ServedKind {
+            names: TEAMS,
+            stored_as: TEAMS,
+            is_deletable: true,
+        });
+        let team = |name: &str, owners: &[(&str, &str)], revision| {
+            let reference = |(name, uid): &(&str, &str)| json!({ "apiVersion": TEAMS.api_version(), "kind": TEAMS.kind, "name": name, "uid": uid });
+            let owners = Vec::from_iter(owners.iter().map(reference));
+            let value = json!({ "metadata": { "uid": name, "ownerReferences": owners } });
+            Delta::put(TEAMS, ObjectRef::cluster_scoped(name), value.to_string(), revision)
+        };
+        let mut graph = Graph::new(vec![TEAMS]);
+        graph.apply(&team("owner", &[], 1));
+        let key = graph.apply(&team("dependent", &[("owner", "owner")], 2)).remove(0);
+        let plan = collector.plan(&graph, &key, START);
+        assert!(plan.steps.is_empty() && plan.requeue_at.is_none());
+
+        // The owner may have been created again, so another UID counts only after the graph has caught up.
+        let owners = [("owner", "owner"), ("owner", "other"), ("missing", "missing")];
+        graph.apply(&team("dependent", &owners, 3));
+        let plan = collector.plan(&graph, &key, START);
+        assert!(plan.steps.is_empty() && plan.requeue_at.is_some());
+
+        graph.on_synced(3);
+        graph.apply(&team("dependent", &owners, 4));
+        let plan = collector.plan(&graph, &key, START);
+        let Action::CheckOwners { known, .. } = &plan.steps[0].step.action else {
+            panic!("{plan:?}");
+        };
+        let states = Vec::from_iter(known.iter().map(|(_, state)| *state));
+        assert_eq!(states, [Some(OwnerState::Present), Some(OwnerState::Absent), None]);
     }
 
     #[test]

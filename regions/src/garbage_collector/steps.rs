@@ -22,7 +22,7 @@ use hanse_state::objects::{Conflict, ObjectError, ObjectKey, Op, retry_on_confli
 use serde_json::Value;
 
 use super::api_server::ApiServer;
-use super::graph::PartialObject;
+use super::graph::{KnownOwner, PartialObject};
 use super::project_contents::{delete_contents, has_contents};
 
 /// An action on one object, and the state of the object that it was planned for.
@@ -37,8 +37,13 @@ pub struct Step {
 /// The effect of a [`Step`].
 #[derive(Debug)]
 pub(super) enum Action {
-    /// Reads the object's owners. Deletes the object if none remains, and otherwise removes the stale references.
-    CheckOwners { has_dependents: bool, in_cycle: bool },
+    /// Reads the owners whose state is not `known`. Deletes the object if none remains, and otherwise removes the stale
+    /// references.
+    CheckOwners {
+        known: Vec<KnownOwner>,
+        has_dependents: bool,
+        in_cycle: bool,
+    },
     /// Removes the references to the object from these dependents, and then its orphan finalizer.
     Orphan(Vec<ObjectKey>),
     /// Removes the object's foreground finalizer.
@@ -62,12 +67,16 @@ pub(super) async fn execute(
     };
     match &step.action {
         Action::CheckOwners {
+            known,
             has_dependents,
             in_cycle,
         } => {
             let mut states = Vec::new();
             for reference in owners(&object.value["metadata"]) {
-                let state = owner_state(ctx, kinds, &step.key.namespace, &reference).await?;
+                let state = match known.iter().find(|(owner, _)| *owner == reference) {
+                    Some((_, Some(state))) => *state,
+                    _ => read_owner_state(ctx, kinds, &step.key.namespace, &reference).await?,
+                };
                 states.push((reference.uid, state));
             }
             let action = decide_action(&GcInput {
@@ -197,13 +206,13 @@ async fn finalize(ctx: &StepCtx, step: &Step, finalizer: &str) -> Result<StepOut
     }
 }
 
-/// Reads the current state of an owner from the store. `namespace` is that of the dependent.
-async fn owner_state(
-    ctx: &StepCtx,
+/// Returns the key of the object that `reference` names, or the owner's state if it names none. `namespace` is that of
+/// the dependent.
+pub(super) fn locate_owner(
     kinds: &[ServedKind],
     namespace: &str,
     reference: &OwnerReference,
-) -> Result<OwnerState, StepError> {
+) -> Result<ObjectKey, OwnerState> {
     let (group, version) = reference.group_version();
     let wanted = (group, version, reference.kind.as_str());
     let kind = kinds
@@ -211,24 +220,31 @@ async fn owner_state(
         .find(|kind| (kind.names.group, kind.names.version, kind.names.kind) == wanted);
     // A cluster-scoped object cannot have a namespaced owner.
     let Some(kind) = kind.filter(|kind| !kind.names.namespaced || !namespace.is_empty()) else {
-        return Ok(OwnerState::Unknown);
+        return Err(OwnerState::Unknown);
     };
-    let Some(key) = storage_key(kind, namespace, &reference.name) else {
-        return Ok(OwnerState::Absent);
+    storage_key(kind, namespace, &reference.name).ok_or(OwnerState::Absent)
+}
+
+/// Reads the current state of an owner from the store. `namespace` is that of the dependent.
+async fn read_owner_state(
+    ctx: &StepCtx,
+    kinds: &[ServedKind],
+    namespace: &str,
+    reference: &OwnerReference,
+) -> Result<OwnerState, StepError> {
+    let key = match locate_owner(kinds, namespace, reference) {
+        Ok(key) => key,
+        Err(state) => return Ok(state),
     };
     let stored = match ctx.objects.get(&key).await {
         Ok(Some(stored)) => stored,
         Ok(None) | Err(ObjectError::InvalidKey(_)) => return Ok(OwnerState::Absent),
         Err(error) => return Err(StepError::Management(error)),
     };
-    let Ok(owner) = json::from_slice::<PartialObject>(&stored.value) else {
-        return Ok(OwnerState::Unknown);
-    };
-    Ok(match owner.metadata.state() {
-        _ if owner.metadata.uid != reference.uid => OwnerState::Absent,
-        DeletionState::WaitingForDependents => OwnerState::WaitingForDependents,
-        DeletionState::Live | DeletionState::OrphaningDependents | DeletionState::Terminating => OwnerState::Present,
-    })
+    let owner = json::from_slice::<PartialObject>(&stored.value);
+    Ok(owner.map_or(OwnerState::Unknown, |owner| {
+        owner.metadata.identity().owner_state(reference)
+    }))
 }
 
 /// Returns the key of the stored object that clients call `name`, or `None` if no such object can exist.
