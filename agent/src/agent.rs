@@ -621,7 +621,7 @@ async fn open_host(
             .map(|access| access.limits)
             .unwrap_or_default(),
         applied_policy: tokio::sync::Mutex::default(),
-        write_rates: tokio::sync::OnceCell::new(),
+        storage_meter: tokio::sync::OnceCell::new(),
         write_pauses: crate::metrics::write_pauses(registry),
         limit_failures: crate::metrics::limit_failures(registry),
         self_upgrade: SelfUpgrade::from_env(&deps.version)?,

@@ -50,10 +50,10 @@ pub mod runtimes;
 pub mod self_upgrade;
 pub mod server_list;
 mod spaces;
+mod storage_meter;
 pub mod store;
 pub mod tenant;
 pub mod tools;
-mod write_rates;
 
 pub use agent::{Agent, Deps, stop_all};
 pub use config::{AgentConfig, IsolationConfig, PortRange, ServerEntry, SimulationConfig};

@@ -51,7 +51,7 @@ pub(crate) fn limit_failures(registry: &Registry) -> IntCounter {
 
 /// Registers the counter of pauses of a namespace's writes.
 pub(crate) fn write_pauses(registry: &Registry) -> IntCounter {
-    let help = "Pauses of the writes of a vCluster or a space that has exceeded its rate.";
+    let help = "Pauses of the writes of a vCluster or a space whose project is over a storage limit.";
     register(registry, metrics::counter("hanse_agent_write_pauses_total", help))
 }
 

@@ -77,11 +77,8 @@ impl SpaceCache {
     /// Returns the desired state of a cached space.
     pub(crate) fn intent(&self, projects: &KindCache<Project>, space: &VirtualClusterInstance) -> SpaceIntent {
         let (meta, reserved) = (&space.metadata, &space.status.reserved_quota);
-        let project = meta
-            .namespace
-            .as_deref()
-            .and_then(project_of_namespace)
-            .and_then(|name| projects.get_by_name(name));
+        let project_name = meta.namespace.as_deref().and_then(project_of_namespace);
+        let project = project_name.and_then(|name| projects.get_by_name(name));
         let quota = project.map_or_else(
             || reserved.clone(),
             |project| {
@@ -98,6 +95,7 @@ impl SpaceCache {
             .and_then(|key| self.derived.object(key));
         SpaceIntent {
             space: meta.uid.clone(),
+            project: project_name.unwrap_or_default().to_owned(),
             namespace: space.spec.cluster_ref.namespace.clone(),
             labels: definition(space).metadata.labels.clone(),
             annotations: definition(space).metadata.annotations.clone(),

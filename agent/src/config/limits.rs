@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 const DEFAULT_WRITE_KIB_PER_SECOND: NonZeroU32 = NonZeroU32::new(512).unwrap();
+const DEFAULT_PROJECT_MIB: NonZeroU32 = NonZeroU32::new(1024).unwrap();
 
 /// Limits of every vCluster and space.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,7 +19,9 @@ pub struct LimitsConfig {
     pub max_grace_period_seconds: u32,
     /// Limits that replace or add to the default ones, by resource, as in `secrets` or `jobs.batch`.
     pub objects: BTreeMap<String, ObjectLimit>,
-    /// Average rate at which one namespace may write objects, in KiB of JSON per second.
+    /// Total size of the objects in all namespaces of one project, in MiB of JSON.
+    pub project_mib: NonZeroU32,
+    /// Average rate at which one project may write objects, in KiB of JSON per second.
     pub write_kib_per_second: NonZeroU32,
     /// The most that the cluster adds to a pod of a vCluster, by resource name.
     pub pod_overhead: Amounts,
@@ -32,6 +35,7 @@ impl Default for LimitsConfig {
             admission_policy: true,
             max_grace_period_seconds: 600,
             objects: BTreeMap::new(),
+            project_mib: DEFAULT_PROJECT_MIB,
             write_kib_per_second: DEFAULT_WRITE_KIB_PER_SECOND,
             // vCluster adds an init container of this size to the pods of StatefulSets.
             pod_overhead: Amounts::from([

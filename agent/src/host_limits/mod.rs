@@ -15,8 +15,8 @@ mod storage;
 use self::storage::{StorageLimits, TOO_MANY_EVENTS};
 use crate::config::LimitsConfig;
 use crate::host_namespace::{Owner, OwnerKind};
+use crate::storage_meter::{Pause, StorageMeter, WRITES_PAUSED};
 use crate::tenant::Host;
-use crate::write_rates::{WRITES_PAUSED, WriteRates};
 use futures::future::OptionFuture;
 use hanse_api::access::quota::host::{GRANT_PATH, Grant, HostUsage, MAX_CALL_BYTES};
 use hanse_api::access::quota::{Amounts, add, amount, growth};
@@ -52,7 +52,7 @@ const RESYNC_MAX: Duration = Duration::from_secs(30);
 const EXCESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for which the cluster-wide objects are not checked again.
 const POLICY_TTL: Duration = Duration::from_secs(15);
-/// Interval at which the write rate of a namespace is checked. A check sends no request unless the result changes.
+/// Interval at which the storage of a namespace is checked. A check sends no request unless the result changes.
 const WRITE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time within which a server must send a grant.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,6 +81,7 @@ impl From<ApiError> for LimitsError {
 /// What the intent says about the limits of a namespace.
 pub(crate) struct Desired {
     pub(crate) namespace: String,
+    pub(crate) project: String,
     /// Host epoch of a vCluster.
     pub(crate) epoch: u64,
     pub(crate) has_quota: bool,
@@ -146,73 +147,90 @@ impl<'a> NamespaceLimits<'a> {
         self.host.leadership.lead(work).await
     }
 
-    /// Pauses the writes to the namespace whenever they exceed their rate. It never waits for a server.
+    /// Pauses the writes to the namespace whenever its project is over a storage limit. It never waits for a server.
     async fn keep_limiting_writes<T>(
         &self,
         intent: watch::Receiver<T>,
         select: fn(&T) -> Option<Desired>,
     ) -> Infallible {
+        let mut metered = None;
         // It is unknown at first, because an earlier agent may have left a pause.
-        let mut is_paused = None;
+        let mut annotated: Option<Option<Pause>> = None;
         loop {
             self.host.clock.sleep(WRITE_CHECK_INTERVAL).await;
             let desired = select(&intent.borrow());
-            let (Some(desired), Some(rates)) = (desired, self.host.write_rates.get()) else {
+            let (Some(desired), Some(meter)) = (desired, self.host.storage_meter.get()) else {
                 continue;
             };
+            metered = metered.or_else(|| meter.include(&desired.namespace, &desired.project));
+            let Some(namespace) = &mut metered else { continue };
 
-            let needs_pause = rates.needs_pause(&desired.namespace, is_paused == Some(true), self.host.clock.mono());
-            if is_paused == Some(needs_pause) {
+            let pause = namespace.check(annotated.flatten(), self.host.clock.mono());
+            if annotated == Some(pause) {
                 continue;
             }
-            let outcome = Box::pin(self.pause_writes(&desired, needs_pause)).await;
-            if let Err(error) = &outcome {
-                self.host.limit_failures.inc();
-                tracing::warn!(namespace = desired.namespace, %error, "failed to limit a namespace's writes");
-            }
-            is_paused = outcome.ok().map(|()| needs_pause);
+            annotated = match Box::pin(self.pause_writes(&desired, pause)).await {
+                Ok(true) => Some(pause),
+                // A namespace that is another's, or does not exist yet, does not count against this project.
+                Ok(false) => {
+                    metered = None;
+                    None
+                }
+                Err(error) => {
+                    self.host.limit_failures.inc();
+                    tracing::warn!(namespace = desired.namespace, %error, "failed to limit a namespace's writes");
+                    None
+                }
+            };
         }
     }
 
-    async fn pause_writes(&self, desired: &Desired, is_paused: bool) -> Result<(), ApiError> {
+    /// Tells the admission policy of `pause`. Returns false if the owner does not have the namespace.
+    async fn pause_writes(&self, desired: &Desired, pause: Option<Pause>) -> Result<bool, ApiError> {
         let api = self.api().await;
         let namespace: Option<Namespace> = optional(api.get(&path(desired)).await)?;
         let Some(namespace) = namespace.filter(|found| self.owner.owns(found)) else {
-            return Ok(());
+            return Ok(false);
         };
 
-        if is_paused {
+        let reason = pause.map(Pause::as_str);
+        if reason.is_some() {
             self.host.write_pauses.inc();
-            tracing::info!(namespace = desired.namespace, "pausing the writes of a namespace");
+            tracing::info!(
+                namespace = desired.namespace,
+                reason,
+                "pausing the writes of a namespace"
+            );
         }
-        annotate(&api, &namespace, WRITES_PAUSED, is_paused.then(|| "true".to_owned())).await
+        annotate(&api, &namespace, WRITES_PAUSED, reason.map(str::to_owned)).await?;
+        Ok(true)
     }
 
-    /// Starts the watches that meter the writes of all namespaces. They run until the agent stops or no longer leads.
-    async fn start_metering_writes(&self, api: &ApiClient) -> Result<Arc<WriteRates>, ApiError> {
+    /// Starts the watches that measure all namespaces. They run until the agent stops or no longer leads.
+    async fn start_storage_meter(&self, api: &ApiClient) -> Result<Arc<StorageMeter>, ApiError> {
         let manager = policy::manager(api, self.config()).await?;
-        let rates = Arc::new(WriteRates::new(self.config().write_kib_per_second));
+        let meter = Arc::new(StorageMeter::new(self.config()));
 
         for resource in StorageLimits::new(self.config()).resources() {
             let name = format!("meter of {resource}");
             let resource = resource.to_owned();
-            let rates = rates.clone();
+            let meter = meter.clone();
             let manager = manager.clone();
             let rng = self.host.rng.clone();
-            let meter = self
+            let watch = self
                 .host
                 .leadership
-                .lead(async move { rates.meter(manager, &resource, rng).await });
+                .lead(async move { meter.watch(manager, &resource, rng).await });
 
             let shutdown = self.host.supervisor.shutdown_token();
             self.host.supervisor.spawn(TaskKind::BestEffort, name, async move {
                 tokio::select! {
                     () = shutdown.cancelled() => Ok(()),
-                    never = meter => match never {},
+                    never = watch => match never {},
                 }
             });
         }
-        Ok(rates)
+        Ok(meter)
     }
 
     async fn keep_maintaining<T>(
@@ -262,8 +280,8 @@ impl<'a> NamespaceLimits<'a> {
         let reserved = self.apply_policy(&api).await?;
         self.limit_events(&api, &namespace).await?;
         if self.config().admission_policy {
-            let start = || self.start_metering_writes(&api);
-            self.host.write_rates.get_or_try_init(start).await?;
+            let start = || self.start_storage_meter(&api);
+            self.host.storage_meter.get_or_try_init(start).await?;
         }
         let (mut grant, mut response) = (Grant::default(), None);
         if desired.has_quota {

@@ -125,7 +125,7 @@ pub(super) async fn manager(api: &ApiClient, config: &LimitsConfig) -> Result<Ap
         ],
     });
     if let Some(rules) = role["rules"].as_array_mut().filter(|_| config.admission_policy) {
-        // The writes of these resources are metered.
+        // The agent measures the objects of these resources.
         for resource in StorageLimits::new(config).resources() {
             let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
             rules.push(json!({"apiGroups": [group], "resources": [plural], "verbs": ["list", "watch"]}));

@@ -45,6 +45,16 @@ variables:
   - name: oldBytes
     expression: >-
       size(bytes(variables.oldText)) + (variables.isNeverJson ? 0 : 5 * size(variables.oldText.findAll('[<>&]')))
+  - name: pause
+    expression: namespaceObject.metadata.?annotations[?'hanse.dev/writes-paused'].orValue('')
+  # During a pause, pods are still replaced and evicted, a control plane keeps its leases, and a deletion finishes.
+  - name: isExemptFromPause
+    expression: >-
+      variables.subresource in ['eviction', 'token'] || request.resource.group == 'authorization.k8s.io' ||
+      variables.resource == 'leases.coordination.k8s.io' &&
+      namespaceObject.metadata.labels['hanse.dev/owner-kind'] == 'tenant' ||
+      variables.isHost && (has(namespaceObject.metadata.deletionTimestamp) ||
+      variables.is_measurable && variables.bytes <= 16 * 1024)
 validations:
   - messageExpression: >-
       variables.resource + " are not allowed here; ask the cluster's administrator to add them to limits.objects"
@@ -56,18 +66,20 @@ validations:
     expression: >-
       !variables.isCreation || variables.resource != 'events' ||
       !namespaceObject.metadata.?annotations[?'hanse.dev/too-many-events'].hasValue()
-  # During a pause, pods are still replaced and evicted, a control plane keeps its leases, and a deletion finishes.
   - reason: Forbidden
     message: >-
       this namespace has written too much too quickly; try again shortly, or ask the cluster's administrator to raise
       limits.write_kib_per_second
+    expression: variables.pause != 'rate' || variables.isExemptFromPause
+  # A workload can still be scaled, so that a control plane sleeps and wakes.
+  - reason: Forbidden
+    message: >-
+      this project stores too much in this cluster; delete objects in any of its spaces or vClusters, or ask the
+      cluster's administrator to raise limits.project_mib
     expression: >-
-      !namespaceObject.metadata.?annotations[?'hanse.dev/writes-paused'].hasValue() ||
-      variables.subresource in ['eviction', 'token'] || request.resource.group == 'authorization.k8s.io' ||
-      variables.resource == 'leases.coordination.k8s.io' &&
-      namespaceObject.metadata.labels['hanse.dev/owner-kind'] == 'tenant' ||
-      variables.isHost && (has(namespaceObject.metadata.deletionTimestamp) ||
-      variables.is_measurable && variables.bytes <= 16 * 1024)
+      variables.pause != 'size' || variables.subresource == 'scale' ||
+      request.operation == 'UPDATE' && variables.is_measurable && variables.bytes <= variables.oldBytes ||
+      variables.isExemptFromPause
   # Each field manager that applies a Scale adds an entry to the workload, which the policy does not see.
   - message: a request for the scale subresource cannot choose its field manager; remove fieldManager
     expression: >-

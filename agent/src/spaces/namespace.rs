@@ -82,6 +82,7 @@ impl From<LimitsError> for Unfinished {
 pub(super) fn desired_limits(intent: &SpaceIntent) -> Desired {
     Desired {
         namespace: intent.namespace.clone(),
+        project: intent.project.clone(),
         epoch: 0,
         has_quota: !intent.quota.is_empty(),
         sleeping: intent.sleeping,

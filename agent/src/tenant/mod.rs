@@ -100,9 +100,9 @@ pub struct Host {
     pub(crate) limits: crate::config::LimitsConfig,
     /// The time at which their admission policy is applied again, and the PriorityClasses that it does not allow.
     pub(crate) applied_policy: tokio::sync::Mutex<(Duration, Vec<String>)>,
-    /// What their namespaces have written recently, once there is one.
-    pub(crate) write_rates: tokio::sync::OnceCell<Arc<crate::write_rates::WriteRates>>,
-    /// Number of times that a namespace has exceeded its write rate.
+    /// What their namespaces store and write, once there is one.
+    pub(crate) storage_meter: tokio::sync::OnceCell<Arc<crate::storage_meter::StorageMeter>>,
+    /// Number of times that the writes of a namespace were paused.
     pub(crate) write_pauses: hanse_runtime::metrics::IntCounter,
     /// Number of failed attempts to maintain those limits.
     pub(crate) limit_failures: hanse_runtime::metrics::IntCounter,

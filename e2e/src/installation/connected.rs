@@ -22,6 +22,8 @@ pub const NEXT_CHART_VERSION: &str = "0.36.2";
 /// An image with a shell, which every cluster has.
 pub const BUSYBOX: &str = "localhost/busybox:local";
 
+/// What one project may store in the cluster, in MiB. The default would take half an hour to fill.
+pub const PROJECT_MIB: u32 = 48;
 /// Environment variable with the home directory of the installation.
 const HOME_VARIABLE: &str = "HANSE_TEST_HOME";
 
@@ -42,7 +44,8 @@ impl Installation {
         admin.cluster().add_context(CLUSTER, &admin.kubeconfig())?;
         admin.run(&format!(
             "kubectl get cluster {CLUSTER} -o jsonpath={{.status.runtime}} | grep helm ||
-               hanse cluster add {CLUSTER} --kube-context {CLUSTER} --region {REGION}"
+               hanse cluster add {CLUSTER} --kube-context {CLUSTER} --region {REGION} \
+                 --set limits.project_mib={PROJECT_MIB}"
         ))?;
         Ok(admin)
     }

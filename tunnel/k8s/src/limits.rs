@@ -193,6 +193,9 @@ impl Scanner {
                 let continues = limits.empties_managed_fields && MANAGED_FIELDS.get(self.matched) == Some(&byte);
                 self.matched = if continues { self.matched + 1 } else { 0 };
                 self.skipped_depth = usize::from(self.matched == MANAGED_FIELDS.len());
+            } else {
+                // Callers measure objects, so the document keeps its size.
+                output.push(b' ');
             }
         }
         self.bytes <= limits.bytes && self.containers <= limits.containers
@@ -299,5 +302,13 @@ pub(crate) mod tests {
             let events = api.watch(&WatchParams::default(), "0").await.unwrap();
             assert_eq!(events.map(|event| event.is_ok()).collect::<Vec<_>>().await, [true]);
         }
+    }
+
+    #[test]
+    fn emptied_managed_fields_keep_their_size() {
+        let document = br#"{"managedFields":[{"a":[]}],"name":"a"}"#;
+        let mut output = Vec::new();
+        assert!(Scanner::default().add(document, SMALL, &mut output));
+        assert_eq!(output, br#"{"managedFields":[        ],"name":"a"}"#);
     }
 }

@@ -114,7 +114,6 @@ pub struct Watcher<T> {
     state: State<T>,
     listed_at: Duration,
     version: String,
-    skips_list: bool,
 }
 
 impl<T: DeserializeOwned> Watcher<T> {
@@ -128,15 +127,7 @@ impl<T: DeserializeOwned> Watcher<T> {
             state: State::Waiting(Duration::ZERO),
             listed_at: Duration::ZERO,
             version: String::new(),
-            skips_list: false,
         }
-    }
-
-    /// Makes the watcher report only changes, for a caller that may miss some. It reads at most one existing object.
-    pub const fn without_list(mut self) -> Self {
-        self.api.bounds.page_objects = 1;
-        self.skips_list = true;
-        self
     }
 
     /// Returns the next event.
@@ -177,8 +168,7 @@ impl<T: DeserializeOwned> Watcher<T> {
                     if let Some(object) = page.next() {
                         return Ok(Event::Listed(object));
                     }
-                    let objects = self.api.next_page(&self.selection, cursor).await?;
-                    let Some(objects) = objects.filter(|_| !self.skips_list) else {
+                    let Some(objects) = self.api.next_page(&self.selection, cursor).await? else {
                         self.version.clone_from(&cursor.last.resource_version);
                         self.state = State::Resuming(Duration::ZERO);
                         return Ok(Event::Synced);

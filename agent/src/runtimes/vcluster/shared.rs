@@ -49,6 +49,7 @@ pub(super) fn desired_limits(intent: &TenantIntent) -> Option<Desired> {
 pub(super) fn desired_namespace(intent: &TenantIntent) -> Option<Desired> {
     intent.helm.as_ref().map(|helm| Desired {
         namespace: helm.namespace.clone(),
+        project: intent.project.clone(),
         epoch: intent.epoch,
         has_quota: helm.has_quota,
         sleeping: helm.sleeping,

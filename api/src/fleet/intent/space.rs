@@ -16,6 +16,8 @@ pub const MAX_SPACES: usize = 250;
 pub struct SpaceIntent {
     /// UID of the SpaceInstance.
     pub space: String,
+    /// Name of its project.
+    pub project: String,
     /// Name of its namespace.
     pub namespace: String,
     /// Labels of the namespace.

@@ -2,7 +2,7 @@
 
 use super::{helm_tenants, spaces};
 use anyhow::{Context as _, Result, ensure};
-use hanse_e2e::connected::{CLUSTER, NEXT_CHART_VERSION};
+use hanse_e2e::connected::{CLUSTER, NEXT_CHART_VERSION, PROJECT_MIB};
 use hanse_e2e::{Installation, ensure_fails};
 use serde_json::{Value, json};
 
@@ -166,6 +166,29 @@ fn space_that_keeps_rewriting_an_object_is_paused_alone() -> Result<()> {
 
     member.hanse("space connect dev -p space-churn")?;
     member.run("kubectl delete configmap large")?;
+    member.wait_for("kubectl create configmap again").map(drop)
+}
+
+#[test]
+fn spaces_of_one_project_share_its_limit() -> Result<()> {
+    let (_admin, member) = spaces::start("space-sum")?;
+    let (_admin, other) = spaces::start("space-apart")?;
+    member.hanse("space create second -p space-sum -t space-sum --set color=red")?;
+
+    // Each ConfigMap is 1 MiB as JSON, so the first space takes half of the limit.
+    let fill = |count: u32| {
+        member.run(&format!(
+            "head -c 786000 /dev/urandom > data
+             for number in $(seq {count}); do kubectl create configmap large-$number --from-file data; done"
+        ))
+    };
+    fill(PROJECT_MIB / 2)?;
+    member.hanse("space connect second -p space-sum")?;
+    ensure_fails(fill(PROJECT_MIB - 2), "this project stores too much")?;
+    other.run("kubectl create configmap unaffected")?;
+
+    member.run("hanse space sleep second -p space-sum --yes; hanse space wake second -p space-sum")?;
+    member.run("hanse space connect dev -p space-sum; kubectl delete configmap $(seq -f large-%g 20)")?;
     member.wait_for("kubectl create configmap again").map(drop)
 }
 
