@@ -33,10 +33,9 @@ use tower::ServiceExt as _;
 
 /// Maximum number of headers in an HTTP/1.1 request. A user with many groups sends more than a hundred.
 const MAX_HEADERS: usize = 1000;
-/// Maximum size in bytes of an HTTP/1.1 request head.
-const MAX_HEAD_BYTES: usize = 512 * 1024;
-/// Maximum size in bytes of an HTTP/2 header list.
-const MAX_HEADER_LIST: u32 = 256 * 1024;
+/// Maximum size in bytes of a request head. HTTP/2 adds 32 for each header (RFC 9113, section 6.5.2), which also bounds
+/// their number. A client can repeat a header there with one byte, on all of its streams at once.
+const MAX_HEAD_BYTES: u32 = 64 * 1024;
 /// Maximum concurrent streams per HTTP/2 connection. Controllers put all their watches on one connection; Go clients
 /// open another when it is full.
 const MAX_STREAMS: u32 = 250;
@@ -249,7 +248,7 @@ fn http1(state: &GatewayState) -> hyper::server::conn::http1::Builder {
         .timer(TokioTimer::new())
         .header_read_timeout(state.deps.limits.head)
         .max_headers(MAX_HEADERS)
-        .max_buf_size(MAX_HEAD_BYTES)
+        .max_buf_size(MAX_HEAD_BYTES as usize)
         .keep_alive(true);
     builder
 }
@@ -258,7 +257,7 @@ fn http2() -> hyper::server::conn::http2::Builder<TokioExecutor> {
     let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
-        .max_header_list_size(MAX_HEADER_LIST)
+        .max_header_list_size(MAX_HEAD_BYTES)
         .max_concurrent_streams(MAX_STREAMS)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)

@@ -235,8 +235,9 @@ pub(crate) async fn limit_in_flight(
 ) -> Result<Response, ApiError> {
     let observed = request.extensions().get::<Observed>().ok_or_else(internal_error)?;
     let eviction = Eviction::default();
+    let source = observed.audit.source;
     let permit = AnonymousPermit {
-        share: Arc::new(state.shares.admit_anonymous(observed.audit.source, &eviction)),
+        share: Arc::new(state.shares.admit_anonymous(source, request.headers(), &eviction)),
         eviction: eviction.clone(),
     };
     request.extensions_mut().insert(permit);

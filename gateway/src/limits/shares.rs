@@ -2,6 +2,7 @@
 
 use crate::deps::GatewayDeps;
 use hanse_shares::{Capacity, Eviction, Holder, Meter, Pool, Share};
+use http::HeaderMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,6 +12,10 @@ const MAX_REQUEST_BYTES: usize = 512 << 20;
 const REQUESTS_PER_LOGIN: usize = 4;
 /// Maximum number of machines that download the server's binary at the same time.
 const MAX_DOWNLOADS: usize = 64;
+/// Bytes of memory for a head that count as one more anonymous request.
+const HEAD_BYTES_PER_REQUEST: usize = 16 << 10;
+/// Bytes of memory that a header takes apart from its text.
+const HEADER_OVERHEAD: usize = 100;
 
 /// The pools of one server.
 pub(crate) struct Shares {
@@ -50,14 +55,18 @@ impl Shares {
     /// Admits a connection from `peer`. Waiting for another one to end would let one client lock out all others.
     pub(crate) fn admit_connection(&self, peer: IpAddr, eviction: &Eviction) -> Connection {
         Connection {
-            share: self.connections.displace(&Holder::source(peer), eviction),
+            share: self.connections.displace(&Holder::source(peer), 1, eviction),
             has_caller: AtomicBool::new(false),
         }
     }
 
-    /// Admits a request from `source`, until its caller is known.
-    pub(crate) fn admit_anonymous(&self, source: IpAddr, eviction: &Eviction) -> Share {
-        self.anonymous_requests.displace(&Holder::source(source), eviction)
+    /// Admits a request from `source`, until its caller is known. One with a large head counts as several.
+    pub(crate) fn admit_anonymous(&self, source: IpAddr, headers: &HeaderMap, eviction: &Eviction) -> Share {
+        let sizes = headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+        let bytes = sizes.sum::<usize>() + headers.len() * HEADER_OVERHEAD;
+        let amount = 1 + bytes / HEAD_BYTES_PER_REQUEST;
+        self.anonymous_requests
+            .displace(&Holder::source(source), amount as u64, eviction)
     }
 }
 

@@ -26,7 +26,7 @@ pub(crate) async fn add_prefix<B>(state: &GatewayState, client: IpAddr, request:
 
 async fn prefixed(state: &GatewayState, client: IpAddr, uri: &Uri, headers: &HeaderMap) -> Option<Uri> {
     let eviction = Eviction::default();
-    let _share = state.shares.admit_anonymous(client, &eviction);
+    let _share = state.shares.admit_anonymous(client, headers, &eviction);
     let authenticating = state.context.authenticator.authenticate(headers, true);
     let identity = eviction.run(authenticating).await.ok()?.ok()?;
 

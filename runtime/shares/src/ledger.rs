@@ -185,11 +185,12 @@ impl<T> Ledger<T> {
         })
     }
 
-    /// Grants one unit in any case, at the expense of the oldest grant of the largest holder, which may be `holder`.
-    pub fn displace(&mut self, holder: &Holder, value: T) -> Admitted<T> {
-        let evicted = self.shed_to(self.capacity.total.saturating_sub(1));
+    /// Grants `amount` in any case, at the expense of the largest holder, which may be `holder`. Of equal grants, the
+    /// oldest is lost first.
+    pub fn displace(&mut self, holder: &Holder, amount: u64, value: T) -> Admitted<T> {
+        let evicted = self.shed_to(self.capacity.total.saturating_sub(amount));
         Admitted {
-            id: self.add(holder, 1, value),
+            id: self.add(holder, amount, value),
             evicted,
         }
     }
@@ -287,7 +288,7 @@ mod tests {
 
         assert!(ledger.admit(&holder(0, 0), 1, 4).is_none());
         assert_eq!(values(ledger.admit(&holder(1, 0), 1, 5).unwrap().evicted), [3]);
-        assert_eq!(values(ledger.displace(&holder(0, 0), 6).evicted), [0]);
+        assert_eq!(values(ledger.displace(&holder(0, 0), 1, 6).evicted), [0]);
     }
 
     #[test]

@@ -132,13 +132,13 @@ impl Pool {
         })
     }
 
-    /// Takes one unit, if necessary the oldest of the largest holder.
+    /// Takes `amount`, if necessary from the oldest shares of the largest holder.
     ///
     /// It is for what a client can hold by doing nothing, before it is known. A prompt client then gets through even if
     /// it has the same address as an attacker.
-    pub fn displace(&self, holder: &Holder, eviction: &Eviction) -> Share {
+    pub fn displace(&self, holder: &Holder, amount: u64, eviction: &Eviction) -> Share {
         self.0
-            .update(|ledger| self.complete(ledger.displace(holder, eviction.clone())))
+            .update(|ledger| self.complete(ledger.displace(holder, amount, eviction.clone())))
     }
 
     /// Notifies the evicted work. The ledger is still locked, so a share that has been dropped is never evicted later.

@@ -254,3 +254,14 @@ async fn header_count_is_bounded() {
     assert_eq!(send(600).await.code, 200);
     assert_eq!(send(1200).await.code, 431);
 }
+
+/// HPACK repeats a header with one byte, so a few small frames could otherwise take megabytes.
+#[tokio::test]
+async fn header_count_is_bounded_over_http2() {
+    let fixture = Fixture::start().await;
+    let client = fixture.client(None);
+    for (count, code) in [(600, 200), (2500, 431)] {
+        let request = client.request("GET", "/livez", &vec![("a", "b"); count], "");
+        assert_eq!(client.send_h2(request).await.code, code, "{count} headers");
+    }
+}
