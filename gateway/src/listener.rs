@@ -10,21 +10,25 @@ use crate::proxy::unprefixed::add_prefix;
 use crate::router::router;
 use crate::state::GatewayState;
 use axum::Router;
+use axum::body::Body;
+use bytes::Bytes;
 use futures::FutureExt;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::cork::Cork;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
-use hanse_shares::Eviction;
+use hanse_shares::{Eviction, Holder, Share};
 use hanse_tunnel::{ClientHello, TCP_ALPN, TcpHandshake, TunnelIo};
-use hyper::body::Incoming;
+use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ServerConfig;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -134,10 +138,14 @@ async fn serve_connection(
         let client = trusted.request_client(peer, request.headers());
         request.extensions_mut().insert(Arc::clone(&connection));
         request.extensions_mut().insert(ClientAddress(client));
-        let (state, router) = (Arc::clone(&request_state), router.clone());
+        let state = Arc::clone(&request_state);
+        let connection = Arc::clone(&connection);
+        let router = router.clone();
         async move {
             add_prefix(&state, client, &mut request).await;
-            router.oneshot(request).await
+            let response = router.oneshot(request).await;
+            let share = state.shares.admit_response(&connection);
+            response.map(|response| response.map(|body| OpenResponse { body, _share: share }))
         }
     });
     let drain = state.shutdown.phase(Phase::Drain);
@@ -177,6 +185,29 @@ async fn serve_connection(
     }
 }
 
+/// A response body that holds a share until the connection has taken all of it.
+struct OpenResponse {
+    body: Body,
+    _share: Share,
+}
+
+impl http_body::Body for OpenResponse {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
 /// Performs the TLS handshake, and returns the stream and the client's address.
 ///
 /// Returns `None` for a connection of the tunnel, but only once the hub has accepted or closed it. Until then it counts
@@ -194,7 +225,7 @@ async fn accept_tls(
     let deadline = clock.mono() + limit;
     let hello = timeout(clock, limit, async {
         let peer = read_proxy_header(state, &mut stream, peer).await?;
-        connection.set_source(peer);
+        connection.charge_to(&Holder::source(peer));
         ClientHello::read(&mut stream).await.map(|hello| (hello, peer))
     });
     let (hello, peer) = hello.await.map_err(std::io::Error::other)??;

@@ -347,7 +347,7 @@ pub(crate) async fn authenticate(
     let account = account.await?;
     permit.release()?;
     if let Some(connection) = request.extensions().get::<Arc<Connection>>() {
-        connection.set_caller(&account.holder);
+        connection.charge_to(&account.holder);
     }
     let in_flight = admit_account(&state, &account, &audit)?;
     let principal = principal?;

@@ -60,7 +60,7 @@ async fn handle(state: &GatewayState, permit: AnonymousPermit, head: &Parts, bod
     let holder = Holder::of_namespace(&claim.key.namespace).member(MACHINES);
     let _share = state.shares.requests.acquire(&holder, 1, &eviction)?;
     if let Some(connection) = head.extensions.get::<Arc<Connection>>() {
-        connection.set_caller(&holder);
+        connection.charge_to(&holder);
     }
 
     match head.uri.path().strip_prefix("/node/hanse/") {

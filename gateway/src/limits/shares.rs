@@ -3,8 +3,8 @@
 use crate::deps::GatewayDeps;
 use hanse_shares::{Capacity, Eviction, Holder, Meter, Pool, Share};
 use http::HeaderMap;
+use parking_lot::Mutex;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Maximum bytes of request bodies that a server buffers.
 const MAX_REQUEST_BYTES: usize = 512 << 20;
@@ -20,6 +20,8 @@ const HEADER_OVERHEAD: usize = 100;
 /// The pools of one server.
 pub(crate) struct Shares {
     connections: Pool,
+    /// Responses that have begun, and whose client has not taken all of the body.
+    open_responses: Pool,
     /// Requests whose caller is not known yet, including logins whose body has not arrived.
     anonymous_requests: Pool,
     /// Logins whose body has arrived.
@@ -43,6 +45,7 @@ impl Shares {
         };
         Self {
             connections: pool("connections", limits.connections),
+            open_responses: pool("open-responses", limits.connections + limits.requests + limits.streams),
             anonymous_requests: pool("anonymous-requests", limits.requests),
             logins: pool("logins", limits.requests.div_ceil(REQUESTS_PER_LOGIN)),
             requests: pool("requests", limits.requests),
@@ -54,10 +57,18 @@ impl Shares {
 
     /// Admits a connection from `peer`. Waiting for another one to end would let one client lock out all others.
     pub(crate) fn admit_connection(&self, peer: IpAddr, eviction: &Eviction) -> Connection {
+        let holder = Holder::source(peer);
         Connection {
-            share: self.connections.displace(&Holder::source(peer), 1, eviction),
-            has_caller: AtomicBool::new(false),
+            share: self.connections.displace(&holder, 1, eviction),
+            holder: Mutex::new(holder),
+            eviction: eviction.clone(),
         }
+    }
+
+    /// Admits a response. Its client can keep it open by not reading, so the loss of its share closes `connection`.
+    pub(crate) fn admit_response(&self, connection: &Connection) -> Share {
+        let holder = connection.holder.lock().clone();
+        self.open_responses.displace(&holder, 1, &connection.eviction)
     }
 
     /// Admits a request from `source`, until its caller is known. One with a large head counts as several.
@@ -73,19 +84,18 @@ impl Shares {
 /// The connection that a request arrived on. The listener adds it to every request.
 pub(crate) struct Connection {
     share: Share,
-    has_caller: AtomicBool,
+    holder: Mutex<Holder>,
+    eviction: Eviction,
 }
 
 impl Connection {
-    /// Charges the connection to the client that a trusted proxy has named.
-    pub(crate) fn set_source(&self, source: IpAddr) {
-        self.share.reassign(&Holder::source(source));
-    }
-
-    /// Charges the connection to its caller. Only the first call has an effect.
-    pub(crate) fn set_caller(&self, holder: &Holder) {
-        if !self.has_caller.swap(true, Ordering::Relaxed) {
+    /// Charges the connection to `holder`, unless it has a caller already. That is first the client that a trusted
+    /// proxy has named, and then the caller of the first authenticated request.
+    pub(crate) fn charge_to(&self, holder: &Holder) {
+        let mut current = self.holder.lock();
+        if current.is_anonymous() {
             self.share.reassign(holder);
+            current.clone_from(holder);
         }
     }
 }

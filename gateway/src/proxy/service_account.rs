@@ -76,7 +76,7 @@ async fn serve(
         .await?;
     permit.release()?;
     if let Some(connection) = request.extensions().get::<Arc<Connection>>() {
-        connection.set_caller(&account.holder);
+        connection.charge_to(&account.holder);
     }
     let impersonation = parse_headers(request.headers())?;
     let audited_as = impersonation

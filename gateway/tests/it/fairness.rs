@@ -6,6 +6,7 @@ use hanse_api::kinds::PROJECTS;
 use hanse_gateway::{Limits, Oidc};
 use hanse_runtime::clock::SystemClock;
 use hanse_testkit::eventually;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -87,4 +88,36 @@ async fn withheld_logins_stop_neither_other_logins_nor_machines_nor_users() {
         let user = relayed(fixture.bob(), source, b"").await;
         user.get(&format!("{API}/projects")).await.ok();
     }
+}
+
+#[tokio::test]
+async fn client_that_reads_no_response_loses_its_connection() {
+    let fixture = Fixture::with(|deps| {
+        deps.limits.connections = 8;
+        deps.limits.requests = 8;
+        deps.limits.streams = 8;
+    })
+    .await;
+    let admin = fixture.admin();
+    let mut watch = admin.watch(&format!("{API}/projects?watch=true")).await;
+
+    let attacker = fixture.client(None);
+    let (mut sender, connection) = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
+        .initial_stream_window_size(0)
+        .handshake(TokioIo::new(attacker.tls(b"h2").await))
+        .await
+        .unwrap();
+    tokio::spawn(connection);
+
+    let mut unread = Vec::new();
+    while let Ok(response) = sender
+        .send_request(attacker.request("GET", "https://gateway/version", &[], ""))
+        .await
+    {
+        unread.push(response);
+        assert!(unread.len() < 100, "the server keeps every unread response");
+    }
+
+    fixture.put(&PROJECTS, "", "later", json!({})).await;
+    while !watch.brief().await.contains("later") {}
 }
