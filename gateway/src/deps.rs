@@ -77,17 +77,20 @@ pub trait PreparedRestore: Send {
     async fn run(self: Box<Self>, progress: ProgressFn) -> Result<RestoredSpace, BackupError>;
 }
 
+/// Charges a client's connection to a holder other than its address.
+pub type Charge<'a> = dyn Fn(&hanse_shares::Holder) + Sync + 'a;
+
 /// Serves the TLS connections that a tenant cluster's API server terminates.
 #[async_trait]
 pub trait Passthrough: Send + Sync + 'static {
     /// Returns the UID of the tenant cluster that `server_name` stands for, or `None` if the gateway serves that name.
     fn tenant<'a>(&self, server_name: &'a str) -> Option<&'a str>;
-    /// Rejects the connection `io` from `client`, or relays it until it ends.
+    /// Rejects the connection `io` from `client`, or calls `charge` and relays it until it ends.
     ///
     /// # Errors
     ///
     /// Returns an error if the connection to the client or to the API server fails.
-    async fn serve(&self, tenant: &str, client: IpAddr, io: TunnelIo) -> std::io::Result<()>;
+    async fn serve(&self, tenant: &str, client: IpAddr, io: TunnelIo, charge: &Charge<'_>) -> std::io::Result<()>;
 }
 
 /// Limits and timeouts. The defaults suit production; tests lower some of them.

@@ -49,7 +49,7 @@ mod web_ui;
 
 pub use client_address::{Network, TrustedProxies};
 pub use deps::{
-    BackupScope, BackupStream, Backups, GatewayDeps, Limits, Passthrough, PreparedRestore, ProgressFn, WebFiles,
+    BackupScope, BackupStream, Backups, Charge, GatewayDeps, Limits, Passthrough, PreparedRestore, ProgressFn, WebFiles,
 };
 pub use error::GatewayError;
 pub use gateway::Gateway;

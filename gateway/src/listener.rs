@@ -235,8 +235,9 @@ async fn accept_tls(
     {
         let (read, write) = stream.into_split();
         let io = TunnelIo::new(tokio::io::join(std::io::Cursor::new(hello.bytes).chain(read), write));
+        let charge = |holder: &Holder| connection.charge_to(holder);
         return tokio::select! {
-            result = passthrough.serve(tenant, peer, io) => result.map(|()| None),
+            result = passthrough.serve(tenant, peer, io, &charge) => result.map(|()| None),
             () = state.drain().then(|()| clock.sleep(state.deps.limits.drain)) => Ok(None),
         };
     }

@@ -256,7 +256,12 @@ async fn old_agent_keeps_its_session_and_is_not_asked_to_relay(transport: Transp
     let agent = setup.greet(&credentials, Protocol::Control, wire::RELAY_LEVEL - 1);
     let agent = agent.await.unwrap();
     setup.server.wait_for_agents(&["eu"]).await;
-    let error = setup.server.hub.dial_api_server("eu", "t1").await.unwrap_err();
+    let error = setup
+        .server
+        .hub
+        .dial_api_server("eu", "t1", crate::DialFor::Node)
+        .await
+        .unwrap_err();
     assert!(error.to_string().ends_with("upgrade it"), "{error}");
     assert!(!agent.conn.is_closed());
 }

@@ -9,12 +9,12 @@ mod tests;
 use async_trait::async_trait;
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::host_name::{HostNameSettings, TenantDomain};
-use hanse_gateway::{Authorizer, Gateway, Passthrough, SleepTracker};
+use hanse_gateway::{Authorizer, Charge, Gateway, Passthrough, SleepTracker};
 use hanse_regions::Regions;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, GaugeGuard, IntCounterVec, IntGauge, Registry};
 use hanse_shares::{Capacity, Eviction, Holder, Meter, Pools};
-use hanse_tunnel::{DialError, Hub, TunnelIo, splice};
+use hanse_tunnel::{DialError, DialFor, Hub, TunnelIo, splice};
 use rustls::AlertDescription;
 use std::io;
 use std::net::IpAddr;
@@ -80,7 +80,7 @@ impl Tenants for LiveTenants {
     }
 
     async fn dial(&self, cluster: &str, tenant: &str) -> Result<TunnelIo, DialError> {
-        self.hub.dial_api_server(cluster, tenant).await
+        self.hub.dial_api_server(cluster, tenant, DialFor::Anonymous).await
     }
 
     async fn keep_awake(&self, tenant: &str) -> io::Result<Box<dyn Send>> {
@@ -194,17 +194,18 @@ impl Passthrough for HostNames {
         self.domain.tenant(server_name)
     }
 
-    async fn serve(&self, tenant: &str, client: IpAddr, io: TunnelIo) -> io::Result<()> {
+    async fn serve(&self, tenant: &str, client: IpAddr, io: TunnelIo, charge: &Charge<'_>) -> io::Result<()> {
         let route = match self.check(tenant, client).await {
             Ok(route) => route,
             Err(rejection) => return self.reject(io, rejection).await,
         };
 
-        let holder = Holder::project(&route.project).member(tenant).client(client);
+        let holder = Holder::project(&route.project).visitors().member(tenant).client(client);
         let eviction = Eviction::default();
         let Ok(_share) = self.by_host.of(&route.host.0).acquire(&holder, 1, &eviction) else {
             return self.reject(io, LIMITED).await;
         };
+        charge(&holder);
 
         let relaying = async {
             tokio::join!(

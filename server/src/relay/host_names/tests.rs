@@ -35,7 +35,7 @@ async fn connect(relay: &Arc<HostNames>, tenant: &'static str, client: &str) -> 
     let ((mut near, far), relay, client) = (duplex(64), Arc::clone(relay), client.parse().unwrap());
     let mut bytes = [0; 7];
     near.write_all(&bytes).await.unwrap();
-    tokio::spawn(async move { relay.serve(tenant, client, TunnelIo::new(far)).await });
+    tokio::spawn(async move { relay.serve(tenant, client, TunnelIo::new(far), &|_| ()).await });
     near.read_exact(&mut bytes).await.unwrap();
     if bytes == [0; 7] {
         Ok(near)

@@ -29,8 +29,8 @@ use hanse_shares::{Capacity, Eviction, Holder, Meter, Pools};
 use hanse_state::Registries;
 use hanse_state::objects::{ObjectError, ObjectEvent, Objects};
 use hanse_tunnel::{
-    DialError, DialHead, EnrolledNode, EnrolmentToken, Hub, NodeEnrolments, NodeEvents, NodeGrant, NodeRejection,
-    TunnelIo, Upstream,
+    DialError, DialFor, DialHead, EnrolledNode, EnrolmentToken, Hub, NodeEnrolments, NodeEvents, NodeGrant,
+    NodeRejection, TunnelIo, Upstream,
 };
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
@@ -362,7 +362,7 @@ impl NodeRelay {
 
     async fn connect_node(&self, hub: &Hub, node: &NodeGrant) -> Result<Upstream, DialError> {
         let host = self.host(&node.tenant)?;
-        let dial = hub.dial_api_server(&host.0, &node.tenant);
+        let dial = hub.dial_api_server(&host.0, &node.tenant, DialFor::Node);
         self.connect(&self.from_node, &node.tenant, &host, dial).await
     }
 
