@@ -24,7 +24,7 @@ const HASH_LEN: usize = 32;
 /// Maximum number of concurrent hashes.
 const MAX_CONCURRENT: usize = 2;
 /// Maximum number of queued hashes. Beyond it, the largest holder gets 429.
-const MAX_QUEUED: u64 = 32;
+const MAX_QUEUED: u64 = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
