@@ -9,6 +9,7 @@
 //!
 //! The state belongs to the process, as its CPUs do. See `docs/design/0020-flow-control.md`.
 
+use crate::simulation::simulator;
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
@@ -186,6 +187,10 @@ async fn drive<F>(limits: &[&Arc<Semaphore>], payer: Option<&Arc<Customer>>, wor
 where
     F: Future<Output: Send + 'static> + Send + 'static,
 {
+    if simulator().is_some() {
+        return work.await;
+    }
+
     let (mut work, wakeup) = (Box::pin(work.in_current_span()), Arc::new(Wakeup(Notify::new())));
     loop {
         let (polling, mut permits) = (Arc::clone(&POLLS), Vec::new());

@@ -18,6 +18,7 @@
 //! - [`address`]: classification of network addresses, and allow-lists.
 //! - [`fs`], [`procfs`]: atomic file writes, and information about processes from `/proc`.
 //! - [`fault_injection`]: switches for the chaos tests, which release builds do not have.
+//! - [`simulation`]: the threads and sockets that the deterministic simulation replaces.
 //! - [`opaque`]: a shared pointer for types that would slow the compiler down.
 //! - [`rate_limiter`]: a bandwidth limit for one stream.
 //! - [`backoff`], [`cache`], [`work_queue`], [`cork`]: retries, a bounded cache, a work queue and write coalescing.
@@ -54,6 +55,7 @@ pub mod rng;
 pub mod sandbox;
 pub mod seal;
 pub mod shutdown;
+pub mod simulation;
 pub mod supervisor;
 pub mod telemetry;
 #[cfg(feature = "server")]

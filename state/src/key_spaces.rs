@@ -7,10 +7,10 @@ use crate::pb::command::change_space::Action;
 use crate::pb::command::{
     ChangeSpace, ClosedCopy, CreateSpace, ExportPage, ExportRequest, RestoreSpace, SpaceState, Step,
 };
-use crate::simulation::run_blocking;
 use crate::store::{Access, GroupId, Store, Watch, WatchRequest};
 use async_trait::async_trait;
 use hanse_meta::StoreLimits;
+use hanse_runtime::simulation::run_blocking;
 use std::sync::Arc;
 
 /// The calls that name a tenant's key space. They fail like those of [`Store`], and with [`StoreError::NotOwner`] if

@@ -14,7 +14,6 @@
 //! - [`keys`]: the layout of all registry and engine keys.
 //! - [`error`], [`pb`]: the error type, and the generated protobuf types.
 //! - [`conformance`]: tests that every store must pass.
-//! - [`simulation`]: the threads and sockets that the deterministic simulation replaces.
 
 pub mod backup;
 pub mod conformance;
@@ -33,7 +32,6 @@ pub mod pb;
 mod per_group;
 mod request_limits;
 pub mod sealed;
-pub mod simulation;
 pub mod store;
 pub mod watch;
 

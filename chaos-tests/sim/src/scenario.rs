@@ -79,7 +79,7 @@ struct Cluster {
 
 /// Runs the scenario that the process's seed determines, and returns its summary.
 pub(crate) fn run() -> Result<String> {
-    hanse_state::simulation::install(&OperatingSystem);
+    hanse_runtime::simulation::install(&OperatingSystem);
     let print_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         HAS_PANICKED.store(true, Ordering::Relaxed);

@@ -2,18 +2,21 @@
 
 use async_trait::async_trait;
 use futures::future::LocalBoxFuture;
+use generator::Gn;
 use hanse_chaos_tests::history::History;
 use hanse_chaos_tests::linearizability::Operation;
 use hanse_consensus::{GroupId, JoinInfo, Member, MembershipChange, Node};
 use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
+use hanse_runtime::simulation::{Connection, Port, Simulator};
 use hanse_state::engine::crash::CrashEngine;
-use hanse_state::simulation::{Connection, Port, Simulator};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
+use std::mem::ManuallyDrop;
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::runtime::{self, Handle};
 use tokio::sync::mpsc;
@@ -28,11 +31,15 @@ pub(crate) const STORE_GROUPS: [GroupId; 2] = [GroupId::TENANTS, GroupId(2)];
 pub(crate) const REGIONAL_GROUP: GroupId = GroupId(3);
 /// The Raft port.
 const PORT: u16 = 2380;
+/// Size of the stack of a coroutine, in machine words.
+const COROUTINE_STACK_WORDS: usize = 1 << 18;
 
 thread_local! {
     static WORLD: RefCell<World> = RefCell::default();
     /// The simulated time at the start of the current step.
     pub(crate) static STEP_START: Cell<Duration> = Cell::default();
+    /// The waker of the coroutine that runs.
+    static COROUTINE_WAKER: RefCell<Waker> = RefCell::new(Waker::noop().clone());
 }
 
 #[derive(Default)]
@@ -164,6 +171,36 @@ pub(crate) struct OperatingSystem;
 impl Simulator for OperatingSystem {
     fn spawn(&self, task: LocalBoxFuture<'static, ()>) {
         calling_machine(|machine| machine.process.spawn(task));
+    }
+
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        // A crash must not unwind the coroutine, because a real thread would not run its destructors either.
+        let mut coroutine = ManuallyDrop::new(Gn::<()>::new_opt(COROUTINE_STACK_WORDS, work));
+        self.spawn(Box::pin(async move {
+            let resume = |context: &mut Context<'_>| {
+                COROUTINE_WAKER.set(context.waker().clone());
+                coroutine.resume();
+                if coroutine.is_done() {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
+                }
+            };
+            std::future::poll_fn(resume).await;
+            drop(ManuallyDrop::into_inner(coroutine));
+        }));
+    }
+
+    fn waker(&self) -> Waker {
+        COROUTINE_WAKER.with_borrow(Waker::clone)
+    }
+
+    #[expect(
+        deprecated,
+        reason = "the replacement needs a scope, which the blocking code cannot pass on"
+    )]
+    fn suspend(&self) {
+        generator::yield_with(());
     }
 
     async fn wait_for_disk(&self) {

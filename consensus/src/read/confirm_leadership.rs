@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::fault_injection::Bug;
-use hanse_state::simulation::simulator;
+use hanse_runtime::simulation::simulator;
 use openraft::{RaftState, ReadPolicy, ServerState};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use crate::transport::peers::Peers;
 use crate::transport::revocation::Caller;
 use crate::transport::tls;
 use hanse_runtime::BoxError;
-use hanse_state::simulation::{Connection, Port, simulator};
+use hanse_runtime::simulation::{Connection, Port, simulator};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};

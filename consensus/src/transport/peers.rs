@@ -16,7 +16,7 @@ use crate::types::{Member, MemberInfo, NodeId};
 use hanse_runtime::BoxError;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
-use hanse_state::simulation::simulator;
+use hanse_runtime::simulation::simulator;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;

@@ -13,9 +13,9 @@ use hanse_api::kinds::{
     ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, KindName, PLATFORM_NAMESPACE, REGIONAL_REGISTRIES, REGISTRY_HEARTBEATS,
 };
 use hanse_runtime::fault_injection::{Bug, planted};
+use hanse_runtime::simulation::simulator;
 use hanse_state::GroupId;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
-use hanse_state::simulation::simulator;
 use serde::Serialize;
 
 use crate::delta::Delta;

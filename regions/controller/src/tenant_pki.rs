@@ -11,9 +11,12 @@ use hanse_api::fleet::intent::TenantPki;
 use hanse_runtime::pki::{Ca, LeafSpec, cert_expiry, generate_key_pair, load_certs};
 use hanse_runtime::rng::Rng;
 use hanse_runtime::seal::{SealError, Sealer};
+use hanse_runtime::simulation::simulator;
 
 /// Lifetime of all certificates, in days. Rotation is not implemented yet, so they must outlive the tenant.
 const CERTIFICATE_DAYS: u32 = 3650;
+/// Size to which a simulation pads a PKI. It is a little more than that of a real one.
+const SIMULATED_BYTES: usize = 8 << 10;
 const DESCRIPTION: &str = "the PKI of a tenant";
 
 /// Generates keys and certificates for the tenant with the key space `tenant`.
@@ -61,10 +64,15 @@ pub fn ca_expiry(pki: &TenantPki) -> Result<Timestamp, StepError> {
 ///
 /// Returns an error if serialization or encryption fails.
 pub fn seal(sealer: &Sealer, rng: &dyn Rng, tenant: &str, pki: &TenantPki) -> Result<String, StepError> {
-    let plain = serde_json::to_vec(pki).map_err(|source| StepError::Json {
+    let mut plain = serde_json::to_vec(pki).map_err(|source| StepError::Json {
         what: DESCRIPTION.to_owned(),
         source,
     })?;
+
+    // A simulation must repeat exactly, but cannot seed the keys, and the length of a signature depends on them.
+    if simulator().is_some() {
+        plain.resize(plain.len().next_multiple_of(SIMULATED_BYTES), b' ');
+    }
     Ok(STANDARD.encode(sealer.seal(rng, &plain, tenant.as_bytes())?))
 }
 

@@ -14,6 +14,7 @@ use hanse_consensus::{GROUPS, GroupId, Node};
 use hanse_gateway::{BackupScope, BackupStream, Backups, PreparedRestore};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::simulation::{block_on, simulator};
 use hanse_state::backup::copies::{self, Inventory};
 use hanse_state::backup::{self, BackupError, Header, Scope};
 use hanse_state::engine::{Reader, SharedEngine};
@@ -203,14 +204,11 @@ impl LiveBackups {
         let job = BackupJob {
             engine: Arc::clone(&self.engine),
             clock: Arc::clone(&self.clock),
-            runtime: Handle::current(),
             sender,
             _permit: permit,
         };
-        // Use a dedicated thread, because a snapshot borrows the engine and a slow client must not block the runtime.
-        let thread = std::thread::Builder::new().name("backup".to_owned());
         let (report, started) = oneshot::channel();
-        thread.spawn(move || job.run(header, &scope, report)).map_err(|error| {
+        spawn_backup_thread(move || job.run(header, &scope, report)).map_err(|error| {
             tracing::error!(%error, "cannot start the backup thread");
             StoreError::Overloaded
         })?;
@@ -290,11 +288,27 @@ fn check_complete(view: &dyn Reader, scope: &Scope, header: &mut Header) -> Resu
     Err(StoreError::NotOwner(String::new()).into())
 }
 
+/// Runs `work` on a dedicated thread, because a snapshot borrows the engine and a slow client must not block the
+/// runtime.
+fn spawn_backup_thread(work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    if let Some(simulator) = simulator() {
+        simulator.spawn_blocking(Box::new(work));
+        return Ok(());
+    }
+
+    let runtime = Handle::current();
+    let thread = std::thread::Builder::new().name("backup".to_owned());
+    let with_timers = move || {
+        let _entered = runtime.enter();
+        work();
+    };
+    thread.spawn(with_timers).map(drop)
+}
+
 /// One backup in progress. It runs on its own thread and sends chunks to the response stream.
 struct BackupJob {
     engine: SharedEngine,
     clock: SharedClock,
-    runtime: Handle,
     sender: mpsc::Sender<Result<Bytes, BoxError>>,
     _permit: Permit,
 }
@@ -322,11 +336,8 @@ impl BackupJob {
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this thread is outside the runtime")]
     fn send(&self, chunk: Result<Bytes, BoxError>) -> Result<(), BackupError> {
-        let sent = self
-            .runtime
-            .block_on(timeout(self.clock.as_ref(), IDLE_TIMEOUT, self.sender.send(chunk)));
+        let sent = block_on(timeout(self.clock.as_ref(), IDLE_TIMEOUT, self.sender.send(chunk)));
         let reason = match sent {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(_)) => "the client disconnected".to_owned(),

@@ -233,7 +233,7 @@ impl ValidatedBackup {
     /// Verifies the hash of the restored data while the key space is still closed.
     async fn verify_hash(&self, store: &dyn Store, expected: u64) -> Result<(), BackupError> {
         let (machine, access) = (store.machine().clone(), Access::tenant(&*self.tenant));
-        let read = tokio::task::spawn_blocking(move || machine.hash_while_closed(&access));
+        let read = hanse_runtime::simulation::spawn_blocking(move || machine.hash_while_closed(&access));
         let found = read.await.unwrap_or(Err(StoreError::Stopped))?.hash;
         if found == expected {
             return Ok(());
@@ -341,7 +341,7 @@ impl FileRows {
         let Some(mut reader) = self.reader.take() else {
             return Ok(None);
         };
-        let read = tokio::task::spawn_blocking(move || {
+        let read = hanse_runtime::simulation::spawn_blocking(move || {
             let rows = loop {
                 match reader.next_entry()? {
                     Some(BackupEntry::Rows(rows)) => break Some(rows),

@@ -15,10 +15,10 @@ use crate::mvcc::{ApplyError, Machine, Shared};
 use crate::pb::command::change_space::Action;
 use crate::pb::command::command::Op;
 use crate::pb::command::{ChangeSpace, ClosedCopy, CreateSpace, Cursor, Owner, Ownership, SetAlarm, SpaceState};
-use crate::simulation::simulator;
 use bytes::Bytes;
 use hanse_meta::StoreLimits;
 use hanse_runtime::fault_injection::{Bug, planted};
+use hanse_runtime::simulation::simulator;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 

@@ -9,9 +9,9 @@ use crate::mvcc::view::{View, header};
 use crate::mvcc::watchable::Subscription;
 use crate::mvcc::{Machine, Shared, budget, validate};
 use crate::pb;
-use crate::simulation::run_blocking;
 use crate::watch::{Watch, WatchRequest};
 use bytes::Bytes;
+use hanse_runtime::simulation::run_blocking;
 use std::sync::Arc;
 
 /// Maximum number of attempts when concurrent compactions invalidate a read.

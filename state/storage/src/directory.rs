@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use hanse_runtime::fs::sync_parent_dir;
 use hanse_runtime::rng::SharedRng;
+use hanse_runtime::simulation::block_on;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -142,7 +143,7 @@ fn write_file(path: &Path, mut chunks: mpsc::Receiver<Option<Bytes>>) -> io::Res
     let mut file = create_private(&partial)?;
     let mut write = || -> io::Result<()> {
         let mut unsynced = 0;
-        while let Some(chunk) = chunks.blocking_recv().ok_or(ErrorKind::BrokenPipe)? {
+        while let Some(chunk) = block_on(chunks.recv()).ok_or(ErrorKind::BrokenPipe)? {
             file.write_all(&chunk)?;
             unsynced += chunk.len();
             if unsynced >= SYNC_BYTES {

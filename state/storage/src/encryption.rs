@@ -8,6 +8,7 @@ use age::pq::{Identity, Recipient};
 use age::{Decryptor, Encryptor};
 use bytes::{Buf, Bytes};
 use futures::{StreamExt, TryStreamExt, future, stream};
+use hanse_runtime::simulation::block_on;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use std::io::{self, BufRead, ErrorKind, Read, Write};
 use std::{iter, mem};
@@ -104,9 +105,7 @@ impl BufRead for Input {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         while self.chunk.is_empty() && !self.is_complete {
             let cancelled = || Err(StorageError::interrupted("it was cancelled"));
-            match self
-                .receiver
-                .blocking_recv()
+            match block_on(self.receiver.recv())
                 .unwrap_or_else(cancelled)
                 .map_err(io::Error::other)?
             {
@@ -138,9 +137,7 @@ struct Output {
 
 impl Output {
     fn send(&self, chunk: Vec<u8>) -> io::Result<()> {
-        self.sender
-            .blocking_send(chunk.into())
-            .map_err(|_| ErrorKind::BrokenPipe.into())
+        block_on(self.sender.send(chunk.into())).map_err(|_| ErrorKind::BrokenPipe.into())
     }
 }
 

@@ -130,7 +130,7 @@ impl Freshness {
                     time: self.time_before(age),
                     revision: objects.store().revision(),
                 };
-                tokio::task::spawn_blocking(move || file.save(confirmation)).await??;
+                hanse_runtime::simulation::run_blocking(move || file.save(confirmation)).await??;
                 saved = probes.confirmed;
             }
             stop.run_until_cancelled(self.clock.sleep(PROBE_INTERVAL)).await;

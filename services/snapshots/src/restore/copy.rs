@@ -8,6 +8,7 @@ use futures::StreamExt as _;
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_controller::secret_cipher::SecretCipher;
 use hanse_controller::{StepCtx, StepError};
+use hanse_runtime::simulation::{block_on, spawn_blocking};
 use hanse_state::backup::format::BackupEntry;
 use hanse_state::backup::restore_tenant::StepRunner;
 use hanse_state::backup::{BackupError, BackupReader};
@@ -20,8 +21,9 @@ use prost::Message as _;
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::mpsc;
-use tokio_util::io::{StreamReader, SyncIoBridge};
+use tokio_util::io::StreamReader;
 
 /// Maximum size of the keys and values in one log entry, unless it has only one key.
 const STEP_BYTES: usize = 1 << 20;
@@ -86,12 +88,21 @@ impl<'a> Writer<'a> {
     }
 }
 
+/// A reader for the work of [`spawn_blocking`].
+struct BlockingReader<R>(R);
+
+impl<R: AsyncRead + Unpin> Read for BlockingReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        block_on(self.0.read(buffer))
+    }
+}
+
 /// Sends the keys of a backup, and verifies it to its end. It stops early if the receiver is dropped.
 fn read_file(file: impl Read, chunks: &mpsc::Sender<Vec<KeyValue>>) -> Result<(), BackupError> {
     let mut reader = BackupReader::new(file)?;
     while let Some(entry) = reader.next_entry()? {
         if let BackupEntry::Rows(rows) = entry
-            && chunks.blocking_send(rows.keys).is_err()
+            && block_on(chunks.send(rows.keys)).is_err()
         {
             break;
         }
@@ -123,13 +134,13 @@ pub(super) async fn stage(
     let mut source = SecretCipher::default();
     let mut writer = Writer::begin(ctx, staging).await?;
     let progress = Arc::clone(progress);
-    let file = SyncIoBridge::new(StreamReader::new(file.map(move |chunk| {
+    let file = BlockingReader(StreamReader::new(file.map(move |chunk| {
         let chunk = chunk.map_err(io::Error::other)?;
         progress.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         Ok::<_, io::Error>(chunk)
     })));
     let (sender, mut chunks) = mpsc::channel(READ_AHEAD_CHUNKS);
-    let reading = tokio::task::spawn_blocking(move || read_file(file, &sender));
+    let reading = spawn_blocking(move || read_file(file, &sender));
     while let Some(mut chunk) = chunks.recv().await {
         if is_clone {
             chunk = chunk

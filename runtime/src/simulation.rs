@@ -1,14 +1,17 @@
 //! The points at which the deterministic simulation (`cargo xtask sim`) replaces threads and sockets.
 //!
-//! The store and `hanse-consensus` start threads and blocking work through this module, so that a [`Simulator`] can run
-//! a whole cluster on one thread. Only the simulation's own binary installs one, and optimized builds ignore it.
+//! A server starts threads and blocking work through this module, so that a [`Simulator`] can run a whole installation
+//! on one thread. Only the simulation's own binary installs one.
 
+use crate::fault_injection::Bug;
 use async_trait::async_trait;
-use futures::future::LocalBoxFuture;
-use hanse_runtime::fault_injection::Bug;
+use futures::future::{Either, LocalBoxFuture};
+use std::pin::pin;
 use std::sync::OnceLock;
+use std::task::{Context, Poll, Waker};
 use std::{fmt, io, thread};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
 use tokio::task::JoinError;
 
 static SIMULATOR: OnceLock<&'static dyn Simulator> = OnceLock::new();
@@ -30,6 +33,12 @@ pub trait Port: Send + Sync {
 pub trait Simulator: Sync {
     /// Runs `task` in place of a thread.
     fn spawn(&self, task: LocalBoxFuture<'static, ()>);
+    /// Runs `work` as a coroutine, in place of a thread that blocks.
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>);
+    /// Returns the waker of the calling coroutine.
+    fn waker(&self) -> Waker;
+    /// Suspends the calling coroutine until it is woken.
+    fn suspend(&self);
     /// Waits for as long as one disk operation takes.
     async fn wait_for_disk(&self);
     /// Listens on `host:port`.
@@ -47,7 +56,7 @@ pub fn install(simulator: &'static dyn Simulator) {
 
 /// Returns the simulator, if this process is a simulation.
 pub fn simulator() -> Option<&'static dyn Simulator> {
-    SIMULATOR.get().copied().filter(|_| cfg!(debug_assertions))
+    SIMULATOR.get().copied()
 }
 
 /// Runs the future that `task` returns on a new thread, where it may block. A simulation has no thread to return.
@@ -67,7 +76,8 @@ pub fn spawn_thread<F: Future<Output = ()> + 'static>(
     thread.spawn(|| futures::executor::block_on(task())).map(Some)
 }
 
-/// Runs `work` on tokio's blocking threads. Once polled, it completes even if the caller cancels.
+/// Runs `work` on tokio's blocking threads. Once polled, it completes even if the caller cancels. It must not wait for
+/// a task: use [`spawn_blocking`] for that.
 ///
 /// # Errors
 ///
@@ -79,4 +89,44 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
     let output = work();
     simulator.wait_for_disk().await;
     Ok(output)
+}
+
+/// Starts `work` on tokio's blocking threads, where it may call [`block_on`]. It continues if the result is dropped.
+///
+/// # Errors
+///
+/// Returns an error if `work` panics or the runtime shuts down.
+pub fn spawn_blocking<T, F>(work: F) -> impl Future<Output = Result<T, JoinError>> + Send + use<T, F>
+where
+    T: Send + 'static,
+    F: FnOnce() -> T + Send + 'static,
+{
+    let Some(simulator) = simulator() else {
+        return Either::Left(tokio::task::spawn_blocking(work));
+    };
+
+    let (sender, receiver) = oneshot::channel();
+    simulator.spawn_blocking(Box::new(move || drop(sender.send(work()))));
+    Either::Right(async move {
+        match receiver.await {
+            Ok(output) => Ok(output),
+            // The simulated server has crashed.
+            Err(_) => std::future::pending().await,
+        }
+    })
+}
+
+/// Blocks the work of [`spawn_blocking`] until `future` completes.
+pub fn block_on<F: Future>(future: F) -> F::Output {
+    let Some(simulator) = simulator() else {
+        return futures::executor::block_on(future);
+    };
+
+    let mut future = pin!(future);
+    loop {
+        match future.as_mut().poll(&mut Context::from_waker(&simulator.waker())) {
+            Poll::Ready(output) => return output,
+            Poll::Pending => simulator.suspend(),
+        }
+    }
 }
