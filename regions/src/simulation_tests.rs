@@ -11,10 +11,10 @@ use hanse_state::{Access, StoreError, pb};
 
 use crate::placement::hosts::HostCheckError;
 use crate::tenants::conditions::{CLEANED_UP, DEPLOYED, ONLINE, READY, SCHEDULED};
-use crate::testing::faulty_store::LinkState;
 use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::tenant_ref;
 use hanse_controller::lease::{LeaseWriter, ObservedLease, RENEW_INTERVAL, TTL};
+use hanse_fakes::LinkState;
 
 fn condition<'a>(vci: &'a VirtualClusterInstance, kind: &str) -> (&'a str, &'a str) {
     let found = vci.status.conditions.find(kind);

@@ -345,11 +345,11 @@ fn unseal_tenants(sealer: &Sealer, sealed: &mut SealedIntent) -> (Vec<TenantInte
 mod tests {
     use super::*;
     use crate::servers::key_rotation::set_key_version;
-    use crate::testing::faulty_store::{FaultyStore, LinkState};
     use crate::testing::simulation::Agent;
     use crate::testing::{Fixture, START, objects, tenant_ref, vci};
     use hanse_api::kinds::{INTENTS, TENANT_STORES};
     use hanse_controller::{Cache, Delta};
+    use hanse_fakes::{FaultyStore, LinkState};
     use hanse_runtime::clock::SystemClock;
     use hanse_runtime::clock::testing::ManualClock;
     use hanse_runtime::rng::{SeededRng, SystemRng};

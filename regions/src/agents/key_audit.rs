@@ -205,10 +205,10 @@ impl KeyAudit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::faulty_store::{FaultyStore, LinkState};
     use crate::testing::{START, stores};
     use hanse_api::Timestamp;
     use hanse_api::kinds::AUDIT_EVENTS;
+    use hanse_fakes::{FaultyStore, LinkState};
     use hanse_runtime::clock::testing::ManualClock;
     use hanse_runtime::rng::SystemRng;
     use hanse_state::objects::Page;

@@ -15,9 +15,9 @@ use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreSpace, restore_s
 use hanse_state::{Access, GroupId, KeySpaces};
 use serde_json::{Value, json};
 
-use crate::testing::faulty_store::LinkState;
 use crate::testing::simulation::Simulation;
 use crate::testing::tenant_ref;
+use hanse_fakes::LinkState;
 
 /// IDs of the groups `eu`, `us` and `eu-local`.
 const EU: u32 = 3;

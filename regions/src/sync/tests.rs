@@ -20,8 +20,8 @@ use super::kinds::Rule;
 use super::merge::{Versions, plan};
 use super::view::{Item, Job, MANAGEMENT, Mode, REGION, Unit};
 use crate::cache::ManagementCache;
-use crate::testing::faulty_store::{FaultyStore, LinkState};
 use crate::testing::{START, objects, open_groups, vci};
+use hanse_fakes::{FaultyStore, LinkState};
 
 /// Makes the first `commits` of the two commits of a merge, and returns true if there was anything to write.
 fn merge(rule: Rule, base: &mut Value, sides: &mut [Value; 2], commits: usize) -> bool {

@@ -1,7 +1,5 @@
 //! Test helpers: caches built from plain objects, and a [`simulation`] of servers and agents that share one store.
 
-pub(crate) mod cloud;
-pub(crate) mod faulty_store;
 pub(crate) mod simulation;
 
 use hanse_api::Timestamp;

@@ -14,8 +14,12 @@ use hanse_api::kinds::{
     CLUSTERS, KindName, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::meta::Object;
+use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{Manager, ObjectRef, Regional, Scope};
+use hanse_nodes::credentials::Issuer;
+use hanse_nodes::{NodesDeps, Secrets};
+use hanse_providers::Tofu;
 use hanse_runtime::clock::testing::ManualClock;
 use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::rng::{SeededRng, SharedRng};
@@ -30,11 +34,10 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::cloud::Cloud;
-use super::faulty_store::{FaultyStore, LinkState};
 use super::{NoApiServer, START, tenant_ref, vci};
 use crate::servers::bootstrap::{ClusterSeed, Seed, bootstrap};
 use crate::service::{Regions, RegionsDeps};
+use hanse_fakes::{Cloud, FaultyStore, LinkState};
 
 /// Simulated time per [`Simulation::round`].
 const ROUND: Duration = Duration::from_millis(250);
@@ -202,6 +205,16 @@ impl AgentEvents for Agent {
     }
 }
 
+/// An installation without shared secrets.
+struct NoSecrets;
+
+#[async_trait]
+impl Secrets for NoSecrets {
+    async fn read(&self, _: &KindName, _namespace: &str, _name: &str) -> ApiResult<Option<BTreeMap<String, String>>> {
+        Ok(None)
+    }
+}
+
 /// A simulated installation.
 pub(crate) struct Simulation {
     pub(crate) clock: ManualClock,
@@ -332,6 +345,29 @@ impl Simulation {
         objects
     }
 
+    fn nodes_deps(&self, supervisor: &Supervisor) -> NodesDeps {
+        let tofu = Tofu::new(
+            "unused".into(),
+            "unused".into(),
+            Default::default(),
+            &Default::default(),
+        );
+        NodesDeps {
+            issuer: Issuer {
+                sealer: self.sealer.clone(),
+                rng: Arc::clone(&self.rng),
+                ca_sha256: "0".repeat(64),
+                ca_pem: String::new(),
+                public_names: Arc::new(|_| false),
+            },
+            secrets: Arc::new(NoSecrets),
+            clusters: Arc::new(hanse_k8s::NoClusters),
+            tofu: Arc::new(tofu),
+            build: self.cloud.providers(),
+            supervisor: supervisor.clone(),
+        }
+    }
+
     fn start_regions(
         &self,
         server: &str,
@@ -342,7 +378,7 @@ impl Simulation {
         supervisor: &Supervisor,
     ) -> Regions {
         let key_spaces = self.key_spaces(Arc::clone(tenants) as Arc<dyn Store>);
-        let nodes_deps = self.cloud.deps(&self.sealer, &self.rng, supervisor);
+        let nodes_deps = self.nodes_deps(supervisor);
         hanse_quota::register(&mut manager);
         let audited = objects.with_author(crate::audit::server_author(server, &self.shared, &self.rng));
         let lost = Arc::clone(&self.lost_servers);

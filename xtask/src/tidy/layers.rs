@@ -36,6 +36,7 @@ const LAYERS: &[(&str, &str)] = &[
         "nodes",
         "meta api runtime shares state tunnel k8s controller autoscaler providers",
     ),
+    ("fakes", "meta api runtime state providers nodes"),
     ("apiserver", "meta api runtime state"),
     ("audit", "meta api runtime shares state apiserver"),
     ("auth", "meta api runtime shares state apiserver"),
@@ -85,6 +86,7 @@ const DEV_EDGES: &[(&str, &str)] = &[
     ("gateway", "controller"),
     ("gateway", "regions"),
     ("regions", "k8s"),
+    ("regions", "fakes"),
     ("e2e", "chaos-tests"),
     ("local", "server"),
 ];

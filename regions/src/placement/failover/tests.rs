@@ -24,9 +24,9 @@ use super::{ANNOTATION_NEXT_EPOCH, refusal};
 use crate::simulation_tests::{put, put_key};
 use crate::tenants::conditions::CONFIGURATION_APPLIED;
 use crate::tenants::upgrades::UPGRADING;
-use crate::testing::faulty_store::LinkState;
 use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::{Fixture, START, tenant_ref, vci};
+use hanse_fakes::LinkState;
 
 /// Returns three regions with a ready tenant cluster `demo` in `region`, and its UID. `ap-1` has the fleet lease.
 async fn tenant_in(region: &str) -> (Simulation, String) {

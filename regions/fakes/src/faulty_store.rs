@@ -1,9 +1,10 @@
-//! Store wrapper with which a test can partition or pause one server.
+//! Store wrapper with which a test can inject faults into the reads, commits and watches of one server.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
@@ -19,17 +20,29 @@ use tokio::sync::watch;
 
 /// State of a server's link to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LinkState {
+pub enum LinkState {
     /// Requests pass normally.
     Open,
     /// Reads and writes fail and watches stall, as on a server without a quorum.
     Partitioned,
     /// Reads and writes block until the link opens and watches stall, as on a paused server.
     Paused,
+    /// Transactions block until the link opens, and then commit as they were planned.
+    Delaying,
+    /// Transactions commit, but report a timeout.
+    Unconfirmed,
+    /// Watches stall, so caches fall behind.
+    Lagging,
+}
+
+impl LinkState {
+    const fn stalls_watches(self) -> bool {
+        matches!(self, Self::Partitioned | Self::Paused | Self::Lagging)
+    }
 }
 
 /// A store behind a controllable link.
-pub(crate) struct FaultyStore {
+pub struct FaultyStore {
     inner: Arc<dyn Store>,
     link: watch::Sender<LinkState>,
     /// Number of requests in flight.
@@ -39,11 +52,18 @@ pub(crate) struct FaultyStore {
     /// Value of `writes` from which all requests fail.
     write_limit: AtomicU64,
     /// If true, writes of leases commit but report a timeout.
-    pub(crate) late_leases: AtomicBool,
+    pub late_leases: AtomicBool,
+}
+
+impl std::fmt::Debug for FaultyStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("FaultyStore").field(&*self.link.borrow()).finish()
+    }
 }
 
 impl FaultyStore {
-    pub(crate) fn new(inner: Arc<dyn Store>, writes: Arc<AtomicU64>) -> Arc<Self> {
+    /// Puts `inner` behind an open link. `writes` counts the transactions that change anything other than leases.
+    pub fn new(inner: Arc<dyn Store>, writes: Arc<AtomicU64>) -> Arc<Self> {
         Arc::new(Self {
             inner,
             link: watch::Sender::new(LinkState::Open),
@@ -54,41 +74,69 @@ impl FaultyStore {
         })
     }
 
-    pub(crate) fn set(&self, link: LinkState) {
+    /// Changes the state of the link.
+    pub fn set(&self, link: LinkState) {
         self.link.send_replace(link);
     }
 
     /// Fails all requests once `count` more writes have been made, as if the server died right after them.
-    pub(crate) fn fail_after(&self, count: u64) {
+    pub fn fail_after(&self, count: u64) {
         self.write_limit
             .store(self.writes.load(Ordering::Relaxed) + count, Ordering::Relaxed);
     }
 
     /// Returns the store without the link.
-    pub(crate) fn inner(&self) -> Arc<dyn Store> {
+    pub fn inner(&self) -> Arc<dyn Store> {
         Arc::clone(&self.inner)
     }
 
-    pub(crate) fn is_open(&self) -> bool {
+    /// Returns true if the link has no fault.
+    pub fn is_open(&self) -> bool {
         *self.link.borrow() == LinkState::Open
     }
 
     /// Returns true if a request is in flight.
-    pub(crate) fn is_busy(&self) -> bool {
+    pub fn is_busy(&self) -> bool {
         self.in_flight.load(Ordering::Relaxed) > 0
     }
 
     /// Waits while the link is paused. The request counts as in flight until the returned guard is dropped.
     async fn enter(&self) -> Result<InFlight<'_>, StoreError> {
         let mut link = self.link.subscribe();
-        // `self` owns the sender, so the wait cannot fail.
-        let link = *link.wait_for(|link| *link != LinkState::Paused).await.unwrap();
+        let link = link.wait_for(|link| *link != LinkState::Paused).await.map(|link| *link);
+        let link = link.map_err(|_| StoreError::Stopped)?;
         let is_dead = self.writes.load(Ordering::Relaxed) >= self.write_limit.load(Ordering::Relaxed);
         if link == LinkState::Partitioned || is_dead {
             return Err(StoreError::NoLeader);
         }
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         Ok(InFlight(&self.in_flight))
+    }
+
+    /// Runs a transaction. `counts` is true if it changes anything other than leases.
+    async fn commit(
+        &self,
+        counts: bool,
+        txn: impl Future<Output = Result<pb::TxnResponse, StoreError>>,
+    ) -> Result<pb::TxnResponse, StoreError> {
+        // Renewals pass, so that a delayed commit is not simply fenced.
+        if counts {
+            let mut link = self.link.subscribe();
+            let is_released = link.wait_for(|link| *link != LinkState::Delaying).await.is_ok();
+            is_released.then_some(()).ok_or(StoreError::Stopped)?;
+        }
+
+        let _in_flight = self.enter().await?;
+        let response = txn.await?;
+        if counts && response.succeeded {
+            self.writes.fetch_add(1, Ordering::Relaxed);
+        }
+
+        let is_late = !counts && self.late_leases.load(Ordering::Relaxed);
+        if is_late || counts && *self.link.borrow() == LinkState::Unconfirmed {
+            return Err(StoreError::Timeout);
+        }
+        Ok(response)
     }
 }
 
@@ -121,26 +169,12 @@ impl Store for FaultyStore {
     }
 
     async fn txn(&self, access: &Access, req: pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
-        let _in_flight = self.enter().await?;
-        let counts = changes_objects(&req);
-        let response = self.inner.txn(access, req).await?;
-        if !counts && self.late_leases.load(Ordering::Relaxed) {
-            return Err(StoreError::Timeout);
-        }
-        if counts && response.succeeded {
-            self.writes.fetch_add(1, Ordering::Relaxed);
-        }
-        Ok(response)
+        self.commit(changes_objects(&req), self.inner.txn(access, req)).await
     }
 
     async fn txn_audited(&self, req: pb::TxnRequest, events: Vec<String>) -> Result<pb::TxnResponse, StoreError> {
-        let _in_flight = self.enter().await?;
-        let counts = changes_objects(&req);
-        let response = self.inner.txn_audited(req, events).await?;
-        if counts && response.succeeded {
-            self.writes.fetch_add(1, Ordering::Relaxed);
-        }
-        Ok(response)
+        self.commit(changes_objects(&req), self.inner.txn_audited(req, events))
+            .await
     }
 
     async fn compact(&self, access: &Access, revision: i64) -> Result<i64, StoreError> {
@@ -241,6 +275,10 @@ impl Store for FaultyStore {
         *self.link.borrow() != LinkState::Partitioned
     }
 
+    fn staleness(&self) -> Duration {
+        self.inner.staleness()
+    }
+
     fn metric_families(&self) -> Vec<MetricFamily> {
         self.inner.metric_families()
     }
@@ -250,7 +288,7 @@ impl Store for FaultyStore {
     }
 }
 
-/// A watch that yields nothing unless the link is open.
+/// A watch that yields nothing while the link stalls it.
 struct GatedWatch {
     inner: Watch,
     link: watch::Receiver<LinkState>,
@@ -262,14 +300,14 @@ impl Stream for GatedWatch {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<WatchItem>> {
         loop {
-            if *self.link.borrow() == LinkState::Open {
+            if !self.link.borrow().stalls_watches() {
                 self.opened = None;
                 return Pin::new(&mut self.inner).poll_next(cx);
             }
             let mut link = self.link.clone();
-            let opened = self.opened.get_or_insert_with(|| {
-                async move { drop(link.wait_for(|link| *link == LinkState::Open).await) }.boxed()
-            });
+            let opened = self
+                .opened
+                .get_or_insert_with(|| async move { drop(link.wait_for(|link| !link.stalls_watches()).await) }.boxed());
             if opened.poll_unpin(cx).is_pending() {
                 return Poll::Pending;
             }

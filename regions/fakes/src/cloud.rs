@@ -5,72 +5,61 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::kinds::KindName;
-use hanse_api::status::ApiResult;
-use hanse_nodes::credentials::Issuer;
-use hanse_nodes::{NodesDeps, Secrets};
+use hanse_nodes::BuildProvider;
 use hanse_providers::{
     ConnectionTest, EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, ProviderDeps, ProviderError,
-    TenantHost, Tofu,
+    TenantHost,
 };
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::metrics::Registry;
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::seal::Sealer;
-use hanse_runtime::supervisor::Supervisor;
 use parking_lot::Mutex;
 
 /// Time that each change takes after it has had its effect.
 const LATENCY: Duration = Duration::from_millis(500);
 
-#[derive(Debug, Default)]
-pub(crate) struct Inventory {
-    /// The user data of each machine, by the UID of its claim.
-    pub(crate) machines: BTreeMap<String, String>,
-    pub(crate) environments: BTreeSet<String>,
-    /// The type of each machine that was ever created.
-    pub(crate) created: Vec<String>,
-    /// The types that have no capacity.
-    pub(crate) exhausted: BTreeSet<String>,
-    /// True if each machine fails after it was created.
-    pub(crate) is_broken: bool,
-    /// Number of connection tests that have started.
-    pub(crate) tests: usize,
-    /// Calls that broke the contract of a provider.
-    pub(crate) violations: Vec<String>,
+/// The request for which a machine was created.
+#[derive(Debug)]
+pub struct Purchase {
+    /// Name of the project.
+    pub project: String,
+    /// UID of the machine's environment.
+    pub environment: Option<String>,
 }
 
-#[derive(Default)]
-pub(crate) struct Cloud(pub(crate) Mutex<Inventory>);
+/// What exists in a [`Cloud`], and how it behaves.
+#[derive(Debug, Default)]
+pub struct Inventory {
+    /// The user data of each machine, by the UID of its claim.
+    pub machines: BTreeMap<String, String>,
+    /// The request of each machine that was ever created, by the UID of its claim.
+    pub purchases: BTreeMap<String, Purchase>,
+    /// The UIDs of the environments.
+    pub environments: BTreeSet<String>,
+    /// The type of each machine that was ever created.
+    pub created: Vec<String>,
+    /// The types that have no capacity.
+    pub exhausted: BTreeSet<String>,
+    /// True if each machine fails after it was created.
+    pub is_broken: bool,
+    /// Number of connection tests that have started.
+    pub tests: usize,
+    /// Calls that broke the contract of a provider.
+    pub violations: Vec<String>,
+}
+
+/// A cloud that all servers reach.
+#[derive(Debug, Default)]
+pub struct Cloud(pub Mutex<Inventory>);
 
 impl Cloud {
-    pub(crate) fn deps(self: &Arc<Self>, sealer: &Sealer, rng: &SharedRng, supervisor: &Supervisor) -> NodesDeps {
+    /// Returns the constructor of providers that use this cloud.
+    pub fn providers(self: &Arc<Self>) -> Arc<BuildProvider> {
         let cloud = Arc::clone(self);
-        let build = move |object: &hanse_api::nodes::NodeProvider, deps: ProviderDeps| {
+        Arc::new(move |object: &hanse_api::nodes::NodeProvider, deps: ProviderDeps| {
             if object.spec.simulated.is_some() {
                 return hanse_providers::build(object, deps);
             }
             Ok(Arc::new(Client(Arc::clone(&cloud), deps.clock)) as Arc<dyn NodeProvider>)
-        };
-        NodesDeps {
-            issuer: Issuer {
-                sealer: sealer.clone(),
-                rng: Arc::clone(rng),
-                ca_sha256: "0".repeat(64),
-                ca_pem: String::new(),
-                public_names: Arc::new(|_| false),
-            },
-            secrets: Arc::new(Nothing),
-            clusters: Arc::new(hanse_k8s::NoClusters),
-            tofu: Arc::new(Tofu::new(
-                "unused".into(),
-                "unused".into(),
-                Default::default(),
-                &Registry::new(),
-            )),
-            build: Arc::new(build),
-            supervisor: supervisor.clone(),
-        }
+        })
     }
 }
 
@@ -109,6 +98,11 @@ impl NodeProvider for Client {
             if !(request.environment_uid.as_ref()).is_some_and(|uid| cloud.environments.contains(uid)) {
                 cloud.violations.push(format!("{uid} has no environment"));
             }
+            let purchase = Purchase {
+                project: request.project.clone(),
+                environment: request.environment_uid.clone(),
+            };
+            cloud.purchases.insert(uid.clone(), purchase);
             match cloud.machines.insert(uid.clone(), request.user_data.clone()) {
                 None => cloud.created.push(request.node_type.clone()),
                 Some(before) if before != request.user_data => cloud.violations.push(format!("{uid} has two tokens")),
@@ -163,22 +157,13 @@ impl NodeProvider for Client {
         operation: &Operation,
     ) -> Result<(), ProviderError> {
         let delete = |cloud: &mut Inventory| {
-            if !cloud.machines.is_empty() {
+            let mut purchases = cloud.machines.keys().filter_map(|claim| cloud.purchases.get(claim));
+            if purchases.any(|purchase| purchase.environment.as_deref() == Some(uid)) {
                 cloud.violations.push(format!("{uid} is deleted before its machines"));
             }
             cloud.environments.remove(uid);
             Ok(())
         };
         self.change(operation, delete).await
-    }
-}
-
-/// An installation without shared secrets, whose connected clusters do not answer.
-struct Nothing;
-
-#[async_trait]
-impl Secrets for Nothing {
-    async fn read(&self, _: &KindName, _namespace: &str, _name: &str) -> ApiResult<Option<BTreeMap<String, String>>> {
-        Ok(None)
     }
 }
