@@ -7,6 +7,8 @@ use crate::gzip::Gzip;
 use crate::limits::{Limiter, Shares};
 use crate::listener;
 use crate::metrics::GatewayMetrics;
+use crate::middleware::ClientAddress;
+use crate::router::router;
 use crate::sleep::SleepTracker;
 use crate::state::GatewayState;
 use crate::web_ui::WebUi;
@@ -44,6 +46,7 @@ use hanse_shares::Meter;
 use hanse_state::objects::{ObjectKey, Op, Stored, StoredObject};
 use parking_lot::Mutex;
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use tokio::net::TcpListener;
 
@@ -115,6 +118,11 @@ impl Gateway {
     /// Returns an error if accepting connections fails persistently.
     pub async fn serve(&self, listener: TcpListener, tls: Arc<rustls::ServerConfig>) -> Result<(), GatewayError> {
         listener::serve(Arc::clone(&self.state), listener, tls).await
+    }
+
+    /// Returns a service for the requests of `client`, without a listener. It applies no limit on connections.
+    pub fn service(&self, client: IpAddr) -> axum::Router {
+        router(&self.state).layer(axum::Extension(ClientAddress(client)))
     }
 
     /// Starts to serve service account issuers. `find_name` returns the namespace and name of the tenant cluster with a

@@ -2,6 +2,7 @@
 //! joining, recovery from data loss, backups and leader placement.
 //!
 //! - [`config`] defines `server.toml`. `startup` starts the components in order and shuts them down.
+//!   [`simulated`] starts them for the deterministic simulation.
 //! - [`membership`] founds, joins and recovers the Raft groups, and places their leaders.
 //! - [`keys`] loads and rotates certificates and keys.
 //! - [`relay`] serves the calls of agents and nodes, and relays them between servers.
@@ -49,7 +50,7 @@ mod systemd;
 pub use config::ServerConfig;
 pub use error::ServerError;
 pub use hanse_state::backup as backup_file;
-pub use startup::run;
+pub use startup::{WrapStore, run, simulated};
 
 /// Version of the binary.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,6 +1,7 @@
 //! Starts a server's components in order, runs them until a signal or a failure, and shuts them down in order.
 
 mod controllers;
+pub mod simulated;
 
 use crate::admin_etcd;
 use crate::backup::missing_data;
@@ -37,7 +38,8 @@ use hanse_api::kinds;
 use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, flow_control};
 use hanse_controller::Manager;
 use hanse_etcd::ListenerTls;
-use hanse_gateway::{ConfirmationFile, Gateway, GatewayDeps, WebFiles};
+use hanse_gateway::{ConfirmationFile, Gateway, GatewayDeps, KeyringService, WebFiles};
+use hanse_nodes::BuildProvider;
 use hanse_regions::Regions;
 use hanse_regions::audit::server_author;
 use hanse_regions::servers::bootstrap::{AdminSeed, ClusterSeed, Seed, TokenSeed, bootstrap};
@@ -53,6 +55,7 @@ use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, Wr
 use hanse_state::objects::Objects;
 use hanse_state::sealed::SealedStore;
 use hanse_state::{KeySpaces, PerGroup, Registries, Store};
+use hanse_tunnel::AgentHub;
 use hanse_tunnel::assertion::Signer;
 use hanse_tunnel::hub::{Hub, HubConfig, PeerRelay, TunnelDeps};
 use hanse_tunnel::identity::Credentials;
@@ -80,7 +83,12 @@ struct ProcessContext {
     metrics: Registry,
     web_files: WebFiles,
     outbound: Guard,
+    providers: Arc<BuildProvider>,
+    wrap_registry: WrapStore,
 }
+
+/// A layer between a registry and its store. A simulation injects faults there.
+pub type WrapStore = Arc<dyn Fn(Arc<dyn Store>) -> Arc<dyn Store> + Send + Sync>;
 
 /// Runs the server configured at `path` until SIGTERM, SIGINT or a failure. A second signal ends the shutdown delay.
 /// The gateway serves `web_files` as the web UI.
@@ -101,6 +109,8 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
         supervisor: Supervisor::new(Shutdown::new()),
         metrics: Registry::new(),
         web_files,
+        providers: Arc::new(hanse_providers::build),
+        wrap_registry: Arc::new(|store| store),
     };
     let _lock = files::lock_data_dir(&file_config.data_dir)?;
     files::check_free_space(&file_config.data_dir)?;
@@ -119,22 +129,8 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
         started => started?,
     };
     let mut manager = Manager::default();
-    let directory = manager.cache(Directory::default());
-    let router = Router::new(&node, directory, &context.clock, &context.metrics);
-    let startup = Startup {
-        key_spaces: RoutedKeySpaces::start(&router),
-        router,
-        config: &config,
-        context: &context,
-        secrets: &secrets,
-        node: &node,
-        clock: &context.clock,
-        rng: &context.rng,
-        metrics: &context.metrics,
-        supervisor: &context.supervisor,
-        objects: &open_registry(node.management(), &config.name, &secrets, &context),
-        registries: Registries::default(),
-    };
+    let objects = open_registry(node.management(), &config.name, &secrets, &context);
+    let startup = Startup::new(&config, &context, &secrets, &node, &objects, &mut manager);
     let outcome = startup.serve(engine, gateway_listener, manager).await;
     // The consensus layer transfers leadership in its own shutdown phase.
     context.supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
@@ -150,6 +146,7 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
 /// Returns the registry in `store`. It seals objects, and records `server` as the author of changes.
 fn open_registry(store: Arc<dyn Store>, server: &str, secrets: &Secrets, context: &ProcessContext) -> Objects {
     let author = server_author(server, &context.clock, &context.rng);
+    let store = (context.wrap_registry)(store);
     sealed_objects(store, &secrets.sealer, &context.rng).with_author(author)
 }
 
@@ -213,8 +210,20 @@ async fn start_node(
     let map_error = |error| ServerError::component("the store", error);
     let engine = RocksEngine::open(&files::store_dir(&config.data_dir), &RocksOptions::default()).map_err(map_error)?;
     let engine: SharedEngine = Arc::new(engine);
-    let writer = LogWriter::start(Arc::clone(&engine), WriterOptions::default()).map_err(map_error)?;
-    let node_config = NodeConfig {
+    let node_config = node_config(config, secrets);
+    let node = start_consensus(node_config, context, &engine, Some(listener)).await?;
+    let sync = secrets
+        .member_keys
+        .clone()
+        .run(node.clone(), Arc::clone(&context.clock));
+    spawn_until_shutdown(context, "member keys", sync);
+    let disk = files::DataDisk(config.data_dir.clone());
+    node.watch_disk(disk, files::LOW_FREE_SPACE, &context.supervisor);
+    Ok((node, engine))
+}
+
+fn node_config(config: &ServerConfig, secrets: &Secrets) -> NodeConfig {
+    NodeConfig {
         id: config.id,
         name: config.name.clone(),
         listen: config.raft.listen.to_string(),
@@ -224,25 +233,25 @@ async fn start_node(
         members: config.initial_members(),
         settings: settings(config, secrets),
         version: hanse_runtime::version().to_owned(),
-    };
+    }
+}
+
+async fn start_consensus(
+    config: NodeConfig,
+    context: &ProcessContext,
+    engine: &SharedEngine,
+    listener: Option<TcpListener>,
+) -> Result<Node, ServerError> {
+    let writer = LogWriter::start(Arc::clone(engine), WriterOptions::default());
     let deps = NodeDeps {
-        writer,
+        writer: writer.map_err(|error| ServerError::component("the store", error))?,
         supervisor: context.supervisor.clone(),
         clock: Arc::clone(&context.clock),
         rng: Arc::clone(&context.rng),
-        listener: Some(listener),
+        listener,
     };
-    let node = Node::start(node_config, deps)
-        .await
-        .map_err(|error| ServerError::component("consensus", error))?;
-    let sync = secrets
-        .member_keys
-        .clone()
-        .run(node.clone(), Arc::clone(&context.clock));
-    spawn_until_shutdown(context, "member keys", sync);
-    let disk = files::DataDisk(config.data_dir.clone());
-    node.watch_disk(disk, files::LOW_FREE_SPACE, &context.supervisor);
-    Ok((node, engine))
+    let started = Node::start(config, deps).await;
+    started.map_err(|error| ServerError::component("consensus", error))
 }
 
 /// Runs `task` until the server shuts down.
@@ -293,7 +302,43 @@ struct Startup<'a> {
     supervisor: &'a Supervisor,
 }
 
-impl Startup<'_> {
+/// The parts of a server that its gateway uses.
+struct GatewayParts {
+    hub: Arc<dyn AgentHub>,
+    signer: Arc<Signer>,
+    backups: Arc<LiveBackups>,
+    keyring: Option<Arc<dyn KeyringService>>,
+    engine: SharedEngine,
+}
+
+impl<'a> Startup<'a> {
+    fn new(
+        config: &'a ServerConfig,
+        context: &'a ProcessContext,
+        secrets: &'a Secrets,
+        node: &'a Node,
+        objects: &'a Objects,
+        manager: &mut Manager,
+    ) -> Self {
+        let directory = manager.cache(Directory::default());
+        let router = Router::new(node, directory, &context.clock, &context.metrics);
+        Self {
+            key_spaces: RoutedKeySpaces::start(&router),
+            router,
+            config,
+            context,
+            secrets,
+            node,
+            clock: &context.clock,
+            rng: &context.rng,
+            metrics: &context.metrics,
+            supervisor: &context.supervisor,
+            objects,
+            registries: Registries::default(),
+        }
+    }
+
+    /// Starts everything. [`simulated::run`] does the same without the parts that use sockets.
     async fn serve(&self, engine: SharedEngine, listener: TcpListener, manager: Manager) -> Result<(), ServerError> {
         let (credentials, signer) = credentials_and_signer(self.secrets)?;
         self.open_admin_etcd().await?;
@@ -302,40 +347,19 @@ impl Startup<'_> {
         let handlers = self.tunnel_handlers()?;
         let hub = self.start_hub(credentials, Arc::clone(&handlers))?;
         self.spawn_registry_sync(&hub);
-        let gateway = Gateway::new(GatewayDeps {
-            server: self.config.name.clone(),
-            region: self.config.region.clone(),
-            objects: self.objects.clone(),
-            tenants: Arc::clone(&self.key_spaces),
+
+        let gateway = self.start_gateway(GatewayParts {
             hub: Arc::clone(&hub) as _,
             signer: Arc::clone(&signer),
-            clock: Arc::clone(self.clock),
-            rng: Arc::clone(self.rng),
-            sealer: self.secrets.sealer.clone(),
-            cluster_status: self.live_status(&hub),
-            backups: Arc::clone(&backups) as _,
-            metrics: self.metrics.clone(),
-            supervisor: self.supervisor.clone(),
-            ca_sha256: fingerprint(&self.secrets.ca_pem)?,
-            ca_pem: self.secrets.ca_pem.clone(),
+            backups: Arc::clone(&backups),
             keyring: Some(self.report_status(&hub, &storage)?),
-            agent_values: self.config.gateway.agent_values.clone(),
-            node_binaries: self.config.gateway.node_binaries.clone(),
-            outbound: self.context.outbound.clone(),
-            public_names: self.secrets.public_names(),
-            trusted_proxies: self.config.gateway.trusted_proxies.clone(),
-            oidc: Some(identity_providers(self.config, self.clock, &self.secrets.sealer)?),
-            audit_policy: self.config.audit.policy(),
-            audit_sinks: audit_sinks(self.config, self.clock)?,
-            web_files: self.context.web_files,
-            registries: self.registries.clone(),
-            confirmation_file: Some(ConfirmationFile::new(&self.config.data_dir, engine)),
-            limits: limits(self.config),
-        });
+            engine,
+        })?;
         let (registries, authorizer) = (self.registries.clone(), gateway.authorizer());
         node_relay::start(&hub, &handlers, registries, authorizer, self.metrics, self.supervisor);
         self.listen(&gateway, listener)?;
-        let shared = self.shared_by_controllers(&gateway, &hub, &signer)?;
+
+        let shared = self.shared_by_controllers(&gateway, Arc::clone(&hub) as _, &signer)?;
         let files = crate::snapshots::files(&backups, &storage, &gateway, &self.config.region);
         let regions = self.start_management_controllers(manager, &shared, files);
         crate::relay::host_names::start(&gateway, &hub, &regions, self.clock, self.metrics);
@@ -347,6 +371,39 @@ impl Startup<'_> {
             outcome = wait_for_shutdown(self.config, self.context) => outcome,
             never = self.run_regional_controllers(&shared, regions.hosts(), &handlers.regional) => match never {},
         }
+    }
+
+    fn start_gateway(&self, parts: GatewayParts) -> Result<Gateway, ServerError> {
+        Ok(Gateway::new(GatewayDeps {
+            server: self.config.name.clone(),
+            region: self.config.region.clone(),
+            objects: self.objects.clone(),
+            tenants: Arc::clone(&self.key_spaces),
+            hub: Arc::clone(&parts.hub),
+            signer: parts.signer,
+            clock: Arc::clone(self.clock),
+            rng: Arc::clone(self.rng),
+            sealer: self.secrets.sealer.clone(),
+            cluster_status: self.live_status(&parts.hub),
+            backups: parts.backups,
+            metrics: self.metrics.clone(),
+            supervisor: self.supervisor.clone(),
+            ca_sha256: fingerprint(&self.secrets.ca_pem)?,
+            ca_pem: self.secrets.ca_pem.clone(),
+            keyring: parts.keyring,
+            agent_values: self.config.gateway.agent_values.clone(),
+            node_binaries: self.config.gateway.node_binaries.clone(),
+            outbound: self.context.outbound.clone(),
+            public_names: self.secrets.public_names(),
+            trusted_proxies: self.config.gateway.trusted_proxies.clone(),
+            oidc: Some(identity_providers(self.config, self.clock, &self.secrets.sealer)?),
+            audit_policy: self.config.audit.policy(),
+            audit_sinks: audit_sinks(self.config, self.clock)?,
+            web_files: self.context.web_files,
+            registries: self.registries.clone(),
+            confirmation_file: Some(ConfirmationFile::new(&self.config.data_dir, parts.engine)),
+            limits: limits(self.config),
+        }))
     }
 
     /// Reports this server's agents and shared settings to its peers, and exports the expiry of certificates.
@@ -419,12 +476,12 @@ impl Startup<'_> {
     }
 
     /// Returns the source of the servers' live status.
-    fn live_status(&self, hub: &Arc<Hub>) -> Arc<LiveStatus> {
+    fn live_status(&self, hub: &Arc<dyn AgentHub>) -> Arc<LiveStatus> {
         Arc::new(LiveStatus {
             node: self.node.clone(),
             objects: self.objects.clone(),
             rng: Arc::clone(self.rng),
-            agents_ready: await_agents(self.node, Arc::clone(hub) as _, self.clock, self.supervisor),
+            agents_ready: await_agents(self.node, Arc::clone(hub), self.clock, self.supervisor),
             hub: Arc::clone(hub),
             clock: Arc::clone(self.clock),
             sample: status::SharedSample::default(),

@@ -17,7 +17,7 @@ use hanse_runtime::metrics::{self, Registry};
 use hanse_runtime::rng::SharedRng;
 use hanse_state::Store as _;
 use hanse_state::objects::{Objects, Stored};
-use hanse_tunnel::{AgentHub, Hub};
+use hanse_tunnel::AgentHub;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,7 +45,7 @@ pub struct LiveStatus {
     /// Cancelled once this server no longer waits for agents. See [`crate::readiness`].
     pub agents_ready: CancellationToken,
     /// The tunnel hub, which blocks every agent while a drill isolates this server.
-    pub hub: Arc<Hub>,
+    pub hub: Arc<dyn AgentHub>,
     /// Source of time.
     pub clock: SharedClock,
     /// The sample that watches share.

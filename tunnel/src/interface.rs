@@ -227,6 +227,10 @@ pub trait AgentHub: Send + Sync {
     /// Returns a number for each cluster whose agent has a store connection with any of those servers. The number
     /// changes when datagrams have arrived, which a live agent causes at least once per keep-alive interval.
     fn activity(&self) -> BTreeMap<String, u64>;
+    /// Returns true while a drill makes this server block every agent.
+    fn is_isolated(&self) -> bool {
+        false
+    }
     /// Returns a receiver that is notified whenever an agent connects to this server or disconnects from it.
     fn changes(&self) -> tokio::sync::watch::Receiver<u64>;
 }

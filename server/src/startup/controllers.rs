@@ -18,15 +18,15 @@ use hanse_regions::{Hosts, Regions, RegionsDeps};
 use hanse_runtime::metrics::Registry;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::{PerGroup, Store};
+use hanse_tunnel::AgentHub;
 use hanse_tunnel::assertion::Signer;
-use hanse_tunnel::hub::Hub;
 use std::convert::Infallible;
 use std::sync::Arc;
 
 /// What the controllers of all registries share.
 pub(super) struct Shared {
     gateway: Gateway,
-    hub: Arc<Hub>,
+    hub: Arc<dyn AgentHub>,
     clusters: Arc<TunnelClusterApi>,
     tofu: Arc<Tofu>,
     ca_sha256: String,
@@ -36,7 +36,7 @@ impl Startup<'_> {
     pub(super) fn shared_by_controllers(
         &self,
         gateway: &Gateway,
-        hub: &Arc<Hub>,
+        hub: Arc<dyn AgentHub>,
         signer: &Arc<Signer>,
     ) -> Result<Shared, ServerError> {
         let dir = self.config.data_dir.join("tofu");
@@ -45,9 +45,9 @@ impl Startup<'_> {
         checked.map_err(|error| ServerError::component("the sandbox for OpenTofu", error))?;
         Ok(Shared {
             gateway: gateway.clone(),
-            hub: Arc::clone(hub),
+            hub: Arc::clone(&hub),
             clusters: Arc::new(TunnelClusterApi {
-                hub: Arc::clone(hub) as _,
+                hub,
                 signer: Arc::clone(signer),
                 clock: Arc::clone(self.clock),
                 rng: Arc::clone(self.rng),
@@ -126,7 +126,7 @@ impl Startup<'_> {
             server: self.config.name.clone(),
             objects: self.objects.clone(),
             tenants: Arc::clone(&self.key_spaces),
-            hub: Arc::clone(&shared.hub) as _,
+            hub: Arc::clone(&shared.hub),
             nodes: self.register_nodes(&mut manager, shared),
             inspector: hanse_nodes::Inspector {
                 objects: self.objects.clone(),
@@ -159,7 +159,7 @@ impl Startup<'_> {
             }),
             clusters: Arc::clone(&shared.clusters) as _,
             tofu: Arc::clone(&shared.tofu),
-            build: Arc::new(hanse_providers::build),
+            build: Arc::clone(&self.context.providers),
             supervisor: self.supervisor.clone(),
         };
         let nodes = Nodes::register(manager, deps, self.objects.clone(), Arc::clone(self.clock));

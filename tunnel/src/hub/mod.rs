@@ -369,6 +369,10 @@ impl Hub {
 
 #[async_trait]
 impl AgentHub for Hub {
+    fn is_isolated(&self) -> bool {
+        Self::is_isolated(self)
+    }
+
     async fn request(&self, cluster: &str, head: RequestHead, body: Body) -> Result<http::Response<Body>, TunnelError> {
         match self.relay_for(cluster, Recipient::of(&head.target)).await {
             Some(relay) => relay.request(head, body).await,

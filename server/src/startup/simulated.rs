@@ -1,0 +1,144 @@
+//! Starts a server for the deterministic simulation (`cargo xtask sim`).
+//!
+//! It has everything but the listeners, the QUIC tunnel, and what needs those: joins, drills, the rotation of the
+//! installation's keys, and the relays for nodes and host names.
+
+use super::{
+    GatewayParts, ProcessContext, Startup, WrapStore, credentials_and_signer, install, node_config, open_registry,
+    start_consensus,
+};
+use crate::config::ServerConfig;
+use crate::error::ServerError;
+use crate::keys::rotation::KeyReport;
+use crate::keys::secrets::read_secrets;
+use crate::membership::shared_settings::SettingDigests;
+use crate::status;
+use hanse_api::fleet::diagnostics::facts::{DiskSpace, Health};
+use hanse_consensus::{Node, Trust};
+use hanse_controller::Manager;
+use hanse_gateway::Gateway;
+use hanse_nodes::BuildProvider;
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::http_client::Guard;
+use hanse_runtime::metrics::Registry;
+use hanse_runtime::rng::SystemRng;
+use hanse_runtime::supervisor::Supervisor;
+use hanse_state::engine::SharedEngine;
+use hanse_tunnel::{AgentHub, ServerEvents};
+use std::convert::Infallible;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The disk that a simulated server reports.
+const DISK: DiskSpace = DiskSpace {
+    free_bytes: 500 << 30,
+    total_bytes: 1 << 40,
+};
+
+/// What a simulation provides in place of a server's machine.
+#[expect(missing_debug_implementations, reason = "its fields are trait objects")]
+pub struct Machine {
+    /// The disk.
+    pub engine: SharedEngine,
+    /// The connections of agents.
+    pub hub: Arc<dyn AgentHub>,
+    /// The clock.
+    pub clock: SharedClock,
+    /// The clouds.
+    pub providers: Arc<BuildProvider>,
+    /// The faults of commits and watches.
+    pub wrap_registry: WrapStore,
+    /// Owns the server's tasks.
+    pub supervisor: Supervisor,
+}
+
+/// The ways into a simulated server.
+#[derive(Clone)]
+#[expect(missing_debug_implementations, reason = "its fields are trait objects")]
+pub struct Endpoints {
+    /// The consensus node.
+    pub node: Node,
+    /// Serves users.
+    pub gateway: Gateway,
+    /// Serves agents.
+    pub tunnel: Arc<dyn ServerEvents>,
+    /// The metrics.
+    pub metrics: Registry,
+}
+
+/// Runs a server until the future is dropped. It calls `on_start` once it accepts requests.
+///
+/// # Errors
+///
+/// Returns an error if the server cannot start.
+pub async fn run(
+    config: &ServerConfig,
+    machine: Machine,
+    on_start: impl FnOnce(Endpoints),
+) -> Result<Infallible, ServerError> {
+    let Machine { engine, hub, .. } = machine;
+    let context = ProcessContext {
+        outbound: Guard::new(config.outbound.clone(), Arc::clone(&machine.clock)),
+        clock: machine.clock,
+        rng: SystemRng::shared(),
+        supervisor: machine.supervisor,
+        metrics: Registry::new(),
+        web_files: &[],
+        providers: machine.providers,
+        wrap_registry: machine.wrap_registry,
+    };
+    let secrets = read_secrets(config, &context.clock)?;
+
+    let mut node_config = node_config(config, &secrets);
+    node_config.settings.trust = Trust::Open;
+    node_config.settings.peer_keys = None;
+    node_config.settings.renewing = None;
+    let node = start_consensus(node_config, &context, &engine, None).await?;
+    report_status(&node, &hub, &context.clock);
+
+    let mut manager = Manager::default();
+    let objects = open_registry(node.management(), &config.name, &secrets, &context);
+    let startup = Startup::new(config, &context, &secrets, &node, &objects, &mut manager);
+    let (_, signer) = credentials_and_signer(&secrets)?;
+    let (backups, storage) = startup.start_backups(Arc::clone(&engine)).await?;
+    let handlers = startup.tunnel_handlers()?;
+    let gateway = startup.start_gateway(GatewayParts {
+        hub: Arc::clone(&hub),
+        signer: Arc::clone(&signer),
+        backups: Arc::clone(&backups),
+        keyring: None,
+        engine,
+    })?;
+
+    let shared = startup.shared_by_controllers(&gateway, hub, &signer)?;
+    let files = crate::snapshots::files(&backups, &storage, &gateway, &config.region);
+    let regions = startup.start_management_controllers(manager, &shared, files);
+    install(&handlers, regions.clone(), gateway.clone());
+    startup.spawn_bootstrap();
+    on_start(Endpoints {
+        node: node.clone(),
+        gateway,
+        tunnel: Arc::clone(&handlers) as _,
+        metrics: context.metrics.clone(),
+    });
+
+    let regional = startup.run_regional_controllers(&shared, regions.hosts(), &handlers.regional);
+    Ok(regional.await)
+}
+
+/// Reports a constant health to the other servers, because that of the real machine would differ between runs.
+fn report_status(node: &Node, hub: &Arc<dyn AgentHub>, clock: &SharedClock) {
+    let (_, health) = watch::channel(Health {
+        disk: Some(DISK),
+        ..Health::default()
+    });
+    let settings = SettingDigests::default();
+    status::report_extra(
+        node,
+        Arc::clone(hub),
+        settings,
+        health,
+        Arc::clone(clock),
+        KeyReport::default,
+    );
+}
