@@ -16,27 +16,31 @@ mod arguments;
 pub(crate) struct Options {
     #[command(flatten)]
     arguments: arguments::Arguments,
+    /// Use the optimized build, which runs several times as many seeds, but has no debug assertions
+    #[arg(long)]
+    release: bool,
     #[command(flatten)]
     record: Record,
 }
 
 /// Runs the selected seeds, and fails if any of them does.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    let arguments::Arguments { seed, seeds, trace } = options.arguments;
-    // Repeating the same seeds would add nothing to the record.
-    let seed = seed.or_else(|| options.record.is_requested().then(chaos::new_seed));
-    let mode = if trace {
-        "--trace".to_owned()
-    } else {
-        format!("--seeds={seeds}")
-    };
-    let mut args = Vec::from_iter(seed.map(|seed| format!("--seed={seed}")));
-    args.push(mode);
+    let mut arguments = options.arguments.clone();
+    if options.record.is_requested() && arguments.seed.is_none() && arguments.history.is_none() {
+        // Repeating the same seeds would add nothing to the record.
+        arguments.seed = Some(chaos::new_seed());
+        arguments.seeds.get_or_insert(arguments::DEFAULT_SEEDS);
+    }
+    let args = arguments.to_words();
     eprintln!("sim: cargo xtask sim {}", args.join(" "));
 
-    options.record.run("sim", &args, "dev", |summary| {
+    let (profile, name) = match options.release {
+        true => (Profile::Release, "release"),
+        false => (Profile::Dev, "dev"),
+    };
+    options.record.run("sim", &args, name, |summary| {
         packages::install_build_packages()?;
-        let program = build::binary("hanse-sim", Profile::Dev)?;
+        let program = build::binary("hanse-sim", profile)?;
         let status = record::run_with_summary(Command::new(program).args(&args), summary)?;
         ensure!(status.success(), "the simulation failed ({status})");
         Ok(())

@@ -1,107 +1,71 @@
-//! Deterministic simulation of the replicated store and the controllers' leases. See `docs/TESTING.md`.
+//! Deterministic simulation of the control plane. See `docs/TESTING.md`.
 //!
-//! - `scenario` injects the faults of one seed, heals them, and checks the history.
-//! - `server` is the process of one server, and `workloads` are the clients in it. `migration` moves their data.
-//! - `allowances` divides a limit between two registries.
+//! - `fleet` runs whole servers under a history of operations and faults. `store` runs only their store.
+//! - `cluster` has the machines and their faults.
 //! - `world` has everything that outlives a process, and stands in for the operating system.
+//! - `search` runs many seeds, and shortens the history of one that fails.
 
-mod allowances;
 mod arguments;
-mod migration;
-mod scenario;
-mod server;
-mod workloads;
+mod cluster;
+mod fleet;
+mod search;
+mod store;
 mod world;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use arguments::Arguments;
 use clap::Parser as _;
-use hanse_chaos_tests::summary::Summary;
+use fleet::History;
 use rand::SeedableRng as _;
-use std::process::Command;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 
+/// Size of the stack of the thread that runs all machines.
+const STACK_BYTES: usize = 64 << 20;
+
 fn main() -> Result<()> {
-    let Arguments { seed, seeds, trace } = Arguments::parse();
-    let seed = seed.unwrap_or(1);
-    ensure!(cfg!(debug_assertions), "the simulation needs the dev profile");
-    if trace {
-        run_here(seed)
-    } else {
-        run_in_children(seed, seeds)
+    let arguments = Arguments::parse();
+
+    if let Some(path) = &arguments.history {
+        let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+        let history: History = text.parse().with_context(|| format!("parse {}", path.display()))?;
+        return run_here(history.seed, move || fleet::run(&history));
+    }
+    if let Some(tenants) = arguments.budgets {
+        return run_here(arguments.seed.unwrap_or(1), move || fleet::check_budgets(tenants));
+    }
+    match arguments.seed.filter(|_| arguments.seeds.is_none()) {
+        Some(seed) if arguments.store_only => run_here(seed, store::run),
+        Some(seed) => run_here(seed, move || fleet::run(&History::random(seed, arguments.steps))),
+        None => search::run(&arguments),
     }
 }
 
-/// Runs each seed in a new process, because libraries keep random state in statics.
-fn run_in_children(first: u64, seeds: u64) -> Result<()> {
-    let started = AtomicU64::new(0);
-    let program = std::env::current_exe()?;
-    let work = || {
-        let mut failures = Vec::new();
-        let offsets = std::iter::repeat_with(|| started.fetch_add(1, Ordering::Relaxed));
-        for offset in offsets.take_while(|offset| *offset < seeds) {
-            let seed = first.wrapping_add(offset);
-            let mut child = Command::new(&program);
-            child
-                .args(["--trace", &format!("--seed={seed}")])
-                .env("RUST_LOG", "off");
-            let passed = match child.output() {
-                Ok(output) => {
-                    let text = [output.stdout, output.stderr].concat();
-                    println!("seed {seed}: {}", String::from_utf8_lossy(&text).trim());
-                    output.status.success()
-                }
-                Err(error) => {
-                    println!("seed {seed}: cannot start: {error}");
-                    false
-                }
-            };
-            if !passed {
-                failures.push(format!("seed {seed}"));
-            }
-        }
-        failures
-    };
-
-    let threads = thread::available_parallelism()?.get();
-    let mut summary = Summary::default();
-    thread::scope(|scope| {
-        let workers = Vec::from_iter((0..threads).map(|_| scope.spawn(work)));
-        for worker in workers {
-            summary
-                .failures
-                .extend(worker.join().ok().context("a worker panicked")?);
-        }
-        anyhow::Ok(())
-    })?;
-    summary.submit()?;
-
-    let failed = summary.failures.len();
-    ensure!(
-        failed == 0,
-        "{failed} of {seeds} seeds failed; repeat one with `cargo xtask sim --seed SEED --trace`"
-    );
-    println!("{seeds} seeds passed");
-    Ok(())
-}
-
-fn run_here(seed: u64) -> Result<()> {
+/// Runs `scenario` in this process, which can run no other, because libraries keep random state in statics.
+fn run_here(seed: u64, scenario: impl FnOnce() -> Result<String> + Send + 'static) -> Result<()> {
     // The servers sync a few real files, which is fastest in memory. Relative paths keep the name out of the trace.
     let prefix = format!("hanse-sim-{}-", std::process::id());
     let dir = tempfile::TempDir::with_prefix_in(&prefix, "/dev/shm");
     let dir = dir.or_else(|_| tempfile::TempDir::with_prefix(&prefix))?;
     std::env::set_current_dir(dir.path())?;
+
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "hanse=info,turmoil::sim=info".into());
     let time: fn(&mut Writer<'_>) -> std::fmt::Result = |out| write!(out, "{:7.3}", world::step_start().as_secs_f64());
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_timer(time);
     logs.with_ansi(false).init();
+
     // This seeds hash maps, tokio's `select!` and openraft's timeouts, but only on threads that have not used them yet.
     mad_turmoil::rand::set_rng(rand::rngs::StdRng::seed_from_u64(seed));
     let _clocks = mad_turmoil::time::SimClocksGuard::init();
-    let simulation = thread::Builder::new().stack_size(16 << 20).spawn(scenario::run)?;
+    hanse_runtime::simulation::install(&world::OperatingSystem);
+
+    let simulation = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
+        let outcome = scenario();
+        // The destructors of the servers would run after the world's.
+        std::mem::forget(world::world(std::mem::take));
+        outcome
+    })?;
     println!("{}", simulation.join().ok().context("the simulation panicked")??);
     Ok(())
 }

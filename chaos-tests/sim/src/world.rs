@@ -6,31 +6,37 @@ use generator::Gn;
 use hanse_chaos_tests::history::History;
 use hanse_chaos_tests::linearizability::Operation;
 use hanse_consensus::{GroupId, JoinInfo, Member, MembershipChange, Node};
+use hanse_fakes::{FaultyStore, LinkState};
 use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
 use hanse_runtime::simulation::{Connection, Port, Simulator};
+use hanse_server::simulated::Endpoints;
 use hanse_state::engine::crash::CrashEngine;
+use hanse_tunnel::testing::LoopbackHub;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::mem::ManuallyDrop;
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::pin::Pin;
+use std::sync::atomic::AtomicI64;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::{self, Handle};
 use tokio::sync::mpsc;
 use turmoil::net::{TcpListener, TcpStream};
 
-/// The names of the machines. Three or more of them are members.
-pub(crate) const HOSTS: [&str; 5] = ["a", "b", "c", "d", "e"];
+/// The names of the machines, and of their regions. Three or more of them are members.
+pub(crate) const HOSTS: [&str; 5] = ["eu", "us", "ap", "sa", "af"];
 /// The key space of the clients, and the groups that own it in turn.
 pub(crate) const TENANT: &str = "tenant";
 pub(crate) const STORE_GROUPS: [GroupId; 2] = [GroupId::TENANTS, GroupId(2)];
 /// The group with a regional registry.
 pub(crate) const REGIONAL_GROUP: GroupId = GroupId(3);
 /// The Raft port.
-const PORT: u16 = 2380;
+pub(crate) const PORT: u16 = 2380;
 /// Size of the stack of a coroutine, in machine words.
 const COROUTINE_STACK_WORDS: usize = 1 << 18;
 
@@ -38,6 +44,8 @@ thread_local! {
     static WORLD: RefCell<World> = RefCell::default();
     /// The simulated time at the start of the current step.
     pub(crate) static STEP_START: Cell<Duration> = Cell::default();
+    /// The bytes that the servers have sent to each other.
+    pub(crate) static PEER_BYTES: Cell<u64> = Cell::default();
     /// The waker of the coroutine that runs.
     static COROUTINE_WAKER: RefCell<Waker> = RefCell::new(Waker::noop().clone());
 }
@@ -45,6 +53,10 @@ thread_local! {
 #[derive(Default)]
 pub(crate) struct World {
     pub(crate) machines: [Machine; HOSTS.len()],
+    /// The pairs of machines between which nothing gets through, each with the lower index first.
+    pub(crate) cut_links: BTreeSet<(usize, usize)>,
+    /// The shortest one-way delay of every link.
+    pub(crate) latency: Duration,
     /// The membership change that the administrator repeats until it succeeds.
     pub(crate) change: Option<MembershipChange>,
     /// The operations on the key space that may have had an effect, by number.
@@ -90,6 +102,8 @@ pub(crate) struct Machine {
     pub(crate) engine: Arc<CrashEngine>,
     pub(crate) is_down: bool,
     pub(crate) has_slow_disk: bool,
+    /// The offset of its wall clock, in milliseconds.
+    pub(crate) clock_skew: Arc<AtomicI64>,
     pub(crate) process: Process,
 }
 
@@ -114,6 +128,13 @@ pub(crate) struct Process {
     pub(crate) runtime: Option<(runtime::Id, mpsc::Sender<LocalBoxFuture<'static, ()>>)>,
     /// Set once the server has joined every group.
     pub(crate) node: Option<Node>,
+    /// Set once a server with controllers accepts requests.
+    pub(crate) endpoints: Option<Endpoints>,
+    /// Its connections to agents.
+    pub(crate) hub: Arc<LoopbackHub>,
+    /// The stores of its registries, and the fault of all of them.
+    pub(crate) registries: Vec<Weak<FaultyStore>>,
+    pub(crate) registry_fault: Option<LinkState>,
     /// The error with which the process has ended.
     pub(crate) exit: Option<String>,
     /// The call time of its latest acknowledged write.
@@ -158,6 +179,10 @@ pub(crate) fn member(host: usize) -> Member {
 
 pub(crate) fn step_start() -> Duration {
     STEP_START.get()
+}
+
+pub(crate) fn pick<T: Copy>(choices: &[T]) -> T {
+    choices[rand::random_range(0..choices.len())]
 }
 
 pub(crate) fn random_millis(range: RangeInclusive<u64>) -> Duration {
@@ -215,7 +240,7 @@ impl Simulator for OperatingSystem {
     }
 
     async fn connect(&self, address: &str) -> io::Result<Box<dyn Connection>> {
-        Ok(Box::new(TcpStream::connect(address).await?))
+        Ok(Box::new(CountedStream(TcpStream::connect(address).await?)))
     }
 
     fn is_planted(&self, bug: Bug) -> bool {
@@ -229,5 +254,36 @@ struct RaftPort(TcpListener);
 impl Port for RaftPort {
     async fn accept(&self) -> io::Result<Box<dyn Connection>> {
         Ok(Box::new(self.0.accept().await?.0))
+    }
+}
+
+/// A connection that adds the bytes of both directions to [`PEER_BYTES`].
+#[derive(Debug)]
+struct CountedStream(TcpStream);
+
+impl AsyncRead for CountedStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        let outcome = Pin::new(&mut self.0).poll_read(cx, buf);
+        PEER_BYTES.set(PEER_BYTES.get() + (buf.filled().len() - before) as u64);
+        outcome
+    }
+}
+
+impl AsyncWrite for CountedStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let outcome = Pin::new(&mut self.0).poll_write(cx, buf);
+        if let Poll::Ready(Ok(bytes)) = outcome {
+            PEER_BYTES.set(PEER_BYTES.get() + bytes as u64);
+        }
+        outcome
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

@@ -4,7 +4,7 @@
 //! It models the guarantee of RocksDB's write-ahead log: everything up to the last sync survives, followed by some
 //! prefix of the later batches.
 
-use super::{Cf, Cursor, Engine, EngineError, MemoryEngine, Reader, WriteBatch};
+use super::{BatchOp, Cf, Cursor, Engine, EngineError, MemoryEngine, Reader, WriteBatch};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::ops::RangeInclusive;
@@ -44,6 +44,16 @@ impl CrashEngine {
     /// Returns the number of writes and syncs so far.
     pub fn calls(&self) -> usize {
         self.journal.lock().calls
+    }
+
+    /// Returns the bytes of all values that were ever written to the Raft logs.
+    pub fn log_bytes(&self) -> u64 {
+        let journal = self.journal.lock();
+        let sizes = journal.batches.iter().flat_map(|batch| &batch.ops).map(|op| match op {
+            BatchOp::Put(Cf::Log, _, value) => value.len() as u64,
+            BatchOp::Put(..) | BatchOp::Delete(..) | BatchOp::DeleteRange(..) => 0,
+        });
+        sizes.sum()
     }
 
     /// Returns the possible numbers of batches on disk if the power failed now.

@@ -69,7 +69,10 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     ("e2e", "meta api runtime storage state etcd consensus testkit"),
     ("chaos-tests", "meta api runtime state etcd consensus testkit e2e"),
-    ("sim", "meta api runtime state consensus controller chaos-tests"),
+    (
+        "sim",
+        "meta api runtime testkit state tunnel consensus controller fakes agent server chaos-tests",
+    ),
     (
         "bench",
         "meta api runtime state etcd tunnel consensus autoscaler testkit e2e chaos-tests",

@@ -2,7 +2,10 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
+use hanse_testkit::repo_path;
 use std::process::Command;
+
+const HISTORIES: &str = "chaos-tests/sim/histories";
 
 /// Runs the simulation and returns its output. A failed run returns it as the error.
 fn simulate(args: &[&str], bug: Option<Bug>) -> Result<String> {
@@ -21,7 +24,7 @@ fn simulate(args: &[&str], bug: Option<Bug>) -> Result<String> {
 
 #[test]
 fn store_is_correct_under_faults() -> Result<()> {
-    let summary = simulate(&["--seed=2", "--seeds=3"], None)?;
+    let summary = simulate(&["--store-only", "--seed=2", "--seeds=3"], None)?;
     ensure!(summary.matches(" 0 moves").count() < 3, summary);
     ensure!(summary.matches(" 0 regional").count() < 3, summary);
     Ok(())
@@ -29,13 +32,35 @@ fn store_is_correct_under_faults() -> Result<()> {
 
 #[test]
 fn one_seed_gives_one_trace() -> Result<()> {
-    let (first, second) = (simulate(&["--trace"], None)?, simulate(&["--trace"], None)?);
-    assert!(
-        first.contains("injecting") && first.contains("done at revision"),
-        "{first}"
-    );
+    let history = format!("--history={}/tour.txt", repo_path(HISTORIES).display());
+    let first = simulate(&[&history], None)?;
+    let second = simulate(&[&history], None)?;
+
+    assert!(first.contains("isolate") && !first.contains(" 0 machines"), "{first}");
     assert_eq!(first.lines().zip(second.lines()).find(|(a, b)| a != b), None);
     Ok(())
+}
+
+#[test]
+fn histories_of_fixed_defects_pass() -> Result<()> {
+    for entry in std::fs::read_dir(repo_path(HISTORIES))? {
+        let path = entry?.path();
+        if path.is_file() && !path.ends_with("tour.txt") {
+            let history = format!("--history={}", path.display());
+            simulate(&[&history], None).with_context(|| history)?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn work_with_10_tenants_is_within_its_budgets() -> Result<()> {
+    simulate(&["--budgets=10"], None).map(drop)
+}
+
+#[test]
+fn work_with_100_tenants_is_within_its_budgets() -> Result<()> {
+    simulate(&["--budgets=100"], None).map(drop)
 }
 
 #[test]
@@ -56,7 +81,7 @@ fn allowance_that_is_reused_before_its_return_is_caught() -> Result<()> {
 fn catches(bug: Bug, violation: &str) -> Result<()> {
     // Any change of the code changes what a seed does, so the test takes the first one that shows the bug.
     for seed in 1..=40 {
-        if let Err(error) = simulate(&[&format!("--seed={seed}"), "--seeds=1"], Some(bug))
+        if let Err(error) = simulate(&["--store-only", &format!("--seed={seed}"), "--seeds=1"], Some(bug))
             && error.to_string().contains(violation)
         {
             return Ok(());

@@ -1,6 +1,6 @@
 //! The clients in each server's process. They record what they observe in the world.
 
-use crate::migration::{drive, key_spaces};
+use super::migration::{drive, key_spaces};
 use crate::world::{HOSTS, TENANT, machine, random_millis, world};
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::FutureExt as _;
@@ -28,7 +28,7 @@ pub(crate) async fn run(host: usize, node: &Node, supervisor: &Supervisor) -> Re
     workloads.push(compete_for_lease(host, node, supervisor).boxed_local());
     workloads.push(change_membership(node).boxed_local());
     workloads.push(drive(node).boxed_local());
-    workloads.push(crate::allowances::compete(node).boxed_local());
+    workloads.push(super::allowances::compete(node).boxed_local());
     workloads.try_collect().await
 }
 

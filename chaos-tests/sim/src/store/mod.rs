@@ -1,22 +1,30 @@
-//! One run: forms a cluster, injects random faults, heals them, waits for recovery, and checks the history.
+//! The store alone: forms a cluster, injects random faults, heals them, waits for recovery, and checks the history.
+//!
+//! Without controllers, a seed affords many operations, and faults that a real server needs its tunnel to repair.
+//!
+//! - `server` is the process of one server, and `workloads` are the clients in it. `migration` moves their data.
+//! - `allowances` divides a limit between two registries.
 
+mod allowances;
+mod migration;
+mod server;
+mod workloads;
+
+use crate::cluster::{self, Cluster};
 use crate::world::{
-    HOSTS, Machine, OperatingSystem, Process, REGIONAL_GROUP, Role, STEP_START, STORE_GROUPS, TENANT, World, machine,
-    member, random_millis, world,
+    HOSTS, Machine, REGIONAL_GROUP, Role, STORE_GROUPS, TENANT, World, machine, member, pick, random_millis,
+    step_start, world,
 };
-use crate::{migration, server};
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
+use futures::FutureExt as _;
 use hanse_chaos_tests::checkers::check_all;
 use hanse_chaos_tests::history::Watch;
 use hanse_chaos_tests::linearizability::{self, CheckResult, History, Model, OpInput, Operation};
 use hanse_consensus::{ConsensusError, GROUPS, GroupId, JoinInfo, Member, MembershipChange, Node, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Simulated time of one step. No message is faster, so none arrives before it was sent.
-const TICK: Duration = Duration::from_millis(5);
 /// Number of times that faults are injected and healed.
 const ROUNDS: usize = 6;
 /// Simulated time within which a cluster without faults must recover.
@@ -24,27 +32,10 @@ const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
 /// The revision of an empty store.
 const FIRST_REVISION: i64 = 1;
 
-/// Set if any task has panicked. tokio would only end that task.
-static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
-
 /// A fault of one server. It lasts until the end of the round.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// All its links go silent, and deliver their messages when they heal.
-    Isolate,
-    /// The same for its link to one peer.
-    CutLink,
-    /// One peer's data to it is dropped and its connections are refused, so the peer takes it for dead.
-    Firewall,
-    /// Its messages are delayed by up to a second, like retransmissions.
-    LossyLinks,
-    SlowDisk,
-    /// Its process ends, and the operating system closes its connections.
-    Kill,
-    /// It goes silent and loses unsynced writes.
-    PowerLoss,
-    /// Every server loses unsynced writes and restarts at once.
-    Blackout,
+    Machine(cluster::Fault),
     TransferLeadership,
     /// It restarts with an empty disk.
     WipeDisk,
@@ -52,42 +43,33 @@ enum Fault {
     ChangeMembers,
 }
 
-const FAULTS: [Fault; 13] = {
-    use Fault::*;
-    [
-        Isolate,
-        Isolate,
-        CutLink,
-        Firewall,
-        LossyLinks,
-        SlowDisk,
-        Kill,
-        PowerLoss,
-        Blackout,
-        TransferLeadership,
-        WipeDisk,
-        ChangeMembers,
-        ChangeMembers,
-    ]
-};
+const FAULTS: [Fault; 13] = [
+    Fault::Machine(cluster::Fault::Isolate),
+    Fault::Machine(cluster::Fault::Isolate),
+    Fault::Machine(cluster::Fault::CutLink),
+    Fault::Machine(cluster::Fault::Firewall),
+    Fault::Machine(cluster::Fault::LossyLinks),
+    Fault::Machine(cluster::Fault::SlowDisk),
+    Fault::Machine(cluster::Fault::Kill),
+    Fault::Machine(cluster::Fault::PowerLoss),
+    Fault::Machine(cluster::Fault::Blackout),
+    Fault::TransferLeadership,
+    Fault::WipeDisk,
+    Fault::ChangeMembers,
+    Fault::ChangeMembers,
+];
 
-struct Cluster {
-    sim: turmoil::Sim<'static>,
-    /// The shortest one-way delay of every link.
-    latency: Duration,
+struct Scenario {
+    cluster: Cluster,
 }
 
 /// Runs the scenario that the process's seed determines, and returns its summary.
 pub(crate) fn run() -> Result<String> {
-    hanse_runtime::simulation::install(&OperatingSystem);
-    let print_panic = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        HAS_PANICKED.store(true, Ordering::Relaxed);
-        print_panic(panic);
-    }));
-    let mut cluster = Cluster::new();
-    let outcome = cluster.run();
-    let (time, round_trip) = (cluster.sim.elapsed(), cluster.latency * 2);
+    let mut scenario = Scenario::new();
+    let outcome = scenario.run();
+    let time = step_start();
+    let round_trip = scenario.cluster.round_trip();
+
     let checked = check(world(std::mem::take)).with_context(|| format!("the run ended with {outcome:?}"))?;
     outcome.with_context(|| format!("after {time:.1?}, with a round trip of {round_trip:?}"))?;
     Ok(format!(
@@ -95,16 +77,8 @@ pub(crate) fn run() -> Result<String> {
     ))
 }
 
-fn pick<T: Copy>(choices: &[T]) -> T {
-    choices[rand::random_range(0..choices.len())]
-}
-
 fn hosts(select: impl Fn(&Machine) -> bool) -> Vec<usize> {
     Vec::from_iter((0..HOSTS.len()).filter(|host| machine(*host, |machine| select(machine))))
-}
-
-fn peers(host: usize) -> impl Iterator<Item = &'static str> {
-    HOSTS.into_iter().filter(move |peer| *peer != HOSTS[host])
 }
 
 fn id(host: usize) -> Option<NodeId> {
@@ -115,11 +89,8 @@ fn members() -> BTreeMap<NodeId, Member> {
     BTreeMap::from_iter((0..HOSTS.len()).filter_map(|host| Some((id(host)?, member(host)))))
 }
 
-impl Cluster {
+impl Scenario {
     fn new() -> Self {
-        let mut builder = turmoil::Builder::new();
-        builder.rng_seed(rand::random()).tick_duration(TICK).tcp_capacity(4096);
-        let mut sim = builder.enable_random_order().build();
         let founders = pick(&[3, 3, 3, 5]);
         let members = BTreeMap::from_iter((1..).zip((0..founders).map(member)));
         for (host, &id) in members.keys().enumerate() {
@@ -128,7 +99,7 @@ impl Cluster {
                 (machine.identity, machine.role) = (Some(JoinInfo { id, members }), Role::Founder)
             });
         }
-        for (host, name) in HOSTS.into_iter().enumerate() {
+        for name in HOSTS {
             let watch = Watch {
                 target: TENANT.to_owned(),
                 region: name.to_owned(),
@@ -136,10 +107,13 @@ impl Cluster {
                 events: Vec::new(),
             };
             world(|world| world.history.watches.push(watch));
-            sim.host(name, move || server::boot(host));
         }
+
         let latency = Duration::from_millis(pick(&[5, 5, 25, 50, 100, 150]));
-        Self { sim, latency }
+        let cluster = Cluster::new(HOSTS.len(), latency, |host, supervisor| {
+            server::run(host, supervisor).boxed_local()
+        });
+        Self { cluster }
     }
 
     fn run(&mut self) -> Result<()> {
@@ -164,7 +138,7 @@ impl Cluster {
     /// Heals all faults, and waits until every server has written and its watch has caught up.
     fn recover(&mut self) -> Result<()> {
         self.heal();
-        let healed_at = self.sim.elapsed();
+        let healed_at = step_start();
         let revision = world(|world| world.history.watches.iter().map(Watch::position).max());
         loop {
             self.advance(Duration::from_millis(100))?;
@@ -180,18 +154,16 @@ impl Cluster {
                 ensure!(holders == 1, "{holders} servers hold the lease");
                 Ok(())
             });
-            if recovered.is_ok() || self.sim.elapsed() > healed_at + RECOVERY_LIMIT {
+            if recovered.is_ok() || step_start() > healed_at + RECOVERY_LIMIT {
                 return recovered;
             }
         }
     }
 
     fn advance(&mut self, time: Duration) -> Result<()> {
-        let end = self.sim.elapsed() + time;
-        while self.sim.elapsed() <= end {
-            self.sim.step().map_err(|error| anyhow!("{error}"))?;
-            STEP_START.set(self.sim.elapsed());
-            ensure!(!HAS_PANICKED.load(Ordering::Relaxed), "a task panicked");
+        let end = step_start() + time;
+        while step_start() <= end {
+            self.cluster.step()?;
             migration::check_one_owner()?;
             for host in 0..HOSTS.len() {
                 if let Some(error) = machine(host, |machine| machine.process.exit.take()) {
@@ -233,24 +205,14 @@ impl Cluster {
         let leader = hosts(|machine| machine.process.node.as_ref().is_some_and(leads)).pop();
         let host = leader.filter(|_| rand::random()).unwrap_or_else(|| pick(&servers));
         servers.retain(|peer| *peer != host);
-        let (name, peer) = (HOSTS[host], pick(&servers));
+        let peer = pick(&servers);
         // A second loss of a member before the first is repaired could destroy the majority.
         if matches!(fault, Fault::WipeDisk | Fault::ChangeMembers) && check_membership().is_err() {
             return Ok(());
         }
-        tracing::info!(?fault, host = name, peer = HOSTS[peer], "injecting");
+        tracing::info!(?fault, host = HOSTS[host], peer = HOSTS[peer], "injecting");
         match fault {
-            Fault::Isolate => peers(host).for_each(|peer| self.sim.hold(name, peer)),
-            Fault::CutLink => self.sim.hold(name, HOSTS[peer]),
-            Fault::Firewall => self.sim.partition_oneway(HOSTS[peer], name),
-            Fault::LossyLinks => self.set_jitter(host, Duration::from_secs(1)),
-            Fault::SlowDisk => machine(host, |machine| machine.has_slow_disk = true),
-            Fault::Kill => self.reboot(host, true),
-            Fault::PowerLoss => {
-                peers(host).for_each(|peer| self.sim.hold(name, peer));
-                self.lose_power(host, true)?;
-            }
-            Fault::Blackout => (0..HOSTS.len()).try_for_each(|host| self.lose_power(host, false))?,
+            Fault::Machine(fault) => self.cluster.inject(fault, host, peer)?,
             Fault::TransferLeadership => transfer_leadership(group, leader.unwrap_or(host), peer),
             Fault::WipeDisk => {
                 // A real server keeps a list of its peers outside the store.
@@ -270,7 +232,7 @@ impl Cluster {
             let (id, member) = (rand::random_range(100..1 << 32), member(spare));
             members.insert(id, member.clone());
             machine(spare, |machine| machine.identity = Some(JoinInfo { id, members }));
-            self.reboot(spare, false);
+            self.cluster.reboot(spare, false);
             Some(MembershipChange::Add {
                 id,
                 member,
@@ -284,45 +246,12 @@ impl Cluster {
     }
 
     fn heal(&mut self) {
-        tracing::info!("healing");
         world(|world| world.is_sync_cut = [false; 2]);
-        for (host, name) in HOSTS.into_iter().enumerate() {
-            peers(host).for_each(|peer| self.sim.release(name, peer));
-            self.set_jitter(host, TICK * 4);
-            machine(host, |machine| machine.has_slow_disk = false);
-            if machine(host, |machine| machine.is_down) {
-                self.reboot(host, false);
-            }
-        }
-    }
-
-    fn set_jitter(&self, host: usize, jitter: Duration) {
-        for peer in peers(host) {
-            self.sim.set_link_latency(HOSTS[host], peer, self.latency);
-            self.sim
-                .set_link_max_message_latency(HOSTS[host], peer, self.latency + jitter);
-        }
-    }
-
-    /// Drops all tasks and sockets of a machine. Its server starts again in the next step, unless it stays down.
-    fn reboot(&mut self, host: usize, stays_down: bool) {
-        machine(host, |machine| {
-            (machine.process, machine.is_down) = (Process::default(), stays_down)
-        });
-        self.sim.bounce(HOSTS[host]);
-    }
-
-    fn lose_power(&mut self, host: usize, stays_down: bool) -> Result<()> {
-        self.reboot(host, stays_down);
-        machine(host, |machine| {
-            let survived = rand::random_range(machine.engine.surviving_batches());
-            machine.engine = Arc::new(machine.engine.recover(survived)?);
-            Ok(())
-        })
+        self.cluster.heal(None);
     }
 
     fn wipe(&mut self, host: usize, role: Role) -> Result<()> {
-        self.reboot(host, false);
+        self.cluster.reboot(host, false);
         machine(host, |machine| (machine.engine, machine.role) = (Arc::default(), role));
         Ok(std::fs::remove_dir_all(HOSTS[host])?)
     }

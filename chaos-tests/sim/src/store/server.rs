@@ -1,8 +1,8 @@
 //! The process of a simulated server. It starts a consensus node as `hanse server` does.
 
+use super::{migration, workloads};
 use crate::world::{HOSTS, Role, machine, member};
-use crate::{migration, workloads};
-use anyhow::{Result, bail};
+use anyhow::Result;
 use hanse_consensus::{JoinInfo, Node, NodeConfig, NodeDeps, Rejoin, Settings, TlsPem, Trust};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::SystemRng;
@@ -10,38 +10,21 @@ use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, WriterOptions};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::Handle;
-use tokio::sync::mpsc;
-use tokio::task::spawn_local;
 
 /// Time limit for joining the cluster. It outlasts a run.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Maximum number of tasks that wait to be started.
-const MAX_QUEUED_TASKS: usize = 256;
 const NO_TLS: TlsPem = TlsPem {
     ca: String::new(),
     cert: String::new(),
     key: String::new(),
 };
 
-/// Runs a machine until its next crash. It never returns, so that a machine without a server refuses connections.
-pub(crate) async fn boot(host: usize) -> turmoil::Result {
-    let (tasks, mut queue) = mpsc::channel(MAX_QUEUED_TASKS);
-    machine(host, |machine| {
-        machine.process.runtime = Some((Handle::current().id(), tasks))
-    });
-    if let Some(identity) = machine(host, |machine| machine.identity.clone().filter(|_| !machine.is_down)) {
-        spawn_local(async move {
-            let exit = supervise(host, identity).await.err();
-            machine(host, |machine| {
-                machine.process.exit = exit.map(|error| format!("{error:#}"))
-            });
-        });
+/// Runs the server of `host`, if the machine has one.
+pub(super) async fn run(host: usize, supervisor: Supervisor) -> Result<()> {
+    match machine(host, |machine| machine.identity.clone()) {
+        Some(identity) => serve(host, identity, &supervisor).await,
+        None => std::future::pending().await,
     }
-    while let Some(task) = queue.recv().await {
-        spawn_local(task);
-    }
-    Ok(())
 }
 
 /// Returns the product's settings, but with a log so short that a member needs a snapshot after a few seconds.
@@ -52,16 +35,6 @@ fn settings() -> Settings {
         keep_entries: 5,
         purge_batch_size: 5,
         ..Settings::default()
-    }
-}
-
-async fn supervise(host: usize, identity: JoinInfo) -> Result<()> {
-    let supervisor = Supervisor::default();
-    let shutdown = supervisor.shutdown_token();
-    tokio::select! {
-        biased;
-        () = shutdown.cancelled() => bail!(supervisor.failure().unwrap_or_default()),
-        result = serve(host, identity, &supervisor) => result,
     }
 }
 

@@ -1,0 +1,287 @@
+//! The fake agents. Each follows the real merge of its intents, runs fake control planes, and reports on them.
+
+use super::control_plane;
+use super::network::{self, servers_of};
+use super::state::{Agent, CLUSTERS, ControlPlane, REGIONS, Session, agent, fleet, wall};
+use super::store_calls::Host;
+use crate::world::{machine, step_start};
+use anyhow::Result;
+use async_trait::async_trait;
+use bytes::Bytes;
+use hanse_agent::intent_store::{AcceptOutcome, IntentStore};
+use hanse_api::fleet::intent::{AgentReport, ApplyResult, TenantReport, TenantState};
+use hanse_server::simulated::Endpoints;
+use hanse_tunnel::{AgentEvents, AgentHub as _, Body, RequestHead, Settings, Target, UpgradeOutcome, empty_body};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+/// Interval at which an agent looks at its connections, its intent and its control planes.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum interval between two reports, as in the real agent.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Time without an acknowledged write after which a control plane is unhealthy.
+const UNHEALTHY_AFTER: Duration = Duration::from_secs(10);
+const KUBERNETES_VERSION: &str = "1.36.3";
+
+/// Starts the agents of all connected clusters.
+pub(super) fn start_all() -> Result<()> {
+    for (index, (cluster, _)) in CLUSTERS.into_iter().enumerate() {
+        std::fs::create_dir(cluster)?;
+        let agent = Agent {
+            intents: IntentStore::open(Path::new(cluster).join("intent.json"), cluster)?,
+            accepted: 0,
+            control_planes: BTreeMap::new(),
+            sessions: Default::default(),
+            is_down: false,
+        };
+        fleet(|fleet| fleet.agents.push(agent));
+
+        spawn_local(keep_running(index));
+        spawn_local(keep_reporting(index, false));
+        spawn_local(keep_reporting(index, true));
+    }
+    Ok(())
+}
+
+/// An agent, as one server sees it.
+struct Connection {
+    agent: usize,
+    server: usize,
+}
+
+#[async_trait]
+impl AgentEvents for Connection {
+    async fn request(&self, _server: &str, head: RequestHead, body: Body) -> http::Response<Body> {
+        let region = CLUSTERS[self.agent].1;
+        network::travel(self.server, region).await;
+        let response = match &head.target {
+            Target::Tenant { id } => control_plane::serve(self.agent, id, &head, body).await,
+            _ => control_plane::respond(404, &serde_json::json!({})),
+        };
+        network::travel(region, self.server).await;
+        response
+    }
+
+    async fn upgrade(&self, _server: &str, _head: RequestHead) -> UpgradeOutcome {
+        UpgradeOutcome::NotSwitched(http::Response::new(empty_body()))
+    }
+
+    fn intent(&self, registry: &str, intent: Bytes) {
+        agent(self.agent, |agent| {
+            let in_flight = &mut agent.sessions[self.server].in_flight;
+            in_flight.insert(registry.to_owned(), (step_start(), intent));
+        });
+    }
+}
+
+async fn keep_running(index: usize) {
+    loop {
+        for server in 0..REGIONS {
+            maintain_session(index, server);
+        }
+        follow_intent(index);
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Connects to `server` and receives its intents, or lets the connection time out.
+fn maintain_session(index: usize, server: usize) {
+    let (cluster, region) = CLUSTERS[index];
+    let hub = machine(server, |machine| Arc::clone(&machine.process.hub));
+    let is_connected = hub.reachable().contains(cluster);
+    if !is_connected {
+        agent(index, |agent| agent.sessions[server] = Session::default());
+    }
+
+    if !network::is_reachable(region, server) || agent(index, |agent| agent.is_down) {
+        hub.silence(cluster);
+        let since = agent(index, |agent| {
+            *agent.sessions[server].silent_since.get_or_insert(step_start())
+        });
+        if step_start() > since + Settings::default().control.idle {
+            hub.disconnect(cluster);
+        }
+        return;
+    }
+
+    let was_silent = agent(index, |agent| agent.sessions[server].silent_since.take().is_some());
+    if was_silent || !is_connected {
+        hub.connect(cluster, Arc::new(Connection { agent: index, server }));
+    }
+
+    let sent_before = step_start().saturating_sub(network::latency(server, region));
+    fleet(|fleet| {
+        let in_flight = &mut fleet.agents[index].sessions[server].in_flight;
+        let arrived = Vec::from_iter(in_flight.extract_if(.., |_, (sent_at, _)| *sent_at <= sent_before));
+        for (_, (_, intent)) in arrived {
+            match fleet.agents[index].intents.accept(&intent) {
+                Ok(AcceptOutcome::Stored) => fleet.agents[index].accepted += 1,
+                Ok(AcceptOutcome::Stale) => {}
+                Err(error) => fleet.violate("intents", format_args!("{cluster} rejects one: {error}")),
+            }
+        }
+    });
+}
+
+/// Starts and stops control planes.
+fn follow_intent(index: usize) {
+    let cluster = CLUSTERS[index].0;
+    agent(index, |agent| {
+        let intent = agent.intents.last().filter(|_| !agent.is_down);
+        let desired = intent.map_or(&[][..], |intent| &intent.tenants);
+        agent.control_planes.retain(|uid, running| {
+            let epoch = running.intent.epoch;
+            let stays = desired
+                .iter()
+                .any(|tenant| tenant.tenant == *uid && tenant.epoch == epoch);
+            if !stays {
+                tracing::info!(
+                    epoch,
+                    "{cluster} stops {}/{}",
+                    running.intent.project,
+                    running.intent.name
+                );
+                running.task.abort();
+            }
+            stays
+        });
+
+        for tenant in desired.iter().filter(|tenant| tenant.pki.is_some()) {
+            let start = || {
+                let uid = tenant.tenant.clone();
+                let epoch = tenant.epoch;
+                tracing::info!(epoch, uid, "{cluster} starts {}/{}", tenant.project, tenant.name);
+                let host = Host {
+                    agent: index,
+                    uid,
+                    epoch,
+                };
+                ControlPlane {
+                    intent: tenant.clone(),
+                    wrote_at: None,
+                    task: spawn_local(control_plane::run(host, tenant.project.clone())).abort_handle(),
+                }
+            };
+            let running = agent.control_planes.entry(tenant.tenant.clone()).or_insert_with(start);
+            if running.intent != *tenant {
+                running.intent = tenant.clone();
+            }
+        }
+    });
+}
+
+fn state_of(control_plane: &ControlPlane) -> TenantState {
+    match control_plane.wrote_at {
+        None => TenantState::Starting,
+        Some(time) if step_start() > time + UNHEALTHY_AFTER => TenantState::Unhealthy,
+        Some(_) => TenantState::Ready,
+    }
+}
+
+fn tenant_report(control_plane: &ControlPlane) -> TenantReport {
+    let intent = &control_plane.intent;
+    let state = state_of(control_plane);
+    let objects = ApplyResult {
+        digest: intent.objects_digest.clone(),
+        ..ApplyResult::default()
+    };
+    let has_started = state != TenantState::Starting;
+    TenantReport {
+        tenant: intent.tenant.clone(),
+        epoch: intent.epoch,
+        state,
+        kubernetes_version: format!("v{KUBERNETES_VERSION}"),
+        config_digest: if has_started {
+            intent.config_digest()
+        } else {
+            String::new()
+        },
+        objects: Some(objects).filter(|objects| has_started && !objects.digest.is_empty()),
+        encryption: intent.confirm_encryption_keys().filter(|_| has_started),
+        ..TenantReport::default()
+    }
+}
+
+/// Returns the report for the management group, or those for the regional registries, by group.
+fn reports(index: usize, is_regional: bool) -> Vec<(Option<u32>, AgentReport)> {
+    agent(index, |agent| {
+        let intent = agent.intents.last();
+        let report = AgentReport {
+            cluster: CLUSTERS[index].0.to_owned(),
+            version: hanse_runtime::version().to_owned(),
+            encrypts_secrets: true,
+            regional_intents: true,
+            kubernetes_versions: vec![KUBERNETES_VERSION.to_owned()],
+            default_kubernetes_version: KUBERNETES_VERSION.to_owned(),
+            intent_epoch: intent.map_or(0, |intent| intent.epoch),
+            intent_revision: intent.map_or(0, |intent| intent.revision),
+            observed_at: wall(),
+            tenants: agent.control_planes.values().map(tenant_report).collect(),
+            ..AgentReport::default()
+        };
+        if !is_regional {
+            return vec![(None, report)];
+        }
+
+        let positions = intent.into_iter().flat_map(|intent| &intent.merged);
+        let regional = positions.map(|(group, &(intent_generation, intent_epoch, intent_revision))| {
+            let report = AgentReport {
+                intent_generation,
+                intent_epoch,
+                intent_revision,
+                ..report.clone()
+            };
+            (Some(*group), report)
+        });
+        regional.collect()
+    })
+}
+
+/// Reports after each change, and at intervals.
+async fn keep_reporting(index: usize, is_regional: bool) {
+    let mut reported = None;
+    let mut reported_at = Duration::ZERO;
+    loop {
+        sleep(2 * POLL_INTERVAL).await;
+        let current = agent(index, |agent| {
+            let states = Vec::from_iter(agent.control_planes.values().map(state_of));
+            (!agent.is_down).then_some((agent.accepted, states))
+        });
+        if current.is_none() || current == reported && step_start() < reported_at + REPORT_INTERVAL {
+            continue;
+        }
+
+        reported = current;
+        reported_at = step_start();
+        let deliveries = reports(index, is_regional).into_iter();
+        let deliveries = deliveries.map(|(group, report)| deliver(index, group, report));
+        if futures::future::join_all(deliveries).await.contains(&false) {
+            // This repeats it after a second.
+            reported_at = (step_start() + Duration::from_secs(1)).saturating_sub(REPORT_INTERVAL);
+        }
+    }
+}
+
+/// Tries one server after another, and returns true if one has taken the report.
+async fn deliver(index: usize, group: Option<u32>, report: AgentReport) -> bool {
+    let (cluster, region) = CLUSTERS[index];
+    let bytes = Bytes::from(serde_json::json!(report).to_string());
+    for server in servers_of(index) {
+        let bytes = bytes.clone();
+        let receive = async move |Endpoints { tunnel, .. }| {
+            let Some(group) = group else {
+                tunnel.report(cluster, bytes).await;
+                return true;
+            };
+            tunnel.regional_report(cluster, group, bytes).await
+        };
+        if timeout(REPORT_INTERVAL, network::call(region, server, receive)).await == Ok(Some(true)) {
+            return true;
+        }
+    }
+    false
+}

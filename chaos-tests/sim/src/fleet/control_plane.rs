@@ -1,0 +1,254 @@
+//! A fake control plane. It keeps its pods in the real store, renews a lease there, and schedules on the fake cloud.
+
+use super::checks;
+use super::state::{CLUSTERS, Pod, agent, fleet, wall};
+use super::store_calls::{Host, Read};
+use crate::world::{random_millis, step_start};
+use anyhow::{Context as _, Result};
+use bytes::Bytes;
+use hanse_api::Timestamp;
+use hanse_api::nodes::intent::{NodesIntent, WATCH_PATH};
+use hanse_api::nodes::report::REPORT_PATH;
+use hanse_tunnel::{Body, RequestHead, TunnelError, full_body, refuse};
+use http::Method;
+use http_body_util::BodyExt as _;
+use prost::encoding::bytes::encode;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const PODS: &str = "/registry/pods/default/";
+const LEASES: &str = "/registry/leases/kube-system/";
+/// Range of the interval in milliseconds at which it writes its lease, and at which it looks at its nodes.
+const INTERVAL: std::ops::RangeInclusive<u64> = 700..=1300;
+/// Maximum interval between two reports of its nodes.
+const NODE_REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs a control plane until its task is aborted.
+pub(super) async fn run(host: Host, project: String) {
+    fleet(|fleet| fleet.tenant(&host.uid).project = project);
+    sleep(random_millis(100..=1000)).await;
+    tokio::join!(keep_writing(&host), keep_scheduling(&host));
+}
+
+async fn keep_writing(host: &Host) {
+    let mut revision = None;
+    loop {
+        revision = renew_lease(host, revision).await.unwrap_or_else(|error| {
+            tracing::debug!(?host, "cannot write: {error:#}");
+            None
+        });
+        sleep(random_millis(INTERVAL)).await;
+    }
+}
+
+/// Writes the lease, which has `revision` if that is known, and returns its new revision.
+async fn renew_lease(host: &Host, revision: Option<i64>) -> Result<Option<i64>> {
+    let revision = match revision {
+        Some(revision) => revision,
+        None => {
+            let acknowledged = fleet(|fleet| fleet.tenant(&host.uid).last_write.0);
+            let found = host.list(LEASES).await?.pop().map_or(0, |lease| lease.mod_revision);
+            fleet(|fleet| checks::read(fleet, &host.uid, acknowledged, found));
+            found
+        }
+    };
+
+    let written = host.swap(
+        format!("{LEASES}apiserver"),
+        revision,
+        Some(Bytes::from_static(b"k8s\0")),
+    );
+    let Some(revision) = written.await? else {
+        return Ok(None);
+    };
+    fleet(|fleet| {
+        checks::write(fleet, &host.uid, revision, host.epoch);
+        if let Some(running) = fleet.agents[host.agent].control_planes.get_mut(&host.uid) {
+            running.wrote_at = Some(step_start());
+        }
+    });
+    Ok(Some(revision))
+}
+
+/// Returns a pod that requests one CPU, as kube-apiserver stores it. It has no owner, so it counts as work.
+fn stored_pod() -> Bytes {
+    let field = |tag: u32, content: &[u8]| {
+        let mut encoded = Vec::new();
+        encode(tag, &content.to_vec(), &mut encoded);
+        encoded
+    };
+    let cpu = [field(1, b"cpu"), field(2, &field(1, b"1"))].concat();
+    let container = [field(1, b"main"), field(8, &field(2, &cpu))].concat();
+    let pod = [field(2, &field(2, &container)), field(3, &field(1, b"Running"))].concat();
+    [b"k8s\0".to_vec(), field(2, &pod)].concat().into()
+}
+
+fn pod_name(key: &[u8]) -> String {
+    String::from_utf8_lossy(&key[PODS.len()..]).into_owned()
+}
+
+pub(super) fn respond(code: u16, body: &Value) -> http::Response<Body> {
+    let mut response = http::Response::new(full_body(body.to_string()));
+    *response.status_mut() = code.try_into().unwrap_or_default();
+    response
+}
+
+/// Serves a request that the gateway has forwarded to an agent.
+pub(super) async fn serve(index: usize, uid: &str, head: &RequestHead, body: Body) -> http::Response<Body> {
+    let epoch = agent(index, |agent| {
+        let running = agent.control_planes.get(uid)?;
+        running.wrote_at.map(|_| running.intent.epoch)
+    });
+    let Some(epoch) = epoch else {
+        return refuse(TunnelError::NotDialed {
+            peer: CLUSTERS[index].0.to_owned(),
+            reason: "the API server does not run".to_owned(),
+        });
+    };
+
+    let host = Host {
+        agent: index,
+        uid: uid.to_owned(),
+        epoch,
+    };
+    match serve_pods(&host, head, body).await {
+        Ok(body) => respond(200, &body),
+        Err(error) => respond(500, &json!({ "message": format!("{error:#}") })),
+    }
+}
+
+async fn serve_pods(host: &Host, head: &RequestHead, body: Body) -> Result<Value> {
+    if head.method == Method::POST {
+        let pod: Value = serde_json::from_slice(&body.collect().await?.to_bytes())?;
+        let name = pod["metadata"]["name"].as_str().context("the pod has no name")?;
+        let created = host.swap(format!("{PODS}{name}"), 0, Some(stored_pod())).await?;
+        created.context("the pod exists")?;
+
+        let known = Pod {
+            created_at: step_start(),
+            machine: None,
+        };
+        fleet(|fleet| {
+            fleet.tenant(&host.uid).pods.insert(name.to_owned(), known);
+            checks::pod_quotas(fleet);
+        });
+        return Ok(pod);
+    }
+
+    let pods = host.list(PODS).await?;
+    if head.method == Method::DELETE {
+        // Only acknowledged pods are deleted, so that none is recorded after its deletion.
+        let oldest = fleet(|fleet| {
+            let known = &mut fleet.tenant(&host.uid).pods;
+            pods.iter().find(|pod| known.remove(&pod_name(&pod.key)).is_some())
+        });
+        let oldest = oldest.context("there is no pod")?;
+        let key = format!("{PODS}{}", pod_name(&oldest.key));
+        host.swap(key, oldest.mod_revision, None).await?;
+    }
+    Ok(json!({ "names": Vec::from_iter(pods.iter().map(|pod| pod_name(&pod.key))) }))
+}
+
+/// The part of a control plane that manages its nodes.
+struct Scheduler {
+    intent: NodesIntent,
+    /// The last report without its times, and when it was sent.
+    reported: (Value, Duration),
+    changed_at: Timestamp,
+}
+
+async fn keep_scheduling(host: &Host) {
+    let mut scheduler = Scheduler {
+        intent: NodesIntent::default(),
+        reported: (Value::Null, Duration::ZERO),
+        changed_at: wall(),
+    };
+    loop {
+        sleep(random_millis(INTERVAL)).await;
+        let has_nodes = agent(host.agent, |agent| {
+            let running = agent.control_planes.get(&host.uid);
+            running.is_some_and(|running| running.intent.private_nodes && running.wrote_at.is_some())
+        });
+        if has_nodes && let Err(error) = scheduler.pass(host).await {
+            tracing::debug!(?host, "cannot manage the nodes: {error:#}");
+        }
+    }
+}
+
+impl Scheduler {
+    async fn pass(&mut self, host: &Host) -> Result<()> {
+        let line = host.call(WATCH_PATH, Bytes::new(), Read::First).await?;
+        let intent: NodesIntent = serde_json::from_slice(&line)?;
+        if intent.delegation != self.intent.delegation || intent.revision >= self.intent.revision {
+            self.intent = intent;
+        }
+
+        let mut report = self.schedule(&host.uid);
+        if report != self.reported.0 {
+            self.changed_at = wall();
+        } else if step_start() < self.reported.1 + NODE_REPORT_INTERVAL {
+            return Ok(());
+        }
+        let sent = (report.clone(), step_start());
+
+        report["intentRevision"] = self.intent.revision.into();
+        for node in report["nodes"].as_array_mut().into_iter().flatten() {
+            node["podsChangedAt"] = json!(self.changed_at);
+        }
+        host.call(REPORT_PATH, report.to_string().into(), Read::All).await?;
+        self.reported = sent;
+        Ok(())
+    }
+
+    /// Gives each pod a machine with one GPU if there is one, and returns the report.
+    fn schedule(&self, uid: &str) -> Value {
+        let cloud = fleet(|fleet| Arc::clone(&fleet.cloud));
+        let machines = BTreeSet::from_iter(cloud.0.lock().machines.keys().cloned());
+        let joined = self
+            .intent
+            .nodes
+            .iter()
+            .filter(|node| machines.contains(&node.claim_uid));
+        let requests = json!({ "nvidia.com/gpu": "1", "pods": "1" });
+
+        fleet(|fleet| {
+            let pods = &mut fleet.tenant(uid).pods;
+            let mut nodes = Vec::new();
+            for node in joined {
+                let is_here = |pod: &Pod| pod.machine.as_ref() == Some(&node.claim_uid);
+                if node.drain.is_some() {
+                    pods.values_mut()
+                        .filter(|pod| is_here(pod))
+                        .for_each(|pod| pod.machine = None);
+                }
+                if !node.is_cordoned()
+                    && !pods.values().any(is_here)
+                    && let Some(pod) = pods.values_mut().find(|pod| pod.machine.is_none())
+                {
+                    pod.machine = Some(node.claim_uid.clone());
+                }
+
+                let has_pod = pods.values().any(is_here);
+                let mut report = json!({
+                    "name": node.name, "ready": true, "drained": node.is_cordoned() && !has_pod, "cordon": node.cordon,
+                    "allocatable": { "cpu": "8", "memory": "32Gi", "pods": "110", "nvidia.com/gpu": "1" },
+                });
+                if has_pod {
+                    report["pods"] = json!({ "job": 1 });
+                    report["requested"] = requests.clone();
+                }
+                nodes.push(report);
+            }
+
+            let mut report = json!({ "shapes": { "job": { "requests": requests } }, "nodes": nodes });
+            let pending = pods.values().filter(|pod| pod.machine.is_none()).count();
+            if pending > 0 {
+                report["pending"] = json!({ "job": { "count": pending, "example": "default/job" } });
+            }
+            report
+        })
+    }
+}

@@ -1,0 +1,267 @@
+//! What must become true once the faults have healed and the operations have ended.
+
+use super::client::{Client, HANSE, LOFT, pods, text};
+use super::state::{CLUSTERS, OWNER_PODS, PROJECT_PODS, PROJECTS, REGIONS, fleet};
+use crate::world::{HOSTS, machine, step_start};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use hanse_state::pb::command::Ownership;
+use hanse_state::{GroupId, Store as _};
+use http::Method;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Time within which each condition must hold. A move that makes no progress is aborted after five minutes.
+const LIMIT: Duration = Duration::from_secs(330);
+/// Age up to which a write shows that a control plane serves.
+const RECENT: Duration = Duration::from_secs(3);
+/// Time by which a project's bill may be short of its machines' time. Meters round, and clocks are skewed.
+const BILLING_TOLERANCE: Duration = Duration::from_secs(10);
+const OPERATOR: Client = Client::operator(0);
+
+/// Waits until `condition` holds, with growing pauses. The error begins with `check`.
+pub(super) async fn eventually<T>(check: &str, condition: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let began = step_start();
+    loop {
+        let error = match condition().await {
+            Ok(output) => return Ok(output),
+            Err(error) => error,
+        };
+        let waited = step_start() - began;
+        ensure!(waited < LIMIT, "{check}: {error:#}");
+        tracing::debug!("waiting: {error:#}");
+        sleep(Duration::from_millis(250).max(waited / 8)).await;
+    }
+}
+
+/// Checks that everything settles, still works, and can be deleted without a trace in the cloud.
+pub(super) async fn check() -> Result<()> {
+    for region in &HOSTS[..REGIONS] {
+        let path = format!("{HANSE}/regions/{region}");
+        let undrain = async || OPERATOR.patch(&path, &json!({ "spec": { "drain": false } })).await.ok();
+        eventually("unavailable", undrain).await?;
+    }
+
+    eventually("stuck", settled_tenants).await?;
+    eventually("stuck", finished_snapshots).await?;
+    eventually("unavailable", all_serve).await?;
+    eventually("leak", machines_match_claims).await?;
+    eventually("two groups", async || one_group_each()).await?;
+
+    eventually("stuck deletion", delete_tenants).await?;
+    eventually("leak", empty_cloud).await?;
+    eventually("unbilled", complete_bills).await
+}
+
+pub(super) async fn tenants() -> Result<Vec<Value>> {
+    OPERATOR.list(&format!("{LOFT}/virtualclusterinstances")).await
+}
+
+fn describe(tenant: &Value) -> String {
+    let status = &tenant["status"];
+    let conditions = status["conditions"].as_array().into_iter().flatten();
+    let conditions =
+        conditions.map(|it| format!("{}={} {}", text(it, "/type"), text(it, "/status"), text(it, "/reason")));
+    format!(
+        "{}/{}, {} {}, {}, store {}",
+        text(tenant, "/metadata/namespace"),
+        text(tenant, "/metadata/name"),
+        status["phase"],
+        status["message"],
+        Vec::from_iter(conditions).join(", "),
+        status["store"],
+    )
+}
+
+/// Fails unless no operation is in progress, and the status of each tenant cluster agrees with the agents.
+pub(super) async fn settled_tenants() -> Result<()> {
+    let tenants = tenants().await?;
+    let mut hosts = BTreeMap::<String, Vec<(&str, bool)>>::new();
+    fleet(|fleet| {
+        for (agent, (cluster, _)) in fleet.agents.iter().zip(CLUSTERS) {
+            for (uid, running) in &agent.control_planes {
+                let serves = running.wrote_at.is_some_and(|time| time + RECENT > step_start());
+                hosts.entry(uid.clone()).or_default().push((cluster, serves));
+            }
+        }
+    });
+
+    for tenant in &tenants {
+        let running = hosts.remove(text(tenant, "/metadata/uid")).unwrap_or_default();
+        check_settled(tenant, &running).with_context(|| describe(tenant))?;
+    }
+    ensure!(
+        hosts.is_empty(),
+        "agents run tenant clusters that do not exist: {hosts:?}"
+    );
+    Ok(())
+}
+
+/// `running` has the hosts of the tenant's control planes, and whether each serves.
+fn check_settled(tenant: &Value, running: &[(&str, bool)]) -> Result<()> {
+    let status = &tenant["status"];
+    ensure!(tenant["metadata"]["deletionTimestamp"].is_null(), "it is being deleted");
+    ensure!(status["store"]["migration"].is_null(), "it is migrating");
+    let restore = text(status, "/restore/phase");
+    ensure!(
+        matches!(restore, "" | "Completed" | "Failed"),
+        "its restore is {restore}"
+    );
+
+    let is_regional = text(status, "/store/group").ends_with("-local");
+    let is_autonomous = status["store"]["autonomous"] == true;
+    ensure!(is_regional == is_autonomous, "the wrong registry has it");
+
+    let cluster = text(tenant, "/status/placement/cluster");
+    match text(status, "/phase") {
+        "Ready" => ensure!(
+            running == [(cluster, true)],
+            "{cluster} should run it, but {running:?} do"
+        ),
+        // Invariant 21.
+        "Sleeping" => ensure!(running.is_empty(), "{running:?} run it"),
+        _ => bail!("it is neither ready nor asleep"),
+    }
+    Ok(())
+}
+
+async fn finished_snapshots() -> Result<()> {
+    for snapshot in OPERATOR.list(&format!("{HANSE}/virtualclustersnapshots")).await? {
+        let is_finished = matches!(text(&snapshot, "/status/phase"), "Completed" | "Failed");
+        ensure!(
+            is_finished,
+            "{} has {}",
+            snapshot["metadata"]["name"],
+            snapshot["status"]
+        );
+    }
+    Ok(())
+}
+
+/// Fails unless each tenant cluster wakes on request and has its pods, and those are within the quotas.
+async fn all_serve() -> Result<()> {
+    let mut used = BTreeMap::<(String, usize), usize>::new();
+    for tenant in tenants().await? {
+        let project = text(&tenant, "/metadata/namespace").trim_start_matches("p-");
+        let path = pods(project, text(&tenant, "/metadata/name"));
+        let mut list = OPERATOR.get(&path).await.with_context(|| describe(&tenant))?;
+        let found: BTreeSet<String> = serde_json::from_value(list["names"].take())?;
+
+        let owner = text(&tenant, "/spec/owner/user");
+        for holder in [(project.to_owned(), PROJECT_PODS), (owner.to_owned(), OWNER_PODS)] {
+            *used.entry(holder).or_default() += found.len();
+        }
+        fleet(|fleet| {
+            let has_lost_region = fleet.has_lost_region;
+            let known = fleet.tenant(text(&tenant, "/metadata/uid"));
+            let lost = known.pods.keys().find(|name| !found.contains(*name)).cloned();
+            if let Some(name) = lost.filter(|_| !known.may_lose_data && !has_lost_region) {
+                fleet.violate("lost write", format_args!("{name} is missing in {}", describe(&tenant)));
+            }
+        });
+    }
+
+    fleet(|fleet| {
+        let excess = used.iter().find(|((_, limit), pods)| *pods > limit);
+        if let Some(((holder, limit), pods)) = excess.filter(|_| !fleet.has_lost_region) {
+            fleet.violate("quota", format_args!("{holder} has {pods} pods, and may have {limit}"));
+        }
+    });
+    Ok(())
+}
+
+/// Invariant 23: every machine has a claim, and every claim that is available has a machine.
+async fn machines_match_claims() -> Result<()> {
+    let claims = OPERATOR.list(&format!("{LOFT}/nodeclaims")).await?;
+    let mut machines = fleet(|fleet| fleet.cloud.0.lock().machines.clone());
+    for claim in &claims {
+        let has_machine = machines.remove(text(claim, "/metadata/uid")).is_some();
+        let is_available = text(claim, "/status/phase") == "Available";
+        let name = &claim["metadata"]["name"];
+        ensure!(
+            has_machine == is_available,
+            "{name} has a machine: {has_machine}, and {}",
+            claim["status"]
+        );
+    }
+
+    // The machines of a lost region are only reported.
+    let is_allowed = machines.is_empty() || fleet(|fleet| fleet.has_lost_region);
+    ensure!(is_allowed, "machines have no claim: {:?}", machines.keys());
+    Ok(())
+}
+
+/// Invariant 29: no two store groups are ready to serve one tenant cluster. Only their disks show that.
+fn one_group_each() -> Result<()> {
+    let uids = fleet(|fleet| Vec::from_iter(fleet.tenants.keys().cloned()));
+    let servers = (0..REGIONS).filter_map(|host| machine(host, |machine| machine.process.endpoints.clone()));
+    let replicas = Vec::from_iter(servers.flat_map(|server| server.node.stores().borrow().clone()));
+    for uid in uids {
+        let mut groups = BTreeSet::<&GroupId>::new();
+        for (group, store) in replicas.iter().filter(|(group, _)| *group != GroupId::MANAGEMENT) {
+            let owner = store.machine().describe(&uid)?.owner.unwrap_or_default();
+            groups.extend((owner.ownership() == Ownership::Active).then_some(group));
+        }
+        ensure!(groups.len() <= 1, "{uid} is active in {groups:?}");
+    }
+    Ok(())
+}
+
+async fn delete_tenants() -> Result<()> {
+    let tenants = tenants().await?;
+    for tenant in tenants
+        .iter()
+        .filter(|it| it["metadata"]["deletionTimestamp"].is_null())
+    {
+        fleet(|fleet| fleet.tenant(text(tenant, "/metadata/uid")).may_be_deleted = true);
+        let namespace = text(tenant, "/metadata/namespace");
+        let name = text(tenant, "/metadata/name");
+        let path = format!("{LOFT}/namespaces/{namespace}/virtualclusterinstances/{name}");
+        OPERATOR.send(Method::DELETE, &path, &Value::Null).await.ok()?;
+    }
+
+    match tenants.first() {
+        Some(tenant) => Err(anyhow!(describe(tenant))),
+        None => settled_tenants().await,
+    }
+}
+
+async fn empty_cloud() -> Result<()> {
+    let claims = OPERATOR.list(&format!("{LOFT}/nodeclaims")).await?;
+    ensure!(claims.is_empty(), "a claim is left: {}", claims[0]);
+    fleet(|fleet| {
+        let cloud = fleet.cloud.0.lock();
+        let is_empty = cloud.machines.is_empty() && cloud.environments.is_empty();
+        let left = (cloud.machines.keys(), &cloud.environments);
+        ensure!(
+            is_empty || fleet.has_lost_region,
+            "machines or environments are left: {left:?}"
+        );
+        Ok(())
+    })
+}
+
+/// Fails unless each project is billed for the time for which the cloud has run its machines.
+async fn complete_bills() -> Result<()> {
+    for project in PROJECTS.map(|project| project.name) {
+        let report = OPERATOR
+            .get(&format!("{HANSE}/costreports/project?project={project}"))
+            .await?;
+        let items = report["total"]["items"].as_array().into_iter().flatten();
+        let gpus = items.filter(|item| text(item, "/name") == "l4");
+        let billed = Duration::from_secs(gpus.filter_map(|item| item["quantity"].as_u64()).sum());
+
+        let used = fleet(|fleet| {
+            fleet
+                .machine_time
+                .get(project)
+                .copied()
+                .filter(|_| !fleet.has_lost_region)
+        });
+        let used = used.unwrap_or_default();
+        let is_complete = billed + BILLING_TOLERANCE + used / 10 >= used;
+        ensure!(is_complete, "{project} has used {used:?}, and has {}", report["total"]);
+    }
+    Ok(())
+}

@@ -1,0 +1,523 @@
+//! What users and operators do, and what goes wrong meanwhile.
+//!
+//! To add an operation, write a function of a [`Step`], and list it in [`OPERATIONS`]. Its request may be rejected or
+//! get no response. Before it sends one that permits a loss, it must record that for the checks.
+
+use super::checks;
+use super::client::{Client, HANSE, LOFT, Response, collection, instance, pods, text};
+use super::state::{
+    CLUSTERS, MachineChange, OWNER_PODS, Owner, PROJECT_MACHINES, PROJECT_PODS, Project, REGIONAL_GROUPS, REGIONS,
+    Slot, agent, fleet, unique_name, wall,
+};
+use crate::cluster::Fault;
+use crate::world::{HOSTS, machine, random_millis, step_start};
+use anyhow::{Context as _, Result, ensure};
+use futures::future::LocalBoxFuture;
+use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, ANNOTATION_STORE_GROUP};
+use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
+use hanse_api::tenants::sleep::annotations::{FORCE, LAST_ACTIVITY};
+use hanse_fakes::LinkState;
+use http::Method;
+use serde_json::{Value, json};
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// One more than the highest [`Step::choice`]. Every number up to six divides it.
+pub(super) const CHOICES: usize = 60;
+
+/// The arguments of an action. Each action uses those that it needs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Step {
+    /// The server that gets the request, or that has the fault.
+    pub(super) server: usize,
+    pub(super) tenant: Slot,
+    /// Selects among the variants of the action.
+    pub(super) choice: usize,
+}
+
+impl Step {
+    const fn choose<T: Copy>(&self, choices: &[T]) -> T {
+        choices[self.choice % choices.len()]
+    }
+
+    /// Returns a second choice, which is independent of a first one among two, three or five.
+    const fn flag(&self) -> bool {
+        self.choice >= CHOICES / 2
+    }
+
+    /// Returns the administrator of the tenant's project.
+    const fn customer(&self) -> Client {
+        Client {
+            server: self.server,
+            user: self.tenant.project.users[0],
+        }
+    }
+
+    const fn operator(&self) -> Client {
+        Client::operator(self.server)
+    }
+
+    /// Returns the UID of the tenant cluster that has the name now.
+    async fn uid(&self) -> Result<String> {
+        let tenant = self.customer().get(&instance(self.tenant)).await?;
+        Ok(text(&tenant, "/metadata/uid").to_owned())
+    }
+}
+
+/// An operation or a fault. An error means that it does not apply, which is no violation.
+#[derive(Clone, Copy)]
+pub(super) struct Action {
+    pub(super) name: &'static str,
+    /// Its relative frequency.
+    pub(super) weight: u32,
+    pub(super) run: fn(Step) -> LocalBoxFuture<'static, Result<()>>,
+}
+
+macro_rules! actions {
+    ($($name:ident: $weight:literal,)*) => {
+        [$(Action { name: stringify!($name), weight: $weight, run: |step| Box::pin($name(step)) }),*]
+    };
+}
+
+/// The operations. Every seed has the first two.
+pub(super) const OPERATIONS: &[Action] = &actions! {
+    create: 3,
+    start_pod: 10,
+    stop_pod: 4,
+    update: 2,
+    sleep: 4,
+    wake: 3,
+    move_host: 3,
+    migrate: 4,
+    abort_migration: 2,
+    snapshot: 2,
+    restore: 2,
+    delete: 2,
+    undelete: 2,
+    change_owner: 3,
+    change_quota: 2,
+    change_members: 1,
+    reserve: 1,
+    drain: 1,
+};
+
+/// The faults. Each lasts until [`HEAL`].
+pub(super) const FAULTS: &[Action] = &actions! {
+    isolate: 6,
+    cut_link: 2,
+    firewall: 1,
+    lossy_links: 1,
+    slow_disk: 1,
+    kill: 2,
+    power_loss: 2,
+    blackout: 1,
+    lose_host: 2,
+    skew_clock: 1,
+    delay_commits: 3,
+    hide_commits: 3,
+    pause_controllers: 3,
+    lag_caches: 3,
+    strand_move: 1,
+    write_off: 1,
+    promote: 1,
+};
+
+pub(super) const HEAL: Action = actions! { heal: 1, }[0];
+
+/// The store groups that a tenant cluster can ask for, each with its region. Regional ones have more states.
+const GROUPS: [(&str, &str); 5] = [
+    ("eu-local", "eu"),
+    ("us-local", "us"),
+    ("eu-local", "eu"),
+    ("eu", "eu"),
+    ("ap", "ap"),
+];
+
+/// Returns the definition of a tenant cluster whose pool has up to `nodes` machines.
+fn definition(nodes: usize) -> Value {
+    let pool = json!({ "name": "gpu", "limits": { "nodes": nodes }, "disruption": { "consolidateAfter": "2s" } });
+    let values =
+        json!({ "privateNodes": { "enabled": true, "autoNodes": [{ "provider": "cloud", "dynamic": [pool] }] } });
+    json!({ "helmRelease": { "values": values.to_string() } })
+}
+
+/// Returns the quotas of a project, which are `less` below the highest ones.
+pub(super) fn quotas(less: usize) -> Value {
+    let limit = |highest: usize| (highest - less).to_string();
+    json!({
+        "project": { "requests.cpu": limit(PROJECT_PODS), "gpu.hanse.dev/l4": limit(PROJECT_MACHINES) },
+        "user": { "requests.cpu": limit(OWNER_PODS) },
+    })
+}
+
+/// Returns the first `count` members of a project.
+pub(super) fn members(project: Project, count: usize) -> Value {
+    let roles = ["loft-management-project-admin", "loft-management-project-user"];
+    let members = project.users.into_iter().zip(roles).take(count);
+    members
+        .map(|(name, role)| json!({ "kind": "User", "name": name, "clusterRole": role }))
+        .collect()
+}
+
+async fn create(step: Step) -> Result<()> {
+    let (group, region) = step.choose(&GROUPS);
+    let user = step.tenant.project.users[usize::from(step.flag())];
+    let annotations = match step.choose(&[true, true, false]) {
+        true => json!({ ANNOTATION_STORE_GROUP: group, ANNOTATION_REQUESTED_REGION: region }),
+        false => json!({}),
+    };
+    let tenant = json!({
+        "metadata": { "name": step.tenant.name, "annotations": annotations },
+        "spec": { "owner": { "user": user }, "template": definition(3) },
+    });
+
+    let path = collection(LOFT, step.tenant, "virtualclusterinstances");
+    let created = Client {
+        user,
+        ..step.customer()
+    }
+    .post(&path, &tenant)
+    .await
+    .ok()?;
+    fleet(|fleet| {
+        let known = fleet.tenant(text(&created, "/metadata/uid"));
+        if known.owner == Owner::Unrecorded {
+            known.owner = Owner::Known(user);
+        }
+    });
+    Ok(())
+}
+
+/// Creates a pod, which wakes the tenant cluster and asks for a GPU.
+async fn start_pod(step: Step) -> Result<()> {
+    let pod = json!({ "metadata": { "name": unique_name("pod") } });
+    let path = pods(step.tenant.project.name, step.tenant.name);
+    step.customer().post(&path, &pod).await.ok().map(drop)
+}
+
+async fn stop_pod(step: Step) -> Result<()> {
+    let path = format!("{}/oldest", pods(step.tenant.project.name, step.tenant.name));
+    let response = step.customer().send(Method::DELETE, &path, &Value::Null).await;
+    response.ok().map(drop)
+}
+
+/// Patches the tenant cluster. If that would lose work, the step's flag decides whether the user confirms it.
+async fn patch_and_confirm(step: Step, mut patch: Value) -> Result<()> {
+    let uid = step.uid().await?;
+    patch["metadata"]["uid"] = json!(uid);
+    let response = step.customer().patch(&instance(step.tenant), &patch).await;
+    let Some(code) = response.confirmation_code().filter(|_| step.flag()) else {
+        return response.ok().map(drop);
+    };
+
+    fleet(|fleet| fleet.tenant(&uid).may_lose_work = true);
+    patch["metadata"]["annotations"][ANNOTATION_CONFIRM] = json!(code);
+    step.customer()
+        .patch(&instance(step.tenant), &patch)
+        .await
+        .ok()
+        .map(drop)
+}
+
+async fn update(step: Step) -> Result<()> {
+    patch_and_confirm(
+        step,
+        json!({ "spec": { "template": definition(step.choose(&[1, 2, 3])) } }),
+    )
+    .await
+}
+
+async fn sleep(step: Step) -> Result<()> {
+    patch_and_confirm(step, json!({ "metadata": { "annotations": { FORCE: "true" } } })).await
+}
+
+async fn wake(step: Step) -> Result<()> {
+    let now = (wall().as_millis() / 1000).to_string();
+    patch_and_confirm(
+        step,
+        json!({ "metadata": { "annotations": { FORCE: null, LAST_ACTIVITY: now } } }),
+    )
+    .await
+}
+
+async fn request_move(step: Step, request: Value) -> Result<()> {
+    let path = format!("{}/move", instance(step.tenant));
+    step.operator().post(&path, &request).await.ok().map(drop)
+}
+
+async fn move_host(step: Step) -> Result<()> {
+    request_move(step, json!({ "cluster": step.choose(&CLUSTERS).0 })).await
+}
+
+async fn migrate(step: Step) -> Result<()> {
+    request_move(step, json!({ "storeGroup": step.choose(&GROUPS).0 })).await
+}
+
+async fn abort_migration(step: Step) -> Result<()> {
+    request_move(step, json!({ "abort": true })).await
+}
+
+async fn snapshot(step: Step) -> Result<()> {
+    let snapshot = json!({ "metadata": { "name": unique_name("snapshot") }, "spec": { "tenant": step.tenant.name } });
+    let path = collection(HANSE, step.tenant, "virtualclustersnapshots");
+    step.customer().post(&path, &snapshot).await.ok().map(drop)
+}
+
+async fn restore(step: Step) -> Result<()> {
+    let uid = step.uid().await?;
+    let path = collection(HANSE, step.tenant, "virtualclustersnapshots");
+    let mut snapshots = step.customer().list(&path).await?;
+    snapshots.retain(|it| text(it, "/spec/tenantUID") == uid && text(it, "/status/phase") == "Completed");
+    let snapshot = snapshots.pop().context("there is no snapshot")?;
+
+    fleet(|fleet| fleet.tenant(&uid).may_lose_data = true);
+    let path = format!("{}/restore", instance(step.tenant));
+    let mut request = json!({ "snapshot": snapshot["metadata"]["name"], "skipSafetySnapshot": step.flag() });
+    let mut response = step.customer().post(&path, &request).await;
+    if let Some(code) = response.confirmation_code() {
+        request["confirmLoss"] = json!(code);
+        response = step.customer().post(&path, &request).await;
+    }
+    response.ok().map(drop)
+}
+
+async fn delete(step: Step) -> Result<()> {
+    let uid = step.uid().await?;
+    fleet(|fleet| fleet.tenant(&uid).may_be_deleted = true);
+    let options = json!({ "preconditions": { "uid": uid } });
+    let response = step
+        .customer()
+        .send(Method::DELETE, &instance(step.tenant), &options)
+        .await;
+    response.ok().map(drop)
+}
+
+/// Restores any deleted tenant cluster of the project under the step's name.
+async fn undelete(step: Step) -> Result<()> {
+    let path = collection(HANSE, step.tenant, "deletedvirtualclusters");
+    let deleted = step.customer().list(&path).await?;
+    ensure!(!deleted.is_empty(), "nothing is deleted");
+    let name = text(&deleted[step.choice % deleted.len()], "/metadata/name");
+
+    let request = json!({ "spec": { "name": step.tenant.name } });
+    let response = step.customer().post(&format!("{path}/{name}/restore"), &request).await;
+    response.ok().map(drop)
+}
+
+async fn change_owner(step: Step) -> Result<()> {
+    let uid = step.uid().await?;
+    let user = step.choose(&step.tenant.project.users);
+    let before = fleet(|fleet| fleet.tenant(&uid).owner.begin_change());
+
+    let patch = json!({ "metadata": { "uid": uid }, "spec": { "owner": { "user": user } } });
+    let response = step.operator().patch(&instance(step.tenant), &patch).await;
+    fleet(|fleet| {
+        let owner = &mut fleet.tenant(&uid).owner;
+        if *owner == Owner::Changing {
+            *owner = owner_after(&response, before, user);
+        }
+        checks::pod_quotas(fleet);
+    });
+    response.ok().map(drop)
+}
+
+const fn owner_after(response: &Response, before: Owner, requested: &'static str) -> Owner {
+    if response.is_success() {
+        Owner::Known(requested)
+    } else if response.is_rejection() {
+        before
+    } else {
+        Owner::Unknown
+    }
+}
+
+async fn patch_project(step: Step, spec: Value) -> Result<()> {
+    let path = format!("{LOFT}/projects/{}", step.tenant.project.name);
+    step.operator()
+        .patch(&path, &json!({ "spec": spec }))
+        .await
+        .ok()
+        .map(drop)
+}
+
+async fn change_quota(step: Step) -> Result<()> {
+    patch_project(step, json!({ "quotas": quotas(step.choose(&[0, 0, 1, 2])) })).await
+}
+
+async fn change_members(step: Step) -> Result<()> {
+    patch_project(
+        step,
+        json!({ "members": members(step.tenant.project, step.choose(&[1, 2, 2])) }),
+    )
+    .await
+}
+
+async fn reserve(step: Step) -> Result<()> {
+    fleet(|fleet| fleet.has_reservation = true);
+    let spec = json!({
+        "project": step.tenant.project.name, "model": "l4", "gpus": step.choose(&[1, 2, 3]),
+        "end": wall().plus(Duration::from_secs(if step.flag() { 3600 } else { 30 })),
+    });
+    let reservation = json!({ "metadata": { "name": unique_name("reservation") }, "spec": spec });
+    let response = step
+        .operator()
+        .post(&format!("{HANSE}/gpureservations"), &reservation)
+        .await;
+    response.ok().map(drop)
+}
+
+/// Drains or undrains a region.
+async fn drain(step: Step) -> Result<()> {
+    let path = format!("{HANSE}/regions/{}", step.choose(&HOSTS[..REGIONS]));
+    let patch = json!({ "spec": { "drain": step.flag() } });
+    step.operator().patch(&path, &patch).await.ok().map(drop)
+}
+
+fn inject(fault: Fault, step: Step) {
+    let host = step.server;
+    let peer = (host + step.choose(&[1, 2])) % REGIONS;
+    fleet(|fleet| fleet.machine_changes.push(MachineChange::Inject { fault, host, peer }));
+}
+
+fn set_registries(host: usize, state: LinkState) {
+    machine(host, |machine| {
+        machine.process.registry_fault = Some(state);
+        for registry in machine.process.registries.iter().filter_map(Weak::upgrade) {
+            registry.set(state);
+        }
+    });
+}
+
+/// Defines faults that take effect at once.
+macro_rules! faults {
+    ($($name:ident($step:ident) => $effect:expr;)*) => {
+        $(fn $name($step: Step) -> std::future::Ready<Result<()>> {
+            fleet(|fleet| fleet.healed_at = None);
+            $effect;
+            std::future::ready(Ok(()))
+        })*
+    };
+}
+
+faults! {
+    isolate(step) => inject(Fault::Isolate, step);
+    cut_link(step) => inject(Fault::CutLink, step);
+    firewall(step) => inject(Fault::Firewall, step);
+    lossy_links(step) => inject(Fault::LossyLinks, step);
+    slow_disk(step) => inject(Fault::SlowDisk, step);
+    kill(step) => inject(Fault::Kill, step);
+    power_loss(step) => inject(Fault::PowerLoss, step);
+    blackout(step) => inject(Fault::Blackout, step);
+    lose_host(step) => agent(step.choice % CLUSTERS.len(), |agent| agent.is_down = true);
+    skew_clock(step) => set_clock_skew(step.server, step.choose(&[-20_000, -2000, 2000, 20_000]));
+    delay_commits(step) => set_registries(step.server, LinkState::Delaying);
+    hide_commits(step) => set_registries(step.server, LinkState::Unconfirmed);
+    pause_controllers(step) => set_registries(step.server, LinkState::Paused);
+    lag_caches(step) => set_registries(step.server, LinkState::Lagging);
+    heal(_step) => heal_all();
+}
+
+fn set_clock_skew(host: usize, millis: i64) {
+    machine(host, |machine| machine.clock_skew.store(millis, Ordering::Relaxed));
+}
+
+/// Ends all faults, except in a region that is being given up.
+pub(super) fn heal_all() {
+    for host in 0..REGIONS {
+        set_registries(host, LinkState::Open);
+        set_clock_skew(host, 0);
+    }
+    fleet(|fleet| {
+        for (agent, (_, region)) in fleet.agents.iter_mut().zip(CLUSTERS) {
+            agent.is_down = fleet.abandoned == Some(region);
+        }
+        fleet.healed_at = Some(step_start());
+        fleet.machine_changes.push(MachineChange::Heal);
+    });
+}
+
+/// A region that stays stopped, whatever heals, until this is dropped.
+struct Outage;
+
+impl Outage {
+    fn begin(region: usize) -> Result<Self> {
+        fleet(|fleet| {
+            ensure!(fleet.abandoned.is_none(), "another region is down");
+            fleet.abandoned = Some(region);
+            for (agent, (_, home)) in fleet.agents.iter_mut().zip(CLUSTERS) {
+                agent.is_down |= home == region;
+            }
+            fleet.machine_changes.push(MachineChange::Inject {
+                fault: Fault::PowerLoss,
+                host: region,
+                peer: region,
+            });
+            Ok(Self)
+        })
+    }
+}
+
+impl Drop for Outage {
+    fn drop(&mut self) {
+        fleet(|fleet| {
+            fleet.abandoned = None;
+            // The region stays down until the next heal.
+            fleet.healed_at = None;
+        });
+    }
+}
+
+/// Loses the target of a migration, and aborts that. It must end without the target, unless its source is sealed.
+async fn strand_move(step: Step) -> Result<()> {
+    let (group, region, _) = step.choose(&REGIONAL_GROUPS);
+    let step = Step {
+        server: (region + 1) % REGIONS,
+        ..step
+    };
+    let uid = step.uid().await?;
+    request_move(step, json!({ "storeGroup": group })).await?;
+    tokio::time::sleep(random_millis(0..=400)).await;
+
+    let _outage = Outage::begin(region)?;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    request_move(step, json!({ "abort": true })).await?;
+    let aborted_at = step_start();
+    tokio::time::sleep(Duration::from_secs(25)).await;
+
+    let tenant = step.operator().get(&instance(step.tenant)).await?;
+    fleet(|fleet| checks::aborted_move(fleet, &uid, &tenant, group, aborted_at));
+    Ok(())
+}
+
+/// Stops a region, as the runbook demands, and has the operator send a request about it to another.
+async fn abandon(region: usize, method: Method, path: String, body: Value) -> Result<()> {
+    let _outage = Outage::begin(region)?;
+
+    // A region counts as cut off after 15 seconds.
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    fleet(|fleet| fleet.has_lost_region = true);
+    let operator = Client::operator((region + 1) % REGIONS);
+    let response = operator.send(method, &path, &body).await;
+
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    response.ok().map(drop)
+}
+
+async fn write_off(step: Step) -> Result<()> {
+    let (_, region, _) = step.choose(&REGIONAL_GROUPS);
+    let path = format!("{HANSE}/regions/{}/writeoff", HOSTS[region]);
+    abandon(region, Method::POST, path, json!({})).await
+}
+
+async fn promote(step: Step) -> Result<()> {
+    let (group, region, _) = step.choose(&REGIONAL_GROUPS);
+    let path = format!("{HANSE}/storegroups/{group}");
+    abandon(
+        region,
+        Method::PATCH,
+        path,
+        json!({ "spec": { "promoteLearner": true } }),
+    )
+    .await
+}

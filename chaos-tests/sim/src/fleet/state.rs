@@ -1,0 +1,235 @@
+//! The layout of the installation, and what its clients and fakes have seen. The checks use nothing else.
+
+use crate::cluster::Fault;
+use crate::world::step_start;
+use bytes::Bytes;
+use hanse_agent::intent_store::IntentStore;
+use hanse_api::Timestamp;
+use hanse_api::fleet::intent::TenantIntent;
+use hanse_fakes::Cloud;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+use tokio::task::AbortHandle;
+
+/// Number of regions. Each has one server, with the name of the region.
+pub(super) const REGIONS: usize = 3;
+/// The connected clusters, each with the index of its region.
+pub(super) const CLUSTERS: [(&str, usize); 4] = [("eu-a", 0), ("eu-b", 0), ("us-a", 1), ("ap-a", 2)];
+/// The regional store groups, each with the indexes of its voter and its learner.
+pub(super) const REGIONAL_GROUPS: [(&str, usize, usize); 2] = [("eu-local", 0, 1), ("us-local", 1, 2)];
+/// The operator of the installation.
+pub(super) const OPERATOR: &str = "admin";
+/// The wall clock at the start.
+pub(super) const START: Timestamp = Timestamp::from_millis(1_800_000_000_000);
+
+/// The highest quotas that a project ever has. A pod requests one CPU and one GPU, and a machine has one GPU.
+pub(super) const PROJECT_PODS: usize = 4;
+pub(super) const OWNER_PODS: usize = 3;
+pub(super) const PROJECT_MACHINES: usize = 3;
+/// Number of machines that the cloud has for all projects.
+pub(super) const CLOUD_MACHINES: usize = 5;
+
+/// A customer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Project {
+    pub(super) name: &'static str,
+    /// Its administrator, and another member.
+    pub(super) users: [&'static str; 2],
+}
+
+pub(super) const PROJECTS: [Project; 2] = [
+    Project {
+        name: "shop",
+        users: ["ann", "bob"],
+    },
+    Project {
+        name: "lab",
+        users: ["cy", "dee"],
+    },
+];
+
+/// A name that one tenant cluster after another can have.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Slot {
+    pub(super) project: Project,
+    pub(super) name: &'static str,
+}
+
+impl Slot {
+    const fn new(project: usize, name: &'static str) -> Self {
+        Self {
+            project: PROJECTS[project],
+            name,
+        }
+    }
+}
+
+impl fmt::Display for Slot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.project.name, self.name)
+    }
+}
+
+pub(super) const SLOTS: [Slot; 5] = [
+    Slot::new(0, "a"),
+    Slot::new(0, "b"),
+    Slot::new(1, "a"),
+    Slot::new(0, "c"),
+    Slot::new(1, "b"),
+];
+
+/// What is certain about the owner of a tenant cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Owner {
+    /// The response to its creation has not arrived.
+    #[default]
+    Unrecorded,
+    Known(&'static str),
+    /// One request to change it is in flight.
+    Changing,
+    /// A change may still take effect at any time.
+    Unknown,
+}
+
+impl Owner {
+    /// Records that a request to change the owner is sent, and returns the state before.
+    pub(super) const fn begin_change(&mut self) -> Self {
+        let changing = match self {
+            Self::Known(_) => Self::Changing,
+            Self::Unrecorded | Self::Changing | Self::Unknown => Self::Unknown,
+        };
+        std::mem::replace(self, changing)
+    }
+}
+
+/// A pod whose creation the store has acknowledged, and that no user has tried to delete.
+#[derive(Debug)]
+pub(super) struct Pod {
+    pub(super) created_at: Duration,
+    /// The UID of the claim of its machine.
+    pub(super) machine: Option<String>,
+}
+
+/// What is known of one tenant cluster, wherever it runs.
+#[derive(Debug, Default)]
+pub(super) struct Tenant {
+    pub(super) project: String,
+    pub(super) owner: Owner,
+    pub(super) pods: BTreeMap<String, Pod>,
+    /// The revision and the host epoch of the acknowledged write with the highest revision.
+    pub(super) last_write: (i64, u64),
+    /// True once a request may have deleted it, after which its pods may not count against quotas.
+    pub(super) may_be_deleted: bool,
+    /// True once a request may have replaced its objects with older ones.
+    pub(super) may_lose_data: bool,
+    /// True once a user has accepted the loss of its running pods.
+    pub(super) may_lose_work: bool,
+}
+
+/// A fake control plane on one host.
+pub(super) struct ControlPlane {
+    pub(super) intent: TenantIntent,
+    /// Time of its latest acknowledged write.
+    pub(super) wrote_at: Option<Duration>,
+    pub(super) task: AbortHandle,
+}
+
+/// The connection of an agent to one server.
+#[derive(Default)]
+pub(super) struct Session {
+    /// The latest intent of each registry that has not arrived, with the time at which it was sent.
+    pub(super) in_flight: BTreeMap<String, (Duration, Bytes)>,
+    pub(super) silent_since: Option<Duration>,
+}
+
+/// A fake agent.
+pub(super) struct Agent {
+    /// The real agent's store, which orders and merges intents.
+    pub(super) intents: IntentStore,
+    /// Counts the intents that it has accepted.
+    pub(super) accepted: u64,
+    pub(super) control_planes: BTreeMap<String, ControlPlane>,
+    pub(super) sessions: [Session; REGIONS],
+    pub(super) is_down: bool,
+}
+
+/// A change of the machines, which only the scenario's loop can make.
+#[derive(Debug)]
+pub(super) enum MachineChange {
+    Inject { fault: Fault, host: usize, peer: usize },
+    Heal,
+}
+
+/// Everything outside the servers.
+#[derive(Default)]
+pub(super) struct Fleet {
+    /// The access key of each user.
+    pub(super) keys: BTreeMap<&'static str, String>,
+    /// One for each of [`CLUSTERS`].
+    pub(super) agents: Vec<Agent>,
+    /// By UID.
+    pub(super) tenants: BTreeMap<String, Tenant>,
+    pub(super) cloud: Arc<Cloud>,
+    /// The time for which the cloud has run machines for each project.
+    pub(super) machine_time: BTreeMap<String, Duration>,
+    /// Number of commits to all registries, apart from leases.
+    pub(super) commits: Arc<AtomicU64>,
+    /// The time since which no fault has been in effect, apart from `abandoned`.
+    pub(super) healed_at: Option<Duration>,
+    /// A region that must stay stopped for now.
+    pub(super) abandoned: Option<usize>,
+    /// True once an operator may have given up a region, with its allowances and its latest records.
+    pub(super) has_lost_region: bool,
+    /// True once a reservation may take machines from other projects.
+    pub(super) has_reservation: bool,
+    /// Makes names unique.
+    pub(super) last_number: u64,
+    pub(super) machine_changes: Vec<MachineChange>,
+    /// Numbers of requests, by whether they succeeded.
+    pub(super) accepted_requests: u64,
+    pub(super) other_requests: u64,
+    /// The phases and conditions that the API has shown.
+    pub(super) reached: BTreeSet<String>,
+    /// The first violation. It begins with the name of the check and a colon.
+    pub(super) violation: Option<String>,
+}
+
+impl Fleet {
+    pub(super) fn tenant(&mut self, uid: &str) -> &mut Tenant {
+        self.tenants.entry(uid.to_owned()).or_default()
+    }
+
+    pub(super) fn violate(&mut self, check: &str, details: impl fmt::Display) {
+        self.violation.get_or_insert_with(|| format!("{check}: {details}"));
+    }
+}
+
+thread_local! {
+    static FLEET: RefCell<Fleet> = RefCell::default();
+}
+
+/// Calls `edit` with the fleet. Calls must not be nested.
+pub(super) fn fleet<T>(edit: impl FnOnce(&mut Fleet) -> T) -> T {
+    FLEET.with_borrow_mut(edit)
+}
+
+pub(super) fn agent<T>(index: usize, edit: impl FnOnce(&mut Agent) -> T) -> T {
+    fleet(|fleet| edit(&mut fleet.agents[index]))
+}
+
+/// Returns a name that no earlier call has returned.
+pub(super) fn unique_name(prefix: &str) -> String {
+    fleet(|fleet| {
+        fleet.last_number += 1;
+        format!("{prefix}-{}", fleet.last_number)
+    })
+}
+
+/// Returns the true time.
+pub(super) fn wall() -> Timestamp {
+    START.plus(step_start())
+}
