@@ -394,6 +394,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         };
         let (first, last) = (first.index(), last.index());
+        debug_assert!(
+            entries
+                .is_sorted_by(|a, b| a.index() + 1 == b.index() && a.log_id.leader_id.term <= b.log_id.leader_id.term),
+            "the entries {first} to {last} have a gap, or their terms decrease"
+        );
+
         let mut batch = WriteBatch::new();
         let mut sizes = Vec::with_capacity(entries.len());
         for entry in &entries {

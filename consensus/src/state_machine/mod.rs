@@ -137,6 +137,13 @@ impl StateMachine {
         while read_bytes < MAX_BATCH_READ_BYTES
             && let Some((entry, responder)) = batch.next()
         {
+            // openraft's storage suite applies entries with gaps, so only the order can be required here.
+            debug_assert!(
+                applied.last < Some(entry.log_id),
+                "{} is applied after {:?}",
+                entry.log_id,
+                applied.last
+            );
             applied.last = Some(entry.log_id);
             let id = match entry.payload {
                 EntryPayload::Blank => None,

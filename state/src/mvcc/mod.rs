@@ -280,6 +280,11 @@ impl Machine {
     pub fn publish(&self, staged: Staged) -> Vec<Outcome> {
         let published = &self.shared.published;
         for (space, commit) in &staged.commits {
+            debug_assert!(
+                published.load(Ordering::Acquire) <= commit.revision && commit.revision <= staged.revision,
+                "revision {} is published out of order",
+                commit.revision
+            );
             space
                 .dispatcher
                 .dispatch(commit, || published.store(commit.revision, Ordering::Release));

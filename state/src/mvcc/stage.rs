@@ -198,8 +198,17 @@ impl Stage {
     ) -> Result<CommandResult, ApplyError> {
         validate::check_txn(&txn).map_err(ApplyError::Rejected)?;
         let before = self.revision;
+        let fence = space.fence();
         let response = WriteTxn::new(self, space).run(txn, &[])?;
+        debug_assert!(
+            (before..=before + 1).contains(&self.revision),
+            "a transaction takes at most one revision"
+        );
         if let Some(epoch) = epoch.filter(|_| self.revision > before) {
+            debug_assert!(
+                epoch >= fence,
+                "a host has written with epoch {epoch}, below the fence {fence}"
+            );
             journal(format_args!("write {tenant} {} {epoch}", self.revision));
         }
         Ok(CommandResult::Txn(response))

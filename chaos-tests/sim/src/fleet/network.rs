@@ -24,9 +24,7 @@ pub(super) fn is_reachable(from: usize, server: usize) -> bool {
 pub(super) fn servers_of(index: usize) -> Vec<usize> {
     let region = CLUSTERS[index].1;
     let servers = (0..REGIONS).map(|offset| (region + offset) % REGIONS);
-    servers
-        .filter(|server| is_reachable(region, *server))
-        .collect()
+    servers.filter(|server| is_reachable(region, *server)).collect()
 }
 
 /// Returns the one-way delay between two regions.
