@@ -50,6 +50,16 @@ pub enum Bug {
     QuotaRace,
     /// An allowance is used elsewhere as soon as it is recalled, before the region has returned it.
     EarlyReclaim,
+    /// The owner of a tenant cluster changes while its region still admits pods for the previous one.
+    OwnerChangeInRegion,
+    /// A grant can reach a region after the tenant cluster that it was meant for has left.
+    LateGrant,
+    /// A region carries out a sleep without checking again what it would lose.
+    UncheckedSleep,
+    /// A placement creates a key space before it has committed the choice of its store group.
+    UncommittedPlacement,
+    /// A migration cannot be aborted while its target is down.
+    AbortNeedsTarget,
     /// A machine outlives the object that claimed it.
     LeakedMachine,
     /// An audit event does not link to its predecessor.
@@ -69,6 +79,11 @@ impl Bug {
             Self::NoSeal => "NoSeal",
             Self::QuotaRace => "QuotaRace",
             Self::EarlyReclaim => "EarlyReclaim",
+            Self::OwnerChangeInRegion => "OwnerChangeInRegion",
+            Self::LateGrant => "LateGrant",
+            Self::UncheckedSleep => "UncheckedSleep",
+            Self::UncommittedPlacement => "UncommittedPlacement",
+            Self::AbortNeedsTarget => "AbortNeedsTarget",
             Self::LeakedMachine => "LeakedMachine",
             Self::BrokenAuditChain => "BrokenAuditChain",
             Self::NoConvergence => "NoConvergence",

@@ -59,6 +59,11 @@ pub fn simulator() -> Option<&'static dyn Simulator> {
     SIMULATOR.get().copied()
 }
 
+/// Returns true if this process is a simulation that is meant to catch `bug`.
+pub fn is_planted(bug: Bug) -> bool {
+    simulator().is_some_and(|simulator| simulator.is_planted(bug))
+}
+
 /// Runs the future that `task` returns on a new thread, where it may block. A simulation has no thread to return.
 ///
 /// # Errors

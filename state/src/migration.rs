@@ -20,6 +20,8 @@ use crate::pb::command::change_space::Action;
 use crate::pb::command::cursor::Phase;
 use crate::pb::command::{ChangeSpace, ClosedCopy, Cursor, ExportPage, ExportRequest, Ownership, SpaceState, Step};
 use futures::future::try_join;
+use hanse_runtime::fault_injection::Bug;
+use hanse_runtime::simulation::is_planted;
 
 /// Maximum number of pages in one step, unless the source is sealed.
 const PAGES_PER_STEP: usize = 8;
@@ -275,6 +277,9 @@ impl<'a> Migration<'a> {
         }
         if self.is(&source, Ownership::Moved) {
             return Ok(Progress::Activated);
+        }
+        if is_planted(Bug::AbortNeedsTarget) {
+            self.change(self.target, Action::Abort(Step {})).await?;
         }
         // Any other source can no longer be sealed, so its target can never be activated.
         if self.is(&source, Ownership::Sealed) {

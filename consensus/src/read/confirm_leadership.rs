@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::fault_injection::Bug;
-use hanse_runtime::simulation::simulator;
+use hanse_runtime::simulation::is_planted;
 use openraft::{RaftState, ReadPolicy, ServerState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -80,7 +80,7 @@ impl LeadershipConfirmer {
             Some((term, unconfirmed_index(state, term)?, Arc::clone(members)))
         };
         let (term, index, members) = group.raft.with_raft_state(read_state).await.ok()??;
-        if simulator().is_some_and(|simulator| simulator.is_planted(Bug::StaleRead)) {
+        if is_planted(Bug::StaleRead) {
             return Some(index);
         }
         let request = pb::ReadIndexRequest {

@@ -13,7 +13,7 @@ use hanse_api::kinds::{
     ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, KindName, PLATFORM_NAMESPACE, REGIONAL_REGISTRIES, REGISTRY_HEARTBEATS,
 };
 use hanse_runtime::fault_injection::{Bug, planted};
-use hanse_runtime::simulation::simulator;
+use hanse_runtime::simulation::is_planted;
 use hanse_state::GroupId;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use serde::Serialize;
@@ -224,7 +224,7 @@ impl Allowances {
                 .for_each(|(key, limit)| *limit = amount(&usable, key).min(*limit));
             return left;
         }
-        let reclaims = || planted(Bug::EarlyReclaim) || simulator().is_some_and(|s| s.is_planted(Bug::EarlyReclaim));
+        let reclaims = || planted(Bug::EarlyReclaim) || is_planted(Bug::EarlyReclaim);
         let mut withheld = Amounts::new();
         for Entry { allowance, .. } in self.entries.values() {
             if allowance.grant.keep.is_empty() || !reclaims() {

@@ -22,6 +22,7 @@ use hanse_controller::allowances::Allowances;
 use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_runtime::metrics::{IntCounter, Registry, counter, register};
+use hanse_runtime::simulation::is_planted;
 use hanse_state::objects::{CommitHook, Conflict, ObjectError, ObjectKey, Objects, Op, retry_on_conflict};
 use hanse_state::{Access, KeySpaces};
 use std::collections::BTreeMap;
@@ -298,7 +299,9 @@ async fn admit_changes(attempt: &mut Attempt<'_>, ops: &[Op]) -> Result<Vec<Op>,
         for change in changes.iter().filter(|change| {
             change.enters_divided_limit(&quotas) || change.freed_template_counts().any(|name| limited.contains(name))
         }) {
-            if let Some(&is_cut_off) = delegated.get(&(&change.key.namespace, &change.key.name)) {
+            if let Some(&is_cut_off) = delegated.get(&(&change.key.namespace, &change.key.name))
+                && !is_planted(Bug::OwnerChangeInRegion)
+            {
                 attempt.take_back(change, is_cut_off).await?;
             }
         }

@@ -7,6 +7,8 @@ use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::virtual_cluster_instance::store_limits;
 use hanse_api::tenants::{VirtualClusterInstance, issuer};
 use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, tenant_pki};
+use hanse_runtime::fault_injection::Bug;
+use hanse_runtime::simulation::is_planted;
 use hanse_state::objects::Op;
 use hanse_state::{GroupId, StoreError};
 
@@ -25,7 +27,7 @@ pub(super) async fn commit_group(
     revision: i64,
 ) -> Result<i64, StepError> {
     let group = &planned.status.store.group;
-    if group.is_empty() || planned.status.deletion.restores > 0 {
+    if group.is_empty() || planned.status.deletion.restores > 0 || is_planted(Bug::UncommittedPlacement) {
         return Ok(revision);
     }
     let tenants = ctx.objects.api::<VirtualClusterInstance>().within(&key.namespace);

@@ -9,6 +9,8 @@ use hanse_api::kinds::{EVENTS, PROVIDER_RECORDS};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::ObjectRef;
 use hanse_controller::allowances::{fence_grants, surrender};
+use hanse_runtime::fault_injection::Bug;
+use hanse_runtime::simulation::is_planted;
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
@@ -54,7 +56,9 @@ pub(super) async fn run(link: &Link<'_>, job: &Job, settled: &mut Settled) -> Re
             .any(|item| item.key.0 == STORE && item.revisions[REGION] != 0)
     {
         // A grant that is still on its way may be meant for this tenant cluster.
-        wait_for_shared(link, job).await?;
+        if !is_planted(Bug::LateGrant) {
+            wait_for_shared(link, job).await?;
+        }
         next[REGION] = link.bounded(surrender(&link.stores[REGION], &tenant.namespace)).await?;
     }
     for (index, item) in job.items.iter().enumerate() {
@@ -247,8 +251,10 @@ async fn end_delegation(link: &Link<'_>, key: &ObjectRef, copied: i64) -> Result
         link.ctx.clock.sleep(INTENT_CHECKS.1).await;
     }
     store.spec.delegation = None;
-    let fence = fence_grants(management, store.revision).await?;
-    let mut ops = vec![store.update()?, fence];
+    let mut ops = vec![store.update()?];
+    if !is_planted(Bug::LateGrant) {
+        ops.push(fence_grants(management, store.revision).await?);
+    }
     if let Some(mut tenant) = tenant {
         tenant.status.store.delegation = None;
         ops.push(tenant.update()?);

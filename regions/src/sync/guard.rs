@@ -10,6 +10,8 @@ use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::loss::{Loss, Operation, REQUEST_REJECTED, WORK_IN_PROGRESS, changes_pools};
 use hanse_api::tenants::sleep::SERVING_CONDITIONS;
 use hanse_api::{Condition, Conditions, Timestamp, json};
+use hanse_runtime::fault_injection::Bug;
+use hanse_runtime::simulation::is_planted;
 use hanse_state::objects::{ObjectError, Op};
 use serde_json::{Value, json};
 
@@ -151,7 +153,7 @@ pub(super) async fn plan_tenant(
             ..Loss::default()
         };
         // With a slow inspection, a tenant could make every commit of this request conflict.
-        if unknown.is_covered_by(confirmed) {
+        if unknown.is_covered_by(confirmed) || is_planted(Bug::UncheckedSleep) {
             continue;
         }
         let loss = link.inspector.loss(&old, operation).await?;

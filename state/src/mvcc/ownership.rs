@@ -18,7 +18,7 @@ use crate::pb::command::{ChangeSpace, ClosedCopy, CreateSpace, Cursor, Owner, Ow
 use bytes::Bytes;
 use hanse_meta::StoreLimits;
 use hanse_runtime::fault_injection::{Bug, planted};
-use hanse_runtime::simulation::simulator;
+use hanse_runtime::simulation::is_planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -80,7 +80,7 @@ pub(crate) fn is_required(group: GroupId, engine: &dyn Reader) -> Result<bool, S
 
 /// Rejects a command unless the group serves its key space.
 pub(crate) fn check(shared: &Shared, space: &Space, op: &Op) -> Result<(), StoreError> {
-    let no_seal = || planted(Bug::NoSeal) || simulator().is_some_and(|simulator| simulator.is_planted(Bug::NoSeal));
+    let no_seal = || planted(Bug::NoSeal) || is_planted(Bug::NoSeal);
     match (shared.ownership(space), op) {
         (Ownership::Active, Op::RestoreSpace(_)) if space.owner.lock().floor.is_some() => Err(
             StoreError::RestoreRejected("it is moving to another store group".to_owned()),
