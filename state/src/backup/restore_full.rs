@@ -1,6 +1,6 @@
 //! Restores a full backup into an empty engine.
 //!
-//! A restored store has no history, and its revision is advanced by [`REVISION_GAP`], as etcd recommends for
+//! A restored store has no history, and its revision is advanced by [`revision_gap`], as etcd recommends for
 //! Kubernetes. Clients may have seen revisions later than the backup. They now get a compaction error and list again,
 //! instead of seeing the same revisions with different contents. The first command raises the revision further (see
 //! `mvcc::after_restore`), in case the same backup was restored before.
@@ -22,8 +22,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
 
-/// Amount added to a restored group's revision. It exceeds what any store writes between two backups.
-pub const REVISION_GAP: i64 = 1_000_000_000;
+/// Returns the amount that is added to the revision of a restored `group`.
+///
+/// The first command then raises the revision to the time in microseconds, so a million revisions are one second. A
+/// group with tenants must not get ahead of the clock: if it is lost, it starts again at the time, and then has to
+/// exceed the revisions in its backups. The management group's gap is larger, because agents detect a restore by it.
+pub(super) fn revision_gap(group: GroupId) -> i64 {
+    if group == GroupId::MANAGEMENT {
+        1_000_000_000
+    } else {
+        1_000_000
+    }
+}
 
 /// Result of [`restore_engine`].
 #[derive(Clone, Debug)]
@@ -65,7 +75,7 @@ pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<Restore
         let mut batch = WriteBatch::new();
         match entry {
             BackupEntry::Group(group) => {
-                compact_revision = group.revision.saturating_add(REVISION_GAP);
+                compact_revision = group.revision.saturating_add(revision_gap(GroupId(group.group)));
                 restored.summary.groups.push((GroupId(group.group), group.revision));
                 write_group(&group, compact_revision, &mut batch);
                 restored.markers.insert(GroupId(group.group), group.marker.clone());
@@ -93,7 +103,7 @@ pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<Restore
 /// Returns an error if the engine cannot be read or written.
 pub fn mark_restored(engine: &SharedEngine, group: GroupId) -> Result<(), BackupError> {
     let head = group_head(engine.as_ref(), group)?;
-    let revision = head.revision.saturating_add(REVISION_GAP);
+    let revision = head.revision.saturating_add(revision_gap(group));
     let mut batch = WriteBatch::new();
     write_group(&head, revision, &mut batch);
     for (name, mut record) in list_spaces(engine.as_ref(), group)? {

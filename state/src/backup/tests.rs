@@ -165,7 +165,8 @@ async fn restored_store_has_same_contents_at_higher_revision_without_history() {
     assert_eq!(restored.summary, summary);
     assert_eq!(restored.markers[&GroupId::TENANTS], "marker-405");
     let after = Machine::open(GroupId::TENANTS, Arc::clone(&fresh)).unwrap();
-    assert_eq!(after.revision(), before.revision() + restore_full::REVISION_GAP);
+    let gap = restore_full::revision_gap(GroupId::TENANTS);
+    assert_eq!(after.revision(), before.revision() + gap);
     let (old, new) = (
         read(&before, &tenant("a"), 0).await.unwrap(),
         read(&after, &tenant("a"), 0).await.unwrap(),
@@ -216,6 +217,29 @@ async fn second_restore_of_a_backup_reuses_no_revision() {
         seen = machine.revision();
         assert_eq!(seen, before + 1);
     }
+}
+
+#[test]
+fn recreated_group_exceeds_the_revisions_of_recent_recoveries() {
+    const NOW: i64 = 1_800_000_000_000;
+    const MINUTE: i64 = 60_000;
+    let write = |engine: &SharedEngine, now| {
+        let machine = Machine::open(GroupId::TENANTS, Arc::clone(engine)).unwrap();
+        run(&machine, now, &tenant("a"), change(vec![put("k", b"new", 0)]));
+        machine.revision()
+    };
+
+    let lost = populated_engine();
+    let mut backed_up = 0;
+    for minute in 0..3 {
+        mark_restored(&lost, GroupId::TENANTS).unwrap();
+        backed_up = write(&lost, NOW + minute * MINUTE);
+    }
+
+    let recreated: SharedEngine = Arc::new(MemoryEngine::new());
+    copies::recreate_group(&recreated, GroupId::TENANTS).unwrap();
+    let revision = write(&recreated, NOW + 3 * MINUTE);
+    assert!(revision > backed_up, "a backup at {backed_up} is ahead of {revision}");
 }
 
 #[test]
