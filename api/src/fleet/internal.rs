@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Minimum increase of an epoch. It exceeds the number of times that a tenant cluster can have moved unobserved.
-const EPOCH_GAP: u64 = 1_000_000;
+/// It is only ten seconds, because the time no longer keeps recoveries apart while an epoch is ahead of the clock.
+const EPOCH_GAP: u64 = 10_000;
 
 /// Returns a host epoch that no host has had. The time keeps two recoveries from the same data apart.
 pub fn unused_epoch(known: u64, now: Timestamp) -> u64 {

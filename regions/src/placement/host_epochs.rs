@@ -128,5 +128,11 @@ mod tests {
         let first = unused_epoch(3, at(0));
         assert!(unused_epoch(3, at(60)) > first + 1000, "the same data, a minute later");
         assert!(unused_epoch(first, at(-3600)) > first + 1000, "a clock that is behind");
+
+        let lost = unused_epoch(unused_epoch(first, at(60)), at(120));
+        assert!(
+            unused_epoch(first, at(180)) > lost,
+            "a backup from before two recent recoveries"
+        );
     }
 }
