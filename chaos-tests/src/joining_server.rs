@@ -1,6 +1,6 @@
 //! Adds servers to a running installation with the same CLI commands that an administrator uses.
 
-use crate::WriteLoad;
+use crate::load::WriteLoad;
 use anyhow::{Context as _, Result, bail, ensure};
 use hanse_e2e::{Background, Installation};
 use hanse_testkit::blocking::eventually;
@@ -22,7 +22,7 @@ pub fn path_arg(path: &Path) -> &str {
 #[derive(Debug)]
 pub struct JoiningServer {
     /// Server name.
-    pub name: &'static str,
+    pub name: String,
     /// IP address.
     pub host: String,
     /// Directory of its configuration, data and log.
@@ -32,9 +32,9 @@ pub struct JoiningServer {
 
 impl JoiningServer {
     /// Describes a server at `127.<block>.<subnet>.1` that has not joined yet.
-    pub fn new(installation: &Installation, name: &'static str, subnet: u8, dir_name: &str) -> Self {
+    pub fn new(installation: &Installation, name: &str, subnet: u8, dir_name: &str) -> Self {
         Self {
-            name,
+            name: name.to_owned(),
             host: installation.ip(subnet, 1).to_string(),
             dir: installation.scratch_path(dir_name),
             child: None,
@@ -61,7 +61,16 @@ impl JoiningServer {
     /// Returns an error if the command fails.
     pub fn join(&self, installation: &Installation, token: &Path) -> Result<String> {
         let url = format!("https://{}", installation.gateways()[0]);
-        let args = ["server", "join", &url, "--name", self.name, "--address", &self.host];
+        self.join_through(installation, &url, token)
+    }
+
+    /// Runs `hanse server join` against the server or load balancer at `url`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the command fails.
+    pub fn join_through(&self, installation: &Installation, url: &str, token: &Path) -> Result<String> {
+        let args = ["server", "join", url, "--name", &self.name, "--address", &self.host];
         let files = ["--token-file", path_arg(token), "--dir", path_arg(&self.dir)];
         installation.hanse(&[&args[..], &files].concat())
     }

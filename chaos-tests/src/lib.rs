@@ -11,11 +11,13 @@
 //! - [`linearizability`]: linearizability checker for store histories.
 //! - [`workloads`], [`history`] and [`checkers`]: the clients of a chaos run, what they observed, and its checks.
 //! - [`scenario`], [`schedule`], [`runner`] and [`report`]: the faults of a chaos run, their execution, and the result.
+//! - [`disasters`]: the procedures of the runbook, in random order.
 //! - [`summary`]: what a run hands to `cargo xtask --record`.
 //! - [`watcher`]: a client that lists and watches a collection, as controllers do.
 //! - [`informer`]: the same with client-go's informer.
 
 pub mod checkers;
+pub mod disasters;
 pub mod history;
 pub mod informer;
 pub mod joining_server;

@@ -13,8 +13,8 @@ use tokio::task::JoinHandle;
 
 /// Timeout of one attempt. It is generous, because several tests allow no failed attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Delay between writes, which leaves CPU time for the servers.
-const WRITE_INTERVAL: Duration = Duration::from_millis(25);
+/// Default delay between writes, which leaves CPU time for the servers.
+pub(crate) const WRITE_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Outcome of one write attempt.
 #[derive(Debug)]
@@ -49,6 +49,11 @@ pub struct WriteLoad {
 impl WriteLoad {
     /// Starts writing `prefix-0`, `prefix-1`, and so on. A failed write is retried under the same name.
     pub fn start(title: &str, prefix: &str, write: WriteFn) -> Self {
+        Self::start_paced(title, prefix, WRITE_INTERVAL, write)
+    }
+
+    /// Starts writing like [`Self::start`], with `interval` between two writes.
+    pub fn start_paced(title: &str, prefix: &str, interval: Duration, write: WriteFn) -> Self {
         let history: Arc<Mutex<WriteHistory>> = Arc::default();
         let (count_tx, count) = watch::channel(0);
         let (stop, stopped) = watch::channel(false);
@@ -67,7 +72,7 @@ impl WriteLoad {
                     number += 1;
                     count_tx.send_replace(number);
                 }
-                tokio::time::sleep(WRITE_INTERVAL).await;
+                tokio::time::sleep(interval).await;
             }
         });
         Self {

@@ -5,13 +5,12 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, anyhow};
 use clap::Parser;
-use hanse_chaos_tests::lab;
-use hanse_chaos_tests::report::Report;
 use hanse_chaos_tests::runner::{self, RunOptions};
 use hanse_chaos_tests::scenario::{Arguments, Scenario, new_seed};
 use hanse_chaos_tests::schedule::Schedule;
 use hanse_chaos_tests::summary::Summary;
 use hanse_chaos_tests::workloads::Selection;
+use hanse_chaos_tests::{disasters, lab};
 
 /// Exit code of a run in which a checker found a violation.
 const VIOLATION: u8 = 1;
@@ -26,6 +25,12 @@ struct Cli {
     arguments: Arguments,
 }
 
+/// The result of a run that could be made.
+struct Outcome {
+    summary: Summary,
+    found_violation: bool,
+}
+
 fn main() -> ExitCode {
     let arguments = Cli::parse().arguments;
     if arguments.list {
@@ -36,10 +41,12 @@ fn main() -> ExitCode {
     let outcome = std::panic::catch_unwind(|| run(arguments));
     let outcome = outcome.unwrap_or_else(|_| Err(anyhow!("the run could not be made; see the message above")));
 
-    let summary = outcome.as_ref().map_or_else(Summary::of_error, Report::summary);
+    let summary = outcome
+        .as_ref()
+        .map_or_else(Summary::of_error, |outcome| outcome.summary.clone());
     match summary.submit().and(outcome) {
-        Ok(report) if report.found_no_violation() => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::from(VIOLATION),
+        Ok(outcome) if outcome.found_violation => ExitCode::from(VIOLATION),
+        Ok(_) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");
             ExitCode::from(COULD_NOT_RUN)
@@ -47,10 +54,45 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(mut arguments: Arguments) -> Result<Report> {
+fn run(mut arguments: Arguments) -> Result<Outcome> {
     arguments.validate().map_err(anyhow::Error::msg)?;
-    lab::preflight()?;
+    if arguments.scenario.needs_namespaces() {
+        lab::preflight()?;
+    }
+
     let seed = *arguments.seed.get_or_insert_with(new_seed);
+    let command = format!("cargo xtask chaos {}", arguments.schedule_args().join(" "));
+    eprintln!("chaos: {command}");
+
+    let outcome = match arguments.scenario {
+        Scenario::Disasters => run_disasters(&arguments, seed),
+        _ => run_schedule(arguments, seed, &command),
+    };
+    println!("Repeat this run with: {command}");
+    outcome
+}
+
+fn run_disasters(arguments: &Arguments, seed: u64) -> Result<Outcome> {
+    let violation = disasters::run(disasters::Options {
+        seed,
+        rounds: arguments.rounds.unwrap_or(1),
+        keep_logs: arguments.keep_logs,
+    })?;
+
+    match &violation {
+        Some(violation) => println!("\nFailed: {violation}"),
+        None => println!("\nPassed: every procedure kept its promise"),
+    }
+    Ok(Outcome {
+        found_violation: violation.is_some(),
+        summary: Summary {
+            failures: Vec::from_iter(violation),
+            ..Summary::default()
+        },
+    })
+}
+
+fn run_schedule(arguments: Arguments, seed: u64, command: &str) -> Result<Outcome> {
     let name = arguments.scenario.name();
     let schedule = Schedule::of(
         arguments.scenario,
@@ -58,7 +100,6 @@ fn run(mut arguments: Arguments) -> Result<Report> {
         arguments.rounds.unwrap_or(1),
         arguments.duration(),
     );
-    let command = format!("cargo xtask chaos {}", arguments.schedule_args().join(" "));
     let out = arguments
         .out
         .unwrap_or_else(|| PathBuf::from(format!("target/chaos/{name}-{seed}")));
@@ -72,17 +113,18 @@ fn run(mut arguments: Arguments) -> Result<Report> {
             _ => Selection::all(),
         },
         keep_logs: arguments.keep_logs,
-        command: Some(command.clone()),
+        command: Some(command.to_owned()),
         ..RunOptions::new(name, schedule, &out)
     };
-    eprintln!("chaos: {command}");
     let runtime = tokio::runtime::Runtime::new().context("start the async runtime")?;
     let outcome = runtime.block_on(runner::run(options));
     // After an interruption, a checker may still be running.
     runtime.shutdown_background();
-    if let Ok(report) = &outcome {
-        println!("\n{report}\nReport: {}", out.join("report.html").display());
-    }
-    println!("Repeat this run with: {command}");
-    outcome
+
+    let report = outcome?;
+    println!("\n{report}\nReport: {}", out.join("report.html").display());
+    Ok(Outcome {
+        summary: report.summary(),
+        found_violation: !report.found_no_violation(),
+    })
 }

@@ -50,6 +50,8 @@ pub enum Scenario {
     Migration,
     /// Cut off a region with a regional store group for --duration, while both sides compete for one GPU quota
     Autonomy,
+    /// Replace a server, promote, write off, recover and restore one installation, in an order chosen by --seed
+    Disasters,
 }
 
 impl Scenario {
@@ -57,6 +59,11 @@ impl Scenario {
     pub fn name(self) -> String {
         let value = self.to_possible_value();
         value.map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    /// Returns true if the scenario runs in network namespaces, which needs root.
+    pub fn needs_namespaces(self) -> bool {
+        self != Self::Disasters
     }
 
     /// Returns the names and descriptions of all scenarios, one a line.
@@ -109,6 +116,17 @@ impl Arguments {
     ///
     /// Returns the reason and the remedy if one does not.
     pub fn validate(&self) -> Result<(), String> {
+        if self.scenario == Scenario::Disasters {
+            let options = [
+                ("--rtt", self.rtt.is_some()),
+                ("--failover-seconds", self.failover_seconds.is_some()),
+                ("--out", self.out.is_some()),
+            ];
+            if let Some((option, _)) = options.into_iter().find(|(_, is_set)| *is_set) {
+                return Err(format!("{option} does not apply to `disasters`; omit it"));
+            }
+        }
+
         match (self.scenario, self.rounds, self.duration) {
             (Scenario::Random | Scenario::Autonomy, Some(_), _) => {
                 let name = self.scenario.name();
@@ -192,6 +210,11 @@ mod tests {
             ("--failover-seconds 5", Some("random --failover-seconds=5")),
             ("autonomy --duration 90s", Some("autonomy --duration=90s")),
             ("autonomy --duration 1m", None),
+            ("disasters --seed 7 --rounds 2", Some("disasters --seed=7 --rounds=2")),
+            ("disasters --duration 1m", None),
+            ("disasters --rtt 100ms", None),
+            ("disasters --failover-seconds 5", None),
+            ("disasters --out x", None),
             ("--rtt 100", None),
             ("region-los", None),
             ("--rounds 2", None),

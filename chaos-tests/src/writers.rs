@@ -1,11 +1,12 @@
 //! Write workloads: ConfigMaps in a tenant cluster and projects in the management API.
 
-use crate::load::{WriteLoad, WriteOutcome};
+use crate::load::{WRITE_INTERVAL, WriteLoad, WriteOutcome};
 use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ApiResource, DynamicObject, ListParams, PostParams};
 use kube::{Client, ResourceExt};
 use serde_json::json;
+use std::time::Duration;
 
 /// Classifies the result of a create request.
 fn outcome<T>(result: kube::Result<T>) -> WriteOutcome {
@@ -22,6 +23,11 @@ fn config_maps(client: &Client) -> Api<ConfigMap> {
 
 /// Starts a workload that creates the ConfigMaps `prefix-0`, `prefix-1`, and so on in a tenant.
 pub fn tenant_writes(client: &Client, prefix: &str) -> WriteLoad {
+    paced_tenant_writes(client, prefix, WRITE_INTERVAL)
+}
+
+/// Starts a workload like [`tenant_writes`], with `interval` between two writes.
+pub fn paced_tenant_writes(client: &Client, prefix: &str, interval: Duration) -> WriteLoad {
     let api = config_maps(client);
     let write = move |name: String| {
         let api = api.clone();
@@ -32,7 +38,7 @@ pub fn tenant_writes(client: &Client, prefix: &str) -> WriteLoad {
         }
         .boxed()
     };
-    WriteLoad::start("tenant writes", prefix, Box::new(write))
+    WriteLoad::start_paced("tenant writes", prefix, interval, Box::new(write))
 }
 
 /// Lists the ConfigMaps in the namespace that [`tenant_writes`] writes to.

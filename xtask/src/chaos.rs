@@ -36,7 +36,9 @@ pub(crate) fn run(arguments: &Arguments, record: &Record) -> ExitCode {
 
 fn run_scenario(arguments: &Arguments, record: &Record) -> Result<ExitCode> {
     arguments.validate().map_err(anyhow::Error::msg)?;
-    require_root()?;
+    if arguments.scenario.needs_namespaces() {
+        require_root()?;
+    }
     if !record.is_requested() {
         // With exec, every signal reaches the runner, which cleans up before it exits.
         return Err(prepare(arguments)?.exec()).context("start the chaos runner");
@@ -79,7 +81,9 @@ pub(crate) fn require_root() -> Result<()> {
 fn prepare(arguments: &Arguments) -> Result<Command> {
     let out = arguments.out.as_deref().map(std::path::absolute).transpose();
     let out = out.context("resolve --out")?;
-    packages::install_chaos_packages()?;
+    if arguments.scenario.needs_namespaces() {
+        packages::install_chaos_packages()?;
+    }
     tools::kubernetes::ensure_all()?;
     // Only the dev profile has the switches for clock skew and slow disks.
     let hanse = build::under_test(Profile::Dev)?;

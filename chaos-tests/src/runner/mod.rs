@@ -247,7 +247,7 @@ impl Signals {
 
 /// Prints a line of progress. Unlike `eprintln!`, it does not panic if the reader is gone, as after Ctrl-C in a
 /// pipeline, because the cleanup must still happen.
-fn progress(line: &str) {
+pub(crate) fn progress(line: &str) {
     drop(writeln!(std::io::stderr(), "chaos: {line}"));
 }
 

@@ -10,6 +10,8 @@ use crate::scenario::Scenario;
 pub(super) fn rounds(scenario: Scenario, duration: Duration) -> Option<Vec<Round>> {
     let rounds = match scenario {
         Scenario::Random => return None,
+        // It has procedures instead of faults.
+        Scenario::Disasters => Vec::new(),
         Scenario::RegionLoss => vec![vec![Step::until_failover(Fault::SilenceRegion { region: HOST.into() })]],
         Scenario::Crashes => crashes(),
         Scenario::TotalOutage => vec![vec![Step::fault(1, 3, Fault::KillAll)]],

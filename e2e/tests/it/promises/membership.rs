@@ -67,7 +67,7 @@ fn check_token_rules(installation: &Installation, used: &JoiningServer) -> Resul
 /// Moves a server's Raft port to another address, as an administrator would.
 fn relocate(installation: &Installation, server: &mut JoiningServer, raft: &str) -> Result<()> {
     server.stop()?;
-    let args = ["server", "update", server.name, "--peer-address", raft];
+    let args = ["server", "update", &server.name, "--peer-address", raft];
     eventually("the move", || installation.hanse(&args))?;
     let file = server.dir.join("server.toml");
     let old = format!("{}:8444", server.host);
