@@ -227,6 +227,7 @@ async fn target_problem(
         (Ok(region), Some(required)) if !has_host && region != *required => Some(format!(
             "the template requests region {required:?}; choose a cluster there, or another template"
         )),
+        (Ok(region), _) if !has_host => stores::first_host_problem(&backend.objects, &project, tenant, &region).await?,
         (Ok(_), _) => None,
     })
 }

@@ -7,7 +7,7 @@ use hanse_api::Timestamp;
 use hanse_api::access::Project;
 use hanse_api::fleet::store_choice::{StoreChoice, StoreRequest};
 use hanse_api::fleet::store_status::ABORTED;
-use hanse_api::fleet::{Cluster, MigrationPhase, Server, StoreGroup, StoreStatus};
+use hanse_api::fleet::{Cluster, MigrationPhase, Server, StoreGroup, StoreStatus, TenantStore};
 use hanse_api::kinds::{
     ANNOTATION_REQUESTED_REGION, ANNOTATION_STORE, ANNOTATION_STORE_GROUP, VIRTUAL_CLUSTER_INSTANCES,
 };
@@ -72,6 +72,35 @@ pub(in crate::kinds) async fn admit_tenant(
             &problem,
         )
     })
+}
+
+/// Returns the reason why `tenant`, which has no host, cannot have its data together with a host in `region`.
+pub(super) async fn first_host_problem(
+    objects: &Objects,
+    project: &Project,
+    tenant: &VirtualClusterInstance,
+    region: &str,
+) -> Result<Option<String>, ObjectError> {
+    let groups = allowed_groups(objects, project).await?;
+
+    // A restored tenant cluster keeps its group, and so does one whose placement has begun.
+    let stores = objects.api::<TenantStore>().within(tenant.namespace());
+    let retained = stores.get_opt(tenant.name()).await?.map(|store| store.spec.group_id());
+    let kept = groups.iter().find(|group| match retained {
+        Some(id) => group.status.id == id,
+        None => group.name() == tenant.status.store.group,
+    });
+    if kept.is_some() || retained.is_some() {
+        let elsewhere = kept.filter(|group| group.spec.is_regional() && group.spec.region != region);
+        let home = elsewhere.map(|group| &group.spec.region);
+        return Ok(home.map(|home| format!("its data is stored only in region {home}; choose a cluster there")));
+    }
+
+    let choice = StoreChoice {
+        residency: &project.spec.residency,
+        groups: groups.iter().collect(),
+    };
+    Ok(choice.choose(StoreRequest::of(&tenant.metadata), Some(region)).err())
 }
 
 /// Returns a warning if the request of a tenant cluster changes after it has had its effect.
