@@ -24,6 +24,10 @@ use tracing_subscriber::fmt::format::Writer;
 /// Size of the stack of the thread that runs all machines.
 const STACK_BYTES: usize = 64 << 20;
 
+// The allocator of the real server. That of libc takes a tenth of a run.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
 

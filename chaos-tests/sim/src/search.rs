@@ -21,7 +21,8 @@ struct Outcome {
 impl Outcome {
     fn of(words: &[String]) -> Result<Self> {
         let mut child = Command::new(std::env::current_exe()?);
-        let output = child.args(words).env("RUST_LOG", "off").output()?;
+        child.args(words).env("RUST_LOG", "off").env("RUST_LIB_BACKTRACE", "0");
+        let output = child.output()?;
         let output_text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
 
         let (reached, other): (Vec<&str>, Vec<&str>) =

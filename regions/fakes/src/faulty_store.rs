@@ -11,12 +11,18 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use hanse_api::fleet::StoreLimits;
 use hanse_runtime::metrics::MetricFamily;
+use hanse_runtime::rng::{Rng as _, SystemRng};
 use hanse_state::mvcc::Machine;
 use hanse_state::pb;
 use hanse_state::store::{SpaceHash, Watch};
 use hanse_state::watch::WatchSource;
 use hanse_state::{Access, Store, StoreError, StoreStatus, WatchItem, WatchRequest};
 use tokio::sync::watch;
+
+/// Longest random delay of a transaction.
+const MAX_DELAY: Duration = Duration::from_secs(3);
+/// Share of the transactions that [`LinkState::Reordering`] delays.
+const REORDERED_SHARE: f64 = 0.3;
 
 /// State of a server's link to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +35,10 @@ pub enum LinkState {
     Paused,
     /// Transactions block until the link opens, and then commit as they were planned.
     Delaying,
+    /// Some transactions wait for a random time, so that others overtake them.
+    Reordering,
+    /// Every transaction that writes an object of this resource waits for a random time.
+    Slowing(&'static str),
     /// Transactions commit, but report a timeout.
     Unconfirmed,
     /// Watches stall, so caches fall behind.
@@ -113,12 +123,30 @@ impl FaultyStore {
         Ok(InFlight(&self.in_flight))
     }
 
-    /// Runs a transaction. `counts` is true if it changes anything other than leases.
-    async fn commit(
+    /// Waits for a random time, if the link's state delays `txn`.
+    async fn delay(&self, txn: &pb::TxnRequest) {
+        let is_delayed = match *self.link.borrow() {
+            LinkState::Reordering => changes_objects(txn) && SystemRng.unit() < REORDERED_SHARE,
+            LinkState::Slowing(resource) => writes(txn).any(|(key, _)| is_of(key, resource)),
+            _ => false,
+        };
+        if is_delayed {
+            tokio::time::sleep(MAX_DELAY.mul_f64(SystemRng.unit())).await;
+        }
+    }
+
+    /// Runs the transaction `request` with `run`.
+    async fn commit<F>(
         &self,
-        counts: bool,
-        txn: impl Future<Output = Result<pb::TxnResponse, StoreError>>,
-    ) -> Result<pb::TxnResponse, StoreError> {
+        request: pb::TxnRequest,
+        run: impl FnOnce(pb::TxnRequest) -> F,
+    ) -> Result<pb::TxnResponse, StoreError>
+    where
+        F: Future<Output = Result<pb::TxnResponse, StoreError>>,
+    {
+        let counts = changes_objects(&request);
+        self.delay(&request).await;
+
         // Renewals pass, so that a delayed commit is not simply fenced.
         if counts {
             let mut link = self.link.subscribe();
@@ -127,9 +155,18 @@ impl FaultyStore {
         }
 
         let _in_flight = self.enter().await?;
-        let response = txn.await?;
+        let traced = tracing::enabled!(tracing::Level::TRACE).then(|| request.clone());
+        let response = run(request).await?;
         if counts && response.succeeded {
             self.writes.fetch_add(1, Ordering::Relaxed);
+            for (key, value) in traced.iter().flat_map(writes) {
+                let group = self.inner.machine().group();
+                tracing::trace!(
+                    "group {group} wrote {} {}",
+                    key.escape_ascii(),
+                    String::from_utf8_lossy(value)
+                );
+            }
         }
 
         let is_late = !counts && self.late_leases.load(Ordering::Relaxed);
@@ -148,17 +185,22 @@ impl Drop for InFlight<'_> {
     }
 }
 
-/// Returns true for the keys that are written on a timer: those of leases.
-fn is_periodic(key: &[u8]) -> bool {
-    key.windows(12).any(|window| window == b"regionleases")
+fn is_of(key: &[u8], resource: &str) -> bool {
+    key.windows(resource.len()).any(|window| window == resource.as_bytes())
 }
 
-fn changes_objects(txn: &pb::TxnRequest) -> bool {
-    txn.success.iter().any(|op| match &op.request {
-        Some(pb::request_op::Request::RequestPut(put)) => !is_periodic(&put.key),
-        Some(pb::request_op::Request::RequestDeleteRange(delete)) => !is_periodic(&delete.key),
-        _ => false,
+/// Returns the keys that `txn` writes, with their values. That of a deletion is empty.
+fn writes(txn: &pb::TxnRequest) -> impl Iterator<Item = (&[u8], &[u8])> {
+    txn.success.iter().filter_map(|op| match &op.request {
+        Some(pb::request_op::Request::RequestPut(put)) => Some((&put.key[..], &put.value[..])),
+        Some(pb::request_op::Request::RequestDeleteRange(delete)) => Some((&delete.key[..], &[][..])),
+        _ => None,
     })
+}
+
+/// Returns true if `txn` writes anything other than leases, which are written on a timer.
+fn changes_objects(txn: &pb::TxnRequest) -> bool {
+    writes(txn).any(|(key, _)| !is_of(key, "regionleases"))
 }
 
 #[async_trait]
@@ -169,12 +211,11 @@ impl Store for FaultyStore {
     }
 
     async fn txn(&self, access: &Access, req: pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
-        self.commit(changes_objects(&req), self.inner.txn(access, req)).await
+        self.commit(req, |req| self.inner.txn(access, req)).await
     }
 
     async fn txn_audited(&self, req: pb::TxnRequest, events: Vec<String>) -> Result<pb::TxnResponse, StoreError> {
-        self.commit(changes_objects(&req), self.inner.txn_audited(req, events))
-            .await
+        self.commit(req, |req| self.inner.txn_audited(req, events)).await
     }
 
     async fn compact(&self, access: &Access, revision: i64) -> Result<i64, StoreError> {

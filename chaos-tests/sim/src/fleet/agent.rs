@@ -160,10 +160,11 @@ fn follow_intent(index: usize) {
                     uid,
                     epoch,
                 };
+                let running = control_plane::run(host, tenant.project.clone(), tenant.name.clone());
                 ControlPlane {
                     intent: tenant.clone(),
                     wrote_at: None,
-                    task: spawn_local(control_plane::run(host, tenant.project.clone())).abort_handle(),
+                    task: spawn_local(running).abort_handle(),
                 }
             };
             let running = agent.control_planes.entry(tenant.tenant.clone()).or_insert_with(start);

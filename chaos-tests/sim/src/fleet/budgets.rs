@@ -10,7 +10,6 @@ use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, ANNOTATION_SIMULATED_NODES};
 use hanse_api::tenants::sleep::annotations::FORCE;
 use serde_json::json;
 use std::fmt::Write as _;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -42,7 +41,7 @@ fn totals() -> [u64; COUNTS.len()] {
         reconciles += counters.map(|metric| metric.get_counter().get_value()).sum::<f64>();
     }
 
-    let commits = fleet(|fleet| fleet.commits.load(Ordering::Relaxed));
+    let commits = fleet(|fleet| fleet.commit_counts().iter().sum());
     [commits, log_bytes, PEER_BYTES.get(), reconciles as u64]
 }
 

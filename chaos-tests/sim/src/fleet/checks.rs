@@ -21,7 +21,7 @@ pub(super) fn write(fleet: &mut Fleet, uid: &str, revision: i64, epoch: u64) {
     } else {
         epoch <= last_epoch
     };
-    if !is_ordered && !tenant.may_lose_data && !fleet.has_lost_region {
+    if !is_ordered && !fleet.may_have_lost_data(uid) {
         let details = format!("{uid}: epoch {epoch} wrote revision {revision}, and {last_epoch} wrote {last_revision}");
         fleet.violate("two hosts", details);
     }
@@ -29,7 +29,7 @@ pub(super) fn write(fleet: &mut Fleet, uid: &str, revision: i64, epoch: u64) {
 
 /// Invariants 1 and 29: a read finds the write that was `acknowledged` before it began, in whichever group.
 pub(super) fn read(fleet: &mut Fleet, uid: &str, acknowledged: i64, found: i64) {
-    if found < acknowledged && !fleet.tenant(uid).may_lose_data && !fleet.has_lost_region {
+    if found < acknowledged && !fleet.may_have_lost_data(uid) {
         fleet.violate(
             "lost write",
             format_args!("{uid} has revision {found}, after {acknowledged}"),
@@ -40,8 +40,8 @@ pub(super) fn read(fleet: &mut Fleet, uid: &str, acknowledged: i64, found: i64) 
 /// Invariant 20: the pods that certainly exist are within the quotas of their project and their owner.
 pub(super) fn pod_quotas(fleet: &mut Fleet) {
     let mut used = BTreeMap::<(String, usize), usize>::new();
-    for tenant in fleet.tenants.values() {
-        if tenant.may_be_deleted || tenant.may_lose_data || fleet.has_lost_region {
+    for (uid, tenant) in &fleet.tenants {
+        if tenant.may_be_deleted || fleet.may_have_lost_data(uid) {
             continue;
         }
         *used.entry((tenant.project.clone(), PROJECT_PODS)).or_default() += tenant.pods.len();

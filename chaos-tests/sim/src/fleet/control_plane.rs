@@ -27,8 +27,16 @@ const INTERVAL: std::ops::RangeInclusive<u64> = 700..=1300;
 const NODE_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs a control plane until its task is aborted.
-pub(super) async fn run(host: Host, project: String) {
-    fleet(|fleet| fleet.tenant(&host.uid).project = project);
+pub(super) async fn run(host: Host, project: String, name: String) {
+    fleet(|fleet| {
+        let region = CLUSTERS[host.agent].1;
+        fleet.homes.insert((project.clone(), name.clone()), region);
+
+        let tenant = fleet.tenant(&host.uid);
+        tenant.project = project;
+        tenant.name = name;
+    });
+
     sleep(random_millis(100..=1000)).await;
     tokio::join!(keep_writing(&host), keep_scheduling(&host));
 }

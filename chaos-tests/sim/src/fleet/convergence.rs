@@ -43,7 +43,7 @@ pub(super) async fn check() -> Result<()> {
         eventually("unavailable", undrain).await?;
     }
 
-    eventually("stuck", settled_tenants).await?;
+    eventually("stuck", async || place_pending().await.and(settled_tenants().await)).await?;
     eventually("stuck", finished_snapshots).await?;
     eventually("unavailable", all_serve).await?;
     eventually("leak", machines_match_claims).await?;
@@ -56,6 +56,31 @@ pub(super) async fn check() -> Result<()> {
 
 pub(super) async fn tenants() -> Result<Vec<Value>> {
     OPERATOR.list(&format!("{LOFT}/virtualclusterinstances")).await
+}
+
+/// Returns the path of `tenant` in the management API.
+fn path_of(tenant: &Value) -> String {
+    let namespace = text(tenant, "/metadata/namespace");
+    let name = text(tenant, "/metadata/name");
+    format!("{LOFT}/namespaces/{namespace}/virtualclusterinstances/{name}")
+}
+
+/// Moves each tenant cluster whose store group has left the region that it asks for, as its status advises.
+async fn place_pending() -> Result<()> {
+    let tenants = tenants().await?;
+    let has_no_group = |tenant: &&Value| {
+        let mut conditions = tenant["status"]["conditions"].as_array().into_iter().flatten();
+        conditions.any(|condition| condition["reason"] == "NoStoreGroup")
+    };
+    for tenant in tenants.iter().filter(has_no_group) {
+        let path = format!("{}/move", path_of(tenant));
+        for (cluster, _) in CLUSTERS {
+            if OPERATOR.post(&path, &json!({ "cluster": cluster })).await.is_success() {
+                break;
+            }
+        }
+    }
+    Ok(())
 }
 
 fn describe(tenant: &Value) -> String {
@@ -109,11 +134,13 @@ fn check_settled(tenant: &Value, running: &[(&str, bool)]) -> Result<()> {
         "its restore is {restore}"
     );
 
+    let cluster = text(tenant, "/status/placement/cluster");
+    ensure!(!cluster.is_empty(), "it has no host");
+
     let is_regional = text(status, "/store/group").ends_with("-local");
     let is_autonomous = status["store"]["autonomous"] == true;
     ensure!(is_regional == is_autonomous, "the wrong registry has it");
 
-    let cluster = text(tenant, "/status/placement/cluster");
     match text(status, "/phase") {
         "Ready" => ensure!(
             running == [(cluster, true)],
@@ -153,10 +180,14 @@ async fn all_serve() -> Result<()> {
             *used.entry(holder).or_default() += found.len();
         }
         fleet(|fleet| {
-            let has_lost_region = fleet.has_lost_region;
-            let known = fleet.tenant(text(&tenant, "/metadata/uid"));
-            let lost = known.pods.keys().find(|name| !found.contains(*name)).cloned();
-            if let Some(name) = lost.filter(|_| !known.may_lose_data && !has_lost_region) {
+            let uid = text(&tenant, "/metadata/uid");
+            let lost = fleet
+                .tenant(uid)
+                .pods
+                .keys()
+                .find(|name| !found.contains(*name))
+                .cloned();
+            if let Some(name) = lost.filter(|_| !fleet.may_have_lost_data(uid)) {
                 fleet.violate("lost write", format_args!("{name} is missing in {}", describe(&tenant)));
             }
         });
@@ -215,10 +246,10 @@ async fn delete_tenants() -> Result<()> {
         .filter(|it| it["metadata"]["deletionTimestamp"].is_null())
     {
         fleet(|fleet| fleet.tenant(text(tenant, "/metadata/uid")).may_be_deleted = true);
-        let namespace = text(tenant, "/metadata/namespace");
-        let name = text(tenant, "/metadata/name");
-        let path = format!("{LOFT}/namespaces/{namespace}/virtualclusterinstances/{name}");
-        OPERATOR.send(Method::DELETE, &path, &Value::Null).await.ok()?;
+        OPERATOR
+            .send(Method::DELETE, &path_of(tenant), &Value::Null)
+            .await
+            .ok()?;
     }
 
     match tenants.first() {

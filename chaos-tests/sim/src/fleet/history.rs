@@ -1,18 +1,12 @@
 //! The steps of one run. They name no state of the system, so any of them can be removed.
 
-use super::operations::{Action, CHOICES, FAULTS, HEAL, OPERATIONS, Step};
-use super::state::{REGIONS, SLOTS};
+use super::operations::{Action, FAULTS, HEAL, OPERATIONS, Step};
+use super::state::{REGIONS, SLOTS, Slot, fleet};
 use crate::world::HOSTS;
 use anyhow::{Context as _, Error, Result, bail};
-use rand::rngs::StdRng;
-use rand::seq::IndexedRandom as _;
-use rand::{RngExt as _, SeedableRng as _};
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
-
-/// Number of operations that every seed has. Few checks can fail without tenant clusters and pods.
-const ALWAYS: usize = 2;
 
 /// What a step waits for, after the previous one has started.
 #[derive(Clone, Copy, Debug)]
@@ -22,12 +16,57 @@ pub(super) enum Wait {
     Commits(u64),
 }
 
+/// The server that gets a request or a fault.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Target {
+    Region(usize),
+    /// That of the region in which the tenant cluster has last run.
+    Home,
+    /// One in another region.
+    Away,
+    /// The one that has made the latest commit that a step has waited for.
+    Writer,
+}
+
+impl Target {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Region(region) => HOSTS[region],
+            Self::Home => "home",
+            Self::Away => "away",
+            Self::Writer => "writer",
+        }
+    }
+}
+
 /// One line of a history.
 #[derive(Clone, Copy)]
 pub(crate) struct Entry {
     pub(super) wait: Wait,
     pub(super) action: Action,
-    pub(super) step: Step,
+    pub(super) target: Target,
+    pub(super) tenant: Slot,
+    /// Selects among the variants of the action.
+    pub(super) choice: usize,
+}
+
+impl Entry {
+    /// Returns the arguments of the action, if it starts now.
+    pub(super) fn resolve(&self) -> Step {
+        let name = (self.tenant.project.name.to_owned(), self.tenant.name.to_owned());
+        let home = fleet(|fleet| fleet.homes.get(&name).copied().unwrap_or_default());
+        let server = match self.target {
+            Target::Region(region) => region,
+            Target::Home => home,
+            Target::Away => (home + 1) % REGIONS,
+            Target::Writer => fleet(|fleet| fleet.last_writer),
+        };
+        Step {
+            server,
+            tenant: self.tenant,
+            choice: self.choice,
+        }
+    }
 }
 
 /// The input of one run.
@@ -38,61 +77,6 @@ pub(crate) struct History {
     pub(crate) steps: Vec<Entry>,
 }
 
-impl History {
-    /// Generates `count` steps from a random subset of the actions. Leaving some out reaches states that they would
-    /// otherwise keep undoing (Groce et al., "Swarm Testing", 2012).
-    pub(crate) fn random(seed: u64, count: usize) -> Self {
-        let mut rng = StdRng::seed_from_u64(seed);
-        let create = OPERATIONS[0];
-        let mut operations = OPERATIONS[..ALWAYS].to_vec();
-        operations.extend(OPERATIONS.iter().skip(ALWAYS).filter(|_| rng.random_bool(0.55)));
-        let faults = Vec::from_iter(FAULTS.iter().copied().filter(|_| rng.random_bool(0.3)));
-        let slots = &SLOTS[..rng.random_range(1..=SLOTS.len())];
-
-        let mut steps = Vec::new();
-        let mut has_fault = false;
-        for index in 0..count {
-            let mut wait = Wait::Time(random_pause(&mut rng));
-            let action = if index < slots.len() {
-                create
-            } else if has_fault && rng.random_bool(0.2) {
-                has_fault = false;
-                HEAL
-            } else if !faults.is_empty() && rng.random_bool(0.12) {
-                has_fault = true;
-                if rng.random() {
-                    wait = Wait::Commits(rng.random_range(1..=8));
-                }
-                weighted(&faults, &mut rng)
-            } else {
-                weighted(&operations, &mut rng)
-            };
-            let step = Step {
-                server: rng.random_range(0..REGIONS),
-                tenant: *slots.get(index).unwrap_or(&slots[rng.random_range(0..slots.len())]),
-                choice: rng.random_range(0..CHOICES),
-            };
-            steps.push(Entry { wait, action, step });
-        }
-        Self { seed, steps }
-    }
-}
-
-fn weighted(actions: &[Action], rng: &mut StdRng) -> Action {
-    let chosen = actions.choose_weighted(rng, |action| action.weight);
-    chosen.copied().unwrap_or(HEAL)
-}
-
-/// Returns mostly pauses that let operations overlap, and a few that outlast leases and failovers.
-fn random_pause(rng: &mut StdRng) -> Duration {
-    let longest = match rng.random_range(0..100) {
-        0..45 => 200,
-        45..97 => 2000,
-        _ => 25_000,
-    };
-    Duration::from_millis(rng.random_range(0..=longest))
-}
-
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let wait = match self.wait {
@@ -100,8 +84,8 @@ impl fmt::Display for Entry {
             Wait::Commits(count) => format!("{count}commits"),
         };
         let action = self.action.name;
-        let Step { server, tenant, choice } = self.step;
-        write!(f, "{wait:>9} {action:<18} {} {tenant} {choice}", HOSTS[server])
+        let target = self.target.name();
+        write!(f, "{wait:>9} {action:<18} {target:<6} {} {}", self.tenant, self.choice)
     }
 }
 
@@ -119,16 +103,17 @@ impl FromStr for Entry {
         };
 
         let mut actions = OPERATIONS.iter().chain(FAULTS).chain([&HEAL]);
-        let server = HOSTS[..REGIONS].iter().position(|name| *name == server);
+        let regions = (0..REGIONS).map(Target::Region);
+        let mut targets = regions.chain([Target::Home, Target::Away, Target::Writer]);
         let tenant = SLOTS.into_iter().find(|slot| slot.to_string() == tenant);
         Ok(Self {
             wait,
             action: *actions.find(|known| known.name == action).context("unknown action")?,
-            step: Step {
-                server: server.context("unknown server")?,
-                tenant: tenant.context("unknown tenant cluster")?,
-                choice: choice.parse()?,
-            },
+            target: targets
+                .find(|target| target.name() == server)
+                .context("unknown server")?,
+            tenant: tenant.context("unknown tenant cluster")?,
+            choice: choice.parse()?,
         })
     }
 }

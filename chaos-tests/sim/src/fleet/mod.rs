@@ -1,6 +1,6 @@
 //! Whole servers in three regions, under a history of operations and faults.
 //!
-//! - `history` generates and parses the steps, and `operations` carries them out, after `setup`.
+//! - `history` has the steps, `generator` chooses them, and `operations` carries them out, after `setup`.
 //! - `server` is the real server. `client`, `agent` and `control_plane` are the fakes around it, which reach it through
 //!   `network` and `store_calls`. `state` has what they have seen.
 //! - `checks` must hold at all times, and `convergence` at the end. `coverage` tells what the runs did not reach.
@@ -13,6 +13,7 @@ mod client;
 mod control_plane;
 mod convergence;
 mod coverage;
+mod generator;
 mod history;
 mod network;
 mod operations;
@@ -30,7 +31,6 @@ use anyhow::{Result, bail};
 use futures::FutureExt as _;
 use history::{Entry, Wait};
 use state::{MachineChange, REGIONS, fleet};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_local};
@@ -44,6 +44,8 @@ const CLOUD_INTERVAL: Duration = Duration::from_millis(100);
 /// Runs a history, and returns its summary.
 pub(crate) fn run(history: &History) -> Result<String> {
     let latency = Duration::from_millis(pick(&[5, 25, 50]));
+    fleet(|fleet| fleet.has_rare_heartbeats = rand::random_ratio(4, 5));
+
     let steps = history.steps.clone();
     drive(latency, async move {
         take_steps(steps).await;
@@ -138,7 +140,7 @@ async fn take_steps(steps: Vec<Entry>) {
     for entry in steps {
         wait(entry.wait).await;
         tracing::info!("step {entry}");
-        let action = (entry.action.run)(entry.step);
+        let action = (entry.action.run)(entry.resolve());
         running.spawn_local(async move {
             if let Err(error) = action.await {
                 tracing::debug!("{} had no effect: {error:#}", entry.action.name);
@@ -152,15 +154,24 @@ async fn take_steps(steps: Vec<Entry>) {
 }
 
 async fn wait(wait: Wait) {
-    let commits = || fleet(|fleet| fleet.commits.load(Ordering::Relaxed));
     match wait {
         Wait::Time(time) => sleep(time).await,
-        Wait::Commits(count) => {
-            let target = commits() + count;
-            let deadline = step_start() + MAX_COMMIT_WAIT;
-            while commits() < target && step_start() < deadline {
-                sleep(Duration::from_millis(1)).await;
-            }
+        Wait::Commits(count) => wait_for_commits(count).await,
+    }
+}
+
+/// Waits for `count` commits, and records the server that has made the last one.
+async fn wait_for_commits(count: u64) {
+    let mut before = fleet(|fleet| fleet.commit_counts());
+    let target = before.iter().sum::<u64>() + count;
+    let deadline = step_start() + MAX_COMMIT_WAIT;
+    while before.iter().sum::<u64>() < target && step_start() < deadline {
+        sleep(Duration::from_millis(1)).await;
+
+        let after = fleet(|fleet| fleet.commit_counts());
+        if let Some(writer) = (0..REGIONS).find(|server| after[*server] > before[*server]) {
+            fleet(|fleet| fleet.last_writer = writer);
         }
+        before = after;
     }
 }

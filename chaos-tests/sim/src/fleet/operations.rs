@@ -5,9 +5,10 @@
 
 use super::checks;
 use super::client::{Client, HANSE, LOFT, Response, collection, instance, pods, text};
+use super::network::latency;
 use super::state::{
     CLUSTERS, MachineChange, OWNER_PODS, Owner, PROJECT_MACHINES, PROJECT_PODS, Project, REGIONAL_GROUPS, REGIONS,
-    Slot, agent, fleet, unique_name, wall,
+    SLOTS, Slot, agent, fleet, unique_name, wall,
 };
 use crate::cluster::Fault;
 use crate::world::{HOSTS, machine, random_millis, step_start};
@@ -58,6 +59,24 @@ impl Step {
         Client::operator(self.server)
     }
 
+    /// Returns a step about another tenant cluster of the project, with the first group and the second user.
+    fn neighbor(&self) -> Result<Self> {
+        let is_neighbor = |slot: &Slot| slot.project == self.tenant.project && slot.name != self.tenant.name;
+        Ok(Self {
+            server: self.server,
+            tenant: SLOTS.into_iter().find(is_neighbor).context("it has no neighbor")?,
+            choice: CHOICES / 2,
+        })
+    }
+
+    /// Records that a request may put the tenant cluster into the store group `group`.
+    fn may_enter(&self, group: &str) {
+        if REGIONAL_GROUPS.iter().any(|(name, ..)| *name == group) {
+            let name = (self.tenant.project.name, self.tenant.name);
+            fleet(|fleet| fleet.regional_names.insert(name));
+        }
+    }
+
     /// Returns the UID of the tenant cluster that has the name now.
     async fn uid(&self) -> Result<String> {
         let tenant = self.customer().get(&instance(self.tenant)).await?;
@@ -74,6 +93,13 @@ pub(super) struct Action {
     pub(super) run: fn(Step) -> LocalBoxFuture<'static, Result<()>>,
 }
 
+impl Action {
+    /// Returns true if its requests go to a tenant cluster's own API server.
+    pub(super) fn is_about_pods(&self) -> bool {
+        self.name.contains("_pod")
+    }
+}
+
 macro_rules! actions {
     ($($name:ident: $weight:literal,)*) => {
         [$(Action { name: stringify!($name), weight: $weight, run: |step| Box::pin($name(step)) }),*]
@@ -83,8 +109,9 @@ macro_rules! actions {
 /// The operations. Every seed has the first two.
 pub(super) const OPERATIONS: &[Action] = &actions! {
     create: 3,
-    start_pod: 10,
-    stop_pod: 4,
+    start_pod: 8,
+    stop_pod: 6,
+    flood_pods: 2,
     update: 2,
     sleep: 4,
     wake: 3,
@@ -96,15 +123,19 @@ pub(super) const OPERATIONS: &[Action] = &actions! {
     delete: 2,
     undelete: 2,
     change_owner: 3,
+    change_busy_owner: 2,
     change_quota: 2,
     change_members: 1,
     reserve: 1,
     drain: 1,
 };
 
-/// The faults. Each lasts until [`HEAL`].
+/// The faults. Each lasts until [`HEAL`]. Most seeds have the first four.
 pub(super) const FAULTS: &[Action] = &actions! {
-    isolate: 6,
+    isolate: 8,
+    hang: 4,
+    reorder_commits: 4,
+    bounce_move: 4,
     cut_link: 2,
     firewall: 1,
     lossy_links: 1,
@@ -115,6 +146,7 @@ pub(super) const FAULTS: &[Action] = &actions! {
     lose_host: 2,
     skew_clock: 1,
     delay_commits: 3,
+    slow_resource: 3,
     hide_commits: 3,
     pause_controllers: 3,
     lag_caches: 3,
@@ -134,6 +166,15 @@ const GROUPS: [(&str, &str); 5] = [
     ("ap", "ap"),
 ];
 
+/// Resources whose writes others depend on.
+const RESOURCES: [&str; 5] = [
+    "allowancegrants",
+    "allowancereports",
+    "tenantstores",
+    "virtualclusterinstances",
+    "nodeclaims",
+];
+
 /// Returns the definition of a tenant cluster whose pool has up to `nodes` machines.
 fn definition(nodes: usize) -> Value {
     let pool = json!({ "name": "gpu", "limits": { "nodes": nodes }, "disruption": { "consolidateAfter": "2s" } });
@@ -146,8 +187,8 @@ fn definition(nodes: usize) -> Value {
 pub(super) fn quotas(less: usize) -> Value {
     let limit = |highest: usize| (highest - less).to_string();
     json!({
-        "project": { "requests.cpu": limit(PROJECT_PODS), "gpu.hanse.dev/l4": limit(PROJECT_MACHINES) },
-        "user": { "requests.cpu": limit(OWNER_PODS) },
+        "project": { "pods": limit(PROJECT_PODS), "gpu.hanse.dev/l4": limit(PROJECT_MACHINES) },
+        "user": { "pods": limit(OWNER_PODS) },
     })
 }
 
@@ -162,6 +203,8 @@ pub(super) fn members(project: Project, count: usize) -> Value {
 
 async fn create(step: Step) -> Result<()> {
     let (group, region) = step.choose(&GROUPS);
+    step.may_enter(group);
+
     let user = step.tenant.project.users[usize::from(step.flag())];
     let annotations = match step.choose(&[true, true, false]) {
         true => json!({ ANNOTATION_STORE_GROUP: group, ANNOTATION_REQUESTED_REGION: region }),
@@ -194,6 +237,16 @@ async fn start_pod(step: Step) -> Result<()> {
     let pod = json!({ "metadata": { "name": unique_name("pod") } });
     let path = pods(step.tenant.project.name, step.tenant.name);
     step.customer().post(&path, &pod).await.ok().map(drop)
+}
+
+/// Keeps creating pods, as a ReplicaSet beyond its quota does. This uses any quota as soon as it is free.
+async fn flood_pods(step: Step) -> Result<()> {
+    let end = step_start() + Duration::from_secs(12);
+    while step_start() < end {
+        start_pod(step).await.ok();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Ok(())
 }
 
 async fn stop_pod(step: Step) -> Result<()> {
@@ -242,6 +295,7 @@ async fn wake(step: Step) -> Result<()> {
 }
 
 async fn request_move(step: Step, request: Value) -> Result<()> {
+    step.may_enter(text(&request, "/storeGroup"));
     let path = format!("{}/move", instance(step.tenant));
     step.operator().post(&path, &request).await.ok().map(drop)
 }
@@ -300,26 +354,53 @@ async fn undelete(step: Step) -> Result<()> {
     ensure!(!deleted.is_empty(), "nothing is deleted");
     let name = text(&deleted[step.choice % deleted.len()], "/metadata/name");
 
+    // It may return to any group.
+    step.may_enter(REGIONAL_GROUPS[0].0);
     let request = json!({ "spec": { "name": step.tenant.name } });
     let response = step.customer().post(&format!("{path}/{name}/restore"), &request).await;
     response.ok().map(drop)
 }
 
 async fn change_owner(step: Step) -> Result<()> {
-    let uid = step.uid().await?;
-    let user = step.choose(&step.tenant.project.users);
-    let before = fleet(|fleet| fleet.tenant(&uid).owner.begin_change());
+    let tenant = step.customer().get(&instance(step.tenant)).await?;
+    let uid = text(&tenant, "/metadata/uid");
+    let [first, second] = step.tenant.project.users;
+    let user = if tenant["spec"]["owner"]["user"] == first {
+        second
+    } else {
+        first
+    };
+    let before = fleet(|fleet| fleet.tenant(uid).owner.begin_change());
 
     let patch = json!({ "metadata": { "uid": uid }, "spec": { "owner": { "user": user } } });
     let response = step.operator().patch(&instance(step.tenant), &patch).await;
     fleet(|fleet| {
-        let owner = &mut fleet.tenant(&uid).owner;
+        let owner = &mut fleet.tenant(uid).owner;
         if *owner == Owner::Changing {
             *owner = owner_after(&response, before, user);
         }
         checks::pod_quotas(fleet);
     });
     response.ok().map(drop)
+}
+
+/// Changes the owner while the tenant cluster starts a pod, after another one has started some too.
+async fn change_busy_owner(step: Step) -> Result<()> {
+    let neighbor = step.neighbor()?;
+    create(neighbor).await.ok();
+    for _ in 0..step.choose(&[1, 2]) {
+        start_pod(neighbor).await.ok();
+    }
+
+    // The allowances follow the new usage.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let growing = async {
+        // The change takes about two round trips.
+        tokio::time::sleep(latency(0, 1) * rand::random_range(0..=4)).await;
+        start_pod(step).await
+    };
+    let (changed, started) = tokio::join!(change_owner(step), growing);
+    changed.and(started)
 }
 
 const fn owner_after(response: &Response, before: Owner, requested: &'static str) -> Owner {
@@ -389,6 +470,17 @@ fn set_registries(host: usize, state: LinkState) {
     });
 }
 
+/// Delays the writes of one resource in all registries of a server, or only in the regional ones.
+fn slow_down(host: usize, resource: &'static str, is_regional: bool) {
+    machine(host, |machine| {
+        // That of the management group starts first.
+        let registries = machine.process.registries.iter().skip(usize::from(is_regional));
+        for registry in registries.filter_map(Weak::upgrade) {
+            registry.set(LinkState::Slowing(resource));
+        }
+    });
+}
+
 /// Defines faults that take effect at once.
 macro_rules! faults {
     ($($name:ident($step:ident) => $effect:expr;)*) => {
@@ -412,10 +504,22 @@ faults! {
     lose_host(step) => agent(step.choice % CLUSTERS.len(), |agent| agent.is_down = true);
     skew_clock(step) => set_clock_skew(step.server, step.choose(&[-20_000, -2000, 2000, 20_000]));
     delay_commits(step) => set_registries(step.server, LinkState::Delaying);
+    reorder_commits(_step) => (0..REGIONS).for_each(|host| set_registries(host, LinkState::Reordering));
+    slow_resource(step) => slow_down(step.server, step.choose(&RESOURCES), step.flag());
     hide_commits(step) => set_registries(step.server, LinkState::Unconfirmed);
     pause_controllers(step) => set_registries(step.server, LinkState::Paused);
     lag_caches(step) => set_registries(step.server, LinkState::Lagging);
     heal(_step) => heal_all();
+}
+
+/// Stalls the commits of a server, and then kills it. Only what it has done outside its registries remains.
+async fn hang(step: Step) -> Result<()> {
+    delay_commits(step).await?;
+    tokio::time::sleep(random_millis(500..=3000)).await;
+
+    let has_healed = fleet(|fleet| fleet.healed_at.is_some());
+    ensure!(!has_healed, "it has recovered");
+    kill(step).await
 }
 
 fn set_clock_skew(host: usize, millis: i64) {
@@ -466,6 +570,29 @@ impl Drop for Outage {
             fleet.healed_at = None;
         });
     }
+}
+
+/// Moves a tenant cluster with pods into a regional group and straight out again, while its allowances are late, and a
+/// neighbor in that group takes every pod that the project's quota leaves.
+async fn bounce_move(step: Step) -> Result<()> {
+    let (group, region, _) = REGIONAL_GROUPS[0];
+    let neighbor = step.neighbor()?;
+    // Any of these may have happened before.
+    let _outcomes = tokio::join!(create(neighbor), start_pod(step), start_pod(step));
+    request_move(step, json!({ "storeGroup": group })).await?;
+
+    fleet(|fleet| fleet.healed_at = None);
+    slow_down(region, RESOURCES[0], true);
+
+    let deadline = step_start() + Duration::from_secs(15);
+    while step.operator().get(&instance(step.tenant)).await?["status"]["store"]["autonomous"] != true {
+        ensure!(step_start() < deadline, "the move takes too long");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+
+    tokio::time::sleep(random_millis(0..=600)).await;
+    request_move(step, json!({ "storeGroup": "eu" })).await?;
+    flood_pods(neighbor).await
 }
 
 /// Loses the target of a migration, and aborts that. It must end without the target, unless its source is sealed.

@@ -88,6 +88,12 @@ fn config(host: usize) -> Result<ServerConfig> {
     // The path is the same in every run, and leads to the run's own directory.
     let storage = |directory: &str| json!({ "url": format!("/proc/self/cwd/{directory}") });
 
+    let mut raft = json!({ "listen": format!("0.0.0.0:{PORT}") });
+    if fleet(|fleet| fleet.has_rare_heartbeats) {
+        raft["heartbeat_ms"] = json!(500);
+        raft["election_ms"] = json!(1500);
+    }
+
     Ok(serde_json::from_value(json!({
         "name": name, "id": host + 1, "region": name, "data_dir": name,
         "tls": {
@@ -95,7 +101,7 @@ fn config(host: usize) -> Result<ServerConfig> {
             "cert": format!("{name}.pem"), "key": format!("{name}.key"),
         },
         "gateway": { "listen": "0.0.0.0:8443", "external_url": "https://hanse.example" },
-        "raft": { "listen": format!("0.0.0.0:{PORT}") },
+        "raft": raft,
         "tunnel": { "listen": "0.0.0.0:8445" },
         "member": Vec::from_iter(members),
         "bootstrap": { "admin_key_id": OPERATOR, "admin_key_sha256": sha256_hex(OPERATOR_SECRET.as_bytes()) },
@@ -106,7 +112,7 @@ fn config(host: usize) -> Result<ServerConfig> {
 
 /// Runs the server of `host` until it fails.
 pub(super) async fn run(host: usize, supervisor: Supervisor) -> Result<()> {
-    let commits = fleet(|fleet| Arc::clone(&fleet.commits));
+    let commits = fleet(|fleet| Arc::clone(&fleet.commits[host]));
     let wrap_registry = move |store: Arc<dyn Store>| -> Arc<dyn Store> {
         let store = FaultyStore::new(store, Arc::clone(&commits));
         machine(host, |machine| {

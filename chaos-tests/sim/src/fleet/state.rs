@@ -11,7 +11,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 
@@ -26,12 +26,12 @@ pub(super) const OPERATOR: &str = "admin";
 /// The wall clock at the start.
 pub(super) const START: Timestamp = Timestamp::from_millis(1_800_000_000_000);
 
-/// The highest quotas that a project ever has. A pod requests one CPU and one GPU, and a machine has one GPU.
-pub(super) const PROJECT_PODS: usize = 4;
-pub(super) const OWNER_PODS: usize = 3;
-pub(super) const PROJECT_MACHINES: usize = 3;
+/// The highest quotas that a project ever has. A pod requests one GPU, and a machine has one GPU.
+pub(super) const PROJECT_PODS: usize = 3;
+pub(super) const OWNER_PODS: usize = 2;
+pub(super) const PROJECT_MACHINES: usize = 2;
 /// Number of machines that the cloud has for all projects.
-pub(super) const CLOUD_MACHINES: usize = 5;
+pub(super) const CLOUD_MACHINES: usize = 3;
 
 /// A customer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,6 +118,7 @@ pub(super) struct Pod {
 #[derive(Debug, Default)]
 pub(super) struct Tenant {
     pub(super) project: String,
+    pub(super) name: String,
     pub(super) owner: Owner,
     pub(super) pods: BTreeMap<String, Pod>,
     /// The revision and the host epoch of the acknowledged write with the highest revision.
@@ -167,6 +168,8 @@ pub(super) enum MachineChange {
 /// Everything outside the servers.
 #[derive(Default)]
 pub(super) struct Fleet {
+    /// True if the servers have longer Raft timeouts than by default. Heartbeats are much of the cost of a run.
+    pub(super) has_rare_heartbeats: bool,
     /// The access key of each user.
     pub(super) keys: BTreeMap<&'static str, String>,
     /// One for each of [`CLUSTERS`].
@@ -176,14 +179,20 @@ pub(super) struct Fleet {
     pub(super) cloud: Arc<Cloud>,
     /// The time for which the cloud has run machines for each project.
     pub(super) machine_time: BTreeMap<String, Duration>,
-    /// Number of commits to all registries, apart from leases.
-    pub(super) commits: Arc<AtomicU64>,
+    /// Number of commits of each server to its registries, apart from leases.
+    pub(super) commits: [Arc<AtomicU64>; REGIONS],
+    /// The server that has made the latest commit that a step has waited for.
+    pub(super) last_writer: usize,
+    /// The region in which each project and name has last had a control plane.
+    pub(super) homes: BTreeMap<(String, String), usize>,
     /// The time since which no fault has been in effect, apart from `abandoned`.
     pub(super) healed_at: Option<Duration>,
     /// A region that must stay stopped for now.
     pub(super) abandoned: Option<usize>,
     /// True once an operator may have given up a region, with its allowances and its latest records.
     pub(super) has_lost_region: bool,
+    /// The projects and names of the tenant clusters that may have been in a regional store group.
+    pub(super) regional_names: BTreeSet<(&'static str, &'static str)>,
     /// True once a reservation may take machines from other projects.
     pub(super) has_reservation: bool,
     /// Makes names unique.
@@ -201,6 +210,20 @@ pub(super) struct Fleet {
 impl Fleet {
     pub(super) fn tenant(&mut self, uid: &str) -> &mut Tenant {
         self.tenants.entry(uid.to_owned()).or_default()
+    }
+
+    /// Returns the number of commits of each server.
+    pub(super) fn commit_counts(&self) -> [u64; REGIONS] {
+        self.commits.each_ref().map(|count| count.load(Ordering::Relaxed))
+    }
+
+    /// Returns true if a restore or the loss of its region may have taken acknowledged writes from a tenant cluster.
+    pub(super) fn may_have_lost_data(&self, uid: &str) -> bool {
+        self.tenants.get(uid).is_some_and(|tenant| {
+            let mut names = self.regional_names.iter();
+            let was_regional = names.any(|(project, name)| *project == tenant.project && *name == tenant.name);
+            tenant.may_lose_data || self.has_lost_region && was_regional
+        })
     }
 
     pub(super) fn violate(&mut self, check: &str, details: impl fmt::Display) {

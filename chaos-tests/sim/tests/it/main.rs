@@ -78,6 +78,30 @@ fn allowance_that_is_reused_before_its_return_is_caught() -> Result<()> {
     catches(Bug::EarlyReclaim, "the limit is exceeded")
 }
 
+#[test]
+fn sleep_that_a_region_does_not_check_again_is_caught() {
+    history_catches(Bug::UncheckedSleep, "lost work:");
+}
+
+#[test]
+fn change_of_owner_without_the_region_is_caught() {
+    history_catches(Bug::OwnerChangeInRegion, "quota:");
+}
+
+fn history_catches(bug: Bug, violation: &str) {
+    let history = format!(
+        "--history={}/planted/{}.txt",
+        repo_path(HISTORIES).display(),
+        bug.name()
+    );
+    let outcome = simulate(&[&history], Some(bug)).map_err(|error| error.to_string());
+    let expected = format!("Error: {violation}");
+    assert!(
+        outcome.as_ref().is_err_and(|text| text.contains(&expected)),
+        "{outcome:?}"
+    );
+}
+
 fn catches(bug: Bug, violation: &str) -> Result<()> {
     // Any change of the code changes what a seed does, so the test takes the first one that shows the bug.
     for seed in 1..=40 {
