@@ -355,7 +355,9 @@ impl<'a> Startup<'a> {
             keyring: Some(self.report_status(&hub, &storage)?),
             engine,
         })?;
-        let (registries, authorizer) = (self.registries.clone(), gateway.authorizer());
+
+        let registries = self.registries.clone();
+        let authorizer = gateway.authorizer();
         node_relay::start(&hub, &handlers, registries, authorizer, self.metrics, self.supervisor);
         self.listen(&gateway, listener)?;
 

@@ -90,6 +90,7 @@ async fn request_move(
         backend.objects.commit(vec![tenant.update()?]).await?;
         return Ok(String::new());
     }
+
     let loss = confirmation::require(context, &tenant, Operation::Move, FIELD_CONFIRM, &sent.confirm_loss).await?;
     let placement = &mut tenant.status.placement;
     (placement.requested_cluster, placement.loss_confirmed) = (cluster.clone(), !loss.is_empty());
