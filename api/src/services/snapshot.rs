@@ -88,9 +88,12 @@ pub struct ProjectBucket {
 pub struct SnapshotStatus {
     /// Progress.
     pub phase: SnapshotPhase,
-    /// Why it has failed, or why its file cannot be read or deleted.
+    /// Why it has failed, or why its file cannot be read.
     #[serde(skip_serializing_if = "is_default")]
     pub message: String,
+    /// Why its deletion has not finished, once an attempt to delete its file has failed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub deletion_error: String,
     /// Why it was taken.
     pub trigger: SnapshotTrigger,
     /// Bucket that holds the file. Absent for the installation's storage.

@@ -399,10 +399,10 @@ impl Transfers {
             let (has_file, text) = (snapshot.status.file.is_some(), message(&error));
             if has_file && waited < ABANDON_AFTER && !matches!(error, SnapshotError::SecretMissing(_)) {
                 // Writing a message that differs each time would bypass the backoff.
-                if !snapshot.status.message.is_empty() {
+                if !snapshot.status.deletion_error.is_empty() {
                     return Err(StepError::Timeout("deleting the file of a snapshot"));
                 }
-                snapshot.status.message = format!("cannot delete its file: {text}");
+                snapshot.status.deletion_error = format!("cannot delete its file: {text}");
                 return ctx.update(key, &snapshot, expected).await;
             }
             let (namespace, folder) = (&key.namespace, folder(&snapshot));

@@ -299,6 +299,7 @@ fn table(snapshots: &[Served<Snapshot>], now: Timestamp, is_wide: bool) -> Table
         let mut notes = vec![
             snapshot.spec.description.clone(),
             status.message.clone(),
+            status.deletion_error.clone(),
             expiry.unwrap_or_default(),
         ];
         notes.retain(|note| !note.is_empty());
@@ -332,13 +333,8 @@ async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
             continue;
         }
         let mut step = Step::start(app.output, &app.clock, &format!("deleting {name}"));
-        wait(&management, &snapshot, &mut step, args.timeout, |latest| match latest {
-            Some(snapshot) if snapshot.status.file.is_some() && !snapshot.status.message.is_empty() => {
-                Err(Error::failed(format!("snapshot {name}: {}", snapshot.status.message))
-                    .with_hint("the server retries for an hour, and then removes the snapshot and leaves its file"))
-            }
-            Some(_) => Ok(Progress::Waiting(String::new())),
-            None => Ok(Progress::Done(())),
+        wait(&management, &snapshot, &mut step, args.timeout, |latest| {
+            deletion_progress(latest.as_deref())
         })
         .await?;
         step.done("");
@@ -347,9 +343,36 @@ async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
     Ok(())
 }
 
+/// Returns how far the deletion of a snapshot is. `latest` is `None` once the snapshot is gone.
+fn deletion_progress(latest: Option<&Snapshot>) -> Result<Progress<()>> {
+    let Some(snapshot) = latest else {
+        return Ok(Progress::Done(()));
+    };
+
+    let problem = &snapshot.status.deletion_error;
+    if snapshot.status.file.is_none() || problem.is_empty() {
+        return Ok(Progress::Waiting(String::new()));
+    }
+
+    let error = Error::failed(format!("snapshot {}: {problem}", snapshot.metadata.name));
+    Err(error.with_hint("the server retries for an hour, and then removes the snapshot and leaves its file"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_api::services::storage::StoredFile;
+
+    #[test]
+    fn unreadable_file_does_not_fail_a_deletion() {
+        let mut snapshot = Snapshot::default();
+        snapshot.status.file = Some(StoredFile::default());
+        snapshot.status.message = "the file is missing from the storage".to_owned();
+        assert!(matches!(deletion_progress(Some(&snapshot)), Ok(Progress::Waiting(_))));
+
+        snapshot.status.deletion_error = "cannot delete its file: access denied".to_owned();
+        assert!(deletion_progress(Some(&snapshot)).is_err());
+    }
 
     #[test]
     fn storage_of_a_regional_snapshot_is_its_region() {

@@ -5870,6 +5870,8 @@ export interface components {
                 bytes?: number;
                 /** @description DNS domain of the tenant cluster's Services, if it has private nodes. */
                 clusterDomain?: string;
+                /** @description Why its deletion has not finished, once an attempt to delete its file has failed. */
+                deletionError?: string;
                 /**
                  * Format: date-time
                  * @description Time at which it is deleted because its tenant cluster was deleted. Absent while the tenant cluster exists.
@@ -5905,7 +5907,7 @@ export interface components {
                 instance?: Record<string, unknown>;
                 /** @description Kubernetes version of the tenant cluster. During an upgrade, it is the new one. */
                 kubernetesVersion?: string;
-                /** @description Why it has failed, or why its file cannot be read or deleted. */
+                /** @description Why it has failed, or why its file cannot be read. */
                 message?: string;
                 /**
                  * @description Progress.

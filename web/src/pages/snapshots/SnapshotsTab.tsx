@@ -29,7 +29,8 @@ import { FailureNotice, RestoreNotice, Schedule } from './status';
 const TRIGGERS = { Manual: 'Manual', Schedule: 'Schedule', Restore: 'Before a restore' };
 
 const timeOf = ({ metadata, status }: Snapshot) => status?.takenAt ?? metadata.creationTimestamp;
-const noteOf = ({ spec, status }: Snapshot) => sentence(status?.message ?? '') || spec?.description;
+const problemOf = ({ status }: Snapshot) => status?.deletionError ?? status?.message;
+const noteOf = (snapshot: Snapshot) => sentence(problemOf(snapshot) ?? '') || snapshot.spec?.description;
 
 const COLUMNS: Column<Snapshot>[] = [
   { id: 'name', header: 'Name', value: ({ metadata }) => metadata.name },
@@ -39,7 +40,7 @@ const COLUMNS: Column<Snapshot>[] = [
     width: 124,
     facet: true,
     value: phaseOf,
-    cell: (snapshot) => <Phase phase={phaseOf(snapshot)} hint={snapshot.status?.message} />,
+    cell: (snapshot) => <Phase phase={phaseOf(snapshot)} hint={problemOf(snapshot)} />,
   },
   {
     id: 'trigger',
@@ -131,10 +132,11 @@ export function SnapshotsTab({ tenant }: { tenant: Tenant }) {
 
 function Details({ snapshot, onClose }: { snapshot: Snapshot; onClose: () => void }) {
   const { metadata, spec, status } = snapshot;
+  const problem = problemOf(snapshot);
   return (
     <Modal opened onClose={onClose} title={`Snapshot ${metadata.name}`} size={560}>
       <Stack>
-        {status?.message && <Notice tone="warning">{sentence(status.message)}</Notice>}
+        {problem && <Notice tone="warning">{sentence(problem)}</Notice>}
         <Facts
           facts={[
             ['Status', <Phase key="phase" phase={phaseOf(snapshot)} />],
