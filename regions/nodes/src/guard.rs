@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use hanse_api::access::quota::node_amounts;
-use hanse_api::kinds::{NODE_LEDGERS, PROJECTS, SERVERS};
+use hanse_api::kinds::{NODE_LEDGERS, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::ledger::LEDGER_NAME;
 use hanse_api::nodes::{NodeClaim, NodeLedger, NodeType};
@@ -52,11 +52,14 @@ impl LedgerGuard {
         let project = ObjectRef::cluster_scoped(project_of_namespace(namespace).unwrap_or(namespace));
         let revision = cache.projects.get(&project).map_or(0, |cached| cached.revision);
         let mut unchanged = vec![Write::require(project.key(PROJECTS), revision)];
-        unchanged.extend(
-            claims
-                .first()
-                .and_then(|claim| cache.handover_guard(&tenant_of(claim)?)),
-        );
+
+        if let Some(tenant) = claims.first().and_then(|claim| tenant_of(claim)) {
+            unchanged.extend(cache.handover_guard(&tenant));
+            // An update of the tenant cluster, such as a sleep, is checked for the machines that it would lose, and may
+            // commit much later. It must then fail, so that it is checked again with these machines.
+            unchanged.push(Write::touch(tenant.key(VIRTUAL_CLUSTER_INSTANCES)));
+        }
+
         // A server of another version may know only the fleet's ledger.
         if cache.has_mixed_versions() {
             names.insert(LEDGER_NAME.to_owned());
@@ -302,6 +305,23 @@ pub(crate) mod tests {
             assert!(fleet.commits(&catalog.steps[0].step).await);
             assert_eq!(fleet.commits(&planned).await, expected, "{name}");
         }
+    }
+
+    #[tokio::test]
+    async fn allocation_fails_an_update_of_its_tenant_that_was_checked_before() {
+        let mut fleet = Fleet::new().await;
+        fleet.put(VIRTUAL_CLUSTER_INSTANCES, "p-free/dev", json!({})).await;
+        let key = ObjectRef::new("p-free", "dev").key(VIRTUAL_CLUSTER_INSTANCES);
+        let checked = fleet.ctx.objects.get(&key).await.unwrap().unwrap();
+
+        let mut claim = NodeClaim::new(&hanse_api::kinds::NODE_CLAIMS, "p-free", "gpu", Default::default());
+        claim.spec.v_cluster_ref = "dev".to_owned();
+        let allocation = LedgerGuard::for_claims(&fleet.cache, "p-free", &[&claim]).advance();
+        assert!(fleet.commits(&allocation).await);
+
+        let stored = fleet.ctx.objects.get(&key).await.unwrap().unwrap();
+        assert_eq!(stored.value, checked.value);
+        assert!(!fleet.commits(&[Write::require(key, checked.revision)]).await);
     }
 
     #[tokio::test]

@@ -20,6 +20,7 @@ pub struct Write(Content);
 enum Content {
     Put(ObjectKey, Box<Document>, Option<i64>),
     Events(KindName, Box<ObjectMeta>, Vec<Notice>),
+    Touch(ObjectKey),
     Op(Op),
 }
 
@@ -73,6 +74,11 @@ impl Write {
         Self(Content::Op(Op::Require { key, revision }))
     }
 
+    /// Gives an object a new revision without changing it, which fails every update that has read it earlier.
+    pub(crate) const fn touch(key: ObjectKey) -> Self {
+        Self(Content::Touch(key))
+    }
+
     /// Requires that no object of a cluster-scoped kind was created or modified after `revision`.
     pub(crate) fn none_modified_since(kind: &KindName, revision: i64) -> Self {
         Self(Content::Op(Op::none_modified_since(kind, "", revision)))
@@ -90,6 +96,7 @@ pub(crate) async fn to_ops(ctx: &StepCtx, writes: &[Write]) -> Result<Vec<Op>, S
     for write in writes {
         match write.0.clone() {
             Content::Op(op) => ops.push(op),
+            Content::Touch(key) => ops.push(touch(ctx, key).await?),
             Content::Events(kind, about, notices) => ops.extend(events.record(kind, &about, &notices).await?),
             Content::Put(key, mut object, expected) => {
                 if expected.is_none() {
@@ -101,6 +108,18 @@ pub(crate) async fn to_ops(ctx: &StepCtx, writes: &[Write]) -> Result<Vec<Op>, S
         }
     }
     Ok(ops)
+}
+
+async fn touch(ctx: &StepCtx, key: ObjectKey) -> Result<Op, StepError> {
+    let Some(stored) = ctx.objects.get(&key).await? else {
+        return Ok(Op::Require { key, revision: 0 });
+    };
+
+    Ok(Op::Update {
+        key,
+        value: stored.value,
+        expected: stored.revision,
+    })
 }
 
 /// Commits `writes` atomically, under the coordinator's lease.
