@@ -17,8 +17,11 @@ pub(crate) struct Arguments {
     /// The number of operations and faults of each seed
     #[arg(long, default_value_t = 100)]
     pub(crate) steps: usize,
+    /// Give every seed this mix of operations and faults: mixed, sleep, placement, migration, allowances or owners
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["store_only", "budgets"])]
+    pub(crate) workload: Option<String>,
     /// Run the history in this file, and print its trace
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["seed", "seeds", "steps"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["seed", "seeds", "steps", "workload"])]
     pub(crate) history: Option<PathBuf>,
     /// The most runs to spend on shortening the history of a failed seed
     #[arg(long, default_value_t = 100, value_name = "RUNS")]
@@ -41,6 +44,7 @@ impl Arguments {
             self.seed.map(|seed| format!("--seed={seed}")),
             self.seeds.map(|seeds| format!("--seeds={seeds}")),
             (self.steps != 100).then(|| format!("--steps={}", self.steps)),
+            self.workload.as_ref().map(|name| format!("--workload={name}")),
             self.history
                 .as_ref()
                 .map(|path| format!("--history={}", path.display())),

@@ -41,7 +41,10 @@ fn main() -> Result<()> {
     }
     match arguments.seed.filter(|_| arguments.seeds.is_none()) {
         Some(seed) if arguments.store_only => run_here(seed, store::run),
-        Some(seed) => run_here(seed, move || fleet::run(&History::random(seed, arguments.steps))),
+        Some(seed) => {
+            let history = History::random(seed, arguments.steps, arguments.workload.as_deref())?;
+            run_here(seed, move || fleet::run(&history))
+        }
         None => search::run(&arguments),
     }
 }

@@ -63,7 +63,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         return Ok(());
     };
     if !arguments.store_only && !arguments.keep_going && arguments.shrink > 0 {
-        let history = History::random(seed, arguments.steps);
+        let history = History::random(seed, arguments.steps, arguments.workload.as_deref())?;
         let history = shrink(history, outcome.failed_check(), arguments.shrink)?;
         println!("Save this history in a file, and run it with `cargo xtask sim --history FILE`:\n\n{history}");
     }

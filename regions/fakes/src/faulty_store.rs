@@ -39,6 +39,13 @@ pub enum LinkState {
     Reordering,
     /// Every transaction that writes an object of this resource waits for a random time.
     Slowing(&'static str),
+    /// Transactions that write an object of a resource block until a state is set again, and then commit as planned.
+    Holding {
+        /// The plural name of the resource, or another part of the keys.
+        resource: &'static str,
+        /// Number of those transactions that still pass.
+        after: usize,
+    },
     /// Transactions commit, but report a timeout.
     Unconfirmed,
     /// Watches stall, so caches fall behind.
@@ -135,6 +142,22 @@ impl FaultyStore {
         }
     }
 
+    /// Waits for as long as the link's state holds `txn`.
+    async fn hold(&self, txn: &pb::TxnRequest) -> Result<(), StoreError> {
+        let LinkState::Holding { resource, after } = *self.link.borrow() else {
+            return Ok(());
+        };
+        if !writes(txn).any(|(key, _)| is_of(key, resource)) {
+            return Ok(());
+        }
+
+        if let Some(after) = after.checked_sub(1) {
+            self.set(LinkState::Holding { resource, after });
+            return Ok(());
+        }
+        self.link.subscribe().changed().await.map_err(|_| StoreError::Stopped)
+    }
+
     /// Runs the transaction `request` with `run`.
     async fn commit<F>(
         &self,
@@ -146,6 +169,7 @@ impl FaultyStore {
     {
         let counts = changes_objects(&request);
         self.delay(&request).await;
+        self.hold(&request).await?;
 
         // Renewals pass, so that a delayed commit is not simply fenced.
         if counts {

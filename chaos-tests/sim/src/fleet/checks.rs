@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Age from which a pod must be protected. A request is checked for lost work before it commits, not as it does.
-const PROTECTED_AGE: Duration = Duration::from_secs(10);
+const PROTECTED_AGE: Duration = Duration::from_secs(3);
 
 /// Invariant 7: no host writes after one with a higher epoch has. Records an acknowledged write.
 pub(super) fn write(fleet: &mut Fleet, uid: &str, revision: i64, epoch: u64) {

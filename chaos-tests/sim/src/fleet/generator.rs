@@ -1,27 +1,31 @@
 //! Generates a history from a seed.
 //!
-//! Uniformly random steps rarely bring two requests and a fault together at one tenant cluster. So each seed has its
-//! own subset of the actions, weights and variants (Groce et al., "Swarm Testing", 2012), and its faults come in
-//! episodes that concentrate on one tenant cluster.
+//! Uniformly random steps rarely bring two requests and a fault together at one tenant cluster. So each seed has a
+//! workload, and its own subset of the actions, weights and variants (Groce et al., "Swarm Testing", 2012). Its faults
+//! come in episodes that concentrate on one tenant cluster.
 
 use super::history::{Entry, History, Target, Wait};
 use super::operations::{Action, CHOICES, FAULTS, HEAL, OPERATIONS};
 use super::state::{REGIONS, SLOTS, Slot};
+use super::workloads::{WORKLOADS, Workload};
+use anyhow::Result;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// The indexes of the operations that every seed has. Few checks can fail without tenant clusters and pods.
+/// The indexes of the operations that every seed uses. Few checks can fail without tenant clusters and pods.
 const CREATE: usize = 0;
 const START_POD: usize = 1;
-/// Number of faults that most seeds have.
-const COMMON_FAULTS: usize = 4;
+/// Number of faults that most mixed seeds have.
+const COMMON_FAULTS: usize = 3;
 /// Range in milliseconds of a pause that lands within the previous request's first round trips.
 const BRIEF: RangeInclusive<u64> = 0..=200;
 /// Range of a pause that lets a simple operation end.
 const SHORT: RangeInclusive<u64> = 0..=1500;
+/// Range of a pause that lets a tenant cluster start or be deleted, and an empty machine be released.
+const MEDIUM: RangeInclusive<u64> = 3000..=6000;
 /// Range of a pause that outlasts leases, and often a failover.
 const LONG: RangeInclusive<u64> = 8000..=20_000;
 
@@ -47,6 +51,10 @@ impl Enabled {
 
 struct Generator {
     rng: StdRng,
+    workload: Workload,
+    create: Enabled,
+    start_pod: Enabled,
+    preparations: Vec<Enabled>,
     operations: Vec<Enabled>,
     faults: Vec<Enabled>,
     slots: &'static [Slot],
@@ -54,13 +62,20 @@ struct Generator {
 }
 
 impl History {
-    /// Generates `count` steps.
-    pub(crate) fn random(seed: u64, count: usize) -> Self {
-        let mut generator = Generator::new(seed);
+    /// Generates `count` steps of the named workload, or of one that the seed chooses.
+    pub(crate) fn random(seed: u64, count: usize, workload: Option<&str>) -> Result<Self> {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let chosen = *WORKLOADS.choose_weighted(&mut rng, |workload| workload.weight)?;
+        let workload = workload.map_or(Ok(chosen), Workload::named)?;
+        workload.validate()?;
+
+        let episode_share = if workload.is_mixed() { 0.17 } else { 0.6 };
+
+        let mut generator = Generator::new(rng, workload);
         generator.create_all();
         while generator.steps.len() < count {
             let tenant = generator.any_tenant();
-            if generator.rng.random_bool(0.17) {
+            if generator.rng.random_bool(episode_share) {
                 generator.episode(tenant);
             } else {
                 generator.operation(tenant);
@@ -70,33 +85,50 @@ impl History {
 
         let mut steps = generator.steps;
         steps.truncate(count);
-        Self { seed, steps }
+        Ok(Self { seed, steps })
     }
 }
 
-impl Generator {
-    fn new(seed: u64) -> Self {
-        let mut rng = StdRng::seed_from_u64(seed);
+/// Returns a random subset of `actions`. `mixed_share` gives the chance of each index in the mixed workload.
+fn subset(actions: &[Action], workload: Workload, mixed_share: fn(usize) -> f64, rng: &mut StdRng) -> Vec<Enabled> {
+    let mut enabled = Vec::new();
+    for (index, action) in actions.iter().enumerate() {
+        let share = if workload.is_mixed() {
+            mixed_share(index)
+        } else if workload.includes(action) {
+            0.85
+        } else {
+            0.06
+        };
 
-        let mut operations = Vec::new();
-        for (index, action) in OPERATIONS.iter().enumerate() {
-            if index <= START_POD || rng.random_bool(0.55) {
-                operations.push(Enabled::new(*action, &mut rng));
-            }
+        if rng.random_bool(share) {
+            enabled.push(Enabled::new(*action, rng));
         }
+    }
+    enabled
+}
 
-        let mut faults = Vec::new();
-        for (index, action) in FAULTS.iter().enumerate() {
-            if rng.random_bool(if index < COMMON_FAULTS { 0.7 } else { 0.3 }) {
-                faults.push(Enabled::new(*action, &mut rng));
+impl Generator {
+    fn new(mut rng: StdRng, workload: Workload) -> Self {
+        let operation_share = |index| if index <= START_POD { 1.0 } else { 0.5 };
+        let fault_share = |index| if index < COMMON_FAULTS { 0.7 } else { 0.3 };
+
+        let mut preparations = Vec::new();
+        for action in workload.preparations.iter().filter_map(|name| Action::named(name)) {
+            if rng.random_bool(0.85) {
+                preparations.push(Enabled::new(action, &mut rng));
             }
         }
 
         Self {
+            workload,
+            create: Enabled::new(OPERATIONS[CREATE], &mut rng),
+            start_pod: Enabled::new(OPERATIONS[START_POD], &mut rng),
+            preparations,
+            operations: subset(OPERATIONS, workload, operation_share, &mut rng),
+            faults: subset(FAULTS, workload, fault_share, &mut rng),
             slots: &SLOTS[..rng.random_range(1..=SLOTS.len())],
             rng,
-            operations,
-            faults,
             steps: Vec::new(),
         }
     }
@@ -112,7 +144,7 @@ impl Generator {
         for &tenant in self.slots {
             let wait = self.pause();
             let target = self.any_server();
-            self.push(wait, self.operations[CREATE], target, tenant);
+            self.push(wait, self.create, target, tenant);
         }
         if has_fault {
             self.heal(first);
@@ -122,22 +154,59 @@ impl Generator {
     fn operation(&mut self, tenant: Slot) {
         let wait = self.pause();
         let target = self.any_server();
-        if let Some(operation) = weighted(&self.operations, &mut self.rng) {
-            self.push(wait, operation, target, tenant);
-        }
+        let operation = weighted(&self.operations, &mut self.rng).unwrap_or(self.start_pod);
+        self.push(wait, operation, target, tenant);
     }
 
     /// Sometimes adds a pod that is created while the previous operation is being checked.
     fn race(&mut self, tenant: Slot) {
         let is_about_pods = self.steps.last().is_some_and(|last| last.action.is_about_pods());
-        if !is_about_pods && self.rng.random_bool(0.4) {
+        if !is_about_pods && self.workload.has_pods() && self.rng.random_bool(0.4) {
             let wait = self.time(BRIEF);
-            self.push(wait, self.operations[START_POD], Target::Home, tenant);
+            self.push(wait, self.start_pod, Target::Home, tenant);
         }
     }
 
     /// Adds faults, operations while they last, and their end. Most of those steps are about `tenant`.
     fn episode(&mut self, tenant: Slot) {
+        let first_step = self.prepare(tenant);
+        let fault = weighted(&self.faults, &mut self.rng);
+        match fault.and_then(|fault| Some((fault, fault.action.script_time()?))) {
+            Some((script, time)) => self.script(script, time, tenant),
+            None => self.random_episode(tenant),
+        }
+
+        if let Some(first_step) = first_step {
+            self.steps[first_step].wait = self.time(MEDIUM);
+        }
+    }
+
+    /// Adds the preparations, if the seed has any, and returns the index of the step that must wait for them.
+    fn prepare(&mut self, tenant: Slot) -> Option<usize> {
+        let preparations = self.preparations.clone();
+        for preparation in &preparations {
+            let wait = self.time(SHORT);
+            self.push(wait, *preparation, Target::Home, tenant);
+        }
+        (!preparations.is_empty()).then_some(self.steps.len())
+    }
+
+    /// Adds a scripted fault, and leaves it the `time` that it needs.
+    fn script(&mut self, script: Enabled, time: Duration, tenant: Slot) {
+        let wait = self.pause();
+        let target = self.any_server();
+        self.push(wait, script, target, tenant);
+
+        for _ in 0..self.rng.random_range(0..=8) {
+            let other = self.any_tenant();
+            if other.project != tenant.project || self.rng.random_bool(0.1) {
+                self.operation(other);
+            }
+        }
+        self.heal_after(Wait::Time(time), tenant);
+    }
+
+    fn random_episode(&mut self, tenant: Slot) {
         if self.rng.random_bool(0.4) {
             self.operation(tenant);
             self.interrupt(tenant);
@@ -174,22 +243,29 @@ impl Generator {
         let (wait, target) = match self.rng.random_range(0..3) {
             0 => (Wait::Commits(self.rng.random_range(1..=8)), Target::Writer),
             1 => (Wait::Commits(self.rng.random_range(1..=8)), self.any_server()),
-            _ => (self.time(BRIEF), self.any_server()),
+            _ => (self.time(BRIEF), self.workload.target),
         };
-        if let Some(fault) = weighted(&self.faults, &mut self.rng) {
+        if let Some(fault) = self.simple_fault() {
             self.push(wait, fault, target, tenant);
         }
     }
 
     fn fault(&mut self, tenant: Slot) {
         let wait = self.pause();
-        let target = match self.rng.random_bool(0.6) {
-            true => Target::Home,
+        let target = match self.rng.random_bool(0.7) {
+            true => self.workload.target,
             false => self.any_server(),
         };
-        if let Some(fault) = weighted(&self.faults, &mut self.rng) {
+        if let Some(fault) = self.simple_fault() {
             self.push(wait, fault, target, tenant);
         }
+    }
+
+    /// Chooses a fault that is not scripted, if the seed has one.
+    fn simple_fault(&mut self) -> Option<Enabled> {
+        let mut simple = self.faults.clone();
+        simple.retain(|fault| fault.action.script_time().is_none());
+        weighted(&simple, &mut self.rng)
     }
 
     fn heal(&mut self, tenant: Slot) {
@@ -197,6 +273,10 @@ impl Generator {
             true => self.time(LONG),
             false => self.pause(),
         };
+        self.heal_after(wait, tenant);
+    }
+
+    fn heal_after(&mut self, wait: Wait, tenant: Slot) {
         self.steps.push(Entry {
             wait,
             action: HEAL,

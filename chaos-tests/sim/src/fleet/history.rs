@@ -1,9 +1,12 @@
 //! The steps of one run. They name no state of the system, so any of them can be removed.
 
-use super::operations::{Action, FAULTS, HEAL, OPERATIONS, Step};
+use super::operations::{Action, Step};
 use super::state::{REGIONS, SLOTS, Slot, fleet};
-use crate::world::HOSTS;
+use crate::world::{HOSTS, machine};
 use anyhow::{Context as _, Error, Result, bail};
+use hanse_api::fleet::internal::RegionLease;
+use hanse_controller::Scope;
+use hanse_state::objects::Objects;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -26,6 +29,8 @@ pub(super) enum Target {
     Away,
     /// The one that has made the latest commit that a step has waited for.
     Writer,
+    /// The one that runs the controllers of the whole fleet.
+    Coordinator,
 }
 
 impl Target {
@@ -35,6 +40,7 @@ impl Target {
             Self::Home => "home",
             Self::Away => "away",
             Self::Writer => "writer",
+            Self::Coordinator => "fleet",
         }
     }
 }
@@ -52,7 +58,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     /// Returns the arguments of the action, if it starts now.
-    pub(super) fn resolve(&self) -> Step {
+    pub(super) async fn resolve(&self) -> Step {
         let name = (self.tenant.project.name.to_owned(), self.tenant.name.to_owned());
         let home = fleet(|fleet| fleet.homes.get(&name).copied().unwrap_or_default());
         let server = match self.target {
@@ -60,6 +66,7 @@ impl Entry {
             Target::Home => home,
             Target::Away => (home + 1) % REGIONS,
             Target::Writer => fleet(|fleet| fleet.last_writer),
+            Target::Coordinator => coordinator().await.unwrap_or(home),
         };
         Step {
             server,
@@ -67,6 +74,16 @@ impl Entry {
             choice: self.choice,
         }
     }
+}
+
+/// Returns the holder of the fleet's lease, as the first server that runs knows it.
+async fn coordinator() -> Option<usize> {
+    let management = |host| machine(host, |machine| machine.process.registries.first()?.upgrade());
+    let objects = Objects::new((0..REGIONS).find_map(management)?.inner());
+
+    let leases = objects.api::<RegionLease>().local();
+    let lease = leases.get(Scope::Fleet.lease_name()).await.ok()?;
+    HOSTS.iter().position(|host| *host == lease.spec.holder)
 }
 
 /// The input of one run.
@@ -102,13 +119,12 @@ impl FromStr for Entry {
             (None, None) => bail!("a wait ends with ms or commits"),
         };
 
-        let mut actions = OPERATIONS.iter().chain(FAULTS).chain([&HEAL]);
         let regions = (0..REGIONS).map(Target::Region);
-        let mut targets = regions.chain([Target::Home, Target::Away, Target::Writer]);
+        let mut targets = regions.chain([Target::Home, Target::Away, Target::Writer, Target::Coordinator]);
         let tenant = SLOTS.into_iter().find(|slot| slot.to_string() == tenant);
         Ok(Self {
             wait,
-            action: *actions.find(|known| known.name == action).context("unknown action")?,
+            action: Action::named(action).context("unknown action")?,
             target: targets
                 .find(|target| target.name() == server)
                 .context("unknown server")?,

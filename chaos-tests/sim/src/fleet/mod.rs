@@ -1,6 +1,7 @@
 //! Whole servers in three regions, under a history of operations and faults.
 //!
-//! - `history` has the steps, `generator` chooses them, and `operations` carries them out, after `setup`.
+//! - `history` has the steps, `generator` chooses them for one of the `workloads`, and `operations` carries them out,
+//!   after `setup`.
 //! - `server` is the real server. `client`, `agent` and `control_plane` are the fakes around it, which reach it through
 //!   `network` and `store_calls`. `state` has what they have seen.
 //! - `checks` must hold at all times, and `convergence` at the end. `coverage` tells what the runs did not reach.
@@ -21,6 +22,7 @@ mod server;
 mod setup;
 mod state;
 mod store_calls;
+mod workloads;
 
 pub(crate) use coverage::{REACHED_PREFIX, unreached_states};
 pub(crate) use history::History;
@@ -140,7 +142,7 @@ async fn take_steps(steps: Vec<Entry>) {
     for entry in steps {
         wait(entry.wait).await;
         tracing::info!("step {entry}");
-        let action = (entry.action.run)(entry.resolve());
+        let action = (entry.action.run)(entry.resolve().await);
         running.spawn_local(async move {
             if let Err(error) = action.await {
                 tracing::debug!("{} had no effect: {error:#}", entry.action.name);

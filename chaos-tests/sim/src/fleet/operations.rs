@@ -13,7 +13,7 @@ use super::state::{
 use crate::cluster::Fault;
 use crate::world::{HOSTS, machine, random_millis, step_start};
 use anyhow::{Context as _, Result, ensure};
-use futures::future::LocalBoxFuture;
+use futures::future::{LocalBoxFuture, join_all, try_join_all};
 use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, ANNOTATION_STORE_GROUP};
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::sleep::annotations::{FORCE, LAST_ACTIVITY};
@@ -26,6 +26,13 @@ use std::time::Duration;
 
 /// One more than the highest [`Step::choice`]. Every number up to six divides it.
 pub(super) const CHOICES: usize = 60;
+
+/// The choice with which [`create`] gives a tenant cluster to the first user, in the multi-region group `eu`.
+const MULTI_REGION_CHOICE: usize = 3;
+/// The choice with which it gives one to the second user, in the first regional group.
+const NEIGHBOR_CHOICE: usize = CHOICES / 2;
+/// Number of tenant clusters from which [`create_batch`] adds none. Each makes a run slower.
+const MAX_TENANTS: usize = 11;
 
 /// The arguments of an action. Each action uses those that it needs.
 #[derive(Clone, Copy, Debug)]
@@ -65,8 +72,17 @@ impl Step {
         Ok(Self {
             server: self.server,
             tenant: SLOTS.into_iter().find(is_neighbor).context("it has no neighbor")?,
-            choice: CHOICES / 2,
+            choice: NEIGHBOR_CHOICE,
         })
+    }
+
+    /// Returns a step about a name in the same project that no other step is about.
+    fn with_new_name(&self) -> Self {
+        let tenant = Slot {
+            name: unique_name("new").leak(),
+            ..self.tenant
+        };
+        Self { tenant, ..*self }
     }
 
     /// Records that a request may put the tenant cluster into the store group `group`.
@@ -94,6 +110,17 @@ pub(super) struct Action {
 }
 
 impl Action {
+    pub(super) fn named(name: &str) -> Option<Self> {
+        let mut all = OPERATIONS.iter().chain(FAULTS).chain([&HEAL]);
+        all.find(|action| action.name == name).copied()
+    }
+
+    /// Returns the time that a scripted fault needs without other faults. It is `None` for any other action.
+    pub(super) fn script_time(&self) -> Option<Duration> {
+        let script = SCRIPTS.iter().find(|(name, _)| *name == self.name);
+        script.map(|(_, seconds)| Duration::from_secs(*seconds))
+    }
+
     /// Returns true if its requests go to a tenant cluster's own API server.
     pub(super) fn is_about_pods(&self) -> bool {
         self.name.contains("_pod")
@@ -110,13 +137,19 @@ macro_rules! actions {
 pub(super) const OPERATIONS: &[Action] = &actions! {
     create: 3,
     start_pod: 8,
+    create_anywhere: 2,
+    create_batch: 3,
     stop_pod: 6,
+    stop_all_pods: 1,
     flood_pods: 2,
     update: 2,
-    sleep: 4,
+    force_update: 1,
+    sleep: 6,
+    force_sleep: 1,
     wake: 3,
     move_host: 3,
     migrate: 4,
+    make_regional: 1,
     abort_migration: 2,
     snapshot: 2,
     restore: 2,
@@ -130,12 +163,11 @@ pub(super) const OPERATIONS: &[Action] = &actions! {
     drain: 1,
 };
 
-/// The faults. Each lasts until [`HEAL`]. Most seeds have the first four.
+/// The faults. Each lasts until [`HEAL`]. Most mixed seeds have the first three.
 pub(super) const FAULTS: &[Action] = &actions! {
     isolate: 8,
     hang: 4,
     reorder_commits: 4,
-    bounce_move: 4,
     cut_link: 2,
     firewall: 1,
     lossy_links: 1,
@@ -147,13 +179,18 @@ pub(super) const FAULTS: &[Action] = &actions! {
     skew_clock: 1,
     delay_commits: 3,
     slow_resource: 3,
+    hold_resource: 3,
     hide_commits: 3,
     pause_controllers: 3,
     lag_caches: 3,
-    strand_move: 1,
+    bounce_move: 4,
+    strand_move: 2,
     write_off: 1,
     promote: 1,
 };
+
+/// The faults that send requests of their own, each with the seconds that it takes.
+const SCRIPTS: [(&str, u64); 2] = [("bounce_move", 14), ("strand_move", 31)];
 
 pub(super) const HEAL: Action = actions! { heal: 1, }[0];
 
@@ -204,12 +241,29 @@ pub(super) fn members(project: Project, count: usize) -> Value {
 async fn create(step: Step) -> Result<()> {
     let (group, region) = step.choose(&GROUPS);
     step.may_enter(group);
+    create_with(
+        step,
+        json!({ ANNOTATION_STORE_GROUP: group, ANNOTATION_REQUESTED_REGION: region }),
+    )
+    .await
+}
 
+/// Creates a tenant cluster whose region and store group the scheduler chooses.
+async fn create_anywhere(step: Step) -> Result<()> {
+    create_with(step, json!({})).await
+}
+
+/// Creates several tenant clusters with new names at once, as a pipeline does.
+async fn create_batch(step: Step) -> Result<()> {
+    let count = fleet(|fleet| fleet.tenants.len());
+    ensure!(count < MAX_TENANTS, "there are enough tenant clusters");
+
+    let creations = (0..step.choose(&[2, 3])).map(|_| create_anywhere(step.with_new_name()));
+    try_join_all(creations).await.map(drop)
+}
+
+async fn create_with(step: Step, annotations: Value) -> Result<()> {
     let user = step.tenant.project.users[usize::from(step.flag())];
-    let annotations = match step.choose(&[true, true, false]) {
-        true => json!({ ANNOTATION_STORE_GROUP: group, ANNOTATION_REQUESTED_REGION: region }),
-        false => json!({}),
-    };
     let tenant = json!({
         "metadata": { "name": step.tenant.name, "annotations": annotations },
         "spec": { "owner": { "user": user }, "template": definition(3) },
@@ -241,7 +295,11 @@ async fn start_pod(step: Step) -> Result<()> {
 
 /// Keeps creating pods, as a ReplicaSet beyond its quota does. This uses any quota as soon as it is free.
 async fn flood_pods(step: Step) -> Result<()> {
-    let end = step_start() + Duration::from_secs(12);
+    flood_for(step, Duration::from_secs(12)).await
+}
+
+async fn flood_for(step: Step, time: Duration) -> Result<()> {
+    let end = step_start() + time;
     while step_start() < end {
         start_pod(step).await.ok();
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -255,43 +313,61 @@ async fn stop_pod(step: Step) -> Result<()> {
     response.ok().map(drop)
 }
 
-/// Patches the tenant cluster. If that would lose work, the step's flag decides whether the user confirms it.
+async fn stop_all_pods(step: Step) -> Result<()> {
+    for _ in 0..PROJECT_PODS {
+        stop_pod(step).await?;
+    }
+    Ok(())
+}
+
+/// Patches the tenant cluster, unless that would lose work.
+async fn patch_tenant(step: Step, patch: Value) -> Result<()> {
+    let response = step.customer().patch(&instance(step.tenant), &patch).await;
+    response.ok().map(drop)
+}
+
+/// Patches the tenant cluster, and confirms any loss of work.
 async fn patch_and_confirm(step: Step, mut patch: Value) -> Result<()> {
     let uid = step.uid().await?;
     patch["metadata"]["uid"] = json!(uid);
     let response = step.customer().patch(&instance(step.tenant), &patch).await;
-    let Some(code) = response.confirmation_code().filter(|_| step.flag()) else {
+    let Some(code) = response.confirmation_code() else {
         return response.ok().map(drop);
     };
 
     fleet(|fleet| fleet.tenant(&uid).may_lose_work = true);
     patch["metadata"]["annotations"][ANNOTATION_CONFIRM] = json!(code);
-    step.customer()
-        .patch(&instance(step.tenant), &patch)
-        .await
-        .ok()
-        .map(drop)
+    patch_tenant(step, patch).await
+}
+
+fn update_patch(step: Step) -> Value {
+    json!({ "spec": { "template": definition(step.choose(&[1, 2, 3])) } })
 }
 
 async fn update(step: Step) -> Result<()> {
-    patch_and_confirm(
-        step,
-        json!({ "spec": { "template": definition(step.choose(&[1, 2, 3])) } }),
-    )
-    .await
+    patch_tenant(step, update_patch(step)).await
+}
+
+async fn force_update(step: Step) -> Result<()> {
+    patch_and_confirm(step, update_patch(step)).await
+}
+
+fn sleep_patch() -> Value {
+    json!({ "metadata": { "annotations": { FORCE: "true" } } })
 }
 
 async fn sleep(step: Step) -> Result<()> {
-    patch_and_confirm(step, json!({ "metadata": { "annotations": { FORCE: "true" } } })).await
+    patch_tenant(step, sleep_patch()).await
+}
+
+async fn force_sleep(step: Step) -> Result<()> {
+    patch_and_confirm(step, sleep_patch()).await
 }
 
 async fn wake(step: Step) -> Result<()> {
     let now = (wall().as_millis() / 1000).to_string();
-    patch_and_confirm(
-        step,
-        json!({ "metadata": { "annotations": { FORCE: null, LAST_ACTIVITY: now } } }),
-    )
-    .await
+    let annotations = json!({ FORCE: null, LAST_ACTIVITY: now });
+    patch_tenant(step, json!({ "metadata": { "annotations": annotations } })).await
 }
 
 async fn request_move(step: Step, request: Value) -> Result<()> {
@@ -306,6 +382,13 @@ async fn move_host(step: Step) -> Result<()> {
 
 async fn migrate(step: Step) -> Result<()> {
     request_move(step, json!({ "storeGroup": step.choose(&GROUPS).0 })).await
+}
+
+/// Migrates to the regional store group of the server's region, if it has one.
+async fn make_regional(step: Step) -> Result<()> {
+    let found = REGIONAL_GROUPS.iter().find(|(_, region, _)| *region == step.server);
+    let (group, ..) = found.unwrap_or(&REGIONAL_GROUPS[0]);
+    request_move(step, json!({ "storeGroup": group })).await
 }
 
 async fn abort_migration(step: Step) -> Result<()> {
@@ -470,15 +553,28 @@ fn set_registries(host: usize, state: LinkState) {
     });
 }
 
-/// Delays the writes of one resource in all registries of a server, or only in the regional ones.
-fn slow_down(host: usize, resource: &'static str, is_regional: bool) {
+/// Gives `state` to the regional registries of a server, or to that of the management group.
+fn set_some_registries(host: usize, state: LinkState, is_regional: bool) {
     machine(host, |machine| {
-        // That of the management group starts first.
-        let registries = machine.process.registries.iter().skip(usize::from(is_regional));
-        for registry in registries.filter_map(Weak::upgrade) {
-            registry.set(LinkState::Slowing(resource));
+        let Some((management, regional)) = machine.process.registries.split_first() else {
+            return;
+        };
+        let registries = if is_regional {
+            regional
+        } else {
+            std::slice::from_ref(management)
+        };
+        for registry in registries.iter().filter_map(Weak::upgrade) {
+            registry.set(state);
         }
     });
+}
+
+/// Lets each server make `after` more writes of `resource`, and holds the next ones, which are stale when they commit.
+fn hold_writes(resource: &'static str, after: usize, is_regional: bool) {
+    for host in 0..REGIONS {
+        set_some_registries(host, LinkState::Holding { resource, after }, is_regional);
+    }
 }
 
 /// Defines faults that take effect at once.
@@ -505,7 +601,8 @@ faults! {
     skew_clock(step) => set_clock_skew(step.server, step.choose(&[-20_000, -2000, 2000, 20_000]));
     delay_commits(step) => set_registries(step.server, LinkState::Delaying);
     reorder_commits(_step) => (0..REGIONS).for_each(|host| set_registries(host, LinkState::Reordering));
-    slow_resource(step) => slow_down(step.server, step.choose(&RESOURCES), step.flag());
+    slow_resource(step) => set_some_registries(step.server, LinkState::Slowing(step.choose(&RESOURCES)), step.flag());
+    hold_resource(step) => hold_writes(step.choose(&RESOURCES), step.choose(&[0, 1, 2]), step.flag());
     hide_commits(step) => set_registries(step.server, LinkState::Unconfirmed);
     pause_controllers(step) => set_registries(step.server, LinkState::Paused);
     lag_caches(step) => set_registries(step.server, LinkState::Lagging);
@@ -515,7 +612,7 @@ faults! {
 /// Stalls the commits of a server, and then kills it. Only what it has done outside its registries remains.
 async fn hang(step: Step) -> Result<()> {
     delay_commits(step).await?;
-    tokio::time::sleep(random_millis(500..=3000)).await;
+    tokio::time::sleep(random_millis(500..=4000)).await;
 
     let has_healed = fleet(|fleet| fleet.healed_at.is_some());
     ensure!(!has_healed, "it has recovered");
@@ -536,7 +633,7 @@ pub(super) fn heal_all() {
         for (agent, (_, region)) in fleet.agents.iter_mut().zip(CLUSTERS) {
             agent.is_down = fleet.abandoned == Some(region);
         }
-        fleet.healed_at = Some(step_start());
+        fleet.healed_at.get_or_insert(step_start());
         fleet.machine_changes.push(MachineChange::Heal);
     });
 }
@@ -572,27 +669,63 @@ impl Drop for Outage {
     }
 }
 
-/// Moves a tenant cluster with pods into a regional group and straight out again, while its allowances are late, and a
-/// neighbor in that group takes every pod that the project's quota leaves.
+/// Moves a new tenant cluster with pods into a regional group and straight out again, while one of its grants is held,
+/// and a neighbor in that group takes whatever the project's quotas leave.
 async fn bounce_move(step: Step) -> Result<()> {
-    let (group, region, _) = REGIONAL_GROUPS[0];
-    let neighbor = step.neighbor()?;
-    // Any of these may have happened before.
-    let _outcomes = tokio::join!(create(neighbor), start_pod(step), start_pod(step));
-    request_move(step, json!({ "storeGroup": group })).await?;
+    let mover = Step {
+        choice: MULTI_REGION_CHOICE,
+        ..step.with_new_name()
+    };
+    let neighbor = Step {
+        choice: NEIGHBOR_CHOICE,
+        ..step.with_new_name()
+    };
+    let free_quotas = join_all(SLOTS.map(|tenant| stop_all_pods(Step { tenant, ..step })));
+    let _outcomes = tokio::join!(create(mover), create(neighbor), free_quotas);
 
+    let outcome = bounce(step, mover, neighbor).await;
+    let (first, second) = tokio::join!(delete(mover), delete(neighbor));
+    outcome.and(first).and(second)
+}
+
+async fn bounce(step: Step, mover: Step, neighbor: Step) -> Result<()> {
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    tokio::try_join!(start_pod(mover), start_pod(mover))?;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    start_pod(neighbor).await.ok();
+
+    let source = step.choose(&["compute", "nodes"]);
+    let grants = &*format!("allowancegrants/p-{}/{source}", step.tenant.project.name).leak();
+    request_move(mover, json!({ "storeGroup": REGIONAL_GROUPS[0].0 })).await?;
     fleet(|fleet| fleet.healed_at = None);
-    slow_down(region, RESOURCES[0], true);
+    hold_writes(grants, step.choose(&[0, 1, 1, 1, 2]), step.flag());
+    wait_for_autonomy(mover, true).await?;
+    tokio::time::sleep(random_millis(0..=1500)).await;
 
+    let take_back = async {
+        request_move(mover, json!({ "storeGroup": "eu" })).await?;
+        wait_for_autonomy(mover, false).await?;
+
+        // The grant passes, and the recall that follows it is held.
+        tokio::time::sleep(latency(0, 1) * rand::random_range(0..=4)).await;
+        hold_writes(grants, 0, step.flag());
+        Ok(())
+    };
+    tokio::try_join!(take_back, flood_for(neighbor, Duration::from_secs(4))).map(drop)
+}
+
+/// Waits until a region runs the tenant cluster on its own, or until it no longer does.
+async fn wait_for_autonomy(step: Step, expected: bool) -> Result<()> {
     let deadline = step_start() + Duration::from_secs(15);
-    while step.operator().get(&instance(step.tenant)).await?["status"]["store"]["autonomous"] != true {
+    loop {
+        let tenant = step.operator().get(&instance(step.tenant)).await?;
+        if (tenant["status"]["store"]["autonomous"] == true) == expected {
+            return Ok(());
+        }
+
         ensure!(step_start() < deadline, "the move takes too long");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-
-    tokio::time::sleep(random_millis(0..=600)).await;
-    request_move(step, json!({ "storeGroup": "eu" })).await?;
-    flood_pods(neighbor).await
 }
 
 /// Loses the target of a migration, and aborts that. It must end without the target, unless its source is sealed.

@@ -1,0 +1,111 @@
+//! The mixes of operations and faults from which a seed takes its own.
+//!
+//! A race needs several requests and a fault in one order. Among all actions, that order is rare. So most seeds
+//! concentrate on one part of the system, as the workloads of FoundationDB's simulation do.
+
+use super::history::Target;
+use super::operations::Action;
+use anyhow::{Context as _, Result};
+
+/// The actions that a seed concentrates on.
+#[derive(Clone, Copy)]
+pub(super) struct Workload {
+    pub(super) name: &'static str,
+    /// Its relative frequency among the seeds.
+    pub(super) weight: u32,
+    /// The server that has most of its faults.
+    pub(super) target: Target,
+    /// The operations that bring a tenant cluster back to where this part begins, before each episode of faults.
+    pub(super) preparations: &'static [&'static str],
+    /// Its operations and faults. If there are none, it concentrates on nothing.
+    pub(super) actions: &'static [&'static str],
+}
+
+pub(super) const WORKLOADS: &[Workload] = &[
+    Workload {
+        name: "mixed",
+        weight: 4,
+        target: Target::Home,
+        preparations: &[],
+        actions: &[],
+    },
+    Workload {
+        name: "sleep",
+        weight: 2,
+        target: Target::Home,
+        preparations: &["stop_all_pods", "wake", "make_regional"],
+        actions: &["sleep", "start_pod", "update", "isolate", "delay_commits"],
+    },
+    Workload {
+        name: "placement",
+        weight: 2,
+        target: Target::Coordinator,
+        preparations: &["delete"],
+        actions: &[
+            "create",
+            "create_anywhere",
+            "create_batch",
+            "drain",
+            "hang",
+            "lose_host",
+            "hide_commits",
+        ],
+    },
+    Workload {
+        name: "migration",
+        weight: 1,
+        target: Target::Home,
+        preparations: &["wake"],
+        actions: &["migrate", "abort_migration", "move_host", "strand_move", "hang"],
+    },
+    Workload {
+        name: "allowances",
+        weight: 2,
+        target: Target::Home,
+        preparations: &[],
+        actions: &["start_pod", "stop_pod", "migrate", "bounce_move", "hold_resource"],
+    },
+    Workload {
+        name: "owners",
+        weight: 2,
+        target: Target::Home,
+        preparations: &["stop_all_pods", "make_regional"],
+        actions: &[
+            "start_pod",
+            "change_owner",
+            "change_busy_owner",
+            "isolate",
+            "lag_caches",
+        ],
+    },
+];
+
+impl Workload {
+    pub(super) fn named(name: &str) -> Result<Self> {
+        let found = WORKLOADS.iter().find(|workload| workload.name == name);
+        found.copied().with_context(|| {
+            let names = Vec::from_iter(WORKLOADS.iter().map(|workload| workload.name));
+            format!("there is no workload {name:?}; use one of {}", names.join(", "))
+        })
+    }
+
+    /// Fails if it names an action that does not exist.
+    pub(super) fn validate(&self) -> Result<()> {
+        for name in self.preparations.iter().chain(self.actions) {
+            Action::named(name).with_context(|| format!("the workload {} has no action {name}", self.name))?;
+        }
+        Ok(())
+    }
+
+    pub(super) const fn is_mixed(&self) -> bool {
+        self.actions.is_empty()
+    }
+
+    pub(super) fn has_pods(&self) -> bool {
+        self.is_mixed() || self.actions.contains(&"start_pod")
+    }
+
+    pub(super) fn includes(&self, action: &Action) -> bool {
+        self.actions.contains(&action.name)
+    }
+}
