@@ -1,7 +1,7 @@
 //! A fake control plane. It keeps its pods in the real store, renews a lease there, and schedules on the fake cloud.
 
 use super::checks;
-use super::state::{CLUSTERS, Pod, agent, fleet, wall};
+use super::state::{CLUSTERS, Pod, Tenant, agent, fleet, wall};
 use super::store_calls::{Host, Read};
 use crate::world::{random_millis, step_start};
 use anyhow::{Context as _, Result};
@@ -223,9 +223,11 @@ impl Scheduler {
         let requests = json!({ "nvidia.com/gpu": "1", "pods": "1" });
 
         fleet(|fleet| {
-            let pods = &mut fleet.tenant(uid).pods;
+            let Tenant { pods, last_node, .. } = fleet.tenant(uid);
             let mut nodes = Vec::new();
             for node in joined {
+                *last_node = Some(node.name.clone());
+
                 let is_here = |pod: &Pod| pod.machine.as_ref() == Some(&node.claim_uid);
                 if node.drain.is_some() {
                     pods.values_mut()

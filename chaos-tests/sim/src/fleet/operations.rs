@@ -111,8 +111,8 @@ pub(super) struct Action {
 
 impl Action {
     pub(super) fn named(name: &str) -> Option<Self> {
-        let mut all = OPERATIONS.iter().chain(FAULTS).chain([&HEAL]);
-        all.find(|action| action.name == name).copied()
+        let mut all = [OPERATIONS, FAULTS, OPEN_DEFECTS, &[HEAL]].concat().into_iter();
+        all.find(|action| action.name == name)
     }
 
     /// Returns the time that a scripted fault needs without other faults. It is `None` for any other action.
@@ -187,6 +187,11 @@ pub(super) const FAULTS: &[Action] = &actions! {
     strand_move: 2,
     write_off: 1,
     promote: 1,
+};
+
+/// Operations that show a defect which is not fixed yet. Only the histories in `open/` have them.
+const OPEN_DEFECTS: &[Action] = &actions! {
+    take_claim_name: 0,
 };
 
 /// The faults that send requests of their own, each with the seconds that it takes.
@@ -529,6 +534,17 @@ async fn reserve(step: Step) -> Result<()> {
         .post(&format!("{HANSE}/gpureservations"), &reservation)
         .await;
     response.ok().map(drop)
+}
+
+/// Creates a standalone claim that never gets a machine, with the name of a node of the tenant cluster.
+async fn take_claim_name(step: Step) -> Result<()> {
+    let uid = step.uid().await?;
+    let name = fleet(|fleet| fleet.tenant(&uid).last_node.clone()).context("it has no node")?;
+
+    let spec = json!({ "providerRef": "cloud", "desiredCapacity": { "cpu": "1000" } });
+    let claim = json!({ "metadata": { "name": name }, "spec": spec });
+    let path = collection(LOFT, step.tenant, "nodeclaims");
+    step.customer().post(&path, &claim).await.ok().map(drop)
 }
 
 /// Drains or undrains a region.

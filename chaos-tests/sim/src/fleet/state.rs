@@ -121,6 +121,8 @@ pub(super) struct Tenant {
     pub(super) name: String,
     pub(super) owner: Owner,
     pub(super) pods: BTreeMap<String, Pod>,
+    /// The name of a node that its users have seen last.
+    pub(super) last_node: Option<String>,
     /// The revision and the host epoch of the acknowledged write with the highest revision.
     pub(super) last_write: (i64, u64),
     /// True once a request may have deleted it, after which its pods may not count against quotas.
