@@ -12,6 +12,7 @@ use anyhow::Result;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -70,8 +71,8 @@ impl History {
         workload.validate()?;
 
         let episode_share = if workload.is_mixed() { 0.17 } else { 0.6 };
-
         let mut generator = Generator::new(rng, workload);
+        generator.open();
         generator.create_all();
         while generator.steps.len() < count {
             let tenant = generator.any_tenant();
@@ -85,6 +86,9 @@ impl History {
 
         let mut steps = generator.steps;
         steps.truncate(count);
+
+        let actions = BTreeSet::from_iter(steps.iter().map(|step| step.action.name));
+        tracing::info!("workload {} with {actions:?}", workload.name);
         Ok(Self { seed, steps })
     }
 }
@@ -130,6 +134,17 @@ impl Generator {
             slots: &SLOTS[..rng.random_range(1..=SLOTS.len())],
             rng,
             steps: Vec::new(),
+        }
+    }
+
+    /// Adds the scripted faults with which the workload begins.
+    fn open(&mut self) {
+        let tenant = self.slots[0];
+        for action in self.workload.opening.iter().filter_map(|name| Action::named(name)) {
+            let script = Enabled::new(action, &mut self.rng);
+            let target = self.any_server();
+            self.push(Wait::Time(Duration::ZERO), script, target, tenant);
+            self.heal_after(Wait::Time(action.script_time().unwrap_or_default()), tenant);
         }
     }
 

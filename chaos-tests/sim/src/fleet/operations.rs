@@ -696,8 +696,7 @@ async fn bounce_move(step: Step) -> Result<()> {
         choice: NEIGHBOR_CHOICE,
         ..step.with_new_name()
     };
-    let free_quotas = join_all(SLOTS.map(|tenant| stop_all_pods(Step { tenant, ..step })));
-    let _outcomes = tokio::join!(create(mover), create(neighbor), free_quotas);
+    let _outcomes = tokio::join!(create(mover), create(neighbor));
 
     let outcome = bounce(step, mover, neighbor).await;
     let (first, second) = tokio::join!(delete(mover), delete(neighbor));
@@ -705,16 +704,22 @@ async fn bounce_move(step: Step) -> Result<()> {
 }
 
 async fn bounce(step: Step, mover: Step, neighbor: Step) -> Result<()> {
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    // The two need all of the project's quotas, and all machines of the cloud.
+    for _ in 0..3 {
+        let stopping = join_all(SLOTS.map(|tenant| stop_all_pods(Step { tenant, ..step })));
+        tokio::join!(stopping, tokio::time::sleep(Duration::from_secs(1)));
+    }
     tokio::try_join!(start_pod(mover), start_pod(mover))?;
     tokio::time::sleep(Duration::from_secs(2)).await;
     start_pod(neighbor).await.ok();
 
-    let source = step.choose(&["compute", "nodes"]);
+    let source = step.choose(&["compute", "nodes", "nodes"]);
     let grants = &*format!("allowancegrants/p-{}/{source}", step.tenant.project.name).leak();
+    let is_regional = step.choose(&[true, false, false, false]);
     request_move(mover, json!({ "storeGroup": REGIONAL_GROUPS[0].0 })).await?;
     fleet(|fleet| fleet.healed_at = None);
-    hold_writes(grants, step.choose(&[0, 1, 1, 1, 2]), step.flag());
+    // The first write after a handover is only an offer.
+    hold_writes(grants, step.choose(&[0, 1, 1, 1, 1]), is_regional);
     wait_for_autonomy(mover, true).await?;
     tokio::time::sleep(random_millis(0..=1500)).await;
 
@@ -724,7 +729,7 @@ async fn bounce(step: Step, mover: Step, neighbor: Step) -> Result<()> {
 
         // The grant passes, and the recall that follows it is held.
         tokio::time::sleep(latency(0, 1) * rand::random_range(0..=4)).await;
-        hold_writes(grants, 0, step.flag());
+        hold_writes(grants, 0, is_regional);
         Ok(())
     };
     tokio::try_join!(take_back, flood_for(neighbor, Duration::from_secs(4))).map(drop)

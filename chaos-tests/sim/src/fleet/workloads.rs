@@ -15,17 +15,21 @@ pub(super) struct Workload {
     pub(super) weight: u32,
     /// The server that has most of its faults.
     pub(super) target: Target,
+    /// The scripted faults with which it begins, because they need the free quotas of a new installation.
+    pub(super) opening: &'static [&'static str],
     /// The operations that bring a tenant cluster back to where this part begins, before each episode of faults.
     pub(super) preparations: &'static [&'static str],
     /// Its operations and faults. If there are none, it concentrates on nothing.
     pub(super) actions: &'static [&'static str],
 }
 
+/// The workloads. `arguments.rs` lists their names too.
 pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
         name: "mixed",
         weight: 4,
         target: Target::Home,
+        opening: &[],
         preparations: &[],
         actions: &[],
     },
@@ -33,6 +37,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         name: "sleep",
         weight: 2,
         target: Target::Home,
+        opening: &[],
         preparations: &["stop_all_pods", "wake", "make_regional"],
         actions: &["sleep", "start_pod", "update", "isolate", "delay_commits"],
     },
@@ -40,6 +45,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         name: "placement",
         weight: 2,
         target: Target::Coordinator,
+        opening: &[],
         preparations: &["delete"],
         actions: &[
             "create",
@@ -55,6 +61,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         name: "migration",
         weight: 1,
         target: Target::Home,
+        opening: &[],
         preparations: &["wake"],
         actions: &["migrate", "abort_migration", "move_host", "strand_move", "hang"],
     },
@@ -62,6 +69,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         name: "allowances",
         weight: 2,
         target: Target::Home,
+        opening: &["bounce_move"],
         preparations: &[],
         actions: &["start_pod", "stop_pod", "migrate", "bounce_move", "hold_resource"],
     },
@@ -69,6 +77,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         name: "owners",
         weight: 2,
         target: Target::Home,
+        opening: &[],
         preparations: &["stop_all_pods", "make_regional"],
         actions: &[
             "start_pod",
@@ -83,15 +92,12 @@ pub(super) const WORKLOADS: &[Workload] = &[
 impl Workload {
     pub(super) fn named(name: &str) -> Result<Self> {
         let found = WORKLOADS.iter().find(|workload| workload.name == name);
-        found.copied().with_context(|| {
-            let names = Vec::from_iter(WORKLOADS.iter().map(|workload| workload.name));
-            format!("there is no workload {name:?}; use one of {}", names.join(", "))
-        })
+        found.copied().with_context(|| format!("there is no workload {name:?}"))
     }
 
     /// Fails if it names an action that does not exist.
     pub(super) fn validate(&self) -> Result<()> {
-        for name in self.preparations.iter().chain(self.actions) {
+        for name in [self.opening, self.preparations, self.actions].concat() {
             Action::named(name).with_context(|| format!("the workload {} has no action {name}", self.name))?;
         }
         Ok(())
