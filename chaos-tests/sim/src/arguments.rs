@@ -1,9 +1,13 @@
 //! The command line. xtask shares this file, so that it rejects a mistake before the build.
 
+use clap::builder::RangedU64ValueParser;
 use std::path::PathBuf;
 
 /// Number of seeds of a search.
 pub(crate) const DEFAULT_SEEDS: u64 = 20;
+
+/// The names of the workloads.
+const WORKLOAD_NAMES: [&str; 6] = ["mixed", "sleep", "placement", "migration", "allowances", "owners"];
 
 #[derive(Clone, clap::Parser)]
 pub(crate) struct Arguments {
@@ -12,13 +16,13 @@ pub(crate) struct Arguments {
     #[arg(long)]
     pub(crate) seed: Option<u64>,
     /// The number of seeds [default: 20]
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) seeds: Option<u64>,
     /// The number of operations and faults of each seed
     #[arg(long, default_value_t = 100)]
     pub(crate) steps: usize,
-    /// Give every seed this mix of operations and faults: mixed, sleep, placement, migration, allowances or owners
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["store_only", "budgets"])]
+    /// Give every seed this mix of operations and faults
+    #[arg(long, value_name = "NAME", value_parser = WORKLOAD_NAMES, conflicts_with_all = ["store_only", "budgets"])]
     pub(crate) workload: Option<String>,
     /// Run the history in this file, and print its trace
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seed", "seeds", "steps", "workload"])]
@@ -34,6 +38,7 @@ pub(crate) struct Arguments {
     pub(crate) store_only: bool,
     /// Count the work of common operations with this many tenant clusters, and compare it with the budgets
     #[arg(long, value_name = "TENANTS", conflicts_with_all = ["seeds", "history", "store_only"])]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(10..=1000))]
     pub(crate) budgets: Option<usize>,
 }
 

@@ -17,12 +17,17 @@ use arguments::Arguments;
 use clap::Parser as _;
 use fleet::History;
 use rand::SeedableRng as _;
+use std::path::Path;
 use std::thread;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 
 /// Size of the stack of the thread that runs all machines.
 const STACK_BYTES: usize = 64 << 20;
+/// A file system in memory.
+const MEMORY_DIRECTORY: &str = "/dev/shm";
+/// Start of the name of a run's directory. The ID of its process follows.
+const DIRECTORY_PREFIX: &str = "hanse-sim-";
 
 // The allocator of the real server. That of libc takes a tenth of a run.
 #[global_allocator]
@@ -41,10 +46,10 @@ fn main() -> Result<()> {
     }
     match arguments.seed.filter(|_| arguments.seeds.is_none()) {
         Some(seed) if arguments.store_only => run_here(seed, store::run),
-        Some(seed) => {
+        Some(seed) => run_here(seed, move || {
             let history = History::random(seed, arguments.steps, arguments.workload.as_deref())?;
-            run_here(seed, move || fleet::run(&history))
-        }
+            fleet::run(&history)
+        }),
         None => search::run(&arguments),
     }
 }
@@ -52,8 +57,9 @@ fn main() -> Result<()> {
 /// Runs `scenario` in this process, which can run no other, because libraries keep random state in statics.
 fn run_here(seed: u64, scenario: impl FnOnce() -> Result<String> + Send + 'static) -> Result<()> {
     // The servers sync a few real files, which is fastest in memory. Relative paths keep the name out of the trace.
-    let prefix = format!("hanse-sim-{}-", std::process::id());
-    let dir = tempfile::TempDir::with_prefix_in(&prefix, "/dev/shm");
+    remove_abandoned_directories();
+    let prefix = format!("{DIRECTORY_PREFIX}{}-", std::process::id());
+    let dir = tempfile::TempDir::with_prefix_in(&prefix, MEMORY_DIRECTORY);
     let dir = dir.or_else(|_| tempfile::TempDir::with_prefix(&prefix))?;
     std::env::set_current_dir(dir.path())?;
 
@@ -75,4 +81,20 @@ fn run_here(seed: u64, scenario: impl FnOnce() -> Result<String> + Send + 'stati
     })?;
     println!("{}", simulation.join().ok().context("the simulation panicked")??);
     Ok(())
+}
+
+/// Removes the directories of runs that a signal has ended, because those would use memory until the next reboot.
+fn remove_abandoned_directories() {
+    for entry in std::fs::read_dir(MEMORY_DIRECTORY).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        let rest = name.to_str().and_then(|name| name.strip_prefix(DIRECTORY_PREFIX));
+        let Some((process, _)) = rest.and_then(|rest| rest.split_once('-')) else {
+            continue;
+        };
+
+        if !Path::new("/proc").join(process).exists() {
+            // It may belong to another user, or another run may be removing it.
+            std::fs::remove_dir_all(entry.path()).ok();
+        }
+    }
 }

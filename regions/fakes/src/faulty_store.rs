@@ -185,11 +185,8 @@ impl FaultyStore {
             self.writes.fetch_add(1, Ordering::Relaxed);
             for (key, value) in traced.iter().flat_map(writes) {
                 let group = self.inner.machine().group();
-                tracing::trace!(
-                    "group {group} wrote {} {}",
-                    key.escape_ascii(),
-                    String::from_utf8_lossy(value)
-                );
+                let value = std::str::from_utf8(value).unwrap_or("(encrypted)");
+                tracing::trace!("group {group} wrote {} {value}", key.escape_ascii());
             }
         }
 

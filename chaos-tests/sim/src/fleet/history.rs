@@ -11,6 +11,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+/// The longest wait of a step, in milliseconds or commits.
+const MAX_WAIT: u64 = 3_600_000;
+
 /// What a step waits for, after the previous one has started.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Wait {
@@ -106,6 +109,11 @@ impl fmt::Display for Entry {
     }
 }
 
+fn parse_wait(text: &str) -> Result<u64> {
+    let number = text.parse().ok().filter(|number| *number <= MAX_WAIT);
+    number.with_context(|| format!("a wait is a number up to {MAX_WAIT}"))
+}
+
 impl FromStr for Entry {
     type Err = Error;
 
@@ -114,8 +122,8 @@ impl FromStr for Entry {
             bail!("expected a wait, an action, a server, a tenant cluster and a number");
         };
         let wait = match (wait.strip_suffix("ms"), wait.strip_suffix("commits")) {
-            (Some(millis), _) => Wait::Time(Duration::from_millis(millis.parse()?)),
-            (_, Some(count)) => Wait::Commits(count.parse()?),
+            (Some(millis), _) => Wait::Time(Duration::from_millis(parse_wait(millis)?)),
+            (_, Some(count)) => Wait::Commits(parse_wait(count)?),
             (None, None) => bail!("a wait ends with ms or commits"),
         };
 
@@ -124,11 +132,11 @@ impl FromStr for Entry {
         let tenant = SLOTS.into_iter().find(|slot| slot.to_string() == tenant);
         Ok(Self {
             wait,
-            action: Action::named(action).context("unknown action")?,
+            action: Action::named(action).context("unknown action; see the lists in fleet/operations.rs")?,
             target: targets
                 .find(|target| target.name() == server)
-                .context("unknown server")?,
-            tenant: tenant.context("unknown tenant cluster")?,
+                .context("unknown server; use eu, us, ap, home, away, writer or fleet")?,
+            tenant: tenant.context("unknown tenant cluster; see SLOTS in fleet/state.rs")?,
             choice: choice.parse()?,
         })
     }
@@ -146,11 +154,12 @@ impl FromStr for History {
 
     /// Parses the output of `Display`. Lines that begin with `#` are comments.
     fn from_str(text: &str) -> Result<Self> {
-        let mut lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let seed = lines.next().and_then(|line| line.strip_prefix("seed "));
+        let trimmed = text.lines().map(str::trim);
+        let mut lines = trimmed.filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let seed = lines.next().and_then(|line| line.strip_prefix("seed ")?.parse().ok());
         let steps = lines.map(|line| line.parse().with_context(|| format!("in the line {line:?}")));
         Ok(Self {
-            seed: seed.context("the first line must be `seed NUMBER`")?.parse()?,
+            seed: seed.context("the first line must be `seed NUMBER`")?,
             steps: steps.collect::<Result<_>>()?,
         })
     }

@@ -145,7 +145,7 @@ async fn take_steps(steps: Vec<Entry>) {
         let action = (entry.action.run)(entry.resolve().await);
         running.spawn_local(async move {
             if let Err(error) = action.await {
-                tracing::debug!("{} had no effect: {error:#}", entry.action.name);
+                tracing::info!("{} did not complete: {error:#}", entry.action.name);
             }
         });
     }
