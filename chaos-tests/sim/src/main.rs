@@ -12,10 +12,11 @@ mod search;
 mod store;
 mod world;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use arguments::Arguments;
 use clap::Parser as _;
 use fleet::History;
+use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
 use rand::SeedableRng as _;
 use std::path::Path;
 use std::thread;
@@ -28,6 +29,17 @@ const STACK_BYTES: usize = 64 << 20;
 const MEMORY_DIRECTORY: &str = "/dev/shm";
 /// Start of the name of a run's directory. The ID of its process follows.
 const DIRECTORY_PREFIX: &str = "hanse-sim-";
+/// The bugs that a simulation can plant.
+const PLANTED_BUGS: [Bug; 8] = [
+    Bug::AbortNeedsTarget,
+    Bug::EarlyReclaim,
+    Bug::LateGrant,
+    Bug::NoSeal,
+    Bug::OwnerChangeInRegion,
+    Bug::StaleRead,
+    Bug::UncheckedSleep,
+    Bug::UncommittedPlacement,
+];
 
 // The allocator of the real server. That of libc takes a tenth of a run.
 #[global_allocator]
@@ -35,6 +47,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
+    check_planted_bug()?;
 
     if let Some(path) = &arguments.history {
         let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
@@ -52,6 +65,18 @@ fn main() -> Result<()> {
         }),
         None => search::run(&arguments),
     }
+}
+
+/// Fails if the environment names another bug, because the run would pass without it.
+fn check_planted_bug() -> Result<()> {
+    let name = std::env::var(PLANTED_BUG_VARIABLE).unwrap_or_default();
+    let known = PLANTED_BUGS.map(Bug::name);
+    ensure!(
+        name.is_empty() || known.contains(&name.as_str()),
+        "{PLANTED_BUG_VARIABLE} is {name:?}; use one of {}",
+        known.join(", ")
+    );
+    Ok(())
 }
 
 /// Runs `scenario` in this process, which can run no other, because libraries keep random state in statics.

@@ -194,7 +194,7 @@ const OPEN_DEFECTS: &[Action] = &actions! {
     take_claim_name: 0,
 };
 
-/// The faults that send requests of their own, each with the seconds that it takes.
+/// The faults that need the installation to themselves, each with the seconds that it takes.
 const SCRIPTS: [(&str, u64); 2] = [("bounce_move", 14), ("strand_move", 31)];
 
 pub(super) const HEAL: Action = actions! { heal: 1, }[0];
