@@ -132,10 +132,12 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
     let objects = open_registry(node.management(), &config.name, &secrets, &context);
     let startup = Startup::new(&config, &context, &secrets, &node, &objects, &mut manager);
     let outcome = startup.serve(engine, gateway_listener, manager).await;
+
     // The consensus layer transfers leadership in its own shutdown phase.
     context.supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
     hanse_runtime::traces::shut_down().await;
     tracing::info!("stopped");
+
     outcome?;
     context
         .supervisor

@@ -267,6 +267,7 @@ impl Transfers {
             }
             result => result.map_err(|error| message(&error)),
         };
+
         if result.is_ok() {
             let mut new = snapshot.clone();
             new.status.region.clone_from(&self.region);
@@ -283,6 +284,7 @@ impl Transfers {
             }
         };
         let (outcome, result) = retry_on_conflict(|| Box::pin(self.finish(ctx, snapshot, &result, &describe))).await?;
+
         if let StepOutcome::Committed(commit) = &outcome {
             self.metrics.finished(snapshot.status.trigger, result.is_ok()).inc();
             let elapsed = ctx.clock.mono().saturating_sub(started);

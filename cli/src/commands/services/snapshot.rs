@@ -150,6 +150,7 @@ async fn create(app: &App, args: &CreateArgs) -> Result<()> {
             })
         });
         snapshot = finished.await?;
+
         if snapshot.status.phase == SnapshotPhase::Failed {
             return Err(Error::failed(format!(
                 "snapshot {name} failed: {}",
@@ -158,6 +159,7 @@ async fn create(app: &App, args: &CreateArgs) -> Result<()> {
         }
         step.done(&format_mib(snapshot.status.bytes));
     }
+
     let text = match args.no_wait {
         true => format!("{name} requested; check it with `hanse snapshot list {tenant} --project {project}`"),
         false => {
@@ -226,6 +228,7 @@ async fn list(app: &App, args: &ListArgs) -> Result<()> {
         app.output
             .print(&table(&all, app.clock.wall(), is_wide).render(app.output.out))?;
     }
+
     notes.iter().for_each(|note| app.output.note(note));
     Ok(())
 }
