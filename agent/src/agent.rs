@@ -313,7 +313,6 @@ impl Agent {
         let lock = lock(&config.data_dir)?;
         let settings = Settings::default();
         let state = replica::open_state(config, &deps.clock).await?;
-        replica::import_volume(&state).await?;
         let servers = Arc::new(KnownServers::open(state.clone(), config).await?);
         let addresses = servers.current().enrolment_addresses();
         let credentials = identity::load_or_enrol(config, &state, &addresses, &settings, &deps.clock).await?;

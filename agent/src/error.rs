@@ -3,6 +3,7 @@
 use hanse_api::name::NameError;
 use hanse_api::tenants::kubernetes_version::{Version, VersionError};
 use hanse_runtime::download::DownloadError;
+use hanse_runtime::format::OtherFormat;
 use hanse_runtime::pki::PkiError;
 use hanse_tunnel::TunnelError;
 use std::io;
@@ -35,6 +36,17 @@ pub enum AgentError {
         reason: String,
         /// Consequence of removing the file.
         consequence: &'static str,
+    },
+    /// The agent's state has another format version.
+    #[error(
+        "the agent's state in {location} was written by {other}, and is unchanged; run that build, or remove the \
+         agent and enrol it again"
+    )]
+    UnsupportedFormat {
+        /// The data directory or the Secret.
+        location: String,
+        /// The version that was found.
+        other: OtherFormat,
     },
     /// A binary that tenants need is missing.
     #[error(
@@ -238,6 +250,7 @@ impl AgentError {
             Self::Enrolment(source) | Self::Tunnel(source) => source.retryable(),
             Self::Keys { source, .. } => source.retryable(),
             Self::Corrupt { .. }
+            | Self::UnsupportedFormat { .. }
             | Self::ToolsNotFound { .. }
             | Self::Version { .. }
             | Self::NotEnrolled { .. }

@@ -121,17 +121,6 @@ pub async fn shared_enrolment(state: &StateFiles) -> Result<Option<EnrolledAgent
     }))
 }
 
-/// Replaces the identity in `to` with that in `from`.
-pub(crate) async fn copy(from: &StateFiles, to: &StateFiles) -> Result<(), AgentError> {
-    let names = [CA_FILE, KEY_FILE, NEXT_KEY_FILE, CERT_FILE];
-    let identity = from.read(names).await?;
-    let stored = to.update(names, |files| {
-        files.clone_from(&identity);
-        Ok(())
-    });
-    stored.await
-}
-
 /// Enrols at `url` before there is a configuration, and stores the key and certificate in `state`. It may be retried
 /// with the same token. `in_cluster` says that the agent runs in a pod.
 ///

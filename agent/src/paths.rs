@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! agent.crt, agent.key      the agent's identity
+//! format                    the format version of this directory
 //! agent.key.new             new key of a revoked agent that is re-enrolling
 //! servers.json              latest server list
 //! intent.json               latest intent, including tenant keys

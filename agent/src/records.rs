@@ -2,8 +2,10 @@
 
 use crate::error::AgentError;
 use crate::files;
+use crate::paths::KEY_FILE;
 use hanse_k8s::{ApiClient, ApiError, Selection, optional};
 use hanse_runtime::clock::SharedClock;
+use hanse_runtime::format::{self, MARKER_FILE};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
@@ -69,6 +71,24 @@ impl StateFiles {
             Some(own) => format!("{name} in secret/{}-state", own.name).into(),
             None => self.dir.join(name),
         }
+    }
+
+    /// Fails if the state has another format. State without a key is new, and gets the format of this build.
+    pub(crate) async fn ensure_format(&self) -> Result<(), AgentError> {
+        let checked = self.update([MARKER_FILE, KEY_FILE], |[marker, key]| {
+            if marker.is_none() && key.is_none() {
+                *marker = Some(format::marker());
+            }
+            Ok(format::check_text(marker.as_deref()))
+        });
+
+        checked.await?.map_err(|other| {
+            let location = match &self.shared {
+                Some(own) => format!("secret/{}-state", own.name),
+                None => self.dir.display().to_string(),
+            };
+            AgentError::UnsupportedFormat { location, other }
+        })
     }
 
     pub(crate) async fn read<const N: usize>(&self, names: [&str; N]) -> Result<[Option<String>; N], AgentError> {
@@ -227,6 +247,28 @@ pub(crate) mod tests {
         StateFiles {
             dir: PathBuf::new(),
             shared: Some(own),
+        }
+    }
+
+    #[tokio::test]
+    async fn state_of_an_older_build_is_refused_and_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        for state in [StateFiles::on_disk(dir.path().to_owned()), shared_state()] {
+            state.ensure_format().await.unwrap();
+            assert_eq!(state.read([MARKER_FILE]).await.unwrap(), [Some(format::marker())]);
+
+            for marker in [None, Some("1".to_owned())] {
+                let older = [marker, Some("key".to_owned())];
+                let stored = state.update([MARKER_FILE, KEY_FILE], |files| {
+                    files.clone_from(&older);
+                    Ok(())
+                });
+                stored.await.unwrap();
+
+                let error = state.ensure_format().await.unwrap_err();
+                assert!(error.to_string().contains("an older build"), "{error}");
+                assert_eq!(state.read([MARKER_FILE, KEY_FILE]).await.unwrap(), older);
+            }
         }
     }
 }

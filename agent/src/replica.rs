@@ -5,11 +5,9 @@ use crate::config::AgentConfig;
 use crate::election::{Election, Observer};
 use crate::error::AgentError;
 use crate::executor::{AppliedIntent, position};
-use crate::identity;
 use crate::intent_store::HighWaterMark;
-use crate::paths::{CERT_FILE, Layout};
 use crate::proxy::cluster_api;
-use crate::records::{OwnNamespace, Records, StateFiles};
+use crate::records::{OwnNamespace, StateFiles};
 use crate::runtimes::TenantRuntime;
 use crate::tenant::{Host, StatusCache};
 use futures::future::{join3, try_join};
@@ -49,32 +47,16 @@ const DRAIN_TIME: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 ///
-/// Returns an error if the agent has replicas, and its credentials for the connected cluster are unusable.
+/// Returns an error if the state is inaccessible or has another format.
 pub async fn open_state(config: &AgentConfig, clock: &SharedClock) -> Result<StateFiles, AgentError> {
     let mut state = StateFiles::on_disk(config.data_dir.clone());
     if let (Some(replicas), Some(kubernetes)) = (&config.replicas, &config.kubernetes) {
         let client = Box::pin(cluster_api::client(kubernetes)).await?;
         state.shared = Some(OwnNamespace::new(client, &replicas.name, clock.clone()));
     }
-    Ok(state)
-}
 
-/// Copies what an agent without replicas has left in the data directory, unless the replicas have an identity.
-pub(crate) async fn import_volume(state: &StateFiles) -> Result<(), AgentError> {
-    if state.read([CERT_FILE]).await? != [None] || !state.dir.join(CERT_FILE).exists() {
-        return Ok(());
-    }
-    let dir = Layout::new(&state.dir).releases();
-    let [old, new] = [None, state.shared.clone()].map(|shared| Records {
-        dir: dir.clone(),
-        shared,
-    });
-    for (tenant, record) in old.list().await? {
-        new.put(&tenant, &record).await?;
-    }
-    identity::copy(&StateFiles::on_disk(state.dir.clone()), state).await?;
-    tracing::info!("imported the agent's volume");
-    Ok(())
+    Box::pin(state.ensure_format()).await?;
+    Ok(state)
 }
 
 /// Returns the name of the agent's pod.
@@ -303,7 +285,6 @@ impl Replica<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paths::KEY_FILE;
     use hanse_api::fleet::intent::{TenantIntent, TenantReport};
 
     #[test]
@@ -330,19 +311,6 @@ mod tests {
                 other = count_cut_off(&state, has_servers, other).await.unwrap();
             }
             assert_eq!((own == CUT_OFF_ROUNDS, other), (has_servers, 0));
-        }
-    }
-
-    #[tokio::test]
-    async fn volume_is_imported_only_once() {
-        let (dir, mut state) = (tempfile::tempdir().unwrap(), crate::records::tests::shared_state());
-        state.dir = dir.path().to_owned();
-        for content in ["first", "second"] {
-            for name in [CERT_FILE, KEY_FILE] {
-                std::fs::write(state.dir.join(name), content).unwrap();
-            }
-            import_volume(&state).await.unwrap();
-            assert_eq!(state.read([KEY_FILE]).await.unwrap(), [Some("first".to_owned())]);
         }
     }
 }

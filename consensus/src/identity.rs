@@ -4,6 +4,7 @@ use crate::codec::{self, AppliedState, pb};
 use crate::config::{NodeConfig, Settings, TlsPem};
 use crate::error::ConsensusError;
 use crate::transport::peers::{Peers, TrafficClass};
+use crate::transport::status::request_status;
 use crate::transport::tls::Tls;
 use crate::types::{ClusterMembership, GroupId, GroupMembers, GroupSpec, Member, NodeId};
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -247,7 +248,7 @@ impl Discovery {
 
     async fn fetch_membership(&self, peers: &Peers, id: NodeId, member: &Member) -> Option<ClusterMembership> {
         let mut client = peers.client(id, member, TrafficClass::Control).ok()?;
-        let call = client.status(pb::StatusRequest {});
+        let call = request_status(&mut client);
         let reply = timeout(peers.clock().as_ref(), self.settings.status_timeout, call).await;
         let groups = reply.ok()?.ok()?.into_inner().groups;
         let management = groups

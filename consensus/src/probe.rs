@@ -5,6 +5,7 @@ use crate::config::{NodeConfig, Settings, TlsPem};
 use crate::error::ConsensusError;
 use crate::group::role_name;
 use crate::transport::peers::{Peers, TrafficClass};
+use crate::transport::status::request_status;
 use crate::transport::tls::Tls;
 use crate::types::{ClusterMembership, GroupId, Member, NodeId};
 use hanse_meta::Timestamp;
@@ -118,7 +119,7 @@ impl Prober {
         let (peers, clock) = (&self.0, self.0.clock());
         let mut client = peers.client(id, member, TrafficClass::Control)?;
         let (sent_at, start) = (clock.wall(), clock.mono());
-        let call = client.status(pb::StatusRequest {});
+        let call = request_status(&mut client);
         let reply = timeout(clock.as_ref(), peers.settings().status_timeout, call).await?;
         let reply = reply.map_err(|status| root_cause(&status))?.into_inner();
         peers.learn_keys(&member.name, &reply);

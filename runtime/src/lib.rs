@@ -17,6 +17,7 @@
 //! - [`download`]: verified downloads of programs.
 //! - [`address`]: classification of network addresses, and allow-lists.
 //! - [`fs`], [`procfs`]: atomic file writes, and information about processes from `/proc`.
+//! - [`mod@format`]: the version of all stored and wire formats.
 //! - [`fault_injection`]: switches for the chaos tests, which release builds do not have.
 //! - [`simulation`]: the threads and sockets that the deterministic simulation replaces.
 //! - [`opaque`]: a shared pointer for types that would slow the compiler down.
@@ -34,6 +35,7 @@ pub mod cpu_shares;
 #[cfg(feature = "server")]
 pub mod download;
 pub mod fault_injection;
+pub mod format;
 pub mod fs;
 pub mod http_client;
 #[cfg(feature = "server")]

@@ -3,10 +3,14 @@
 use crate::error::ServerError;
 use hanse_api::fleet::diagnostics::facts::MIN_FREE_SPACE;
 use hanse_consensus::Disk;
+use hanse_runtime::format::{self, MARKER_FILE};
+use hanse_runtime::fs::{FileMode, write_atomic};
+use hanse_state::engine::{RocksEngine, RocksOptions, SharedEngine};
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Reads a text file that is not secret. `description` names it in errors.
 ///
@@ -70,8 +74,10 @@ pub const LOCK_FILE: &str = "lock";
 ///
 /// # Errors
 ///
-/// Returns an error if the directory cannot be created or written, or is already locked.
+/// Returns an error if the directory cannot be created or written, is already locked, or has another format.
 pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, ServerError> {
+    check_format(path)?;
+
     let description = "the data directory";
     std::fs::create_dir_all(path)
         .map_err(|error| file_error(description, path, format!("cannot be created: {error}")))?;
@@ -89,6 +95,62 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, ServerError> {
         )
     })?;
     Ok(DataDirLock { _file: file })
+}
+
+/// Fails if a data directory holds data in another format. It changes nothing, whereas opening the engine writes files.
+fn check_format(data_dir: &Path) -> Result<(), ServerError> {
+    let error = |reason| file_error("the data directory", data_dir, reason);
+    let unreadable = |source: io::Error| error(format!("cannot be read: {source}"));
+    if !has_store_files(data_dir).map_err(unreadable)? {
+        return Ok(());
+    }
+
+    let marker = match std::fs::read_to_string(data_dir.join(MARKER_FILE)) {
+        Ok(text) => Some(text),
+        Err(source) if source.kind() == io::ErrorKind::NotFound => None,
+        Err(source) => return Err(unreadable(source)),
+    };
+    format::check_text(marker.as_deref()).map_err(|other| {
+        error(format!(
+            "was written by {other}, and is unchanged: run that build, or install anew in an empty directory"
+        ))
+    })
+}
+
+/// Returns true if the engine or Raft has a file. Their directories may be empty mount points.
+fn has_store_files(data_dir: &Path) -> io::Result<bool> {
+    for dir in [store_dir(data_dir), data_dir.join("raft")] {
+        if !dir.is_dir() {
+            continue;
+        }
+        for entry in std::fs::read_dir(dir)? {
+            if entry?.file_name() != "lost+found" {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Records this build's format in a locked data directory, unless it already has a store.
+pub(crate) fn mark_format(data_dir: &Path) -> Result<(), ServerError> {
+    let unwritable =
+        |source: io::Error| file_error("the data directory", data_dir, format!("cannot be written: {source}"));
+    if has_store_files(data_dir).map_err(unwritable)? {
+        return Ok(());
+    }
+
+    let path = data_dir.join(MARKER_FILE);
+    write_atomic(&path, format::marker().as_bytes(), FileMode::Umask).map_err(unwritable)
+}
+
+/// Opens the engine of a locked data directory, and creates it if there is none.
+pub(crate) fn open_engine(data_dir: &Path) -> Result<SharedEngine, ServerError> {
+    mark_format(data_dir)?;
+
+    let engine = RocksEngine::open(&store_dir(data_dir), &RocksOptions::default())
+        .map_err(|error| ServerError::component("the store", error))?;
+    Ok(Arc::new(engine))
 }
 
 /// Name of the file that is in the data directory while `hanse server recover` changes it.
@@ -185,5 +247,36 @@ mod tests {
         );
         drop(first);
         assert!(lock_data_dir(dir.path()).is_ok());
+    }
+
+    #[test]
+    fn data_of_another_format_is_refused_before_anything_is_written() {
+        for (part, marker, expected) in [
+            ("store", None, "an older build"),
+            ("raft", None, "an older build"),
+            ("store", Some(1), "an older build"),
+            ("store", Some(format::VERSION + 1), "a newer build"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::create_dir(dir.path().join(part)).unwrap();
+            std::fs::write(dir.path().join(part).join("file"), "data").unwrap();
+            if let Some(version) = marker {
+                std::fs::write(dir.path().join(MARKER_FILE), version.to_string()).unwrap();
+            }
+
+            let message = lock_data_dir(dir.path()).unwrap_err().to_string();
+            assert!(message.contains(expected), "{message}");
+            assert!(!dir.path().join(LOCK_FILE).exists());
+        }
+    }
+
+    #[test]
+    fn store_that_this_build_has_created_is_accepted() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(dir.path().join("store/lost+found")).unwrap();
+        for _start in 0..2 {
+            let _lock = lock_data_dir(dir.path()).unwrap();
+            open_engine(dir.path()).unwrap();
+        }
     }
 }

@@ -51,7 +51,7 @@ use hanse_runtime::rng::{SharedRng, SystemRng};
 use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
 use hanse_runtime::telemetry;
-use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
+use hanse_state::engine::{LogWriter, SharedEngine, WriterOptions};
 use hanse_state::objects::Objects;
 use hanse_state::sealed::SealedStore;
 use hanse_state::{KeySpaces, PerGroup, Registries, Store};
@@ -209,9 +209,7 @@ async fn start_node(
     secrets: &Secrets,
     listener: TcpListener,
 ) -> Result<(Node, SharedEngine), ServerError> {
-    let map_error = |error| ServerError::component("the store", error);
-    let engine = RocksEngine::open(&files::store_dir(&config.data_dir), &RocksOptions::default()).map_err(map_error)?;
-    let engine: SharedEngine = Arc::new(engine);
+    let engine = files::open_engine(&config.data_dir)?;
     let node_config = node_config(config, secrets);
     let node = start_consensus(node_config, context, &engine, Some(listener)).await?;
     let sync = secrets

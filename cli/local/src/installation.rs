@@ -1,6 +1,6 @@
 //! The installation on disk, and the lock that commands take to start or stop its processes.
 
-use super::layout::{Layout, PLAN_FORMAT, Plan};
+use super::layout::{Layout, Plan};
 use crate::error::{Error, ErrorClass, Result};
 use crate::files;
 use hanse_runtime::clock::Clock;
@@ -34,12 +34,11 @@ impl Installation {
                 .with_hint("restore it, or remove the installation with `hanse down --delete`")
         };
         let plan: Plan = toml::from_str(&text).map_err(|e| invalid(e.message()))?;
-        if plan.format != PLAN_FORMAT {
-            return Err(invalid(&format!(
-                "format {} is not supported by this version",
-                plan.format
-            )));
-        }
+        hanse_runtime::format::check(plan.format).map_err(|other| {
+            let home = layout.home().display();
+            Error::failed(format!("the installation in {home} was created by {other}"))
+                .with_hint("run that build, or remove the installation with `hanse down --delete`")
+        })?;
         Plan::new(&plan.regions, plan.address_block).map_err(|e| invalid(&e.to_string()))?;
         Ok(Some(Self {
             layout: layout.clone(),
@@ -188,5 +187,15 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn installation_of_an_older_build_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::find(Some(dir.path())).unwrap();
+        std::fs::write(layout.plan(), "format = 1\nregions = ['eu']\naddress_block = 0\n").unwrap();
+
+        let error = Installation::load(&layout).unwrap_err();
+        assert!(error.to_string().contains("an older build"), "{error}");
     }
 }

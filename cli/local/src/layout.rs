@@ -24,8 +24,6 @@ const MAX_REGIONS: usize = 9;
 /// Maximum path length of an agent's directory. Its socket paths add 20 bytes and must fit the 107-byte limit of
 /// unix(7).
 const MAX_AGENT_DIR_LEN: usize = 107 - 20;
-/// Format version of the plan file.
-pub(crate) const PLAN_FORMAT: u32 = 1;
 
 /// Settings that are fixed by the first `up`, stored in `installation.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,7 +126,7 @@ impl Plan {
             }
         }
         Ok(Self {
-            format: PLAN_FORMAT,
+            format: hanse_runtime::format::VERSION,
             regions: regions.to_vec(),
             address_block,
         })

@@ -9,6 +9,7 @@ use crate::error::ConsensusError;
 use crate::group::role_name;
 use crate::identity::JoinInfo;
 use crate::transport::peers::{Peers, TrafficClass};
+use crate::transport::status::request_status;
 use crate::transport::tls::Tls;
 use crate::types::{ClusterMembership, GroupId, Member, NodeId, quorum};
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -153,7 +154,7 @@ impl Rejoin {
             let name = member.name.clone();
             async move {
                 let mut client = client.ok()?;
-                let call = client.status(pb::StatusRequest {});
+                let call = request_status(&mut client);
                 let reply = timeout(peers.clock().as_ref(), self.settings.status_timeout, call).await;
                 let reply = reply.ok()?.ok()?.into_inner();
                 peers.learn_keys(&name, &reply);

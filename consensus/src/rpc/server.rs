@@ -7,6 +7,7 @@ use crate::membership::manager::MembershipManager;
 use crate::read::rounds::MAX_ROUNDS;
 use crate::replica::Replica;
 use crate::status::LocalStatus;
+use crate::transport::format::check_request;
 use crate::transport::incoming::{Accepted, Listener, PeerStream};
 use crate::transport::peers::{
     CONNECTION_WINDOW, KEEPALIVE_INTERVAL, MAX_MESSAGE_BYTES, Peers, STREAM_WINDOW, TARGET_ID_HEADER,
@@ -28,6 +29,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::service::InterceptorLayer;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Maximum number of concurrent calls per connection. A group needs only a few, but a relayed tenant about 100.
@@ -443,6 +445,7 @@ impl Server {
             .max_concurrent_streams(MAX_CONCURRENT_CALLS)
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(self.peers.settings().keepalive_timeout))
+            .layer(InterceptorLayer::new(check_request))
             .add_service(service)
             .add_service(self.peers.handlers().clone())
             .serve_with_incoming(ReceiverStream::new(connections));

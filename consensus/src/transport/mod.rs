@@ -2,6 +2,7 @@
 //!
 //! - `peers` is the pool of outgoing connections, `outgoing` opens one, and `incoming` wraps an accepted one.
 //! - [`tls`] authenticates both ends, and `revocation` rejects peers that are not members.
+//! - `format` rejects peers with another format version.
 //! - `status` requests the status of other servers, and `round_trips` records how long that takes.
 //! - `relay` provides separate connections for traffic that servers relay to agents.
 //! - `calls` lets the layers above call another member, for example for a group that this server does not have.
@@ -10,6 +11,7 @@
 //! The Raft RPCs that use these connections are in `rpc`.
 
 pub(crate) mod calls;
+pub(crate) mod format;
 pub(crate) mod incoming;
 mod outgoing;
 pub(crate) mod peers;

@@ -7,6 +7,7 @@ use crate::codec::pb;
 use crate::config::{NodeConfig, Settings};
 use crate::error::ConsensusError;
 use crate::transport::calls::{self, CallHandlers};
+use crate::transport::format::user_agent;
 use crate::transport::outgoing::{MemberConnector, MemberStream};
 use crate::transport::relay::{self, RelayListener};
 use crate::transport::revocation::Revocations;
@@ -314,6 +315,7 @@ fn channel_for(
         _ => (STREAM_WINDOW, CONNECTION_WINDOW),
     };
     let endpoint = Endpoint::from_shared(format!("{}://{}", tls.scheme(), member.address))
+        .and_then(|endpoint| endpoint.user_agent(user_agent()))
         .map_err(|error| invalid_address(member, &error.to_string()))?
         .initial_stream_window_size(stream_window)
         .initial_connection_window_size(connection_window)

@@ -1,7 +1,8 @@
 //! Status requests to other servers.
 
 use crate::codec::pb;
-use crate::transport::peers::{Peers, TrafficClass};
+use crate::transport::format::check_status;
+use crate::transport::peers::{Client, Peers, TrafficClass};
 use crate::types::{Member, NodeId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -20,6 +21,19 @@ pub(crate) enum StatusError {
     NoResponse,
 }
 
+/// Sends a status request. It fails if the server has another format version, so that this one never joins it.
+pub(crate) async fn request_status(client: &mut Client) -> tonic::Result<tonic::Response<pb::StatusReply>> {
+    let response = client.status(pb::StatusRequest {}).await;
+    let checked = response.and_then(|response| check_status(response.get_ref()).map(|()| response));
+
+    if let Err(status) = &checked
+        && status.code() == tonic::Code::FailedPrecondition
+    {
+        tracing::warn!(reason = status.message(), "cannot work with another server");
+    }
+    checked
+}
+
 /// Requests the status of one member, and records the round-trip time of the control connection.
 pub(crate) async fn fetch_status(
     peers: &Peers,
@@ -28,7 +42,7 @@ pub(crate) async fn fetch_status(
     class: TrafficClass,
 ) -> Result<pb::StatusReply, StatusError> {
     let mut client = peers.client(id, member, class).map_err(|_| StatusError::NoResponse)?;
-    let call = client.status(pb::StatusRequest {});
+    let call = request_status(&mut client);
     let limit = peers.round_trips().timeout(Some(id), peers.settings().status_timeout);
     let start = peers.clock().mono();
     let outcome = timeout(peers.clock().as_ref(), limit, call).await;

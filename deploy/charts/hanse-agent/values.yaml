@@ -67,9 +67,6 @@ resources:
   requests: {cpu: 100m, memory: 256Mi}
   # Includes the helm processes that the agent starts.
   limits: {memory: 2Gi}
-persistence:
-  # Runs one pod, which copies the key and the records from the volume of an earlier chart to Secrets.
-  import: false
 
 # See docs/guides/install-kubernetes.md#network-policies.
 networkPolicy:

@@ -113,7 +113,6 @@ agent:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 2Gi}
-  persistence: {import: false}
 
 # Values of both the servers and the agent.
 

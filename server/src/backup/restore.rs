@@ -8,6 +8,7 @@ use crate::error::ServerError;
 use crate::files::{self, LOCK_FILE};
 use crate::keys::keyring::Keyring;
 use hanse_consensus::recovery::restore::initial_records;
+use hanse_runtime::format::MARKER_FILE;
 use hanse_state::backup::{self, BackupError, Passphrase, Summary};
 use hanse_state::engine::{RocksEngine, RocksOptions, SharedEngine};
 use std::fs::File;
@@ -72,6 +73,7 @@ pub fn restore(config: &Path, path: &Path, passphrase: Option<&Passphrase>) -> R
     clear(&staging)?;
     let built = build(&config, &staging, open(path, passphrase)?, path);
     let result = built.and_then(|restored| {
+        files::mark_format(&config.data_dir)?;
         move_into_place(&staging, &config.data_dir)?;
         Ok(restored)
     });
@@ -108,7 +110,9 @@ fn check_empty(data_dir: &Path) -> Result<(), ServerError> {
         let name = entry
             .map_err(|error| data_dir_error(data_dir, format!("cannot be read: {error}")))?
             .file_name();
-        if name != LOCK_FILE && name != STAGING_DIR {
+        // An interrupted restore may have left the marker, or its temporary file.
+        let is_marker = Path::new(&name).file_stem().is_some_and(|stem| stem == MARKER_FILE);
+        if name != LOCK_FILE && name != STAGING_DIR && !is_marker {
             let reason = format!(
                 "holds data ({}): a backup is restored into an empty directory only; move it away first",
                 name.display()

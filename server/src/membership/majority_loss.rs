@@ -25,7 +25,7 @@ use hanse_runtime::rng::SharedRng;
 use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::backup::{self, BackupError, Header, Scope, mark_restored, take::Emit};
-use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
+use hanse_state::engine::{LogWriter, SharedEngine, WriterOptions};
 use hanse_state::objects::{Objects, Page, Stored};
 use hanse_state::{LocalKeySpaces, LocalStore, LocalStoreDeps, Store};
 use std::collections::{BTreeMap, BTreeSet};
@@ -128,8 +128,7 @@ impl Survivor {
             let message = format!("the data belongs to the server with id {found}: use that server's configuration");
             return Err(ServerError::Restore(message));
         }
-        let engine = RocksEngine::open(&store_dir, &RocksOptions::default());
-        let engine: SharedEngine = Arc::new(engine.map_err(|error| ServerError::component("the store", error))?);
+        let engine = files::open_engine(&config.data_dir)?;
         let mut logs = BTreeMap::new();
         for group in &stored_groups(&engine).map_err(read_error)? | &BTreeSet::from(GROUPS) {
             logs.insert(group, read_log_end(&engine, &raft_dir, group).map_err(read_error)?);

@@ -21,7 +21,7 @@ use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::shutdown::Shutdown;
 use hanse_runtime::supervisor::{Supervisor, error_chain};
-use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
+use hanse_state::engine::{LogWriter, WriterOptions};
 use hanse_state::pb;
 use hanse_state::{Access, GroupId, Store, StoreError};
 use members::{EtcdMemberAdmin, recover_from_data_loss, resolve_identity};
@@ -158,9 +158,7 @@ async fn start_consensus(
     clock: &SharedClock,
 ) -> Result<(Node, bool), ServerError> {
     let listener = bind(&config.peer_listen, "members", "--listen-peer-urls").await?;
-    let map_error = |error| ServerError::component("the store", error);
-    let engine = RocksEngine::open(&config.data_dir.join("store"), &RocksOptions::default()).map_err(map_error)?;
-    let engine: SharedEngine = Arc::new(engine);
+    let engine = files::open_engine(&config.data_dir)?;
     let (node_config, joins) = resolve_identity(
         config.node_config(clock)?,
         &config.data_dir,
@@ -170,7 +168,8 @@ async fn start_consensus(
     )
     .await?;
     let deps = NodeDeps {
-        writer: LogWriter::start(engine, WriterOptions::default()).map_err(map_error)?,
+        writer: LogWriter::start(engine, WriterOptions::default())
+            .map_err(|error| ServerError::component("the store", error))?,
         supervisor: supervisor.clone(),
         clock: Arc::clone(clock),
         rng: SystemRng::shared(),

@@ -1,7 +1,7 @@
 //! The backup file format: a magic string followed by length-prefixed frames. The last frame has a checksum of
 //! everything before it, so the contents cannot be trusted until the end is reached. See [`verify`].
 
-use super::{BackupError, FORMAT, SpaceSummary, SpaceTotals, Summary};
+use super::{BackupError, SpaceSummary, SpaceTotals, Summary};
 use crate::keys::{GroupId, KeySpace};
 use crate::mvcc::space::DROPPED_FENCE;
 use crate::pb::backup::{Frame, Group, Header, Rows, Space, SpaceEnd, Trailer, frame};
@@ -148,9 +148,7 @@ impl<R: Read> BackupReader<R> {
         let frame::Frame::Header(header) = this.read_frame()? else {
             return Err(damaged("the first frame is not a header"));
         };
-        if header.format != FORMAT {
-            return Err(BackupError::UnsupportedFormat(header.format));
-        }
+        hanse_runtime::format::check(header.format).map_err(BackupError::UnsupportedFormat)?;
         this.header = header;
         Ok(this)
     }

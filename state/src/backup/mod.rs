@@ -29,6 +29,7 @@ use crate::mvcc::hash::Fnv;
 use crate::mvcc::index::Version;
 use crate::pb::KeyValue;
 use encryption::MIN_PASSPHRASE_CHARS;
+use hanse_runtime::format::OtherFormat;
 use std::io;
 
 pub use crate::keys::KeySpace;
@@ -39,9 +40,6 @@ pub use format::{BackupReader, verify};
 pub use restore_full::{mark_restored, restore_engine};
 pub use restore_tenant::{RestoredSpace, ValidatedBackup};
 pub use take::{Scope, take};
-
-/// Version of the backup format that this binary writes and reads.
-pub const FORMAT: u32 = 1;
 
 /// Summary of one key space in a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,9 +105,9 @@ pub enum BackupError {
     /// The file is not a backup.
     #[error("the file is not a Hanse backup; use a file written by `hanse backup create`")]
     NotABackup,
-    /// The file was written by a newer version.
-    #[error("the backup has format {0}, but this version supports only up to format {FORMAT}: use a newer version")]
-    UnsupportedFormat(u32),
+    /// The file has another format version.
+    #[error("the backup or snapshot was written by {0}: restore it with that build")]
+    UnsupportedFormat(OtherFormat),
     /// The file ends before its last frame.
     #[error("the backup is truncated: it ends before its last frame; copy it again or use another one")]
     Truncated,

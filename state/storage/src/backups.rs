@@ -212,7 +212,7 @@ impl Catalog {
     /// Deletes the backups that `retention` does not keep, and the leftovers of those that were interrupted long before
     /// `now`. `is_needed` is as for [`Retention::expired`].
     ///
-    /// Backups with a problem are kept, because they may belong to another installation.
+    /// Backups with a problem are kept, because they may belong to another installation or have another format.
     ///
     /// # Errors
     ///

@@ -1,6 +1,7 @@
 //! The error type. Project members see its messages, so they contain no credentials or response bodies.
 
 use hanse_runtime::clock::Elapsed;
+use hanse_runtime::format::OtherFormat;
 use std::io;
 
 /// Error from a storage operation.
@@ -42,6 +43,9 @@ pub enum StorageError {
     /// The file differs from the one that was written.
     #[error("the stored file is damaged: {0}; use another snapshot or backup")]
     Damaged(String),
+    /// The file has another format version.
+    #[error("the file was written by {0}: restore it with that build")]
+    UnsupportedFormat(OtherFormat),
     /// None of the installation's keys opens the file's key.
     #[error(
         "cannot decrypt the file's key: it needs a newer keyring, belongs to another installation, or was modified"
@@ -65,13 +69,17 @@ impl StorageError {
             | Self::NotFound
             | Self::OtherDirectory
             | Self::Damaged(_)
+            | Self::UnsupportedFormat(_)
             | Self::WrongKey => false,
         }
     }
 
     /// Returns true if the error concerns one file, so that others may still be readable.
     pub const fn is_bad_file(&self) -> bool {
-        matches!(self, Self::NotFound | Self::Damaged(_) | Self::WrongKey)
+        matches!(
+            self,
+            Self::NotFound | Self::Damaged(_) | Self::UnsupportedFormat(_) | Self::WrongKey
+        )
     }
 
     /// Returns the reason for a condition.
@@ -86,6 +94,7 @@ impl StorageError {
             Self::NotFound => "FileNotFound",
             Self::OtherDirectory => "DirectoryNotShared",
             Self::Damaged(_) => "FileDamaged",
+            Self::UnsupportedFormat(_) => "UnsupportedFormat",
             Self::WrongKey => "WrongKey",
             Self::Interrupted(_) => "Interrupted",
         }

@@ -15,6 +15,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use hanse_api::services::storage::{StoredFile, is_valid_path};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::format;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::{Supervisor, error_chain};
@@ -254,6 +255,7 @@ impl Storage {
         let plain = serde_json::to_vec(description).map_err(StorageError::interrupted)?;
         let sealed = self.deps.sealer.seal(&*self.deps.rng, &plain, &description_data(file));
         let manifest = Manifest {
+            format: format::VERSION,
             file: file.clone(),
             sealed_description: BASE64.encode(&sealed.map_err(StorageError::interrupted)?),
         };
@@ -275,6 +277,7 @@ impl Storage {
 
         let json: Vec<Bytes> = self.limited(content.try_collect()).await?;
         let manifest: Manifest = serde_json::from_slice(&json.concat()).map_err(|_| invalid())?;
+        format::check(manifest.format).map_err(StorageError::UnsupportedFormat)?;
         self.open_key(&manifest.file)?;
 
         let open = || {
@@ -341,6 +344,8 @@ fn require_size(file: &StoredFile, size: u64) -> Result<(), StorageError> {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Manifest {
+    #[serde(default)]
+    format: u32,
     #[serde(flatten)]
     file: StoredFile,
     sealed_description: String,

@@ -68,7 +68,7 @@ enum Suite {
     Repair,
     /// Servers that are discovered, removed, replaced, upgraded and relayed through
     Servers,
-    /// An upgrade from a build of an earlier commit under load, and restores of the backups of earlier builds
+    /// A rolling upgrade under load, and restores of the backups of earlier builds
     Upgrade,
     /// Regional store groups, moves between groups, and the promotion of a learner
     Groups,

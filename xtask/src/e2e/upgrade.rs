@@ -10,34 +10,39 @@ use crate::step::{self, Step};
 use crate::tools::cache;
 use crate::{build, cargo};
 
-/// The last commit before the store groups. See `docs/RELEASING.md` for when to change it.
-const COMMIT: &str = "c34a555d01c44776f86af417dead4ab8a0e4106c";
+/// The commit of the previous release. Without one, the current build acts as both releases. See `docs/RELEASING.md`.
+const COMMIT: Option<&str> = None;
 const BINARY_VARIABLE: &str = "HANSE_PREVIOUS_BIN";
 
 /// Gives `tests` the earlier binary, and the name for its backup fixture.
 pub(super) fn prepare(tests: &mut Command) -> Result<()> {
-    let binary = match std::env::var_os(BINARY_VARIABLE) {
-        Some(path) => PathBuf::from(path),
-        None => {
+    if let Some(commit) = COMMIT {
+        tests.env("HANSE_PREVIOUS_COMMIT", format!("{commit:.8}"));
+    }
+
+    let binary = match (std::env::var_os(BINARY_VARIABLE), COMMIT) {
+        (Some(path), _) => PathBuf::from(path),
+        (None, Some(commit)) => {
             let parent = cache::root()?.join("previous");
-            cache::ensure("previous hanse", &parent, COMMIT, &["hanse"], install)?.join("hanse")
+            let install = |step: &Step, out: &Path| install(step, commit, out);
+            cache::ensure("previous hanse", &parent, commit, &["hanse"], install)?.join("hanse")
         }
+        (None, None) => return Ok(()),
     };
     // Tests run in another directory.
     let binary = fs::canonicalize(&binary).with_context(|| format!("find {}", binary.display()))?;
     tests.env(BINARY_VARIABLE, binary);
-    tests.env("HANSE_PREVIOUS_COMMIT", format!("{COMMIT:.8}"));
     Ok(())
 }
 
-/// Builds [`COMMIT`] without the web UI, and leaves only the binary in `out`.
-fn install(step: &Step, out: &Path) -> Result<()> {
+/// Builds `commit` without the web UI, and leaves only the binary in `out`.
+fn install(step: &Step, commit: &str, out: &Path) -> Result<()> {
     let source = out.join("source");
     fs::create_dir(&source).with_context(|| format!("create {}", source.display()))?;
     let mut export = Command::new("git");
-    export.args(["archive", COMMIT, "--output"]).arg(source.join("all.tar"));
+    export.args(["archive", commit, "--output"]).arg(source.join("all.tar"));
     step::stdout(export.current_dir(cargo::root())).with_context(|| {
-        format!("export {COMMIT:.8}; in a shallow clone, run `git fetch --unshallow` or set {BINARY_VARIABLE}")
+        format!("export {commit:.8}; in a shallow clone, run `git fetch --unshallow` or set {BINARY_VARIABLE}")
     })?;
     // With the time of the commit, Cargo would take the output of any later build for current.
     let extract = ["--extract", "--touch", "--file=all.tar"];

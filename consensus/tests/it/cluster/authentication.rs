@@ -236,3 +236,17 @@ async fn relays_and_calls_fail_once_their_peer_is_blocked_or_not_a_member() {
         _stream = accepted.recv() => panic!("a former member may relay"),
     }
 }
+
+#[tokio::test]
+async fn server_of_an_older_build_is_refused() {
+    let settings = Settings {
+        trust: Trust::Open,
+        ..patient()
+    };
+    let cluster = Cluster::start(1, false, settings).await;
+    let address = format!("http://{}", cluster.machines[&1].member.address);
+    let mut older = ConsensusClient::new(Channel::from_shared(address).unwrap().connect_lazy());
+
+    let refusal = older.vote(pb::VoteRequest::default()).await.unwrap_err();
+    assert!(refusal.message().contains("an older build"), "{refusal}");
+}

@@ -43,6 +43,7 @@ impl Consensus for OldServer {
         self.status_requests.fetch_add(1, Ordering::SeqCst);
         Ok(Response::new(pb::StatusReply {
             id: self.id,
+            format: hanse_runtime::format::VERSION,
             name: self.name.clone(),
             feature_level: MAX_LEVEL - 1,
             ..pb::StatusReply::default()

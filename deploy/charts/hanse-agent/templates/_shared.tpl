@@ -229,14 +229,6 @@ With waitForToken, the pod starts only when the Secret exists. With identifyClus
 {{- $podName := fromYaml "{name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}" }}
 {{- $env := append (.Values.env | default list) $podName }}
 {{- $state := print .name "-state" }}
-{{- $imports := (.Values.persistence).import }}
-{{- if and (not $imports) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace .name) }}
-{{- if not (dig "data" "agent.crt" "" (lookup "v1" "Secret" .Release.Namespace $state)) }}
-{{- $flag := print "--set " (ternary "" "agent." (eq .name .Release.Name)) "persistence.import" }}
-{{- $remedy := printf "upgrade with %s=true, and once the agent is ready, with %s=false" $flag $flag }}
-{{- fail (printf "the agent's key and records are still on the volume %s; %s" .name $remedy) }}
-{{- end }}
-{{- end }}
 {{- $labels := merge dict $selector .Values.podLabels }}
 {{- $annotations := merge dict .Values.podAnnotations }}
 {{- $tokenSecret := .Values.tokenSecret }}
@@ -357,13 +349,8 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: {{- $metadata }}
 spec:
-  {{- if $imports }}
-  replicas: 1
-  strategy: {type: Recreate}
-  {{- else }}
   replicas: {{ .Values.replicas | default 2 }}
   strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
-  {{- end }}
   minReadySeconds: 5
   selector:
     matchLabels: {{ toJson $selector }}
@@ -429,11 +416,7 @@ spec:
             {{- end }}
       volumes:
         - name: data
-          {{- if $imports }}
-          persistentVolumeClaim: {claimName: {{ quote .name }}}
-          {{- else }}
           emptyDir: {}
-          {{- end }}
         - name: token
           secret: {secretName: {{ quote $tokenSecret }}, defaultMode: 0440, optional: {{ not .waitForToken }}}
         - name: settings

@@ -90,8 +90,6 @@ fn values_add_and_remove_what_they_describe() {
         (AGENT, "rbac.clusterAccess=false", "ClusterRole", true),
         (AGENT, "token=t", "token: dA==", false),
         (AGENT, "replicas=1", "replicas: 2", true),
-        (AGENT, "persistence.import=true", "claimName", false),
-        (SERVER, "agent.persistence.import=true", "maxSurge", true),
         (SERVER, "agent.replicas=4", "replicas: 4", false),
         (AGENT, "agentOnly=true,additionalCA=YQ==", "name: manager", false),
         (AGENT, "vcluster.chart.repo=oci://r", "chart_repository", false),

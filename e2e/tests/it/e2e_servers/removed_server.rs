@@ -64,6 +64,7 @@ fn check_forged_agent_is_rejected(installation: &Installation) -> Result<()> {
         ("ca.pem", forged.ca),
         ("agent.crt", forged.cert),
         ("agent.key", forged.key),
+        (hanse_runtime::format::MARKER_FILE, hanse_runtime::format::marker()),
     ] {
         fs::write(dir.join(name), text)?;
     }

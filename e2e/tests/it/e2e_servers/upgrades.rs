@@ -14,7 +14,7 @@ use serde_json::json;
 use std::fs;
 
 /// A version and its feature level.
-type Release = (&'static str, u32);
+pub(crate) type Release = (&'static str, u32);
 const OLD: Release = ("1.1.0", MAX_LEVEL - 1);
 const NEW: Release = ("1.2.0", MAX_LEVEL);
 
@@ -34,7 +34,7 @@ pub(crate) fn terminate(installation: &Installation, role: &str, region: &str) -
     eventually("the exit", || !process.is_alive())
 }
 
-fn restart(installation: &Installation, role: &str, region: &str, release: Release) -> Result<()> {
+pub(crate) fn restart(installation: &Installation, role: &str, region: &str, release: Release) -> Result<()> {
     terminate(installation, role, region)?;
     run_as(installation, release, &format!("start {region}"), &[])
 }
@@ -54,7 +54,7 @@ pub(crate) fn feature_levels(installation: &Installation) -> Result<String> {
 }
 
 /// Waits until two groups have the feature level of `release` on the server in eu.
-fn wait_for_level(installation: &Installation, (_, level): Release) -> Result<()> {
+pub(crate) fn wait_for_level(installation: &Installation, (_, level): Release) -> Result<()> {
     wait_for_text(&format!("{level} {level}"), || feature_levels(installation))
 }
 

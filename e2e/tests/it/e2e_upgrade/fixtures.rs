@@ -11,13 +11,18 @@ use std::path::Path;
 const FIXTURES: &str = "e2e/fixtures/backups";
 const ARCHIVE: &str = "backup.tar.gz";
 
-/// Saves the backup of a filled installation, with its snapshot and the keys that do not expire.
+/// Archives the backup of a filled installation in `dir`, with its snapshot and the keys that do not expire.
+pub fn pack(site: &Installation, dir: &Path) -> Result<()> {
+    let files = "saved h/storage h/pki/seal.key h/pki/admin.key h/pki/admin.sha256";
+    site.run(&format!("tar -czf {:?} {files}", dir.join(ARCHIVE))).map(drop)
+}
+
+/// Saves the backup of a filled installation as a fixture in the repository.
 pub fn save(site: &Installation) -> Result<()> {
-    let commit = std::env::var("HANSE_PREVIOUS_COMMIT").context("read HANSE_PREVIOUS_COMMIT")?;
+    let commit = std::env::var("HANSE_PREVIOUS_COMMIT").context("set COMMIT in xtask/src/e2e/upgrade.rs")?;
     let dir = repo_path(FIXTURES).join(&commit);
     fs::create_dir_all(&dir)?;
-    let files = "saved h/storage h/pki/seal.key h/pki/admin.key h/pki/admin.sha256";
-    site.run(&format!("tar -czf {:?} {files}", dir.join(ARCHIVE)))?;
+    pack(site, &dir)?;
     let date = site.run("date --utc +%F")?;
     let version = content::run(site, "inside work version | sed -n 's/^Server Version: //p'")?;
     let readme = format!(
@@ -32,7 +37,7 @@ pub fn save(site: &Installation) -> Result<()> {
 }
 
 /// Restores a fixture into an installation that has its own addresses, CA and server keys. The agents enrol again.
-fn restore(fixture: &Path) -> Result<()> {
+pub fn restore(fixture: &Path) -> Result<()> {
     let site = Installation::up()?;
     site.hanse("down")?;
     let pki = |file: &str| fs::read_to_string(site.home().join("pki").join(file));
@@ -64,12 +69,18 @@ fn restore(fixture: &Path) -> Result<()> {
     site.finish()
 }
 
-#[test]
-fn backups_of_earlier_builds_are_restored() -> Result<()> {
-    let missing = format!("{FIXTURES} has no fixture; run the suite with HANSE_WRITE_FIXTURE=1");
-    let fixtures = Vec::from_iter(fs::read_dir(repo_path(FIXTURES)).context(missing.clone())?);
-    ensure!(!fixtures.is_empty(), "{missing}");
-    for fixture in fixtures {
+/// Restores the fixture of every release. There is none before the first one.
+pub fn restore_released() -> Result<()> {
+    let root = repo_path(FIXTURES);
+    if !root.exists() {
+        ensure!(
+            std::env::var_os("HANSE_PREVIOUS_COMMIT").is_none(),
+            "{FIXTURES} has no fixture; run the suite with HANSE_WRITE_FIXTURE=1"
+        );
+        return Ok(());
+    }
+
+    for fixture in fs::read_dir(root)? {
         let path = fixture?.path();
         restore(&path).with_context(|| format!("restore {}", path.display()))?;
     }

@@ -1,4 +1,4 @@
-//! An upgrade from a real build of an earlier commit, and restores of the backups of earlier builds.
+//! An upgrade from an earlier build, and restores of the backups of earlier builds.
 
 mod content;
 mod fixtures;

@@ -2,20 +2,37 @@
 
 use super::content::{self, WORK};
 use super::fixtures;
-use crate::e2e_servers::upgrades::{feature_levels, terminate};
+use crate::e2e_servers::upgrades::{Release, feature_levels, restart, wait_for_level};
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::{Informer, WriteLoad, writers};
-use hanse_e2e::{Installation, MANAGEMENT, REGIONS, wait_for_text};
+use hanse_e2e::{Installation, MANAGEMENT, REGIONS};
 use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use hanse_testkit::blocking::eventually;
 use hanse_testkit::hanse_binary;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 /// Number of writes that each client must complete after each step.
 const ACKS: usize = 10;
+/// Environment variable with the path of the earlier build. Without it, a copy of this build takes that place.
+const PREVIOUS_BINARY_VARIABLE: &str = "HANSE_PREVIOUS_BIN";
+
+/// Returns the release that the upgrade leads to. Without an earlier build, this one acts as its own successor.
+fn new_release() -> Release {
+    if std::env::var_os(PREVIOUS_BINARY_VARIABLE).is_some() {
+        (env!("CARGO_PKG_VERSION"), MAX_LEVEL)
+    } else {
+        let later_patch = concat!(
+            env!("CARGO_PKG_VERSION_MAJOR"),
+            ".",
+            env!("CARGO_PKG_VERSION_MINOR"),
+            ".999"
+        );
+        (later_patch, MAX_LEVEL + 1)
+    }
+}
 
 /// Runs a script in which `hanse` is the earlier build.
 fn run_old(site: &Installation, script: &str) -> Result<String> {
@@ -31,25 +48,20 @@ fn check_binary(site: &Installation, role: &str, region: &str, expected: &Path) 
 
 /// Starts and fills an installation with the earlier build.
 fn start_old() -> Result<Installation> {
-    let old = std::env::var("HANSE_PREVIOUS_BIN").context("run this through `cargo xtask e2e upgrade`")?;
-    ensure!(fs::canonicalize(&old)? != hanse_binary().canonicalize()?);
     let site = Installation::new()?;
-    site.run(&format!("mkdir old; ln -s {old:?} old/hanse"))?;
+    fs::create_dir(site.scratch_path("old"))?;
+    let old = std::env::var_os(PREVIOUS_BINARY_VARIABLE).map_or_else(hanse_binary, PathBuf::from);
+    fs::copy(&old, site.scratch_path("old/hanse")).with_context(|| format!("copy {}", old.display()))?;
+
     let up = format!("hanse up --no-tenant --address-block {}", site.block());
     run_old(&site, &format!("{up}; hanse down"))?;
     for region in REGIONS {
         let path = site.region_dir(region).join("server.toml");
-        let mut config = fs::read_to_string(&path)?.replace("[gateway]", "[gateway]\nshutdown_delay_seconds = 3");
-        // The timing that `hanse up` now gives to unoptimized servers.
-        if !config.contains("heartbeat_ms") {
-            config = config.replace("[raft]", "[raft]\nheartbeat_ms = 300\nelection_ms = 900");
-        }
+        let config = fs::read_to_string(&path)?.replace("[gateway]", "[gateway]\nshutdown_delay_seconds = 3");
         fs::write(path, config)?;
     }
     run_old(&site, &format!("{up}; fill"))?;
-    if std::env::var("HANSE_WRITE_FIXTURE").is_ok_and(|value| value == "1") {
-        fixtures::save(&site)?;
-    }
+
     ensure!(run_old(&site, "hanse server list")?.matches("Online").count() == REGIONS.len());
     run_old(&site, "hanse agent list; check_project; check_tenant work")?;
     Ok(site)
@@ -57,9 +69,8 @@ fn start_old() -> Result<Installation> {
 
 fn upgrade(site: &Installation, role: &str, region: &str) -> Result<()> {
     check_binary(site, role, region, &site.scratch_path("old/hanse"))?;
-    terminate(site, role, region)?;
     // This waits for /readyz.
-    site.hanse(&["start", region])?;
+    restart(site, role, region, new_release())?;
     check_binary(site, role, region, &hanse_binary())
 }
 
@@ -85,11 +96,7 @@ async fn upgrade_servers(site: &Installation, loads: &mut [WriteLoad]) -> Result
     .await?;
     ensure!(feature_levels(site)? == levels, "the level rose beside an old server");
     step(loads, "server ap", || upgrade(site, "server", "ap")).await?;
-    step(loads, "feature level and store groups", || {
-        wait_for_text(&format!("{MAX_LEVEL} {MAX_LEVEL}"), || feature_levels(site))?;
-        site.store_group("shop/work").map(drop)
-    })
-    .await?;
+    step(loads, "feature level", || wait_for_level(site, new_release())).await?;
     println!("the feature levels were {levels}, and are {}", feature_levels(site)?);
     step(loads, "old agents and old CLI", || {
         run_old(site, "check_tenant mixed; hanse delete shop/mixed --purge --yes")?;
@@ -151,4 +158,19 @@ async fn earlier_build_is_upgraded_under_load() -> Result<()> {
     ensure!(failures.is_empty(), "writes failed: {failures:#?}");
     tenant_watch.and(management_watch)?;
     site.finish()
+}
+
+#[test]
+fn backups_of_earlier_builds_are_restored() -> Result<()> {
+    let site = start_old()?;
+    if std::env::var("HANSE_WRITE_FIXTURE").is_ok_and(|value| value == "1") {
+        fixtures::save(&site)?;
+    }
+
+    let fresh = tempfile::tempdir()?;
+    fixtures::pack(&site, fresh.path())?;
+    site.finish()?;
+
+    fixtures::restore(fresh.path())?;
+    fixtures::restore_released()
 }

@@ -6,6 +6,7 @@ use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
 use hanse_e2e::{Background, Installation, REGIONS, ensure_fails, wait_for_text};
 use hanse_testkit::blocking::eventually;
+use hanse_testkit::repo_path;
 use serde_json::Value;
 use std::fs;
 
@@ -15,6 +16,32 @@ const ACKS_PER_PHASE: usize = 20;
 /// Returns the command that restores a backup on the server of `region`.
 fn restore(region: &str, args: &str) -> String {
     format!("backup restore {args} --config h/regions/{region}/server.toml")
+}
+
+/// Checks that every command refuses the data directory and the backup of an older build, and changes neither.
+fn check_older_format_refused(installation: &Installation) -> Result<()> {
+    let fixture = repo_path("e2e/fixtures/older-format");
+    installation.run(&format!("cp -r {fixture:?} older; gunzip older/all.backup.gz"))?;
+    let data = installation.scratch_path("older/data");
+    installation.run(&format!(
+        "sed 's|^data_dir = .*|data_dir = {data:?}|' h/regions/eu/server.toml > h/regions/eu/older.toml"
+    ))?;
+    let files = || installation.run("find older -printf '%p %T@\\n' -type f -exec sha256sum {} + | sort");
+    let before = files()?;
+
+    for command in [
+        "server --config h/regions/eu/older.toml",
+        "server recover --config h/regions/eu/older.toml",
+        "store --data-dir older/data",
+        &restore("eu", "older/all.backup"),
+    ] {
+        ensure_fails(
+            installation.run(&format!("timeout 60 hanse {command}")),
+            "an older build",
+        )?;
+        ensure!(files()? == before, "`hanse {command}` changed the older data");
+    }
+    Ok(())
 }
 
 /// Checks that `hanse backup restore` rejects damaged files and a wrong passphrase, and leaves no data behind.

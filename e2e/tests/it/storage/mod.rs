@@ -80,6 +80,26 @@ async fn old_backup_cannot_pose_as_a_newer_one() -> Result<()> {
 }
 
 #[tokio::test]
+async fn backup_of_an_older_build_is_refused_and_never_deleted() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let storage = directory(dir.path());
+    let old = add_backup(&storage, 1, Contents::default()).await?.name;
+    let path = dir.path().join(format!("backups/{old}.json"));
+    let mut manifest: serde_json::Map<_, _> = serde_json::from_slice(&fs::read(&path)?)?;
+    manifest.remove("format");
+    fs::write(&path, serde_json::to_vec(&manifest)?)?;
+
+    for number in 2..=6 {
+        add_backup(&storage, number, Contents::default()).await?;
+    }
+    prune(&storage, 6).await?;
+
+    assert_fails(backups::get(&storage, &old).await.map(drop), "an older build");
+    ensure!(path.with_extension("age").exists());
+    Ok(())
+}
+
+#[tokio::test]
 async fn incomplete_or_damaged_backup_replaces_nothing() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let storage = directory(dir.path());

@@ -16,11 +16,8 @@ use clap::Args;
 use hanse_api::access::LABEL_CLUSTER_ROLE;
 use hanse_api::apps::app_instance::LABEL_INSTANCE;
 use hanse_api::fleet::Cluster;
-use hanse_api::meta::Object;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_runtime::clock::timeout;
-use k8s_openapi::api::core::v1::PersistentVolumeSpec;
-use serde_json::Value;
 use std::time::Duration;
 
 /// Options of `cluster remove`.
@@ -129,7 +126,6 @@ async fn uninstall(
         ("roles", format!("{rbac}/clusterroles"), LABEL_CLUSTER_ROLE),
         ("Lease", leases, &created),
         ("records", release.path("secrets"), &created),
-        ("volume claim", release.path("persistentvolumeclaims"), &own),
         ("key", release.path("secrets"), &own),
     ] {
         step.set_status(&format!("deleting its {what}"));
@@ -146,7 +142,7 @@ async fn uninstall(
     Ok(())
 }
 
-/// Lists the namespaces, volumes and app releases that stay, because they may contain the user's data.
+/// Lists the namespaces and app releases that stay, because they may contain the user's data.
 async fn print_remaining(app: &App, kubernetes: &Kubernetes, release: Option<&Release>) -> Result<()> {
     let mut rows = Vec::new();
     let is_agents = |namespace: &str| release.is_some_and(|release| release.namespace == namespace);
@@ -167,19 +163,6 @@ async fn print_remaining(app: &App, kubernetes: &Kubernetes, release: Option<&Re
                 format!("namespace/{name}"),
                 "it belonged to a tenant cluster or a space",
             ));
-        }
-    }
-    let volumes: Vec<Object<PersistentVolumeSpec, Value>> = kubernetes.list("/api/v1/persistentvolumes", "").await?;
-    for volume in volumes {
-        let namespace = volume
-            .spec
-            .claim_ref
-            .as_ref()
-            .and_then(|claim| claim.namespace.as_deref());
-        if namespace.is_some_and(is_agents) && volume.spec.persistent_volume_reclaim_policy.as_deref() == Some("Retain")
-        {
-            let reason = "its reclaim policy is Retain; erase it, because it may contain keys";
-            rows.push((format!("persistentvolume/{}", volume.name()), reason));
         }
     }
     let revisions = format!("owner=helm,status!=superseded,{LABEL_INSTANCE}");

@@ -164,17 +164,14 @@ impl Kubernetes {
             .map(drop)
     }
 
-    /// Finds the agent's release by the Secret with its state, or by the volume claim of an earlier chart. Both remain
-    /// after `helm uninstall`.
+    /// Finds the agent's release by the Secret with its state, which remains after `helm uninstall`.
     pub(super) async fn find_release(&self, namespace: Option<&str>) -> Result<Option<Release>> {
         let mut found = BTreeSet::new();
-        for (path, suffix) in [("/api/v1/secrets", "-state"), ("/api/v1/persistentvolumeclaims", "")] {
-            for object in self.list::<AnyObject>(path, AGENT_LABELS).await? {
-                // The names differ for the local agent, whose release also contains the servers.
-                let name = object.metadata.labels.get(LABEL_RELEASE);
-                let name = name.filter(|name| object.name() == format!("{name}{suffix}"));
-                found.extend(name.map(|name| (object.namespace().to_owned(), name.clone())));
-            }
+        for object in self.list::<AnyObject>("/api/v1/secrets", AGENT_LABELS).await? {
+            // The names differ for the local agent, whose release also contains the servers.
+            let name = object.metadata.labels.get(LABEL_RELEASE);
+            let name = name.filter(|name| object.name() == format!("{name}-state"));
+            found.extend(name.map(|name| (object.namespace().to_owned(), name.clone())));
         }
         let mut releases = found
             .into_iter()

@@ -215,7 +215,10 @@ mod tests {
         );
         std::fs::write(
             layout.plan(),
-            "format = 1\nregions = [\"a\", \"b\"]\naddress_block = 4\n",
+            format!(
+                "format = {}\nregions = [\"a\", \"b\"]\naddress_block = 4\n",
+                hanse_runtime::format::VERSION
+            ),
         )
         .unwrap();
         assert!(resolve_plan(&layout, &args(&[], None)).unwrap().1);
