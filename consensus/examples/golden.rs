@@ -1,10 +1,10 @@
-//! Generates a golden data directory, which `tests/it/golden` opens in all later versions:
+//! Writes the golden data directory of the highest feature level, which `tests/it/golden` opens:
 //!
 //! ```text
-//! cargo run -p hanse-consensus --example golden -- consensus/tests/golden/level-4
+//! cargo run -p hanse-consensus --example golden
 //! ```
 //!
-//! Run it once per feature level, with the version that introduces the level. Never regenerate an existing directory.
+//! Run it after raising the feature level or the format version. Never replace the directory of a released level.
 
 #![allow(
     missing_docs,
@@ -26,7 +26,7 @@ use hanse_state::pb::command::restore_space::Action;
 use hanse_state::pb::command::{CopiedLease, RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use hanse_state::pb::{self, AlarmType, request_op::Request};
 use hanse_state::{Access, Store};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 fn put(key: &str, value: impl Into<Bytes>, lease: i64) -> pb::RequestOp {
     let put = pb::PutRequest {
@@ -179,12 +179,10 @@ fn tidy(dir: &Path) {
 
 #[tokio::main]
 async fn main() {
-    let dir = PathBuf::from(std::env::args().nth(1).expect("the directory to make"));
-    assert!(
-        !dir.exists(),
-        "{} exists: a golden directory is made once",
-        dir.display()
-    );
+    let dir = hanse_testkit::repo_path("consensus/tests/golden").join(format!("level-{MAX_LEVEL}"));
+    if dir.exists() {
+        std::fs::remove_dir_all(&dir).unwrap();
+    }
     std::fs::create_dir_all(&dir).unwrap();
     let data = dir.join("data");
     first_run(&data).await;

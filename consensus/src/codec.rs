@@ -21,7 +21,7 @@ pub mod pb {
 }
 
 /// Format version of every record that this binary stores.
-pub const FORMAT: u32 = 1;
+pub const FORMAT: u32 = hanse_runtime::format::VERSION;
 
 /// Rejects a record in an unknown format, such as one written by a newer version.
 pub(crate) fn check_format(item: &'static str, format: u32) -> Result<(), CodecError> {
@@ -633,9 +633,9 @@ mod tests {
             log_id: log_id(1, 1),
             payload: EntryPayload::Blank,
         });
-        record.format = 2;
+        record.format = FORMAT + 1;
         let error = entry_from_bytes(record.encode_to_vec().into()).unwrap_err();
-        assert!(error.to_string().contains("format 2"), "{error}");
+        assert!(error.to_string().contains(&format!("format {}", FORMAT + 1)), "{error}");
         assert!(decode_vote(Bytes::from_static(b"\x08\x07")).is_err());
         assert!(matches!(
             entry_from_bytes(Bytes::from_static(b"\xff\xff")),

@@ -201,6 +201,7 @@ impl ReplicatedStore {
     /// Replicates a command through the log and returns its result.
     async fn write(&self, space: &KeySpace, epoch: Option<u64>, op: Op) -> Result<CommandResult, StoreError> {
         self.check_space(space)?;
+        self.machine().check_level(&op)?;
         self.check_disks(space, epoch, &op)?;
         // The timestamp is left at 0, because the leader sets it.
         let flow_controlled = needs_permit(&op);
@@ -386,13 +387,11 @@ impl Store for ReplicatedStore {
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError> {
         let space = KeySpace::Tenant(tenant.to_owned());
         let op = Op::SetLimits(limits_command(limits));
-        self.machine().check_level(&op)?;
         self.write(&space, None, op).await.map(|_| ())
     }
 
     async fn restore(&self, access: &Access, step: command::RestoreSpace) -> Result<i64, StoreError> {
         let op = Op::RestoreSpace(step);
-        self.machine().check_level(&op)?;
         revision_of(&self.write(&access.space, access.epoch, op).await?)
     }
 
@@ -409,7 +408,6 @@ impl Store for ReplicatedStore {
         change: command::ChangeSpace,
     ) -> Result<command::SpaceState, StoreError> {
         let op = Op::ChangeSpace(Box::new(change));
-        self.machine().check_level(&op)?;
         match self.write_as(&Access::tenant(tenant), op).await? {
             CommandResult::Space(state) => Ok(*state),
             _ => Err(outcome_mismatch()),

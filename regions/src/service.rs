@@ -32,7 +32,7 @@ use crate::store_groups::allocation::StoreGroups;
 use crate::store_groups::leftovers::Leftovers;
 use crate::store_groups::migration::{self, Migrations};
 use crate::store_groups::moves::StoreMoves;
-use crate::store_groups::probe::{await_support, probe_groups};
+use crate::store_groups::probe::{await_ownership, probe_groups};
 use crate::tenants::store_usage::StoreUsages;
 use crate::tenants::{
     AutoDeletion, DeletionMetrics, Encryption, Retention, RetentionCache, Rollouts, Sleep, Templates, TenantLifecycle,
@@ -345,12 +345,12 @@ fn register_store_groups(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<
         tenure.run(&shared, Migrations { scope, ended });
     });
     let (cache, clock) = (Arc::clone(cache), Arc::clone(&deps.clock));
-    let (management, tenants) = (Arc::clone(deps.objects.store()), Arc::clone(&deps.tenants));
+    let tenants = Arc::clone(&deps.tenants);
     let stop = deps.supervisor.shutdown_token().phase(Phase::Agents);
     deps.supervisor
         .spawn(TaskKind::Apply, "tenant store probe", async move {
-            let support = await_support(&cache, management.as_ref(), tenants.as_ref(), &clock);
-            let probes = futures::future::join(support, probe_groups(&cache, tenants.as_ref(), &clock));
+            let ownership = await_ownership(&cache, tenants.as_ref(), &clock);
+            let probes = futures::future::join(ownership, probe_groups(&cache, tenants.as_ref(), &clock));
             stop.run_until_cancelled(probes).await;
             Ok(())
         });

@@ -25,7 +25,7 @@ pub const DISK_DELAY_VARIABLE: &str = "HANSE_DISK_DELAY_FILE";
 pub const JOURNAL_VARIABLE: &str = "HANSE_JOURNAL_FILE";
 /// Environment variable with the version that a server or an agent reports instead of its own.
 pub const VERSION_VARIABLE: &str = "HANSE_SIMULATED_VERSION";
-/// Environment variable with the highest feature level that a server supports, if that is lower than its own.
+/// Environment variable with the highest feature level that a server supports, instead of its own.
 pub const FEATURE_LEVEL_VARIABLE: &str = "HANSE_SIMULATED_FEATURE_LEVEL";
 
 /// Whether this build has the switches.

@@ -12,7 +12,6 @@ use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, MetricFamily, Registry};
 use hanse_runtime::shutdown::{Phase, Shutdown};
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
-use hanse_state::mvcc::feature_level::REGIONAL_REGISTRIES;
 use hanse_state::objects::Objects;
 use hanse_state::{PerGroup, Registries, Store};
 use std::convert::Infallible;
@@ -90,13 +89,12 @@ impl RegionalRegistries<'_> {
         }
     }
 
-    /// Returns this server's replica of `group`, once it votes and all servers support registries.
+    /// Returns this server's replica of `group`, once it votes.
     fn replica(&self, group: &StoreGroup) -> Option<Arc<dyn Store>> {
         let id = Some(GroupId(group.status.id)).filter(|id| *id > GroupId::TENANTS)?;
         let store: Arc<dyn Store> = self.node.store(id)?;
-        let level = store.machine().level().min(self.management.store().machine().level());
         let votes = self.node.group_membership(id)?.voters.contains(&self.node.id());
-        (votes && level >= REGIONAL_REGISTRIES).then_some(store)
+        votes.then_some(store)
     }
 
     fn reconcile(&self, groups: &[&StoreGroup], running: &PerGroup<Running>) {

@@ -144,9 +144,6 @@ pub enum StoreError {
          fewer keys to one lease"
     )]
     OverBudget,
-    /// The transaction exceeded its budget while older members may still execute it, so only its changes were made.
-    #[error("the transaction was applied, but its response is too large; read the data in smaller requests")]
-    ResponseDropped,
     /// A compute quota does not allow the write. It had no effect. The text is meant for the tenant's users.
     #[error("{0}")]
     QuotaDenied(String),
@@ -196,7 +193,6 @@ impl StoreError {
             | Self::RestoreRejected(_)
             | Self::MigrationRejected(_)
             | Self::OverBudget
-            | Self::ResponseDropped
             | Self::QuotaDenied(_)
             | Self::Unknown { .. } => false,
         }
@@ -206,12 +202,7 @@ impl StoreError {
     pub fn outcome_unknown(&self) -> bool {
         matches!(
             self,
-            Self::LeaderChanged
-                | Self::Timeout
-                | Self::Stopped
-                | Self::Storage(_)
-                | Self::ResponseDropped
-                | Self::Unknown { .. }
+            Self::LeaderChanged | Self::Timeout | Self::Stopped | Self::Storage(_) | Self::Unknown { .. }
         )
     }
 
@@ -255,7 +246,6 @@ impl StoreError {
             }
             // etcd's client does not retry this code. The agent's API proxy recognizes the prefix.
             Self::QuotaDenied(_) => return Status::failed_precondition(format!("hanse quota: {self}")),
-            Self::ResponseDropped => return Status::unknown(format!("hanse: {self}")),
             Self::InvalidTenant(_) | Self::OverBudget => return Status::invalid_argument(format!("hanse: {self}")),
             Self::WrongGroup { .. } | Self::Storage(_) | Self::Unknown { .. } => {
                 return Status::internal(format!("hanse: {self}"));
@@ -325,7 +315,6 @@ impl StoreError {
             Self::Restoring(tenant) => text(28, tenant),
             Self::RestoreRejected(reason) => text(29, reason),
             Self::OverBudget => plain(30),
-            Self::ResponseDropped => plain(31),
             Self::QuotaDenied(reason) => text(32, reason),
             Self::NotOwner(tenant) => text(33, tenant),
             Self::MigrationRejected(reason) => text(34, reason),
@@ -390,7 +379,6 @@ impl StoreError {
             28 => Self::Restoring(text),
             29 => Self::RestoreRejected(text),
             30 => Self::OverBudget,
-            31 => Self::ResponseDropped,
             32 => Self::QuotaDenied(text),
             33 => Self::NotOwner(text),
             34 => Self::MigrationRejected(text),
@@ -446,7 +434,6 @@ mod tests {
             E::Restoring("t".into()),
             E::RestoreRejected("step".into()),
             E::OverBudget,
-            E::ResponseDropped,
             E::NotOwner("t".into()),
             E::MigrationRejected("hash".into()),
             E::QuotaDenied("exceeded quota".into()),

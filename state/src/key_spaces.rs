@@ -48,13 +48,8 @@ pub trait KeySpaces: Send + Sync + 'static {
             fence,
             limits: Some(limits_command(limits)),
         }));
-        match self.change_space(tenant, ChangeSpace { number: 0, action }).await {
-            Err(StoreError::LevelTooLow { .. }) => {
-                let (fenced, limited) = tokio::join!(self.set_fence(tenant, fence), self.set_limits(tenant, limits));
-                fenced.and(limited)
-            }
-            result => result.map(|_| ()),
-        }
+        self.change_space(tenant, ChangeSpace { number: 0, action }).await?;
+        Ok(())
     }
 }
 
@@ -62,7 +57,7 @@ pub trait KeySpaces: Send + Sync + 'static {
 ///
 /// # Errors
 ///
-/// Returns an error if the feature level is too low or the write fails.
+/// Returns an error if the write fails.
 pub async fn require_ownership(store: &dyn Store) -> Result<(), StoreError> {
     if !store.machine().requires_ownership() {
         let action = Some(Action::RequireOwnership(Step {}));

@@ -433,13 +433,11 @@ impl Store for LocalStore {
 
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError> {
         let op = Op::SetLimits(limits_command(limits));
-        self.machine.check_level(&op)?;
         self.propose(&Access::tenant(tenant), op).await.map(|_| ())
     }
 
     async fn restore(&self, access: &Access, step: command::RestoreSpace) -> Result<i64, StoreError> {
         let op = Op::RestoreSpace(step);
-        self.machine.check_level(&op)?;
         match self.propose(access, op).await? {
             CommandResult::Revision(revision) => Ok(revision),
             _ => Err(unexpected_result()),
@@ -458,11 +456,6 @@ impl Store for LocalStore {
         change: command::ChangeSpace,
     ) -> Result<command::SpaceState, StoreError> {
         let op = Op::ChangeSpace(Box::new(change));
-        // Right after the first start, the maintenance task may not have raised the level yet.
-        if self.machine.level() < supported_level() {
-            self.propose(&Access::registry(), feature_level::raise()).await?;
-        }
-        self.machine.check_level(&op)?;
         match self.propose(&Access::tenant(tenant), op).await? {
             CommandResult::Space(state) => Ok(*state),
             _ => Err(unexpected_result()),

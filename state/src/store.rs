@@ -143,14 +143,14 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns an error if the feature level is too low, the key space was dropped, or the write fails.
+    /// Returns an error if the key space was dropped, or the write fails.
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError>;
     /// Executes one step of restoring a tenant's key space from a backup ([`crate::backup::restore_tenant`]). Returns
     /// the revision assigned to the step's keys.
     ///
     /// # Errors
     ///
-    /// Returns an error if the feature level is too low, the step is invalid, fenced or out of sequence, or the write
+    /// Returns an error if the step is invalid, fenced or out of sequence, or the write
     /// fails.
     async fn restore(&self, access: &Access, step: pb::command::RestoreSpace) -> Result<i64, StoreError>;
     /// Permanently deletes a tenant's key space. The tenant ID is never reused.
@@ -163,7 +163,7 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns an error if the feature level is too low, the change is rejected, or the write fails.
+    /// Returns an error if the change is rejected, or the write fails.
     async fn change_space(
         &self,
         tenant: &str,

@@ -141,8 +141,8 @@ pub struct StoreGroupMember {
     pub lag: Option<u64>,
 }
 
-/// The allocation of group IDs. It changes in one commit with the StoreGroup, and is absent until every server supports
-/// store groups.
+/// The allocation of group IDs. It changes in one commit with the StoreGroup, and is absent until the first group
+/// has an ID.
 pub type StoreGroupIds = Object<StoreGroupIdsSpec, ()>;
 
 /// The IDs that were given out, and those that are still in use.
@@ -238,7 +238,7 @@ pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
     (status.tenants, status.bytes, status.redundant) = (view.tenants, view.bytes, view.voters.len() >= 3);
 
     let problems = [
-        (id.is_none(), "waiting until every server supports store groups"),
+        (id.is_none(), "waiting for its ID"),
         (!status.established, "waiting for its servers to join"),
         (!has_quorum, "it has no quorum; start its servers"),
         (status.leader.is_empty(), "it is electing a leader"),

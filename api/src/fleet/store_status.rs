@@ -13,7 +13,7 @@ pub const ABORTED: &str = "the move was aborted on request";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StoreStatus {
-    /// Name of the store group. Empty until it has a host, and until every server supports store groups.
+    /// Name of the store group. Empty until it has a host, and until a new installation has its groups.
     #[serde(skip_serializing_if = "is_default")]
     pub group: String,
     /// Region of that group, if it is regional. The control plane then runs only there.

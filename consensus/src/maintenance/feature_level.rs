@@ -12,7 +12,7 @@ use crate::types::{Member, MemberInfo, NodeId};
 use hanse_runtime::BoxError;
 use hanse_state::KeySpace;
 use hanse_state::mvcc::Machine;
-use hanse_state::mvcc::feature_level::{self, FIRST_LEVEL, supported_level};
+use hanse_state::mvcc::feature_level::{self, supported_level};
 use openraft::async_runtime::WatchReceiver;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -23,16 +23,9 @@ use tokio_util::sync::CancellationToken;
 /// Interval between attempts to raise the level.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns the highest level that all members support. A member without a response counts as supporting only the first.
-fn common_level<'a>(replies: impl IntoIterator<Item = Option<&'a pb::StatusReply>>) -> u32 {
-    let supported =
-        |reply: Option<&pb::StatusReply>| reply.map_or(FIRST_LEVEL, |reply| reply.feature_level.max(FIRST_LEVEL));
-    replies
-        .into_iter()
-        .map(supported)
-        .min()
-        .unwrap_or(supported_level())
-        .min(supported_level())
+/// Returns true if a member supports `level`. One that has not responded may be old.
+fn supports(reply: Option<&pb::StatusReply>, level: u32) -> bool {
+    reply.is_some_and(|reply| reply.feature_level >= level)
 }
 
 fn resolved_members(group: &Group) -> BTreeMap<NodeId, Member> {
@@ -45,7 +38,10 @@ fn resolved_members(group: &Group) -> BTreeMap<NodeId, Member> {
 async fn raise_level(group: &Group, proposer: &Proposer) -> Result<(), BoxError> {
     let members = resolved_members(group);
     let replies = fetch_all_statuses(&group.peers, &members).await;
-    if common_level(replies.iter().map(|(_, reply)| reply.as_ref())) < supported_level() {
+    if !replies
+        .iter()
+        .all(|(_, reply)| supports(reply.as_ref(), supported_level()))
+    {
         return Ok(());
     }
     let command = Machine::command(0, &KeySpace::Registry, None, feature_level::raise());
@@ -90,23 +86,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn level_rises_only_when_all_members_support_it() {
-        let at = |level| pb::StatusReply {
-            feature_level: level,
-            ..pb::StatusReply::default()
-        };
-        let (new, newer, old) = (at(supported_level()), at(supported_level() + 5), at(0));
-        assert_eq!(
-            common_level([]),
-            supported_level(),
-            "a member without peers must use the highest level"
-        );
-        assert_eq!(common_level([Some(&new), Some(&newer)]), supported_level());
-        assert_eq!(common_level([Some(&new), Some(&old)]), FIRST_LEVEL);
-        assert_eq!(
-            common_level([Some(&new), None]),
-            FIRST_LEVEL,
-            "an unreachable member may be old"
-        );
+    fn only_a_member_that_reports_a_level_supports_it() {
+        for (reported, expected) in [(None, false), (Some(1), false), (Some(2), true), (Some(3), true)] {
+            let reply = reported.map(|feature_level| pb::StatusReply {
+                feature_level,
+                ..pb::StatusReply::default()
+            });
+            assert_eq!(supports(reply.as_ref(), 2), expected, "{reported:?}");
+        }
     }
 }

@@ -123,7 +123,7 @@ impl LeadershipConfirmer {
         queue: mpsc::Receiver<ConfirmationRequest>,
         stop: CancellationToken,
     ) -> Result<(), hanse_runtime::BoxError> {
-        let rounds = run_rounds(self.group.clock(), queue, || true, |_: usize| self.run_round());
+        let rounds = run_rounds(self.group.clock(), queue, |_: usize| self.run_round());
         stop.run_until_cancelled(rounds).await;
         Ok(())
     }

@@ -21,7 +21,6 @@ use hanse_runtime::clock::timeout;
 use hanse_state::StoreError;
 use openraft::RaftState;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -44,8 +43,6 @@ pub(crate) struct Reader {
     confirmer: Arc<LeadershipConfirmer>,
     reads: mpsc::Sender<ReadWaiter>,
     client: ReadIndexClient,
-    /// False while the leader is of an older version, at which overlapping requests would pile up.
-    leader_is_concurrent: AtomicBool,
     /// Durable position of this server's log.
     watermark: Arc<LogWatermark>,
     pub(crate) metrics: ReadMetrics,
@@ -64,7 +61,6 @@ impl Reader {
             confirmer,
             reads,
             client: ReadIndexClient::default(),
-            leader_is_concurrent: AtomicBool::new(true),
             watermark,
             metrics: ReadMetrics::default(),
         };
@@ -174,8 +170,7 @@ impl Reader {
         queue: mpsc::Receiver<ReadWaiter>,
         stop: CancellationToken,
     ) -> Result<(), hanse_runtime::BoxError> {
-        let may_overlap = || self.leader_is_concurrent.load(Ordering::Relaxed) || self.group.is_leader();
-        let rounds = run_rounds(self.group.clock(), queue, may_overlap, |reads: usize| {
+        let rounds = run_rounds(self.group.clock(), queue, |reads: usize| {
             self.metrics.read_index_requests.inc();
             self.metrics.reads.inc_by(reads as u64);
             self.fetch_read_index()
@@ -223,7 +218,6 @@ impl Reader {
             term_only: false,
         };
         let reply = self.client.request(&self.group, leader, member, request).await?;
-        self.leader_is_concurrent.store(reply.concurrent, Ordering::Relaxed);
         reply.is_leader.then_some(reply.index)
     }
 }

@@ -40,14 +40,13 @@ async fn collect_batch<T>(first: T, queue: &mut mpsc::Receiver<T>) -> Vec<T> {
 pub(super) async fn run_rounds<T: Clone, F: Future<Output = T>>(
     clock: &SharedClock,
     mut queue: mpsc::Receiver<oneshot::Sender<T>>,
-    may_overlap: impl Fn() -> bool,
     start_round: impl Fn(usize) -> F,
 ) {
     let mut in_flight = FuturesUnordered::new();
     let (mut next, mut interval, mut served) = (Duration::ZERO, MIN_INTERVAL, 0_usize);
     loop {
         let now = clock.mono();
-        let has_capacity = in_flight.len() < MAX_ROUNDS && served < queue.max_capacity() && may_overlap();
+        let has_capacity = in_flight.len() < MAX_ROUNDS && served < queue.max_capacity();
         let may_start = in_flight.is_empty() || (now >= next && has_capacity);
         let first = tokio::select! {
             biased;

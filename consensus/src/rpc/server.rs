@@ -214,7 +214,6 @@ impl Service {
 
     async fn serve_read_index(&self, request: pb::ReadIndexRequest) -> Result<pb::ReadIndexReply, Status> {
         let mut reply = pb::ReadIndexReply {
-            concurrent: true,
             ..pb::ReadIndexReply::default()
         };
         if request.term_only {

@@ -42,8 +42,7 @@ impl ClusterMembership {
         self
     }
 
-    /// Compares memberships, ignoring the management flags and `replaces`. Older binaries drop that field, so their
-    /// copy would never be equal.
+    /// Compares memberships, ignoring the management flags and `replaces`, which no other group acts on.
     pub fn has_same_members(&self, other: &Self) -> bool {
         let bare = |membership: &Self| {
             let mut bare = membership.clone().without_management_flags();
@@ -73,7 +72,7 @@ pub enum MembershipChange {
     },
     /// Promotes a learner to voter.
     Promote(NodeId),
-    /// Makes a voter a learner. Every server must support feature level 6.
+    /// Makes a voter a learner.
     Demote(NodeId),
     /// Removes a member permanently.
     Remove(NodeId),

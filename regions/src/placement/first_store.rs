@@ -97,7 +97,7 @@ async fn prepare_key_space(
     tenant: &VirtualClusterInstance,
     store: &mut TenantStoreSpec,
 ) -> Result<(), StepError> {
-    // The `tenant_lifecycle` controller reports limits that are invalid, or that not all servers support yet.
+    // The `tenant_lifecycle` controller reports limits that are invalid.
     let (id, limits) = (&tenant.metadata.uid, store_limits(&tenant.metadata).unwrap_or_default());
     let key = async {
         match tenant.status.encryption {
@@ -106,11 +106,9 @@ async fn prepare_key_space(
         }
     };
     let (created, encrypted) = tokio::join!(ctx.tenants.create(id, FIRST_EPOCH, limits), key);
-    match created {
-        Ok(()) => store.limits = limits,
-        Err(StoreError::LevelTooLow { .. }) => {}
-        Err(error) => return Err(StepError::TenantStore(error)),
-    }
+    created.map_err(StepError::TenantStore)?;
+    store.limits = limits;
+
     match encrypted {
         // The key has overtaken the creation.
         Err(StepError::TenantStore(StoreError::NotOwner { .. })) => first_key(ctx, &tenant.metadata, store).await,

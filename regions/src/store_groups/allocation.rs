@@ -58,7 +58,7 @@ impl Reconciler for StoreGroups {
 
     fn plan(&self, cache: &ManagementCache, _key: &&'static str, now: Timestamp) -> Plan<Step> {
         let mut plan = Plan::converged();
-        if !cache.groups.probes.is_supported {
+        if !cache.groups.probes.requires_ownership {
             return plan;
         }
         let live = cache.groups.allocated().map(|ids| ids.live.clone()).unwrap_or_default();

@@ -24,8 +24,8 @@ pub(crate) struct GroupCache {
 /// What this server has found out by asking the groups.
 #[derive(Debug, Default)]
 pub(crate) struct Probes {
-    /// True if every server supports store groups.
-    pub(crate) is_supported: bool,
+    /// True once the built-in group serves only the key spaces that it owns.
+    pub(crate) requires_ownership: bool,
     /// Time of each group's last failure, and the number of failures since its last success.
     pub(crate) failures: BTreeMap<u32, (Timestamp, u32)>,
 }

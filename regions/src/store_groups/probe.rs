@@ -6,41 +6,38 @@ use std::time::Duration;
 use hanse_api::fleet::store_group::BUILT_IN_ID;
 use hanse_controller::SharedCache;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_state::mvcc::feature_level::GROUPS_LEVEL;
 use hanse_state::pb::command::Ownership;
-use hanse_state::{GroupId, KeySpaces, Store};
+use hanse_state::{GroupId, KeySpaces};
 
 use crate::cache::{Change, ManagementCache};
 
 /// Interval and timeout of a probe. `/readyz` of kube-apiserver has the same timeout.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// Interval at which a server looks for the feature level. It delays the default groups of a new installation.
-const SUPPORT_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval at which a server asks the built-in group. It delays the default groups of a new installation.
+const OWNERSHIP_INTERVAL: Duration = Duration::from_millis(200);
 /// A key space that no tenant has, so that no tenant's limits apply.
 const KEY_SPACE: &str = "failover-probe";
 
-/// Waits until every server supports store groups, and records that.
-pub(crate) async fn await_support(
+/// Waits until the built-in group requires ownership, and records that. Other groups exist only afterwards.
+pub(crate) async fn await_ownership(
     cache: &SharedCache<ManagementCache>,
-    management: &dyn Store,
     tenants: &dyn KeySpaces,
     clock: &SharedClock,
 ) {
     let built_in = tenants.in_group(GroupId::TENANTS);
     while cache.read(|cache| cache.groups.allocated().is_none()) {
-        clock.sleep(SUPPORT_INTERVAL).await;
+        clock.sleep(OWNERSHIP_INTERVAL).await;
         // Until the built-in group requires ownership, every key space is active in it.
-        if management.machine().level() >= GROUPS_LEVEL
-            && built_in
-                .describe(KEY_SPACE)
-                .await
-                .is_ok_and(|state| state.ownership() == Ownership::Absent)
+        if built_in
+            .describe(KEY_SPACE)
+            .await
+            .is_ok_and(|state| state.ownership() == Ownership::Absent)
         {
             break;
         }
     }
     cache.update(|cache| {
-        cache.groups.probes.is_supported = true;
+        cache.groups.probes.requires_ownership = true;
         vec![Change::StoreGroups]
     });
 }

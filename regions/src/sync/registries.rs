@@ -9,7 +9,6 @@ use hanse_api::fleet::{Region, RegionalRegistry, RegistryHeartbeat, StoreGroup};
 use hanse_api::kinds::{MERGE_BASES, REGIONAL_REGISTRIES};
 use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
 use hanse_runtime::metrics::{self, MetricFamily};
-use hanse_state::mvcc::feature_level;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Stored};
 
 use super::link::PAGE_SIZE;
@@ -67,9 +66,6 @@ impl Reconciler for RegistryRecords {
 
     async fn step(&self, ctx: &StepCtx, now: &Timestamp) -> Result<StepOutcome, StepError> {
         let objects = &ctx.objects;
-        if objects.store().machine().level() < feature_level::REGIONAL_REGISTRIES {
-            return Ok(StepOutcome::Converged);
-        }
         let mut records = objects.api::<RegionalRegistry>().local().list().await?;
         let (mut groups, mut ops) = (objects.api::<StoreGroup>().local().list().await?, Vec::new());
         groups.retain(|group| has_registry(group));

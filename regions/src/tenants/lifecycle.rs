@@ -150,8 +150,7 @@ impl Reconciler for TenantLifecycle {
                 let plan = plan_status_update(key, tenant, "status changed", |status| {
                     compute_status(cache, key, store, now, status)
                 });
-                // Set limits last. During a rolling upgrade the store may reject them for a while, and that must not
-                // block the status.
+                // Set limits last, so that a store that rejects them does not block the status.
                 let is_down = cache.groups.is_down(store.object.spec.group_id());
                 match limits_step(key, &tenant.object, store).filter(|_| !is_down) {
                     Some(step) => plan.then("its limits have changed", step),

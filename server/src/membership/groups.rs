@@ -13,7 +13,6 @@ use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::engine::SharedEngine;
 use hanse_state::key_spaces::require_ownership;
-use hanse_state::mvcc::feature_level::GROUPS_LEVEL;
 use hanse_state::objects::{ObjectError, Objects, Stored};
 use hanse_state::{Role, Store as _};
 use std::time::Duration;
@@ -58,12 +57,11 @@ impl StoreGroups {
         tokio::join!(self.enable(), self.follow(sender), self.advance_all(groups));
     }
 
-    /// Makes the built-in group require ownership once every server supports that. Other groups exist only afterwards.
+    /// Makes the built-in group require ownership. Other groups exist only afterwards.
     async fn enable(&self) {
-        let (management, tenants) = (self.node.management(), self.node.tenants());
+        let tenants = self.node.tenants();
         while !tenants.machine().requires_ownership() {
-            if management.machine().level().min(tenants.machine().level()) >= GROUPS_LEVEL
-                && tenants.status().role == Role::Leader
+            if tenants.status().role == Role::Leader
                 && let Err(error) = require_ownership(tenants.as_ref()).await
             {
                 tracing::info!(%error, "cannot enable store groups yet");

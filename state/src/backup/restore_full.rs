@@ -10,9 +10,9 @@ use super::take::{group_head, list_spaces};
 use super::{BackupError, SpaceSummary, Summary};
 use crate::engine::{Cf, SharedEngine, WriteBatch};
 use crate::keys::{self, GroupId, KeySpace};
+use crate::mvcc::Machine;
 use crate::mvcc::record::{self, LeaseRecord, LevelRecord, SpaceRecord, StateRecord};
 use crate::mvcc::restore::RestoreState;
-use crate::mvcc::{Machine, after_restore};
 use crate::pb::backup::{Group, Rows, Space};
 use crate::pb::command::{Owner, Ownership};
 use crate::store::Access;
@@ -121,12 +121,10 @@ pub(super) fn write_group(group: &Group, revision: i64, batch: &mut WriteBatch) 
     };
     let id = GroupId(group.group);
     batch.put(Cf::Meta, keys::meta_key(id, keys::META_STATE), record.encode());
-    // A version that would ignore the next record must refuse the data.
-    let level = group.level.max(after_restore::LEVEL);
     batch.put(
         Cf::Meta,
         keys::meta_key(id, keys::META_LEVEL),
-        LevelRecord { level }.encode(),
+        LevelRecord { level: group.level }.encode(),
     );
     batch.put(Cf::Meta, keys::meta_key(id, keys::META_RESTORED), Bytes::new());
     if group.requires_ownership {

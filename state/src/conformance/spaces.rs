@@ -7,8 +7,6 @@ use crate::pb::command::restore_space::Action;
 use crate::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use crate::store::{Access, WatchItem};
 use hanse_meta::StoreLimits;
-use hanse_runtime::clock::{Clock, SystemClock};
-use std::time::Duration;
 
 pub(super) async fn spaces_are_isolated(a: &Tenant, b: &Tenant) {
     let mut events = b.watch(watch_from("\0", 0)).await;
@@ -111,20 +109,14 @@ pub(super) async fn dropped(t: &Tenant) {
         .expect("dropping a key space is idempotent");
 }
 
-/// Executes one restore step, retrying until the group has reached the required feature level.
+/// Executes one restore step.
 async fn restore(t: &Tenant, step: u64, action: Action) -> Result<i64, StoreError> {
-    let clock = SystemClock::new();
-    let action = Some(action);
-    let command = RestoreSpace { id: 7, step, action };
-    let tried = async {
-        loop {
-            match t.store.restore(&t.access, command.clone()).await {
-                Err(StoreError::LevelTooLow { .. }) => clock.sleep(Duration::from_millis(50)).await,
-                done => return done,
-            }
-        }
+    let command = RestoreSpace {
+        id: 7,
+        step,
+        action: Some(action),
     };
-    with_timeout("a step of a restore", tried).await
+    with_timeout("a step of a restore", t.store.restore(&t.access, command)).await
 }
 
 pub(super) async fn restored(t: &Tenant, other: &Tenant) {
@@ -218,18 +210,16 @@ pub(super) async fn limits(a: &Tenant, b: &Tenant) {
             keys,
             writes_per_second: 0,
         };
-        // A new store must first confirm that all its members support limits.
-        while let Err(error) = with_timeout("limits", a.store.set_limits(a.access.space.tenant(), limits)).await {
-            assert!(matches!(error, StoreError::LevelTooLow { .. }), "{error}");
-            SystemClock::new().sleep(Duration::from_millis(50)).await;
-        }
+        with_timeout("limits", a.store.set_limits(a.access.space.tenant(), limits))
+            .await
+            .unwrap();
     };
     let put = async |key: &str, value: &str| {
         a.try_txn(txn(vec![], vec![put_op(key, value)], vec![]))
             .await
             .map(|_| ())
     };
-    with_timeout("level", set(0, 2)).await;
+    set(0, 2).await;
     assert_eq!(put("a", "1").await, Ok(()));
     assert_eq!(put("b", "1").await, Ok(()));
     assert_eq!(put("c", "1").await, Err(StoreError::NoSpace));

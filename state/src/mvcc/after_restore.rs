@@ -13,8 +13,6 @@ use crate::mvcc::space::NOT_COMPACTED;
 use crate::mvcc::stage::Stage;
 use std::sync::Arc;
 
-/// Feature level that introduced this step. A restored group has at least this level.
-pub(crate) const LEVEL: u32 = 4;
 pub(crate) const REVISIONS_PER_MILLISECOND: i64 = 1000;
 
 /// Returns true if the group was restored and has not applied a command since.

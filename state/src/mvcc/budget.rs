@@ -22,9 +22,6 @@ use std::collections::BTreeMap;
 pub const TENANT_BUDGET: u64 = 32 << 20;
 /// Budget of a transaction in the registry. It fits the maximum number of operations on values of the maximum size.
 pub const REGISTRY_BUDGET: u64 = 256 << 20;
-/// Feature level from which a transaction that exceeds its budget is rejected. Below it, older members execute such a
-/// transaction, so this member must make the same changes.
-pub(crate) const BUDGET_LEVEL: u32 = 4;
 /// Maximum number of key ranges in a transaction. A scan also steps over compacted keys that this member has not pruned
 /// yet, which cannot be charged.
 const MAX_SCANS: usize = 512;
@@ -197,18 +194,6 @@ pub(crate) fn check_leases(view: &View<'_>, puts: &[&pb::PutRequest]) -> Result<
         return Err(StoreError::OverBudget);
     }
     Ok(())
-}
-
-/// Removes everything from a transaction that only contributes to its response. Its changes stay the same.
-pub(crate) fn remove_reads(req: &mut pb::TxnRequest) {
-    for op in req.success.iter_mut().chain(&mut req.failure) {
-        match &mut op.request {
-            Some(Request::RequestRange(_)) | None => op.request = None,
-            Some(Request::RequestPut(put)) => put.prev_kv = false,
-            Some(Request::RequestDeleteRange(delete)) => delete.prev_kv = false,
-            Some(Request::RequestTxn(txn)) => remove_reads(txn),
-        }
-    }
 }
 
 /// Returns an upper bound on the stored bytes that a transaction reads, without looking at the key space.

@@ -5,14 +5,7 @@
 //! reached it, and the leader raises the level only when every member supports it. Adjacent versions can therefore run
 //! together during a rolling upgrade, and a downgrade is possible until the level is raised.
 //!
-//! - Level 1: the initial formats.
-//! - Level 2: key space limits (the `SetLimits` command and key space records of format 2).
-//! - Level 3: restore of a single key space (the `RestoreSpace` command and key space records of format 3).
-//! - Level 4: transactions and leases that exceed their [budget](super::budget) are rejected, and the first command
-//!   after a full restore raises the revision.
-//! - Level 5: tenants have keys for their Secrets.
-//! - Level 6: further groups, ownership and migration (the `ChangeSpace` command and key space records of format 4).
-//! - Level 7: regional groups have a registry.
+//! There is only one level so far. Data from before it has another [format version](hanse_runtime::format).
 
 use crate::engine::Cf;
 use crate::engine::Reader;
@@ -26,27 +19,18 @@ use hanse_runtime::fault_injection::simulated_feature_level;
 /// Level of a group that has never raised it.
 pub const FIRST_LEVEL: u32 = 1;
 /// Highest level that this binary supports.
-pub const MAX_LEVEL: u32 = 7;
-/// Level from which tenants get encryption keys.
-pub const ENCRYPTION_LEVEL: u32 = 5;
-/// Level from which there can be further groups. They start at this level.
-pub const GROUPS_LEVEL: u32 = 6;
-/// Level from which servers use the registry of a regional group.
-pub const REGIONAL_REGISTRIES: u32 = 7;
+pub const MAX_LEVEL: u32 = 1;
 
-/// Returns the highest level that this process supports. It is [`MAX_LEVEL`] unless a test simulates an older release.
+/// Returns the highest level that this process supports. It is [`MAX_LEVEL`] unless a test simulates another release.
 pub fn supported_level() -> u32 {
-    simulated_feature_level().map_or(MAX_LEVEL, |level| level.clamp(FIRST_LEVEL, MAX_LEVEL))
+    simulated_feature_level().map_or(MAX_LEVEL, |level| level.max(FIRST_LEVEL))
 }
 
 /// Returns the level that introduced `op`, which is the `version` of its command.
 pub(crate) fn required_level(op: &Op) -> u32 {
     match op {
-        Op::SetLimits(_) => 2,
-        Op::RestoreSpace(_) => 3,
-        Op::ChangeSpace(_) => GROUPS_LEVEL,
         // A member that does not support the new level must stop.
-        Op::SetLevel(set) => set.level.max(2),
+        Op::SetLevel(set) => set.level,
         Op::Txn(_)
         | Op::AuditedTxn(_)
         | Op::Compact(_)
@@ -57,6 +41,9 @@ pub(crate) fn required_level(op: &Op) -> u32 {
         | Op::ExtendLeases(_)
         | Op::SetFence(_)
         | Op::DropSpace(_)
+        | Op::SetLimits(_)
+        | Op::RestoreSpace(_)
+        | Op::ChangeSpace(_)
         | Op::SetAlarm(_) => FIRST_LEVEL,
     }
 }
@@ -66,7 +53,6 @@ pub(crate) fn load(group: GroupId, engine: &dyn Reader) -> Result<u32, StoreErro
     let record = engine.get(Cf::Meta, &keys::meta_key(group, keys::META_LEVEL))?;
     let level = match record {
         Some(raw) => LevelRecord::decode(&raw)?.level,
-        None if group > GroupId::TENANTS => GROUPS_LEVEL,
         None => FIRST_LEVEL,
     };
     if level > supported_level() {
@@ -97,14 +83,44 @@ impl Machine {
     ///
     /// Returns [`StoreError::LevelTooLow`] if it has not.
     pub fn check_level(&self, op: &Op) -> Result<(), StoreError> {
-        check(self.level(), op)
+        match required_level(op) {
+            // Reading the level would wait for the batch that is being applied.
+            FIRST_LEVEL => Ok(()),
+            required => check(self.level(), required),
+        }
     }
 }
 
-pub(crate) fn check(current: u32, op: &Op) -> Result<(), StoreError> {
-    let required = required_level(op);
-    if required > current && !matches!(op, Op::SetLevel(_)) {
+/// Rejects a command of the level `required` in a group at the level `current`.
+pub(crate) const fn check(current: u32, required: u32) -> Result<(), StoreError> {
+    if required > current {
         return Err(StoreError::LevelTooLow { required, current });
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::{MemoryEngine, SharedEngine, WriteBatch};
+    use std::sync::Arc;
+
+    #[test]
+    fn command_is_rejected_until_the_group_has_its_level() {
+        let error = check(FIRST_LEVEL, FIRST_LEVEL + 1).unwrap_err();
+        assert!(error.to_string().contains("upgrade all servers"), "{error}");
+        assert_eq!(check(FIRST_LEVEL + 1, FIRST_LEVEL + 1), Ok(()));
+    }
+
+    #[test]
+    fn data_of_a_higher_level_is_refused() {
+        let engine: SharedEngine = Arc::new(MemoryEngine::new());
+        let key = keys::meta_key(GroupId::TENANTS, keys::META_LEVEL);
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Meta, key, LevelRecord { level: MAX_LEVEL + 1 }.encode());
+        engine.write(batch, false).unwrap();
+
+        let opened = Machine::open(GroupId::TENANTS, engine);
+        assert!(matches!(opened, Err(StoreError::UnsupportedLevel { .. })));
+    }
 }

@@ -13,16 +13,8 @@ use hanse_meta::StoreLimits;
 use prost::Message;
 use std::collections::BTreeSet;
 
-/// Format of all records, except key space records with further fields. Unknown formats are rejected.
+/// Format of all records. Unknown formats are rejected.
 const FORMAT: u8 = 1;
-/// Format of key space records with limits. Requires feature level 2.
-const FORMAT_WITH_LIMITS: u8 = 2;
-/// Format of key space records with restore state. Requires feature level 3.
-const FORMAT_WITH_RESTORE: u8 = 3;
-/// Format of key space records in which an [`Owner`] precedes a record of an older format. Requires feature level 6.
-const FORMAT_WITH_OWNER: u8 = 4;
-/// Format of key space records in which the excess over a lowered limit precedes a record of another format.
-const FORMAT_WITH_EXCESS: u8 = 5;
 const VERSION_HEADER_SIZE: usize = 26;
 const EVENT_HEADER_SIZE: usize = 34;
 const PUT: u8 = 0;
@@ -234,8 +226,7 @@ impl LevelRecord {
     }
 }
 
-/// Metadata of a key space, in the `meta` column family. For backward compatibility, alarms follow the fixed fields,
-/// and the oldest format that can represent the record is used.
+/// Metadata of a key space, in the `meta` column family. The owner, restore and alarms follow the fixed fields.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SpaceRecord {
     pub(crate) compact_revision: i64,
@@ -251,77 +242,44 @@ pub(crate) struct SpaceRecord {
 
 impl SpaceRecord {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut numbers = vec![self.compact_revision, self.fence.cast_signed()];
-        let limited = self.limits != StoreLimits::default();
-        if limited || self.restore.is_some() {
-            let StoreLimits {
-                bytes,
-                keys,
-                writes_per_second,
-            } = self.limits;
-            numbers.extend([bytes.cast_signed(), keys.cast_signed(), i64::from(writes_per_second)]);
-        }
+        let fixed = [
+            self.compact_revision,
+            self.fence.cast_signed(),
+            self.limits.bytes.cast_signed(),
+            self.limits.keys.cast_signed(),
+            i64::from(self.limits.writes_per_second),
+            self.excess_bytes.cast_signed(),
+        ];
+        let mut out = encode_header(None, &fixed, 0);
+        out.extend(self.owner.encode_length_delimited_to_vec());
+
+        out.push(u8::from(self.restore.is_some()));
         if let Some(restore) = self.restore {
-            numbers.extend(restore.to_fields());
-        }
-        for alarm in &self.alarms {
-            numbers.extend([alarm.member.cast_signed(), i64::from(alarm.kind)]);
-        }
-        let mut out = encode_header(None, &numbers, 0);
-        if self.restore.is_some() {
-            out[0] = FORMAT_WITH_RESTORE;
-        } else if limited {
-            out[0] = FORMAT_WITH_LIMITS;
+            out.extend(restore.to_fields().into_iter().flat_map(i64::to_be_bytes));
         }
 
-        let mut prefix = Vec::new();
-        if self.excess_bytes > 0 {
-            prefix.push(FORMAT_WITH_EXCESS);
-            prefix.extend(self.excess_bytes.to_be_bytes());
+        for alarm in &self.alarms {
+            out.extend(alarm.member.to_be_bytes());
+            out.extend(i64::from(alarm.kind).to_be_bytes());
         }
-        if self.owner != Owner::default() {
-            prefix.push(FORMAT_WITH_OWNER);
-            prefix.extend(self.owner.encode_length_delimited_to_vec());
-        }
-        [prefix, out].concat()
+        out
     }
 
-    pub(crate) fn decode(mut raw: &[u8]) -> Result<Self, StoreError> {
-        let mut excess_bytes = 0;
-        if let Some(rest) = raw.strip_prefix(&[FORMAT_WITH_EXCESS]) {
-            let mut fields = FieldReader {
-                record_name: "space",
-                rest,
-            };
-            excess_bytes = fields.read_i64()?.cast_unsigned();
-            raw = fields.rest;
-        }
-
-        let mut owner = Owner::default();
-        if let Some(rest) = raw.strip_prefix(&[FORMAT_WITH_OWNER]) {
-            raw = rest;
-            owner = Owner::decode_length_delimited(&mut raw)
-                .map_err(|error| StoreError::Corrupt(format!("space record has a malformed owner: {error}")))?;
-        }
-        let (mut fields, format) = match raw.split_first() {
-            Some((&format @ (FORMAT_WITH_LIMITS | FORMAT_WITH_RESTORE), rest)) => (
-                FieldReader {
-                    record_name: "space",
-                    rest,
-                },
-                format,
-            ),
-            _ => (FieldReader::new("space", raw)?, FORMAT),
+    pub(crate) fn decode(raw: &[u8]) -> Result<Self, StoreError> {
+        let mut fields = FieldReader::new("space", raw)?;
+        let compact_revision = fields.read_i64()?;
+        let fence = fields.read_i64()?.cast_unsigned();
+        let limits = StoreLimits {
+            bytes: fields.read_i64()?.cast_unsigned(),
+            keys: fields.read_i64()?.cast_unsigned(),
+            writes_per_second: u32::try_from(fields.read_i64()?).map_err(|_| fields.truncated())?,
         };
-        let (compact_revision, fence) = (fields.read_i64()?, fields.read_i64()?.cast_unsigned());
-        let mut limits = StoreLimits::default();
-        if format >= FORMAT_WITH_LIMITS {
-            limits.bytes = fields.read_i64()?.cast_unsigned();
-            limits.keys = fields.read_i64()?.cast_unsigned();
-            limits.writes_per_second = u32::try_from(fields.read_i64()?).map_err(|_| fields.truncated())?;
-        }
+        let excess_bytes = fields.read_i64()?.cast_unsigned();
+        let owner = Owner::decode_length_delimited(&mut fields.rest)
+            .map_err(|error| StoreError::Corrupt(format!("space record has a malformed owner: {error}")))?;
+
         let mut restore = None;
-        if format == FORMAT_WITH_RESTORE {
+        if fields.read_u8()? != 0 {
             let numbers = [
                 fields.read_i64()?,
                 fields.read_i64()?,
@@ -330,6 +288,7 @@ impl SpaceRecord {
             ];
             restore = Some(RestoreState::from_fields(numbers));
         }
+
         let mut alarms = BTreeSet::new();
         while !fields.rest.is_empty() {
             let (member, kind) = (fields.read_i64()?.cast_unsigned(), fields.read_i64()?);

@@ -3,7 +3,7 @@
 use crate::engine::{Cf, SharedEngine, WriteBatch};
 use crate::error::StoreError;
 use crate::keys::{self, KeySpace};
-use crate::mvcc::budget::{self, BUDGET_LEVEL};
+use crate::mvcc::budget;
 use crate::mvcc::feature_level::{self, FIRST_LEVEL, supported_level};
 use crate::mvcc::record::{LeaseRecord, LevelRecord, StateRecord};
 use crate::mvcc::space::{DROPPED_FENCE, Lease, Space};
@@ -112,7 +112,7 @@ impl Stage {
             Op::SetLevel(set) => return self.raise_level(shared, set.level),
             _ => {}
         }
-        feature_level::check(self.level, &op).map_err(ApplyError::Rejected)?;
+        feature_level::check(self.level, command.version).map_err(ApplyError::Rejected)?;
         if let Op::ChangeSpace(change) = op {
             let state = self.change_space(shared, &command.tenant, *change)?;
             return Ok(CommandResult::Space(Box::new(state)));
@@ -341,7 +341,7 @@ impl Stage {
 
     fn expire_leases(&mut self, shared: &Shared, limit: u32) -> Result<CommandResult, ApplyError> {
         let (mut leases, mut cost) = (0, 0);
-        while leases < limit.min(MAX_EXPIRED_LEASES) && (cost < budget::TENANT_BUDGET || self.level < BUDGET_LEVEL) {
+        while leases < limit.min(MAX_EXPIRED_LEASES) && cost < budget::TENANT_BUDGET {
             let due = self
                 .deadlines
                 .first()

@@ -8,7 +8,7 @@ use crate::engine::Cf;
 use crate::error::StoreError;
 use crate::keys;
 use crate::mvcc::ApplyError;
-use crate::mvcc::budget::{self, BUDGET_LEVEL};
+use crate::mvcc::budget;
 use crate::mvcc::index::{KeyRange, Version};
 use crate::mvcc::record::{self, EventRecord};
 use crate::mvcc::space::Space;
@@ -155,26 +155,18 @@ impl<'a> WriteTxn<'a> {
     }
 
     /// Executes a transaction. If its compares succeed, also writes the audit `events`.
-    pub(crate) fn run(mut self, mut req: pb::TxnRequest, events: &[String]) -> Result<pb::TxnResponse, ApplyError> {
+    pub(crate) fn run(mut self, req: pb::TxnRequest, events: &[String]) -> Result<pb::TxnResponse, ApplyError> {
         let view = self.view();
-        let enforced = self.stage.level >= BUDGET_LEVEL;
-        let over_budget = budget::cost(&view, &req).is_none();
-        if over_budget && enforced {
+        if budget::cost(&view, &req).is_none() {
             return Err(ApplyError::Rejected(StoreError::OverBudget));
         }
         let path = TxnPath::choose(&view, &req).map_err(ApplyError::Fatal)?;
         path.check(&view, &req).map_err(ApplyError::Rejected)?;
         let puts = path.puts(&req);
-        if enforced {
-            budget::check_leases(&view, &puts).map_err(ApplyError::Rejected)?;
-        }
+        budget::check_leases(&view, &puts).map_err(ApplyError::Rejected)?;
         self.space.check_limits(&puts).map_err(ApplyError::Rejected)?;
         if self.space.reduce_excess() {
             self.stage.write_space_record(&self.space);
-        }
-        if over_budget {
-            // Older members make the changes, and may already have. The response is not state, so it can be skipped.
-            budget::remove_reads(&mut req);
         }
         let mut response = self.execute_branch(req, &path)?;
         if path.succeeded && !events.is_empty() {
@@ -182,9 +174,6 @@ impl<'a> WriteTxn<'a> {
         }
         response.header = header(self.revision());
         self.finish();
-        if over_budget {
-            return Err(ApplyError::Rejected(StoreError::ResponseDropped));
-        }
         Ok(response)
     }
 

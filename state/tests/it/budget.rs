@@ -2,7 +2,7 @@
 
 use hanse_state::engine::{MemoryEngine, SharedEngine};
 use hanse_state::mvcc::budget::{self, TENANT_BUDGET};
-use hanse_state::mvcc::{MAX_REQUEST_BYTES, MAX_TXN_OPS, Machine, feature_level};
+use hanse_state::mvcc::{MAX_REQUEST_BYTES, MAX_TXN_OPS, Machine};
 use hanse_state::pb::command::{self, command::Op};
 use hanse_state::pb::range_request::{SortOrder, SortTarget};
 use hanse_state::pb::{self, CommandResult, compare::CompareTarget, request_op::Request};
@@ -18,8 +18,7 @@ struct Member {
 }
 
 impl Member {
-    /// Returns a member that has not raised its feature level.
-    fn before_upgrade(access: Access) -> Self {
+    fn new(access: Access) -> Self {
         let engine: SharedEngine = Arc::new(MemoryEngine::new());
         let machine = Machine::open(access.space.default_group(), Arc::clone(&engine)).unwrap();
         Self {
@@ -27,12 +26,6 @@ impl Member {
             engine,
             access,
         }
-    }
-
-    fn new(access: Access) -> Self {
-        let member = Self::before_upgrade(access);
-        member.apply(feature_level::raise()).unwrap();
-        member
     }
 
     fn tenant() -> Self {
@@ -220,19 +213,6 @@ fn budget_does_not_depend_on_pruning_or_restarts() {
         request.failure = reads(50, |r| r.revision = 30);
         assert_eq!(member.apply(Op::Txn(request)), Ok(()));
     }
-}
-
-#[test]
-fn entry_from_before_the_upgrade_makes_its_changes_without_a_response() {
-    let [member, reference] = [(); 2].map(|()| Member::before_upgrade(Access::tenant("t")).fill(4, MIB));
-    // The response would have 16 GB.
-    let ops = [vec![delete("k0", "")], nested(63, reads(64, |_| ()))].concat();
-    assert_eq!(member.write(ops), Err(StoreError::ResponseDropped));
-    reference.write(vec![delete("k0", "")]).unwrap();
-    assert_eq!(
-        member.machine.hash(&member.access),
-        reference.machine.hash(&reference.access)
-    );
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use crate::support::commands::{single_op, sized_put, space};
 use hanse_meta::StoreLimits;
 use hanse_state::engine::MemoryEngine;
+use hanse_state::mvcc::Machine;
 use hanse_state::mvcc::limits::{capacity, event_limits, limits_command};
-use hanse_state::mvcc::{Machine, feature_level};
 use hanse_state::pb::command::command::Op;
 use hanse_state::pb::{self, CommandResult, request_op::Request};
 use hanse_state::store::SpaceUsage;
@@ -30,7 +30,6 @@ impl Tenant {
         let engine = Arc::new(MemoryEngine::new());
         let machine = Machine::open(GroupId::TENANTS, engine.clone()).unwrap();
         let tenant = Self { engine, machine };
-        assert!(tenant.run(feature_level::raise()));
         assert!(tenant.put(POD, SIZE) && tenant.put(NAMESPACE, SIZE));
         tenant.set_limits(bytes, keys);
         tenant

@@ -6,12 +6,11 @@ use hanse_meta::StoreLimits;
 use hanse_runtime::clock::{SystemClock, timeout};
 use hanse_state::backup::{BackupError, Header, KeySpace, RestoredSpace, Scope, ValidatedBackup, extract, take};
 use hanse_state::engine::{MemoryEngine, SharedEngine};
-use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use hanse_state::pb::command::restore_space::Action;
 use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, GroupId, LocalStore, Store, StoreError, WatchItem, WatchRequest};
-use hanse_testkit::{TIMEOUT, eventually};
+use hanse_testkit::TIMEOUT;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -22,11 +21,9 @@ struct TestEnv {
 }
 
 impl TestEnv {
-    async fn new() -> Self {
+    fn new() -> Self {
         let engine: SharedEngine = Arc::new(MemoryEngine::new());
         let fixture = Fixture::with_engine(Arc::clone(&engine));
-        let raised = async || fixture.store.machine().level() >= MAX_LEVEL;
-        eventually("the feature level", raised).await.unwrap();
         let dir = tempfile::tempdir().unwrap();
         Self { fixture, engine, dir }
     }
@@ -163,7 +160,7 @@ async fn fill(env: &TestEnv, access: &Access) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_space_gets_new_revisions_and_its_watches_end() {
-    let env = TestEnv::new().await;
+    let env = TestEnv::new();
     let (store, a, b) = (env.store(), Access::tenant("a"), Access::tenant("b"));
     fill(&env, &a).await;
     let deadline = store.machine().next_deadline();
@@ -285,7 +282,7 @@ async fn assert_closed(store: &Arc<impl Store>, access: &Access) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn space_stays_closed_during_restore_and_across_restart() {
-    let env = TestEnv::new().await;
+    let env = TestEnv::new();
     let t = Access::tenant("t");
     put(env.store(), &t, "a", "old").await;
     env.store().restore(&Access::tenant("t"), begin(1)).await.unwrap();
@@ -346,7 +343,7 @@ async fn space_stays_closed_during_restore_and_across_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_backup_is_rejected_before_data_is_deleted() {
-    let env = TestEnv::new().await;
+    let env = TestEnv::new();
     let (store, a) = (env.store(), Access::tenant("a"));
     fill(&env, &a).await;
     put(store, &Access::tenant("b"), "k", "v").await;
@@ -381,7 +378,7 @@ async fn invalid_backup_is_rejected_before_data_is_deleted() {
     store.set_limits("a", limits).await.unwrap();
     assert_rejected(&file, "a", "more than the tenant's limits").await;
     store.set_limits("a", StoreLimits::default()).await.unwrap();
-    let other = TestEnv::new().await;
+    let other = TestEnv::new();
     let path = other.file("a.backup", &file);
     let error = other.restore(&path, "a", 1).await.unwrap_err();
     assert!(matches!(error, BackupError::RevisionAhead { store: 1, .. }), "{error}");
@@ -392,7 +389,7 @@ async fn invalid_backup_is_rejected_before_data_is_deleted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fenced_restore_cannot_close_the_key_space() {
-    let env = TestEnv::new().await;
+    let env = TestEnv::new();
     let stale = Access::tenant("t").with_epoch(1);
     env.store().set_fence("t", 2).await.unwrap();
     let result = env.store().restore(&stale, begin(1)).await;

@@ -108,7 +108,7 @@ pub(crate) async fn run(app: &App, command: &StoreGroupCommand) -> Result<()> {
     match command {
         StoreGroupCommand::List(output) => {
             let all = api.list().await?;
-            let table = table(&all).or_note("no store groups found; they appear once every server supports them");
+            let table = table(&all).or_note("no store groups found; they appear once the servers have started");
             app.output.list(output.output, &all, &table)
         }
         StoreGroupCommand::Get { name, output } => objects::get::<StoreGroup>(app, name, output.output).await,

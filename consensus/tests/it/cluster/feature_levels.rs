@@ -6,14 +6,13 @@ use futures::stream::{BoxStream, StreamExt as _};
 use hanse_consensus::NodeId;
 use hanse_consensus::codec::pb;
 use hanse_consensus::transport::tls::Tls;
-use hanse_state::mvcc::feature_level::{FIRST_LEVEL, MAX_LEVEL};
-use hanse_state::pb::command::RestoreSpace;
-use hanse_state::pb::command::restore_space::Action;
-use hanse_state::pb::command::{RestoreBegin, RestoreEnd};
-use hanse_state::{Access, Store as _, StoreError};
-use hanse_testkit::{TIMEOUT, eventually};
+use hanse_runtime::fault_injection::FEATURE_LEVEL_VARIABLE;
+use hanse_state::Store as _;
+use hanse_state::mvcc::feature_level::{FIRST_LEVEL, MAX_LEVEL, supported_level};
+use hanse_testkit::eventually;
 use pb::consensus_server::{Consensus, ConsensusServer};
 use std::io;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::TcpListener;
@@ -45,7 +44,7 @@ impl Consensus for OldServer {
             id: self.id,
             format: hanse_runtime::format::VERSION,
             name: self.name.clone(),
-            feature_level: MAX_LEVEL - 1,
+            feature_level: MAX_LEVEL,
             ..pb::StatusReply::default()
         }))
     }
@@ -128,8 +127,25 @@ async fn run_old_server(cluster: &Cluster, id: NodeId, end: CancellationToken) -
     (task, status_requests)
 }
 
+/// Runs a test of this module in a process that acts as a release with one more level.
+fn run_as_next_release(test: &str) {
+    let output = Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", &format!("cluster::feature_levels::{test}")])
+        .env(FEATURE_LEVEL_VARIABLE, (MAX_LEVEL + 1).to_string())
+        .output()
+        .unwrap();
+
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(report.contains("ok. 1 passed"), "{report}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn level_rises_only_after_the_last_old_member_is_upgraded() {
+    if std::env::var_os(FEATURE_LEVEL_VARIABLE).is_none() {
+        return run_as_next_release("level_rises_only_after_the_last_old_member_is_upgraded");
+    }
+    assert_eq!(supported_level(), MAX_LEVEL + 1);
+
     let mut cluster = Cluster::prepare(3, false, patient());
     let end = CancellationToken::new();
     let (old, status_requests) = run_old_server(&cluster, 3, end.clone()).await;
@@ -137,16 +153,7 @@ async fn level_rises_only_after_the_last_old_member_is_upgraded() {
     cluster.boot(2).await;
     cluster.ready().await;
     cluster.put(1, "k", "v").await.unwrap();
-    let begin = |step, action| RestoreSpace {
-        id: 7,
-        step,
-        action: Some(action),
-    };
-    let restore = async |id: NodeId, command: RestoreSpace| {
-        let store = cluster.store(id, TENANTS);
-        let done = cluster.processes[&id].run(|_| async move { store.restore(&Access::tenant("t"), command).await });
-        done.await.unwrap()
-    };
+
     // Wait until the leader has checked the level several times.
     let before = status_requests.load(Ordering::SeqCst);
     eventually("status requests", async || {
@@ -155,42 +162,19 @@ async fn level_rises_only_after_the_last_old_member_is_upgraded() {
     .await
     .unwrap();
     for id in [1, 2] {
-        let error = restore(id, begin(0, Action::Begin(RestoreBegin {}))).await.unwrap_err();
-        let (needed, present) = (3, FIRST_LEVEL);
-        assert_eq!(
-            error,
-            StoreError::LevelTooLow {
-                required: needed,
-                current: present
-            }
-        );
-        let expected = "upgrade all servers to a version that supports it";
-        assert!(error.to_string().contains(expected), "{error}");
+        assert_eq!(cluster.store(id, TENANTS).machine().level(), FIRST_LEVEL);
     }
-    assert_eq!(
-        cluster.get(1, "k").await.unwrap().as_deref(),
-        Some("v"),
-        "no restore was started"
-    );
+
     end.cancel();
     old.await.unwrap();
-    let store = cluster.store(1, TENANTS);
     cluster.boot(3).await;
     cluster.ready().await;
-    eventually("the level", async || store.machine().level() == MAX_LEVEL)
-        .await
-        .unwrap();
-    let restore = async |command: RestoreSpace| {
-        let store = cluster.store(1, TENANTS);
-        let done = cluster.processes[&1].run(|_| async move { store.restore(&Access::tenant("t"), command).await });
-        tokio::time::timeout(TIMEOUT, done).await.unwrap().unwrap()
-    };
-    restore(begin(0, Action::Begin(RestoreBegin {}))).await.unwrap();
-    restore(begin(1, Action::End(RestoreEnd { keys: 0 }))).await.unwrap();
-    assert_eq!(
-        cluster.get(1, "k").await.unwrap(),
-        None,
-        "the key space was restored as empty"
-    );
+
+    for id in [1, 2, 3] {
+        let store = cluster.store(id, TENANTS);
+        eventually("the level", async || store.machine().level() == MAX_LEVEL + 1)
+            .await
+            .unwrap();
+    }
     cluster.assert_consistent().await;
 }

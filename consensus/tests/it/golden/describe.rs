@@ -106,7 +106,7 @@ pub(crate) fn spaces() -> [Access; 4] {
     ]
 }
 
-/// Returns the fully and the partly restored key space. Directories of feature level 2 have neither.
+/// Returns the fully and the partly restored key space.
 pub(crate) fn restored() -> [Access; 2] {
     [Access::tenant("again"), Access::tenant("closed")]
 }
@@ -137,7 +137,6 @@ pub(crate) async fn describe(node: &Node) -> String {
         let machine = store.machine();
         let keys = machine.usage(&access).unwrap().live_keys;
         match machine.check_open(&access) {
-            Ok(()) if keys == 0 => {}
             Ok(()) => space(&mut text, &store, &access).await,
             Err(StoreError::Restoring(_)) => writeln!(text, "\nspace closed with {keys} keys").unwrap(),
             Err(error) => panic!("{error}"),

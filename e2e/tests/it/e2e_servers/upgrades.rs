@@ -15,8 +15,8 @@ use std::fs;
 
 /// A version and its feature level.
 pub(crate) type Release = (&'static str, u32);
-const OLD: Release = ("1.1.0", MAX_LEVEL - 1);
-const NEW: Release = ("1.2.0", MAX_LEVEL);
+const OLD: Release = ("1.1.0", MAX_LEVEL);
+const NEW: Release = ("1.2.0", MAX_LEVEL + 1);
 
 /// Runs a `hanse` command whose processes act as `release`, and have the additional variables `env`.
 fn run_as(installation: &Installation, (version, level): Release, line: &str, env: &[(&str, &str)]) -> Result<()> {
@@ -110,8 +110,6 @@ async fn servers_are_upgraded_without_a_failed_request() -> Result<()> {
         }
     }
     wait_for_level(&installation, NEW)?;
-    // The tenant leaves the built-in group by itself.
-    ensure!(installation.store_group("work")?.0 == "us");
     loads[0].wait_for_acks(10).await?;
     let failures = loads.each_ref().map(WriteLoad::failures);
     ensure!(failures.iter().all(Vec::is_empty), "requests failed: {failures:#?}");

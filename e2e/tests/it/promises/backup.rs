@@ -81,6 +81,7 @@ fn lose_and_restore(installation: &Installation, backup: &Value) -> Result<()> {
         fs::create_dir(installation.region_dir(region).join("server"))?;
     }
     check_corrupt_backups_rejected(installation)?;
+    check_older_format_refused(installation)?;
     for region in REGIONS {
         let restored = installation.json(&restore(region, "encrypted.backup --passphrase-file phrase"))?;
         ensure!(restored["hash"] == backup["hash"], "{restored} differs from {backup}");

@@ -122,9 +122,7 @@ impl Reconciler for Encryption {
         }
         match time_until_turn(&store.tenant, cache.tenants_on(&store.cluster), now) {
             Some(wait) if request == handled => Plan::requeue(now.plus(wait)),
-            // The step does nothing until all servers are upgraded.
-            _ => act("it needs a new key", Action::AddKey(request.to_owned()))
-                .with_requeue(Some(now.plus(Duration::from_millis(TURN_MILLIS)))),
+            _ => act("it needs a new key", Action::AddKey(request.to_owned())),
         }
     }
 

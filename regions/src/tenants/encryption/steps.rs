@@ -10,7 +10,6 @@ use hanse_api::tenants::encryption::{
 use hanse_controller::secret_cipher::{KEY_COPY_PREFIX, SECRETS_PREFIX, SecretCipher, key_copies};
 use hanse_controller::{StepCtx, StepError, StepOutcome, tenant_pki};
 use hanse_runtime::seal::Sealer;
-use hanse_state::mvcc::feature_level::ENCRYPTION_LEVEL;
 use hanse_state::objects::Op;
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::sealed::replacement;
@@ -24,28 +23,13 @@ const BATCH_TIME: Duration = Duration::from_secs(5);
 const PAGE_KEYS: usize = 16;
 /// Maximum length of the storage key of a Secret, in bytes.
 const MAX_CURSOR_BYTES: usize = 512;
-/// Age up to which a new tenant waits for the feature level, which a new installation reaches within two seconds.
-const LEVEL_WAIT: Duration = Duration::from_secs(4);
 
-/// Returns true if every server preserves and delivers encryption keys.
-fn is_enabled(ctx: &StepCtx) -> bool {
-    ctx.objects.store().machine().level() >= ENCRYPTION_LEVEL
-}
-
-/// Makes a new tenant encrypt from its first Secret on, if all servers support that.
+/// Makes a new tenant encrypt from its first Secret on.
 pub(crate) async fn first_key(
     ctx: &StepCtx,
     tenant: &ObjectMeta,
     store: &mut TenantStoreSpec,
 ) -> Result<(), StepError> {
-    let age = ctx.clock.wall().since(tenant.creation_timestamp.unwrap_or_default());
-    let deadline = ctx.clock.mono() + LEVEL_WAIT.saturating_sub(age);
-    while !is_enabled(ctx) {
-        if ctx.clock.mono() >= deadline {
-            return Ok(());
-        }
-        ctx.clock.sleep(LEVEL_WAIT / 40).await;
-    }
     let mut pki = tenant_pki::open(&ctx.sealer, &store.tenant, &store.sealed_pki)?;
     let mut state = add_key(
         ctx,
@@ -64,10 +48,10 @@ pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, S
     let mut pki = tenant_pki::open(&ctx.sealer, &store.tenant, &store.sealed_pki)?;
     let generation = pki.encryption.generation;
     match (&step.action, store.encryption.as_deref_mut()) {
-        (Action::AddKey(request), _) if is_enabled(ctx) => {
+        (Action::AddKey(request), _) => {
             store.encryption = Some(add_key(ctx, &mut pki.encryption, request));
         }
-        (Action::AddKey(_), _) | (_, None) => return Ok(StepOutcome::Converged),
+        (_, None) => return Ok(StepOutcome::Converged),
         // No later step would clear the message.
         (Action::Report(_), Some(state)) if state.status.phase == EncryptionPhase::Encrypted => {
             return Ok(StepOutcome::Converged);

@@ -207,12 +207,7 @@ async fn limited_space_compacts_its_history_automatically() {
         ..StoreLimits::default()
     };
     let store = &server.fixture.store;
-    eventually("the feature level", async || {
-        let set = store.set_limits("admin", limits).await;
-        set.inspect_err(|error| assert!(matches!(error, StoreError::LevelTooLow { .. }), "{error}"))
-    })
-    .await
-    .unwrap();
+    store.set_limits("admin", limits).await.unwrap();
     let limit = 5 * limits.bytes;
     for n in 0..60 {
         // Writes may be rejected until pruning has caught up.

@@ -122,7 +122,7 @@ pub(crate) fn any_restore() -> impl Strategy<Value = Vec<Command>> {
                 action: Some(action),
             })
         };
-        let ops = std::iter::once(feature_level::raise()).chain((0u64..).zip(actions).map(step));
+        let ops = (0u64..).zip(actions).map(step);
         ops.take(steps)
             .map(|op| Machine::command(at, &space(tenant), None, op))
             .collect()

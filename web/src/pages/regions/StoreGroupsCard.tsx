@@ -59,7 +59,7 @@ export function StoreGroupsCard() {
         columns={COLUMNS}
         rowKey={({ metadata }) => metadata.name}
         maxHeight={600}
-        empty={<EmptyState title="Store groups appear once every server supports them" />}
+        empty={<EmptyState title="Store groups appear once the servers have started" />}
       />
     </Card>
   );

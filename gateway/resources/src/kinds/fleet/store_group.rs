@@ -13,7 +13,6 @@ use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_apiserver::hooks::{Caller, DeletePlan, Statuses};
 use hanse_apiserver::kind::KindInfo;
-use hanse_state::mvcc::feature_level::GROUPS_LEVEL;
 use hanse_state::objects::Op;
 use serde_json::{Value, json};
 
@@ -80,9 +79,6 @@ impl TypedKind for StoreGroups {
             Ok(())
         };
         let revision = backend.objects.api::<StoreGroup>().scan(visit).await?;
-        if backend.objects.store().machine().level() < GROUPS_LEVEL {
-            return Err(conflict(new, "cannot be created yet; upgrade every server first"));
-        }
         if count >= MAX_STORE_GROUPS {
             return Err(conflict(
                 new,

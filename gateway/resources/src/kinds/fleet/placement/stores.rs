@@ -141,7 +141,7 @@ pub(super) fn state_problem(tenant: &VirtualClusterInstance, from: &str, is_admi
     Some(if tenant.metadata.deletion_timestamp.is_some() {
         "is being deleted, so it cannot be moved"
     } else if status.store.group.is_empty() {
-        "has no store group yet; wait until it is placed and every server is upgraded"
+        "has no store group yet; wait until it is placed"
     } else if !from.is_empty() && from != status.store.group {
         "is in another store group; correct or omit `from`"
     } else if status.store.migration.is_some() {
