@@ -6,8 +6,7 @@
 //! cannot replay an assertion against another cluster.
 //!
 //! A shared assertion covers all requests of one caller to one target for about 30 seconds, and both ends cache it.
-//! Signing and verifying one per request accounted for a third of the cost of proxying to a tenant. Agents at protocol
-//! level 1 (`wire::LEVEL`) still get one assertion per request.
+//! Signing and verifying one per request accounted for a third of the cost of proxying to a tenant.
 
 use crate::ca_bundle::CaBundle;
 use crate::error::TunnelError;

@@ -227,6 +227,7 @@ fn build_request(
         csr_pem,
         newcomer,
         is_node: false,
+        format: hanse_runtime::format::VERSION,
     })
 }
 
@@ -393,6 +394,8 @@ async fn decide(
     events: &dyn ServerEvents,
     nodes: Option<&dyn NodeEnrolments>,
 ) -> Result<EnrolResponse, BoxError> {
+    wire::check_format("the enrolling machine", request.format)?;
+
     let token = EnrolmentToken::parse(&request.token)?;
     if request.is_node {
         return Ok(decide_node(&token, &request.csr_pem, nodes).await);

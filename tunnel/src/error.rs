@@ -3,6 +3,7 @@
 use crate::error_code::Code;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::Elapsed;
+use hanse_runtime::format::OtherFormat;
 use std::io;
 
 /// Maximum number of characters in the message of a [`DialError`].
@@ -50,6 +51,14 @@ pub enum TunnelError {
     Revoked {
         /// The peer that rejected the agent.
         peer: String,
+    },
+    /// The peer has another format version.
+    #[error("{peer} runs {other}; run the same build on both sides")]
+    UnsupportedFormat {
+        /// The peer that is refused.
+        peer: String,
+        /// Its version.
+        other: OtherFormat,
     },
     /// A policy of the peer denied the request.
     #[error("{peer} refused the request by its policy: {reason}")]
@@ -203,6 +212,7 @@ impl TunnelError {
             | Self::Connect { .. } => true,
             Self::PolicyDenied { .. }
             | Self::Revoked { .. }
+            | Self::UnsupportedFormat { .. }
             | Self::Malformed { .. }
             | Self::TooLarge { .. }
             | Self::Body(_)
@@ -224,6 +234,7 @@ impl TunnelError {
             | Self::Draining { .. }
             | Self::NoLeader { .. }
             | Self::Revoked { .. }
+            | Self::UnsupportedFormat { .. }
             | Self::PolicyDenied { .. }
             | Self::Bind { .. }
             | Self::Connect { .. }
@@ -281,6 +292,7 @@ impl TunnelError {
             Self::Cancelled { .. } => Code::Cancelled,
             Self::Deadline { .. } => Code::Deadline,
             Self::Malformed { .. } => Code::Malformed,
+            Self::UnsupportedFormat { .. } => Code::PolicyDenied,
             Self::TooLarge { .. } => Code::TooLarge,
             Self::Superseded { .. } => Code::Superseded,
             Self::UpstreamReset { .. }

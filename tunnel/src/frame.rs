@@ -70,8 +70,6 @@ pub enum Kind {
     Route = 30,
     /// Generation of the CA bundle that an agent or node has stored.
     CaGeneration = 40,
-    /// Hello of a replica that does not lead. A server that does not know replicas rejects it, and keeps the leader.
-    FollowerHello = 41,
     /// State of a replica of an agent.
     ReplicaState = 42,
     /// The server's response to the state of any replica of the same agent.
@@ -83,7 +81,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 25] = [
+    const ALL: [Self; 24] = [
         Self::RequestHead,
         Self::ResponseHead,
         Self::StoreHead,
@@ -104,7 +102,6 @@ impl Kind {
         Self::Dialed,
         Self::Route,
         Self::CaGeneration,
-        Self::FollowerHello,
         Self::ReplicaState,
         Self::ReplicaAck,
         Self::RegionalIntent,
@@ -126,7 +123,7 @@ impl Kind {
             Self::Intent | Self::RegionalIntent => INTENT_MAX,
             Self::Report | Self::RegionalReport | Self::Members => STATE_MAX,
             Self::EnrolRequest | Self::Certificate => ENROL_MAX,
-            Self::CaGeneration | Self::FollowerHello | Self::ReplicaState | Self::ReplicaAck => SESSION_MESSAGE_MAX,
+            Self::CaGeneration | Self::ReplicaState | Self::ReplicaAck => SESSION_MESSAGE_MAX,
             Self::Hello
             | Self::Welcome
             | Self::Drain
@@ -146,7 +143,7 @@ impl Kind {
             Self::StoreHead => "store call head",
             Self::Data => "body frame",
             Self::Trailers => "trailers",
-            Self::Hello | Self::FollowerHello => "hello",
+            Self::Hello => "hello",
             Self::ReplicaState => "replica state",
             Self::Welcome => "welcome",
             Self::Intent | Self::RegionalIntent => "intent",
@@ -211,10 +208,7 @@ impl Grammar {
             Self::Report => matches!(kind, Kind::Report | Kind::RegionalReport | Kind::Ack | Kind::Dial),
             Self::Dial => matches!(kind, Kind::Dial | Kind::Dialed),
             Self::Peer => matches!(kind, Kind::Route) || Self::Exchange.allows(kind),
-            Self::AgentHello => matches!(
-                kind,
-                Kind::Hello | Kind::FollowerHello | Kind::Ping | Kind::CaGeneration | Kind::ReplicaState
-            ),
+            Self::AgentHello => matches!(kind, Kind::Hello | Kind::Ping | Kind::CaGeneration | Kind::ReplicaState),
             Self::NodeHello => matches!(kind, Kind::Hello | Kind::CaGeneration),
             Self::Enrol => matches!(kind, Kind::EnrolRequest | Kind::EnrolResponse),
         }

@@ -210,13 +210,10 @@ pub trait AgentHub: Send + Sync {
     async fn accept_tcp(&self, _handshake: TcpHandshake, _client: IpAddr) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Returns true if the agent of `cluster` accepts one assertion for many requests
-    /// ([`crate::assertion::Signer::sign_shared`]).
-    fn shares_assertions(&self, cluster: &str) -> bool;
     /// Pushes an intent to the replicas that are connected now, replacing any that has not been sent yet. Returns false
     /// if the agent has no session with this server.
     fn send_intent(&self, cluster: &str, intent: Bytes) -> bool;
-    /// Is like [`Self::send_intent`], for the registry of a store group. It skips agents that are too old for that.
+    /// Is like [`Self::send_intent`], for the registry of a store group.
     fn send_regional_intent(&self, cluster: &str, group: u32, intent: Bytes) -> bool;
     /// Returns the agents that are connected to this server, with one entry for each replica.
     fn sessions(&self) -> Vec<SessionInfo>;

@@ -113,10 +113,6 @@ impl AgentHub for LoopbackHub {
         }
     }
 
-    fn shares_assertions(&self, _cluster: &str) -> bool {
-        true
-    }
-
     fn send_intent(&self, cluster: &str, intent: Bytes) -> bool {
         match self.agent(cluster) {
             Ok(agent) => {

@@ -6,6 +6,7 @@ use crate::backlog::holder_of;
 use crate::error::TunnelError;
 use crate::frame::{self, Kind};
 use bytes::{Bytes, BytesMut};
+use hanse_runtime::format;
 use hanse_shares::Holder;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use prost::Message;
@@ -42,7 +43,7 @@ pub enum Target {
     GpuSamples,
 }
 
-/// Wire form of [`Target::GpuSamples`]. An older agent takes it for a tenant that it does not host.
+/// Wire form of [`Target::GpuSamples`].
 const GPU_SAMPLES: &str = "gpus/";
 /// Prefix of the tenant ID in a logs target. IDs contain no slash.
 const LOGS_PREFIX: &str = "logs/";
@@ -209,12 +210,12 @@ pub(crate) struct Hello {
     /// Random ID of this run of the agent. It distinguishes a reconnect from a second agent.
     #[prost(string, tag = "2")]
     pub(crate) boot_id: String,
-    /// Protocol level that the agent supports. See [`LEVEL`].
-    #[prost(uint32, tag = "3")]
-    pub(crate) level: u32,
     /// Name of the replica, or empty if the agent is a single process.
     #[prost(string, tag = "4")]
     pub(crate) replica: String,
+    /// Format version of the agent's binary. Unreleased builds have used tag 3 for another number.
+    #[prost(uint32, tag = "5")]
+    pub(crate) format: u32,
 }
 
 /// State of a replica. It follows the welcome, and every change.
@@ -240,20 +241,13 @@ pub(crate) struct ReplicaAck {
     pub(crate) highest_term: u64,
 }
 
-/// Protocol level of this version. Level 1 adds the list of servers ([`Kind::Members`]), level 2 shared assertions,
-/// level 3 renewed certificates ([`Kind::Certificate`]), level 4 relayed connections ([`Kind::Dial`]), and level 5
-/// regional intents.
-///
-/// A server sends nothing above an agent's level, because an unknown frame would close the connection.
-pub(crate) const LEVEL: u32 = 5;
-/// Lowest protocol level that supports [`Kind::RegionalIntent`].
-pub(crate) const REGIONAL_LEVEL: u32 = 5;
-/// Lowest protocol level that supports relayed connections.
-pub(crate) const RELAY_LEVEL: u32 = 4;
-/// Lowest protocol level that supports renewed certificates.
-pub(crate) const RENEWAL_LEVEL: u32 = 3;
-/// Lowest protocol level that supports shared assertions.
-pub(crate) const SHARED_ASSERTIONS_LEVEL: u32 = 2;
+/// Rejects a `peer` whose format version is not that of this build.
+pub(crate) fn check_format(peer: &str, found: u32) -> Result<(), TunnelError> {
+    format::check(found).map_err(|other| TunnelError::UnsupportedFormat {
+        peer: peer.to_owned(),
+        other,
+    })
+}
 
 /// The server's response to [`Hello`].
 #[derive(Clone, PartialEq, Message)]
@@ -261,12 +255,9 @@ pub(crate) struct Welcome {
     /// Version of the server's binary.
     #[prost(string, tag = "1")]
     pub(crate) version: String,
-    /// True if the server wants to receive [`CaGeneration`].
-    #[prost(bool, tag = "10")]
-    pub(crate) wants_ca_generation: bool,
-    /// True if the server wants to receive [`ReplicaState`].
-    #[prost(bool, tag = "11")]
-    pub(crate) wants_state: bool,
+    /// Format version of the server's binary.
+    #[prost(uint32, tag = "2")]
+    pub(crate) format: u32,
 }
 
 /// Generation of the CA bundle that an agent or node has stored. It follows the welcome, and every change.
@@ -321,6 +312,9 @@ pub(crate) struct EnrolRequest {
     /// True if the token is a node's.
     #[prost(bool, tag = "4")]
     pub(crate) is_node: bool,
+    /// Format version of the sender's binary.
+    #[prost(uint32, tag = "5")]
+    pub(crate) format: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]

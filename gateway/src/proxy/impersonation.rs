@@ -85,7 +85,7 @@ pub(super) async fn review(
         request_id: request_id.to_owned(),
         project: String::new(),
         target: target.clone(),
-        assertion: sign_assertion(&state.deps, request_id, caller.clone(), cluster, target)?,
+        assertion: sign_assertion(&state.deps, caller.clone(), cluster, target)?,
         method: Method::POST,
         path_and_query: PathAndQuery::from_static(REVIEWS),
         headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),

@@ -47,16 +47,11 @@ use hanse_auth::authz::record_original_user;
 use hanse_auth::delegations::own_store;
 use hanse_runtime::traces::Span;
 use hanse_state::objects::{ObjectKey, StoredObject};
-use hanse_tunnel::assertion::Claims;
 use hanse_tunnel::{RequestHead, Target};
 use http::header::{ACCEPT, ACCEPT_ENCODING, HeaderValue, WARNING};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Request, StatusCode, Version};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Lifetime of an assertion. It covers two attempts and a small clock skew.
-const ASSERTION_TTL: Duration = Duration::from_secs(30);
 
 /// Destination of a proxied request.
 #[derive(Clone, Debug)]
@@ -339,13 +334,7 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
     };
     let head = RequestHead {
         request_id: audit.id.clone(),
-        assertion: sign_assertion(
-            &state.deps,
-            &audit.id,
-            admitted.principal,
-            &admitted.cluster,
-            &admitted.target,
-        )?,
+        assertion: sign_assertion(&state.deps, admitted.principal, &admitted.cluster, &admitted.target)?,
         target: admitted.target,
         project: project.to_owned(),
         method: request.method().clone(),
@@ -387,25 +376,9 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
 }
 
 /// Signs the assertion that identifies the caller to the agent. No request is forwarded without one.
-fn sign_assertion(
-    deps: &GatewayDeps,
-    request_id: &str,
-    principal: Principal,
-    cluster: &str,
-    target: &Target,
-) -> ApiResult<Vec<u8>> {
+fn sign_assertion(deps: &GatewayDeps, principal: Principal, cluster: &str, target: &Target) -> ApiResult<Vec<u8>> {
     let now = deps.clock.wall();
-    let signed = if deps.hub.shares_assertions(cluster) {
-        deps.signer.sign_shared(principal, cluster, target, now)
-    } else {
-        deps.signer.sign(&Claims {
-            principal,
-            cluster: cluster.to_owned(),
-            target: target.clone(),
-            request_id: request_id.to_owned(),
-            not_after: now.plus(ASSERTION_TTL),
-        })
-    };
+    let signed = deps.signer.sign_shared(principal, cluster, target, now);
     signed.map_err(|error| {
         tracing::error!(%error, "failed to sign an identity assertion");
         let message = "the caller's identity could not be signed";

@@ -41,7 +41,6 @@ pub(super) struct Link {
     pub(super) stores: [StoreHealth; SLOTS],
     connected_at: Timestamp,
     version: String,
-    wants_ca_generation: bool,
     pub(super) wants_state: bool,
     /// True once the server has acknowledged that this replica is draining.
     pub(super) knows_of_drain: AtomicBool,
@@ -166,10 +165,6 @@ pub(super) async fn connect(
             Err(_) if closed_with(&conn, Code::Revoked) => Err(TunnelError::Revoked {
                 peer: conn.peer().to_owned(),
             }),
-            Err(_) if !dialer.replica.is_empty() && closed_with(&conn, Code::Malformed) => Err(TunnelError::connect(
-                server,
-                "it does not support agents with replicas; upgrade the servers",
-            )),
             Err(error) => Err(error),
         }
     };
@@ -189,8 +184,7 @@ pub(super) async fn connect(
         stores: Default::default(),
         connected_at: dialer.deps.clock.wall(),
         version: welcome.version,
-        wants_ca_generation: welcome.wants_ca_generation && protocol != Protocol::Store,
-        wants_state: welcome.wants_state && protocol == Protocol::Control,
+        wants_state: !dialer.replica.is_empty() && protocol == Protocol::Control,
         knows_of_drain: AtomicBool::new(false),
         probe: Notify::new(),
     };
@@ -224,16 +218,15 @@ async fn exchange_hello(dialer: &Inner, conn: &Conn) -> Result<(Welcome, Control
     let hello = Hello {
         version: dialer.version.clone(),
         boot_id: dialer.boot_id.clone(),
-        level: wire::LEVEL,
+        format: hanse_runtime::format::VERSION,
         replica: dialer.replica.clone(),
     };
-    let state = *dialer.state.borrow();
-    let leads = dialer.replica.is_empty() || (state.term > 0 && !state.is_draining);
-    let kind = if leads { Kind::Hello } else { Kind::FollowerHello };
-    wire::put(kind, &hello, writer.buffer())?;
+    wire::put(Kind::Hello, &hello, writer.buffer())?;
     writer.flush().await?;
     let (_, bytes) = reader.message(&[Kind::Welcome]).await?;
-    Ok((wire::read(Kind::Welcome, bytes)?, (writer, reader)))
+    let welcome: Welcome = wire::read(Kind::Welcome, bytes)?;
+    wire::check_format(conn.peer(), welcome.format)?;
+    Ok((welcome, (writer, reader)))
 }
 
 /// Serves the connection until it ends, or until `removed` is cancelled.
@@ -368,7 +361,7 @@ async fn write_control(dialer: &Inner, link: &Link, mut writer: FrameWriter<Quic
                 writer.flush().await?;
                 continue;
             }
-            Ok(()) = trusted.changed(), if link.wants_ca_generation => {
+            Ok(()) = trusted.changed(), if link.protocol != Protocol::Store => {
                 let generation = trusted.borrow_and_update().generation;
                 wire::put(Kind::CaGeneration, &CaGeneration { generation }, writer.buffer())?;
                 writer.flush().await?;

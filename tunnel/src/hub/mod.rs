@@ -25,7 +25,7 @@ use crate::interface::{
 };
 use crate::quic::{BACKLOG_LIMITS, Conn, IncomingConn, Listener, QuicBacklogs, QuicRecv, QuicSend};
 use crate::settings::Settings;
-use crate::wire::{self, RequestHead};
+use crate::wire::RequestHead;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use hanse_api::Timestamp;
@@ -389,15 +389,6 @@ impl AgentHub for Hub {
 
     async fn accept_tcp(&self, handshake: TcpHandshake, client: IpAddr) -> std::io::Result<()> {
         self.inner.accept_tcp(handshake, client).await
-    }
-
-    fn shares_assertions(&self, cluster: &str) -> bool {
-        let local = self
-            .best_session(cluster, Recipient::Any)
-            .ok()
-            .map(|(session, _)| session.level);
-        let level = local.or_else(|| self.best_relay(cluster, Recipient::Any).map(|relay| relay.level));
-        level.is_some_and(|level| level >= wire::SHARED_ASSERTIONS_LEVEL)
     }
 
     fn send_intent(&self, cluster: &str, intent: Bytes) -> bool {

@@ -16,7 +16,7 @@ use crate::frame::{self, Grammar, Kind};
 use crate::interface::{NodeEnrolments, NodeGrant, Transport, TunnelIo, Upstream};
 use crate::quic::{Conn, QuicBacklog, QuicRecv, QuicSend};
 use crate::relay;
-use crate::wire::{self, DialHead, Drain, Welcome};
+use crate::wire::{self, DialHead, Drain, Hello, Welcome};
 use async_trait::async_trait;
 use bytes::BytesMut;
 use hanse_runtime::BoxError;
@@ -178,7 +178,7 @@ impl Hub {
     ///
     /// # Errors
     ///
-    /// Returns an error if the agent is not connected, is too old, or does not run the API server.
+    /// Returns an error if the agent is not connected, or does not run the API server.
     pub async fn dial_api_server(&self, cluster: &str, tenant: &str, client: DialFor) -> Result<TunnelIo, DialError> {
         let head = DialHead {
             tenant: tenant.to_owned(),
@@ -194,11 +194,6 @@ impl Hub {
 
     pub(super) async fn dial_local_agent(&self, cluster: &str, head: &DialHead) -> Result<TunnelIo, DialError> {
         let session = self.session(cluster, Recipient::Any)?;
-        if session.level < wire::RELAY_LEVEL {
-            return Err(DialError::Failed(format!(
-                "the agent of cluster {cluster} does not support private nodes; upgrade it"
-            )));
-        }
         relay::dial(&session.conn, head, relay::SERVER_TIMEOUT, &*self.inner.deps.clock).await
     }
 }
@@ -351,14 +346,16 @@ async fn exchange_hello(
     send.set_stream_priority(PRIORITY_CONTROL);
     let mut reader = FrameReader::new(recv, Grammar::NodeHello, conn.peer(), Code::None);
     let mut writer = FrameWriter::new(send, conn.peer());
-    reader.message(&[Kind::Hello]).await?;
+    let (_, bytes) = reader.message(&[Kind::Hello]).await?;
+    let hello: Hello = wire::read(Kind::Hello, bytes)?;
+    wire::check_format(conn.peer(), hello.format)?;
+
     let version = inner.version.clone();
     wire::put(
         Kind::Welcome,
         &Welcome {
             version,
-            wants_ca_generation: true,
-            wants_state: false,
+            format: hanse_runtime::format::VERSION,
         },
         writer.buffer(),
     )?;

@@ -43,8 +43,6 @@ pub(super) struct Session {
     /// Hash of the agent's public key.
     pub(super) key: String,
     pub(super) certificate: AgentCertificate,
-    /// Protocol level that the agent supports. See [`wire::LEVEL`].
-    pub(super) level: u32,
     /// The unsent intent of each registry. `None` is the management group.
     intents: Mutex<BTreeMap<Option<u32>, Bytes>>,
     has_intents: Notify,
@@ -88,7 +86,6 @@ pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluste
         info,
         key,
         certificate,
-        level: hello.level,
         intents: Mutex::default(),
         has_intents: Notify::new(),
         probe: Notify::new(),
@@ -148,8 +145,8 @@ async fn admit(hub: &Inner, conn: &Conn, cluster: &str, key: &str) -> Result<Age
 
 /// Waits for the agent's next certificate. Never returns if this session is not the one to deliver it.
 async fn next_certificate(hub: &Inner, session: &Session) -> String {
-    let is_supported = session.level >= wire::RENEWAL_LEVEL && session.protocol == Protocol::Control;
-    if let Some(authority) = hub.authority.as_ref().filter(|_| is_supported) {
+    let is_control = session.protocol == Protocol::Control;
+    if let Some(authority) = hub.authority.as_ref().filter(|_| is_control) {
         match session.certificate.next(authority, &*hub.deps.clock).await {
             Ok(renewed) => return renewed,
             Err(error) => {
@@ -178,15 +175,15 @@ async fn exchange_hello(hub: &Inner, conn: &Conn) -> Result<(Hello, ControlStrea
     send.set_stream_priority(PRIORITY_CONTROL);
     let mut reader = FrameReader::new(recv, Grammar::AgentHello, conn.peer(), Code::None);
     let mut writer = FrameWriter::new(send, conn.peer());
-    let (_, bytes) = reader.message(&[Kind::Hello, Kind::FollowerHello]).await?;
+    let (_, bytes) = reader.message(&[Kind::Hello]).await?;
     let hello: Hello = wire::read(Kind::Hello, bytes)?;
+    wire::check_format(conn.peer(), hello.format)?;
     wire::check_name(Kind::Hello, "the replica's name", &hello.replica)?;
     wire::put(
         Kind::Welcome,
         &Welcome {
             version: hub.version.clone(),
-            wants_ca_generation: true,
-            wants_state: !hello.replica.is_empty(),
+            format: hanse_runtime::format::VERSION,
         },
         writer.buffer(),
     )?;
@@ -195,16 +192,14 @@ async fn exchange_hello(hub: &Inner, conn: &Conn) -> Result<(Hello, ControlStrea
 }
 
 impl Inner {
-    /// Queues an intent for every replica that understands it. Returns false if the agent has no session.
+    /// Queues an intent for every replica. Returns false if the agent has no session.
     pub(super) fn queue_intent(&self, cluster: &str, group: Option<u32>, intent: &Bytes) -> bool {
         let sessions = self.sessions.read();
         let agent = sessions.get(cluster).filter(|_| !self.draining.is_cancelled());
         let mut is_connected = false;
         for session in agent.into_iter().flat_map(|agent| agent.of(Protocol::Control)) {
-            if group.is_none() || session.level >= wire::REGIONAL_LEVEL {
-                session.intents.lock().insert(group, intent.clone());
-                session.has_intents.notify_one();
-            }
+            session.intents.lock().insert(group, intent.clone());
+            session.has_intents.notify_one();
             is_connected = true;
         }
         is_connected
@@ -256,9 +251,7 @@ impl Inner {
         if session.protocol == Protocol::Store {
             session.conn.set_stream_limit(self.settings.store_streams);
         } else {
-            if session.level >= wire::RELAY_LEVEL {
-                session.conn.set_stream_limit(RELAY_INITIAL_STREAMS);
-            }
+            session.conn.set_stream_limit(RELAY_INITIAL_STREAMS);
             self.changes.send_modify(|n| *n += 1);
         }
         Ok(())
@@ -331,7 +324,7 @@ async fn write_control(hub: &Inner, session: &Session, mut writer: FrameWriter<Q
     let mut members = hub.members.subscribe();
     // They may have been set before this task subscribed.
     members.mark_changed();
-    let wants_members = session.level >= 1 && session.protocol == Protocol::Control;
+    let wants_members = session.protocol == Protocol::Control;
     let mut drain_sent = false;
     let (mut probe_timer, mut before) = (None, 0);
     loop {
@@ -412,13 +405,10 @@ async fn read_control(hub: &Inner, session: &Session, mut reader: FrameReader<Qu
 /// Accepts the streams that the agent opens: reports, relayed connections or store calls. The stream limit bounds their
 /// concurrency.
 async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelError> {
-    // An agent that cannot relay sends only reports, which are rare.
     let stream_limit = if session.protocol == Protocol::Store {
         hub.settings.store_streams_max
-    } else if session.level >= wire::RELAY_LEVEL {
-        hub.settings.streams_max
     } else {
-        0
+        hub.settings.streams_max
     };
     loop {
         let (streams, guard) = session.conn.accept(stream_limit).await?;

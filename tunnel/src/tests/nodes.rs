@@ -13,6 +13,7 @@ use crate::quic::{Conn, Connector, QuicRecv, QuicSend};
 use crate::relay::dial;
 use crate::wire::{self, DialHead, Hello};
 use hanse_runtime::BoxError;
+use hanse_runtime::format::VERSION;
 use hanse_runtime::pki::cert_key_sha256;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -101,7 +102,7 @@ impl Setup {
     }
 
     /// Connects and greets. Fails with the code with which the server closed the connection.
-    async fn greet(&self, credentials: &Credentials, protocol: Protocol, level: u32) -> Result<RawPeer, Option<Code>> {
+    async fn greet(&self, credentials: &Credentials, protocol: Protocol, format: u32) -> Result<RawPeer, Option<Code>> {
         let connector = Connector::new(credentials, &self.fixture.settings, None).unwrap();
         let address = self.server.dial_address.clone();
         let conn = soon("connect", connector.connect("s1", &address, protocol)).await;
@@ -111,7 +112,7 @@ impl Setup {
             let mut writer = FrameWriter::new(send, "s1");
             let mut reader = FrameReader::new(recv, Grammar::Control, "s1", Code::None);
             let hello = Hello {
-                level,
+                format,
                 ..Hello::default()
             };
             wire::put(Kind::Hello, &hello, writer.buffer())?;
@@ -126,7 +127,7 @@ impl Setup {
     }
 
     async fn raw_node(&self) -> RawPeer {
-        self.greet(&self.node, Protocol::Node, wire::LEVEL).await.unwrap()
+        self.greet(&self.node, Protocol::Node, VERSION).await.unwrap()
     }
 }
 
@@ -152,7 +153,7 @@ async fn each_protocol_accepts_only_its_own_identity_and_key(transport: Transpor
         (&agent.unwrap(), Protocol::Node, Code::PolicyDenied),
         (&forged.unwrap(), Protocol::Node, Code::Revoked),
     ] {
-        let outcome = setup.greet(credentials, protocol, wire::LEVEL).await;
+        let outcome = setup.greet(credentials, protocol, VERSION).await;
         assert_eq!(outcome.err(), Some(Some(want)), "{credentials:?} {protocol:?}");
     }
     assert_eq!(
@@ -250,20 +251,20 @@ async fn error_of_a_node_cannot_forge_a_line(transport: Transport) {
     assert_eq!(outcome.unwrap_err(), DialError::Failed("a  b".into()));
 }
 
-async fn old_agent_keeps_its_session_and_is_not_asked_to_relay(transport: Transport) {
+async fn agents_and_nodes_of_another_format_are_refused(transport: Transport) {
     let setup = Setup::new(transport);
-    let credentials = setup.fixture.pki.agent("eu").unwrap();
-    let agent = setup.greet(&credentials, Protocol::Control, wire::RELAY_LEVEL - 1);
-    let agent = agent.await.unwrap();
-    setup.server.wait_for_agents(&["eu"]).await;
-    let error = setup
-        .server
-        .hub
-        .dial_api_server("eu", "t1", crate::DialFor::Node)
-        .await
-        .unwrap_err();
-    assert!(error.to_string().ends_with("upgrade it"), "{error}");
-    assert!(!agent.conn.is_closed());
+    let agent = setup.fixture.pki.agent("eu").unwrap();
+    for (credentials, protocol) in [
+        (&agent, Protocol::Control),
+        (&agent, Protocol::Store),
+        (&setup.node, Protocol::Node),
+    ] {
+        for format in [0, VERSION + 1] {
+            let outcome = setup.greet(credentials, protocol, format).await;
+            assert_eq!(outcome.err(), Some(Some(Code::PolicyDenied)), "{protocol:?} {format}");
+        }
+    }
+    assert!(setup.server.hub.sessions().is_empty());
 }
 
 async fn agent_tries_the_next_server_and_still_reports_with_many_connections_open(transport: Transport) {
@@ -294,6 +295,6 @@ over_both_transports! {
     session_and_its_connections_end_with_the_credential,
     newest_session_of_a_node_wins,
     error_of_a_node_cannot_forge_a_line,
-    old_agent_keeps_its_session_and_is_not_asked_to_relay,
+    agents_and_nodes_of_another_format_are_refused,
     agent_tries_the_next_server_and_still_reports_with_many_connections_open,
 }

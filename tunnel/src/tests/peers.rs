@@ -84,7 +84,7 @@ fn watch(dropped: CancellationToken) -> Handler {
 async fn bodies_upgrades_and_liveness_are_relayed() {
     let setup = Setup::new(echo()).await;
     let hub = &setup.near.hub;
-    assert!(hub.sessions().is_empty() && hub.shares_assertions("eu"));
+    assert!(hub.sessions().is_empty() && hub.has_relay("eu"));
     let before = hub.activity();
     eventually("activity", async || hub.activity() != before).await.unwrap();
     let Ok(UpgradeOutcome::Switched { mut io, .. }) = soon("101", hub.upgrade("eu", request("/switch"))).await else {
@@ -171,7 +171,7 @@ async fn agent_is_not_reached_over_two_hops() {
 async fn request_waits_for_the_agent_of_a_draining_server() {
     let setup = Setup::new(echo()).await;
     let moved = async {
-        eventually("drain notice", async || !setup.near.hub.shares_assertions("eu"))
+        eventually("drain notice", async || !setup.near.hub.has_relay("eu"))
             .await
             .unwrap();
         let mut waiting = Box::pin(setup.get("/"));

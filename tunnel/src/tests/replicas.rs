@@ -186,9 +186,10 @@ async fn replicas_are_limited_and_an_agent_without_replicas_replaces_them() {
     let ((mut send, _recv), mut frame) = (conn.open(0).await.unwrap(), bytes::BytesMut::new());
     let hello = Hello {
         replica: "extra".into(),
+        format: hanse_runtime::format::VERSION,
         ..Hello::default()
     };
-    wire::put(Kind::FollowerHello, &hello, &mut frame).unwrap();
+    wire::put(Kind::Hello, &hello, &mut frame).unwrap();
     tokio::io::AsyncWriteExt::write_all(&mut send, &frame).await.unwrap();
     assert_eq!(soon("rejection", conn.closed()).await.code, Some(Code::Busy));
     let _sole = start(&fixture, "", ("s1", server.address));

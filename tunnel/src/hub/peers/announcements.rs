@@ -76,7 +76,7 @@ fn local_agents(hub: &Inner, heard: &BTreeSet<String>) -> Agents {
         let (newest, best) = (agent.all.last()?, agent.best(Recipient::Any));
         Some(Presence {
             key: newest.key.clone(),
-            level: best.map(|(control, _)| control.level),
+            has_control: best.is_some(),
             is_heard: heard.contains(&newest.info.cluster),
             penalty: best.map_or(0, |(_, penalty)| penalty),
             leader_penalty: agent.best(Recipient::Leader).map_or(0, |(_, penalty)| penalty),

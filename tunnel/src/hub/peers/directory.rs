@@ -17,9 +17,9 @@ pub(super) struct Presence {
     /// Hash of the agent's public key.
     #[prost(string, tag = "1")]
     pub(super) key: String,
-    /// Protocol level of its control connection, or `None` if it has only a store connection.
-    #[prost(uint32, optional, tag = "2")]
-    pub(super) level: Option<u32>,
+    /// False if it has only a store connection.
+    #[prost(bool, tag = "2")]
+    pub(super) has_control: bool,
     /// True if its store connection received data during the last interval.
     #[prost(bool, tag = "3")]
     pub(super) is_heard: bool,
@@ -134,7 +134,7 @@ impl Directory {
         }
         let serving = self.peers.iter().filter(|(_, peer)| peer.is_serving(now));
         let holders = serving.filter_map(|(name, peer)| Some((name, peer.agents.get(cluster)?)));
-        holders.filter(|(_, agent)| agent.level.is_some()).collect()
+        holders.filter(|(_, agent)| agent.has_control).collect()
     }
 
     /// Returns each control connection that another server has announced, with its cluster.
@@ -142,7 +142,7 @@ impl Directory {
         self.peers
             .values()
             .flat_map(|peer| &peer.agents)
-            .filter(|(_, agent)| agent.level.is_some())
+            .filter(|(_, agent)| agent.has_control)
     }
 
     /// Returns true if the agent of `cluster` is expected at another server soon.
@@ -175,11 +175,11 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn eu(level: Option<u32>, is_heard: bool) -> Agents {
+    fn eu(has_control: bool, is_heard: bool) -> Agents {
         let key = "key".to_owned();
         let agent = Presence {
             key,
-            level,
+            has_control,
             is_heard,
             ..Presence::default()
         };
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn idle_agents_stay_alive_with_empty_announcements() {
-        let (mut directory, agents) = (Directory::default(), eu(Some(4), true));
+        let (mut directory, agents) = (Directory::default(), eu(true, true));
         directory.apply("s2", first(&agents), SECOND);
         let before = directory.activity(BTreeMap::new(), SECOND);
         let idle = Announcement::between(&agents, &agents, false);
@@ -215,8 +215,8 @@ mod tests {
     #[test]
     fn end_of_a_connection_is_not_activity() {
         let mut directory = Directory::default();
-        directory.apply("s2", first(&eu(Some(4), false)), SECOND);
-        directory.apply("s3", first(&eu(Some(4), true)), SECOND);
+        directory.apply("s2", first(&eu(true, false)), SECOND);
+        directory.apply("s3", first(&eu(true, true)), SECOND);
         let before = directory.activity([("eu".to_owned(), 7)].into(), 2 * SECOND);
         directory.remove("s3");
         directory.apply("s2", Announcement::default(), 8 * SECOND);
@@ -227,15 +227,15 @@ mod tests {
     #[test]
     fn requests_need_a_control_connection_on_a_server_that_still_announces() {
         let mut directory = Directory::default();
-        directory.apply("s2", first(&eu(Some(4), false)), SECOND);
-        directory.apply("s3", first(&eu(None, true)), 2 * SECOND);
+        directory.apply("s2", first(&eu(true, false)), SECOND);
+        directory.apply("s3", first(&eu(false, true)), 2 * SECOND);
         assert_eq!(holders(&directory, 2 * SECOND), ["s2"]);
         assert!(holders(&directory, SECOND + SILENT_AFTER).is_empty());
     }
 
     #[test]
     fn agents_of_a_draining_server_are_awaited_for_a_bounded_time() {
-        let (mut directory, agents) = (Directory::default(), eu(Some(4), true));
+        let (mut directory, agents) = (Directory::default(), eu(true, true));
         directory.apply("s2", first(&agents), SECOND);
         assert!(!directory.is_in_handover("eu", SECOND));
         for now in [SECOND, 2 * SECOND] {

@@ -23,8 +23,6 @@ pub(in crate::hub) struct Relay<'a> {
     hub: &'a Hub,
     cluster: &'a str,
     conn: Conn,
-    /// Protocol level of the agent.
-    pub(in crate::hub) level: u32,
     penalty: u32,
 }
 
@@ -44,6 +42,12 @@ impl Hub {
         accepted.map(|(cluster, _)| cluster.clone()).collect()
     }
 
+    /// Returns true if another server would relay a request to the agent of `cluster`.
+    #[cfg(test)]
+    pub(crate) fn has_relay(&self, cluster: &str) -> bool {
+        self.best_relay(cluster, Recipient::Any).is_some()
+    }
+
     /// Returns the way through the nearest of the other servers with the most suitable replica of an agent.
     pub(in crate::hub) fn best_relay<'a>(&'a self, cluster: &'a str, recipient: Recipient) -> Option<Relay<'a>> {
         let (directory, links) = (self.inner.peers.directory.read(), self.inner.peers.links.read());
@@ -54,7 +58,6 @@ impl Hub {
                 hub: self,
                 cluster,
                 conn: links.get(server)?.clone(),
-                level: agent.level?,
                 penalty: match recipient {
                     Recipient::Any => agent.penalty,
                     Recipient::Leader => agent.leader_penalty,
