@@ -310,9 +310,9 @@ impl Agent {
             false => ToolSearch::from_env(config.kube_tools.clone()).find_all(&config.additional_kube_tools)?,
         };
         files::private_dir(&config.data_dir)?;
+        let state = replica::open_state(config, &deps.clock).await?;
         let lock = lock(&config.data_dir)?;
         let settings = Settings::default();
-        let state = replica::open_state(config, &deps.clock).await?;
         let servers = Arc::new(KnownServers::open(state.clone(), config).await?);
         let addresses = servers.current().enrolment_addresses();
         let credentials = identity::load_or_enrol(config, &state, &addresses, &settings, &deps.clock).await?;
@@ -508,8 +508,6 @@ impl Agent {
                     cluster: cluster.clone(),
                     version: version.clone(),
                     can_upgrade: host.self_upgrade.is_enabled(),
-                    encrypts_secrets: true,
-                    regional_intents: true,
                     upgrade_error: host.self_upgrade.error(),
                     runtime: chart_version.as_ref().map_or(Runtime::Process, |_| Runtime::Helm),
                     pod: runtime.pod_offer(),

@@ -77,14 +77,14 @@ impl From<HelmError> for AppResult {
     }
 }
 
-/// Returns the label that an instance gives its release, and the one that earlier agents gave it.
+/// Returns the label that an instance gives its release.
 ///
 /// The name of an entry of a definition starts with its destination and a dot. Its label leaves that out, so that it
 /// also owns the release in a clone, and in a tenant cluster that is undeleted under another name.
-fn labels_of(namespace: &str, name: &str) -> [String; 2] {
+fn label_of(namespace: &str, name: &str) -> String {
     let full = format!("{namespace}/{name}");
     let own = name.split_once('.').map_or(full.as_str(), |(_, entry)| entry);
-    [digest(own), digest(&full)]
+    digest(own)
 }
 
 /// Returns true if a deployed release with `labels` is what `task` asks for. Deploying it again would repeat its hooks,
@@ -175,13 +175,11 @@ impl Runner {
             return if job.content.is_some() { Err(refusal) } else { Ok(0) };
         }
         release.destination.guard = job.content.is_some().then(|| Arc::clone(guard));
-        let [instance, earlier] = labels_of(&task.namespace, &task.name);
+        let instance = label_of(&task.namespace, &task.name);
         let labels = helm.labels(&release).await?;
-        let is_own = labels.as_ref().map(|labels| {
-            labels
-                .get(LABEL_INSTANCE)
-                .is_some_and(|label| [&instance, &earlier].contains(&label))
-        });
+        let is_own = labels
+            .as_ref()
+            .map(|labels| labels.get(LABEL_INSTANCE) == Some(&instance));
         if let (Some(content), Some(labels), Some(true)) = (&job.content, &labels, is_own)
             && is_up_to_date(labels, task, content)
             && let Some(latest) = helm.status(&release).await?
@@ -322,9 +320,9 @@ mod tests {
 
     #[test]
     fn entry_of_a_definition_owns_its_release_in_a_clone() {
-        let [label, _] = labels_of("p-a", "shop.db.t-123456");
-        assert!(labels_of("p-a", "copy.db.t-123456").contains(&label));
-        assert!(!labels_of("p-a", "db").contains(&label));
-        assert_ne!(labels_of("p-a", "db")[0], labels_of("p-b", "db")[0]);
+        let label = label_of("p-a", "shop.db.t-123456");
+        assert_eq!(label_of("p-a", "copy.db.t-123456"), label);
+        assert_ne!(label_of("p-a", "db"), label);
+        assert_ne!(label_of("p-a", "db"), label_of("p-b", "db"));
     }
 }

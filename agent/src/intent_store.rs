@@ -4,7 +4,7 @@
 //! restart never reverts to an older one. A replica loses its disk with its pod, so replicas also share a high-water
 //! mark.
 //!
-//! The intents of regional registries have a file of their own, which an older agent ignores.
+//! The intents of regional registries have a file of their own.
 
 use crate::error::AgentError;
 use crate::files;

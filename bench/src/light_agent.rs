@@ -138,7 +138,6 @@ impl LightAgent {
             drop(previous);
             let report = AgentReport {
                 version: hanse_runtime::version().to_owned(),
-                encrypts_secrets: true,
                 kubernetes_versions: vec![KUBERNETES_VERSION.to_owned()],
                 default_kubernetes_version: KUBERNETES_VERSION.to_owned(),
                 intent_epoch: intent.epoch,

@@ -83,7 +83,7 @@ start_home() { start_cluster home; }
 delegate() {
   hanse connect --management
   hanse store-group create eu-local --region eu
-  eventually matches '^true$' management get cluster local-eu -o jsonpath='{.status.regionalIntents}'
+  eventually matches '^[0-9]' management get cluster local-eu -o jsonpath='{.status.agentVersion}'
   create other --region eu --store regional
   hanse connect other
   other create configmap data

@@ -28,8 +28,8 @@ pub const UNKNOWN: &str = "UNKNOWN";
 const TOKEN: &str = "token:";
 /// Prefix of the grants for the service account tokens in Secrets, followed by a namespace or `*`.
 const SECRETS: &str = "secrets:";
-/// The grant for client certificates of a tenant cluster. Older servers keep it because of its prefix.
-const CERTIFICATES: &str = "secrets:/certificates";
+/// The grant for client certificates of a tenant cluster.
+const CERTIFICATES: &str = "certificates";
 /// Maximum number of one grantor's records with either prefix. Further ones are combined under `*`.
 const MAX_TOKEN_RECORDS: usize = 16;
 /// Prefix of the record of an exchange, followed by the grant for the tokens that were obtained.

@@ -83,12 +83,6 @@ pub struct ClusterStatus {
     /// Version of the vCluster chart for new tenant clusters that request none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub default_chart_version: String,
-    /// True if the agent can run tenant clusters whose Secrets are encrypted.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub encrypts_secrets: bool,
-    /// True if the agent can run tenant clusters that their region reconciles.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub regional_intents: bool,
     /// Kubernetes versions that tenant clusters can run here, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kubernetes_versions: Vec<String>,
@@ -105,6 +99,11 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    /// Returns true if this status includes a report of the agent, and so what the cluster offers.
+    pub const fn has_report(&self) -> bool {
+        !self.agent_version.is_empty()
+    }
+
     /// Iterates over the runtimes that the agent offers.
     pub fn runtimes(&self) -> impl Iterator<Item = Runtime> {
         let has_both = self.runtime == Some(Runtime::Helm) && self.pod.is_some();

@@ -289,12 +289,6 @@ pub struct AgentReport {
     /// True if the agent upgrades itself on request.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub can_upgrade: bool,
-    /// True if the agent can run tenant clusters whose Secrets are encrypted.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub encrypts_secrets: bool,
-    /// True if the agent can run tenant clusters that their region reconciles.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub regional_intents: bool,
     /// Reason why the requested upgrade has failed, if it has.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub upgrade_error: String,
@@ -411,7 +405,7 @@ pub struct TenantReport {
     /// The desired size that `ready_replicas` refers to.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     pub size: ControlPlaneSize,
-    /// Isolation of the tenant's processes. `None` until the agent has set it up, and from agents that predate it.
+    /// Isolation of the tenant's processes. `None` until the agent has set it up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub isolation: Option<TenantIsolation>,
     /// [`TenantIntent::config_digest`] of the configuration that serves requests. Empty until one does.

@@ -245,8 +245,7 @@ pub struct EnrolmentTokenSpec {
 /// The key that identifies the agent of the connected cluster with the same name.
 ///
 /// The object outlives the cluster, so that the agent of a deleted cluster cannot connect to a new cluster with the
-/// same name. If the object is missing, the agent enrolled before this kind existed and any certificate for the cluster
-/// is accepted.
+/// same name.
 pub type AgentKey = Object<AgentKeySpec, ()>;
 
 /// Current and revoked keys of an agent.

@@ -81,7 +81,7 @@ pub struct NodeProblem {
     /// Type of the condition.
     #[serde(skip_serializing_if = "is_default")]
     pub condition: String,
-    /// Its status. Earlier agents leave it out, and report only faults.
+    /// Its status.
     #[serde(skip_serializing_if = "is_default")]
     pub status: String,
     /// Its reason and message, shortened.
@@ -98,9 +98,7 @@ pub struct NodeProblem {
 impl NodeProblem {
     /// Returns the tolerance and the action of the first match among `rules` and the defaults, if this is a fault.
     pub fn repair(&self, rules: &[RepairRule]) -> Option<(Duration, RepairAction)> {
-        let is = |pattern: &str, status: &str| {
-            (self.status.is_empty() || self.status == status) && matches(pattern, &self.condition)
-        };
+        let is = |pattern: &str, status: &str| self.status == status && matches(pattern, &self.condition);
         let advice = self.recommended_action.as_str();
         let applies = |rule: &&RepairRule| {
             ["", advice].contains(&rule.recommended_action.as_str()) && is(&rule.condition, &rule.status)
@@ -252,7 +250,6 @@ mod tests {
         for (condition, status, actions, expected) in [
             ("Ready", "True", "", None),
             ("Ready", "Unknown", "", Some((30, Reboot))),
-            ("Ready", "", "", Some((30, Reboot))),
             ("DiskPressure", "True", "", None),
             ("FrequentKubeletRestart", "True", "", Some((30, Reboot))),
             ("NvidiaGPUUnhealthy", "True", "", Some((10, Reboot))),

@@ -37,6 +37,9 @@ pub struct NodesReport {
     /// Host epoch. The server sets it from the call.
     #[serde(skip_serializing_if = "is_default")]
     pub epoch: u64,
+    /// Present if this is only a summary: the token of the lease whose holder keeps the whole report. Servers set it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub kept_under: Option<i64>,
     /// Revision of the intent that the agent has applied.
     #[serde(skip_serializing_if = "is_default")]
     pub intent_revision: i64,

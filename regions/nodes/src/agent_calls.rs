@@ -282,6 +282,7 @@ fn decode(caller: &Caller, body: &[u8]) -> Result<NodesReport, CallError> {
         return Err(CallError::TooLarge);
     }
     (report.tenant, report.epoch) = (caller.tenant.clone(), caller.epoch);
+    report.kept_under = None;
     // Controllers find a node by binary search.
     report.nodes.sort_by(|a, b| a.name.cmp(&b.name));
     report.nodes.dedup_by(|a, b| a.name == b.name);

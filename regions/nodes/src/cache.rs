@@ -13,12 +13,11 @@ use std::time::Duration;
 
 use hanse_api::access::Project;
 use hanse_api::access::quota::{Amounts, Holding, QuotaAccount, parse_compute_limits, raise};
-use hanse_api::fleet::version_skew::ANNOTATION_VERSION;
-use hanse_api::fleet::{Cluster, Region, Server, TenantStore};
+use hanse_api::fleet::{Cluster, Region, TenantStore};
 use hanse_api::kinds::{
     ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, ANNOTATION_REGION, CLUSTERS, GPU_RESERVATIONS, NODE_CLAIMS, NODE_CREDENTIALS,
     NODE_ENVIRONMENTS, NODE_LEDGERS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES,
-    PRICE_LISTS, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, REGIONS, REGISTRY_HEARTBEATS, SERVERS, SPACE_INSTANCES,
+    PRICE_LISTS, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, REGIONS, REGISTRY_HEARTBEATS, SPACE_INSTANCES,
     TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{project_namespace, project_of_namespace};
@@ -163,8 +162,6 @@ pub struct NodesCache {
     regions: KindCache<()>,
     /// The region that each connected cluster names.
     cluster_regions: KindCache<Option<String>>,
-    /// Whether each server has the version of this one.
-    same_version: KindCache<bool>,
     pub(crate) projects: KindCache<Project>,
     tenants: KindCache<Tenant>,
     claims_by_tenant: Index<ObjectRef>,
@@ -491,11 +488,6 @@ impl NodesCache {
         node_type.spec.max_capacity.is_some().then_some(node_type)
     }
 
-    /// Returns true if some server, which may be offline, has another version than this one.
-    pub(crate) fn has_mixed_versions(&self) -> bool {
-        self.same_version.has_unreadable() || self.same_version.objects().any(|is_same| !*is_same)
-    }
-
     /// Returns a node type with the capacity that its provider declares.
     fn without_quarantine(&self, node_type: &NodeType) -> NodeType {
         let declared = split_type_name(&node_type.metadata.name).and_then(|(provider, name)| {
@@ -572,13 +564,6 @@ impl Cache for NodesCache {
                 c.reservations.apply_and_compare(delta, terms_of).then_some(Change::All)
             })
             .on(PROJECTS, Self::apply_project)
-            .on(SERVERS, |c, delta| {
-                c.same_version.summarize(delta, |server: &Server| {
-                    let version = server.metadata.annotations.get(ANNOTATION_VERSION);
-                    version.is_some_and(|version| version == hanse_runtime::version())
-                });
-                None
-            })
             .on(REGIONS, |c, delta| {
                 c.regions.summarize(delta, |_: &Region| ()).then_some(Change::All)
             })

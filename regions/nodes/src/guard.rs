@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use hanse_api::access::quota::node_amounts;
-use hanse_api::kinds::{NODE_LEDGERS, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{NODE_LEDGERS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::ledger::LEDGER_NAME;
 use hanse_api::nodes::{NodeClaim, NodeLedger, NodeType};
@@ -60,15 +60,9 @@ impl LedgerGuard {
             unchanged.push(Write::touch(tenant.key(VIRTUAL_CLUSTER_INSTANCES)));
         }
 
-        // A server of another version may know only the fleet's ledger.
-        if cache.has_mixed_versions() {
-            names.insert(LEDGER_NAME.to_owned());
-        } else {
-            let fleet = ObjectRef::cluster_scoped(LEDGER_NAME);
-            let revision = cache.ledgers.get(&fleet).map_or(0, |cached| cached.revision);
-            unchanged.push(Write::require(fleet.key(NODE_LEDGERS), revision));
-            unchanged.push(Write::none_modified_since(&SERVERS, cache.revision()));
-        }
+        let fleet = ObjectRef::cluster_scoped(LEDGER_NAME);
+        let revision = cache.ledgers.get(&fleet).map_or(0, |cached| cached.revision);
+        unchanged.push(Write::require(fleet.key(NODE_LEDGERS), revision));
         Self::new(cache, names, unchanged)
     }
 
@@ -166,7 +160,6 @@ pub(crate) mod tests {
     use super::*;
     use crate::catalog::Catalog;
     use hanse_api::Timestamp;
-    use hanse_api::fleet::version_skew::ANNOTATION_VERSION;
     use hanse_api::kinds::{KindName, NODE_PROVIDERS, NODE_TYPES};
     use hanse_api::nodes::catalog::node_types;
     use hanse_controller::{Cache, Delta, Fence, Reconciler, Scope, StepCtx};
@@ -206,10 +199,6 @@ pub(crate) mod tests {
         json!({ "spec": { "quotas": { "project": { "gpu.hanse.dev/l4": "1" } } } })
     }
 
-    fn server(version: &str) -> Value {
-        json!({ "metadata": { "annotations": { ANNOTATION_VERSION: version } } })
-    }
-
     impl Fleet {
         pub(crate) async fn new() -> Self {
             let deps = LocalStoreDeps {
@@ -229,7 +218,6 @@ pub(crate) mod tests {
             };
             let cache = NodesCache::default();
             let mut fleet = Self { ctx, cache };
-            fleet.put(SERVERS, "eu", server(hanse_runtime::version())).await;
             fleet.put(PROJECTS, "free", json!({})).await;
             fleet.put(PROJECTS, "quota", with_quota()).await;
             for node_type in node_types(&serde_json::from_value(provider(None)).unwrap()) {
@@ -295,7 +283,6 @@ pub(crate) mod tests {
             (PROJECTS, "quota", json!({}), true),
             (PROJECTS, "free", with_quota(), false),
             (NODE_LEDGERS, LEDGER_NAME, json!({}), false),
-            (SERVERS, "us", server("old"), false),
         ] {
             let mut fleet = Fleet::new().await;
             fleet.put(NODE_PROVIDERS, "dc", provider(None)).await;
@@ -322,14 +309,5 @@ pub(crate) mod tests {
         let stored = fleet.ctx.objects.get(&key).await.unwrap().unwrap();
         assert_eq!(stored.value, checked.value);
         assert!(!fleet.commits(&[Write::require(key, checked.revision)]).await);
-    }
-
-    #[tokio::test]
-    async fn old_server_conflicts_with_every_allocation() {
-        let mut fleet = Fleet::new().await;
-        fleet.put(SERVERS, "us", server("old")).await;
-        assert!(fleet.commits(&fleet.plan(UNLIMITED)).await);
-        let ledger = NodeLedger::new(&NODE_LEDGERS, "", LEDGER_NAME, Default::default());
-        assert!(!fleet.commits(&[Write::put(&ledger, None)]).await);
     }
 }

@@ -314,8 +314,6 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
         status.agent_version.clone_from(&reported.version);
         status.runtime = reported.runtime;
         status.pod.clone_from(&reported.pod);
-        status.encrypts_secrets = reported.encrypts_secrets;
-        status.regional_intents = reported.regional_intents;
         status.default_chart_version.clone_from(&reported.default_chart_version);
         status.kubernetes_downloads.clone_from(&reported.kubernetes_downloads);
         status.kubernetes_versions.clone_from(&reported.kubernetes_versions);

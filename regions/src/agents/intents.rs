@@ -417,9 +417,9 @@ fn compile_regional(
     let mut tenants = desired_tenants(cache, cluster, listed);
     // The management group's intent decides for a tenant that is taken back, and until the host's offer is known here.
     let host = cache.clusters.get_by_name(cluster);
-    let is_supported = host.is_some_and(|host| host.object.status.regional_intents);
+    let is_known = host.is_some_and(|host| host.object.status.has_report());
     let is_in_doubt = cache.tenants.has_unreadable() || cache.stores.has_unreadable();
-    tenants.retain(|it| is_supported && (is_in_doubt || cache.holds(&it.tenant)));
+    tenants.retain(|it| is_known && (is_in_doubt || cache.holds(&it.tenant)));
     let is_stopping = |it: &VirtualClusterInstance| it.status.is_asleep() || it.status.is_held_by_restore();
     let stopping = cache
         .active_on(cluster)
@@ -433,7 +433,7 @@ fn compile_regional(
     let absent = latest
         .filter(|id| tenants.binary_search_by(|it| it.tenant.cmp(id)).is_err() && !earlier.contains(id))
         .chain(earlier.iter().copied())
-        .filter(|id| is_supported && cache.holds(id) && named.insert(*id))
+        .filter(|id| is_known && cache.holds(id) && named.insert(*id))
         .filter_map(|id| Some((id.clone(), cache.host_of(id)?.object.spec.epoch)));
     let absent = absent.take(MAX_ABSENT).collect();
     IntentSpec {

@@ -36,12 +36,6 @@ pub struct ObservationSpec {
     /// True if the agent upgrades itself on request.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub can_upgrade: bool,
-    /// True if the agent can run tenant clusters whose Secrets are encrypted.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub encrypts_secrets: bool,
-    /// True if the agent can run tenant clusters that their region reconciles.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub regional_intents: bool,
     /// Reason why the requested upgrade has failed, if it has.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub upgrade_error: String,
@@ -108,8 +102,6 @@ impl ObservationSpec {
         Self {
             version: truncate(&report.version, MAX_MESSAGE_BYTES),
             can_upgrade: report.can_upgrade,
-            encrypts_secrets: report.encrypts_secrets,
-            regional_intents: report.regional_intents,
             intent_generation: report.intent_generation,
             upgrade_error: truncate(&report.upgrade_error, MAX_MESSAGE_BYTES),
             runtime: (!versions.is_empty()).then_some(report.runtime),

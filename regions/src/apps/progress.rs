@@ -68,13 +68,8 @@ pub(super) fn deploy<'a>(
         definition.wait,
         definition.timeout
     ]);
-    let inputs = |has_owner: bool| {
-        digest(&json!([content, spec.parameters, has_owner.then(|| spec.owner()), redeploy]).to_string())
-    };
-    // Earlier versions always included the owner. Their digest stays valid, or upgrading Hanse would upgrade charts.
-    if instance.status.input_digest != inputs(true) {
-        progress.set_inputs(&inputs(depends_on_owner(instance, definition)));
-    }
+    let owner = depends_on_owner(instance, definition).then(|| spec.owner());
+    progress.set_inputs(&digest(&json!([content, spec.parameters, owner, redeploy]).to_string()));
     if may_succeed_for_new_owner(instance) {
         (progress.status.result, progress.status.deploy_attempts) = (None, 0);
     }

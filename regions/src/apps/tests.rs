@@ -342,19 +342,3 @@ fn new_owner_deploys_an_app_of_a_definition_only_if_it_names_the_owner_or_has_fa
         assert_eq!(world.phase(), Some(expected), "{field}");
     }
 }
-
-#[test]
-fn chart_that_an_earlier_version_deployed_is_not_deployed_again() {
-    let mut world = World::new();
-    world.tenant("p-a", "shop", |tenant| {
-        tenant["spec"]["template"]["charts"] = json!([{ "name": "oci://r/db" }]);
-    });
-    world.report(AppResult::default());
-    world.edit(|AppInstance { spec, status, .. }, _| {
-        let app = spec.template.as_ref().unwrap();
-        let content = json!(["", app.config, app.parameters, app.wait, app.timeout]);
-        let inputs = json!([content, spec.parameters, spec.owner(), null]);
-        status.input_digest = hanse_api::apps::digest(&inputs.to_string());
-    });
-    assert_eq!(world.phase(), Some(AppPhase::Ready));
-}

@@ -73,12 +73,7 @@ pub(crate) fn candidates(
                 },
                 capacity: cache.capacity_of(name),
             };
-            let mut candidate = Candidate::new(cluster, project, rules, facts);
-            if cache.registry.is_some() {
-                // An older agent starts the tenant cluster only after the management group has learned of the move.
-                candidate.preference = usize::from(!cluster.status.regional_intents);
-            }
-            candidate
+            Candidate::new(cluster, project, rules, facts)
         })
         .collect()
 }

@@ -42,7 +42,7 @@ fn belongs_in_region(cache: &ManagementCache, key: &ObjectRef, group: &StoreGrou
     };
     let (status, host) = (&cached.object.status, cache.clusters.get_by_name(&store.cluster));
     !is_external(&cached.object)
-        && host.is_some_and(|host| host.object.status.regional_intents)
+        && host.is_some_and(|host| host.object.status.has_report())
         && cache.region_of_cluster(&store.cluster) == Some(group.spec.region.as_str())
         && project_of(cache, key).is_some_and(|project| may_use(cache, project, group))
         && status.store.region == group.spec.region

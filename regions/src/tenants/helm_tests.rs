@@ -191,25 +191,6 @@ fn deleted_release_is_kept_wherever_its_region_has_run_it() {
 }
 
 #[test]
-fn region_prefers_hosts_that_get_its_intents() {
-    let (mut fixture, _) = running();
-    let key = ObjectRef::cluster_scoped("b");
-    let mut host = fixture.cache.clusters.object(&key).unwrap().clone();
-    host.status.regional_intents = true;
-    fixture.store("demo", "b").put(hanse_api::kinds::CLUSTERS, &key, &host);
-    fixture.cache.registry = Some((2, "eu".into()));
-    let (cache, tenant) = (&fixture.cache, demo(&fixture));
-    let project = &cache.projects.get_by_name("default").unwrap().object;
-    let all = crate::placement::status::candidates(cache, &tenant_ref("demo"), &tenant, project, &Rules::default());
-    assert_eq!(
-        hanse_api::fleet::placement::choose(&Default::default(), &all)
-            .unwrap()
-            .cluster,
-        "b"
-    );
-}
-
-#[test]
 fn chart_version_changes_only_after_the_health_gate() {
     let (mut fixture, old) = running();
     edit(&mut fixture, |tenant| {

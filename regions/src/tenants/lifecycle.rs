@@ -223,7 +223,7 @@ fn awaits_first_report(cache: &ManagementCache, cluster: &str) -> bool {
     host.map(|host| &host.object.status).is_some_and(|host| {
         let observation = cache.observations.get_by_name(cluster);
         let generation = observation.map(|it| it.object.spec.intent_generation);
-        (host.online || host.phase.is_empty()) && (generation != cache.generation() || !host.regional_intents)
+        (host.online || host.phase.is_empty()) && (generation != cache.generation() || !host.has_report())
     })
 }
 

@@ -528,7 +528,7 @@ async fn changing_report_is_not_written_and_yields_to_one_that_another_server_st
         revisions.push(world.sim.objects.get(&key).await.unwrap().unwrap().revision);
     }
     assert_eq!(revisions[0], revisions[1]);
-    // The agent does not reach the coordinator, or is older.
+    // The agent does not reach the coordinator, or does not keep its call open.
     for (server, can_resend) in [("us-1", true), ("eu-1", false)] {
         let dropped = world.report_pending("eu-1", 3, true).await.dropped.unwrap();
         assert!(!dropped.is_cancelled());

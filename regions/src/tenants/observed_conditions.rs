@@ -113,7 +113,7 @@ pub(crate) fn isolated(host: &HostState<'_>, report: &TenantReport) -> Condition
     let cluster = host.cluster;
     let Some(isolation) = report.isolation else {
         let message =
-            format!("the agent of cluster {cluster} has not reported any isolation; upgrade it if this lasts");
+            format!("the agent of cluster {cluster} has not reported any isolation; check its log if this lasts");
         return Condition::unknown(ISOLATED, "NotReported", message);
     };
     let gaps = [
@@ -187,7 +187,7 @@ mod tests {
                 "Landlock",
             ),
             (with(false, false, true, false), "False", "SharedUser", "Delegate"),
-            (None, "Unknown", "NotReported", "upgrade"),
+            (None, "Unknown", "NotReported", "check its log"),
         ] {
             let report = TenantReport {
                 isolation,

@@ -20,7 +20,7 @@ const RENDER_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Returns true if a tenant cluster may not start yet, because its template has not been applied.
 ///
-/// One that has run before keeps running. It had an inline definition, or predates the support for templates.
+/// One that has run before keeps running. It had an inline definition.
 pub(crate) fn awaits_template(tenant: &VirtualClusterInstance) -> bool {
     let status = &tenant.status;
     template_name(tenant).is_some() && status.applied_template.is_none() && status.kubernetes_version.is_empty()

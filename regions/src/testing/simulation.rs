@@ -76,8 +76,6 @@ pub(crate) enum AgentBehaviour {
     RollsBackArguments,
     /// Has the `helm` runtime.
     Helm,
-    /// Is of a version that does not encrypt Secrets.
-    CannotEncrypt,
 }
 
 /// Fake agent that keeps the newest intent and reports according to its behaviour.
@@ -169,9 +167,7 @@ impl Agent {
             runtime: if is_helm { Runtime::Helm } else { Runtime::Process },
             default_chart_version: if is_helm { "0.36.1" } else { "" }.into(),
             version: "test".into(),
-            encrypts_secrets: behaviour != AgentBehaviour::CannotEncrypt,
             kubernetes_versions: vec!["1.36.3".into()],
-            regional_intents: true,
             intent_generation,
             intent_epoch,
             intent_revision,

@@ -44,9 +44,8 @@ export function hostOf({ spec, status }: Tenant): string | undefined {
 }
 
 /** Returns true for a vCluster that was installed by other means. Hanse gives access to it, but does not manage it. */
-export function isExternal({ spec, status }: Tenant): boolean {
-  // Earlier servers ignored the flag, and a tenant cluster to which they gave a control plane keeps it.
-  return spec?.external === true && (!status?.placement?.cluster || Boolean(status.serviceUID));
+export function isExternal({ spec }: Tenant): boolean {
+  return spec?.external === true;
 }
 
 /** Returns what runs the control plane, or undefined until the tenant cluster has a host. */

@@ -52,9 +52,6 @@ pub fn runtime_problem(
         let reason = "the tenant cluster cannot move, because its state is stored in its host (backingStore: Cluster)";
         return Some((reason, RECREATE));
     }
-    if tenant.status.encryption.is_some() && cluster.status.runtime.is_some() && !cluster.status.encrypts_secrets {
-        return Some(("its agent is too old to read encrypted Secrets", "upgrade the agent"));
-    }
     match (tenant.status.runtime, runtime_on(cluster, tenant, config)) {
         (Some(Runtime::Helm), Runtime::Process | Runtime::Pod) => {
             Some(("it does not have the tenant cluster's runtime, helm", RECREATE))

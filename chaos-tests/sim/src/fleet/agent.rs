@@ -214,8 +214,6 @@ fn reports(index: usize, is_regional: bool) -> Vec<(Option<u32>, AgentReport)> {
         let report = AgentReport {
             cluster: CLUSTERS[index].0.to_owned(),
             version: hanse_runtime::version().to_owned(),
-            encrypts_secrets: true,
-            regional_intents: true,
             kubernetes_versions: vec![KUBERNETES_VERSION.to_owned()],
             default_kubernetes_version: KUBERNETES_VERSION.to_owned(),
             intent_epoch: intent.map_or(0, |intent| intent.epoch),

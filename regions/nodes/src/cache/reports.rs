@@ -41,14 +41,14 @@ pub(crate) struct KeptReport {
 
 impl KeptReport {
     fn is_named_by(&self, stored: &NodesReport) -> bool {
-        origin(stored) == (self.report.tenant.as_str(), Some(self.token)) && stored.epoch == self.report.epoch
+        stored.tenant == self.report.tenant
+            && stored.kept_under == Some(self.token)
+            && stored.epoch == self.report.epoch
     }
 }
 
 /// Returns the part of a report that every server needs: the nodes with their GPUs and local volumes, and the shapes
 /// of ProvisioningRequests, which count towards the project's quotas. It does not change with ordinary pods.
-///
-/// The lease's `token` is appended to the tenant's ID, so that an older server does not take it for a whole report.
 pub(crate) fn summary(report: &NodesReport, token: i64) -> NodesReport {
     let node = |node: &NodeReport| {
         let mut allocatable = node.allocatable.clone();
@@ -63,18 +63,13 @@ pub(crate) fn summary(report: &NodesReport, token: i64) -> NodesReport {
     let requested = report.pending.iter().filter(|(_, pods)| pods.request.is_some());
     let shapes = requested.filter_map(|(id, _)| Some((id.clone(), report.shapes.get(id)?.clone())));
     NodesReport {
-        tenant: format!("{}/{token}", report.tenant),
+        tenant: report.tenant.clone(),
+        kept_under: Some(token),
         epoch: report.epoch,
         shapes: shapes.collect(),
         nodes: report.nodes.iter().map(node).collect(),
         ..NodesReport::default()
     }
-}
-
-/// Returns the ID of a stored report's tenant, and the token of the lease if it is a summary.
-fn origin(stored: &NodesReport) -> (&str, Option<i64>) {
-    let (tenant, token) = stored.tenant.split_once('/').unwrap_or((stored.tenant.as_str(), ""));
-    (tenant, token.parse().ok())
 }
 
 impl NodesCache {
@@ -89,7 +84,7 @@ impl NodesCache {
         let stored = self.stored_report(key)?;
         match self.reports.kept.get(key) {
             Some(kept) if kept.is_named_by(stored) => Some(&kept.report),
-            _ => origin(stored).1.is_none().then_some(stored),
+            _ => stored.kept_under.is_none().then_some(stored),
         }
     }
 
@@ -102,7 +97,7 @@ impl NodesCache {
     /// Returns the summary that replaces the whole report of a sleeping tenant cluster, and the revision of that.
     pub(crate) fn summary_for_sleep(&self, key: &ObjectRef) -> Option<(NodeObservation, i64)> {
         let cached = self.observations.get(key)?;
-        (self.tenant(key)?.is_asleep && origin(&cached.object.spec).1.is_none()).then(|| {
+        (self.tenant(key)?.is_asleep && cached.object.spec.kept_under.is_none()).then(|| {
             let mut observation = NodeObservation::clone(&cached.object);
             observation.spec = summary(&observation.spec, 0);
             (observation, cached.revision)
@@ -112,7 +107,7 @@ impl NodesCache {
     /// Returns true if a report is from the current host of a tenant cluster that is awake.
     pub(crate) fn is_from_host(&self, key: &ObjectRef, report: &NodesReport) -> bool {
         let host = self.host(key).map(|host| &host.object.spec);
-        host.is_some_and(|host| host.tenant == origin(report).0 && host.epoch == report.epoch)
+        host.is_some_and(|host| host.tenant == report.tenant && host.epoch == report.epoch)
             && self.tenant(key).is_some_and(|t| !t.is_asleep && !t.is_deleted)
     }
 

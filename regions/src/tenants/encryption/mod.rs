@@ -94,7 +94,7 @@ impl Reconciler for Encryption {
         };
         let (tenant, store) = (cached.object.as_ref(), &store.spec);
         let act = |reason, action| one(cache, key, reason, action);
-        if !is_supported_by(cache, &store.cluster) || cache.groups.is_down(store.group_id()) {
+        if !has_reported(cache, &store.cluster) || cache.groups.is_down(store.group_id()) {
             return Plan::converged();
         }
         let state = store.encryption.as_deref();
@@ -156,16 +156,16 @@ fn time_until_turn(tenant: &str, count: usize, now: Timestamp) -> Option<Duratio
     (since >= TURN_MILLIS).then(|| Duration::from_millis(turns * TURN_MILLIS - since))
 }
 
-fn is_supported_by(cache: &ManagementCache, cluster: &str) -> bool {
+fn has_reported(cache: &ManagementCache, cluster: &str) -> bool {
     let host = cache.clusters.get_by_name(cluster);
-    host.is_some_and(|host| host.object.status.encrypts_secrets)
+    host.is_some_and(|host| host.object.status.has_report())
 }
 
 /// Returns true if `tenant` can get its first key on `cluster`.
 pub(crate) fn can_encrypt(cache: &ManagementCache, tenant: &VirtualClusterInstance, cluster: &str) -> bool {
     let values = &definition(tenant).helm_release.values;
     let has_own = tenant.status.helm.is_some() && values.contains(PROVIDER_CONFIG_FLAG);
-    is_supported_by(cache, cluster) && !is_external(tenant) && !tenant.status.has_state_in_cluster() && !has_own
+    has_reported(cache, cluster) && !is_external(tenant) && !tenant.status.has_state_in_cluster() && !has_own
 }
 
 fn report<'a>(cache: &'a ManagementCache, store: &TenantStoreSpec) -> Option<&'a ApplyResult> {
@@ -180,10 +180,8 @@ fn report<'a>(cache: &'a ManagementCache, store: &TenantStoreSpec) -> Option<&'a
 
 /// Returns the `status.encryption` of a tenant cluster.
 pub(crate) fn status(cache: &ManagementCache, store: &TenantStoreSpec) -> Option<Box<EncryptionStatus>> {
-    let (mut status, cluster) = (store.encryption.as_ref()?.status.clone(), &store.cluster);
-    if cache.clusters.get_by_name(cluster).is_some() && !is_supported_by(cache, cluster) {
-        status.message = format!("the agent of cluster {cluster} is too old to read encrypted Secrets; upgrade it");
-    } else if let Some(report) = report(cache, store).filter(|report| !report.error.is_empty()) {
+    let mut status = store.encryption.as_ref()?.status.clone();
+    if let Some(report) = report(cache, store).filter(|report| !report.error.is_empty()) {
         status.message.clone_from(&report.error);
     }
     Some(Box::new(status))

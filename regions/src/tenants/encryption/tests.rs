@@ -3,8 +3,9 @@ use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::tenant_ref;
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::encryption::{ANNOTATION_ROTATE, EncryptionKeys};
-use hanse_controller::secret_cipher::SecretCipher;
+use hanse_controller::secret_cipher::{KEY_COPY_PREFIX, SecretCipher};
 use hanse_controller::tenant_pki;
+use hanse_runtime::rng::SystemRng;
 use hanse_state::sealed::replacement;
 use hanse_state::{Access, pb};
 
@@ -16,6 +17,33 @@ async fn keys(sim: &Simulation) -> EncryptionKeys {
     tenant_pki::open(sim.sealer(), &store.tenant, &store.sealed_pki)
         .unwrap()
         .encryption
+}
+
+/// Leaves the tenant without keys, as if it had had an encryption configuration of its own until now.
+async fn remove_keys(sim: &Simulation) {
+    let mut store = sim.store("demo").await.unwrap().spec;
+    let mut pki = tenant_pki::open(sim.sealer(), &store.tenant, &store.sealed_pki).unwrap();
+    let copy = pb::DeleteRangeRequest {
+        key: format!("{KEY_COPY_PREFIX}{}", pki.encryption.active.as_ref().unwrap()).into(),
+        ..Default::default()
+    };
+    let request = Some(pb::request_op::Request::RequestDeleteRange(copy));
+    let delete = pb::TxnRequest {
+        success: vec![pb::RequestOp { request }],
+        ..Default::default()
+    };
+    sim.tenant_store()
+        .txn(&Access::tenant(&*store.tenant), delete)
+        .await
+        .unwrap();
+
+    pki.encryption = EncryptionKeys::default();
+    let rng = SystemRng::shared();
+    store.sealed_pki = tenant_pki::seal(sim.sealer(), rng.as_ref(), &store.tenant, &pki).unwrap();
+    store.encryption = None;
+
+    let replace = |object: &mut serde_json::Value| object["spec"] = serde_json::json!(store);
+    sim.edit(tenant_ref("demo").key(TENANT_STORES), replace).await;
 }
 
 /// Checks that one key has encrypted all Secrets, and that the key space has its copy and no other. Returns its name.
@@ -47,12 +75,9 @@ async fn only_key(sim: &Simulation) -> String {
 async fn clear_text_is_migrated_and_a_key_is_kept_until_a_current_host_confirms_its_successor() {
     let mut sim = Simulation::three_regions().await;
     let behave = |sim: &Simulation, cluster: &str, behaviour| *sim.agents[cluster].behaviour.lock() = behaviour;
-    behave(&sim, "eu", AgentBehaviour::CannotEncrypt);
-    behave(&sim, "ap", AgentBehaviour::CannotEncrypt);
     sim.run_until_quiet().await;
     sim.create_vci("demo", Some("eu")).await;
     sim.run_until_quiet().await;
-    assert!(keys(&sim).await.is_empty(), "an old agent gets no key");
     let access = Access::tenant(sim.store("demo").await.unwrap().spec.tenant);
     for n in 0..SECRETS {
         let row = pb::KeyValue {
@@ -62,7 +87,7 @@ async fn clear_text_is_migrated_and_a_key_is_kept_until_a_current_host_confirms_
         };
         sim.tenant_store().txn(&access, replacement(row)).await.unwrap();
     }
-    behave(&sim, "eu", AgentBehaviour::Normal);
+    remove_keys(&sim).await;
     sim.run_until_quiet().await;
     let first = only_key(&sim).await;
 
@@ -78,11 +103,7 @@ async fn clear_text_is_migrated_and_a_key_is_kept_until_a_current_host_confirms_
     sim.cluster_offline("eu");
     sim.advance(MINUTE).await;
     sim.run_until_quiet().await;
-    assert_eq!(
-        sim.store("demo").await.unwrap().spec.cluster,
-        "us",
-        "ap could not read it"
-    );
+    assert_ne!(sim.store("demo").await.unwrap().spec.cluster, "eu");
     assert_ne!(only_key(&sim).await, first);
 }
 

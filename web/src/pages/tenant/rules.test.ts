@@ -112,7 +112,6 @@ test.each<[Omit<Tenant, 'metadata'>, string | undefined]>([
   [{ status: { runtime: 'helm' } }, 'helm'],
   [{ spec: { external: true } }, 'external'],
   [{ spec: { external: true }, status: { placement: { cluster: 'eu' }, serviceUID: '1' } }, 'external'],
-  [{ spec: { external: true }, status: { placement: { cluster: 'eu' } } }, 'process'],
 ])('the runtime of %j is %s', (rest, runtime) => {
   expect(runtimeOf(tenant(undefined, rest))).toBe(runtime);
 });

@@ -9,6 +9,7 @@ use hanse_autoscaler::scenario::{Scenario, shape};
 fn break_node(s: &mut Scenario, claim: usize, condition: &str) {
     let problem = NodeProblem {
         condition: condition.to_owned(),
+        status: if condition.ends_with("Ready") { "False" } else { "True" }.to_owned(),
         message: "XID 79".to_owned(),
         since: Some(s.now),
         ..NodeProblem::default()

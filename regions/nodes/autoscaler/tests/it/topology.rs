@@ -195,7 +195,7 @@ fn consolidation_moves_a_pod_only_to_a_node_that_meets_its_shape() {
             "{pod:?}"
         );
         s.report.nodes.iter_mut().for_each(|node| node.is_modelled = false);
-        assert!(is_idle(&s.plan()), "an older agent does not describe the constraint");
+        assert!(is_idle(&s.plan()), "the report does not describe the constraint");
     }
 }
 
