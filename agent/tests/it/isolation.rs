@@ -198,7 +198,7 @@ mod as_root {
         let (running, [mut pid]) = start_with_users(&fixture, ["a"]).await;
         let (uid, shared) = (real_uid(pid).unwrap(), layout(&fixture).tenant("a"));
         running.shut_down().await;
-        // Without separate users, the files and processes are those of an agent that predates them.
+        // Without separate users, the files and processes belong to the agent itself.
         for separate_users in [false, true] {
             fixture.isolation.separate_users = separate_users;
             let running = fixture.agent(SLEEP_SCRIPT).await;
