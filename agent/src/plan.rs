@@ -4,8 +4,8 @@
 //! depends only on the current state, so it does not matter whether the agent has just started, was disconnected, or
 //! missed an intent.
 //!
-//! The desired state is that of the active configuration. A different one is first a candidate: only its API server
-//! runs, beside the active one, and it becomes the active configuration once that is ready.
+//! The desired state is that of the active configuration. The tenant's rollout decides which one that is, and when the
+//! API server of a candidate starts beside it. A plan only stops a second API server that is no longer needed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -86,8 +86,8 @@ pub enum Standby {
         spec: String,
         /// True if it is ready and can authorize users.
         ready: bool,
-        /// Time at which it is rolled back unless it is ready.
-        deadline: Duration,
+        /// The reason why it is not ready, once it has run out of time.
+        failure: Option<String>,
     },
     /// It was replaced, and finishes its requests.
     Draining {
@@ -115,8 +115,6 @@ pub struct ObservedState {
     pub stalled: bool,
     /// The second API server, if one is running.
     pub standby: Option<Standby>,
-    /// Monotonic time before which no candidate may be started.
-    pub candidate_backoff: Duration,
     /// True if the tenant's directory has been removed.
     pub removed: bool,
 }
@@ -139,12 +137,6 @@ pub enum Step {
     Start(Component),
     /// Stop processes and wait for them to exit.
     Stop(Vec<Component>),
-    /// Start the API server of the candidate configuration as the standby.
-    StartCandidate,
-    /// Make the candidate the active configuration, and the old API server the standby.
-    Promote,
-    /// Record that the candidate configuration has run out of time.
-    RollBack,
     /// Stop the standby API server and wait for it to exit.
     StopStandby,
     /// Close the store socket and the tenant's other listeners.
@@ -176,7 +168,7 @@ impl Plan {
 }
 
 /// Computes the next steps for one tenant. `desired` is `None` if the tenant should not run on this host.
-/// `candidate` is the digest of the API server's process spec in the configuration to try, if there is one.
+/// `candidate` is the digest of the API server's process spec in the configuration that is being tried, if any.
 pub fn plan(desired: Option<&DesiredState>, candidate: Option<&str>, observed: &ObservedState, now: Duration) -> Plan {
     let has_processes = running(observed).next().is_some() || observed.standby.is_some();
     match desired {
@@ -211,27 +203,14 @@ fn plan_removal(observed: &ObservedState) -> Plan {
     Plan { steps, wake_at: None }
 }
 
-/// Returns the step that is due for the standby API server, or else the time at which one will be.
-fn standby_step(standby: &Standby, candidate: Option<&str>, now: Duration) -> Result<Step, Duration> {
-    match standby {
-        Standby::Candidate { spec, .. } if candidate != Some(spec.as_str()) => Ok(Step::StopStandby),
-        Standby::Candidate { ready: true, .. } => Ok(Step::Promote),
-        Standby::Candidate { deadline, .. } if *deadline <= now => Ok(Step::RollBack),
-        Standby::Draining { idle, deadline } if *idle || *deadline <= now => Ok(Step::StopStandby),
-        Standby::Candidate { deadline, .. } | Standby::Draining { deadline, .. } => Err(*deadline),
-    }
-}
-
 fn plan_convergence(desired: &DesiredState, candidate: Option<&str>, observed: &ObservedState, now: Duration) -> Plan {
-    let standby = observed
-        .standby
-        .as_ref()
-        .map(|standby| standby_step(standby, candidate, now));
+    let drain_deadline = match observed.standby {
+        Some(Standby::Draining { idle: false, deadline }) if now < deadline => Some(deadline),
+        _ => None,
+    };
     // The old clients keep working while the old API server drains. They stop before it, like any clients.
-    let is_draining = matches!(
-        (&observed.standby, &standby),
-        (Some(Standby::Draining { .. }), Some(Err(_)))
-    );
+    let is_draining = drain_deadline.is_some();
+
     // Stop outdated processes before their files change.
     let outdated = running(observed)
         .filter(|(component, spec)| desired.components.get(component).is_none_or(|desired| desired != spec))
@@ -240,12 +219,20 @@ fn plan_convergence(desired: &DesiredState, candidate: Option<&str>, observed: &
     if !outdated.is_empty() {
         return Plan::only(Step::Stop(outdated));
     }
-    let mut plan = Plan::default();
-    match standby {
-        Some(Ok(step)) => return Plan::only(step),
-        Some(Err(deadline)) => plan.wake_by(deadline),
-        None => {}
+
+    let is_standby_obsolete = match &observed.standby {
+        Some(Standby::Candidate { spec, .. }) => candidate != Some(spec.as_str()),
+        Some(Standby::Draining { .. }) => !is_draining,
+        None => false,
+    };
+    if is_standby_obsolete {
+        return Plan::only(Step::StopStandby);
     }
+
+    let mut plan = Plan {
+        steps: Vec::new(),
+        wake_at: drain_deadline,
+    };
     if observed.files.as_ref() != Some(&desired.files) {
         plan.steps.push(Step::WriteFiles);
     }
@@ -270,19 +257,8 @@ fn plan_convergence(desired: &DesiredState, candidate: Option<&str>, observed: &
             plan.steps.push(Step::Start(component));
         }
     }
-    // A waking tenant serves requests first. If it cannot, the candidate may be the remedy.
-    if candidate.is_some() && observed.standby.is_none() && (observed.serving || observed.stalled) {
-        if observed.candidate_backoff > now {
-            plan.wake_by(observed.candidate_backoff);
-        } else {
-            plan.steps.push(Step::StartCandidate);
-        }
-    }
     plan
 }
-
-#[cfg(test)]
-mod upgrade_tests;
 
 #[cfg(test)]
 mod tests {
@@ -523,7 +499,7 @@ mod tests {
             }),
             Step::CloseSocket => now.socket = None,
             Step::Remove => now.removed = true,
-            other => panic!("{other:?} without a candidate"),
+            Step::StopStandby => now.standby = None,
         }
     }
 

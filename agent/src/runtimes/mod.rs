@@ -5,20 +5,21 @@
 //! - [`vcluster`]: the `helm` runtime, with control planes as vClusters in the connected cluster.
 //! - `pod`: control planes as Deployments of the upstream images in the connected cluster.
 //! - `hosted`: what those two runtimes share; `combined`: both of them in one agent.
-//! - `configs`: which configuration of a tenant is active, and which one to try next.
+//! - `rollout`: the state machine that decides which configuration of a tenant is active, and which one to try.
+//! - `config`: a configuration under `process` and `pod`.
 //! - `disabled`: no control planes, for an agent in a pod that lacks the rights for vClusters.
 //! - `traffic`: connections to control plane pods; `canary`: whether their NetworkPolicy is enforced.
-//! - `failure`, `log_request`: the retries of failed configurations and the log options, which runtimes share.
+//! - `log_request`: the log options, which runtimes share.
 
 mod canary;
 pub(crate) mod combined;
-mod configs;
+mod config;
 pub(crate) mod disabled;
-mod failure;
 mod hosted;
 mod log_request;
 mod pod;
 pub mod process;
+mod rollout;
 mod traffic;
 pub mod vcluster;
 

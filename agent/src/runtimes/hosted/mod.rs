@@ -29,7 +29,7 @@ pub(crate) struct ConnectedCluster {
     /// Name of the Service through which control planes reach the tenant store.
     pub(crate) store_service: Option<String>,
     store: OnceCell<StoreService>,
-    pub(crate) upgrade_permits: Semaphore,
+    pub(crate) upgrade_permits: Arc<Semaphore>,
 }
 
 impl ConnectedCluster {
@@ -40,7 +40,7 @@ impl ConnectedCluster {
             name: config.cluster.clone(),
             store_service: access.and_then(|access| access.store_service.clone()),
             store: OnceCell::new(),
-            upgrade_permits: Semaphore::new(MAX_UPGRADES),
+            upgrade_permits: Arc::new(Semaphore::new(MAX_UPGRADES)),
         }
     }
 

@@ -8,7 +8,7 @@ use crate::paths::{Layout, TenantDir, short_hash};
 use crate::plan::Component;
 use crate::process::ProcessSpec;
 use crate::proxy::egress;
-use crate::runtimes::configs::Config;
+use crate::runtimes::config::Config;
 use crate::runtimes::hosted::observed::ANNOTATION_FINGERPRINT;
 use crate::runtimes::traffic::{API_PORT, CANARY_PORT};
 use crate::store::service::PORT;
@@ -56,7 +56,7 @@ const LEADER_ELECTION: [&str; 3] = [
 
 /// How the Deployment replaces its pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rollout {
+pub(super) enum Strategy {
     /// All at once, because the old ones have never worked.
     Replace,
     /// It starts one new pod, and keeps all old ones.
@@ -82,7 +82,7 @@ impl Manifests {
         config: &Config,
         settings: &PodConfig,
         store: SocketAddr,
-        rollout: Rollout,
+        strategy: Strategy,
     ) -> Result<Self, AgentError> {
         let mut intent = config.apply_to(intent);
         intent.kubernetes_version = config.version.to_string();
@@ -112,7 +112,7 @@ impl Manifests {
         let volume = |(name, secret)| json!({"name": name, "secret": {"secretName": secret, "defaultMode": 0o440}});
         pod["volumes"] = json!(volumes.map(volume));
 
-        let max_unavailable = if rollout == Rollout::Replace { "100%" } else { "0%" };
+        let max_unavailable = if strategy == Strategy::Replace { "100%" } else { "0%" };
         let instance = format!("{}/{}", intent.project, intent.name);
         Ok(Self {
             keys: files_in("pki"),
@@ -127,7 +127,7 @@ impl Manifests {
                     "replicas": intent.size.replicas,
                     "selector": {"matchLabels": {LABEL: APP}},
                     "strategy": {"rollingUpdate": {"maxSurge": 1, "maxUnavailable": max_unavailable}},
-                    "minReadySeconds": if rollout == Rollout::Hold { HOLD_SECONDS } else { MIN_READY_SECONDS },
+                    "minReadySeconds": if strategy == Strategy::Hold { HOLD_SECONDS } else { MIN_READY_SECONDS },
                     "progressDeadlineSeconds": i32::MAX,
                     "revisionHistoryLimit": 0,
                     "template": {

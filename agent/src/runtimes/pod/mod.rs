@@ -2,13 +2,16 @@
 //! (docs/design/0065-pod-runtime.md). It keeps nothing on the agent's disk.
 //!
 //! - `manifests`, `secrets`: the objects of a tenant.
-//! - `state`: which configuration is active or being tried, and which pods receive requests.
+//! - `state`: the stored rollout, and which pods receive requests.
+//! - `pods`, `plan`: what the agent has observed, and the pure function from that to the next state.
 //! - `resize`: the size to deploy and to report while the resources change.
 //! - `cluster`: the requests that change those objects.
 //! - `worker`: the task that reconciles one tenant, and reports its state.
 
 mod cluster;
 mod manifests;
+mod plan;
+mod pods;
 mod resize;
 mod secrets;
 mod state;
@@ -161,7 +164,7 @@ impl PodRuntime {
         let is_audit = options.component.is_none();
         if is_audit {
             let state = cluster.load_state().await.map_err(failed)?;
-            if state.is_none_or(|state| state.configs.active.control_plane.audit_level.is_empty()) {
+            if state.is_none_or(|state| state.rollout.active().control_plane.audit_level.is_empty()) {
                 return Err(reject(log_request::NO_AUDIT_LOG));
             }
         }

@@ -2,8 +2,9 @@
 
 use super::resize::Resize;
 use crate::paths::short_hash;
-use crate::runtimes::configs::{Config, Configs};
+use crate::runtimes::config::Config;
 use crate::runtimes::hosted::observed::Pod;
+use crate::runtimes::rollout::Rollout;
 use crate::runtimes::traffic::Replica;
 use hanse_api::fleet::intent::{ControlPlaneSize, TenantIntent};
 use serde::{Deserialize, Serialize};
@@ -15,12 +16,10 @@ use std::net::IpAddr;
 pub(super) struct State {
     /// Digest of the host epoch, the CAs and the agent's address. If one of them changes, the pods are of no use.
     pub(super) access: String,
-    pub(super) configs: Configs,
+    pub(super) rollout: Rollout<Config>,
     /// The size with which failed configurations were tried.
     pub(super) size: ControlPlaneSize,
     pub(super) resize: Option<Resize>,
-    /// The configuration that one additional pod is trying.
-    pub(super) candidate: Option<Config>,
     /// Revision of the previous active configuration, while it has pods.
     pub(super) retired: Option<String>,
     /// True if the NetworkPolicy is known to be enforced. A new agent would otherwise refuse real nodes at first.
@@ -50,7 +49,7 @@ impl State {
     }
 
     pub(super) fn is_active(&self, pod: &Pod) -> bool {
-        pod.instance.fingerprint.starts_with(&revision(&self.configs.active))
+        pod.instance.fingerprint.starts_with(&revision(self.rollout.active()))
     }
 
     pub(super) fn is_retired(&self, pod: &Pod) -> bool {
@@ -96,14 +95,19 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtimes::config;
+    use crate::runtimes::config::tests::{intent, versions};
     use crate::runtimes::hosted::observed::{Container, Instance};
 
     fn state() -> State {
-        let active = json!({"digest": "", "version": hanse_api::tenants::kubernetes_version::Version::parse("1.34.3"),
-            "control_plane": {}});
-        let configs = json!({"slot": "A", "proven": true, "active": active});
-        let state = json!({"access": "", "size": {}, "retired": "old", "configs": configs});
-        serde_json::from_value(state).unwrap()
+        State {
+            access: String::new(),
+            rollout: config::start(&intent("1.34"), &versions()).unwrap(),
+            size: ControlPlaneSize::default(),
+            resize: None,
+            retired: Some("old".into()),
+            is_isolated: false,
+        }
     }
 
     #[test]
@@ -119,7 +123,7 @@ mod tests {
             ready_address,
             ..Pod::default()
         };
-        let active = revision(&state.configs.active);
+        let active = revision(state.rollout.active());
         let pods = [
             pod("new", &active, Some(address)),
             pod("crashing", &active, None),
@@ -138,7 +142,7 @@ mod tests {
         let pod = |name: &str| Pod {
             instance: Instance {
                 uid: name.into(),
-                fingerprint: name.replace("active", &revision(&state.configs.active)),
+                fingerprint: name.replace("active", &revision(state.rollout.active())),
                 ..Instance::default()
             },
             address: Some([10, 0, 0, 1].into()),

@@ -1,9 +1,9 @@
 //! Serves the logs of a tenant's control plane components, for the management API's `virtualclusterinstances/log`
 //! subresource.
 
+use super::record::Record;
 use crate::plan::Component;
 use crate::proxy::api_proxy::{self, unavailable};
-use crate::runtimes::configs::Configs;
 use crate::runtimes::log_request;
 use crate::tenant::{Host, audit};
 use bytes::Bytes;
@@ -37,8 +37,8 @@ pub(super) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> ApiRe
         let Some(component) = options.component else {
             return open_audit_log(&audit_log, options.lines);
         };
-        let name = match (component, Configs::load(&dir).map_err(io::Error::other)?) {
-            (Component::ApiServer, Some(configs)) => configs.slot.api_server_name(),
+        let name = match (component, Record::load(&dir).map_err(io::Error::other)?) {
+            (Component::ApiServer, Some(record)) => record.slot.api_server_name(),
             (component, _) => component.name(),
         };
         open(&dir.log().join(format!("{name}.log")), options.lines)

@@ -3,11 +3,16 @@
 //! - `releases`: the Kubernetes versions of the host.
 //! - `downloads`: the task that downloads and removes them.
 //! - `worker`: the task that executes the [plans](crate::plan) of one tenant.
+//! - `record`, `observation`: the stored rollout of a tenant, and its view of the processes.
 //! - `logs`: the logs of the processes.
 
 mod downloads;
 mod logs;
+mod observation;
+mod record;
 mod releases;
+#[cfg(test)]
+mod upgrade_tests;
 mod worker;
 
 pub use releases::Releases;

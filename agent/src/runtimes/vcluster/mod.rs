@@ -4,7 +4,7 @@
 //! These modules decide:
 //!
 //! - `values`: the chart and the values of a tenant.
-//! - `record`: which configuration of a tenant is active, and which one is being tried.
+//! - `record`: the stored rollout of a tenant, and the state of its release.
 //! - `plan`: the next step.
 //!
 //! These modules act:

@@ -3,7 +3,13 @@
 //! The worker observes again after each step, so a plan never depends on the outcome of an earlier one.
 
 use crate::runtimes::hosted::observed::{Instance, NamespaceState, Observed, Problem, Workload};
+use crate::runtimes::rollout::{Action, ActiveState, Configuration, Observation, Permit, Rollout, Successor};
+use hanse_api::Timestamp;
 use std::net::IpAddr;
+use std::time::Duration;
+
+/// Time for which a new pod must stay ready before it takes over. A vCluster starts its controllers after its API.
+pub(super) const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// A change in the connected cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,11 +38,7 @@ pub(super) enum Step {
     Serve(Instance, IpAddr),
     /// Starts to probe a pod that should take over.
     Probe(Instance, IpAddr),
-    /// Switches requests to the probed pod, and makes its configuration the active one.
-    Promote,
-    BeginUpgrade,
-    RollBack,
-    Wait,
+    Rollout(Action),
 }
 
 /// The next step for a tenant that should sleep or be removed.
@@ -52,6 +54,8 @@ pub(super) enum Stop {
 pub(super) struct Probed<'a> {
     pub(super) fingerprint: &'a str,
     pub(super) is_healthy: bool,
+    /// Monotonic time since which the agent has seen it ready.
+    pub(super) since: Duration,
 }
 
 /// What the worker knows about a tenant that should run. Configurations are given by their fingerprints.
@@ -63,8 +67,6 @@ pub(super) struct Progress<'a> {
     pub(super) applied: Option<&'a str>,
     /// The configuration to which the leader sends requests.
     pub(super) served: Option<&'a str>,
-    /// True if another configuration should be tried, and the limit on upgrades allows it.
-    pub(super) may_upgrade: bool,
     /// True if the Secrets of the release were checked recently.
     pub(super) is_prepared: bool,
     /// True if those Secrets are from another host epoch. The tenant's data may have been restored since.
@@ -75,6 +77,10 @@ pub(super) struct Progress<'a> {
     pub(super) is_draining: bool,
     /// True if the target configuration cannot be applied, or has not become ready in time.
     pub(super) is_stuck: bool,
+    /// The reason why the target configuration is not ready.
+    pub(super) obstacle: &'a str,
+    /// Monotonic time of the observation.
+    pub(super) observed_at: Duration,
 }
 
 impl<'a> Progress<'a> {
@@ -82,39 +88,77 @@ impl<'a> Progress<'a> {
     fn target(&self) -> &'a str {
         self.candidate.unwrap_or(self.active)
     }
+
+    /// Returns the standby, if it passes the agent's checks and its helm run has succeeded.
+    fn successor(&self) -> Option<Probed<'a>> {
+        self.standby
+            .filter(|pod| pod.is_healthy && self.applied == Some(pod.fingerprint))
+    }
 }
 
 /// Plans for a tenant that should run, and whose namespace is missing or usable.
-pub(super) fn run(progress: &Progress<'_>, observed: &Observed) -> Step {
+pub(super) fn run<C: Configuration, T>(
+    rollout: &mut Rollout<C>,
+    permit: &mut Permit<T>,
+    progress: &Progress<'_>,
+    observed: &Observed,
+    now: Timestamp,
+) -> Step {
     // Routing comes first, so that a change that keeps failing does not make a running tenant unreachable.
     if let Some(step) = route(progress, observed) {
         return step;
     }
+
+    match rollout.advance(permit, &observe(progress, observed), now) {
+        Action::Wait => change(progress, observed).map_or(Step::Rollout(Action::Wait), Step::Change),
+        action => Step::Rollout(action),
+    }
+}
+
+/// Returns the release as its rollout sees it.
+fn observe(progress: &Progress<'_>, observed: &Observed) -> Observation {
     let problem = observed.problem(progress.target());
     let is_failing = progress.is_stuck
         || problem.is_some_and(|problem| !matches!(problem, Problem::Waiting(_) | Problem::Unschedulable(_)));
-    if progress.candidate.is_some() && is_failing {
-        return Step::RollBack;
+    let active = if progress.serving.is_some_and(|pod| pod.is_healthy) {
+        ActiveState::Serving
+    } else if is_failing {
+        ActiveState::Failing
+    } else {
+        ActiveState::Starting
+    };
+
+    Observation {
+        at: progress.observed_at,
+        active,
+        has_capacity: !progress.is_draining,
+        successor: progress.successor().map(|pod| Successor {
+            ready_since: pod.since,
+            settle_time: SETTLE_TIME,
+            has_controllers: true,
+        }),
+        candidate_failure: is_failing.then(|| progress.obstacle.to_owned()),
     }
-    // An upgrade may also be the repair of a configuration that no longer works.
-    let is_healthy = progress.serving.is_some_and(|pod| pod.is_healthy);
-    if progress.may_upgrade && !progress.is_draining && (is_healthy || is_failing) {
-        return Step::BeginUpgrade;
-    }
-    change(progress, observed).map_or(Step::Wait, Step::Change)
 }
 
 /// Plans for a replica of the agent that does not lead. It probes a candidate, but leaves the verdict to the leader.
 pub(super) fn follow(progress: &Progress<'_>, observed: &Observed) -> Step {
-    let step = route(progress, observed).filter(|step| *step != Step::Promote || progress.candidate.is_none());
+    if let Some(step) = route(progress, observed) {
+        return step;
+    }
+
+    // A follower may have begun to probe later than the leader, so it does not wait for the pod to settle.
+    if progress.candidate.is_none() && progress.successor().is_some() {
+        return Step::Rollout(Action::Switch);
+    }
+
     // New keys, or a new version of the agent, change the active fingerprint before any pod has it.
     let served = observed
         .ready()
         .find(|(pod, _)| progress.served == Some(pod.fingerprint.as_str()));
-    match (step, served.filter(|_| progress.serving.is_none())) {
-        (Some(step), _) => step,
-        (None, Some((pod, address))) => Step::Serve(pod.clone(), address),
-        (None, None) => Step::Wait,
+    match served.filter(|_| progress.serving.is_none()) {
+        Some((pod, address)) => Step::Serve(pod.clone(), address),
+        None => Step::Rollout(Action::Wait),
     }
 }
 
@@ -126,7 +170,7 @@ fn route(progress: &Progress<'_>, observed: &Observed) -> Option<Step> {
         _ => {}
     }
     match progress.standby {
-        Some(standby) => (standby.is_healthy && progress.applied == Some(standby.fingerprint)).then_some(Step::Promote),
+        Some(_) => None,
         None => ready(progress.target()).map(|(pod, address)| Step::Probe(pod.clone(), address)),
     }
 }
@@ -197,7 +241,26 @@ pub(super) fn remove(observed: &Observed, is_uninstalled: bool) -> Stop {
 mod tests {
     use super::*;
     use crate::runtimes::hosted::observed::Pod;
+    use crate::runtimes::rollout::tests::{NOW, proven, trying, waiting};
     use std::net::Ipv4Addr;
+
+    const WAIT: Step = Step::Rollout(Action::Wait);
+    const START: Step = Step::Rollout(Action::Start);
+    const SWITCH: Step = Step::Rollout(Action::Switch);
+
+    /// Plans with the rollout that `progress` describes.
+    fn lead(progress: &Progress<'_>, observed: &Observed) -> Step {
+        let mut rollout = match progress.candidate {
+            Some(_) => trying(),
+            None => proven("old"),
+        };
+        run(&mut rollout, &mut Permit::Used(()), progress, observed, NOW)
+    }
+
+    /// Plans with a candidate that has just got its permit.
+    fn upgrade(progress: &Progress<'_>, observed: &Observed) -> Step {
+        run(&mut waiting(), &mut Permit::Granted(()), progress, observed, NOW)
+    }
 
     fn cluster(template: &str, is_held: bool, ready_pods: &[&str]) -> Observed {
         let pod = |fingerprint: &&str| Pod {
@@ -226,6 +289,7 @@ mod tests {
         Some(Probed {
             fingerprint,
             is_healthy: true,
+            since: Duration::ZERO,
         })
     }
 
@@ -234,6 +298,7 @@ mod tests {
             active,
             applied: Some(active),
             is_prepared: true,
+            obstacle: "no image",
             serving: healthy(active),
             ..Progress::default()
         }
@@ -242,24 +307,26 @@ mod tests {
     #[test]
     fn upgrade_keeps_the_old_pod_until_it_is_drained() {
         let (mut progress, before) = (steady("old"), cluster("old", false, &["old"]));
-        assert_eq!(run(&progress, &before), Step::Wait);
-        progress.may_upgrade = true;
-        assert_eq!(run(&progress, &before), Step::BeginUpgrade);
-        (progress.may_upgrade, progress.candidate) = (false, Some("new"));
-        assert!(matches!(run(&progress, &before), Step::Change(Change::Hold(_, true))));
+        assert_eq!(lead(&progress, &before), WAIT);
+        assert_eq!(upgrade(&progress, &before), START);
+        progress.candidate = Some("new");
+        assert!(matches!(lead(&progress, &before), Step::Change(Change::Hold(_, true))));
         assert_eq!(
-            run(&progress, &cluster("old", true, &["old"])),
+            lead(&progress, &cluster("old", true, &["old"])),
             Step::Change(Change::Apply)
         );
         progress.applied = Some("new");
         let both = cluster("new", true, &["old", "new"]);
-        assert!(matches!(run(&progress, &both), Step::Probe(pod, _) if pod.fingerprint == "new"));
+        assert!(matches!(lead(&progress, &both), Step::Probe(pod, _) if pod.fingerprint == "new"));
         progress.standby = healthy("new");
-        assert_eq!(run(&progress, &both), Step::Promote);
+        assert_eq!(lead(&progress, &both), WAIT);
+        progress.observed_at = SETTLE_TIME;
+        assert_eq!(lead(&progress, &both), SWITCH);
         progress = steady("new");
-        assert!(matches!(run(&progress, &both), Step::Change(Change::Hold(_, false))));
+        assert!(matches!(lead(&progress, &both), Step::Change(Change::Hold(_, false))));
         progress.is_draining = true;
-        assert_eq!(run(&progress, &both), Step::Wait);
+        assert_eq!(upgrade(&progress, &both), WAIT);
+        assert_eq!(lead(&progress, &both), WAIT);
     }
 
     #[test]
@@ -276,13 +343,13 @@ mod tests {
     #[test]
     fn follower_changes_nothing_and_switches_only_after_the_leader() {
         let (mut progress, both) = (steady("old"), cluster("new", true, &["old", "new"]));
-        assert_eq!(follow(&progress, &both), Step::Wait);
+        assert_eq!(follow(&progress, &both), WAIT);
         (progress.candidate, progress.applied) = (Some("new"), Some("new"));
         assert!(matches!(follow(&progress, &both), Step::Probe(..)));
         (progress.standby, progress.is_stuck) = (healthy("new"), true);
-        assert_eq!(follow(&progress, &both), Step::Wait);
+        assert_eq!(follow(&progress, &both), WAIT);
         (progress.active, progress.candidate) = ("new", None);
-        assert_eq!(follow(&progress, &both), Step::Promote);
+        assert_eq!(follow(&progress, &both), SWITCH);
         progress = Progress {
             active: "new keys",
             served: Some("new"),
@@ -295,40 +362,40 @@ mod tests {
     fn failed_candidate_is_replaced_and_never_serves() {
         let (mut progress, mut observed) = (steady("old"), cluster("new", true, &["new"]));
         (progress.candidate, progress.applied, progress.serving) = (Some("new"), Some("new"), None);
-        assert!(matches!(run(&progress, &observed), Step::Probe(..)));
+        assert!(matches!(lead(&progress, &observed), Step::Probe(..)));
         observed.pods[0].ready_address = None;
-        assert_eq!(run(&progress, &observed), Step::Wait);
+        assert_eq!(lead(&progress, &observed), WAIT);
         observed.pods[0].problem = Some(Problem::Fatal(String::new()));
-        assert_eq!(run(&progress, &observed), Step::RollBack);
+        assert_eq!(
+            lead(&progress, &observed),
+            Step::Rollout(Action::RollBack("no image".into()))
+        );
         progress.candidate = None;
         assert_eq!(
-            run(&progress, &cluster("new", true, &["new"])),
+            lead(&progress, &cluster("new", true, &["new"])),
             Step::Change(Change::Apply)
         );
         progress.applied = Some("old");
         observed.workloads = cluster("old", false, &[]).workloads;
         observed.workloads[0].is_stateful = true;
-        assert!(matches!(run(&progress, &observed), Step::Change(Change::DeletePod(_))));
+        assert!(matches!(lead(&progress, &observed), Step::Change(Change::DeletePod(_))));
     }
 
     #[test]
     fn interrupted_helm_run_is_repeated_after_requests_are_routed() {
         let (mut progress, observed) = (steady("old"), cluster("old", false, &["old"]));
         progress.applied = None;
-        assert_eq!(run(&progress, &observed), Step::Change(Change::Apply));
+        assert_eq!(lead(&progress, &observed), Step::Change(Change::Apply));
         progress.serving = None;
-        assert!(matches!(run(&progress, &observed), Step::Serve(..)));
+        assert!(matches!(lead(&progress, &observed), Step::Serve(..)));
     }
 
     #[test]
     fn configuration_that_cannot_be_installed_does_not_block_an_upgrade() {
-        let mut progress = Progress {
-            may_upgrade: true,
-            ..Progress::default()
-        };
-        assert_eq!(run(&progress, &Observed::default()), Step::Change(Change::Apply));
+        let mut progress = Progress::default();
+        assert_eq!(upgrade(&progress, &Observed::default()), Step::Change(Change::Apply));
         progress.is_stuck = true;
-        assert_eq!(run(&progress, &Observed::default()), Step::BeginUpgrade);
+        assert_eq!(upgrade(&progress, &Observed::default()), START);
     }
 
     #[test]
@@ -367,10 +434,10 @@ mod tests {
             active: "new",
             ..steady("old")
         };
-        let step = run(&progress, &cluster("old", false, &["old"]));
+        let step = lead(&progress, &cluster("old", false, &["old"]));
         assert!(matches!(step, Step::Change(Change::Hold(_, true))));
         assert_eq!(
-            run(&progress, &cluster("old", true, &["old"])),
+            lead(&progress, &cluster("old", true, &["old"])),
             Step::Change(Change::Apply)
         );
     }

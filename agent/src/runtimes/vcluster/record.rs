@@ -6,8 +6,8 @@
 use super::values::{Config, Defaults};
 use crate::error::AgentError;
 use crate::records::Records;
-use crate::runtimes::failure::Failure;
 use crate::runtimes::hosted::error::Error;
+use crate::runtimes::rollout::{Request, Rollout, Upgrade};
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::HelmIntent;
 use serde::{Deserialize, Serialize};
@@ -18,13 +18,8 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Record {
     pub(super) namespace: String,
     pub(super) release: String,
-    /// The configuration that may receive requests.
-    pub(super) active: Option<Config>,
-    /// True if the active configuration has worked. Otherwise it is replaced without a health gate.
-    pub(super) proven: bool,
-    /// The configuration of the upgrade in progress.
-    pub(super) candidate: Option<Config>,
-    pub(super) failure: Option<Failure>,
+    /// Absent until the tenant has had a valid configuration.
+    pub(super) rollout: Option<Rollout<Config>>,
     /// Fingerprint of the last helm run, if that run succeeded.
     pub(super) applied: Option<String>,
     /// Fingerprint of the pod to which the leader sends requests.
@@ -47,48 +42,42 @@ impl Record {
         }
     }
 
-    /// Updates the record for `intent`, and returns the configuration that an upgrade should try next, if any.
-    pub(super) fn follow(
-        &mut self,
-        intent: &HelmIntent,
-        defaults: &Defaults,
-        now: Timestamp,
-    ) -> Result<Option<Config>, Error> {
-        if !self.proven {
-            let previous = intent.previous.as_ref();
-            self.active = previous.and_then(|previous| defaults.resolve(previous, None).ok());
-            self.proven = self.active.is_some();
-        }
-        let Some(active) = &mut self.active else {
-            self.active = Some(defaults.resolve(&intent.config, None)?);
-            return Ok(None);
+    /// Passes `intent` to the rollout.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the tenant has never worked, and its configuration is invalid.
+    pub(super) fn follow(&mut self, intent: &HelmIntent, defaults: &Defaults, now: Timestamp) -> Result<(), Error> {
+        let mut rollout = match self.rollout.take() {
+            Some(rollout) if rollout.is_proven() => rollout,
+            _ => {
+                let previous = intent.previous.as_ref();
+                let previous = previous.and_then(|previous| defaults.resolve(previous, None).ok());
+                Rollout::start(previous, defaults.resolve(&intent.config, None))?
+            }
         };
-        let digest = intent.config.digest();
-        let desired = defaults.resolve(&intent.config, Some(active.version));
-        self.failure.take_if(|failure| failure.digest != digest);
-        self.candidate
-            .take_if(|candidate| desired.as_ref().ok() != Some(&*candidate));
-        match desired {
-            Ok(same) if same.is_equivalent(active) => (*active, self.failure) = (same, None),
-            _ if self.failure.as_ref().is_some_and(|failure| now < failure.retry_at) => {}
-            Ok(other) => return Ok(self.candidate.is_none().then_some(other)),
-            Err(error) => self.failure = Some(Failure::after(self.failure.as_ref(), &digest, error.message(), now)),
+
+        let mut request = Request {
+            digest: intent.config.digest(),
+            active: rollout.active().clone(),
+            upgrade: Upgrade::None,
+            // Keys are added when a configuration is rendered, so new ones replace the pod without a candidate.
+            with_new_keys: None,
+        };
+        match defaults.resolve(&intent.config, Some(request.active.version)) {
+            Ok(same) if same.is_equivalent(&request.active) => request.active = same,
+            Ok(other) => request.upgrade = Upgrade::To(other),
+            Err(error) => request.upgrade = Upgrade::Invalid(error.message()),
         }
-        Ok(None)
+
+        rollout.follow(request, now);
+        self.rollout = Some(rollout);
+        Ok(())
     }
 
-    /// Makes the candidate, if there is one, the active configuration.
-    pub(super) fn promote(&mut self) {
-        if let Some(candidate) = self.candidate.take() {
-            (self.active, self.failure) = (Some(candidate), None);
-        }
-    }
-
-    /// Gives up the candidate, if there is one. The planner then applies the active configuration again.
-    pub(super) fn roll_back(&mut self, error: String, now: Timestamp) {
-        if let Some(candidate) = self.candidate.take() {
-            self.failure = Some(Failure::after(self.failure.as_ref(), &candidate.digest, error, now));
-        }
+    /// Returns true if the active configuration has worked.
+    pub(super) fn is_proven(&self) -> bool {
+        self.rollout.as_ref().is_some_and(Rollout::is_proven)
     }
 
     /// Returns true if a tenant that is being removed has the same namespace.
@@ -120,53 +109,43 @@ impl Record {
 mod tests {
     use super::super::values::tests::{defaults, with_version};
     use super::*;
-    use std::time::Duration;
+    use crate::runtimes::rollout::tests::{NOW, failed_config};
 
-    fn follow(record: &mut Record, version: &str, minutes: u64) -> Option<Config> {
+    fn follow<'a>(record: &'a mut Record, version: &str) -> &'a mut Rollout<Config> {
         let intent = HelmIntent {
             config: with_version(version),
             ..HelmIntent::default()
         };
-        let now = Timestamp::default().plus(Duration::from_secs(60 * minutes));
-        record.follow(&intent, &defaults(""), now).unwrap()
+        record.follow(&intent, &defaults(""), NOW).unwrap();
+        record.rollout.as_mut().unwrap()
     }
 
     fn running(version: &str) -> Record {
         let mut record = Record::default();
-        assert!(follow(&mut record, "1.36", 0).is_none());
-        assert!(
-            follow(&mut record, version, 0).is_none(),
-            "it has never worked, so it is replaced"
-        );
-        record.proven = true;
+        follow(&mut record, "1.36");
+
+        let rollout = follow(&mut record, version);
+        assert!(rollout.upcoming().is_none(), "it has never worked, so it is replaced");
+        rollout.mark_proven();
         record
     }
 
     #[test]
     fn equivalent_configuration_needs_no_upgrade() {
         let mut record = running("1.34");
-        assert!(follow(&mut record, "", 0).is_none());
-        assert_eq!(record.active.unwrap().digest, with_version("").digest());
+        let rollout = follow(&mut record, "");
+        assert!(rollout.upcoming().is_none());
+        assert_eq!(rollout.active().digest, with_version("").digest());
     }
 
     #[test]
-    fn failed_configuration_is_retried_later() {
+    fn only_a_valid_version_becomes_a_candidate() {
         let mut record = running("1.34");
-        record.candidate = follow(&mut record, "1.35", 0);
-        record.roll_back("crashed".into(), Timestamp::default());
-        assert!(follow(&mut record, "1.35", 9).is_none());
-        record.candidate = follow(&mut record, "1.35", 10);
-        record.promote();
-        assert!(record.failure.is_none());
-        assert_eq!(record.active.unwrap().version.to_string(), "1.35.0");
-    }
+        let rollout = follow(&mut record, "1.35");
+        assert_eq!(rollout.upcoming().unwrap().version.to_string(), "1.35.0");
 
-    #[test]
-    fn superseded_candidate_is_dropped() {
-        let mut record = running("1.34");
-        record.candidate = follow(&mut record, "1.35", 0);
-        assert!(follow(&mut record, "1.35", 0).is_none() && record.candidate.is_some());
-        assert!(follow(&mut record, "1.36", 0).is_none() && record.candidate.is_none());
-        assert!(record.failure.unwrap().error.contains("cannot skip"));
+        let rollout = follow(&mut record, "1.36");
+        assert!(rollout.upcoming().is_none());
+        assert!(failed_config(rollout).unwrap().error.contains("cannot skip"));
     }
 }

@@ -3,7 +3,7 @@
 //! The agent connects to a pod and not to the Service, so that it decides when a new configuration receives requests.
 
 use super::controllers;
-use super::plan::Probed;
+use super::plan::{Probed, SETTLE_TIME};
 use crate::error::AgentError;
 use crate::proxy::api_proxy::ApiTarget;
 use crate::proxy::egress::front_proxy;
@@ -17,8 +17,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time for which a new pod must stay ready before it takes over. A vCluster starts its controllers after its API.
-const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Maximum time for the previous pod to finish its requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lifetime of the agent's front-proxy certificate, in days. It exists only in memory, and only as long as its pod.
@@ -99,21 +97,23 @@ impl Traffic<'_> {
         self.serving.as_ref().map(|serving| Probed {
             fingerprint: &serving.pod.fingerprint,
             is_healthy: serving.tasks.health.borrow().ready,
+            since: serving.since,
         })
     }
 
-    /// Returns the standby, with its health as of the observation at `observed_at`.
-    pub(super) fn standby(&self, observed_at: Duration) -> Option<Probed<'_>> {
+    pub(super) fn standby(&self) -> Option<Probed<'_>> {
         self.standby.first().map(|standby| Probed {
             fingerprint: &standby.pod.fingerprint,
-            is_healthy: standby.tasks.can_take_over() && observed_at >= standby.since + SETTLE_TIME,
+            is_healthy: standby.tasks.can_take_over(),
+            since: standby.since,
         })
     }
 
     /// Returns true if the standby could take over at `observed_at`, but its controllers have yet to start.
     pub(super) async fn awaits_controllers(&self, observed_at: Duration) -> bool {
-        let is_healthy = self.standby(observed_at).is_some_and(|standby| standby.is_healthy);
-        let Some(standby) = self.standby.first().filter(|_| is_healthy) else {
+        let has_settled = |standby: &&Connection<Instance>| observed_at >= standby.since + SETTLE_TIME;
+        let settled = self.standby.first().filter(has_settled);
+        let Some(standby) = settled.filter(|standby| standby.tasks.can_take_over()) else {
             return false;
         };
 

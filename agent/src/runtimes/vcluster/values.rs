@@ -10,6 +10,7 @@ use crate::paths::short_hash;
 use crate::runtimes::KubernetesVersions;
 use crate::runtimes::hosted::error::Error;
 use crate::runtimes::hosted::observed::ANNOTATION_FINGERPRINT;
+use crate::runtimes::rollout::Configuration;
 use crate::store::vcluster_state::StateValues;
 use crate::{config, files};
 use hanse_api::fleet::intent::{ChartRef, HelmConfig};
@@ -49,6 +50,12 @@ pub(super) struct Rendered {
     pub(super) fingerprint: String,
     /// True if the values have their own encryption configuration instead of the tenant's keys.
     pub(super) has_own_encryption: bool,
+}
+
+impl Configuration for Config {
+    fn digest(&self) -> &str {
+        &self.digest
+    }
 }
 
 impl Config {

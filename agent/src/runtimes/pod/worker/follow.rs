@@ -1,35 +1,43 @@
 //! What the worker does in an agent that is not the leader: it reads the leader's objects, and routes requests.
 
-use super::{Cluster, Session, Worker};
+use super::{Cluster, Namespace, Worker};
 use crate::runtimes::hosted::error::Error;
 use hanse_api::fleet::intent::TenantIntent;
 
 impl Worker<'_> {
     /// Serves the pods that the stored state allows. It changes no object.
     pub(super) async fn follow(&mut self, desired: Option<&TenantIntent>) -> Result<(), Error> {
+        self.upgrade_permit.release();
+        self.pods.ready_candidate = None;
+
         let Some(intent) = desired else {
-            self.end_session();
+            self.forget_namespace();
             return Ok(());
         };
         self.route(intent)?;
+
         if self.namespaces.is_none() {
             let any = Cluster::unused(&self.runtime.connected, self.tenant).await?;
             self.namespaces = Some(any.watch_namespaces());
         }
+
         // This starts the listener before the first pod connects to it.
         self.runtime.connected.store().await?;
         self.reload().await?;
-        let (Some(cluster), Some(state)) = (self.session.cluster.clone(), self.session.state.clone()) else {
+        let cluster = self.namespace.as_ref().map(|namespace| namespace.cluster.clone());
+        let Some((cluster, state)) = cluster.zip(self.state.clone()) else {
             return Ok(());
         };
         let Some((grant, _)) = self.grant(intent).await? else {
             self.traffic.close();
-            self.session.was_ready = false;
+            self.pods.was_ready = false;
             return Ok(());
         };
-        self.session.observed = cluster.0.observe(false).await?;
-        self.session.observed_at = self.now;
+
+        self.pods.observed = cluster.0.observe(false).await?;
+        self.pods.observed_at = self.now;
         self.route(intent)?;
+
         // The report counts the pods that should run, and must be right at the moment of a promotion.
         self.render(&state.sized(intent), &state, &grant).map(drop)
     }
@@ -37,21 +45,21 @@ impl Worker<'_> {
     /// Finds the tenant's namespace, and reads the state that another agent has stored there.
     pub(super) async fn reload(&mut self) -> Result<(), Error> {
         let found = Cluster::find(&self.runtime.connected, self.tenant).await?;
-        if let Some(Cluster(known)) = &self.session.cluster
-            && found.as_ref().is_none_or(|found| found.0.namespace != known.namespace)
+        if let Some(known) = &self.namespace
+            && found
+                .as_ref()
+                .is_none_or(|found| found.0.namespace != known.cluster.0.namespace)
         {
-            self.end_session();
+            self.forget_namespace();
         }
+
         if let Some(cluster) = found {
-            self.session.state = cluster.load_state().await?.or(self.session.state.take());
-            self.session.watches.get_or_insert_with(|| cluster.watch());
-            self.session.cluster = Some(cluster);
+            self.state = cluster.load_state().await?.or(self.state.take());
+            match &mut self.namespace {
+                Some(namespace) => namespace.cluster = cluster,
+                None => self.namespace = Some(Namespace::new(cluster)),
+            }
         }
         Ok(())
-    }
-
-    fn end_session(&mut self) {
-        self.traffic.close();
-        self.session = Session::default();
     }
 }

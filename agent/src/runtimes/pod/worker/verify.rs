@@ -5,6 +5,7 @@ use super::{LEASE_TIMEOUT, Worker};
 use crate::error::AgentError;
 use crate::plan::Component;
 use crate::runtimes::pod::manifests::CONTROLLER_MANAGER_PORT;
+use crate::runtimes::pod::state::State;
 use crate::tenant::api_tasks::keys;
 use crate::tenant::component_health::{self, Check};
 use crate::tenant::health;
@@ -37,20 +38,21 @@ struct Unhealthy {
 impl Worker<'_> {
     /// Checks the new programs once the previous pods are gone. Returns true if they have passed.
     pub(super) async fn verify(&mut self, intent: &TenantIntent) -> Result<bool, AgentError> {
-        if !self.session.is_verifying() || self.session.has_retired_pod(self.is_overdue()) {
-            self.session.verification = None;
+        let is_due = |state: &State| state.rollout.is_verifying() && !self.pods.has_retired(state, self.now);
+        if !self.pods.was_ready || !self.state.as_ref().is_some_and(is_due) {
+            self.verification = None;
             return Ok(false);
         }
         let Some(Unhealthy { component, problem }) = self.find_unhealthy(intent).await? else {
-            self.session.verification = None;
+            self.verification = None;
             return Ok(true);
         };
 
         let now = self.host.clock.mono();
-        let since = self.session.verification.as_ref().map_or(now, |earlier| earlier.since);
+        let since = self.verification.as_ref().map_or(now, |earlier| earlier.since);
         let failure = component_health::failure(component, &problem, now.saturating_sub(since));
         let interval = if failure.is_some() { FAILED_INTERVAL } else { INTERVAL };
-        self.session.verification = Some(Verification {
+        self.verification = Some(Verification {
             since,
             retry_at: now + interval,
             failure,
@@ -90,8 +92,8 @@ impl Worker<'_> {
         let lease = lease.map_err(|error| format!("its lease cannot be read: {error}"))?;
         let holder = lease.spec.and_then(|spec| spec.holder_identity).unwrap_or_default();
 
-        let state = self.session.state.as_ref();
-        let address = state.and_then(|state| state.address_of_holder(&self.session.observed.pods, &holder));
+        let state = self.state.as_ref();
+        let address = state.and_then(|state| state.address_of_holder(&self.pods.observed.pods, &holder));
         address.ok_or_else(|| format!("it has not acquired the Lease kube-system/{name}"))
     }
 }

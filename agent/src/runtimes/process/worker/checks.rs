@@ -5,7 +5,8 @@ use super::{RunningProcess, Worker};
 use crate::error::AgentError;
 use crate::plan::Component;
 use crate::process::{self, Process, ProcessRecord, ProcessSpec};
-use crate::runtimes::configs::Config;
+use crate::runtimes::config::Config;
+use crate::runtimes::rollout::Rollout;
 use crate::tenant::api_tasks::keys;
 use crate::tenant::component_health::{self, Check};
 use crate::tenant::health;
@@ -113,14 +114,9 @@ impl Worker {
         }
     }
 
-    /// Returns true from the switch to a new API server until the other components work.
-    pub(super) fn is_verifying(&self) -> bool {
-        self.configs.as_ref().is_some_and(|configs| configs.is_verifying)
-    }
-
     /// Probes the components that an upgrade replaces, and ends it once all of them work.
     pub(super) async fn verify(&mut self, intent: &TenantIntent, active: &RenderedTenant) -> Result<(), AgentError> {
-        if !self.is_verifying() {
+        if !self.rollout().is_some_and(Rollout::is_verifying) {
             return Ok(());
         }
 
@@ -140,8 +136,8 @@ impl Worker {
         }
 
         self.unhealthy = None;
-        if let Some(configs) = &mut self.configs {
-            configs.is_verifying = false;
+        if let Some(record) = &mut self.record {
+            record.rollout.mark_verified();
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ mod checks;
 mod report;
 mod upgrade;
 
+use super::record::Record;
 use super::{ProcessRuntime, Releases};
 use crate::error::AgentError;
 use crate::files;
@@ -11,7 +12,7 @@ use crate::isolation::Sandbox;
 use crate::paths::TenantDir;
 use crate::plan::{Component, ComponentState, ObservedState, Step, plan};
 use crate::process::{self, Process, ProcessError, ProcessRecord, ProcessSpec};
-use crate::runtimes::configs::Configs;
+use crate::runtimes::rollout::Permit;
 use crate::store::socket::StoreSocket;
 use crate::tenant::api_tasks::ApiTasks;
 use crate::tenant::health::{Health, Origin};
@@ -87,10 +88,9 @@ pub(super) struct Worker {
     socket: Option<StoreSocket>,
     network: Option<Network>,
     api_tasks: Option<ApiTasks>,
-    configs: Option<Configs>,
-    saved_configs: Option<Configs>,
-    /// True if a configuration other than the active one should be tried.
-    has_candidate: bool,
+    record: Option<Record>,
+    saved_record: Option<Record>,
+    upgrade_permit: Permit,
     /// Digest of the spec of the API server of the active configuration.
     api_spec: Option<String>,
     standby: Option<StandbyProcess>,
@@ -135,9 +135,9 @@ impl Worker {
             socket: None,
             network: None,
             api_tasks: None,
-            configs: None,
-            saved_configs: None,
-            has_candidate: false,
+            record: None,
+            saved_record: None,
+            upgrade_permit: Permit::None,
             api_spec: None,
             standby: None,
             unhealthy: None,
@@ -204,15 +204,22 @@ impl Worker {
             self.observe_upgrade();
             let plan = plan(
                 rendered.as_ref().map(|rendered| &rendered.active.desired),
-                rendered.as_ref().and_then(Rendered::candidate_spec),
+                rendered.as_ref().and_then(|rendered| self.candidate_spec(rendered)),
                 &self.observed,
                 self.host.clock.mono(),
             );
+
+            if let Some((intent, rendered)) = desired.zip(rendered.as_ref())
+                && Box::pin(self.advance_rollout(intent, rendered, &plan)).await?
+            {
+                continue;
+            }
+
             if plan.steps.is_empty() {
                 if let Some((intent, rendered)) = wanted {
                     self.ensure_api_tasks(intent)?;
                     self.verify(intent, &rendered.active).await?;
-                    self.save_configs()?;
+                    self.save_record()?;
                 }
                 self.last_error = None;
                 self.retry.reset();
@@ -234,8 +241,10 @@ impl Worker {
         let health = self.health();
         self.observed.serving = health.serving;
         self.api_previously_serving |= health.serving;
-        if let Some(configs) = &mut self.configs {
-            configs.proven |= health.ready;
+        if health.ready
+            && let Some(record) = &mut self.record
+        {
+            record.rollout.mark_proven();
         }
         self.release_startup_permit();
         if self.files_due <= self.host.clock.wall() {
@@ -247,10 +256,8 @@ impl Worker {
     /// Returns the time of the next check of something that announces no change.
     fn next_check(&self) -> Duration {
         let (now, wall) = (self.host.clock.mono(), self.host.clock.wall());
-        let failures = self.configs.iter().flat_map(|c| c.failure.iter().chain(&c.key_failure));
-        let retry = failures.map(|failure| failure.retry_at.since(wall));
         let checks = [
-            retry.filter(|retry| !retry.is_zero()).min(),
+            self.rollout().and_then(|rollout| rollout.retry_in(wall)),
             self.upgrade_stage().map(|_| upgrade::POLL_INTERVAL),
             self.failing_component().map(|_| STABLE_UPTIME),
         ];
@@ -296,8 +303,9 @@ impl Worker {
         // No tenant has epoch 0, so a damaged record restarts the processes.
         let epoch = files::read_optional(&self.dir.epoch())?;
         self.observed.epoch = epoch.map(|text| String::from_utf8_lossy(&text).parse().unwrap_or(0));
-        self.configs = Configs::load(&self.dir)?;
-        self.saved_configs.clone_from(&self.configs);
+        self.record = Record::load(&self.dir)?;
+        self.saved_record.clone_from(&self.record);
+        self.requeue_candidate();
         for record in process::load_alive(&self.dir.run()).map_err(&to_error)? {
             let name = record.name.clone();
             let Some(process) = process::adopt(record).map_err(&to_error)? else {
@@ -322,8 +330,8 @@ impl Worker {
         let is_running = |component| self.running.contains_key(&component);
         let is_complete = is_running(Component::ControllerManager) && is_running(Component::Scheduler);
         let is_interrupted = is_running(Component::ApiServer) && !is_complete;
-        if let Some(configs) = &mut self.configs {
-            configs.is_verifying |= is_interrupted;
+        if is_interrupted && let Some(record) = &mut self.record {
+            record.rollout.mark_unverified();
         }
         Ok(())
     }
@@ -387,31 +395,21 @@ impl Worker {
     }
 
     async fn execute(&mut self, step: Step, wanted: Option<(&TenantIntent, &Rendered)>) -> Result<(), AgentError> {
-        let candidate = wanted.and_then(|(_, rendered)| rendered.candidate.as_ref());
-        match (step, wanted, candidate) {
-            (Step::WriteFiles, Some((intent, rendered)), _) => self.write_files(intent, &rendered.active).await,
-            (Step::OpenSocket(epoch), _, _) => self.open_socket(epoch),
-            (Step::Start(component), Some((_, rendered)), _) => self.start(component, &rendered.active),
-            (Step::Stop(components), _, _) => self.stop(&components).await,
-            (Step::StartCandidate, Some((intent, _)), Some((config, rendered))) => {
-                Box::pin(self.start_candidate(intent, config, rendered)).await;
-                Ok(())
-            }
-            (Step::Promote, _, Some((config, _))) => self.promote(config),
-            (Step::RollBack, _, Some((config, _))) => {
-                self.roll_back(config);
-                Ok(())
-            }
-            (Step::StopStandby, _, _) => self.stop_standby().await,
-            (Step::CloseSocket, _, _) => {
+        match (step, wanted) {
+            (Step::WriteFiles, Some((intent, rendered))) => self.write_files(intent, &rendered.active).await,
+            (Step::OpenSocket(epoch), _) => self.open_socket(epoch),
+            (Step::Start(component), Some((_, rendered))) => self.start(component, &rendered.active),
+            (Step::Stop(components), _) => self.stop(&components).await,
+            (Step::StopStandby, _) => self.stop_standby().await,
+            (Step::CloseSocket, _) => {
                 self.socket = None;
                 self.network = None;
                 self.observed.socket = None;
                 Ok(())
             }
-            (Step::Remove, _, _) => self.remove(),
-            // The plan contains these steps only if there is a desired state or a candidate for them.
-            (Step::WriteFiles | Step::Start(_) | Step::StartCandidate | Step::Promote | Step::RollBack, _, _) => Ok(()),
+            (Step::Remove, _) => self.remove(),
+            // The plan contains these steps only if there is a desired state.
+            (Step::WriteFiles | Step::Start(_), None) => Ok(()),
         }
     }
 
@@ -614,7 +612,8 @@ impl Worker {
     }
 
     fn remove(&mut self) -> Result<(), AgentError> {
-        (self.configs, self.saved_configs) = (None, None);
+        self.record = None;
+        self.saved_record = None;
         self.host.isolation.remove(&self.tenant)?;
         self.sandbox = None;
         self.host.ports.release(&self.tenant)?;
@@ -670,6 +669,7 @@ impl Worker {
                 return changed.is_ok();
             }
             exit = self.exit_rx.recv() => exit,
+            () = self.upgrade_permit.granted(&self.upgrade_permits) => None,
             Ok(()) = self.latest_releases.changed(), if awaits_release => None,
             Some(Ok(())) = OptionFuture::from(health.map(watch::Receiver::changed)) => None,
             Some(()) = OptionFuture::from(wake) => None,

@@ -3,6 +3,8 @@
 use super::{RunningProcess, STABLE_UPTIME, Worker};
 use crate::isolation::Sandbox;
 use crate::plan::{Component, ComponentState};
+use crate::runtimes::config;
+use crate::runtimes::rollout::Status;
 use crate::store::socket::StoreSocket;
 use crate::tenant::health::Health;
 use hanse_api::fleet::intent::{ApplyResult, TenantIntent, TenantReport, TenantState};
@@ -31,29 +33,25 @@ impl Worker {
                 )
             });
         }
+
         let (state, message) = self.state(desired, &health);
-        let serving = self.configs.as_ref().filter(|_| self.was_ready);
-        let config_digest = serving.map(|configs| configs.active.digest.clone());
-        let start_failure = desired.filter(|_| state == TenantState::Failed && !self.has_candidate && !self.was_ready);
-        let start_failure = start_failure.map(|intent| ApplyResult {
-            digest: intent.config_digest(),
-            error: message.clone(),
-            ..ApplyResult::default()
-        });
+        let status = Status {
+            state,
+            message,
+            stage: self.upgrade_stage(),
+            has_served: self.was_ready,
+            is_first_start: !self.was_ready,
+            component_failure: self.failing_component().map(str::to_owned),
+        };
         self.host.status_cache.set(TenantReport {
             tenant: self.tenant.clone(),
             epoch: self.observed.socket.unwrap_or_default(),
-            state,
-            message,
             kubernetes_version: health.version,
             restarts: self.restarts,
             isolation: self.sandbox.as_ref().map(|_| self.host.isolation.status()),
-            config_digest: config_digest.unwrap_or_default(),
-            upgrade: desired.and_then(|_| self.upgrade_stage()),
-            failed_config: self.failed_config().or(start_failure),
-            crashing: self.failing_component().is_some(),
+            crashing: status.component_failure.is_some(),
             encryption: desired.and_then(|intent| self.encryption(intent)),
-            ..TenantReport::default()
+            ..status.into_report(self.rollout(), desired)
         });
     }
 
@@ -62,20 +60,7 @@ impl Worker {
         let api_server = self.running.get(&Component::ApiServer);
         let is_active = api_server.is_some_and(|running| self.api_spec.as_ref() == Some(&running.record.spec));
         let is_alone = is_active && self.was_ready && self.standby.is_none();
-        self.configs.as_ref()?.encryption(intent, is_alone)
-    }
-
-    fn failed_config(&self) -> Option<ApplyResult> {
-        let configs = self.configs.as_ref()?;
-        let (digest, error) = match &configs.failure {
-            Some(failure) => (&failure.digest, failure.error.as_str()),
-            None => (&configs.active.digest, self.failing_component()?),
-        };
-        Some(ApplyResult {
-            digest: digest.clone(),
-            error: error.to_owned(),
-            ..ApplyResult::default()
-        })
+        config::encryption(self.rollout()?, intent, is_alone)
     }
 
     /// Describes the controller manager or the scheduler, if it keeps exiting soon after it starts, or has not become
@@ -95,7 +80,7 @@ impl Worker {
 
     /// Returns the version of the active configuration, if it is not installed.
     pub(super) fn missing_version(&self) -> Option<Version> {
-        let version = self.configs.as_ref()?.active.version;
+        let version = self.rollout()?.active().version;
         self.releases.get(version).is_none().then_some(version)
     }
 

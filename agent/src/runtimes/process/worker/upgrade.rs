@@ -5,11 +5,14 @@ use super::{RunningProcess, STOP_GRACE, Worker};
 use crate::error::AgentError;
 use crate::files;
 use crate::paths::Slot;
-use crate::plan::{Component, ComponentState, Standby};
+use crate::plan::{Component, ComponentState, Plan, Standby};
 use crate::process::{self, Process, ProcessSpec};
 use crate::proxy::api_proxy::ApiTarget;
 use crate::runtimes::KubernetesVersions;
-use crate::runtimes::configs::{Config, Configs};
+use crate::runtimes::config::{self, Config};
+use crate::runtimes::process::observation::observe;
+use crate::runtimes::process::record::Record;
+use crate::runtimes::rollout::{Action, Activity, Previous, Rollout, Upgrade};
 use crate::tenant::api_tasks::{ApiTasks, keys};
 use crate::tenant::health::Origin;
 use crate::tenant::network::POD_PORT;
@@ -20,7 +23,6 @@ use hanse_runtime::supervisor::error_chain;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// Time that a new API server has to become ready.
 const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -28,27 +30,13 @@ const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(120);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between checks of an upgrade's progress.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval between attempts to acquire an upgrade permit.
-const PERMIT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The files and processes of the active configuration, and of the one to try.
 pub(super) struct Rendered {
     /// The intent, with the settings of the active configuration.
     pub(super) intent: TenantIntent,
     pub(super) active: RenderedTenant,
-    pub(super) candidate: Option<(Config, RenderedTenant)>,
-}
-
-impl Rendered {
-    /// Returns the digest of the spec of the API server to try.
-    pub(super) fn candidate_spec(&self) -> Option<&str> {
-        let (_, rendered) = self.candidate.as_ref()?;
-        rendered
-            .desired
-            .components
-            .get(&Component::ApiServer)
-            .map(String::as_str)
-    }
+    upcoming: Option<(Config, RenderedTenant)>,
 }
 
 /// An API server that receives no new requests.
@@ -58,12 +46,8 @@ pub(super) struct StandbyProcess {
 }
 
 pub(super) enum StandbyRole {
-    /// It runs the configuration with `digest`, and takes over once it is ready.
-    Candidate {
-        digest: String,
-        tasks: Box<ApiTasks>,
-        _permit: OwnedSemaphorePermit,
-    },
+    /// It runs the candidate of the rollout.
+    Candidate { tasks: Box<ApiTasks> },
     /// It was replaced, and finishes the requests to `target`. Without a target it has none, and is only stopped.
     Retired {
         target: Option<Arc<ApiTarget>>,
@@ -74,10 +58,22 @@ pub(super) enum StandbyRole {
 impl Worker {
     /// Returns the slot of the API server that receives requests.
     pub(super) fn slot(&self) -> Slot {
-        self.configs.as_ref().map(|configs| configs.slot).unwrap_or_default()
+        self.record.as_ref().map(|record| record.slot).unwrap_or_default()
     }
 
-    /// Decides which configurations `intent` calls for, and renders them.
+    pub(super) fn rollout(&self) -> Option<&Rollout<Config>> {
+        self.record.as_ref().map(|record| &record.rollout)
+    }
+
+    /// Returns the digest of the spec of the API server that is being tried.
+    pub(super) fn candidate_spec<'r>(&self, rendered: &'r Rendered) -> Option<&'r str> {
+        let is_trying = self.rollout()?.candidate().is_some();
+        let (_, candidate) = rendered.upcoming.as_ref().filter(|_| is_trying)?;
+        let spec = candidate.desired.components.get(&Component::ApiServer)?;
+        Some(spec)
+    }
+
+    /// Passes `intent` to the rollout, and renders the configurations that it calls for.
     pub(super) fn render(&mut self, intent: &TenantIntent) -> Result<Rendered, AgentError> {
         self.releases = self.latest_releases.borrow_and_update().clone();
         // Missing keys must not be taken for a change of the keys.
@@ -86,36 +82,41 @@ impl Worker {
         let releases = self.releases.clone();
         let now = self.host.clock.wall();
         let versions = self.versions()?;
-        let mut configs = match self.configs.clone() {
-            Some(configs) if configs.proven => configs,
+        let Record { slot, mut rollout } = match self.record.take() {
+            Some(record) if record.rollout.is_proven() => record,
             unproven => {
-                self.configs = None;
-                let initial = Configs::initial(intent, &versions)?;
-                if unproven.is_some_and(|unproven| unproven.active != initial.active) {
+                let rollout = config::start(intent, &versions)?;
+                if unproven.is_some_and(|unproven| unproven.rollout.active() != rollout.active()) {
                     self.forget_exits();
                 }
-                initial
+                Record {
+                    slot: Slot::default(),
+                    rollout,
+                }
             }
         };
 
-        let candidate = configs.candidate(intent, &versions, now);
         // New settings or keys for an absent version must not be tried with the programs of another one.
-        let candidate = candidate.filter(|config| releases.get(config.version).is_some());
-        let candidate = candidate.and_then(|config| {
-            match self.render_in(&config.apply_to(intent), config.version, configs.slot.other()) {
-                Ok(rendered) => Some((config, rendered)),
-                Err(error) => {
-                    configs.fail(&config.digest, error_chain(&error), now);
-                    None
-                }
-            }
-        });
-        self.has_candidate = candidate.is_some();
+        let is_absent = |config: &Config| releases.get(config.version).is_none();
+        let mut request = rollout.active().request(intent, &versions);
+        if matches!(&request.upgrade, Upgrade::To(config) if is_absent(config)) {
+            request.upgrade = Upgrade::Unavailable;
+        }
+        request.with_new_keys.take_if(|config| is_absent(config));
+        rollout.follow(request, now);
 
-        let intent = configs.active.apply_to(intent);
-        let active = self.render_in(&intent, configs.active.version, configs.slot);
-        let is_installed = releases.get(configs.active.version).is_some();
-        self.configs = Some(configs);
+        let mut upcoming = None;
+        if let Some(config) = rollout.upcoming().cloned() {
+            match self.render_in(&config.apply_to(intent), config.version, slot.other()) {
+                Ok(rendered) => upcoming = Some((config, rendered)),
+                Err(error) => rollout.fail(&mut self.upgrade_permit, error_chain(&error), now),
+            }
+        }
+
+        let intent = rollout.active().apply_to(intent);
+        let active = self.render_in(&intent, rollout.active().version, slot);
+        let is_installed = !is_absent(rollout.active());
+        self.record = Some(Record { slot, rollout });
 
         let specs = active.as_ref().ok().map(|active| &active.desired.components);
         self.api_spec = specs.and_then(|specs| specs.get(&Component::ApiServer)).cloned();
@@ -130,20 +131,20 @@ impl Worker {
         Ok(Rendered {
             intent,
             active,
-            candidate,
+            upcoming,
         })
     }
 
     /// Returns the offered versions. Without any, a tenant keeps the one that it has.
     fn versions(&self) -> Result<KubernetesVersions, AgentError> {
-        let kept = self.configs.as_ref().map(Configs::kept_versions);
+        let kept = self.rollout().map(|rollout| rollout.active().kept_versions());
         self.releases.versions().or(kept).ok_or(AgentError::NoVersions)
     }
 
     /// Returns true if a change of the host's releases may let the tenant start, or be upgraded.
     pub(super) fn awaits_release(&self) -> bool {
         let desired = self.desired.borrow().as_ref().map(TenantIntent::config_digest);
-        let active = self.configs.as_ref().map(|configs| &configs.active.digest);
+        let active = self.rollout().map(|rollout| &rollout.active().digest);
         self.missing_version().is_some() || desired.as_ref() != active
     }
 
@@ -185,14 +186,16 @@ impl Worker {
         Ok(rendered)
     }
 
-    /// Stores the configurations if they have changed. One that never worked is not worth keeping.
-    pub(super) fn save_configs(&mut self) -> Result<(), AgentError> {
+    /// Stores the record if it has changed. A configuration that never worked is not worth keeping.
+    pub(super) fn save_record(&mut self) -> Result<(), AgentError> {
         let has_files = self.sandbox.is_some();
-        if let Some(configs) = self.configs.as_ref().filter(|configs| configs.proven && has_files)
-            && self.saved_configs != self.configs
+        if let Some(record) = &self.record
+            && record.rollout.is_proven()
+            && has_files
+            && self.saved_record != self.record
         {
-            configs.save(&self.dir)?;
-            self.saved_configs.clone_from(&self.configs);
+            record.save(&self.dir)?;
+            self.saved_record.clone_from(&self.record);
         }
         Ok(())
     }
@@ -201,10 +204,14 @@ impl Worker {
     pub(super) fn observe_upgrade(&mut self) {
         let now = self.host.clock.mono();
         self.observed.standby = self.standby.as_ref().map(|standby| match &standby.role {
-            StandbyRole::Candidate { tasks, .. } => Standby::Candidate {
+            StandbyRole::Candidate { tasks } => Standby::Candidate {
                 spec: standby.process.record.spec.clone(),
                 ready: tasks.can_take_over(),
-                deadline: standby.process.since + CANDIDATE_TIMEOUT,
+                failure: (now >= standby.process.since + CANDIDATE_TIMEOUT).then(|| {
+                    let seconds = CANDIDATE_TIMEOUT.as_secs();
+                    let reason = tasks.health.borrow().message.clone();
+                    format!("the new configuration was not ready after {seconds} s: {reason}")
+                }),
             },
             StandbyRole::Retired { target, deadline } => Standby::Draining {
                 idle: target.as_ref().is_none_or(|target| target.is_idle()),
@@ -219,11 +226,64 @@ impl Worker {
 
     /// Returns the stage of the upgrade, if there is one.
     pub(super) fn upgrade_stage(&self) -> Option<UpgradeStage> {
-        match self.standby.as_ref().map(|standby| &standby.role) {
-            Some(StandbyRole::Retired { target: Some(_), .. }) => Some(UpgradeStage::Draining),
-            _ if self.is_verifying() && self.failing_component().is_none() => Some(UpgradeStage::Verifying),
-            Some(StandbyRole::Candidate { .. }) => self.has_candidate.then_some(UpgradeStage::Starting),
-            _ => self.has_candidate.then_some(UpgradeStage::Waiting),
+        let previous = match self.standby.as_ref().map(|standby| &standby.role) {
+            Some(StandbyRole::Retired { target: Some(_), .. }) => Previous::Draining,
+            _ => Previous::Gone,
+        };
+        self.rollout()?.stage(Activity {
+            is_settling: false,
+            previous,
+            can_verify: self.failing_component().is_none(),
+        })
+    }
+
+    /// Carries out the next action of the rollout. Returns true if there was one, which makes `plan` obsolete.
+    pub(super) async fn advance_rollout(
+        &mut self,
+        desired: &TenantIntent,
+        rendered: &Rendered,
+        plan: &Plan,
+    ) -> Result<bool, AgentError> {
+        let Some(mut record) = self.record.clone() else {
+            return Ok(false);
+        };
+
+        let clock = &self.host.clock;
+        let candidate = self.candidate_spec(rendered);
+        let observation = observe(&rendered.active.desired, candidate, &self.observed, plan, clock.mono());
+
+        match record
+            .rollout
+            .advance(&mut self.upgrade_permit, &observation, clock.wall())
+        {
+            Action::Wait => return Ok(false),
+            Action::Start => {
+                // The trial may take a while, and a request to a waking tenant waits for this report.
+                self.report(Some(desired));
+                self.record = Some(record);
+                if let Some((config, candidate)) = &rendered.upcoming {
+                    self.start_candidate(&rendered.intent, config, candidate).await;
+                }
+            }
+            Action::Switch => {
+                record.slot = record.slot.other();
+                record.save(&self.dir)?;
+                self.switch(record.rollout.active().version);
+                self.saved_record = Some(record.clone());
+                self.record = Some(record);
+            }
+            Action::RollBack(error) => {
+                tracing::warn!(tenant = self.tenant, error, "rolled back a new configuration");
+                self.record = Some(record);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Tells the rollout that its candidate has no process, although it has not failed.
+    pub(super) fn requeue_candidate(&mut self) {
+        if let Some(record) = &mut self.record {
+            record.rollout.requeue(&mut self.upgrade_permit);
         }
     }
 
@@ -241,36 +301,27 @@ impl Worker {
 
     /// Tries the other programs of the candidate configuration, and then starts its API server. A failure counts
     /// against that configuration.
-    pub(super) async fn start_candidate(&mut self, intent: &TenantIntent, config: &Config, rendered: &RenderedTenant) {
-        let Ok(permit) = self.upgrade_permits.clone().try_acquire_owned() else {
-            self.observed.candidate_backoff = self.host.clock.mono() + PERMIT_RETRY_INTERVAL;
-            return;
-        };
-
+    async fn start_candidate(&mut self, intent: &TenantIntent, config: &Config, rendered: &RenderedTenant) {
         // New keys change no program, and one that is already broken must not hold up their rotation.
-        let active = self.configs.as_ref().map(|configs| &configs.active.digest);
+        let active = self.rollout().map(|rollout| &rollout.active().digest);
         if active != Some(&config.digest) {
             match self.try_clients(intent, config).await {
                 Ok(Trial::Passed) => {}
-                Ok(Trial::Postponed) => return,
-                Ok(Trial::Failed(message)) => return self.record_failure(&config.digest, message),
-                Err(error) => return self.record_failure(&config.digest, error_chain(&error)),
+                Ok(Trial::Postponed) => return self.requeue_candidate(),
+                Ok(Trial::Failed(message)) => return self.record_failure(message),
+                Err(error) => return self.record_failure(error_chain(&error)),
             }
         }
 
         match self.spawn_candidate(intent, rendered) {
-            Ok(None) => {}
+            Ok(None) => self.requeue_candidate(),
             Ok(Some((process, tasks))) => {
                 self.standby = Some(StandbyProcess {
                     process: self.watch_exit(process),
-                    role: StandbyRole::Candidate {
-                        digest: config.digest.clone(),
-                        tasks: Box::new(tasks),
-                        _permit: permit,
-                    },
+                    role: StandbyRole::Candidate { tasks: Box::new(tasks) },
                 });
             }
-            Err(error) => self.record_failure(&config.digest, error_chain(&error)),
+            Err(error) => self.record_failure(error_chain(&error)),
         }
     }
 
@@ -314,21 +365,15 @@ impl Worker {
     }
 
     /// Sends new requests to the candidate, and lets the old API server finish those that it has.
-    pub(super) fn promote(&mut self, config: &Config) -> Result<(), AgentError> {
-        let Some(promoted) = self.configs.as_ref().map(|configs| configs.promoted(config.clone())) else {
-            return Ok(());
-        };
-        // From here on, another agent would continue with the new configuration.
-        promoted.save(&self.dir)?;
-        (self.saved_configs, self.configs) = (Some(promoted.clone()), Some(promoted));
+    fn switch(&mut self, version: Version) {
         let Some(StandbyProcess {
             process,
-            role: StandbyRole::Candidate { tasks, .. },
+            role: StandbyRole::Candidate { tasks },
         }) = self.standby.take()
         else {
-            return Ok(());
+            return;
         };
-        tracing::info!(tenant = self.tenant, version = %config.version, "switched to a new API server");
+        tracing::info!(tenant = self.tenant, %version, "switched to a new API server");
         process::set_expendable(&process.record, false);
         let target = tasks.serve(&self.host, &self.desired);
         self.api_tasks = Some(*tasks);
@@ -341,27 +386,15 @@ impl Worker {
             process,
             role: StandbyRole::Retired { target, deadline },
         });
-        self.has_candidate = false;
-        Ok(())
     }
 
-    /// Gives up on a candidate that has run out of time.
-    pub(super) fn roll_back(&mut self, config: &Config) {
-        if let Some(StandbyRole::Candidate { tasks, .. }) = self.standby.as_ref().map(|standby| &standby.role) {
-            let reason = tasks.health.borrow().message.clone();
-            let seconds = CANDIDATE_TIMEOUT.as_secs();
-            self.record_failure(
-                &config.digest,
-                format!("the new configuration was not ready after {seconds} s: {reason}"),
-            );
-        }
-    }
-
-    fn record_failure(&mut self, digest: &str, error: String) {
-        tracing::warn!(tenant = self.tenant, error, "rolled back a new configuration");
-        self.has_candidate = false;
-        if let Some(configs) = &mut self.configs {
-            configs.fail(digest, error, self.host.clock.wall());
+    /// Tells the rollout that its candidate has failed, unless it has already dropped that candidate.
+    fn record_failure(&mut self, error: String) {
+        if let Some(Record { rollout, .. }) = &mut self.record
+            && rollout.candidate().is_some()
+        {
+            tracing::warn!(tenant = self.tenant, error, "rolled back a new configuration");
+            rollout.fail(&mut self.upgrade_permit, error, self.host.clock.wall());
         }
     }
 
@@ -382,6 +415,7 @@ impl Worker {
         stopped.map_err(self.process_error())?;
         tracing::info!(tenant = self.tenant, "stopped the standby API server");
         self.standby = None;
+        self.requeue_candidate();
         Ok(())
     }
 
@@ -389,7 +423,7 @@ impl Worker {
     pub(super) async fn handle_standby_exit(&mut self, StandbyProcess { process, role }: StandbyProcess, status: &str) {
         let message = self.exit_message(Component::ApiServer, &process, status);
         match role {
-            StandbyRole::Candidate { digest, .. } => self.record_failure(&digest, format!("the new {message}")),
+            StandbyRole::Candidate { .. } => self.record_failure(format!("the new {message}")),
             StandbyRole::Retired { target, .. } => target.iter().for_each(|target| target.close()),
         }
         self.clean_up(&process.record).await;

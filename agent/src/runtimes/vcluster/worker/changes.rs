@@ -141,7 +141,8 @@ impl Worker<'_> {
 
     /// Keeps the next control plane from uninstalling anything.
     async fn forget_deployed(&mut self, target: &Rendered) -> Result<(), Error> {
-        let upgrade = self.record.active.as_ref().zip(self.record.candidate.as_ref());
+        let rollout = self.record.rollout.as_ref();
+        let upgrade = rollout.and_then(|rollout| Some((rollout.active(), rollout.candidate()?)));
         match (upgrade, self.traffic.client(), &self.grant) {
             // Without its record, vCluster would upgrade every chart.
             (Some((active, next)), ..) if !next.may_uninstall_after(active) => Ok(()),

@@ -20,6 +20,7 @@ use crate::intent_store::forgotten_marker;
 use crate::runtimes::hosted::error::Error;
 use crate::runtimes::hosted::observed::{Instance, NamespaceState, Observed};
 use crate::runtimes::hosted::starts::Starts;
+use crate::runtimes::rollout::{Action, Permit, Rollout};
 use crate::runtimes::traffic::FOLLOWER_DELAY;
 use crate::store::service::StoreGrant;
 use crate::store::vcluster_state::StateValues;
@@ -31,7 +32,7 @@ use futures::stream::{BoxStream, StreamExt};
 use hanse_api::fleet::intent::{ApplyResult, BackingStore, HelmIntent, TenantIntent};
 use hanse_runtime::backoff::Backoff;
 use std::time::Duration;
-use tokio::sync::{SemaphorePermit, watch};
+use tokio::sync::watch;
 
 /// Bounds of the backoff after a failed step.
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -105,9 +106,7 @@ pub(super) struct Worker<'a> {
     /// Error that kept the last reconciliation from planning, and the time of the retry.
     error: Option<(Error, Duration)>,
     backoff: Backoff,
-    /// The configuration that waits for its upgrade to begin.
-    pending: Option<Config>,
-    upgrade_permit: Option<SemaphorePermit<'a>>,
+    upgrade_permit: Permit,
     /// Description of the last exit of a failing pod.
     last_exit: Option<(Instance, String)>,
     starts: Starts,
@@ -141,8 +140,7 @@ impl<'a> Worker<'a> {
             change_backoff: Backoff::new(RETRY_MIN, RETRY_MAX),
             error: None,
             backoff: Backoff::new(RETRY_MIN, RETRY_MAX),
-            pending: None,
-            upgrade_permit: None,
+            upgrade_permit: Permit::None,
             last_exit: None,
             starts: Starts::default(),
             unblockers: Unblockers::default(),
@@ -228,7 +226,8 @@ impl<'a> Worker<'a> {
     /// Starts a new attempt, unless the current one has the same goal and target.
     fn aim_at(&mut self, goal: Goal, target: &str) {
         if self.attempt.goal != goal {
-            (self.watches, self.pending, self.upgrade_permit) = (None, None, None);
+            self.watches = None;
+            self.upgrade_permit.release();
             self.unblockers = Unblockers::default();
             self.traffic.close();
         }
@@ -338,7 +337,8 @@ impl<'a> Worker<'a> {
             _ => None,
         };
         if let Some(obstacle) = obstacle {
-            (self.grant, self.pending, self.upgrade_permit) = (None, None, None);
+            self.grant = None;
+            self.upgrade_permit.release();
             self.traffic.close();
             self.aim_at(Goal::Run, "");
             return Err(obstacle.into());
@@ -362,8 +362,7 @@ impl<'a> Worker<'a> {
         self.traffic.renew(intent)?;
 
         if self.is_leader {
-            self.pending = self
-                .record
+            self.record
                 .follow(helm, &self.runtime.defaults, self.host.clock.wall())?;
         }
         self.save().await?;
@@ -372,10 +371,11 @@ impl<'a> Worker<'a> {
         self.admit(intent, helm).await?;
 
         let state = StateValues::new(&self.record.release, intent, self.grant.as_ref())?;
-        let render = |config: &Option<Config>| config.as_ref().map(|config| config.render(&state));
-        let (Some(active), candidate) = (render(&self.record.active), render(&self.record.candidate)) else {
+        let Some(mut rollout) = self.record.rollout.clone() else {
             return Ok(Next::Wait);
         };
+        let active = rollout.active().render(&state);
+        let candidate = rollout.candidate().map(|config| config.render(&state));
         let target = candidate.as_ref().unwrap_or(&active);
         self.aim_at(Goal::Run, &target.fingerprint);
 
@@ -386,10 +386,7 @@ impl<'a> Worker<'a> {
             .is_some_and(|pod| pod.is_healthy && pod.fingerprint == target.fingerprint)
         {
             self.attempt.has_succeeded = true;
-            self.record.proven = true;
-        }
-        if self.pending.is_none() && candidate.is_none() {
-            self.upgrade_permit = None;
+            rollout.mark_proven();
         }
 
         self.attempt.encryption = self.encryption(intent, target);
@@ -399,8 +396,8 @@ impl<'a> Worker<'a> {
         self.attempt.awaits_controllers =
             is_judging && Box::pin(self.traffic.awaits_controllers(self.observed_at)).await;
 
-        let planner = if self.is_leader { plan::run } else { plan::follow };
-        let step = planner(&self.progress(&active, candidate.as_ref()), &self.observed);
+        let step = self.plan_run(&mut rollout, &active, candidate.as_ref());
+        self.record.rollout = Some(rollout);
         let next = self.take(cluster, step, intent, target).await?;
 
         self.record.served = self.traffic.serving().map(|pod| pod.fingerprint.to_owned());
@@ -414,20 +411,33 @@ impl<'a> Worker<'a> {
         Ok(next)
     }
 
-    fn progress<'f>(&'f self, active: &'f Rendered, candidate: Option<&'f Rendered>) -> Progress<'f> {
+    /// Returns the next step. Only the leader advances `rollout`, and keeps its permit.
+    fn plan_run(&mut self, rollout: &mut Rollout<Config>, active: &Rendered, candidate: Option<&Rendered>) -> Step {
+        let mut permit = std::mem::take(&mut self.upgrade_permit);
+        let (obstacle, _is_fatal) = self.obstacle();
+        let progress = self.progress(active, candidate, &obstacle);
+        if !self.is_leader {
+            return plan::follow(&progress, &self.observed);
+        }
+
+        let step = plan::run(rollout, &mut permit, &progress, &self.observed, self.host.clock.wall());
+        self.upgrade_permit = permit;
+        step
+    }
+
+    fn progress<'f>(
+        &'f self,
+        active: &'f Rendered,
+        candidate: Option<&'f Rendered>,
+        obstacle: &'f str,
+    ) -> Progress<'f> {
         let is_exhausted = self.change_backoff.attempts() >= MAX_ATTEMPTS;
         let cannot_change = self
             .attempt
             .error
             .as_ref()
             .is_some_and(|(error, _)| is_exhausted || !error.retryable());
-        // A follower may have begun to probe later than the leader, so it does not wait for the pod to settle.
-        let settled_by = if self.is_leader {
-            self.observed_at
-        } else {
-            Duration::MAX
-        };
-        let standby = self.traffic.standby(settled_by).map(|standby| Probed {
+        let standby = self.traffic.standby().map(|standby| Probed {
             is_healthy: standby.is_healthy && !self.attempt.awaits_controllers,
             ..standby
         });
@@ -437,13 +447,14 @@ impl<'a> Worker<'a> {
             candidate: candidate.map(|candidate| candidate.fingerprint.as_str()),
             applied: self.record.applied.as_deref(),
             served: self.record.served.as_deref(),
-            may_upgrade: self.pending.is_some() && self.upgrade_permit.is_some(),
             is_prepared: self.observed_at < self.attempt.prepare_at,
             is_from_other_epoch: epochs.is_some_and(|(prepared, grant)| prepared != grant.epoch()),
             serving: self.traffic.serving(),
             standby,
             is_draining: self.is_draining(),
             is_stuck: cannot_change || self.is_overdue(),
+            obstacle,
+            observed_at: self.observed_at,
         }
     }
 
@@ -473,23 +484,21 @@ impl<'a> Worker<'a> {
                 self.traffic.switch();
             }
             Step::Probe(pod, address) => self.traffic.probe(intent, pod, address, Origin::Candidate)?,
-            Step::Promote => {
-                self.record.promote();
+            Step::Rollout(Action::Switch) => {
                 // Once the new configuration has served a request, no later agent may go back to the old one.
                 self.save().await?;
                 self.traffic.switch();
                 self.followed_at = self.host.clock.mono() + FOLLOWER_DELAY;
                 tracing::info!(tenant = self.tenant, "switched to a new control plane");
             }
-            Step::BeginUpgrade => self.record.candidate = self.pending.take(),
-            Step::RollBack => {
-                let (error, _is_fatal) = self.obstacle();
+            // The next plan applies the candidate, once the record is saved.
+            Step::Rollout(Action::Start) => {}
+            Step::Rollout(Action::RollBack(error)) => {
                 tracing::warn!(tenant = self.tenant, error, "rolling back an upgrade");
-                self.record.roll_back(error, self.host.clock.wall());
                 // The problems of the candidate are not those of the tenant.
                 self.aim_at(Goal::Run, "");
             }
-            Step::Wait => {
+            Step::Rollout(Action::Wait) => {
                 (self.attempt.error, self.attempt.last_change) = (None, None);
                 self.change_backoff.reset();
                 return Ok(Next::Wait);
@@ -502,19 +511,14 @@ impl<'a> Worker<'a> {
     fn next_deadline(&self) -> Option<Duration> {
         let (clock, attempt) = (&self.host.clock, &self.attempt);
         let retries = [&self.error, &attempt.error].map(|error| error.as_ref().map(|(_, retry_at)| *retry_at));
-        let failure = self
-            .record
-            .failure
-            .as_ref()
-            .filter(|_| self.pending.is_none() && self.record.candidate.is_none());
-        let retry_in = failure
-            .filter(|_| self.is_leader && self.error.is_none())
-            .map(|failure| failure.retry_at.since(clock.wall()));
+        let may_retry = self.is_leader && self.error.is_none();
+        let rollout = self.record.rollout.as_ref().filter(|_| may_retry);
+        let retry_in = rollout.and_then(|rollout| rollout.retry_in(clock.wall()));
         let timers = match attempt.goal {
             Goal::Run => [
                 Some(attempt.started + self.runtime.ready_timeout),
                 Some(attempt.prepare_at),
-                retry_in.map(|wait| clock.mono() + wait + RETRY_MIN),
+                retry_in.map(|wait| clock.mono() + wait),
             ],
             Goal::Sleep | Goal::Remove => [
                 self.is_falling_asleep().then_some(attempt.started + SLEEP_TIMEOUT),
@@ -541,16 +545,13 @@ impl<'a> Worker<'a> {
         let timer = self
             .next_deadline()
             .map(|deadline| clock.sleep(deadline.saturating_sub(clock.mono())));
-        let needs_permit = self.pending.is_some() && self.upgrade_permit.is_none();
         tokio::select! {
             Ok(()) = self.desired.changed() => {}
             () = self.host.leadership.acquired(), if !self.is_leader => {}
             Some(Some(())) = OptionFuture::from(self.watches.as_mut().map(StreamExt::next)) => {}
             () = self.traffic.changed() => {}
             Some(()) = OptionFuture::from(timer) => {}
-            Ok(permit) = runtime.connected.upgrade_permits.acquire(), if needs_permit => {
-                self.upgrade_permit = Some(permit);
-            }
+            () = self.upgrade_permit.granted(&runtime.connected.upgrade_permits) => {}
         }
     }
 }

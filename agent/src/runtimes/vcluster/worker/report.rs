@@ -3,6 +3,7 @@
 use super::{Goal, Worker};
 use crate::runtimes::hosted::error::{Error, with_remedy};
 use crate::runtimes::hosted::observed::{NamespaceState, Problem};
+use crate::runtimes::rollout::{Activity, Previous, Status};
 use crate::runtimes::vcluster::values::Rendered;
 use crate::store::service::StoreGrant;
 use crate::store::start_blockers;
@@ -17,23 +18,19 @@ impl Worker<'_> {
         if state == TenantState::Starting && awaits_probe && !self.host.status_cache.contains(self.tenant) {
             return;
         }
-        let rolled_back = self.record.failure.as_ref().map(|failure| ApplyResult {
-            digest: failure.digest.clone(),
-            error: failure.error.clone(),
-            ..ApplyResult::default()
-        });
-        let start_failure = desired.filter(|_| state == TenantState::Failed && !self.record.proven);
-        let start_failure = start_failure.map(|intent| ApplyResult {
-            digest: intent.config_digest(),
-            error: message.clone(),
-            ..ApplyResult::default()
-        });
-        let working = self.record.active.as_ref().filter(|_| self.record.proven);
+
+        let status = Status {
+            state,
+            message,
+            stage: self.upgrade_stage().filter(|_| self.attempt.goal == Goal::Run),
+            has_served: self.record.is_proven(),
+            is_first_start: !self.record.is_proven(),
+            // All programs run in one container, which ends when any of them exits.
+            component_failure: None,
+        };
         self.host.status_cache.set(TenantReport {
             tenant: self.tenant.to_owned(),
             epoch: desired.map_or(0, |intent| intent.epoch),
-            state,
-            message,
             kubernetes_version: self.traffic.health().version,
             restarts: self
                 .observed
@@ -42,16 +39,13 @@ impl Worker<'_> {
                 .map(|pod| pod.instance.restarts)
                 .max()
                 .unwrap_or(0),
-            config_digest: working.map(|config| config.digest.clone()).unwrap_or_default(),
-            upgrade: self.upgrade_stage().filter(|_| self.attempt.goal == Goal::Run),
             crashing: state == TenantState::Unhealthy
                 && matches!(
                     self.observed.problem(&self.attempt.target),
                     Some(Problem::Crashing { .. })
                 ),
-            failed_config: rolled_back.or(start_failure),
             encryption: self.attempt.encryption.clone(),
-            ..TenantReport::default()
+            ..status.into_report(self.record.rollout.as_ref(), desired)
         });
     }
 
@@ -74,11 +68,21 @@ impl Worker<'_> {
     }
 
     fn upgrade_stage(&self) -> Option<UpgradeStage> {
-        match (&self.record.candidate, self.traffic.standby(self.observed_at)) {
-            (Some(_), Some(_)) => Some(UpgradeStage::Verifying),
-            (Some(_), None) => Some(UpgradeStage::Starting),
-            (None, _) if self.is_draining() => Some(UpgradeStage::Draining),
-            (None, _) => self.pending.as_ref().map(|_| UpgradeStage::Waiting),
+        let previous = if self.is_draining() {
+            Previous::Draining
+        } else {
+            Previous::Gone
+        };
+        let stage = self.record.rollout.as_ref()?.stage(Activity {
+            is_settling: self.traffic.standby().is_some(),
+            previous,
+            can_verify: false,
+        })?;
+
+        match (stage, &self.observed.namespace) {
+            // No upgrade can begin there, so none may hide the failure.
+            (UpgradeStage::Waiting, NamespaceState::Foreign | NamespaceState::Terminating(_)) => None,
+            _ => Some(stage),
         }
     }
 
@@ -113,7 +117,7 @@ impl Worker<'_> {
                 TenantState::Unhealthy,
                 "another host has taken over this tenant; the store rejects requests from this host".into(),
             ),
-            _ if self.record.proven && self.traffic.health().ready => (TenantState::Ready, error_or("")),
+            _ if self.record.is_proven() && self.traffic.health().ready => (TenantState::Ready, error_or("")),
             _ => match self.obstacle() {
                 (message, _) if has_succeeded => (TenantState::Unhealthy, message),
                 (message, true) if self.upgrade_stage().is_none() => (TenantState::Failed, message),

@@ -1,4 +1,4 @@
-//! A configuration that has failed, and the time at which a runtime tries it again.
+//! A configuration that has failed, and the time at which it is tried again.
 
 use hanse_api::Timestamp;
 use hanse_runtime::backoff::Backoff;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// Bounds of the time after which a failed configuration is tried again. The cause may have been the host or the store.
 pub(super) const RETRY_MIN: Duration = Duration::from_secs(600);
-pub(super) const RETRY_MAX: Duration = Duration::from_secs(24 * 3600);
+const RETRY_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A desired configuration that did not become ready.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
