@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use hanse_api::nodes::join::NodeBinary;
+use hanse_api::status::ApiResult;
 use hanse_audit::policy::AuditPolicy;
 use hanse_audit::settings::AuditRetention;
 use hanse_audit::sinks::AuditSinks;
@@ -21,8 +22,7 @@ use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::Supervisor;
-use hanse_state::backup::{BackupError, RestoredSpace};
-use hanse_state::objects::Objects;
+use hanse_state::objects::{ObjectKey, Objects};
 use hanse_state::{Registries, StoreError};
 use hanse_tunnel::assertion::Signer;
 use hanse_tunnel::{AgentHub, TunnelIo};
@@ -55,26 +55,13 @@ pub trait Backups: Send + Sync + 'static {
     ///
     /// Returns [`StoreError::Overloaded`] if this server is already running the maximum number of backups.
     async fn create_backup(&self, scope: BackupScope) -> Result<BackupStream, StoreError>;
-    /// Reads and validates the backup of one tenant's key space for a later restore. Does not modify the store.
+    /// Starts a restore of the tenant cluster with this `key` and `uid` from `file`. Returns the ID of the restore once
+    /// the store has the whole file, from when the restore needs neither the caller nor this server.
     ///
     /// # Errors
     ///
-    /// Returns an error if the file cannot be received or is not a valid backup for this tenant.
-    async fn stage_restore(&self, tenant: &str, file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError>;
-}
-
-/// Callback that receives the number of bytes restored.
-pub type ProgressFn = Box<dyn Fn(u64) + Send + Sync>;
-
-/// A validated backup of one tenant's key space, ready to be restored.
-#[async_trait]
-pub trait PreparedRestore: Send {
-    /// Replaces the contents of the tenant's key space with the backup. The tenant cannot use the key space meanwhile.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if reading the backup or writing to the store fails.
-    async fn run(self: Box<Self>, progress: ProgressFn) -> Result<RestoredSpace, BackupError>;
+    /// Returns an error if the tenant cluster cannot be restored now, or the file is not an intact backup of it.
+    async fn import(&self, key: &ObjectKey, uid: &str, file: BackupStream) -> ApiResult<String>;
 }
 
 /// Charges a client's connection to a holder other than its address.

@@ -48,9 +48,7 @@ mod state;
 mod web_ui;
 
 pub use client_address::{Network, TrustedProxies};
-pub use deps::{
-    BackupScope, BackupStream, Backups, Charge, GatewayDeps, Limits, Passthrough, PreparedRestore, ProgressFn, WebFiles,
-};
+pub use deps::{BackupScope, BackupStream, Backups, Charge, GatewayDeps, Limits, Passthrough, WebFiles};
 pub use error::GatewayError;
 pub use gateway::Gateway;
 pub use hanse_audit::policy::{AuditLevel, AuditPolicy, AuditResources, AuditRule, AuditStage, AuditTarget};

@@ -6,7 +6,6 @@ pub mod simulated;
 use crate::admin_etcd;
 use crate::backup::missing_data;
 use crate::backup::online::LiveBackups;
-use crate::backup::restore_staging::RestoreStaging;
 use crate::backup::scheduled::ScheduledBackups;
 use crate::backup::storage::{self, ServerStorage};
 use crate::compaction;
@@ -522,13 +521,19 @@ impl<'a> Startup<'a> {
 
     /// Creates the backup and restore service, opens the storage, and starts scheduled backups.
     async fn start_backups(&self, engine: SharedEngine) -> Result<(Arc<LiveBackups>, ServerStorage), ServerError> {
-        let inbox = RestoreStaging::in_data_dir(&self.config.data_dir, Arc::clone(self.rng))?;
+        let importer = hanse_snapshots::Importer {
+            objects: self.objects.clone(),
+            tenants: Arc::clone(&self.key_spaces),
+            sealer: self.secrets.sealer.clone(),
+            clock: Arc::clone(self.clock),
+            rng: Arc::clone(self.rng),
+        };
         let backups = Arc::new(LiveBackups::new(
             self.node,
             engine,
             self.clock,
             &self.secrets.keyring,
-            inbox,
+            importer,
         ));
         backups.serve_members();
         let deps = hanse_storage::StorageDeps {

@@ -1,4 +1,4 @@
-//! The restore of a tenant cluster from a snapshot (docs/design/0061-restore.md).
+//! The restore of a tenant cluster from a snapshot or a backup file (docs/design/0061-restore.md).
 
 use crate::time::Timestamp;
 use schemars::JsonSchema;
@@ -49,6 +49,9 @@ pub enum RestorePhase {
 pub struct RestoreStatus {
     /// Unique ID of the restore.
     pub id: String,
+    /// True if the data comes from a backup file that an administrator uploads, and not from a stored snapshot.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub from_backup: bool,
     /// Name of the snapshot.
     pub snapshot: String,
     /// UID of the snapshot.
@@ -91,7 +94,7 @@ impl RestoreStatus {
         !self.cloned_from.is_empty()
     }
 
-    /// Returns true if the control plane must not run. A clone never starts without its data.
+    /// Returns true if the tenant cluster is out of service. A clone never starts without its data.
     pub const fn holds_tenant(&self) -> bool {
         match self.phase {
             RestorePhase::Verifying | RestorePhase::Failed => self.is_clone(),
@@ -100,9 +103,15 @@ impl RestoreStatus {
         }
     }
 
+    /// Returns true if the control plane must not run. A backup only restarts it, so that a vCluster keeps its pods.
+    pub const fn stops_tenant(&self) -> bool {
+        self.holds_tenant() && !self.from_backup
+    }
+
     /// Begins `phase` at `now`.
     pub fn enter(&mut self, phase: RestorePhase, now: Timestamp) {
         let message = match phase {
+            RestorePhase::Verifying if self.from_backup => "receiving and verifying the backup",
             RestorePhase::Verifying => "reading and verifying the snapshot",
             RestorePhase::Stopping => "stopping the control plane",
             RestorePhase::Saving if self.safety_snapshot.is_empty() => "checking the quotas",

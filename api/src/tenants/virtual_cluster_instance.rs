@@ -282,6 +282,11 @@ impl VciStatus {
     }
 
     /// Returns true if the control plane must not run, because its data is being restored.
+    pub fn is_stopped_by_restore(&self) -> bool {
+        self.restore.as_ref().is_some_and(|restore| restore.stops_tenant())
+    }
+
+    /// Returns true if the tenant cluster is out of service, because its data is being restored.
     pub fn is_held_by_restore(&self) -> bool {
         self.restore.as_ref().is_some_and(|restore| restore.holds_tenant())
     }

@@ -212,14 +212,13 @@ impl HttpClient {
         self.read_stream(self.open(req).await?, limiter, sink).await
     }
 
-    /// Same as [`Self::download`], with a streamed request body and no rate limit.
+    /// Sends a request with a streamed body once, and returns its short response.
     #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only restores upload"))]
     pub(crate) async fn upload(
         &self,
         req: &HttpRequest,
         body: mpsc::Receiver<io::Result<Bytes>>,
-        sink: &mut ChunkSink<'_>,
-    ) -> Result<Option<HttpResponse>> {
+    ) -> Result<HttpResponse> {
         // The connection's task may outlive this call. It gets only a weak reference, so that the channel closes and
         // its sender stops when this call returns.
         let chunks = Arc::new(Mutex::new(body));
@@ -235,7 +234,8 @@ impl HttpClient {
         });
         let made_progress = || progress.swap(false, Ordering::Relaxed);
         let response = self.start_stream(req, Body::wrap_stream(stream), made_progress).await?;
-        self.read_stream(response, None, sink).await
+        let response = self.with_stall_timeout(response.collect(MAX_ERROR_BODY_BYTES)).await?;
+        Ok(response.into())
     }
 
     /// Sends a request and waits for the response headers, for as long as the request makes progress. `made_progress`

@@ -233,7 +233,7 @@ impl AuditContext {
         Some(event::serialize_bounded(event::build(self, &parsed, now)))
     }
 
-    /// Returns the event for a restore of the tenant `object`: before it starts, or after it has ended with `code`.
+    /// Returns the event for a restore of the tenant `object`: before its upload, or after that ended with `code`.
     pub fn restore_event(&self, target: &str, object: &ObjectKey, code: Option<u16>, now: Timestamp) -> String {
         let request = ParsedRequest {
             target: target.to_owned(),

@@ -124,10 +124,10 @@ pub(crate) async fn tenant_key_space_id(state: &GatewayState, project: &str, nam
 }
 
 /// A response stream that continues only while the caller remains authorized.
-pub(crate) struct AuthorizedStream {
-    pub(crate) stream: BackupStream,
-    pub(crate) grant: Grant,
-    pub(crate) permit: StreamPermit,
+struct AuthorizedStream {
+    stream: BackupStream,
+    grant: Grant,
+    permit: StreamPermit,
 }
 
 /// State of the response body: the stream, and the future that aborts it.
@@ -138,7 +138,7 @@ struct BodyState {
 }
 
 /// Builds a response body that is aborted when the caller loses authorization or the server drains.
-pub(crate) fn into_body(state: Arc<GatewayState>, authorized: AuthorizedStream) -> Body {
+fn into_body(state: Arc<GatewayState>, authorized: AuthorizedStream) -> Body {
     let AuthorizedStream { stream, grant, permit } = authorized;
     let aborted = Box::pin(async move {
         tokio::select! {

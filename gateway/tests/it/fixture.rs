@@ -6,9 +6,10 @@ use bytes::Bytes;
 use hanse_api::access::{GROUP_ADMINS, User};
 use hanse_api::fleet::Server;
 use hanse_api::kinds::{ACCESS_KEYS, CLUSTERS, KindName, PROJECTS, TENANT_STORES, USERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::status::ApiResult;
 use hanse_gateway::{
     AuditPolicy, AuditSinks, BackupScope, BackupStream, Backups, ClusterStatus, Gateway, GatewayDeps, Limits,
-    MembershipError, PreparedRestore, access_key, tls_config,
+    MembershipError, access_key, tls_config,
 };
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::clock::testing::PauseFreeClock;
@@ -17,7 +18,6 @@ use hanse_runtime::pki::{LeafSpec, load_certs, load_key, sha256_hex};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
-use hanse_state::backup::BackupError;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::objects::{ObjectKey, Objects, Op};
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps, StoreError};
@@ -81,8 +81,8 @@ impl Backups for NoBackups {
         Err(StoreError::NoLeader)
     }
 
-    async fn stage_restore(&self, _tenant: &str, _file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
-        Err(StoreError::NoLeader.into())
+    async fn import(&self, _key: &ObjectKey, _uid: &str, _file: BackupStream) -> ApiResult<String> {
+        Err(hanse_state::objects::ObjectError::Store(StoreError::NoLeader).into())
     }
 }
 

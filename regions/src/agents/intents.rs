@@ -330,7 +330,7 @@ fn is_tenant_known(cache: &ManagementCache, old: &TenantIntent) -> bool {
 }
 
 pub(super) fn should_run(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
-    let is_stopped = tenant.status.is_asleep() || tenant.status.is_held_by_restore();
+    let is_stopped = tenant.status.is_asleep() || tenant.status.is_stopped_by_restore();
     (!is_stopped || tenant.status.helm.is_some())
         && tenant.metadata.deletion_timestamp.is_none()
         && tenant.metadata.uid == store.spec.tenant
@@ -420,7 +420,7 @@ fn compile_regional(
     let is_known = host.is_some_and(|host| host.object.status.has_report());
     let is_in_doubt = cache.tenants.has_unreadable() || cache.stores.has_unreadable();
     tenants.retain(|it| is_known && (is_in_doubt || cache.holds(&it.tenant)));
-    let is_stopping = |it: &VirtualClusterInstance| it.status.is_asleep() || it.status.is_held_by_restore();
+    let is_stopping = |it: &VirtualClusterInstance| it.status.is_asleep() || it.status.is_stopped_by_restore();
     let stopping = cache
         .active_on(cluster)
         .filter(|(key, _)| cache.tenants.object(key).is_some_and(is_stopping));

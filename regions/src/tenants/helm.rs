@@ -148,7 +148,7 @@ pub(crate) fn intent(
     store: &TenantStore,
 ) -> Option<TenantIntent> {
     let status = tenant.status.helm.as_ref()?;
-    let config = match tenant.status.is_asleep() || tenant.status.is_held_by_restore() {
+    let config = match tenant.status.is_asleep() || tenant.status.is_stopped_by_restore() {
         true => None,
         false => requested(cache, key, tenant, store)
             .ok()

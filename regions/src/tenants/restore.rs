@@ -29,6 +29,7 @@ pub(crate) fn observe(
     let has_failed = restore.phase == RestorePhase::Failed;
     let (reason, message) = match has_failed {
         true => ("RestoreFailed", restore.message.clone()),
+        false if restore.from_backup => ("Restoring", "restoring a backup".to_owned()),
         false => ("Restoring", format!("restoring snapshot {}", restore.snapshot)),
     };
     for condition in observed {

@@ -1,7 +1,7 @@
 //! Reports which store groups and tenant clusters wait for a restore, and with which command.
 //!
 //! The leader of each group derives `restoreCommand` in their statuses from its closed key spaces. That covers every
-//! cause: a restored or recovered installation, a learner that lacked a tenant, and an interrupted restore.
+//! cause: a restored or recovered installation, and a learner that lacked a tenant.
 
 use super::closed;
 use hanse_api::fleet::StoreGroup;
@@ -48,7 +48,7 @@ async fn report_all(node: &Node, objects: &Objects) -> Result<(), ObjectError> {
 async fn report_group(node: &Node, objects: &Objects, group: &StoreGroup) -> Result<(), ObjectError> {
     let key_spaces = closed::key_spaces(node, &[GroupId(group.status.id)]);
     let mut waiting = closed::tenants(objects, &key_spaces).await?;
-    // The restore of a snapshot closes a key space too, but needs no administrator.
+    // A running restore closes a key space too, but needs no administrator.
     waiting.retain(|tenant| !tenant.status.is_held_by_restore());
     if waiting.is_empty() && group.status.restore_command.is_empty() {
         return Ok(());

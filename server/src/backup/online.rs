@@ -1,7 +1,6 @@
 //! Online backup and restore. A backup streams an engine snapshot from a dedicated thread, as fast as the client
-//! reads it. A restore replaces one tenant's key space at a time.
+//! reads it. The file for a tenant's restore is passed on to the [`Importer`].
 
-use super::restore_staging::RestoreStaging;
 use super::{forward, ownership};
 use crate::VERSION;
 use crate::keys::keyring::SharedKeyring;
@@ -10,15 +9,17 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::store_group::StoreGroup;
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_consensus::{GROUPS, GroupId, Node};
-use hanse_gateway::{BackupScope, BackupStream, Backups, PreparedRestore};
+use hanse_gateway::{BackupScope, BackupStream, Backups};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::simulation::{block_on, simulator};
+use hanse_snapshots::Importer;
 use hanse_state::backup::copies::{self, Inventory};
 use hanse_state::backup::{self, BackupError, Header, Scope};
 use hanse_state::engine::{Reader, SharedEngine};
-use hanse_state::objects::{ObjectError, Objects};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects};
 use hanse_state::{Access, KeySpace, Store, StoreError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,20 +53,20 @@ pub struct LiveBackups {
     clock: SharedClock,
     keyring: SharedKeyring,
     permits: Arc<Semaphore>,
-    staging: RestoreStaging,
+    importer: Importer,
 }
 
 impl LiveBackups {
-    /// Creates the service for the store on `engine`, which `node` replicates. Uploads are stored in `staging`.
+    /// Creates the service for the store on `engine`, which `node` replicates.
     pub fn new(
         node: &Node,
         engine: SharedEngine,
         clock: &SharedClock,
         keyring: &SharedKeyring,
-        staging: RestoreStaging,
+        importer: Importer,
     ) -> Self {
         Self {
-            staging,
+            importer,
             node: node.clone(),
             engine,
             clock: Arc::clone(clock),
@@ -159,18 +160,26 @@ impl LiveBackups {
         Ok(store)
     }
 
-    /// Returns the replica in which a tenant may be restored. Uploads are staged on disk, and a recovered group can
-    /// still be on other servers than its own, so both must be where the data is allowed.
-    async fn restore_target(&self, tenant: &str) -> Result<Arc<dyn Store>, BackupError> {
+    /// Checks that a tenant's data may pass through this server, and into the current replicas of its group. A
+    /// recovered group can still be on other servers than its own.
+    async fn check_residency(&self, tenant: &str) -> Result<(), ObjectError> {
         let id = self.group_of(tenant).await?;
-        let groups = ownership::store_groups(self.engine.as_ref())?;
-        if let Some(group) = groups.iter().find(|group| group.status.id == id.0) {
-            let members = self.node.group_membership(id).unwrap_or_default().members;
-            if members.is_empty() || !members.values().all(|info| group.spec.has_member(&info.member.name)) {
-                return Err(BackupError::NotMember(group.name().to_owned()));
-            }
+        let groups = ownership::store_groups(self.engine.as_ref()).map_err(store_error)?;
+        let Some(group) = groups.iter().find(|group| group.status.id == id.0) else {
+            return Ok(());
+        };
+
+        let members = self.node.group_membership(id).unwrap_or_default().members;
+        if !members.is_empty() && members.values().all(|info| group.spec.has_member(&info.member.name)) {
+            return Ok(());
         }
-        Ok(self.caught_up(id).await?)
+
+        let name = group.name();
+        let message = format!(
+            "only a server of store group {name} can restore this tenant cluster: wait until `hanse store-group get \
+             {name}` lists only its own servers, and log in to one of them"
+        );
+        Err(Status::new(Reason::BadRequest, message).into())
     }
 
     /// Starts a backup from this server's replicas. [`StoreError::NotOwner`] means that a key space is moving.
@@ -230,16 +239,9 @@ impl Backups for LiveBackups {
         self.stream(scope, &self.permits).await
     }
 
-    async fn stage_restore(&self, tenant: &str, file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
-        let store = self.restore_target(tenant).await?;
-        let received = self.staging.receive(tenant, file, &self.clock).await?;
-        Ok(Box::new(received.into_store(
-            &self.node,
-            store,
-            tenant,
-            self.keyring.sealer(),
-            Arc::clone(&self.clock),
-        )))
+    async fn import(&self, key: &ObjectKey, uid: &str, file: BackupStream) -> ApiResult<String> {
+        self.check_residency(uid).await?;
+        Ok(self.importer.import(key, uid, file).await?)
     }
 }
 

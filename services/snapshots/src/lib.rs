@@ -5,7 +5,7 @@
 //!   `failure_budget` slows down a tenant cluster whose snapshots keep failing.
 //! - [`schedules`], [`retention`]: request the snapshots of `snapshots.auto`, and delete old ones.
 //! - `checks`: notices files that are lost or damaged.
-//! - [`restore`]: restores and clones tenant clusters.
+//! - [`restore`]: restores and clones tenant clusters, and imports backup files for that.
 //! - `files`, `records`, `cache`: access to the files, to the stored objects and to their cache.
 
 mod cache;
@@ -20,6 +20,8 @@ pub mod restore;
 pub mod retention;
 pub mod schedules;
 #[cfg(test)]
+mod testing;
+#[cfg(test)]
 mod tests;
 pub mod transfers;
 
@@ -28,7 +30,7 @@ pub use error::SnapshotError;
 pub use files::{Files, Sources};
 pub use metrics::SnapshotMetrics;
 pub use queue::MAX_CONCURRENT_SNAPSHOTS;
-pub use restore::Restores;
+pub use restore::{Importer, Restores};
 pub use retention::SnapshotRetention;
 pub use schedules::Schedules;
 pub use transfers::Transfers;

@@ -10,14 +10,12 @@
 //! - [`restore_full`]: restores a full backup into an empty engine.
 //! - [`copies`]: finds the newest copy of a key space, and makes it the only one.
 //! - [`extract()`]: copies one key space into a separate backup.
-//! - [`restore_tenant`]: restores one key space into a running store.
 
 pub mod copies;
 pub mod encryption;
 pub mod extract;
 pub mod format;
 pub mod restore_full;
-pub mod restore_tenant;
 pub mod take;
 
 #[cfg(test)]
@@ -38,7 +36,6 @@ pub use encryption::{EncryptingWriter, Passphrase, encrypt, is_encrypted, open};
 pub use extract::extract;
 pub use format::{BackupReader, verify};
 pub use restore_full::{mark_restored, restore_engine};
-pub use restore_tenant::{RestoredSpace, ValidatedBackup};
 pub use take::{Scope, take};
 
 /// Summary of one key space in a backup.
@@ -143,26 +140,6 @@ pub enum BackupError {
          another backup"
     )]
     IncompleteSpace(String),
-    /// The backup's revision is ahead of the store's. It comes from another installation, or from this one before it
-    /// was restored from an older backup.
-    #[error(
-        "the backup is at revision {backup}, but this installation is only at {store}: the backup comes from \
-         another installation"
-    )]
-    RevisionAhead {
-        /// Revision of the backup.
-        backup: i64,
-        /// Revision of the store.
-        store: i64,
-    },
-    /// The backup exceeds the key space's quota.
-    #[error("the backup has {keys} keys and {bytes} bytes, more than the tenant's limits allow; raise them first")]
-    QuotaExceeded {
-        /// Number of keys in the backup.
-        keys: u64,
-        /// Storage that the keys need, in bytes.
-        bytes: u64,
-    },
     /// The restored data does not match the backup.
     #[error("the restored data differs from the backup in {space}: its hash is {found:016x}, expected {expected:016x}")]
     HashMismatch {
@@ -173,12 +150,6 @@ pub enum BackupError {
         /// Hash in the backup.
         expected: u64,
     },
-    /// This server must not, or cannot, restore a key space of the named store group.
-    #[error(
-        "only a server of store group {0} can restore this tenant cluster: wait until `hanse store-group get {0}` \
-         lists only its own servers, and log in to one of them"
-    )]
-    NotMember(String),
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -198,12 +169,9 @@ impl BackupError {
             | Self::WrongPassphrase
             | Self::ShortPassphrase
             | Self::NotFullBackup(_)
-            | Self::NotMember(_)
             | Self::TenantNotFound { .. }
             | Self::TenantDropped(_)
             | Self::IncompleteSpace(_)
-            | Self::RevisionAhead { .. }
-            | Self::QuotaExceeded { .. }
             | Self::HashMismatch { .. } => false,
         }
     }

@@ -34,7 +34,7 @@ pub const WORK_IN_PROGRESS: &str = "WorkInProgress";
 /// Condition: the region has undone the last request, because it would have lost more than was confirmed.
 pub const REQUEST_REJECTED: &str = "RequestRejected";
 /// The [`Loss::fingerprint`] of a loss that could not be listed. Its confirmation covers any loss.
-const ANY_LOSS: &str = "any";
+pub const ANY_LOSS: &str = "any";
 /// Reason of each cause that describes a part of the loss.
 const WOULD_BE_LOST: &str = "WouldBeLost";
 /// Maximum number of names of one kind in a message.

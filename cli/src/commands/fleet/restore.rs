@@ -2,14 +2,13 @@
 //! (docs/design/0011-backup.md).
 //!
 //! For an online restore, the client verifies the whole file first, decrypts it locally, and uploads only the tenant's
-//! part.
+//! part. It then follows the restore like that of a snapshot.
 
 use super::backup::{PassphraseArgs, TenantNames, backup_error, is_encrypted, print_summary, read_passphrase};
 use crate::app::App;
-use crate::client::Served;
+use crate::client::ManagementClient;
 use crate::client::http::{HttpClient, HttpRequest};
-use crate::client::management::status_error;
-use crate::client::watch::LineDecoder;
+use crate::commands::services::snapshot_restore::wait_for_data;
 use crate::confirm::ConfirmArgs;
 use crate::flags::{self, OutputArgs, ProjectArgs};
 use crate::output::progress::{Step, format_mib};
@@ -22,14 +21,16 @@ use hanse_api::fleet::Server;
 use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::name::check_label;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_local::error::{Error, ErrorClass, Result};
+use hanse_local::error::{Error, Result};
 use hanse_runtime::supervisor::error_chain;
 use hanse_server::backup::restore as offline;
-use hanse_server::backup_file::{self, BackupError, KeySpace, Passphrase, Summary};
-use serde::Deserialize;
+use hanse_server::backup_file::{self, BackupError, KeySpace, Passphrase, SpaceSummary, Summary};
+use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Number of chunks that are read ahead of the upload.
@@ -37,7 +38,11 @@ const READ_AHEAD_CHUNKS: usize = 4;
 /// Maximum number of key spaces listed in an error.
 const MAX_LISTED_KEY_SPACES: usize = 8;
 /// Columns of the result of an online restore.
-const COLUMNS: [&str; 6] = ["TENANT", "KEYS", "LEASES", "BYTES", "HASH", "REVISION"];
+const COLUMNS: [&str; 4] = ["TENANT", "KEYS", "BYTES", "HASH"];
+/// Interval between updates of an upload's progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// Time to wait for a restore after its upload.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Options of `backup restore`.
 #[derive(Clone, Debug, Args)]
@@ -125,19 +130,19 @@ async fn restore_tenant(app: &App, args: &RestoreArgs, name: &str, passphrase: O
     let summary = offline::verify(&args.file, passphrase.as_deref()).map_err(backup_error)?;
     step.done("the backup is complete");
     let management = app.management()?;
-    let vci = Instance::tenant(&management, project, name).require().await?;
+    let instance = Instance::tenant(&management, project, name);
+    let vci = instance.require().await?;
     tenant::require_not_terminating(&vci)?;
-    let path = format!("/restore?project={project}&name={name}");
 
-    let Target { tenant: id } = management.fetch(&path).await?;
-    check_contains_tenant(args, &summary, name, &id)?;
+    let Target { tenant: id } = management.fetch(&restore_path(instance)).await?;
+    let space = find_key_space(args, &summary, name, &id)?;
     let warning = format!(
         "this replaces the objects of {name} with those in the backup; pods, volume claims and other objects that were \
          created later are deleted for good"
     );
     args.confirm.ask(app, &warning, "tenant cluster", name)?;
     let http = member_client(app, &vci.status.store.group).await?;
-    let restored = upload(app, &http, args, path, id, passphrase).await?;
+    let restored = import(app, &http, args, instance, space, passphrase).await?;
     let mut table = Table::new(&COLUMNS);
     table.row(restored.cells(format!("{project}/{name}")));
     app.output.list(args.output.output, &restored, &table)
@@ -146,7 +151,8 @@ async fn restore_tenant(app: &App, args: &RestoreArgs, name: &str, passphrase: O
 /// Restores the tenant clusters that are in a store group now, and fails afterwards if any of them was left out.
 async fn restore_group(app: &App, args: &RestoreArgs, group: &str, passphrase: Option<Arc<Passphrase>>) -> Result<()> {
     let summary = offline::verify(&args.file, passphrase.as_deref()).map_err(backup_error)?;
-    let mut tenants = app.management()?.api::<VirtualClusterInstance>().list().await?;
+    let management = app.management()?;
+    let mut tenants = management.api::<VirtualClusterInstance>().list().await?;
     tenants.retain(|vci| vci.status.store.group == group && !vci.status.has_state_in_cluster());
     if tenants.is_empty() {
         return Err(Error::not_found(format!("no tenant cluster is in store group {group}")));
@@ -161,12 +167,12 @@ async fn restore_group(app: &App, args: &RestoreArgs, group: &str, passphrase: O
     let (mut table, mut results, mut failures) = (Table::new(&COLUMNS), Vec::new(), Vec::new());
     for vci in &tenants {
         let (project, name, id) = (crate::objects::project(&vci.metadata), vci.name(), &vci.metadata.uid);
-        if !summary.spaces.iter().any(|space| space.space.tenant() == id) {
+        let Some(space) = summary.spaces.iter().find(|space| space.space.tenant() == id) else {
             failures.push(format!("{project}/{name}: it is not in this file"));
             continue;
-        }
-        let path = format!("/restore?project={project}&name={name}");
-        match upload(app, &http, args, path, id.clone(), passphrase.clone()).await {
+        };
+        let instance = Instance::tenant(&management, project, name);
+        match import(app, &http, args, instance, space, passphrase.clone()).await {
             Ok(restored) => {
                 table.row(restored.cells(format!("{project}/{name}")));
                 results.push(restored);
@@ -183,7 +189,7 @@ async fn restore_group(app: &App, args: &RestoreArgs, group: &str, passphrase: O
     Err(Error::failed(format!("not restored:\n  {}", failures.join("\n  "))).with_hint(hint))
 }
 
-/// Returns a client for the leader of `group` if that is regional, because a server keeps the upload on its disk.
+/// Returns a client for the leader of `group` if that is regional, so that the data goes straight to its region.
 async fn member_client(app: &App, group: &str) -> Result<HttpClient> {
     let (mut login, management) = (app.login()?, app.management()?);
     if !group.is_empty() && app.server.is_none() {
@@ -198,14 +204,14 @@ async fn member_client(app: &App, group: &str) -> Result<HttpClient> {
     app.http(&login)
 }
 
-/// Checks that the backup contains the tenant's key space, before anything is uploaded.
-fn check_contains_tenant(args: &RestoreArgs, summary: &Summary, name: &str, id: &str) -> Result<()> {
+/// Returns the tenant's key space in the backup, if it can be restored.
+fn find_key_space<'a>(args: &RestoreArgs, summary: &'a Summary, name: &str, id: &str) -> Result<&'a SpaceSummary> {
     let matching = summary.spaces.iter().find(|space| space.space.tenant() == id);
     let (file, project) = (args.file.display(), &args.project.project);
     match matching {
         Some(space) if space.dropped => Err(Error::failed(error_chain(&BackupError::TenantDropped(id.to_owned())))),
         Some(space) if space.closed => Err(Error::failed(error_chain(&BackupError::IncompleteSpace(id.to_owned())))),
-        Some(_) => Ok(()),
+        Some(space) => Ok(space),
         None => {
             let message = format!("{file} does not contain the key space of tenant cluster {project}/{name} ({id})");
             let available: Vec<&str> = summary
@@ -228,20 +234,49 @@ fn check_contains_tenant(args: &RestoreArgs, summary: &Summary, name: &str, id: 
     }
 }
 
-/// Uploads the tenant's part of the file, and returns the server's final result.
-async fn upload(
+fn restore_path(instance: Instance<'_>) -> String {
+    format!("/restore?project={}&name={}", instance.project, instance.name)
+}
+
+/// Uploads the key space `space` of the file through `http`, and waits until the tenant cluster has its data.
+async fn import(
     app: &App,
+    http: &HttpClient,
+    args: &RestoreArgs,
+    instance: Instance<'_>,
+    space: &SpaceSummary,
+    passphrase: Option<Arc<Passphrase>>,
+) -> Result<Restored> {
+    let mut step = Step::start(app.output, &app.clock, &format!("restoring {}", instance.name));
+    let id = space.space.tenant().to_owned();
+    let accepted = Box::pin(upload(&mut step, http, args, restore_path(instance), id, passphrase)).await?;
+    Box::pin(wait_for_data(instance, &mut step, RESTORE_TIMEOUT, &accepted.id)).await?;
+
+    let restored = Restored {
+        keys: space.keys,
+        bytes: space.bytes,
+        backup_hash: format!("{:016x}", space.hash),
+    };
+    step.done(&format!("hash {}", restored.backup_hash));
+    Ok(restored)
+}
+
+/// Uploads the key space `id` of the file, and shows the progress in `step`.
+async fn upload(
+    step: &mut Step,
     http: &HttpClient,
     args: &RestoreArgs,
     path: String,
     id: String,
     passphrase: Option<Arc<Passphrase>>,
-) -> Result<Served<Restored>> {
+) -> Result<Accepted> {
     let (sender, chunks) = mpsc::channel(READ_AHEAD_CHUNKS);
+    let sent_bytes = Arc::new(AtomicU64::new(0));
     let reader = BackupReader {
         file: args.file.clone(),
         passphrase,
         sender,
+        sent_bytes: Arc::clone(&sent_bytes),
     };
     // Use a dedicated thread, because reading, decrypting and sending to the channel all block.
     let thread = std::thread::Builder::new().name("restore".to_owned());
@@ -253,13 +288,11 @@ async fn upload(
         path,
         body: None,
     };
-    let mut lines = ProgressParser {
-        step: Step::start(app.output, &app.clock, "restore"),
-        lines: LineDecoder::default(),
-        last: None,
+    let sent = tokio::select! {
+        sent = http.upload(&request, chunks) => sent,
+        never = show_progress(step, &sent_bytes) => match never {},
     };
-    let mut on_chunk = |chunk: &[u8]| lines.feed_chunk(chunk);
-    let sent = http.upload(&request, chunks, &mut on_chunk).await;
+
     // An error in the file is the root cause of a broken upload, so report it first.
     if let Ok(Err(error)) = thread.join()
         && !matches!(error, BackupError::Io(_))
@@ -270,15 +303,17 @@ async fn upload(
             error_chain(&error)
         )));
     }
-    if let Some(reply) = sent.map_err(with_retry_hint)? {
-        return Err(status_error(&http.base().to_string(), &reply));
-    }
-    lines.finish()
+
+    let reply = sent.map_err(|error| error.with_hint("it is safe to run the same command again"))?;
+    let server = ManagementClient::new(http.clone());
+    server.parse(&server.check_status(reply)?)
 }
 
-/// Adds the hint for a restore whose outcome is unknown.
-fn with_retry_hint(error: Error) -> Error {
-    error.with_hint("if the tenant cluster does not respond, its key space is still closed: run the same command again")
+async fn show_progress(step: &mut Step, sent_bytes: &AtomicU64) -> std::convert::Infallible {
+    loop {
+        step.clock().sleep(PROGRESS_INTERVAL).await;
+        step.set_status(&format!("uploaded {}", format_mib(sent_bytes.load(Ordering::Relaxed))));
+    }
 }
 
 /// Reads the tenant's part of a backup file and sends it to the upload.
@@ -286,6 +321,7 @@ struct BackupReader {
     file: PathBuf,
     passphrase: Option<Arc<Passphrase>>,
     sender: mpsc::Sender<io::Result<Bytes>>,
+    sent_bytes: Arc<AtomicU64>,
 }
 
 impl BackupReader {
@@ -303,6 +339,7 @@ impl BackupReader {
         let file = std::fs::File::open(&self.file).map_err(BackupError::Io)?;
         let input = backup_file::open(io::BufReader::new(file), self.passphrase.as_deref())?;
         backup_file::extract(input, &KeySpace::Tenant(id), &mut |chunk| {
+            self.sent_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
             let closed = |_| BackupError::Io(io::Error::other("the connection was closed"));
             self.sender.blocking_send(Ok(chunk)).map_err(closed)
         })
@@ -315,68 +352,29 @@ struct Target {
     tenant: String,
 }
 
-/// One line of the server's response.
-#[derive(Default, Deserialize)]
-struct Line {
-    bytes: Option<u64>,
-    failed: Option<String>,
-    restored: Option<Served<Restored>>,
+/// The response to an upload.
+#[derive(Deserialize)]
+struct Accepted {
+    /// ID of the restore.
+    id: String,
 }
 
-#[derive(Deserialize)]
+/// What the backup has of a tenant cluster that was restored from it.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct Restored {
     keys: u64,
-    leases: u64,
     bytes: u64,
-    /// The hash in the backup. That of the restored key space differs, because its keys have new revisions.
-    #[serde(rename = "backupHash")]
-    hash: String,
-    revision: i64,
+    backup_hash: String,
 }
 
 impl Restored {
     fn cells(&self, tenant: String) -> Vec<String> {
-        let [keys, leases, bytes] = [self.keys, self.leases, self.bytes].map(|number| number.to_string());
         vec![
             tenant,
-            keys,
-            leases,
-            bytes,
-            self.hash.clone(),
-            self.revision.to_string(),
+            self.keys.to_string(),
+            self.bytes.to_string(),
+            self.backup_hash.clone(),
         ]
-    }
-}
-
-/// Parses the JSON lines of the server's response: progress updates, then the result.
-struct ProgressParser {
-    step: Step,
-    lines: LineDecoder,
-    last: Option<Line>,
-}
-
-impl ProgressParser {
-    fn feed_chunk(&mut self, chunk: &[u8]) -> Result<()> {
-        for line in self.lines.push::<Line>(chunk)? {
-            match line.bytes {
-                Some(bytes) => self.step.set_status(&format_mib(bytes)),
-                None => self.last = Some(line),
-            }
-        }
-        Ok(())
-    }
-
-    fn finish(self) -> Result<Served<Restored>> {
-        let last = self.last.unwrap_or_default();
-        if let Some(reason) = last.failed {
-            let message = format!("the key space could not be restored: {reason}");
-            return Err(with_retry_hint(Error::failed(message)));
-        }
-        let Some(restored) = last.restored else {
-            let message = "the response ended before the server reported the result of the restore";
-            return Err(with_retry_hint(Error::new(ErrorClass::Unreachable, message)));
-        };
-        self.step.done(&format!("hash {}", restored.hash.as_str()));
-        Ok(restored)
     }
 }

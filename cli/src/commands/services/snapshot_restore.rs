@@ -15,9 +15,10 @@ use hanse_api::name::project_namespace;
 use hanse_api::services::restore::{RestorePhase, RestoreRequest, RestoreStatus};
 use hanse_api::services::snapshot::{Snapshot, SnapshotTrigger};
 use hanse_api::services::snapshot_rules::is_restorable;
-use hanse_api::tenants::InstanceKind;
 use hanse_api::tenants::virtual_cluster_instance::host;
+use hanse_api::tenants::{InstanceKind, VciStatus};
 use hanse_local::error::{Error, Result};
+use std::time::Duration;
 
 /// Options of `snapshot restore`.
 #[derive(Clone, Debug, Args)]
@@ -142,25 +143,8 @@ async fn wait(
     let (project, timeout) = (&args.project.project, args.timeout.timeout);
     let mut step = Step::start(app.output, &app.clock, &format!("restoring {name}"));
     let instance = Instance::tenant(management, project, name);
-    let hint = format!(
-        "it continues in the background, and fails by itself if its storage or its host does not respond; see `hanse \
-         get {name} --project {project} -o yaml`"
-    );
-    let wait = Wait::new(&mut step, timeout, |waited, status| {
-        format!("{name} is not restored after {waited}: {status}")
-    });
-    let completed = instance.wait_for(wait.hint(hint), async |vci| {
-        let restore = *vci.status.restore.clone().unwrap_or_default();
-        match restore.phase {
-            _ if restore.id != id => Err(Error::failed("another restore has started since")),
-            RestorePhase::Failed => Err(Error::failed(format!("cannot restore {name}: {}", restore.message))),
-            RestorePhase::Completed => Ok(Progress::Done((restore, vci.status.is_asleep()))),
-            _ if host(vci).is_empty() => Ok(Progress::Waiting(tenant::waiting_for(vci))),
-            _ if restore.percent == 0 => Ok(Progress::Waiting(restore.message)),
-            _ => Ok(Progress::Waiting(format!("{} ({}%)", restore.message, restore.percent))),
-        }
-    });
-    let (restore, is_asleep) = completed.await?;
+    let status = wait_for_data(instance, &mut step, timeout, id).await?;
+    let is_asleep = status.is_asleep();
     if !is_asleep {
         let remaining = timeout.saturating_sub(step.elapsed());
         instance.wait_ready(&mut step, remaining).await?;
@@ -170,5 +154,35 @@ async fn wait(
     } else {
         "ready"
     });
-    Ok(restore)
+    Ok(*status.restore.unwrap_or_default())
+}
+
+/// Waits until the restore `id` has completed, and shows its progress. Returns the status of the tenant cluster.
+pub(crate) async fn wait_for_data(
+    instance: Instance<'_>,
+    step: &mut Step,
+    timeout: Duration,
+    id: &str,
+) -> Result<Box<VciStatus>> {
+    let Instance { project, name, .. } = instance;
+    let hint = format!(
+        "it continues in the background, and fails by itself if its storage or its host does not respond; see `hanse \
+         get {name} --project {project} -o yaml`"
+    );
+    let wait = Wait::new(step, timeout, |waited, status| {
+        format!("{name} is not restored after {waited}: {status}")
+    });
+
+    let completed = instance.wait_for(wait.hint(hint), async |vci| {
+        let restore = *vci.status.restore.clone().unwrap_or_default();
+        match restore.phase {
+            _ if restore.id != id => Err(Error::failed("another restore has started since")),
+            RestorePhase::Failed => Err(Error::failed(format!("cannot restore {name}: {}", restore.message))),
+            RestorePhase::Completed => Ok(Progress::Done(Box::new(vci.status.clone()))),
+            _ if host(vci).is_empty() => Ok(Progress::Waiting(tenant::waiting_for(vci))),
+            _ if restore.percent == 0 => Ok(Progress::Waiting(restore.message)),
+            _ => Ok(Progress::Waiting(format!("{} ({}%)", restore.message, restore.percent))),
+        }
+    });
+    completed.await
 }

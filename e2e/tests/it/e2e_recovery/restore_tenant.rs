@@ -83,7 +83,7 @@ fn check_restored(installation: &Installation, context: &str) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the audit log records the start and the end of the restore.
+/// Checks that the audit log records the start and the end of the upload.
 fn check_audited(installation: &Installation) -> Result<()> {
     let listed = installation.json("audit list --verb restore")?.to_string();
     let (started, ended) = (listed.contains("RequestReceived"), listed.contains("ResponseComplete"));

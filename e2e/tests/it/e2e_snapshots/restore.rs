@@ -24,15 +24,20 @@ fn secret(metadata: &Value, fields: Value) -> Value {
     secret
 }
 
-/// Kills the server that is replacing the tenant's data. Returns false if the restore ended first.
-async fn kill_while_replacing(installation: &Installation) -> Result<bool> {
+/// Starts a restore with `command`, and kills the server that is replacing the tenant's data. Returns false if the
+/// restore ended first.
+async fn kill_while_replacing(installation: &Installation, command: &str) -> Result<bool> {
     let client = installation.client(MANAGEMENT).await?;
     let epoch = installation.json("get work")?["status"]["placement"]["epoch"].take();
-    installation.hanse("snapshot restore work --yes --no-wait")?;
+
+    // Only the fleet's coordinator reports the size of the snapshots.
+    let is_size = |line: &str| line.starts_with("hanse_snapshot_storage_bytes ") && !line.ends_with(" 0");
     let coordinator = REGIONS.into_iter().zip(installation.gateways()).find(|(_, gateway)| {
         let metrics = installation.kubectl(MANAGEMENT, &format!("--server=https://{gateway} get --raw /metrics"));
-        metrics.is_ok_and(|metrics| metrics.contains("hanse_restores_in_progress 1"))
+        metrics.is_ok_and(|metrics| metrics.lines().any(is_size))
     });
+
+    installation.run(command)?;
     let path = "/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/work";
     loop {
         let tenant: Value = client.request(http::Request::get(path).body(Vec::new())?).await?;
@@ -51,6 +56,18 @@ async fn kill_while_replacing(installation: &Installation) -> Result<bool> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_server_finishes_an_interrupted_restore_without_the_storage() -> Result<()> {
+    check_interrupted_restore("hanse snapshot restore work --yes --no-wait").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_server_finishes_the_interrupted_restore_of_a_backup() -> Result<()> {
+    // This is the request of `hanse backup restore`, which would also wait for the end.
+    let upload = format!("kubectl --context {MANAGEMENT} create --raw '/restore?project=default&name=work' -f saved");
+    check_interrupted_restore(&upload).await
+}
+
+/// Takes a snapshot and the backup `saved`, and checks that the command `restore` survives its coordinator.
+async fn check_interrupted_restore(restore: &str) -> Result<()> {
     let installation = Installation::up()?;
     installation.disable_failover()?;
     installation.create_tenant("work", "eu")?;
@@ -69,11 +86,12 @@ async fn another_server_finishes_an_interrupted_restore_without_the_storage() ->
     let contents = || installation.kubectl(WORK, "get secrets -o=jsonpath={..uid}{..data}");
     let before = contents()?;
     installation.hanse("snapshot create work")?;
+    installation.hanse("backup create saved --no-encrypt")?;
     installation.kubectl(WORK, "delete secret s0")?;
     installation.kubectl(WORK, "create secret generic later")?;
 
     let kill = async {
-        while !kill_while_replacing(&installation).await? {}
+        while !kill_while_replacing(&installation, restore).await? {}
         anyhow::Ok(())
     };
     tokio::time::timeout(TIMEOUT, kill).await??;
@@ -87,7 +105,7 @@ async fn another_server_finishes_an_interrupted_restore_without_the_storage() ->
         "host epoch after the restore: {}",
         installation.json("get work")?["status"]["placement"]["epoch"]
     );
-    ensure!(contents()? == before, "the Secrets differ from those in the snapshot");
+    ensure!(contents()? == before, "the Secrets differ from those that were saved");
     installation.kubectl(WORK, "create secret generic later")?;
     installation.finish()
 }

@@ -5,9 +5,10 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use hanse_api::access::GROUP_ADMINS;
 use hanse_api::kinds::ACCESS_KEYS;
-use hanse_gateway::{BackupScope, BackupStream, Backups, PreparedRestore, access_key};
+use hanse_api::status::ApiResult;
+use hanse_gateway::{BackupScope, BackupStream, Backups, access_key};
 use hanse_state::StoreError;
-use hanse_state::backup::BackupError;
+use hanse_state::objects::ObjectKey;
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -28,8 +29,8 @@ impl Backups for FakeBackups {
         })
     }
 
-    async fn stage_restore(&self, _tenant: &str, _file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
-        Err(StoreError::NoLeader.into())
+    async fn import(&self, _key: &ObjectKey, _uid: &str, _file: BackupStream) -> ApiResult<String> {
+        Err(hanse_state::objects::ObjectError::Store(StoreError::NoLeader).into())
     }
 }
 

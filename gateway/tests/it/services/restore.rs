@@ -3,9 +3,10 @@
 use crate::fixture::{Fixture, TENANT};
 use bytes::Bytes;
 use futures::StreamExt as _;
-use hanse_gateway::{BackupScope, BackupStream, Backups, PreparedRestore, ProgressFn};
+use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_gateway::{BackupScope, BackupStream, Backups};
 use hanse_state::StoreError;
-use hanse_state::backup::{BackupError, RestoredSpace};
+use hanse_state::objects::ObjectKey;
 use hanse_testkit::eventually;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -18,47 +19,22 @@ const EVENTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/events";
 #[derive(Default)]
 struct FakeBackups(Mutex<Vec<(String, Bytes)>>);
 
-struct FakeRestore(Bytes);
-
 #[async_trait::async_trait]
 impl Backups for FakeBackups {
     async fn create_backup(&self, _scope: BackupScope) -> Result<BackupStream, StoreError> {
         Err(StoreError::NoLeader)
     }
 
-    async fn stage_restore(
-        &self,
-        tenant: &str,
-        mut file: BackupStream,
-    ) -> Result<Box<dyn PreparedRestore>, BackupError> {
+    async fn import(&self, _key: &ObjectKey, uid: &str, mut file: BackupStream) -> ApiResult<String> {
         let mut content = Vec::new();
         while let Some(chunk) = file.next().await {
             content.extend_from_slice(&chunk.unwrap());
         }
         if content == b"\"cut\"" {
-            return Err(BackupError::Truncated);
+            return Err(Box::new(Status::new(Reason::BadRequest, "the backup is truncated")));
         }
-        let content = Bytes::from(content);
-        self.0.lock().push((tenant.to_owned(), content.clone()));
-        Ok(Box::new(FakeRestore(content)))
-    }
-}
-
-#[async_trait::async_trait]
-impl PreparedRestore for FakeRestore {
-    async fn run(self: Box<Self>, progress: ProgressFn) -> Result<RestoredSpace, BackupError> {
-        progress(7);
-        if self.0 == "\"worse\"" {
-            return Err(StoreError::NoSpace.into());
-        }
-        Ok(RestoredSpace {
-            keys: 3,
-            leases: 0,
-            bytes: 7,
-            backup_hash: 1,
-            hash: 2,
-            revision: 9,
-        })
+        self.0.lock().push((uid.to_owned(), content.into()));
+        Ok("first".to_owned())
     }
 }
 
@@ -98,19 +74,13 @@ async fn restore_is_admin_only_and_audited() {
     let admin = fixture.admin();
     assert_eq!(admin.get(RESTORE).await.ok(), json!({ "tenant": TENANT }));
     let response = admin.post(RESTORE, &file).await;
-    let lines: Vec<Value> = response
-        .text
-        .lines()
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect();
-    assert_eq!(lines[0], json!({ "bytes": 7 }), "{}", response.text);
-    assert_eq!(lines[1]["restored"]["keys"], 3);
-    assert_eq!(lines[1]["restored"]["hash"], "0000000000000002");
+    assert_eq!(response.code.as_u16(), 202);
+    assert_eq!(response.text.trim(), r#"{"id":"first"}"#);
     assert_eq!(*files.0.lock(), [(TENANT.to_owned(), Bytes::from_static(b"\"file\""))]);
     let events = restore_events(&fixture, 2).await;
     for (event, (stage, code)) in events
         .iter()
-        .zip([("RequestReceived", Value::Null), ("ResponseComplete", 200.into())])
+        .zip([("RequestReceived", Value::Null), ("ResponseComplete", 202.into())])
     {
         assert_eq!(
             (&event["stage"], &event["responseStatus"]["code"]),
@@ -141,9 +111,6 @@ async fn invalid_restore_is_rejected_and_failure_is_reported() {
     }
     admin.put(RESTORE, &json!("file")).await.fails(405);
     assert!(files.0.lock().is_empty());
-    let response = admin.post(RESTORE, &json!("worse")).await;
-    let last: Value = serde_json::from_str(response.text.lines().last().unwrap()).unwrap();
-    assert!(last["failed"].as_str().unwrap().contains("quota"), "{last}");
     let events = restore_events(&fixture, 2).await;
-    assert_eq!(events[1]["responseStatus"]["code"], 500, "{events:?}");
+    assert_eq!(events[1]["responseStatus"]["code"], 400, "{events:?}");
 }

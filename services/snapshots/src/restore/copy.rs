@@ -2,25 +2,28 @@
 
 use super::Failure;
 use super::external::detach;
-use super::rules::{MACHINE_PREFIXES, Treatment, treatment};
+use super::rules::{MACHINE_PREFIXES, Mode, Treatment, treatment};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_controller::secret_cipher::SecretCipher;
 use hanse_controller::{StepCtx, StepError};
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::rng::SharedRng;
+use hanse_runtime::seal::Sealer;
 use hanse_runtime::simulation::{block_on, spawn_blocking};
 use hanse_state::backup::format::BackupEntry;
-use hanse_state::backup::restore_tenant::StepRunner;
 use hanse_state::backup::{BackupError, BackupReader};
 use hanse_state::pb::command::restore_space::Action;
-use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreRows};
+use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use hanse_state::pb::{self, KeyValue, request_op::Request};
-use hanse_state::{Access, StoreError, keys};
+use hanse_state::{Access, KeySpaces, StoreError, keys};
 use hanse_storage::ByteStream;
 use prost::Message as _;
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::mpsc;
 use tokio_util::io::StreamReader;
@@ -33,13 +36,41 @@ const PAGE_KEYS: usize = 64;
 const LISTED_KEYS: i64 = 8192;
 /// Number of chunks of a file that are read ahead of the writes.
 const READ_AHEAD_CHUNKS: usize = 8;
+/// Maximum time to retry one log entry while the store has no leader or is overloaded.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Delay between these retries.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Number of bytes that have been copied.
 pub(super) type Progress = Arc<AtomicU64>;
 
+/// The dependencies of a copy. It needs no lease, because the fences of the key spaces order its writes.
+pub(super) struct CopyCtx {
+    /// The key spaces of the tenant's store group.
+    pub(super) tenants: Arc<dyn KeySpaces>,
+    pub(super) sealer: Sealer,
+    pub(super) clock: SharedClock,
+    pub(super) rng: SharedRng,
+}
+
+impl From<&StepCtx> for CopyCtx {
+    fn from(ctx: &StepCtx) -> Self {
+        Self {
+            tenants: Arc::clone(&ctx.tenants),
+            sealer: ctx.sealer.clone(),
+            clock: Arc::clone(&ctx.clock),
+            rng: Arc::clone(&ctx.rng),
+        }
+    }
+}
+
 /// Replaces the contents of a key space, which is closed until [`Self::finish`].
 struct Writer<'a> {
-    steps: StepRunner<'a>,
+    ctx: &'a CopyCtx,
+    target: Access,
+    /// Random ID by which the store tells the steps of this writer from those of another.
+    id: u64,
+    next_step: u64,
     pending: RestoreRows,
     pending_bytes: usize,
     keys: u64,
@@ -47,20 +78,45 @@ struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     /// Fences the epochs before that of `target`, and empties its key space.
-    async fn begin(ctx: &'a StepCtx, target: &Access) -> Result<Self, StoreError> {
+    async fn begin(ctx: &'a CopyCtx, target: &Access) -> Result<Self, StoreError> {
         let epoch = target.epoch.unwrap_or_default();
         ctx.tenants.set_fence(target.space.tenant(), epoch).await?;
+
         let mut id = [0; 8];
         ctx.rng.fill(&mut id);
-        let id = u64::from_be_bytes(id).max(1);
-        let mut steps = StepRunner::new(ctx.tenants.as_ref(), ctx.clock.as_ref(), target.clone(), id);
-        steps.execute(Action::Begin(RestoreBegin {})).await?;
-        Ok(Self {
-            steps,
+        let mut writer = Self {
+            ctx,
+            target: target.clone(),
+            id: u64::from_be_bytes(id).max(1),
+            next_step: 0,
             pending: RestoreRows::default(),
             pending_bytes: 0,
             keys: 0,
-        })
+        };
+        writer.execute(Action::Begin(RestoreBegin {})).await?;
+        Ok(writer)
+    }
+
+    /// Executes the next step. Steps are idempotent, so it is retried until its outcome is known.
+    async fn execute(&mut self, action: Action) -> Result<(), StoreError> {
+        let step = RestoreSpace {
+            id: self.id,
+            step: self.next_step,
+            action: Some(action),
+        };
+
+        let clock = &self.ctx.clock;
+        let deadline = clock.mono() + RETRY_TIMEOUT;
+        while let Err(error) = self.ctx.tenants.restore(&self.target, step.clone()).await {
+            if !error.retryable() || clock.mono() >= deadline {
+                return Err(error);
+            }
+            tracing::debug!(tenant = self.target.space.tenant(), step.step, %error, "retrying restore step");
+            clock.sleep(RETRY_DELAY).await;
+        }
+
+        self.next_step += 1;
+        Ok(())
     }
 
     /// Adds a key. Keys must be in ascending order.
@@ -78,13 +134,13 @@ impl<'a> Writer<'a> {
     async fn flush(&mut self) -> Result<(), StoreError> {
         self.pending_bytes = 0;
         let rows = std::mem::take(&mut self.pending);
-        self.steps.execute(Action::Rows(rows)).await.map(drop)
+        self.execute(Action::Rows(rows)).await
     }
 
     async fn finish(mut self) -> Result<(), StoreError> {
         self.flush().await?;
         let end = Action::End(RestoreEnd { keys: self.keys });
-        self.steps.execute(end).await.map(drop)
+        self.execute(end).await
     }
 }
 
@@ -97,31 +153,50 @@ impl<R: AsyncRead + Unpin> Read for BlockingReader<R> {
     }
 }
 
-/// Sends the keys of a backup, and verifies it to its end. It stops early if the receiver is dropped.
-fn read_file(file: impl Read, chunks: &mpsc::Sender<Vec<KeyValue>>) -> Result<(), BackupError> {
+/// Sends the keys that `tenant` has in a backup, and verifies that to its end. It stops early if the receiver is
+/// dropped.
+fn read_file(file: impl Read, tenant: &str, chunks: &mpsc::Sender<Vec<KeyValue>>) -> Result<(), BackupError> {
     let mut reader = BackupReader::new(file)?;
+    let mut is_inside = false;
+    let mut found = None;
+    let mut others = Vec::new();
+
     while let Some(entry) = reader.next_entry()? {
-        if let BackupEntry::Rows(rows) = entry
-            && block_on(chunks.send(rows.keys)).is_err()
-        {
-            break;
+        match entry {
+            BackupEntry::Space(space, _) => is_inside = space.tenant() == tenant,
+            BackupEntry::Rows(rows) if is_inside => {
+                if block_on(chunks.send(rows.keys)).is_err() {
+                    return Ok(());
+                }
+            }
+            BackupEntry::SpaceEnd(summary) if is_inside => found = Some(summary),
+            BackupEntry::SpaceEnd(summary) => others.push(summary.space.tenant().to_owned()),
+            BackupEntry::Group(_) | BackupEntry::Rows(_) => {}
         }
     }
-    Ok(())
+
+    match found {
+        Some(summary) if summary.dropped => Err(BackupError::TenantDropped(tenant.to_owned())),
+        Some(summary) if summary.closed => Err(BackupError::IncompleteSpace(tenant.to_owned())),
+        Some(_) => Ok(()),
+        None => Err(BackupError::TenantNotFound {
+            expected: tenant.to_owned(),
+            available: others.into_iter().filter(|id| !id.is_empty()).collect(),
+        }),
+    }
 }
 
-/// The tenant that a snapshot was taken of.
+/// The tenant that a file was taken of, and how the file is restored.
 pub(super) struct Origin<'a> {
     pub(super) tenant: &'a str,
-    /// True if the snapshot is restored into another tenant.
-    pub(super) is_clone: bool,
+    pub(super) mode: Mode,
 }
 
 /// Fills `staging` with what `tenant` gets of `file`. The key space opens only if the whole file is intact.
 ///
 /// Secrets are converted from the keys that the tenant with the UID `origin` had to the active one in `store`.
 pub(super) async fn stage(
-    ctx: &StepCtx,
+    ctx: &CopyCtx,
     file: ByteStream,
     staging: &Access,
     tenant: &Access,
@@ -129,7 +204,6 @@ pub(super) async fn stage(
     origin: Origin<'_>,
     progress: &Progress,
 ) -> Result<(), Failure> {
-    let is_clone = origin.is_clone;
     let (cipher, key_copies) = SecretCipher::of(&ctx.sealer, ctx.rng.as_ref(), store)?;
     let mut source = SecretCipher::default();
     let mut writer = Writer::begin(ctx, staging).await?;
@@ -140,9 +214,10 @@ pub(super) async fn stage(
         Ok::<_, io::Error>(chunk)
     })));
     let (sender, mut chunks) = mpsc::channel(READ_AHEAD_CHUNKS);
-    let reading = spawn_blocking(move || read_file(file, &sender));
+    let origin_uid = origin.tenant.to_owned();
+    let reading = spawn_blocking(move || read_file(file, &origin_uid, &sender));
     while let Some(mut chunk) = chunks.recv().await {
-        if is_clone {
+        if origin.mode == Mode::Clone {
             chunk = chunk
                 .into_iter()
                 .filter_map(|stored| detach(stored, ctx.rng.as_ref()))
@@ -153,7 +228,7 @@ pub(super) async fn stage(
             let Some(mut stored) = read.map_err(|error| Failure::Fatal(error.to_string()))? else {
                 continue;
             };
-            match treatment(&stored, is_clone) {
+            match treatment(&stored, origin.mode) {
                 Treatment::Restore => {}
                 Treatment::Skip => continue,
                 Treatment::KeepOr(empty) => stored.value = get(ctx, tenant, &stored.key).await?.unwrap_or(empty),
@@ -177,7 +252,7 @@ pub(super) async fn stage(
 }
 
 /// Reads one value. Afterwards, the local replica has every earlier write.
-pub(super) async fn get(ctx: &StepCtx, access: &Access, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+pub(super) async fn get(ctx: &CopyCtx, access: &Access, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
     let request = pb::RangeRequest {
         key: Bytes::copy_from_slice(key),
         ..Default::default()
@@ -187,7 +262,7 @@ pub(super) async fn get(ctx: &StepCtx, access: &Access, key: &[u8]) -> Result<Op
 }
 
 /// Writes one value.
-pub(super) async fn put(ctx: &StepCtx, access: &Access, key: Bytes, value: Bytes) -> Result<(), StoreError> {
+pub(super) async fn put(ctx: &CopyCtx, access: &Access, key: Bytes, value: Bytes) -> Result<(), StoreError> {
     let request = Some(Request::RequestPut(pb::PutRequest {
         key,
         value,
@@ -220,7 +295,7 @@ impl Pages {
         Self { remaining, listed }
     }
 
-    async fn next(&mut self, ctx: &StepCtx, access: &Access) -> Result<Option<Vec<KeyValue>>, StoreError> {
+    async fn next(&mut self, ctx: &CopyCtx, access: &Access) -> Result<Option<Vec<KeyValue>>, StoreError> {
         if self.listed.len() == 0 {
             self.listed = ctx.tenants.range(access, self.remaining.clone()).await?.kvs.into_iter();
         }
@@ -239,7 +314,7 @@ impl Pages {
 }
 
 /// Adds the current objects of the tenant's machines to `staging`.
-pub(super) async fn keep_machines(ctx: &StepCtx, staging: &Access, tenant: &Access) -> Result<(), StoreError> {
+pub(super) async fn keep_machines(ctx: &CopyCtx, staging: &Access, tenant: &Access) -> Result<(), StoreError> {
     for prefix in MACHINE_PREFIXES {
         let mut pages = Pages::new(prefix, keys::prefix_end(prefix.as_bytes()));
         while let Some(page) = pages.next(ctx, tenant).await? {
@@ -252,9 +327,14 @@ pub(super) async fn keep_machines(ctx: &StepCtx, staging: &Access, tenant: &Acce
     Ok(())
 }
 
+/// Empties the key space of `tenant`, and closes it until [`replace`] has filled it.
+pub(super) async fn close(ctx: &CopyCtx, tenant: &Access) -> Result<(), StoreError> {
+    Writer::begin(ctx, tenant).await.map(drop)
+}
+
 /// Replaces the contents of `tenant` with those of `staging`.
 pub(super) async fn replace(
-    ctx: &StepCtx,
+    ctx: &CopyCtx,
     staging: &Access,
     tenant: &Access,
     progress: &Progress,

@@ -1,7 +1,9 @@
 //! The phases of one restore. Each can be repeated from its start by another server.
 
-use super::copy::{self, Progress};
-use super::{Failure, Restores, working_region};
+use super::copy::{self, CopyCtx, Progress};
+use super::import::{IDLE_TIMEOUT, RECEIVED_FENCE};
+use super::rules::Mode;
+use super::{Failure, POLL_INTERVAL, Restores, staging_id, working_region};
 use crate::checks::{self, Depth};
 use bytes::Bytes;
 use hanse_api::Reason;
@@ -15,7 +17,7 @@ use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::virtual_cluster_instance::{DEFAULT_STORE_LIMITS, store_limits};
 use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::objects::{ObjectError, Op, Stored, retry_on_conflict};
-use hanse_state::pb::command::Ownership;
+use hanse_state::pb::command::{Ownership, SpaceState};
 use hanse_state::{Access, GroupId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,6 +25,8 @@ use std::time::Duration;
 
 /// Time limit of reading the snapshot, including the wait for a turn and for the placement of a clone.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// Time limit of the upload of a backup that keeps making progress.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// Time that the host has to stop the control plane.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Time limit of the safety snapshot.
@@ -34,10 +38,6 @@ impl From<ObjectError> for Failure {
     fn from(error: ObjectError) -> Self {
         Self::Retry(error.into())
     }
-}
-
-fn staging_id(restore: &RestoreStatus) -> String {
-    format!("restore-{}", restore.id)
 }
 
 /// Takes the next step for the tenant cluster `key`.
@@ -70,6 +70,7 @@ pub(super) async fn advance(restores: &Restores, ctx: &StepCtx, key: &ObjectRef)
     let job = Box::new(Job {
         restores,
         ctx,
+        copy: CopyCtx::from(ctx),
         key,
         staging: Access::tenant(staging_id(&restore)),
         target: Access::tenant(&*tenant.metadata.uid),
@@ -84,11 +85,13 @@ pub(super) async fn advance(restores: &Restores, ctx: &StepCtx, key: &ObjectRef)
     }
 }
 
-/// Returns the reason to give up a restore that has been in `phase` for `elapsed`.
-fn abort_reason(tenant: &VirtualClusterInstance, phase: RestorePhase, elapsed: Duration) -> Option<&'static str> {
-    match phase {
+/// Returns the reason to give up a restore that has been in its phase for `elapsed`.
+fn abort_reason(tenant: &VirtualClusterInstance, restore: &RestoreStatus, elapsed: Duration) -> Option<&'static str> {
+    match restore.phase {
         RestorePhase::Replacing | RestorePhase::Completed | RestorePhase::Failed => None,
         _ if tenant.metadata.deletion_timestamp.is_some() => Some("the tenant cluster is being deleted"),
+        RestorePhase::Verifying if restore.from_backup => (elapsed > UPLOAD_TIMEOUT)
+            .then_some("the backup was not received in time; check the connection and the store group"),
         RestorePhase::Verifying if elapsed > VERIFY_TIMEOUT => {
             Some("the snapshot was not read in time; check its storage, and the tenant cluster's host and store group")
         }
@@ -108,6 +111,7 @@ fn abort_reason(tenant: &VirtualClusterInstance, phase: RestorePhase, elapsed: D
 struct Job<'a> {
     restores: &'a Restores,
     ctx: &'a StepCtx,
+    copy: CopyCtx,
     key: &'a ObjectRef,
     tenant: VirtualClusterInstance,
     restore: Box<RestoreStatus>,
@@ -126,6 +130,7 @@ impl Job<'_> {
             return Ok(StepOutcome::Converged);
         };
         match self.restore.phase {
+            RestorePhase::Verifying if self.restore.from_backup => Box::pin(self.receive(store)).await,
             RestorePhase::Verifying => Box::pin(self.verify(store)).await,
             RestorePhase::Saving => Box::pin(self.commit(store)).await,
             RestorePhase::Replacing => Box::pin(self.replace(store)).await,
@@ -136,7 +141,7 @@ impl Job<'_> {
 
     fn check_abort(&self, tenant: &VirtualClusterInstance) -> Result<(), Failure> {
         let elapsed = self.ctx.clock.wall().since(self.restore.phase_started_at);
-        abort_reason(tenant, self.restore.phase, elapsed).map_or(Ok(()), |reason| Err(Failure::Fatal(reason.into())))
+        abort_reason(tenant, &self.restore, elapsed).map_or(Ok(()), |reason| Err(Failure::Fatal(reason.into())))
     }
 
     /// Reads the snapshot into the staging key space.
@@ -182,11 +187,58 @@ impl Job<'_> {
         let progress = Progress::default();
         let origin = copy::Origin {
             tenant: &snapshot.spec.tenant_uid,
-            is_clone: self.restore.is_clone(),
+            mode: if self.restore.is_clone() {
+                Mode::Clone
+            } else {
+                Mode::InPlace
+            },
         };
-        let work = copy::stage(self.ctx, file, staging, &self.target, &store.spec, origin, &progress);
+        let work = copy::stage(&self.copy, file, staging, &self.target, &store.spec, origin, &progress);
         self.with_progress(Box::pin(work), &progress, snapshot.status.bytes)
             .await?
+    }
+
+    /// Offers the staging key space to the upload of a backup, and commits it once that has filled it.
+    async fn receive(&self, mut store: Stored<TenantStore>) -> Result<StepOutcome, Failure> {
+        let Some(staging) = &mut store.spec.staging else {
+            store.spec.staging = Some(StagingSpace {
+                id: staging_id(&self.restore),
+                committed: false,
+            });
+            return Ok(self.ctx.commit(vec![store.update()?]).await?);
+        };
+
+        self.wait_for_upload().await?;
+
+        staging.committed = true;
+        Ok(self.enter(RestorePhase::Replacing, vec![store.update()?]).await?)
+    }
+
+    /// Waits until the staging key space has the whole backup. Fails if it stops growing, or exceeds the limits.
+    async fn wait_for_upload(&self) -> Result<(), Failure> {
+        let clock = &self.ctx.clock;
+        let mut received_bytes = 0;
+        let mut deadline = clock.mono() + IDLE_TIMEOUT;
+        loop {
+            let staged = self.ctx.tenants.describe(self.staging.space.tenant()).await?;
+            self.check_limits(&staged)?;
+            if staged.fence == RECEIVED_FENCE {
+                return Ok(());
+            }
+
+            if staged.live_bytes > received_bytes {
+                received_bytes = staged.live_bytes;
+                deadline = clock.mono() + IDLE_TIMEOUT;
+            }
+            if staged.is_dropped() || clock.mono() > deadline {
+                let problem = "the upload was interrupted or its file was rejected; run `hanse backup restore` again";
+                return Err(Failure::Fatal(problem.to_owned()));
+            }
+
+            clock.sleep(POLL_INTERVAL).await;
+            let tenant = self.reload().await?;
+            self.check_abort(&tenant)?;
+        }
     }
 
     /// Waits for the safety snapshot, and then makes the staged data the tenant's.
@@ -194,9 +246,9 @@ impl Job<'_> {
         if !Box::pin(self.is_saved()).await? {
             return Ok(StepOutcome::Converged);
         }
-        copy::keep_machines(self.ctx, &self.staging, &self.target).await?;
+        copy::keep_machines(&self.copy, &self.staging, &self.target).await?;
         if self.tenant.status.helm.is_some() {
-            copy::put(self.ctx, &self.staging, RESTORED_KEY.into(), Bytes::new()).await?;
+            copy::put(&self.copy, &self.staging, RESTORED_KEY.into(), Bytes::new()).await?;
         }
         let Some(mut ops) = Box::pin(self.admit()).await? else {
             return Ok(StepOutcome::Converged);
@@ -214,11 +266,14 @@ impl Job<'_> {
             let problem = "the store group has lost the data of this restore in a promotion or a recovery";
             return Err(Failure::Fatal(problem.to_owned()));
         }
+        if !self.restore.stops_tenant() {
+            store = Box::pin(self.close(&store)).await?;
+        }
 
         store.spec.epoch = store.spec.epoch.saturating_add(1);
         self.begin_attempt(&store).await?;
         let (target, progress) = (self.target.clone().with_epoch(store.spec.epoch), Progress::default());
-        let work = copy::replace(self.ctx, &self.staging, &target, &progress);
+        let work = copy::replace(&self.copy, &self.staging, &target, &progress);
         self.with_progress(Box::pin(work), &progress, staged.live_bytes)
             .await??;
         let stores = self.ctx.objects.api::<TenantStore>().within(&self.key.namespace);
@@ -233,6 +288,19 @@ impl Job<'_> {
         let elapsed = self.ctx.clock.wall().since(self.restore.started_at);
         self.restores.duration.observe(elapsed.as_secs_f64());
         Ok(outcome)
+    }
+
+    /// Closes the key space under a running control plane, so that the one of the next epoch never reads the old data.
+    /// Returns the current version of `store`.
+    async fn close(&self, store: &Stored<TenantStore>) -> Result<Stored<TenantStore>, Failure> {
+        // After this commit, only an attempt with a higher epoch can complete, and that fences the write below.
+        self.begin_attempt(store).await?;
+        copy::close(&self.copy, &self.target.clone().with_epoch(store.spec.epoch)).await?;
+
+        let stores = self.ctx.objects.api::<TenantStore>().within(&self.key.namespace);
+        let current = stores.get_opt(&self.key.name).await?;
+        let current = current.filter(|current| current.spec == store.spec);
+        Ok(current.ok_or_else(|| self.conflict())?)
     }
 
     async fn fail(&self, problem: &str) -> Result<StepOutcome, StepError> {
@@ -293,10 +361,24 @@ impl Job<'_> {
             running => running,
         };
         check_version(&self.restore.kubernetes_version, version).map_err(|error| Failure::Fatal(error.0))?;
+
         // This read fails unless the staging key space is complete.
-        copy::get(ctx, &self.staging, RESTORED_KEY.as_bytes()).await?;
+        copy::get(&self.copy, &self.staging, RESTORED_KEY.as_bytes()).await?;
         let usage = ctx.tenants.describe(self.staging.space.tenant()).await?;
-        let limits = store_limits(&tenant.metadata).unwrap_or(DEFAULT_STORE_LIMITS);
+        self.check_limits(&usage)?;
+
+        let now = ctx.clock.wall();
+        match hanse_quota::admit_staged(&ctx.objects, ctx.tenants.as_ref(), self.key, &self.staging, now).await {
+            Ok(ops) => Ok(Some(ops)),
+            Err(ObjectError::Rejected(status)) if status.reason == Reason::TooManyRequests => Ok(None),
+            Err(ObjectError::Rejected(status)) => Err(Failure::Fatal(status.message)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Checks the size of the staged data against the limits of the tenant's store.
+    fn check_limits(&self, usage: &SpaceState) -> Result<(), Failure> {
+        let limits = store_limits(&self.tenant.metadata).unwrap_or(DEFAULT_STORE_LIMITS);
         // The snapshot of a full store must fit, although it exceeds the limits.
         let capacity = hanse_state::mvcc::limits::capacity(limits);
         for (unit, used, limit, capacity) in [
@@ -309,18 +391,12 @@ impl Job<'_> {
                     _ => format!("{amount} {unit}"),
                 });
                 return Err(Failure::Fatal(format!(
-                    "the snapshot has {used}, but the limit is {limit}; ask an administrator to raise the annotation \
+                    "the data has {used}, but the limit is {limit}; ask an administrator to raise the annotation \
                      hanse.dev/store-{unit}"
                 )));
             }
         }
-        let now = ctx.clock.wall();
-        match hanse_quota::admit_staged(&ctx.objects, ctx.tenants.as_ref(), self.key, &self.staging, now).await {
-            Ok(ops) => Ok(Some(ops)),
-            Err(ObjectError::Rejected(status)) if status.reason == Reason::TooManyRequests => Ok(None),
-            Err(ObjectError::Rejected(status)) => Err(Failure::Fatal(status.message)),
-            Err(error) => Err(error.into()),
-        }
+        Ok(())
     }
 
     /// Runs `work`, and publishes its progress towards `total` bytes. Stops it if the restore must be given up.

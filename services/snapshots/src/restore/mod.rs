@@ -1,29 +1,34 @@
-//! The `restores` controller: restores tenant clusters from snapshots (docs/design/0061-restore.md).
+//! The `restores` controller: restores tenant clusters from snapshots and backups (docs/design/0061-restore.md).
 //!
 //! **Flow.** The snapshot is read into a staging key space while the tenant runs. The tenant then stops, and a safety
-//! snapshot is taken. One transaction commits the staging key space, which is then copied over the tenant's.
+//! snapshot is taken. One transaction commits the staging key space, which is then copied over the tenant's. A backup
+//! file is uploaded into the staging key space instead, and committed without the stop and the safety snapshot.
 //!
 //! **Guarantees.** Before that transaction, the tenant's data is unchanged. After it, the restore needs only the
 //! replicated store, so any server can finish it. Each attempt fences the earlier ones.
 //! The staging key space is in the tenant's store group, and no migration runs while it exists.
 //!
 //! - `job`: the phases of one restore.
+//! - `import`: receives a backup file, on any server.
 //! - `copy`: moves keys from a file or from another key space.
 //! - `rules`: decides which stored objects are restored.
 
 mod copy;
 mod external;
+mod import;
 mod job;
 mod rules;
 #[cfg(test)]
 mod tests;
+
+pub use import::Importer;
 
 use crate::files::Files;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::fleet::TenantStore;
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::services::restore::RestorePhase;
+use hanse_api::services::restore::{RestorePhase, RestoreStatus};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{Cache, Handlers, KindCache, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_runtime::metrics::{self, Histogram, IntCounterVec, MetricFamily, Registry, register};
@@ -58,6 +63,11 @@ impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Self {
         Self::Retry(StepError::TenantStore(error))
     }
+}
+
+/// Returns the ID of a restore's staging key space.
+fn staging_id(restore: &RestoreStatus) -> String {
+    format!("restore-{}", restore.id)
 }
 
 /// Reconciler of the restores of all tenant clusters.

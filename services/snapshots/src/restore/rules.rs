@@ -34,6 +34,17 @@ const CA_CONFIG_MAPS: [&str; 3] = [
 const MAGIC: &[u8] = b"k8s\0";
 const TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
 
+/// The kinds of restore, which get different parts of their file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// A snapshot replaces the data of its own tenant.
+    InPlace,
+    /// A snapshot fills a new tenant.
+    Clone,
+    /// A backup replaces the data of its own tenant. That data may be lost, so nothing of it is kept.
+    Backup,
+}
+
 /// What a restore does with one key.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Treatment {
@@ -68,14 +79,22 @@ struct Metadata {
 }
 
 /// Returns the treatment of one key of a snapshot.
-pub(super) fn treatment(stored: &KeyValue, is_clone: bool) -> Treatment {
+pub(super) fn treatment(stored: &KeyValue, mode: Mode) -> Treatment {
+    // Keys with a lease are Events and the addresses of API servers, which expire within an hour.
+    if stored.lease != 0 {
+        return Treatment::Skip;
+    }
+    if mode == Mode::Backup {
+        return Treatment::Restore;
+    }
+
+    let is_clone = mode == Mode::Clone;
     let under = |prefix: &str| stored.key.starts_with(prefix.as_bytes());
     let ends = |suffix: &str| stored.key.ends_with(suffix.as_bytes());
     let is_of_source = under(MAPPINGS_PREFIX) || under("/registry/configmaps/") && CA_CONFIG_MAPS.into_iter().any(ends);
     let is_own = under(OWN_PREFIX) && !RECORD_KEYS.iter().any(|key| stored.key == key.as_bytes());
 
-    // Keys with a lease are Events and the addresses of API servers, which expire within an hour.
-    if stored.lease != 0 || is_own || MACHINE_PREFIXES.into_iter().any(under) || is_clone && is_of_source {
+    if is_own || MACHINE_PREFIXES.into_iter().any(under) || is_clone && is_of_source {
         return Treatment::Skip;
     }
     let emptied = under("/registry/secrets/").then(|| without_issued_data(&stored.value, is_clone));
@@ -97,7 +116,7 @@ mod tests {
     use hanse_api::services::snapshot_rules::check_version;
 
     #[test]
-    fn machines_are_never_restored_and_a_clone_gets_no_identity_of_its_source() {
+    fn only_a_backup_restores_machines_and_a_clone_gets_no_identity_of_its_source() {
         for (key, in_place, in_clone) in [
             ("/registry/pods/default/web", true, true),
             ("/registry/secrets/default/kube-root-ca.crt", true, true),
@@ -114,8 +133,9 @@ mod tests {
                 key: key.into(),
                 ..KeyValue::default()
             };
-            let restored = [false, true].map(|is_clone| treatment(&stored, is_clone) == Treatment::Restore);
+            let restored = [Mode::InPlace, Mode::Clone].map(|mode| treatment(&stored, mode) == Treatment::Restore);
             assert_eq!(restored, [in_place, in_clone], "{key}");
+            assert_eq!(treatment(&stored, Mode::Backup), Treatment::Restore, "{key}");
         }
     }
 

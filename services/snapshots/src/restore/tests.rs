@@ -1,75 +1,19 @@
 //! Tests of the phases of a restore, with stores in memory.
 
+mod import;
+
 use super::{Restores, job};
-use crate::files::{Files, Sources};
-use async_trait::async_trait;
+use crate::testing::{context, files_without_storage};
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::services::restore::RestorePhase;
-use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_controller::{Fence, ObjectRef, Scope, StepCtx};
-use hanse_runtime::clock::testing::PauseFreeClock;
-use hanse_runtime::http_client::{Guard, OutboundConfig};
+use hanse_controller::{ObjectRef, StepCtx};
 use hanse_runtime::metrics::Registry;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::seal::Sealer;
-use hanse_runtime::supervisor::Supervisor;
-use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
-use hanse_state::objects::{Objects, Op};
-use hanse_state::{GroupId, LocalKeySpaces, LocalStore, LocalStoreDeps, StoreError};
-use hanse_storage::{ByteStream, StorageDeps, Storages};
+use hanse_state::objects::Op;
 use serde_json::json;
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-struct NoSources;
-
-#[async_trait]
-impl Sources for NoSources {
-    async fn backup(&self, _tenant: &str) -> Result<ByteStream, StoreError> {
-        Err(StoreError::NoLeader)
-    }
-
-    async fn project_secret(&self, _namespace: &str, _name: &str) -> ApiResult<Option<BTreeMap<String, String>>> {
-        Ok(None)
-    }
-}
-
-/// Returns the context of a fleet coordinator whose tenants are in the empty store group 2.
-fn context() -> StepCtx {
-    let deps = LocalStoreDeps {
-        writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
-        clock: PauseFreeClock::shared(),
-        rng: SystemRng::shared(),
-        supervisor: Supervisor::default(),
-    };
-    StepCtx {
-        objects: Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps.clone()).unwrap()),
-        tenants: LocalKeySpaces::shared(LocalStore::open(GroupId(2), deps.clone()).unwrap()),
-        sealer: Sealer::from_key(&[1; 32]).unwrap(),
-        fence: Fence {
-            scope: Scope::Fleet,
-            token: 0,
-        },
-        clock: deps.clock,
-        rng: deps.rng,
-    }
-}
 
 fn restores_without_storage(ctx: &StepCtx) -> Restores {
-    let deps = StorageDeps {
-        sealer: ctx.sealer.clone(),
-        clock: Arc::clone(&ctx.clock),
-        rng: Arc::clone(&ctx.rng),
-        supervisor: Supervisor::default(),
-    };
-    let guard = Guard::new(OutboundConfig::default(), Arc::clone(&ctx.clock));
-    let files = Files {
-        region: "eu".to_owned(),
-        storages: Storages::new(None, guard, deps),
-        sources: Arc::new(NoSources),
-    };
-    Restores::new(files, &Registry::new())
+    Restores::new(files_without_storage(ctx), &Registry::new())
 }
 
 #[tokio::test]

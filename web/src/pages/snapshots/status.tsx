@@ -23,7 +23,8 @@ export function RestoreNotice({ tenant, snapshots }: NoticeProps) {
   const restore = tenant.status?.restore;
   if (!restore) return null;
   const { phase, message = '', percent = 0, clonedFrom } = restore;
-  const source = `snapshot ${restore.snapshot}${clonedFrom ? ` of ${clonedFrom}` : ''}`;
+  const origin = clonedFrom ? ` of ${clonedFrom}` : '';
+  const source = restore.snapshot ? `snapshot ${restore.snapshot}${origin}` : 'a backup';
   const finished = <Age time={restore.finishedAt} relative />;
   if (isRestoring(tenant)) {
     return (

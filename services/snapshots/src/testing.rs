@@ -1,0 +1,71 @@
+//! Stores in memory, for the tests of steps.
+
+use crate::files::{Files, Sources};
+use async_trait::async_trait;
+use hanse_api::status::ApiResult;
+use hanse_controller::{Fence, Scope, StepCtx};
+use hanse_runtime::clock::testing::PauseFreeClock;
+use hanse_runtime::http_client::{Guard, OutboundConfig};
+use hanse_runtime::rng::SystemRng;
+use hanse_runtime::seal::Sealer;
+use hanse_runtime::supervisor::Supervisor;
+use hanse_state::engine::{LogWriter, MemoryEngine, SharedEngine, WriterOptions};
+use hanse_state::objects::Objects;
+use hanse_state::{GroupId, LocalKeySpaces, LocalStore, LocalStoreDeps, StoreError};
+use hanse_storage::{ByteStream, StorageDeps, Storages};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+struct NoSources;
+
+#[async_trait]
+impl Sources for NoSources {
+    async fn backup(&self, _tenant: &str) -> Result<ByteStream, StoreError> {
+        Err(StoreError::NoLeader)
+    }
+
+    async fn project_secret(&self, _namespace: &str, _name: &str) -> ApiResult<Option<BTreeMap<String, String>>> {
+        Ok(None)
+    }
+}
+
+/// Returns the context of a fleet coordinator whose tenants are in the empty store group 2.
+pub(crate) fn context() -> StepCtx {
+    context_on(Arc::new(MemoryEngine::new()))
+}
+
+/// Like [`context`], with both groups in `engine`.
+pub(crate) fn context_on(engine: SharedEngine) -> StepCtx {
+    let deps = LocalStoreDeps {
+        writer: LogWriter::start(engine, WriterOptions::default()).unwrap(),
+        clock: PauseFreeClock::shared(),
+        rng: SystemRng::shared(),
+        supervisor: Supervisor::default(),
+    };
+    StepCtx {
+        objects: Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps.clone()).unwrap()),
+        tenants: LocalKeySpaces::shared(LocalStore::open(GroupId(2), deps.clone()).unwrap()),
+        sealer: Sealer::from_key(&[1; 32]).unwrap(),
+        fence: Fence {
+            scope: Scope::Fleet,
+            token: 0,
+        },
+        clock: deps.clock,
+        rng: deps.rng,
+    }
+}
+
+pub(crate) fn files_without_storage(ctx: &StepCtx) -> Files {
+    let deps = StorageDeps {
+        sealer: ctx.sealer.clone(),
+        clock: Arc::clone(&ctx.clock),
+        rng: Arc::clone(&ctx.rng),
+        supervisor: Supervisor::default(),
+    };
+    let guard = Guard::new(OutboundConfig::default(), Arc::clone(&ctx.clock));
+    Files {
+        region: "eu".to_owned(),
+        storages: Storages::new(None, guard, deps),
+        sources: Arc::new(NoSources),
+    }
+}
