@@ -24,6 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(70);
 pub(super) struct Response {
     pub(super) code: u16,
     pub(super) body: Value,
+    /// The body as it was sent.
+    bytes: Bytes,
 }
 
 impl Response {
@@ -83,14 +85,17 @@ impl Client {
     }
 
     async fn exchange(self, method: &Method, path: &str, body: &Value) -> Option<Response> {
-        let request = self.request(method, path, body).ok()?;
+        self.call(self.request(method, path, body).ok()?).await
+    }
+
+    async fn call(self, request: http::Request<Full<Bytes>>) -> Option<Response> {
         let serve = async move |endpoints: hanse_server::simulated::Endpoints| {
             let service = endpoints.gateway.service(Ipv4Addr::LOCALHOST.into());
             let Ok(response) = service.oneshot(request).await;
             let code = response.status().as_u16();
             let bytes = response.into_body().collect().await.ok()?.to_bytes();
             let body = serde_json::from_slice(&bytes).unwrap_or_default();
-            Some(Response { code, body })
+            Some(Response { code, body, bytes })
         };
         let calling = network::call(self.server, self.server, serve);
         timeout(TIMEOUT, calling).await.ok()??
@@ -99,7 +104,26 @@ impl Client {
     /// Sends a request that may change something, and traces it.
     pub(super) async fn send(self, method: Method, path: &str, body: &Value) -> Response {
         let response = self.exchange(&method, path, body).await.unwrap_or_default();
+        self.trace(&method, path, body, response)
+    }
 
+    /// Posts a file, and traces that.
+    pub(super) async fn upload(self, path: &str, file: Bytes) -> Result<Value> {
+        let request = self.request(&Method::POST, path, &Value::Null)?;
+        let response = self.call(request.map(|_| Full::new(file))).await.unwrap_or_default();
+        self.trace(&Method::POST, path, &Value::Null, response).ok()
+    }
+
+    pub(super) async fn download(self, path: &str) -> Result<Bytes> {
+        let response = self
+            .exchange(&Method::GET, path, &Value::Null)
+            .await
+            .unwrap_or_default();
+        let file = response.bytes.clone();
+        response.ok().map(|_| file)
+    }
+
+    fn trace(self, method: &Method, path: &str, body: &Value, response: Response) -> Response {
         let object = path.rsplit_once("/v1/").map_or(path, |(_, object)| object);
         let server = HOSTS[self.server];
         let message = response.body["message"].as_str().unwrap_or_default();

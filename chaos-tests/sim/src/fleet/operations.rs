@@ -153,6 +153,7 @@ pub(super) const OPERATIONS: &[Action] = &actions! {
     abort_migration: 2,
     snapshot: 2,
     restore: 2,
+    restore_backup: 2,
     delete: 2,
     undelete: 2,
     change_owner: 3,
@@ -422,6 +423,26 @@ async fn restore(step: Step) -> Result<()> {
         response = step.customer().post(&path, &request).await;
     }
     response.ok().map(drop)
+}
+
+/// Takes a backup of the tenant cluster, and restores it. One in five files is truncated, and must change nothing.
+async fn restore_backup(step: Step) -> Result<()> {
+    let query = format!("project={}&name={}", step.tenant.project.name, step.tenant.name);
+    let mut file = step.operator().download(&format!("/backup?{query}")).await?;
+    tokio::time::sleep(random_millis(0..=1000)).await;
+
+    let tenant = step.operator().get(&instance(step.tenant)).await?;
+    if step.choose(&[false, false, false, false, true]) {
+        file.truncate(file.len() / 2);
+    } else {
+        fleet(|fleet| fleet.tenant(text(&tenant, "/metadata/uid")).may_lose_data = true);
+    }
+
+    // Like the command, it sends the data of a regional group to that region.
+    let group = text(&tenant, "/status/store/group");
+    let regional = REGIONAL_GROUPS.iter().find(|(name, ..)| *name == group);
+    let operator = Client::operator(regional.map_or(step.server, |(_, region, _)| *region));
+    operator.upload(&format!("/restore?{query}"), file).await.map(drop)
 }
 
 async fn delete(step: Step) -> Result<()> {
