@@ -480,3 +480,47 @@ async fn try_update_status(
     ops.extend(guard);
     ctx.commit(ops).await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{context, files_without_storage};
+    use hanse_api::kinds::SNAPSHOTS;
+    use hanse_runtime::metrics::Registry;
+
+    #[tokio::test]
+    async fn snapshot_whose_file_cannot_be_deleted_stays_and_says_why() {
+        let ctx = context();
+        let snapshot = serde_json::json!({
+            "metadata": {
+                "namespace": "p-a", "name": "old",
+                "deletionTimestamp": ctx.clock.wall(), "finalizers": [FINALIZER_SNAPSHOT],
+            },
+            "status": { "phase": "Completed", "file": { "sizeBytes": 4 } },
+        });
+        let create = Op::put(ObjectKey::new(&SNAPSHOTS, "p-a", "old"), &snapshot, None).unwrap();
+        ctx.objects.commit(vec![create]).await.unwrap();
+
+        let metrics = SnapshotMetrics::register(&Registry::new());
+        let cache = Arc::new(SharedCache::new(SnapshotCache::default()));
+        let transfers = Transfers::new(files_without_storage(&ctx), "", metrics, cache);
+        let snapshots = ctx.objects.api::<Snapshot>().within("p-a");
+        let delete = async || {
+            let stored = snapshots.get("old").await.unwrap();
+            let cached = CachedObject {
+                revision: stored.revision,
+                object: Arc::new(stored.object),
+            };
+            transfers.step(&ctx, &Step::Delete(cached)).await
+        };
+
+        delete().await.unwrap();
+        let reported = snapshots.get("old").await.unwrap();
+        assert!(reported.status.deletion_error.starts_with("cannot delete its file: "));
+        assert!(awaits_cleanup(&reported));
+
+        // Later attempts back off, and write nothing.
+        delete().await.unwrap_err();
+        assert_eq!(snapshots.get("old").await.unwrap().revision, reported.revision);
+    }
+}
