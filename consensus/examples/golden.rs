@@ -23,7 +23,7 @@ use hanse_consensus::{GROUPS, Node};
 use hanse_meta::StoreLimits;
 use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use hanse_state::pb::command::restore_space::Action;
-use hanse_state::pb::command::{CopiedLease, RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
+use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use hanse_state::pb::{self, AlarmType, request_op::Request};
 use hanse_state::{Access, Store};
 use std::path::Path;
@@ -89,29 +89,24 @@ async fn fill(node: &Node, access: &Access) {
     txn(node, access, vec![delete("/keys/02"), delete("/leased/b")]).await;
 }
 
-/// Restores two keys and a lease into two key spaces. The second restore is left incomplete.
+/// Restores two keys into two key spaces. The second restore is left incomplete.
 async fn restore(node: &Node) {
     let tenants = node.tenants();
-    for (access, steps) in describe::restored().into_iter().zip([4, 3]) {
+    for (access, steps) in describe::restored().into_iter().zip([3, 2]) {
         fill(node, &access).await;
-        let key = |key: &str, lease| pb::KeyValue {
+        let key = |key: &str| pb::KeyValue {
             key: key.to_owned().into(),
             create_revision: 2,
             mod_revision: 3,
             version: 2,
             value: "from a backup".into(),
-            lease,
-        };
-        let rows = |keys, leases| Action::Rows(RestoreRows { keys, leases });
-        let lease = CopiedLease {
-            id: 78,
-            ttl_seconds: 1_000_000_000,
-            deadline_millis: i64::MAX,
+            lease: 0,
         };
         let actions = [
             Action::Begin(RestoreBegin {}),
-            rows(Vec::new(), vec![lease]),
-            rows(vec![key("/a", 78), key("/b", 0)], Vec::new()),
+            Action::Rows(RestoreRows {
+                keys: vec![key("/a"), key("/b")],
+            }),
             Action::End(RestoreEnd { keys: 2 }),
         ];
         for (step, action) in (0u64..).zip(actions).take(steps) {

@@ -140,10 +140,7 @@ pub(super) async fn restored(t: &Tenant, other: &Tenant) {
         value: "back".into(),
         lease: 0,
     };
-    let rows = RestoreRows {
-        keys: vec![kv],
-        leases: vec![],
-    };
+    let rows = RestoreRows { keys: vec![kv] };
     let revision = restore(t, 1, Action::Rows(rows)).await.unwrap();
     let opened = restore(t, 2, Action::End(RestoreEnd { keys: 1 })).await.unwrap();
     assert!(opened > revision && revision > seen, "{opened} > {revision} > {seen}");

@@ -3,7 +3,7 @@
 //!
 //! From the first step until the last, the key space is closed to reads, writes and watches, so clients never see
 //! partial data. Its watches end, and all earlier revisions are compacted when it reopens, so clients must list again.
-//! Keys keep their values, versions and leases but get new revisions, so a revision is never reused.
+//! Keys keep their values and versions but get new revisions, so a revision is never reused.
 
 use crate::engine::Cf;
 use crate::error::StoreError;
@@ -223,21 +223,19 @@ impl Stage {
     fn restore_rows(&mut self, space: &Arc<Space>, rows: RestoreRows) -> Result<i64, ApplyError> {
         let revision = self.revision + 1;
         check_rows(space, &rows, revision).map_err(reject)?;
-        self.add_paused_leases(space, rows.leases);
         let mut versions = Vec::with_capacity(rows.keys.len());
         for kv in rows.keys {
             let version = Version {
                 modified: revision,
                 created: kv.create_revision,
                 version: kv.version,
-                lease: kv.lease,
+                lease: 0,
                 size: u32::try_from(kv.value.len()).unwrap_or(u32::MAX),
             };
             let row = record::encode_version(&version, &kv.value);
             let key = Bytes::from(space.version_key(&kv.key, revision));
             self.batch.put(Cf::Key, key.clone(), row);
             self.pending.insert(key, kv.value);
-            space.update_lease_attachment(&kv.key, None, &version);
             versions.push((kv.key, version));
         }
         space.update_index(|index| {
@@ -298,18 +296,13 @@ impl Stage {
 /// Validates the rows of a restore step, returning the reason if they are invalid.
 fn check_rows(space: &Space, rows: &RestoreRows, revision: i64) -> Result<(), &'static str> {
     let index = space.index.read();
-    let leases = space.leases.lock();
-    if rows.leases.iter().any(|lease| lease.id == 0 || lease.ttl_seconds <= 0) {
-        return Err("a lease has no ID or no TTL");
-    }
-    let lease_exists = |id: i64| id == 0 || leases.contains_key(&id) || rows.leases.iter().any(|lease| lease.id == id);
     let mut last: &[u8] = &[];
     for kv in &rows.keys {
         if *kv.key <= *last || index.latest(&kv.key).is_some() {
             return Err("a key is empty, out of order or duplicated");
         }
-        if kv.version <= 0 || !(1..=revision).contains(&kv.create_revision) || !lease_exists(kv.lease) {
-            return Err("a key has invalid metadata or its lease is missing");
+        if kv.version <= 0 || !(1..=revision).contains(&kv.create_revision) || kv.lease != 0 {
+            return Err("a key has invalid metadata or a lease");
         }
         last = &kv.key;
     }

@@ -230,10 +230,7 @@ fn row(id: u64, number: u64, key: &str) -> RestoreSpace {
         value: "v".into(),
         lease: 0,
     };
-    let rows = RestoreRows {
-        keys: vec![kv],
-        leases: Vec::new(),
-    };
+    let rows = RestoreRows { keys: vec![kv] };
     step(id, number, Action::Rows(rows))
 }
 

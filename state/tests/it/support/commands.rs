@@ -91,26 +91,21 @@ pub(crate) fn any_command() -> impl Strategy<Value = Command> {
 
 /// Generates the steps of a restore, which may be incomplete.
 pub(crate) fn any_restore() -> impl Strategy<Value = Vec<Command>> {
-    let keys = proptest::collection::btree_map(0u8..6, (any::<u8>(), any::<bool>()), 0..4);
-    (0u8..3, 1u64..4, 0i64..60_000, keys, 1i64..4, 1usize..=5).prop_map(|(tenant, id, at, keys, lease, steps)| {
-        let row = |(key, (value, leased)): (&u8, &(u8, bool))| pb::KeyValue {
+    let keys = proptest::collection::btree_map(0u8..6, any::<u8>(), 0..4);
+    (0u8..3, 1u64..4, 0i64..60_000, keys, 1usize..=3).prop_map(|(tenant, id, at, keys, steps)| {
+        let row = |(key, value): (&u8, &u8)| pb::KeyValue {
             key: key_name(*key),
             create_revision: 1,
             mod_revision: 1,
             version: 2,
             value: vec![*value].into(),
-            lease: if *leased { lease } else { 0 },
-        };
-        let rows = |keys, leases| Action::Rows(command::RestoreRows { keys, leases });
-        let granted = command::CopiedLease {
-            id: lease,
-            ttl_seconds: 30,
-            deadline_millis: 40_000,
+            lease: 0,
         };
         let actions = [
             Action::Begin(command::RestoreBegin {}),
-            rows(Vec::new(), vec![granted]),
-            rows(keys.iter().map(row).collect(), Vec::new()),
+            Action::Rows(command::RestoreRows {
+                keys: keys.iter().map(row).collect(),
+            }),
             Action::End(command::RestoreEnd {
                 keys: keys.len() as u64,
             }),
