@@ -47,8 +47,11 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// Records of what each identity has stored, for its quotas.
     CHARGES: server_written(access::limits::quota::Charge) = internal("Charge", "charges",
         Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: false });
-    /// Objects that order the writes to the quotas of one identity or project.
+    /// Objects that order the reservations in each scope of the ledger.
     QUOTA_GUARDS: untyped() = internal("QuotaGuard", "quotaguards",
+        Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: false });
+    /// The object that is rewritten whenever guards are deleted.
+    QUOTA_SWEEPS: untyped() = internal("QuotaSweep", "quotasweeps",
         Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// Compute usage and reservations of each tenant cluster that has a compute quota.
     QUOTA_ACCOUNTS: server_written(access::quota::QuotaAccount) = internal("QuotaAccount", "quotaaccounts",
@@ -131,9 +134,6 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// Latest report about each tenant cluster's nodes and pending pods.
     NODE_OBSERVATIONS: server_written(nodes::report::NodeObservation) = internal("NodeObservation", "nodeobservations",
         Internal { namespaced: true, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
-    /// Orders the allocations of machines that share a limit.
-    NODE_LEDGERS: server_written(nodes::ledger::NodeLedger) = internal("NodeLedger", "nodeledgers",
-        Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// Provisioning log of each claim and environment, by its UID. Served only as a subresource.
     NODE_LOGS: server_written(nodes::log::NodeLog) = internal("NodeLog", "nodelogs",
         Internal { namespaced: true, audit: Audit::Requests, subjects: Subjects::None, sealed: true });

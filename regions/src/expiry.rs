@@ -11,7 +11,7 @@ use hanse_api::access::limits::quota::Charge;
 use hanse_api::access::{AccessKey, AccessKeySpec, KeyActivity, Owner};
 use hanse_api::kinds::{
     ACCESS_KEYS, CHARGES, ENROLMENT_TOKENS, EVENTS, JOIN_TOKENS, KEY_ACTIVITIES, KindName, LOGIN_GRANTS,
-    LOGIN_SESSIONS, OIDC_GRANTS, QUOTA_GUARDS, SPENT_LOGINS,
+    LOGIN_SESSIONS, OIDC_GRANTS, SPENT_LOGINS,
 };
 use hanse_api::{ObjectMeta, Timestamp, json};
 use hanse_controller::{NoCache, Plan, Reconciler, StepCtx, StepError, StepOutcome};
@@ -26,10 +26,9 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 /// Kinds that expire, with their retention after expiry. Credentials that users hold are kept for a day, so that users
 /// can see that and when they expired.
-const EXPIRING_KINDS: [(KindName, Duration); 11] = [
+const EXPIRING_KINDS: [(KindName, Duration); 10] = [
     (EVENTS, HOUR),
     (CHARGES, Duration::ZERO),
-    (QUOTA_GUARDS, Duration::ZERO),
     (ACCESS_KEYS, DAY),
     (KEY_ACTIVITIES, Duration::ZERO),
     (ENROLMENT_TOKENS, DAY),
@@ -146,10 +145,6 @@ async fn should_delete(objects: &Objects, step: &DeleteExpired, stored: &StoredO
         };
         let value = objects.get_local_value(&charge.spec.key).await?;
         return Ok(charge.spec.remaining(value.as_deref()).is_none());
-    }
-    if let Some(project) = hanse_quota::guarded_project(&stored.name).filter(|_| kind == QUOTA_GUARDS) {
-        let key = ObjectKey::new(&hanse_api::kinds::PROJECTS, "", project);
-        return Ok(objects.get_local(&key).await?.is_none());
     }
     if kind == KEY_ACTIVITIES {
         let key = ObjectKey::new(&ACCESS_KEYS, "", &stored.name);

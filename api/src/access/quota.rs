@@ -1,19 +1,18 @@
-//! Project quotas (docs/design/0037-quotas.md). This module decides; `hanse-quota` measures usage and makes the
-//! decision part of a store transaction.
+//! Project quotas (docs/design/0037-quotas.md). `hanse-quota` measures their usage, and `hanse-ledger` enforces them.
 //!
 //! - `names`: the names that a quota may limit.
-//! - `check`: whether a change fits.
+//! - `holding`: usage, and the limits that apply to its owner.
 //! - [`allowance`]: the part of a limit that a region may use on its own.
 //! - [`host`]: what a vCluster or a space may use in its host cluster.
 //! - `status`: usage, as a project's status shows it.
 
 pub mod allowance;
-mod check;
+mod holding;
 pub mod host;
 mod names;
 mod status;
 
-pub use check::{Exceeded, Holder, Holding, Scope, available, check, check_tenant};
+pub use holding::{Exceeded, Holder, Holding, Limit, Scope};
 pub use names::{
     COUNTED_RESOURCES, CountedResource, base_name, format_amount, gpu_limit_name, instance_amounts, node_amounts,
     share_unit,
@@ -107,6 +106,36 @@ pub struct Limits {
 }
 
 impl Limits {
+    /// Returns limits that all holders share, regardless of their owners.
+    pub const fn shared(limits: Amounts) -> Self {
+        Self {
+            project: limits,
+            user: Amounts::new(),
+        }
+    }
+
+    /// Returns the limits for the whole project.
+    pub fn of_project(&self) -> Vec<Limit> {
+        Scope::Project.limits(&self.project)
+    }
+
+    /// Returns all limits that apply to what `owner` holds, starting with those for the whole project.
+    pub fn of_owner(&self, owner: &Owner) -> Vec<Limit> {
+        let mut limits = self.of_project();
+        for holder in Holder::of(owner) {
+            limits.extend(Scope::Owner(holder).limits(&self.user));
+        }
+        limits
+    }
+
+    /// Returns what `holding` uses of each limit that applies to it, by [`Limit::key`].
+    pub fn by_key(&self, holding: &Holding) -> Amounts {
+        let limits = self.of_owner(&holding.owner).into_iter();
+        limits
+            .map(|limit| (limit.key, amount(&holding.amounts, &limit.name)))
+            .collect()
+    }
+
     /// Returns true if nothing is limited.
     pub fn is_empty(&self) -> bool {
         self.project.is_empty() && self.user.is_empty()

@@ -1,7 +1,7 @@
 //! Private nodes and node pools (docs/design/0042-node-pools.md).
 //!
 //! - [`provider`], [`profile`], [`claim`], [`gpu_reservation`]: the kinds that users write.
-//! - [`node_type`], [`environment`], [`pool_set`], [`ledger`], [`credential`], [`log`]: the kinds that servers write.
+//! - [`node_type`], [`environment`], [`pool_set`], [`credential`], [`log`]: the kinds that servers write.
 //! - [`validation`], `findings`, [`properties`]: validation, and the keys that only a provider may set.
 //! - [`labels`], `resource_list`, [`scheduling`]: labels, resources, requirements, taints and tolerations.
 //! - [`catalog`], [`devices`]: derives the node types of a provider, and their DRA devices.
@@ -29,7 +29,6 @@ pub mod health;
 pub mod intent;
 pub mod join;
 pub mod labels;
-pub mod ledger;
 pub mod log;
 pub mod node_type;
 pub mod pool;
@@ -50,7 +49,6 @@ pub use claim::NodeClaim;
 pub use credential::NodeCredential;
 pub use environment::NodeEnvironment;
 pub use gpu_reservation::GpuReservation;
-pub use ledger::NodeLedger;
 pub use log::NodeLog;
 pub use node_type::NodeType;
 pub use pool_set::NodePoolSet;

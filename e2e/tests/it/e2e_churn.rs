@@ -6,7 +6,7 @@ use crate::nodes::{apply, gpu_pod, items};
 use crate::services::metrics;
 use anyhow::{Context as _, Result, ensure};
 use hanse_api::kinds::{
-    ALLOWANCE_GRANTS, AUDIT_EVENTS, EVENTS, KEY_ACTIVITIES, KindName, NODE_LEDGERS, USAGE_ENTRIES, USAGE_RECORDS,
+    AUDIT_EVENTS, EVENTS, KEY_ACTIVITIES, KindName, QUOTA_GUARDS, QUOTA_SWEEPS, USAGE_ENTRIES, USAGE_RECORDS,
 };
 use hanse_e2e::{Installation, REGIONS, memory_leak, wait_for_output};
 use hanse_state::backup::format::BackupEntry;
@@ -47,8 +47,8 @@ const RETAINED: [(&str, KindName, u64, Duration); 5] = [
         Duration::from_secs(3600).saturating_add(SWEEP),
     ),
     ("management", KEY_ACTIVITIES, KEYS_PER_ROUND, SWEEP),
-    // Tenant clusters share a fixed number of ledgers by hash, each of which is created at its first use.
-    ("management", NODE_LEDGERS, 2, Duration::MAX),
+    // The guard of a tenant cluster's pools is deleted after a number of revisions, not after a time.
+    ("management", QUOTA_GUARDS, 2, Duration::MAX),
 ];
 
 /// Amounts by process or registry, and by what is measured. For keys, that is their prefix.
@@ -213,8 +213,8 @@ fn expected_growth(ends: &[Instant], measurements: u64) -> Levels {
         let rounds = ends.iter().filter(|end| end.elapsed() < retention).count();
         *level(&mut growth, registry, &kind_prefix(&kind)) = per_round * rounds as u64;
     }
-    // Each take-back rewrites one of 64 empty grants.
-    *level(&mut growth, "management", &kind_prefix(&ALLOWANCE_GRANTS)) = ends.len().min(64) as u64;
+    // The first deletion of guards creates one object.
+    *level(&mut growth, "management", &kind_prefix(&QUOTA_SWEEPS)) = 1;
     // A region sends its watermark every 3 seconds, and the management group consumes those every 10.
     *level(&mut growth, "management", &kind_prefix(&USAGE_ENTRIES)) = 4;
     for (registry, _) in BACKUPS {

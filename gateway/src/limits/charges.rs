@@ -3,8 +3,8 @@
 //! A write that creates or grows an object also writes a [`Charge`]. Deleting and shrinking write none, so charges only
 //! overstate usage. They are compared with their objects when a write would otherwise be rejected.
 
-use hanse_api::access::limits::LimitValues;
-use hanse_api::access::limits::quota::{Charge, ChargeSpec, Exceeded, Quota, Usage};
+use super::ledger::ObjectQuota;
+use hanse_api::access::limits::quota::{Charge, ChargeSpec, Quota, Usage};
 use hanse_api::kinds::{CHARGES, KindName};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
@@ -27,7 +27,7 @@ pub(super) struct Growth {
 }
 
 /// Returns a name of fixed length for any text.
-pub(super) fn hashed_name(text: &str) -> String {
+fn hashed_name(text: &str) -> String {
     sha256_hex(text.as_bytes()).chars().take(32).collect()
 }
 
@@ -42,7 +42,6 @@ struct StoredCharge {
 /// The charges of one identity against one quota, oldest first.
 pub(super) struct Charges {
     namespace: String,
-    quota: Quota,
     charges: Vec<StoredCharge>,
 }
 
@@ -65,17 +64,13 @@ impl Charges {
             }));
         }
         charges.sort_by_key(|charge| charge.created);
-        Ok(Self {
-            namespace,
-            quota,
-            charges,
-        })
+        Ok(Self { namespace, charges })
     }
 
-    /// Checks that `added` fits the quota.
-    pub(super) fn check(&self, limits: &LimitValues, added: Usage) -> Result<(), Exceeded> {
+    /// Returns the sum of the charges.
+    pub(super) fn used(&self) -> Usage {
         let specs = self.charges.iter().filter_map(|charge| charge.spec.as_ref());
-        self.quota.check(limits, specs.map(ChargeSpec::usage).sum(), added)
+        specs.map(ChargeSpec::usage).sum()
     }
 
     /// Lowers the charges to what their objects still use.
@@ -93,12 +88,12 @@ impl Charges {
         &mut self,
         objects: &Objects,
         kind: &KindName,
-        limits: &LimitValues,
+        quota: &ObjectQuota,
         added: Usage,
     ) -> Result<Vec<Op>, ObjectError> {
         let mut ops = Vec::new();
         for _ in 0..MAX_EVICTIONS {
-            if self.check(limits, added).is_ok() {
+            if quota.check(self.used(), added).is_ok() {
                 break;
             }
             let mut specs = self.charges.iter_mut().map(|charge| &mut charge.spec);

@@ -15,6 +15,7 @@ use hanse_audit::policy::AuditPolicy;
 use hanse_auth::authn::Identity;
 use hanse_auth::authz::Authorizer;
 use hanse_auth::rbac_cache::LookupCache;
+use hanse_ledger::Turns;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{IntCounterVec, counter_vec, register};
@@ -65,8 +66,6 @@ pub(super) struct ServerUsage {
     lists: ListPermits,
     projects: Mutex<KnownProjects>,
     pub(super) events: Arc<EventBudget>,
-    /// Orders this server's writes to one quota, which would otherwise fail each other's preconditions.
-    pub(super) writer: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The identity that a request counts against.
@@ -124,6 +123,7 @@ pub(crate) struct Limiter {
     authorizer: Arc<Authorizer>,
     limits: LookupCache<Arc<LimitValues>>,
     usage: Mutex<UsageTable>,
+    pub(super) turns: Turns,
     responses: Responses,
     anonymous_events: Arc<EventBudget>,
     rejections: IntCounterVec,
@@ -139,6 +139,7 @@ impl Limiter {
             authorizer,
             limits: LookupCache::default(),
             usage: Mutex::default(),
+            turns: Turns::default(),
             responses: Responses::new(&deps.metrics),
             anonymous_events: Arc::default(),
             rejections: register(&deps.metrics, rejections),
@@ -254,9 +255,7 @@ impl Limiter {
         if table.entries.len() >= table.sweep_threshold {
             let now = self.clock.mono();
             table.entries.retain(|_, usage| {
-                let is_referenced = Arc::strong_count(usage) > 1
-                    || Arc::strong_count(&usage.events) > 1
-                    || Arc::strong_count(&usage.writer) > 1;
+                let is_referenced = Arc::strong_count(usage) > 1 || Arc::strong_count(&usage.events) > 1;
                 is_referenced
                     || !usage.streams.is_empty()
                     || !usage.request_bytes.is_empty()

@@ -2,12 +2,14 @@
 //!
 //! - `limiter`: what an identity uses of this server; `shares`: what all customers have in common.
 //! - `quota`: the commit hook that enforces quotas on stored objects; `charges`: its records of usage per identity.
-//! - `edits`: the rate of changes to an object that controllers write too, which that hook also enforces.
+//! - `ledger`: those quotas in the terms of the ledger.
+//! - `edits`: the rate of changes to an object that controllers write too, which the hook also enforces.
 //! - `responses`: responses that clients have not read yet.
 //! - `pool`: counters of what is in use, with reservations that end on drop.
 
 mod charges;
 mod edits;
+mod ledger;
 mod limiter;
 mod pool;
 mod quota;

@@ -1,31 +1,28 @@
 //! The commit hook that enforces quotas. It sees every write of a request, whichever handler makes it.
 //!
-//! Usage is counted on the local replica. The transaction also rewrites a guard object of the identity and of the
-//! project, at the revision that was read before counting. Of two writes that counted the same usage, on any servers,
-//! one therefore fails and counts again.
+//! Usage is counted on the local replica. The identity and the project are scopes of the ledger.
 
-use super::charges::{Charges, Growth, hashed_name};
+use super::charges::{Charges, Growth};
 use super::edits;
+use super::ledger::{Exceeded, ObjectQuota};
 use super::limiter::{Account, Limiter, describe, load_limits};
 use async_trait::async_trait;
-use hanse_api::access::limits::quota::{Exceeded, GRANTS, Quota, SESSIONS, Usage, stored_uid};
+use hanse_api::access::limits::quota::{GRANTS, Quota, SESSIONS, Usage, stored_uid};
 use hanse_api::access::limits::{LOGINS_PER_MINUTE, LimitValues, MAX_OBJECT_SIZE};
-use hanse_api::kinds::{ACCESS_KEYS, LOGIN_GRANTS, LOGIN_SESSIONS, OIDC_GRANTS, PROJECTS, QUOTA_GUARDS};
+use hanse_api::kinds::{ACCESS_KEYS, LOGIN_GRANTS, LOGIN_SESSIONS, OIDC_GRANTS, PROJECTS};
 use hanse_api::meta::Object;
 use hanse_api::name::project_of_namespace;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::Status;
 use hanse_audit::budget::Priority;
-use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op, retry_on_conflict};
+use hanse_ledger::{Class, Scope, busy, guard};
+use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// Time after its last use at which a guard is deleted. It is far longer than a request, which therefore cannot miss
-/// that a guard was created and deleted again.
-const GUARD_TTL: Duration = Duration::from_secs(3600);
+/// Maximum number of times that a request is compared with a local replica that is behind.
+const MAX_MEASUREMENTS: usize = 8;
 /// Page size when measuring a project. Each object may be about a megabyte.
 const PAGE_SIZE: i64 = 32;
 
@@ -151,58 +148,31 @@ impl QuotaHook {
     }
 
     async fn commit_within_quota(&self, objects: &Objects, account: &str, ops: Vec<Op>) -> Result<i64, ObjectError> {
-        // An outer conflict is one between users of the quota. The inner result is that of the caller's operations.
-        let result = retry_on_conflict(|| async {
-            let Some(mut growths) = measure(objects, &ops).await? else {
-                // Report the caller's own conflict. If there is none, the local replica was behind and has caught up.
-                return match objects.dry_run().commit(ops.clone()).await {
-                    Ok(_) => Err(ObjectError::PreconditionFailed { index: 0, found: None }),
-                    failed => Ok(failed),
-                };
-            };
-            let is_session = |growth: &Growth| [SESSIONS, GRANTS].contains(&growth.quota) && growth.added.objects > 0;
-            growths.retain(|growth| !self.is_login() || is_session(growth));
-            if growths.is_empty() {
-                return Ok(objects.commit(ops.clone()).await);
-            }
-            // All requests lock in this order.
-            let guards = guard_names(account, &growths);
-            let mut locks = Vec::new();
-            for name in &guards {
-                let writer = Arc::clone(&self.limiter.usage(&format!("guard/{name}")).writer);
-                locks.push(writer.lock_owned().await);
-            }
-            // Catch up, so that deletions and raised limits count as soon as they are acknowledged.
-            objects.revision().await?;
-            let mut all = ops.clone();
-            for name in &guards {
-                all.push(self.guard_op(objects, name).await?);
-            }
-            self.check_projects(objects, &growths).await?;
-            all.extend(self.charge_identity(objects, account, &growths).await?);
-            match objects.commit(all).await {
-                Err(error @ ObjectError::PreconditionFailed { index, .. }) if index >= ops.len() => Err(error),
-                result => Ok(result),
-            }
-        });
-        let message = "too many concurrent requests use the same quota; try again";
-        result.await.map_err(|error| match error {
-            ObjectError::PreconditionFailed { .. } => {
-                Status::new(Reason::TooManyRequests, message).retry_after(1).into()
-            }
-            error => error,
-        })?
-    }
+        let mut growths = measure(objects, &ops).await?;
+        if self.is_login() {
+            growths.retain(|growth| [SESSIONS, GRANTS].contains(&growth.quota) && growth.added.objects > 0);
+        }
+        if growths.is_empty() {
+            return objects.commit(ops).await;
+        }
 
-    async fn guard_op(&self, objects: &Objects, name: &str) -> Result<Op, ObjectError> {
-        let key = ObjectKey::new(&QUOTA_GUARDS, "", name);
-        let revision = objects.get_local(&key).await?.map(|stored| stored.revision);
-        let value = json!({ "spec": { "expires": self.limiter.clock.wall().plus(GUARD_TTL) } });
-        Op::put(key, &value, revision)
+        let scopes = scopes(account, &growths);
+        let _turn = self.limiter.turns.wait(objects, &scopes).await;
+
+        let reserve = || async {
+            // Catch up, so that deletions and raised limits count as soon as they are acknowledged.
+            let revision = objects.revision().await?;
+            self.check_projects(objects, revision, &growths).await?;
+
+            let mut reservation = guard(&scopes, revision);
+            reservation.extend(self.charge_identity(objects, revision, account, &growths).await?);
+            Ok(reservation)
+        };
+        hanse_ledger::commit(objects, &ops, reserve).await
     }
 
     /// Checks the quotas of the projects that the objects belong to.
-    async fn check_projects(&self, objects: &Objects, growths: &[Growth]) -> Result<(), ObjectError> {
+    async fn check_projects(&self, objects: &Objects, revision: i64, growths: &[Growth]) -> Result<(), ObjectError> {
         for growth in growths {
             let ObjectKey { kind, namespace, .. } = &growth.key;
             let Some(project) = project_of_namespace(namespace) else {
@@ -216,7 +186,8 @@ impl QuotaHook {
             let same_quota = |other: &&Growth| other.key.kind == *kind && other.key.namespace == *namespace;
             let added: Usage = growths.iter().filter(same_quota).map(|other| other.added).sum();
             let used = namespace_usage(objects, &growth.key).await?;
-            if let Err(exceeded) = quota.check(&limits, used, added) {
+            let quota = ObjectQuota::new(Scope::new(Class::Objects, namespace), revision, quota, &limits);
+            if let Err(exceeded) = quota.check(used, added) {
                 return Err(self.rejection(&growth.key, &format!("project {project:?}"), exceeded));
             }
         }
@@ -227,6 +198,7 @@ impl QuotaHook {
     async fn charge_identity(
         &self,
         objects: &Objects,
+        revision: i64,
         account: &str,
         growths: &[Growth],
     ) -> Result<Vec<Op>, ObjectError> {
@@ -242,13 +214,14 @@ impl QuotaHook {
                 continue;
             };
             let added: Usage = group.iter().map(|growth| growth.added).sum();
+            let quota = ObjectQuota::new(Scope::hashed(Class::Identity, account), revision, first.quota, &limits);
             let mut charges = Charges::load(objects, account, first.quota).await?;
-            if charges.check(&limits, added).is_err() {
+            if quota.check(charges.used(), added).is_err() {
                 charges.refresh(objects).await?;
             }
             if self.is_login() {
-                ops.extend(charges.evict(objects, &first.key.kind, &limits, added).await?);
-            } else if let Err(exceeded) = charges.check(&limits, added) {
+                ops.extend(charges.evict(objects, &first.key.kind, &quota, added).await?);
+            } else if let Err(exceeded) = quota.check(charges.used(), added) {
                 return Err(self.rejection(&first.key, &describe(account), exceeded));
             }
             ops.extend(charges.record(&group)?);
@@ -293,8 +266,22 @@ impl QuotaHook {
     }
 }
 
+/// Returns what `ops` add to the store, or their conflict. They name the revisions that they replace, so the result
+/// holds whenever they commit.
+async fn measure(objects: &Objects, ops: &[Op]) -> Result<Vec<Growth>, ObjectError> {
+    for _ in 0..MAX_MEASUREMENTS {
+        if let Some(growths) = measure_locally(objects, ops).await? {
+            return Ok(growths);
+        }
+
+        // Report the caller's own conflict. If there is none, the local replica was behind and has caught up.
+        objects.dry_run().commit(ops.to_vec()).await?;
+    }
+    Err(busy("the object keeps changing"))
+}
+
 /// Returns what `ops` add to the store, or `None` if one of their preconditions fails on the local replica.
-async fn measure(objects: &Objects, ops: &[Op]) -> Result<Option<Vec<Growth>>, ObjectError> {
+async fn measure_locally(objects: &Objects, ops: &[Op]) -> Result<Option<Vec<Growth>>, ObjectError> {
     let mut growths = Vec::new();
     for op in ops {
         let (key, value, expected) = match op {
@@ -325,11 +312,15 @@ async fn measure(objects: &Objects, ops: &[Op]) -> Result<Option<Vec<Growth>>, O
     Ok(Some(growths))
 }
 
-fn guard_names(account: &str, growths: &[Growth]) -> BTreeSet<String> {
-    let projects = growths.iter().filter_map(|g| project_of_namespace(&g.key.namespace));
-    let mut names: BTreeSet<String> = projects.map(|project| format!("project.{project}")).collect();
-    names.insert(format!("identity.{}", hashed_name(account)));
-    names
+/// Returns the scopes whose usage `growths` raise.
+fn scopes(account: &str, growths: &[Growth]) -> Vec<Scope> {
+    let mut scopes = vec![Scope::hashed(Class::Identity, account)];
+    for growth in growths {
+        if project_of_namespace(&growth.key.namespace).is_some() {
+            scopes.push(Scope::new(Class::Objects, &growth.key.namespace));
+        }
+    }
+    scopes
 }
 
 /// Measures all objects that have the kind and namespace of `key`.

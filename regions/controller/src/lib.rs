@@ -10,13 +10,12 @@
 //! - [`reflector`]: watches each kind once, and hands every [`delta`] to all caches.
 //! - [`lease`]: leader election. The holder of the lease of a [`scope`] runs that scope's controllers.
 //! - [`events`]: records Kubernetes events.
-//! - [`limits`]: reads the limits of a project; [`allowances`]: divides limits between registries.
+//! - [`limits`]: reads the limits of a project.
 //! - [`spool`]: moves records from a regional registry to the management group.
 //! - [`uptime`]: the time in which the periods before a purge are measured.
 //! - [`object_ref`], [`error`]: references to objects, and the error of a step.
 //! - [`tenant_pki`], [`secret_cipher`]: the keys of a tenant, and the format of its encrypted Secrets.
 
-pub mod allowances;
 pub mod cache;
 pub mod controller;
 pub mod delta;

@@ -1,8 +1,8 @@
 //! The cache that the node controllers plan from, and that intents are derived from. Each server has one.
 //!
 //! Each kind has its own watch, so the cache may briefly show only a part of a commit. Nothing is decided from it until
-//! it is [settled](NodesCache::is_settled). A plan that has seen a revision of a ledger has therefore also seen all
-//! claims that were allocated with it.
+//! it is [settled](NodesCache::is_settled). A plan has therefore seen all claims that were allocated up to
+//! [`NodesCache::counted_at`].
 
 mod delegation;
 pub(crate) mod reports;
@@ -16,8 +16,8 @@ use hanse_api::access::quota::{Amounts, Holding, QuotaAccount, parse_compute_lim
 use hanse_api::fleet::{Cluster, Region, TenantStore};
 use hanse_api::kinds::{
     ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, ANNOTATION_REGION, CLUSTERS, GPU_RESERVATIONS, NODE_CLAIMS, NODE_CREDENTIALS,
-    NODE_ENVIRONMENTS, NODE_LEDGERS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES,
-    PRICE_LISTS, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, REGIONS, REGISTRY_HEARTBEATS, SPACE_INSTANCES,
+    NODE_ENVIRONMENTS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES, PRICE_LISTS,
+    PROJECTS, QUOTA_ACCOUNTS, QUOTA_SWEEPS, REGIONAL_REGISTRIES, REGIONS, REGISTRY_HEARTBEATS, SPACE_INSTANCES,
     TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{project_namespace, project_of_namespace};
@@ -30,8 +30,8 @@ use hanse_api::nodes::profile::NodeProfileSpec;
 use hanse_api::nodes::provider::SimulatedProvider;
 use hanse_api::nodes::report::NodeObservation;
 use hanse_api::nodes::{
-    GpuReservation, Labels, NodeClaim, NodeCredential, NodeEnvironment, NodeLedger, NodePoolSet, NodeProfile,
-    NodeProvider, NodeType, drift,
+    GpuReservation, Labels, NodeClaim, NodeCredential, NodeEnvironment, NodePoolSet, NodeProfile, NodeProvider,
+    NodeType, drift,
 };
 use hanse_api::services::price_list::PriceList;
 use hanse_api::tenants::config::TenantConfig;
@@ -40,15 +40,13 @@ use hanse_api::tenants::virtual_cluster_instance::{find_definition, template_nam
 use hanse_api::tenants::{Definition, VirtualClusterInstance};
 use hanse_api::{Cause, Timestamp};
 use hanse_autoscaler::{Ledger, Usage};
-use hanse_controller::allowances::AllowanceCache;
 use hanse_controller::{Cache, CachedObject, Delta, Handlers, Index, KindCache, ObjectRef, Plan, Scope};
+use hanse_ledger::allowances::AllowanceCache;
 use hanse_providers::TenantHost;
 use parking_lot::Mutex;
 
 /// Time after which a plan is tried again if the cache was not settled. Its controller then waits until it is.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(10);
-/// First part of the names of the allowances for machines.
-pub(crate) const ALLOWANCE_SOURCE: &str = "nodes";
 
 /// A change to the cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -182,7 +180,6 @@ pub struct NodesCache {
     pub(crate) pool_sets: KindCache<NodePoolSet>,
     pub(crate) observations: KindCache<NodeObservation>,
     reports: reports::Reports,
-    pub(crate) ledgers: KindCache<NodeLedger>,
     pub(crate) reservations: KindCache<GpuReservation>,
     pub(crate) prices: KindCache<PriceList>,
     /// What tenant clusters and spaces use of the compute quotas. It changes too often to cause plans.
@@ -329,6 +326,11 @@ impl NodesCache {
     /// Returns true if the cache shows all kinds as they were at [`Self::revision`].
     pub(crate) const fn is_settled(&self) -> bool {
         self.synced >= self.revision
+    }
+
+    /// Returns the revision up to which the cache includes all commits.
+    pub(crate) const fn counted_at(&self) -> i64 {
+        self.synced
     }
 
     /// Returns the revision of the latest change.
@@ -543,10 +545,8 @@ impl Cache for NodesCache {
                 c.spaces.summarize(delta, holding_of_space);
                 None
             })
-            .on(NODE_LEDGERS, |c, delta| {
-                c.ledgers.apply(delta);
-                None
-            })
+            // A sweep fails all earlier counts. Every other commit that fails them writes one of the other kinds.
+            .on(QUOTA_SWEEPS, |_, _| None)
             .on(NODE_PROVIDERS, |c, delta| {
                 *c.latest_ledger.get_mut() = None;
                 let all = c

@@ -13,7 +13,7 @@ use hanse_autoscaler::Ledger;
 use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome};
 
 use crate::cache::{Change, NodesCache, all};
-use crate::guard::LedgerGuard;
+use crate::guard::catalog_guard;
 use crate::writes::{self, MAX_WRITES, Write};
 
 /// Condition of a provider: no check shows that it may not work. Only its phase decides whether it accepts claims.
@@ -72,8 +72,9 @@ impl Reconciler for Catalog {
             }
             if changes_types {
                 // The guard is valid for one commit. The next plan has the rest.
-                writes.truncate(MAX_WRITES - 1);
-                writes.extend(LedgerGuard::for_fleet(cache).advance());
+                let guard = catalog_guard(cache);
+                writes.truncate(MAX_WRITES - guard.len());
+                writes.extend(guard);
             }
             let pauses = own_types.iter().flat_map(|t| t.status.pause_ends());
             let mut plan = Plan::converged().with_requeue(pauses.filter(|until| *until > now).min());

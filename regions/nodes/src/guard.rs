@@ -1,58 +1,37 @@
-//! The preconditions that keep concurrent allocations within their limits (docs/design/0042-node-pools.md#allocation).
-//!
-//! Each scope that limits an allocation has a `NodeLedger`. Of two commits that advance it from the same revision, only
-//! the first succeeds. The limits themselves are only required to be unchanged, so other allocations do not conflict.
+//! The scopes of the ledger that limit an allocation (docs/design/0042-node-pools.md#allocation).
 
 use std::collections::BTreeSet;
 
 use hanse_api::access::quota::node_amounts;
-use hanse_api::kinds::{NODE_LEDGERS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{PLATFORM_NAMESPACE, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
-use hanse_api::nodes::ledger::LEDGER_NAME;
-use hanse_api::nodes::{NodeClaim, NodeLedger, NodeType};
+use hanse_api::nodes::{NodeClaim, NodeType};
 use hanse_autoscaler::allocation;
-use hanse_controller::{ObjectRef, key_of};
-use hanse_state::objects::{ObjectError, Op};
+use hanse_controller::ObjectRef;
+use hanse_ledger::{Class, Scope, guard};
+use hanse_state::objects::Op;
 
 use crate::cache::{NodesCache, tenant_of};
 use crate::writes::Write;
 
-/// Number of ledgers for tenant clusters, and for projects. Scopes share them by hash, so none is ever deleted.
-const OWNER_LEDGERS: u32 = 1024;
-/// Number of ledgers for capacities. All of them fit into one transaction, beside its claims.
-const CAPACITY_LEDGERS: u32 = 48;
+/// Number of scopes that capacities share by hash. All of their guards fit into one transaction, beside its claims.
+const CAPACITY_SCOPES: u32 = 24;
 
-/// What a plan has relied on.
+/// What the plan of an allocation has relied on.
 #[derive(Clone, Debug)]
-pub(crate) struct LedgerGuard {
-    /// The ledgers to advance, with their revisions.
-    ledgers: Vec<(NodeLedger, Option<i64>)>,
+pub(crate) struct AllocationGuard {
+    revision: i64,
+    /// The scopes whose usage it raises.
+    raised: BTreeSet<Scope>,
+    /// The scopes that only determine its limits, so that allocations do not conflict in them.
+    limiting: BTreeSet<Scope>,
     unchanged: Vec<Write>,
 }
 
-impl LedgerGuard {
-    fn new(cache: &NodesCache, names: BTreeSet<String>, unchanged: Vec<Write>) -> Self {
-        let load = |name: String| match cache.ledgers.get_by_name(&name) {
-            Some(cached) => (NodeLedger::clone(&cached.object), Some(cached.revision)),
-            None => (NodeLedger::new(&NODE_LEDGERS, "", name, Default::default()), None),
-        };
-        let ledgers = names.into_iter().map(load).collect();
-        Self { ledgers, unchanged }
-    }
-
-    /// Returns the guard for a change of node types, or of the machines that a reservation holds. It fails all
-    /// allocations that were planned before the change.
-    pub(crate) fn for_fleet(cache: &NodesCache) -> Self {
-        Self::new(cache, BTreeSet::from([LEDGER_NAME.to_owned()]), Vec::new())
-    }
-
+impl AllocationGuard {
     /// Returns the guard for the new allocations of `claims`, which have one owner in `namespace`.
-    pub(crate) fn for_claims(cache: &NodesCache, namespace: &str, claims: &[&NodeClaim]) -> Self {
-        let mut names = BTreeSet::from_iter(claims.iter().flat_map(|claim| ledgers_of(cache, claim)));
-        let project = ObjectRef::cluster_scoped(project_of_namespace(namespace).unwrap_or(namespace));
-        let revision = cache.projects.get(&project).map_or(0, |cached| cached.revision);
-        let mut unchanged = vec![Write::require(project.key(PROJECTS), revision)];
-
+    pub(crate) fn new(cache: &NodesCache, namespace: &str, claims: &[&NodeClaim]) -> Self {
+        let mut unchanged = vec![Write::from(same_project(cache, namespace))];
         if let Some(tenant) = claims.first().and_then(|claim| tenant_of(claim)) {
             unchanged.extend(cache.handover_guard(&tenant));
             // An update of the tenant cluster, such as a sleep, is checked for the machines that it would lose, and may
@@ -60,99 +39,98 @@ impl LedgerGuard {
             unchanged.push(Write::touch(tenant.key(VIRTUAL_CLUSTER_INSTANCES)));
         }
 
-        let fleet = ObjectRef::cluster_scoped(LEDGER_NAME);
-        let revision = cache.ledgers.get(&fleet).map_or(0, |cached| cached.revision);
-        unchanged.push(Write::require(fleet.key(NODE_LEDGERS), revision));
-        Self::new(cache, names, unchanged)
+        let mut guard = Self {
+            revision: cache.counted_at(),
+            raised: BTreeSet::new(),
+            limiting: BTreeSet::from([Scope::catalog()]),
+            unchanged,
+        };
+        for claim in claims {
+            guard.add_scopes(cache, claim);
+        }
+        guard
     }
 
-    /// Returns the operations that go with a grant or a return of the limits in `namespace`. Giving a part of a limit
-    /// away conflicts with allocations in the same way as they do with each other.
-    pub(crate) fn for_allowances(cache: &NodesCache, namespace: &str) -> Result<Vec<Op>, ObjectError> {
-        let fleet = ObjectRef::cluster_scoped(LEDGER_NAME);
-        let revision = cache.ledgers.get(&fleet).map_or(0, |cached| cached.revision);
-        let mut ops = vec![Op::Require {
-            key: fleet.key(NODE_LEDGERS),
-            revision,
-        }];
-        let names = match project_of_namespace(namespace).and_then(|name| cache.projects.get_by_name(name)) {
-            Some(project) => {
-                ops.push(Op::Require {
-                    key: key_of(&project.object),
-                    revision: project.revision,
-                });
-                BTreeSet::from([ledger_name("project", &project.object.metadata.uid, OWNER_LEDGERS)])
-            }
-            None => cache
-                .types
-                .objects()
-                .filter(|t| t.spec.max_capacity.is_some())
-                .map(capacity_ledger)
-                .collect(),
+    fn add_scopes(&mut self, cache: &NodesCache, claim: &NodeClaim) {
+        let Some(machine) = &claim.status.allocation else {
+            return;
         };
-        for (mut ledger, revision) in Self::new(cache, names, Vec::new()).ledgers {
-            ledger.spec.sequence = ledger.spec.sequence.wrapping_add(1);
-            ops.push(Op::put(key_of(&ledger), &ledger, revision)?);
+
+        if !claim.status.tenant_uid.is_empty() {
+            self.raised
+                .insert(Scope::hashed(Class::Pools, &claim.status.tenant_uid));
         }
-        Ok(ops)
+
+        if let Some(project) = cache.project(claim.namespace()) {
+            let limits = project.spec.quotas.node_limits();
+            let amounts = node_amounts(&claim.spec.provider_ref, &machine.gpu_model, machine.gpus);
+            if limits.keys().any(|name| amounts.contains_key(name)) {
+                self.raised.insert(Scope::new(Class::Nodes, claim.namespace()));
+            }
+        }
+
+        if let Some(node_type) = cache.capped_type(&machine.node_type) {
+            self.raised.insert(capacity_scope(node_type));
+            self.limiting.insert(Scope::new(Class::Nodes, PLATFORM_NAMESPACE));
+        }
     }
 
     /// Returns the writes that the next commit must include.
-    pub(crate) fn advance(&mut self) -> Vec<Write> {
+    pub(crate) fn writes(&self) -> Vec<Write> {
+        let mut ops = guard(&self.raised, self.revision);
+        ops.extend(self.limiting.iter().map(|scope| scope.unchanged_since(self.revision)));
+        ops.push(Scope::allocations().advance());
+
         let mut writes = self.unchanged.clone();
-        for (ledger, revision) in &mut self.ledgers {
-            ledger.spec.sequence = ledger.spec.sequence.wrapping_add(1);
-            writes.push(Write::put(&*ledger, *revision));
-        }
+        writes.extend(ops.into_iter().map(Write::from));
         writes
     }
 
-    /// Records the revision at which the result of [`Self::advance`] was committed.
-    pub(crate) fn committed(&mut self, revision: i64) {
-        for (_, expected) in &mut self.ledgers {
-            *expected = Some(revision);
-        }
+    /// Records that [`Self::writes`] were committed at `revision`, which proves that the plan was still valid then.
+    pub(crate) const fn committed(&mut self, revision: i64) {
+        self.revision = revision;
     }
 }
 
-/// Returns the names of the ledgers of the scopes that limit a claim's machine.
-fn ledgers_of(cache: &NodesCache, claim: &NodeClaim) -> Vec<String> {
-    let Some(machine) = &claim.status.allocation else {
-        return Vec::new();
-    };
-    // Pools have sizes and limits. A standalone machine has none, but the deletion of its provider must notice it.
-    let owner = match claim.status.tenant_uid.is_empty() {
-        true => &claim.metadata.uid,
-        false => &claim.status.tenant_uid,
-    };
-    let mut names = vec![ledger_name("tenant", owner, OWNER_LEDGERS)];
-    if let Some(project) = cache.project(claim.namespace()) {
-        let amounts = node_amounts(&claim.spec.provider_ref, &machine.gpu_model, machine.gpus);
-        if project
-            .spec
-            .quotas
-            .node_limits()
-            .keys()
-            .any(|key| amounts.contains_key(key))
-        {
-            names.push(ledger_name("project", &project.metadata.uid, OWNER_LEDGERS));
-        }
-    }
-    names.extend(cache.capped_type(&machine.node_type).map(capacity_ledger));
-    names
+/// Returns the guard for a change of node types, or of the machines that a reservation holds. It fails all allocations
+/// that were planned before the change.
+pub(crate) fn catalog_guard(cache: &NodesCache) -> Vec<Write> {
+    let ops = guard([&Scope::catalog()], cache.counted_at());
+    ops.into_iter().map(Write::from).collect()
 }
 
-fn capacity_ledger(node_type: &NodeType) -> String {
+/// Returns what a count of the machines in `namespace` depends on, apart from its own scope.
+pub(crate) fn count_preconditions(cache: &NodesCache, namespace: &str) -> Vec<Op> {
+    let mut scopes = BTreeSet::from([Scope::catalog()]);
+    let mut ops = Vec::new();
+    if namespace == PLATFORM_NAMESPACE {
+        let capped = cache.types.objects().filter(|t| t.spec.max_capacity.is_some());
+        scopes.extend(capped.map(capacity_scope));
+    } else {
+        ops.push(same_project(cache, namespace));
+    }
+
+    ops.extend(scopes.iter().map(|scope| scope.unchanged_since(cache.counted_at())));
+    ops
+}
+
+fn same_project(cache: &NodesCache, namespace: &str) -> Op {
+    let project = ObjectRef::cluster_scoped(project_of_namespace(namespace).unwrap_or(namespace));
+    Op::Require {
+        key: project.key(PROJECTS),
+        revision: cache.projects.get(&project).map_or(0, |cached| cached.revision),
+    }
+}
+
+/// Returns the scope of a node type's capacity. All servers must compute the same one.
+fn capacity_scope(node_type: &NodeType) -> Scope {
     // A reservation can span all types of its GPU model.
     let model = allocation(node_type, "").gpu_model;
-    let scope = if model.is_empty() { node_type.name() } else { &model };
-    ledger_name("capacity", scope, CAPACITY_LEDGERS)
-}
+    let name = if model.is_empty() { node_type.name() } else { &model };
 
-/// Returns the name of a scope's ledger, which is one of `count`. All servers must compute the same one.
-fn ledger_name(class: &str, scope: &str, count: u32) -> String {
     let add = |hash: u32, byte: u8| hash.wrapping_mul(37).wrapping_add(u32::from(byte));
-    format!("{class}-{}", scope.bytes().fold(0, add) % count)
+    let index = name.bytes().fold(0, add) % CAPACITY_SCOPES;
+    Scope::new(Class::Capacity, index.to_string())
 }
 
 #[cfg(test)]
@@ -160,7 +138,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::catalog::Catalog;
     use hanse_api::Timestamp;
-    use hanse_api::kinds::{KindName, NODE_PROVIDERS, NODE_TYPES};
+    use hanse_api::kinds::{KindName, NODE_PROVIDERS, NODE_TYPES, QUOTA_GUARDS};
     use hanse_api::nodes::catalog::node_types;
     use hanse_controller::{Cache, Delta, Fence, Reconciler, Scope, StepCtx};
     use hanse_runtime::clock::SystemClock;
@@ -242,7 +220,7 @@ pub(crate) mod tests {
             let mut claim = NodeClaim::default();
             (claim.metadata.namespace, claim.status.tenant_uid) = (Some(namespace.into()), tenant.into());
             claim.status.allocation = Some(allocation(&self.cache.types.get_by_name(node_type).unwrap().object, ""));
-            LedgerGuard::for_claims(&self.cache, namespace, &[&claim]).advance()
+            AllocationGuard::new(&self.cache, namespace, &[&claim]).writes()
         }
 
         async fn commits(&self, writes: &[Write]) -> bool {
@@ -276,13 +254,13 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn allocation_fails_if_a_limit_or_a_server_has_changed_since_its_plan() {
+    async fn allocation_fails_if_a_limit_has_changed_since_its_plan() {
         for (kind, name, object, expected) in [
             (NODE_PROVIDERS, "dc", provider(None), true),
             (NODE_PROVIDERS, "dc", provider(Some(0)), false),
             (PROJECTS, "quota", json!({}), true),
             (PROJECTS, "free", with_quota(), false),
-            (NODE_LEDGERS, LEDGER_NAME, json!({}), false),
+            (QUOTA_GUARDS, "fleet.catalog/guard", json!({}), false),
         ] {
             let mut fleet = Fleet::new().await;
             fleet.put(NODE_PROVIDERS, "dc", provider(None)).await;
@@ -303,11 +281,40 @@ pub(crate) mod tests {
 
         let mut claim = NodeClaim::new(&hanse_api::kinds::NODE_CLAIMS, "p-free", "gpu", Default::default());
         claim.spec.v_cluster_ref = "dev".to_owned();
-        let allocation = LedgerGuard::for_claims(&fleet.cache, "p-free", &[&claim]).advance();
+        let allocation = AllocationGuard::new(&fleet.cache, "p-free", &[&claim]).writes();
         assert!(fleet.commits(&allocation).await);
 
         let stored = fleet.ctx.objects.get(&key).await.unwrap().unwrap();
         assert_eq!(stored.value, checked.value);
         assert!(!fleet.commits(&[Write::require(key, checked.revision)]).await);
+    }
+
+    #[tokio::test]
+    async fn largest_allocation_fits_into_one_transaction() {
+        let mut fleet = Fleet::new().await;
+        let quota = json!({ "spec": { "quotas": { "project": { "nodeclaims": "999" } } } });
+        fleet.put(PROJECTS, "quota", quota).await;
+        fleet.scale("p-quota/dev", "l4", 0).await;
+
+        let mut claims = Vec::new();
+        for index in 0..crate::writes::MAX_WRITES {
+            let name = format!("dc.type{index}");
+            fleet
+                .put(NODE_TYPES, &name, json!({ "spec": { "maxCapacity": 1 } }))
+                .await;
+
+            let mut claim = NodeClaim::new(&hanse_api::kinds::NODE_CLAIMS, "p-quota", &name, Default::default());
+            claim.spec.v_cluster_ref = "dev".to_owned();
+            claim.status.tenant_uid = "dev".to_owned();
+            claim.status.allocation = Some(allocation(fleet.cache.capped_type(&name).unwrap(), ""));
+            claims.push(claim);
+        }
+
+        let guard = AllocationGuard::new(&fleet.cache, "p-quota", &Vec::from_iter(&claims));
+        assert_eq!(guard.raised.len(), CAPACITY_SCOPES as usize + 2);
+
+        let mut writes = guard.writes();
+        writes.extend(claims.iter().map(|claim| Write::put(claim, None)));
+        assert!(fleet.commits(&writes).await);
     }
 }

@@ -2,12 +2,12 @@
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
-use hanse_api::access::Owner;
-use hanse_api::access::quota::allowance::COMPUTE;
-use hanse_api::access::quota::{Amounts, Holder, Holding, Limits, Scope, add, amount, available, growth};
+use hanse_api::access::quota::{Amounts, Holding, Limits, add, amount};
 use hanse_api::nodes::pool_set::{CAPACITY_BOOKED, CAPACITY_LOST, REQUEST_PREFIX, UNSATISFIABLE};
+use hanse_api::quantity::Quantity;
 use hanse_autoscaler::{PodQuota, quota_usage};
 use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_ledger::{Class, Count, Ledger, Scope};
 use hanse_state::objects::{ObjectError, Op};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +15,8 @@ use crate::cache::{Change, NodesCache};
 
 /// Number of a project's blocked requests for which a registry asks for allowances. Larger ones wait for their turn.
 const MAX_ANNOUNCED: usize = 16;
+/// Name in the ledger of the pods that are being planned.
+const NEW_PODS: &str = "new pods";
 
 /// Returns the quotas on the pods of a tenant cluster. The bookings of the project's other tenant clusters count as
 /// used, although their pods do not exist yet. Those in other registries are part of their allowances.
@@ -22,67 +24,60 @@ pub(crate) fn of_tenant(cache: &NodesCache, key: &ObjectRef) -> Option<PodQuota>
     if cache.report(key)?.pending.values().all(|pods| pods.request.is_none()) {
         return None;
     }
-    let (tenant, namespace) = (cache.tenant(key)?, &key.namespace);
-    let limits = cache.project(namespace)?.spec.quotas.compute_limits();
-    let mut names = limits.names();
-    names.extend(tenant.pod_limits.keys().cloned());
-    let mut used = Vec::from_iter(cache.spaces.of_namespace(namespace).map(|s| Holding::clone(&s.object)));
-    for other in cache.stores.refs_in(namespace) {
-        used.extend(cache.accounts.object(other).cloned());
-        used.extend(booked(cache, other, &names).filter(|_| other != key && cache.reconciles(other)));
-    }
+
+    let tenant = cache.tenant(key)?;
+    let limits = cache.project(&key.namespace)?.spec.quotas.compute_limits();
+    let ledger = ledger(cache, key, &limits);
+
     let own = cache.accounts.object(key).cloned().unwrap_or_default().amounts;
-    let left = |used: &[Holding], own: &Amounts| {
-        Amounts::from_iter(names.iter().map(|name| {
-            let shared = available(&limits, used, &tenant.owner, name);
-            let private = tenant.pod_limits.get(name).map(|limit| limit.minus(amount(own, name)));
-            (name.clone(), private.map_or(shared, |private| private.min(shared)))
-        }))
-    };
-    let mut free = left(&used, &own);
-    limit_to_allowances(cache, namespace, &limits, &tenant.owner, &used, &mut free);
-    let limits = left(&[], &Amounts::new());
-    Some(PodQuota { limits, free })
-}
-
-/// Returns the limits that apply to `owner`.
-fn scopes<'a>(limits: &'a Limits, owner: &Owner) -> Vec<(Scope, &'a Amounts)> {
-    let owned = Holder::of(owner)
-        .into_iter()
-        .map(|holder| (Scope::Owner(holder), &limits.user));
-    owned.chain([(Scope::Project, &limits.project)]).collect()
-}
-
-/// Lowers `free` to what this registry can admit without another.
-fn limit_to_allowances(
-    cache: &NodesCache,
-    namespace: &str,
-    limits: &Limits,
-    owner: &Owner,
-    used: &[Holding],
-    free: &mut Amounts,
-) {
-    let (allowances, mut unused) = (cache.allowances.get(cache.registry, namespace, COMPUTE), Amounts::new());
-    let usable = allowances.own().map(|own| own.usable()).unwrap_or_default();
-    for (_, allowance) in allowances.by_region() {
-        add(&mut unused, &growth(&allowance.report.used, &allowance.held()));
+    let mut quota = PodQuota::default();
+    for (name, limit) in &tenant.pod_limits {
+        lower(&mut quota.limits, name, *limit);
+        lower(&mut quota.free, name, limit.minus(amount(&own, name)));
     }
-    for (scope, limits) in scopes(limits, owner) {
-        let counted = Vec::from_iter(used.iter().filter(|one| match &scope {
-            Scope::Owner(holder) => Holder::of(&one.owner).contains(holder),
-            Scope::Project | Scope::Tenant => true,
-        }));
-        for (name, limit) in limits {
-            let part = match cache.registry {
-                Some(_) => amount(&usable, &scope.allowance_key(name)),
-                None => limit.minus(amount(&unused, &scope.allowance_key(name))),
-            };
-            let left = counted
-                .iter()
-                .fold(part, |left, one| left.minus(amount(&one.amounts, name)));
-            free.entry(name.clone()).and_modify(|free| *free = left.min(*free));
+    for limit in limits.of_owner(&tenant.owner) {
+        let free = ledger.available(NEW_PODS, &tenant.owner, &limit.name);
+        lower(&mut quota.limits, &limit.name, limit.max);
+        lower(&mut quota.free, &limit.name, free);
+    }
+    Some(quota)
+}
+
+/// Sets the amount of `name` to `most`, unless it is lower already.
+fn lower(amounts: &mut Amounts, name: &str, most: Quantity) {
+    let amount = amounts.entry(name.to_owned()).or_insert(most);
+    *amount = most.min(*amount);
+}
+
+/// Returns the ledger of the compute quotas, with the bookings of all tenant clusters but `planned` as further holders.
+fn ledger(cache: &NodesCache, planned: &ObjectRef, limits: &Limits) -> Ledger {
+    let namespace = &planned.namespace;
+    let scope = Scope::new(Class::Compute, namespace);
+    let allowances = cache.allowances.get(cache.registry, &scope);
+    let mut count = Count::new(scope, cache.counted_at(), limits.clone());
+
+    for (key, space) in cache
+        .spaces
+        .refs_in(namespace)
+        .zip(cache.spaces.of_namespace(namespace))
+    {
+        count.add(&format!("space/{}", key.name), &space.object);
+    }
+
+    let names = limits.names();
+    for key in cache.stores.refs_in(namespace) {
+        if let Some(account) = cache.accounts.object(key) {
+            let id = cache.account_id(key, &account.owner);
+            count.add_reported(&format!("account/{}", key.name), id, account);
+        }
+        if key != planned
+            && cache.reconciles(key)
+            && let Some(booking) = booked(cache, key, &names)
+        {
+            count.add(&format!("booking/{}", key.name), &booking);
         }
     }
+    Ledger::new(count, allowances)
 }
 
 fn booked(cache: &NodesCache, key: &ObjectRef, names: &BTreeSet<String>) -> Option<Holding> {
@@ -117,14 +112,9 @@ fn announced(cache: &NodesCache, namespace: &str) -> Vec<Amounts> {
             let sum = requests
                 .entry(pods.is_blocked.then_some((key, &pods.example)))
                 .or_default();
-            for (scope, limits) in scopes(&limits, &tenant.owner) {
-                let usage = |name: &String| {
-                    (
-                        scope.allowance_key(name),
-                        quota_usage(name, std::iter::once((shape, pods.count))),
-                    )
-                };
-                add(sum, &Amounts::from_iter(limits.keys().map(usage)));
+            for limit in limits.of_owner(&tenant.owner) {
+                let usage = quota_usage(&limit.name, std::iter::once((shape, pods.count)));
+                add(sum, &Amounts::from([(limit.key, usage)]));
             }
         }
     }
@@ -158,18 +148,17 @@ impl Reconciler for Announcements {
     }
 
     fn keys(&self, cache: &NodesCache) -> Vec<String> {
-        cache.allowances.namespaces(COMPUTE)
+        cache.allowances.namespaces(Class::Compute)
     }
 
     fn plan(&self, cache: &NodesCache, namespace: &String, _now: Timestamp) -> Plan<Self::Step> {
-        let allowances = cache.allowances.get(cache.registry, namespace, COMPUTE);
+        let allowances = cache
+            .allowances
+            .get(cache.registry, &Scope::new(Class::Compute, namespace));
         if allowances.is_undivided() {
             return Plan::converged();
         }
-        match allowances
-            .update_report(|own| own.report.announced = announced(cache, namespace))
-            .transpose()
-        {
+        match allowances.announce(announced(cache, namespace)).transpose() {
             Some(op) => Plan::one("the ProvisioningRequests have changed", op),
             None => Plan::converged(),
         }
@@ -184,32 +173,31 @@ impl Reconciler for Announcements {
 mod tests {
     use super::*;
     use crate::guard::tests::Fleet;
-    use hanse_api::kinds::{ALLOWANCE_GRANTS, REGIONAL_REGISTRIES};
-    use hanse_api::quantity::Quantity;
+    use hanse_api::kinds::{ALLOWANCE_GRANTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES};
     use serde_json::json;
 
     #[tokio::test]
     async fn request_is_booked_only_within_the_part_of_its_registry() {
         let pods = |count| Amounts::from([("pods".to_owned(), Quantity::whole(count))]);
-        let (mut fleet, owner) = (Fleet::new().await, Owner::default());
+        let mut fleet = Fleet::new().await;
         fleet
             .put(REGIONAL_REGISTRIES, "2", json!({ "spec": { "group": 2 } }))
             .await;
         let grant = json!({ "spec": { "granted": { "pods": "3000000000" } } });
         fleet.put(ALLOWANCE_GRANTS, "p-quota/compute.2.0", grant).await;
-        let limits = Limits {
-            project: pods(10),
-            ..Limits::default()
-        };
-        let used = [Holding {
-            amounts: pods(1),
-            ..Holding::default()
-        }];
+        fleet.scale("p-quota/dev", "l4", 0).await;
+        let account = json!({ "spec": { "counted": pods(1) } });
+        fleet.put(QUOTA_ACCOUNTS, "p-quota/dev", account).await;
+
         for (registry, expected) in [(Some(2), 2), (None, 6)] {
             fleet.cache.registry = registry;
-            let mut free = pods(9);
-            limit_to_allowances(&fleet.cache, "p-quota", &limits, &owner, &used, &mut free);
-            assert_eq!(free, pods(expected));
+            let ledger = ledger(
+                &fleet.cache,
+                &ObjectRef::new("p-quota", "dev"),
+                &Limits::shared(pods(10)),
+            );
+            let free = ledger.available(NEW_PODS, &Default::default(), "pods");
+            assert_eq!(free, Quantity::whole(expected));
         }
     }
 }

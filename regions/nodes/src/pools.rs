@@ -18,7 +18,7 @@ use serde_json::json;
 
 use crate::allowances::Budget;
 use crate::cache::{Change, NodesCache, all, is_blocked, tenant_of, waiting_for};
-use crate::guard::LedgerGuard;
+use crate::guard::AllocationGuard;
 use crate::pacing::PlanPauses;
 use crate::release::mark_deleted;
 use crate::writes::{self, MAX_WRITES, Write};
@@ -68,7 +68,7 @@ enum Effect {
 struct Allocate {
     /// The claims, without their names.
     batches: Vec<Vec<NodeClaim>>,
-    ledger: LedgerGuard,
+    guard: AllocationGuard,
 }
 
 #[async_trait]
@@ -278,8 +278,8 @@ fn allocation(
         .into_iter()
         .map(|group| group.into_iter().map(to_claim).collect::<Vec<_>>());
     let batches = batches(groups);
-    let ledger = LedgerGuard::for_claims(cache, &key.namespace, &Vec::from_iter(batches.iter().flatten()));
-    Allocate { batches, ledger }
+    let guard = AllocationGuard::new(cache, &key.namespace, &Vec::from_iter(batches.iter().flatten()));
+    Allocate { batches, guard }
 }
 
 /// Packs groups into commits. A group is split only if it is larger than a commit. If the rest of such a gang is then
@@ -308,9 +308,10 @@ fn claim_name(tenant: &str, pool: &str, random: &str) -> String {
 }
 
 async fn create_claims(ctx: &StepCtx, allocate: &Allocate) -> Result<StepOutcome, StepError> {
-    let (mut ledger, mut outcome) = (allocate.ledger.clone(), StepOutcome::Done);
+    let mut guard = allocate.guard.clone();
+    let mut outcome = StepOutcome::Done;
     for batch in &allocate.batches {
-        let mut writes = ledger.advance();
+        let mut writes = guard.writes();
         for claim in batch {
             let mut claim = claim.clone();
             claim.metadata.name = claim_name(&claim.spec.v_cluster_ref, &claim.status.pool, &ctx.rng.uuid());
@@ -318,7 +319,7 @@ async fn create_claims(ctx: &StepCtx, allocate: &Allocate) -> Result<StepOutcome
         }
         outcome = writes::commit(ctx, &writes).await?;
         if let StepOutcome::Committed(commit) = &outcome {
-            ledger.committed(commit.revision);
+            guard.committed(commit.revision);
         }
     }
     Ok(outcome)

@@ -11,7 +11,7 @@ use hanse_autoscaler::{Assignment, Inventory, Ledger, Overbooked, Reclaim, Suppl
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 
 use crate::cache::{Change, NodesCache, all};
-use crate::guard::LedgerGuard;
+use crate::guard::catalog_guard;
 use crate::release::{is_releasing, mark_deleted, release_machine};
 use crate::writes::{self, Write};
 
@@ -106,7 +106,7 @@ fn assignment_writes(cache: &NodesCache, cached: &CachedObject<GpuReservation>, 
     let moved = assignment.moved.into_iter();
     let moved = moved.filter_map(|(name, machines)| Some((cache.reservations.get_by_name(&name)?, machines)));
 
-    let mut writes = LedgerGuard::for_fleet(cache).advance();
+    let mut writes = catalog_guard(cache);
     for (cached, machines) in moved.chain([(cached, assignment.machines)]) {
         let mut reservation = GpuReservation::clone(&cached.object);
         reservation.status.machines = machines;

@@ -79,14 +79,15 @@ impl Write {
         Self(Content::Touch(key))
     }
 
-    /// Requires that no object of a cluster-scoped kind was created or modified after `revision`.
-    pub(crate) fn none_modified_since(kind: &KindName, revision: i64) -> Self {
-        Self(Content::Op(Op::none_modified_since(kind, "", revision)))
-    }
-
     /// Records events about an object.
     pub(crate) fn events(kind: KindName, about: &ObjectMeta, notices: &[Notice]) -> Self {
         Self(Content::Events(kind, Box::new(about.clone()), notices.to_vec()))
+    }
+}
+
+impl From<Op> for Write {
+    fn from(op: Op) -> Self {
+        Self(Content::Op(op))
     }
 }
 

@@ -6,9 +6,7 @@ mod allowances;
 
 use crate::changes::{RESERVATION_TTL, outdated};
 use crate::count::{UNFENCED, count};
-use crate::ledger::TenantPolicy;
-use crate::share::{ACTIVE, COMPUTE};
-use crate::table::Table;
+use crate::holders::TenantPolicy;
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::{AbortHandle, abortable};
@@ -24,11 +22,12 @@ use hanse_api::kinds::{
 };
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_controller::allowances::{AllowanceCache, registry_of};
 use hanse_controller::{
-    Cache, Delta, Handlers, KindCache, Manager, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError,
+    Cache, Delta, Handlers, KindCache, Manager, NoCache, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError,
     StepOutcome,
 };
+use hanse_ledger::allowances::{AllowanceCache, registry_of};
+use hanse_ledger::{GuardSweep, Table};
 use hanse_runtime::clock::{Clock, timeout};
 use hanse_state::KeySpaces;
 use hanse_state::objects::ObjectError;
@@ -94,8 +93,8 @@ impl QuotaCache {
     fn namespaces(&self) -> Vec<ObjectRef> {
         let mut all = BTreeSet::from_iter(self.stores.iter().map(|(key, _)| key.namespace.clone()));
         all.extend(
-            [ACTIVE, COMPUTE]
-                .map(|source| self.allowances.namespaces(source))
+            allowances::CLASSES
+                .map(|class| self.allowances.namespaces(class))
                 .concat(),
         );
         all.into_iter().map(|namespace| ObjectRef::new(namespace, "")).collect()
@@ -173,10 +172,12 @@ impl Cache for QuotaCache {
 /// Registers the controllers, and the watches that tell when to count.
 pub fn register(manager: &mut Manager) {
     let cache = manager.cache(QuotaCache::default());
+    let no_cache = manager.cache(NoCache);
     manager.on_fleet_lease(move |tenure| {
         let registry = registry_of(&tenure.ctx.objects);
         tenure.run(&cache, QuotaController(Table::default(), registry));
         tenure.run(&cache, allowances::AllowanceController(registry));
+        tenure.run(&no_cache, GuardSweep);
         let (cache, ctx, cancel) = (Arc::clone(&cache), tenure.ctx.clone(), tenure.cancel.clone());
         tenure.spawn("quota watches", async move {
             let watches = watch_key_spaces(&cache, registry, ctx.tenants.as_ref(), ctx.clock.as_ref());

@@ -3,7 +3,7 @@
 //! A count first rewrites the tenant's fence key. Every write that grows usage compares the revision of that key, so
 //! from then on no earlier reservation can be used, and usage can only shrink until the new account is stored.
 
-use crate::ledger::{TenantPolicy, decode_account, load_quotas, put_account, rejected, unchanged};
+use crate::holders::{TenantPolicy, decode_account, load_quotas, put_account, rejected, unchanged};
 use crate::usage::{needs_value, resources_for, usage};
 use bytes::Bytes;
 use hanse_api::access::quota::{Account, Amounts, add};
@@ -12,7 +12,7 @@ use hanse_api::fleet::delegation::is_reconciled_by;
 use hanse_api::kinds::{QUOTA_ACCOUNTS, TENANT_STORES};
 use hanse_api::quantity::Quantity;
 use hanse_api::{Reason, json};
-use hanse_controller::allowances::registry_of;
+use hanse_ledger::allowances::registry_of;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use hanse_state::pb::{self, compare, request_op::Request};
 use hanse_state::{Access, KeySpaces, StoreError, keys};

@@ -1,15 +1,15 @@
 //! Grants the host namespaces of vClusters and spaces their limits, and charges their projects for what they use.
 
-use crate::instances::{busy, busy_if_conflict};
-use crate::ledger::{Instance, Ledger, TenantPolicy, in_charge, load_quotas, put_account};
+use crate::holders::{Accounts, Instance, TenantPolicy, holder, in_charge, load_quotas, put_account};
 use bytes::Bytes;
 use futures::StreamExt;
 use hanse_api::access::quota::host::{Grant, HostRequests, HostUsage, is_enforced};
-use hanse_api::access::quota::{Amounts, CountedResource, Holding, Limits, amount, available, base_name, growth};
+use hanse_api::access::quota::{Amounts, CountedResource, Limits, amount, base_name, growth};
 use hanse_api::kinds::{PROJECTS, QUOTA_ACCOUNTS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::quantity::Quantity;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
+use hanse_ledger::{busy, busy_if_conflict};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Stored, StoredObject, retry_on_conflict};
 use hanse_state::{Access, KeySpaces, StoreError, WatchItem, WatchRequest, keys, pb};
 
@@ -30,13 +30,17 @@ pub struct Hosted {
 struct Inputs<'a> {
     usage: &'a HostUsage,
     limits: Limits,
-    ledger: Ledger,
+    accounts: Accounts,
     revision: i64,
 }
 
 impl Hosted {
     fn key(&self) -> ObjectKey {
         ObjectKey::new(self.kind.instances(), &self.namespace, &self.name)
+    }
+
+    fn holder(&self) -> String {
+        holder(self.kind.instances(), &self.name)
     }
 
     fn account_key(&self) -> ObjectKey {
@@ -108,11 +112,11 @@ impl Hosted {
                 revision,
             ));
         }
-        let ledger = Ledger::load(objects, &self.namespace, revision).await?;
+        let accounts = Accounts::load(objects, &self.namespace, revision).await?;
         let inputs = Inputs {
             usage,
             limits,
-            ledger,
+            accounts,
             revision,
         };
         let (grant, mut ops) = match self.kind {
@@ -152,30 +156,35 @@ impl Hosted {
         let Inputs {
             usage,
             limits,
-            ledger,
+            accounts,
             revision,
         } = inputs;
-        let found = ledger.accounts.get(&self.name).cloned().flatten();
+        let found = accounts.tenants.get(&self.name).cloned().flatten();
         let found = found.filter(|(account, _)| account.tenant == self.uid && account.counts(&limits.names()));
         let (mut account, written) = found.ok_or_else(|| busy("its usage is not counted yet"))?;
-        let lends = usage.pods.is_some_and(|synced| synced < pods) && ledger.uncounted(&limits.names()).is_empty();
-        let (others, mut granted) = (ledger.others(&self.name), account.admitted());
+        let lends = usage.pods.is_some_and(|synced| synced < pods) && accounts.uncounted(&limits.names()).is_empty();
+
+        let ledger = accounts.ledger(limits);
+        let mut granted = account.admitted();
         granted.retain(|name, _| is_enforced(name));
-        let (part, holding) = (ledger.share(limits), account.holding());
         for (name, limit) in &mut granted {
             if lends {
                 let wanted = limit.plus(amount(&usage.pod_overhead, base_name(name)).times(pods));
-                let wanted = wanted.min(part.available(limits, &holding, name));
-                *limit = wanted.min(available(limits, &others, &account.owner, name)).max(*limit);
+                *limit = wanted
+                    .min(ledger.available(&self.holder(), &account.owner, name))
+                    .max(*limit);
             }
             *limit = own.get(name).copied().unwrap_or(Quantity::MAX).min(*limit);
         }
-        let grows = !growth(&holding.amounts, &granted).is_empty();
+
+        let grows = !growth(&account.holding().amounts, &granted).is_empty();
         let (share, mut ops) = (account.host.next(usage, granted, *revision), Vec::new());
         if share != account.host {
             account.host = share;
             ops.push(put_account(self.account_key(), &account, Some(written))?);
-            ops.extend(ledger.guards.iter().filter(|_| grows).cloned());
+            if grows {
+                ops.extend(ledger.guard());
+            }
         }
         Ok((account.host.grant, ops))
     }
@@ -185,21 +194,17 @@ impl Hosted {
         let Inputs {
             usage,
             limits,
-            ledger,
+            accounts,
             revision,
         } = inputs;
         let mut space = self.identify(stored.clone())?;
-        if let Some(tenant) = ledger.uncounted(&limits.names()).first() {
-            return Err(busy(&format!(
-                "the usage of tenant cluster {tenant} is not counted yet"
-            )));
-        }
-        let tenants = ledger.accounts.values().flatten().map(|(account, _)| account.holding());
-        let spaces = ledger.spaces.iter().filter(|(name, _)| **name != self.name);
-        let others: Vec<Holding> = tenants.chain(spaces.map(|(_, space)| space.on_host())).collect();
+        accounts.ensure_counted(&limits.names())?;
+
+        let ledger = accounts.host_ledger(limits);
         let owner = Instance::decode(&stored.value).holding.owner;
         let granted = limits.names().into_iter().map(|name| {
-            let limit = amount(&space.status.reserved_quota, &name).min(available(limits, &others, &owner, &name));
+            let limit =
+                amount(&space.status.reserved_quota, &name).min(ledger.available(&self.holder(), &owner, &name));
             (name, limit)
         });
         let (share, mut ops) = (
@@ -209,7 +214,7 @@ impl Hosted {
         if share != space.status.host_quota {
             space.status.host_quota = share.clone();
             ops.push(space.update()?);
-            ops.extend(ledger.guards.iter().cloned());
+            ops.extend(ledger.guard());
         }
         Ok((share.grant, ops))
     }

@@ -1,29 +1,22 @@
 //! Checks the quotas of a transaction that creates, wakes or changes tenant clusters.
-//!
-//! Usage is counted on the local replica. The transaction also rewrites a guard object of the project, at the revision
-//! that was read before counting. Of two writes that counted the same usage, on any servers, one therefore fails and
-//! counts again.
 
 use crate::count::{FENCE_KEY, UNFENCED, measure, read};
-use crate::ledger::{Instance, Ledger, decode_tenant_id, load_quotas, put_account, unchanged};
-use crate::share::{ACTIVE, MAX_WAIT, RETRY_INTERVAL, Share, demand};
-use crate::table::Table;
+use crate::holders::{
+    Accounts, INSTANCE_KINDS, Instance, decode_tenant_id, holder, instance_ledger, load_quotas, put_account, unchanged,
+};
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_api::access::quota::allowance::Demand;
-use hanse_api::access::quota::{Account, Holder, Holding, Limits, Quotas, check, growth};
+use hanse_api::access::quota::{Account, Holder, Holding, Limits, Quotas, growth};
 use hanse_api::fleet::TenantStore;
-use hanse_api::kinds::{
-    KindName, QUOTA_ACCOUNTS, QUOTA_GUARDS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
-};
+use hanse_api::kinds::{KindName, QUOTA_ACCOUNTS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::{Reason, Status, Timestamp};
-use hanse_controller::allowances::Allowances;
+use hanse_ledger::{Class, Ledger, MAX_WAIT, RETRY_INTERVAL, Refusal, Scope, Turns, busy};
 use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_runtime::metrics::{IntCounter, Registry, counter, register};
 use hanse_runtime::simulation::is_planted;
-use hanse_state::objects::{CommitHook, Conflict, ObjectError, ObjectKey, Objects, Op, retry_on_conflict};
+use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op};
 use hanse_state::{Access, KeySpaces};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,12 +24,6 @@ use std::time::Duration;
 
 /// Time for which a tenant cluster that is taken back for a change stays with the management group.
 const TAKE_BACK_FOR: Duration = Duration::from_secs(20);
-
-/// Prefix of the name of a project's guard.
-const GUARD_PREFIX: &str = "instances.";
-
-/// The kinds that count against instance quotas.
-const INSTANCE_KINDS: [KindName; 2] = [VIRTUAL_CLUSTER_INSTANCES, SPACE_INSTANCES];
 
 /// The change of one tenant cluster or space.
 struct Change<'a> {
@@ -67,10 +54,13 @@ impl Change<'_> {
 
     /// Returns true if it puts the tenant cluster under another limit of which regions have allowances.
     fn enters_divided_limit(&self, quotas: &Quotas) -> bool {
-        let (active, compute) = (
-            self.limits(&quotas.active_limits()),
-            self.limits(&quotas.compute_limits()),
-        );
+        let mut active = quotas.active_limits();
+        let mut compute = quotas.compute_limits();
+        if self.removes_owner() {
+            active.user.clear();
+            compute.user.clear();
+        }
+
         let is_new = |name: &String| {
             let had = self
                 .before
@@ -88,14 +78,40 @@ impl Change<'_> {
         ObjectError::Rejected(Box::new(status))
     }
 
-    /// Returns the limits to check. Removing an owner always works, because an owner must remain revocable. Admission
-    /// keeps members from doing it.
-    fn limits(&self, limits: &Limits) -> Limits {
-        let mut limits = limits.clone();
-        if self.changes_owner() && Holder::of(&self.after.owner) == [Holder::Nobody] {
-            limits.user.clear();
-        }
-        limits
+    /// Returns true if it leaves no owner. That always fits, because an owner must remain revocable. Admission keeps
+    /// members from doing it.
+    fn removes_owner(&self) -> bool {
+        self.changes_owner() && Holder::of(&self.after.owner) == [Holder::Nobody]
+    }
+}
+
+/// The key space of a deleted tenant cluster that a transaction restores.
+struct Undeleted<'a> {
+    key: &'a ObjectKey,
+    tenant: String,
+    tenants: &'a dyn KeySpaces,
+}
+
+impl<'a> Undeleted<'a> {
+    fn find(ops: &'a [Op], tenants: &'a dyn KeySpaces) -> Option<Self> {
+        let (key, _) = created(ops, VIRTUAL_CLUSTER_INSTANCES)?;
+        let (_, store) = created(ops, TENANT_STORES)?;
+        let tenant = decode_tenant_id(store)?;
+        Some(Self { key, tenant, tenants })
+    }
+
+    /// Counts the pods that it still holds. No host can write to it before the restore has committed.
+    async fn account(&self, limits: &Limits) -> Result<Account, ObjectError> {
+        let access = Access::tenant(self.tenant.clone());
+        // This linearizable read waits until the local replica has the tenant's last write.
+        read(self.tenants, &access, Bytes::from_static(FENCE_KEY), false).await?;
+
+        Ok(Account {
+            tenant: self.tenant.clone(),
+            fence: UNFENCED,
+            counted: measure(self.tenants, &access, &limits.names()).await?,
+            ..Account::default()
+        })
     }
 }
 
@@ -109,6 +125,7 @@ struct Attempt<'a> {
     objects: &'a Objects,
     clock: &'a dyn Clock,
     now: Timestamp,
+    undeleted: Option<&'a Undeleted<'a>>,
     /// Set if it has failed for lack of an allowance or a take-back, so that another attempt may succeed.
     is_short: bool,
 }
@@ -154,62 +171,29 @@ impl Attempt<'_> {
         ))
     }
 
-    /// Checks a change against this registry's part of `limits`, and asks for more if that is too small.
-    async fn take(&mut self, share: &mut Share, limits: &Limits, change: &Change<'_>) -> Result<(), ObjectError> {
-        let before = change.before.clone().unwrap_or_default();
-        match share.take(&change.limits(limits), &before, &change.after, self.now) {
-            Err(shortage) if !self.objects.is_dry_run() => {
-                share.ask(self.objects, self.now).await?;
-                self.is_short = !shortage.is_final;
-                Err(change.forbidden(&shortage.message))
+    /// Reserves a change, and asks for a larger part of the quota if this registry's is too small.
+    async fn reserve(&mut self, ledger: &mut Ledger, change: &Change<'_>) -> Result<(), ObjectError> {
+        let holder = holder(&change.key.kind, &change.key.name);
+        if let Some(before) = &change.before
+            && change.removes_owner()
+        {
+            ledger.charge(&holder, &Holding::unowned(before.amounts.clone()));
+        }
+
+        let Err(refusal) = ledger.reserve(&holder, &change.after, self.now) else {
+            return Ok(());
+        };
+        if let Refusal::Short(_) = refusal {
+            // A dry run cannot ask, so it assumes that the request would be granted.
+            if self.objects.is_dry_run() {
+                return Ok(());
             }
-            _ => Ok(()),
+
+            ledger.ask(self.objects, self.now).await?;
+            self.is_short = true;
         }
+        Err(change.forbidden(&refusal))
     }
-}
-
-/// The tenant clusters and spaces of one project.
-pub(crate) struct Census {
-    guard: ObjectKey,
-    /// Revision of the guard.
-    revision: Option<i64>,
-    instances: BTreeMap<(KindName, String), Instance>,
-    pub(crate) allowances: Allowances,
-}
-
-impl Census {
-    pub(crate) async fn load(objects: &Objects, namespace: &str) -> Result<Self, ObjectError> {
-        let project = project_of_namespace(namespace).unwrap_or(namespace);
-        let guard = ObjectKey::new(&QUOTA_GUARDS, "", format!("{GUARD_PREFIX}{project}"));
-        let revision = objects.get_local(&guard).await?.map(|stored| stored.revision);
-        let allowances = Allowances::load(objects, namespace, ACTIVE).await?;
-        let mut instances = BTreeMap::new();
-        for kind in INSTANCE_KINDS {
-            let listed = Instance::list(objects, &kind, namespace).await?.into_iter();
-            instances.extend(listed.map(|(name, instance)| ((kind, name), instance)));
-        }
-        Ok(Self {
-            guard,
-            revision,
-            instances,
-            allowances,
-        })
-    }
-
-    pub(crate) fn demand(&self, limits: &Limits) -> Demand {
-        demand(limits, self.instances.iter().map(|((_, name), one)| one.consumer(name)))
-    }
-
-    /// Returns the precondition that no growth has been admitted since.
-    pub(crate) fn unchanged(&self) -> Op {
-        let (key, revision) = (self.guard.clone(), self.revision.unwrap_or(0));
-        Op::Require { key, revision }
-    }
-}
-
-/// Returns the project that the guard object with this name belongs to. The guard can be deleted with the project.
-pub fn guarded_project(guard: &str) -> Option<&str> {
-    guard.strip_prefix(GUARD_PREFIX)
 }
 
 /// Checks the instance quotas for `ops`, which may create, wake or change tenant clusters. Returns operations to append
@@ -230,23 +214,17 @@ async fn admit_with(
     ops: &[Op],
     hook: Option<&InstanceQuotas>,
 ) -> Result<Vec<Op>, ObjectError> {
+    let undeleted = hook.and_then(|hook| Undeleted::find(ops, hook.tenants.as_ref()));
     let deadline = clock.mono() + MAX_WAIT;
     loop {
-        let (now, is_short) = (clock.wall(), false);
         let mut attempt = Attempt {
             objects,
             clock,
-            now,
-            is_short,
+            now: clock.wall(),
+            undeleted: undeleted.as_ref(),
+            is_short: false,
         };
-        let admitting = async {
-            let mut extra = admit_changes(&mut attempt, ops).await?;
-            if let Some(hook) = hook {
-                extra.extend(admit_restore(&mut attempt, hook.tenants.as_ref(), ops).await?);
-            }
-            Ok::<_, ObjectError>(extra)
-        };
-        let result = Box::pin(admitting).await;
+        let result = Box::pin(admit_changes(&mut attempt, ops)).await;
         if !attempt.is_short || clock.mono() >= deadline {
             return result;
         }
@@ -292,9 +270,8 @@ async fn admit_changes(attempt: &mut Attempt<'_>, ops: &[Op]) -> Result<Vec<Op>,
         let revision = objects.revision().await?;
         let (quotas, same_quotas) = load_quotas(objects, namespace).await?;
         extra.push(same_quotas);
-        extra.extend(check_instances(attempt, namespace, &quotas, &changes).await?);
-        extra.extend(check_spaces(attempt, namespace, revision, &quotas.compute_limits(), &changes).await?);
-        extra.extend(move_accounts(attempt, namespace, revision, &quotas.compute_limits(), &changes).await?);
+        extra.extend(reserve_instances(attempt, namespace, revision, &quotas, &changes).await?);
+        extra.extend(reserve_compute(attempt, namespace, revision, &quotas.compute_limits(), &changes).await?);
         let limited = quotas.instance_limits().names();
         for change in changes.iter().filter(|change| {
             change.enters_divided_limit(&quotas) || change.freed_template_counts().any(|name| limited.contains(name))
@@ -309,160 +286,90 @@ async fn admit_changes(attempt: &mut Attempt<'_>, ops: &[Op]) -> Result<Vec<Op>,
     Ok(extra)
 }
 
-/// Checks the number of tenant clusters, and returns the write to the project's guard.
-async fn check_instances(
+/// Reserves the numbers of tenant clusters and spaces, and returns the operations to commit.
+async fn reserve_instances(
     attempt: &mut Attempt<'_>,
     namespace: &str,
+    revision: i64,
     quotas: &Quotas,
     changes: &[Change<'_>],
 ) -> Result<Vec<Op>, ObjectError> {
-    let (limits, active) = (&quotas.instance_limits(), &quotas.active_limits());
-    if limits.is_empty() || project_of_namespace(namespace).is_none() {
+    if quotas.instance_limits().is_empty() || project_of_namespace(namespace).is_none() {
         return Ok(Vec::new());
     }
-    let census = Census::load(attempt.objects, namespace).await?;
-    let mut share = Share::new(&census.allowances, || census.demand(active));
-    let mut holdings = BTreeMap::from_iter(census.instances.into_iter().map(|(key, one)| (key, one.holding)));
+
+    let mut ledger = instance_ledger(attempt.objects, namespace, revision, quotas).await?;
     for change in changes {
-        let key = (change.key.kind, change.key.name.clone());
-        holdings.remove(&key);
-        let before = change.before.clone().unwrap_or_default();
-        check(&change.limits(limits), holdings.values(), &before, &change.after)
-            .map_err(|exceeded| change.forbidden(&exceeded))?;
-        attempt.take(&mut share, active, change).await?;
-        holdings.insert(key, change.after.clone());
+        attempt.reserve(&mut ledger, change).await?;
     }
-    let mut ops = census.allowances.guards();
-    if !planted(Bug::QuotaRace) {
-        ops.push(Op::put(
-            census.guard,
-            &serde_json::json!({ "spec": {} }),
-            census.revision,
-        )?);
+
+    if planted(Bug::QuotaRace) {
+        return Ok(Vec::new());
     }
-    Ok(ops)
+    Ok(ledger.guard())
 }
 
-/// Checks the compute quota that spaces reserve, and returns the preconditions that no other usage has grown.
-async fn check_spaces(
+/// Reserves the compute quota of spaces, and of tenant clusters that get a new owner or are undeleted. Returns the
+/// operations to commit.
+async fn reserve_compute(
     attempt: &mut Attempt<'_>,
     namespace: &str,
     revision: i64,
     limits: &Limits,
     changes: &[Change<'_>],
 ) -> Result<Vec<Op>, ObjectError> {
-    let spaces = Vec::from_iter(changes.iter().filter(|change| change.key.kind == SPACE_INSTANCES));
-    if limits.is_empty() || spaces.is_empty() {
-        return Ok(Vec::new());
-    }
-    let mut ledger = Ledger::load(attempt.objects, namespace, revision).await?;
-    let mut share = ledger.share(limits);
-    if let Some(tenant) = ledger.uncounted(&limits.names()).first() {
-        return Err(busy(&format!(
-            "the usage of tenant cluster {tenant} is not counted yet"
-        )));
-    }
-    for change in spaces {
-        ledger.spaces.remove(&change.key.name);
-        let (others, before) = (ledger.others(""), change.before.clone().unwrap_or_default());
-        check(&change.limits(limits), others.iter(), &before, &change.after)
-            .map_err(|exceeded| change.forbidden(&exceeded))?;
-        attempt.take(&mut share, limits, change).await?;
-        ledger.spaces.entry(change.key.name.clone()).or_default().holding = change.after.clone();
-    }
-    Ok(ledger.guards)
-}
-
-/// Charges the compute usage of tenant clusters to their new owners, if it fits their quotas.
-async fn move_accounts(
-    attempt: &mut Attempt<'_>,
-    namespace: &str,
-    revision: i64,
-    limits: &Limits,
-    changes: &[Change<'_>],
-) -> Result<Vec<Op>, ObjectError> {
-    let moves: Vec<&Change<'_>> = changes
-        .iter()
-        .filter(|change| change.changes_owner() && change.key.kind == VIRTUAL_CLUSTER_INSTANCES)
-        .collect();
-    if moves.is_empty() {
-        return Ok(Vec::new());
-    }
-    let mut ledger = Ledger::load(attempt.objects, namespace, revision).await?;
-    let mut share = ledger.share(limits);
-    let mut ops = ledger.guards.clone();
-    for change in moves {
-        let (name, limits) = (&change.key.name, change.limits(limits));
-        if !limits.user.is_empty()
-            && let Some(tenant) = ledger.uncounted(&limits.user.keys().cloned().collect()).first()
-        {
-            return Err(busy(&format!(
-                "the usage of tenant cluster {tenant} is not counted yet"
-            )));
+    let undeleted = attempt.undeleted.filter(|_| !limits.is_empty());
+    let changes = Vec::from_iter(changes.iter().filter(|change| {
+        if change.key.kind == SPACE_INSTANCES {
+            return !limits.is_empty();
         }
-        let others = ledger.others(name);
-        let Some(Some((account, written))) = ledger.accounts.get_mut(name) else {
+        change.changes_owner() || undeleted.is_some_and(|undeleted| undeleted.key == change.key)
+    }));
+    if changes.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let accounts = Accounts::load(attempt.objects, namespace, revision).await?;
+    let mut ledger = accounts.ledger(limits);
+    let mut ops = ledger.guard();
+    for change in changes {
+        if change.key.kind == SPACE_INSTANCES {
+            accounts.ensure_counted(&limits.names())?;
+            attempt.reserve(&mut ledger, change).await?;
             continue;
+        }
+
+        let stored = accounts.tenants.get(&change.key.name).cloned().flatten();
+        let mut written = stored.as_ref().map(|(_, written)| *written);
+        let stored = stored.map(|(account, _)| account);
+        let before = stored.as_ref().map(Account::holding);
+
+        let key = ObjectKey::new(&QUOTA_ACCOUNTS, namespace, &change.key.name);
+        let account = match undeleted.filter(|undeleted| undeleted.key == change.key) {
+            Some(undeleted) => {
+                accounts.ensure_counted(&limits.names())?;
+                // The account from before the deletion may still exist.
+                written = attempt.objects.get_local(&key).await?.map(|old| old.revision);
+                Some(undeleted.account(limits).await?)
+            }
+            None if change.removes_owner() => stored,
+            None => {
+                accounts.ensure_counted(&limits.user.keys().cloned().collect())?;
+                stored
+            }
         };
-        let before = account.holding();
+        let Some(mut account) = account else { continue };
+
         account.owner = change.after.owner.clone();
-        check(&limits, others.iter(), &before, &account.holding()).map_err(|exceeded| change.forbidden(&exceeded))?;
-        let (key, before, after) = (change.key, Some(before), account.holding());
-        attempt
-            .take(&mut share, &limits, &Change { key, before, after })
-            .await?;
-        let key = ObjectKey::new(&QUOTA_ACCOUNTS, namespace, name);
-        ops.push(put_account(key, account, Some(*written))?);
+        let charged = Change {
+            key: change.key,
+            before,
+            after: account.holding(),
+        };
+        attempt.reserve(&mut ledger, &charged).await?;
+        ops.push(put_account(key, &account, written)?);
     }
     Ok(ops)
-}
-
-/// Checks the compute quotas if `ops` restore a deleted tenant cluster, whose key space still holds its pods.
-/// Returns the operations that charge them. No host can write to that key space before the restore has committed.
-async fn admit_restore(attempt: &mut Attempt<'_>, tenants: &dyn KeySpaces, ops: &[Op]) -> Result<Vec<Op>, ObjectError> {
-    let objects = attempt.objects;
-    let (Some((key, instance)), Some((_, store))) =
-        (created(ops, VIRTUAL_CLUSTER_INSTANCES), created(ops, TENANT_STORES))
-    else {
-        return Ok(Vec::new());
-    };
-    let revision = objects.revision().await?;
-    let (quotas, same_quotas) = load_quotas(objects, &key.namespace).await?;
-    let limits = quotas.compute_limits();
-    let Some(tenant) = decode_tenant_id(store).filter(|_| !limits.is_empty()) else {
-        return Ok(vec![same_quotas]);
-    };
-    let (ledger, names) = (Ledger::load(objects, &key.namespace, revision).await?, limits.names());
-    if let Some(tenant) = ledger.uncounted(&names).first() {
-        return Err(busy(&format!(
-            "the usage of tenant cluster {tenant} is not counted yet"
-        )));
-    }
-    let access = Access::tenant(tenant.clone());
-    // This linearizable read waits until the local replica has the tenant's last write.
-    read(tenants, &access, Bytes::from_static(FENCE_KEY), false).await?;
-    let account = Account {
-        tenant,
-        owner: Instance::decode(instance).holding.owner,
-        fence: UNFENCED,
-        counted: measure(tenants, &access, &names).await?,
-        ..Account::default()
-    };
-    let (before, after) = (None, account.holding());
-    let change = Change { key, before, after };
-    check(
-        &limits,
-        ledger.others(&key.name).iter(),
-        &Holding::default(),
-        &change.after,
-    )
-    .map_err(|exceeded| change.forbidden(&exceeded))?;
-    attempt.take(&mut ledger.share(&limits), &limits, &change).await?;
-    let key = ObjectKey::new(&QUOTA_ACCOUNTS, &key.namespace, &key.name);
-    let written = objects.get_local(&key).await?.map(|stored| stored.revision);
-    let mut extra = vec![same_quotas, put_account(key, &account, written)?];
-    extra.extend(ledger.guards);
-    Ok(extra)
 }
 
 /// Returns the first object of `kind` that `ops` create.
@@ -473,58 +380,20 @@ fn created(ops: &[Op], kind: KindName) -> Option<(&ObjectKey, &[u8])> {
     })
 }
 
-pub(crate) fn busy(problem: &str) -> ObjectError {
-    let status = Status::new(Reason::TooManyRequests, format!("{problem}; try again"));
-    ObjectError::Rejected(Box::new(status.retry_after(1)))
-}
-
-/// Turns a conflict that outlasts its retries into [`busy`].
-pub(crate) fn busy_if_conflict(problem: &str) -> impl FnOnce(ObjectError) -> ObjectError {
-    move |error| if error.is_conflict() { busy(problem) } else { error }
-}
-
 /// Commits `ops` within the instance quotas. Conflicts with other users of the quota are retried.
 ///
 /// # Errors
 ///
 /// Returns the errors of [`admit`] and of the commit.
 pub async fn commit(objects: &Objects, clock: &dyn Clock, ops: Vec<Op>) -> Result<i64, ObjectError> {
-    commit_in_turn(objects, clock, ops, None).await
-}
-
-/// Commits like [`commit`]. With a `hook`, it also checks restores, and waits for the project's lock after a conflict,
-/// so that a burst of requests to one server does not keep conflicting.
-async fn commit_in_turn(
-    objects: &Objects,
-    clock: &dyn Clock,
-    ops: Vec<Op>,
-    hook: Option<&InstanceQuotas>,
-) -> Result<i64, ObjectError> {
-    let turn = tokio::sync::OnceCell::new();
-    let committing = retry_on_conflict(|| async {
-        let extra = admit_with(objects, clock, &ops, hook).await?;
-        let conflict = match objects.commit(ops.iter().cloned().chain(extra).collect()).await {
-            Err(conflict @ ObjectError::PreconditionFailed { index, .. }) if index >= ops.len() => conflict,
-            // The caller's own conflicts are not retried.
-            result => return Ok(result),
-        };
-        let tenant = ops.iter().map(Op::key).find(|key| INSTANCE_KINDS.contains(&key.kind));
-        if let Some((hook, tenant)) = hook.zip(tenant) {
-            turn.get_or_init(|| hook.turns.get(&tenant.namespace).lock_owned())
-                .await;
-        }
-        Err(conflict)
-    });
-    committing
-        .await
-        .map_err(busy_if_conflict("too many concurrent requests use the same quota"))?
+    hanse_ledger::commit(objects, &ops, || admit(objects, clock, &ops)).await
 }
 
 /// The commit hook that enforces instance quotas for all requests to one server.
 pub struct InstanceQuotas {
     tenants: Arc<dyn KeySpaces>,
     clock: SharedClock,
-    turns: Table<tokio::sync::Mutex<()>>,
+    turns: Turns,
     rejections: IntCounter,
 }
 
@@ -535,16 +404,45 @@ impl InstanceQuotas {
         Self {
             tenants,
             clock,
-            turns: Table::default(),
+            turns: Turns::default(),
             rejections: register(metrics, counter("hanse_quota_instance_rejections_total", help)),
         }
     }
+
+    /// Commits like [`commit`], and also checks restores. A request waits for its turn only after a conflict, because
+    /// one that waits for a region would otherwise delay all others.
+    async fn commit_in_turn(&self, objects: &Objects, ops: &[Op]) -> Result<i64, ObjectError> {
+        let scopes = &instance_scopes(ops);
+        let turn = &tokio::sync::OnceCell::new();
+
+        let mut attempts = 0;
+        let reserve = || {
+            attempts += 1;
+            let is_retry = attempts > 1;
+            async move {
+                if is_retry {
+                    turn.get_or_init(|| self.turns.wait(objects, scopes)).await;
+                }
+                admit_with(objects, self.clock.as_ref(), ops, Some(self)).await
+            }
+        };
+        hanse_ledger::commit(objects, ops, reserve).await
+    }
+}
+
+/// Returns the scopes of the tenant clusters and spaces that `ops` write.
+fn instance_scopes(ops: &[Op]) -> Vec<Scope> {
+    let written = ops.iter().filter(|op| op.is_write()).map(Op::key);
+    let instances = written.filter(|key| INSTANCE_KINDS.contains(&key.kind));
+    instances
+        .map(|key| Scope::new(Class::Instances, &key.namespace))
+        .collect()
 }
 
 #[async_trait]
 impl CommitHook for InstanceQuotas {
     async fn commit(&self, objects: Objects, ops: Vec<Op>) -> Result<i64, ObjectError> {
-        let result = commit_in_turn(&objects, self.clock.as_ref(), ops, Some(self)).await;
+        let result = self.commit_in_turn(&objects, &ops).await;
         if matches!(&result, Err(ObjectError::Rejected(status)) if status.reason == Reason::Forbidden) {
             self.rejections.inc();
         }

@@ -4,14 +4,12 @@
 //! since it was read. Concurrent writes of one tenant share a transaction.
 
 use crate::count::{FENCE_KEY, count, read};
-use crate::ledger::{Ledger, TenantPolicy, in_charge, load_quotas, put_account, rejected};
-use crate::share::{MAX_WAIT, RETRY_INTERVAL, Share};
-use crate::table::Table;
+use crate::holders::{Accounts, TenantPolicy, holder, in_charge, load_quotas, put_account, rejected};
 use bytes::Bytes;
-use hanse_api::access::quota::{Account, Amounts, Holding, Limits, add, check, check_tenant};
-use hanse_api::kinds::QUOTA_ACCOUNTS;
+use hanse_api::access::quota::{Account, Amounts, add};
+use hanse_api::kinds::{QUOTA_ACCOUNTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::{Reason, Timestamp};
-use hanse_controller::allowances::registry_of;
+use hanse_ledger::{Class, Ledger, MAX_WAIT, RETRY_INTERVAL, Refusal, Scope, Table, Turns, check_tenant};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::metrics::IntCounter;
 use hanse_runtime::rate_limiter::RateLimiter;
@@ -43,9 +41,7 @@ pub(crate) type Verdict = Result<i64, Denial>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Denial {
     /// It does not fit.
-    Exceeded(String),
-    /// It does not fit the part of the quota that this registry has now.
-    Short(String),
+    Refused(Refusal),
     /// It is not known whether it fits.
     Unknown(String),
 }
@@ -102,8 +98,7 @@ pub(crate) struct Reserver {
     clock: SharedClock,
     transactions: IntCounter,
     queues: Table<Queue>,
-    /// Orders this server's transactions for each project and registry, which would otherwise conflict.
-    projects: Table<tokio::sync::Mutex<()>>,
+    turns: Turns,
 }
 
 impl Reserver {
@@ -119,7 +114,7 @@ impl Reserver {
             clock,
             transactions,
             queues: Table::default(),
-            projects: Table::default(),
+            turns: Turns::default(),
         }
     }
 
@@ -129,7 +124,9 @@ impl Reserver {
             let deadline = self.clock.mono() + MAX_WAIT;
             loop {
                 match self.wait_in_queue(tenant, growth).await {
-                    Err(Denial::Short(_)) if self.clock.mono() < deadline => self.clock.sleep(RETRY_INTERVAL).await,
+                    Err(Denial::Refused(Refusal::Short(_))) if self.clock.mono() < deadline => {
+                        self.clock.sleep(RETRY_INTERVAL).await
+                    }
                     verdict => return verdict,
                 }
             }
@@ -238,8 +235,7 @@ impl Reserver {
         let (id, namespace, name) = (tenant.id, tenant.namespace, tenant.name);
         let (access, key) = (Access::tenant(id), Bytes::from_static(FENCE_KEY));
         let fence = read(self.tenants.as_ref(), &access, key, false).await?.mod_revision;
-        let turns = self.projects.get(&format!("{namespace} {:?}", registry_of(objects)));
-        let _turn = turns.lock().await;
+        let _turn = self.turns.wait(objects, &[Scope::new(Class::Compute, namespace)]).await;
         let revision = objects.revision().await?;
         let (quotas, same_quotas) = load_quotas(objects, namespace).await?;
         let (limits, own_limits) = (
@@ -257,58 +253,60 @@ impl Reserver {
         if names.is_empty() && fence == 0 {
             return Ok(Attempt::Decided(vec![Ok(0); growths.len()]));
         }
-        let ledger = Ledger::load(objects, namespace, revision).await?;
+        let accounts = Accounts::load(objects, namespace, revision).await?;
         let is_current = |(account, _): &(Account, i64)| {
             !names.is_empty() && account.tenant == id && account.fence == fence && account.counts(&names)
         };
-        let Some((mut account, written)) = ledger.accounts.get(name).cloned().flatten().filter(is_current) else {
+        let Some((mut account, written)) = accounts.tenants.get(name).cloned().flatten().filter(is_current) else {
             return Ok(Attempt::Uncounted(vec![name.to_owned()]));
         };
-        let uncounted = ledger.uncounted(&shared);
+        let uncounted = accounts.uncounted(&shared);
         if !shared.is_empty() && !uncounted.is_empty() {
             return Ok(Attempt::Uncounted(uncounted));
         }
-        let (others, before, now) = (ledger.others(name), account.clone(), self.clock.wall());
-        let mut share = ledger.share(&limits);
-        let decide = |growth: &Amounts| charge(&mut account, growth, &limits, &own_limits, &others, &mut share, now);
+
+        let before = account.clone();
+        let now = self.clock.wall();
+        let mut ledger = accounts.ledger(&limits);
+        let decide = |growth: &Amounts| charge(&mut ledger, name, &mut account, growth, &own_limits, now);
         let verdicts: Vec<Verdict> = growths.iter().map(decide).collect();
         if account != before {
             let key = ObjectKey::new(&QUOTA_ACCOUNTS, namespace, name);
             let mut ops = vec![put_account(key, &account, Some(written))?, same_quotas, same_registry];
-            ops.extend(ledger.guards.into_iter().filter(|_| !shared.is_empty()));
+            if !shared.is_empty() {
+                ops.extend(ledger.guard());
+            }
             self.transactions.inc();
             match objects.commit(ops).await {
                 Err(ObjectError::PreconditionFailed { .. }) => return Ok(Attempt::Conflict),
                 result => result?,
             };
         }
-        share.ask(objects, now).await?;
+        ledger.ask(objects, now).await?;
         Ok(Attempt::Decided(verdicts))
     }
 }
 
 /// Adds `growth` to an account, if it fits the limits of the project and of the tenant itself.
 fn charge(
+    ledger: &mut Ledger,
+    name: &str,
     account: &mut Account,
     growth: &Amounts,
-    limits: &Limits,
     own_limits: &Amounts,
-    others: &[Holding],
-    share: &mut Share,
     now: Timestamp,
 ) -> Verdict {
     let mut growth = growth.clone();
     growth.retain(|name, _| account.counted.contains_key(name));
     let mut after = account.clone();
     add(&mut after.reserved, &growth);
+
     check_tenant(own_limits, &account.admitted(), &after.admitted())
-        .and_then(|()| check(limits, others.iter(), &account.holding(), &after.holding()))
-        .map_err(|exceeded| Denial::Exceeded(exceeded.to_string()))?;
-    let taken = share.take(limits, &account.holding(), &after.holding(), now);
-    taken.map_err(|shortage| match shortage.is_final {
-        true => Denial::Exceeded(shortage.message),
-        false => Denial::Short(shortage.message),
-    })?;
+        .map_err(|exceeded| Denial::Refused(Refusal::Exceeded(exceeded)))?;
+    ledger
+        .reserve(&holder(&VIRTUAL_CLUSTER_INSTANCES, name), &after.holding(), now)
+        .map_err(Denial::Refused)?;
+
     if !growth.is_empty() {
         *account = after;
         account.reserved_since.get_or_insert(now);

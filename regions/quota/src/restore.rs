@@ -1,13 +1,13 @@
 //! Checks the compute quotas for the objects of a snapshot, which do not pass through the `QuotaStore`.
 
 use crate::count::{FENCE_KEY, UNFENCED, measure, read};
-use crate::instances::busy;
-use crate::ledger::{Ledger, TenantPolicy, in_charge, load_quotas, put_account, rejected};
+use crate::holders::{Accounts, TenantPolicy, holder, in_charge, load_quotas, put_account, rejected};
 use bytes::Bytes;
-use hanse_api::access::quota::{Account, check, check_tenant};
-use hanse_api::kinds::QUOTA_ACCOUNTS;
+use hanse_api::access::quota::Account;
+use hanse_api::kinds::{QUOTA_ACCOUNTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::{Reason, Timestamp};
 use hanse_controller::ObjectRef;
+use hanse_ledger::{Refusal, busy, check_tenant};
 use hanse_state::objects::{ObjectError, Objects, Op};
 use hanse_state::{Access, KeySpaces};
 
@@ -40,9 +40,10 @@ pub async fn admit_staged(
     // This linearizable read waits until the local replica has all of the staged data.
     read(tenants, staging, Bytes::from_static(FENCE_KEY), false).await?;
     let counted = measure(tenants, staging, &names).await?;
-    let ledger = Ledger::load(objects, namespace, objects.revision().await?).await?;
-    let is_counted = limits.is_empty() || ledger.uncounted(&limits.names()).is_empty();
-    let Some(Some((before, written))) = ledger.accounts.get(name).filter(|_| is_counted) else {
+
+    let accounts = Accounts::load(objects, namespace, objects.revision().await?).await?;
+    accounts.ensure_counted(&limits.names())?;
+    let Some(Some((before, written))) = accounts.tenants.get(name) else {
         return Err(busy("the usage of the project is not counted yet"));
     };
     let account = Account {
@@ -53,20 +54,25 @@ pub async fn admit_staged(
         host: before.host.clone(),
         ..Account::default()
     };
-    let (before, after) = (before.holding(), account.holding());
-    check_tenant(&policy.limits, &before.amounts, &after.amounts)
-        .and_then(|()| check(&limits, ledger.others(name).iter(), &before, &after))
+    let after = account.holding();
+    check_tenant(&policy.limits, &before.holding().amounts, &after.amounts)
         .map_err(|exceeded| rejected(Reason::Forbidden, exceeded.to_string()))?;
-    let mut share = ledger.share(&limits);
-    if let Err(shortage) = share.take(&limits, &before, &after, now) {
-        share.ask(objects, now).await?;
-        return Err(rejected(Reason::TooManyRequests, shortage.message));
+
+    let mut ledger = accounts.ledger(&limits);
+    match ledger.reserve(&holder(&VIRTUAL_CLUSTER_INSTANCES, name), &after, now) {
+        Ok(()) => {}
+        Err(Refusal::Exceeded(exceeded)) => return Err(rejected(Reason::Forbidden, exceeded.to_string())),
+        Err(Refusal::Short(message)) => {
+            ledger.ask(objects, now).await?;
+            return Err(rejected(Reason::TooManyRequests, message));
+        }
     }
+
     let mut ops = vec![
         same_registry,
         same_quotas,
         put_account(tenant.key(QUOTA_ACCOUNTS), &account, Some(*written))?,
     ];
-    ops.extend(ledger.guards);
+    ops.extend(ledger.guard());
     Ok(ops)
 }

@@ -1,14 +1,14 @@
 //! The usage that a project's status shows. It is computed on each read, so that usage causes no writes to the project,
 //! which the authorizer and all controllers watch.
 
-use crate::ledger::{Instance, Ledger, load_quotas};
-use crate::share::{ACTIVE, COMPUTE};
+use crate::holders::{Accounts, Instance, load_quotas};
 use hanse_api::access::quota::{Amounts, QuotaStatus, Quotas, add, node_amounts};
 use hanse_api::fleet::Region;
 use hanse_api::kinds::{SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::nodes::NodeClaim;
-use hanse_controller::allowances::Allowances;
+use hanse_ledger::allowances::Allowances;
+use hanse_ledger::{Class, Scope};
 use hanse_state::objects::{ObjectError, Objects};
 
 /// Returns the current quotas of the project with this namespace.
@@ -30,7 +30,7 @@ pub async fn project_status(objects: &Objects, project: &str, quotas: &Quotas) -
     let namespace = project_namespace(project);
     let mut instances = Instance::list(objects, &VIRTUAL_CLUSTER_INSTANCES, &namespace).await?;
     if !quotas.compute_limits().is_empty() {
-        for (name, account) in Ledger::load(objects, &namespace, 0).await?.accounts {
+        for (name, account) in Accounts::load(objects, &namespace, 0).await?.tenants {
             if let (Some(instance), Some((account, _))) = (instances.get_mut(&name), account) {
                 add(&mut instance.holding.amounts, &account.holding().amounts);
             }
@@ -46,8 +46,8 @@ pub async fn project_status(objects: &Objects, project: &str, quotas: &Quotas) -
     if !quotas.node_limits().is_empty() {
         status.add_node_usage(quotas, &node_usage(objects, &namespace).await?);
     }
-    for source in [ACTIVE, COMPUTE, "nodes"] {
-        let allowances = Allowances::load(objects, &namespace, source).await?;
+    for class in Class::DIVIDED {
+        let allowances = Allowances::load(objects, &Scope::new(class, &namespace)).await?;
         let by_region = Vec::from_iter(allowances.by_region());
         for (name, allowance) in by_region {
             let region = objects.api::<Region>().local().get_opt(name).await?;

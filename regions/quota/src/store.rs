@@ -11,7 +11,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::access::quota::{CountedResource, growth};
 use hanse_api::fleet::StoreLimits;
-use hanse_controller::allowances::registry_of;
+use hanse_ledger::Refusal;
+use hanse_ledger::allowances::registry_of;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{IntCounterVec, MetricFamily, Registry, counter, counter_vec, register};
 use hanse_state::mvcc::Machine;
@@ -220,8 +221,8 @@ impl QuotaStore {
                 .reserve(tenant, &growth)
                 .await
                 .map_err(|denial| match denial {
-                    Denial::Exceeded(message) => self.deny(write, "exceeded", &message),
-                    Denial::Short(message) => self.deny(write, "allowance", &message),
+                    Denial::Refused(Refusal::Exceeded(limit)) => self.deny(write, "exceeded", &limit.to_string()),
+                    Denial::Refused(Refusal::Short(message)) => self.deny(write, "allowance", &message),
                     Denial::Unknown(problem) => match self.inner.machine().check_open(access) {
                         // The write is repeated in the key space's next group.
                         Err(error @ StoreError::NotOwner(_)) => error,

@@ -8,7 +8,7 @@ use hanse_api::json;
 use hanse_api::kinds::{EVENTS, PROVIDER_RECORDS};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::ObjectRef;
-use hanse_controller::allowances::{fence_grants, surrender};
+use hanse_ledger::allowances::{fence_grants, surrender};
 use hanse_runtime::fault_injection::Bug;
 use hanse_runtime::simulation::is_planted;
 use hanse_state::objects::{ObjectKey, Op};
@@ -253,7 +253,7 @@ async fn end_delegation(link: &Link<'_>, key: &ObjectRef, copied: i64) -> Result
     store.spec.delegation = None;
     let mut ops = vec![store.update()?];
     if !is_planted(Bug::LateGrant) {
-        ops.push(fence_grants(management, store.revision).await?);
+        ops.push(fence_grants());
     }
     if let Some(mut tenant) = tenant {
         tenant.status.store.delegation = None;

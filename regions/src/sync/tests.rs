@@ -417,7 +417,7 @@ async fn tenant_is_taken_back_on_request_and_that_fences_grants() {
     patch(&management, &TENANT_STORES, "a", needed).await;
     link.set(LinkState::Open);
     until(&region, &TENANT_STORES, &[]).await;
-    let fences = management.list(&kinds::ALLOWANCE_GRANTS, None, Page::default()).await;
+    let fences = management.list(&kinds::QUOTA_GUARDS, None, Page::default()).await;
     assert_eq!(fences.unwrap().items.len(), 1);
     let expired = json!({ "spec": { "undelegatedUntil": "2001-01-01T00:00:00Z" } });
     patch(&management, &TENANT_STORES, "a", expired).await;

@@ -26,7 +26,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("k8s", "meta api runtime tunnel"),
     ("consensus", "meta runtime state etcd"),
     ("controller", "meta api runtime shares state"),
-    ("quota", "meta api runtime state controller"),
+    ("ledger", "meta api runtime state controller"),
+    ("quota", "meta api runtime state controller ledger"),
     ("usage", "meta api runtime state controller quota"),
     ("notifications", "meta api runtime state controller quota"),
     ("snapshots", "meta api runtime shares state storage controller quota"),
@@ -34,7 +35,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("providers", "meta api runtime tunnel k8s"),
     (
         "nodes",
-        "meta api runtime shares state tunnel k8s controller autoscaler providers",
+        "meta api runtime shares state tunnel k8s controller ledger autoscaler providers",
     ),
     ("fakes", "meta api runtime state providers nodes"),
     ("apiserver", "meta api runtime state"),
@@ -44,15 +45,15 @@ const LAYERS: &[(&str, &str)] = &[
     ("oidc", "meta api runtime state apiserver auth"),
     (
         "resources",
-        "meta api template runtime state quota usage autoscaler nodes apiserver auth oidc",
+        "meta api template runtime state ledger quota usage autoscaler nodes apiserver auth oidc",
     ),
     (
         "gateway",
-        "meta api runtime shares state tunnel k8s quota nodes apiserver audit auth oidc resources",
+        "meta api runtime shares state tunnel k8s ledger quota nodes apiserver audit auth oidc resources",
     ),
     (
         "regions",
-        "meta api template runtime shares state tunnel controller quota providers nodes",
+        "meta api template runtime shares state tunnel controller ledger quota providers nodes",
     ),
     ("node", "meta api runtime tunnel"),
     ("agent", "meta api runtime shares tunnel k8s"),
@@ -71,7 +72,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("chaos-tests", "meta api runtime state etcd consensus testkit e2e"),
     (
         "sim",
-        "meta api runtime testkit state tunnel consensus controller fakes agent server chaos-tests",
+        "meta api runtime testkit state tunnel consensus controller ledger fakes agent server chaos-tests",
     ),
     (
         "bench",

@@ -1,5 +1,5 @@
-//! Quotas on the number and size of stored objects. This module decides; the gateway measures usage and makes the
-//! decision part of the store transaction (docs/design/0028-limits.md).
+//! Quotas on the number and size of stored objects. The gateway measures their usage, and the ledger enforces them
+//! (docs/design/0028-limits.md).
 
 use super::{Limit, LimitValues, MIB, UNLIMITED, identity, project};
 use crate::kinds::{
@@ -98,19 +98,6 @@ impl std::iter::Sum for Usage {
     }
 }
 
-/// A limit that a request would exceed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Exceeded {
-    /// The limit.
-    pub limit: Limit,
-    /// Its value.
-    pub max: u64,
-    /// Usage before the request.
-    pub used: u64,
-    /// Usage that the request adds.
-    pub requested: u64,
-}
-
 impl Quota {
     /// Returns the quota of the identity that writes the stored object `value`. A kind that is not named here belongs
     /// to a catch-all, so that a new kind is never unlimited.
@@ -120,8 +107,6 @@ impl Quota {
         match *kind {
             // There is one small object per user or cluster, and writing it revokes access, which must always work.
             PASSWORDS | SIGN_OUTS | AGENT_KEYS => None,
-            // Requests write only the fleet's ledger.
-            crate::kinds::NODE_LEDGERS => None,
             ACCESS_KEYS if is_login() => Some(SESSIONS),
             ACCESS_KEYS => Some(ACCESS_KEY_QUOTA),
             OIDC_GRANTS => Some(GRANTS),
@@ -150,29 +135,6 @@ impl Quota {
     /// Returns true if usage need not be measured.
     pub fn is_unlimited(&self, limits: &LimitValues) -> bool {
         limits.get(&self.count) == UNLIMITED && limits.get(&self.bytes) == UNLIMITED
-    }
-
-    /// Checks that `added` fits. A limit that it adds nothing to may already be exceeded.
-    ///
-    /// # Errors
-    ///
-    /// Returns the limit that would be exceeded.
-    pub fn check(&self, limits: &LimitValues, used: Usage, added: Usage) -> Result<(), Exceeded> {
-        for (limit, used, requested) in [
-            (self.count, used.objects, added.objects),
-            (self.bytes, used.bytes, added.bytes),
-        ] {
-            let max = limits.get(&limit);
-            if requested > 0 && used.saturating_add(requested) > max {
-                return Err(Exceeded {
-                    limit,
-                    max,
-                    used,
-                    requested,
-                });
-            }
-        }
-        Ok(())
     }
 }
 

@@ -12,9 +12,6 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Source of the allowances for compute and storage.
-pub const COMPUTE: &str = "compute";
-
 /// Cumulative amounts in billionths, by the key of their limit. A [`Quantity`] would saturate.
 type Counters = BTreeMap<String, Counter>;
 

@@ -3,17 +3,17 @@
 use crate::world::{REGIONAL_GROUP, random_millis, world};
 use anyhow::{Result, ensure};
 use hanse_api::Timestamp;
-use hanse_api::access::quota::allowance::{Consumer, Demand};
-use hanse_api::access::quota::{Account, Amounts, QuotaAccount, amount};
+use hanse_api::access::quota::{Account, Amounts, Holding, Limits, QuotaAccount, amount, growth};
 use hanse_api::fleet::delegation::RegionalRegistry;
 use hanse_api::kinds::{ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES};
 use hanse_api::quantity::Quantity;
 use hanse_consensus::Node;
-use hanse_controller::allowances::Allowances;
+use hanse_ledger::allowances::Allowances;
+use hanse_ledger::{Class, Count, Ledger, Needs, Scope};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use tokio::time::sleep;
 
-/// The namespace, the source, the key of the limit, and the name of each registry's account.
+/// The namespace, the key of the limit, and the name of each registry's account.
 const GPUS: &str = "gpus";
 const LIMIT: u64 = 8;
 
@@ -44,14 +44,36 @@ pub(crate) async fn compete(node: &Node) -> Result<()> {
     }
 }
 
-/// Reads a registry's account and its revision. `counted` is its usage, and `reserved` what it waits for.
-async fn account(objects: &Objects) -> Result<(Account, Option<i64>), ObjectError> {
+/// A registry, as its local replica shows it.
+struct Side {
+    ledger: Ledger,
+    /// `counted` is its usage, and `reserved` what it waits for.
+    account: Account,
+    /// Revision of the account.
+    written: Option<i64>,
+}
+
+async fn load(objects: &Objects) -> Result<Side, ObjectError> {
+    let scope = Scope::new(Class::Compute, GPUS);
+    let revision = objects.store().revision();
+    let allowances = Allowances::load(objects, &scope).await?;
+
     let found = objects.api::<QuotaAccount>().within(GPUS).local().get_opt(GPUS).await?;
+    let written = found.as_ref().map(|found| found.revision);
     let unused = Account {
         counted: gpus(0),
         ..Account::default()
     };
-    Ok(found.map_or((unused, None), |found| (found.object.spec, Some(found.revision))))
+    let account = found.map_or(unused, |found| found.object.spec);
+
+    let mut count = Count::new(scope, revision, Limits::shared(gpus(LIMIT)));
+    count.add(GPUS, &Holding::unowned(account.counted.clone()));
+    let ledger = Ledger::new(count, allowances);
+    Ok(Side {
+        ledger,
+        account,
+        written,
+    })
 }
 
 /// Grants or returns, from a replica that may be stale.
@@ -62,16 +84,13 @@ async fn adjust(objects: &Objects) -> Result<(), ObjectError> {
         registry.spec.group = REGIONAL_GROUP.0;
         objects.commit(vec![Op::put(key, &registry, None)?]).await?;
     }
-    let (allowances, (account, revision)) = (Allowances::load(objects, GPUS, GPUS).await?, account(objects).await?);
-    let (id, used) = (String::new(), account.counted);
-    let demand = Demand {
-        limits: gpus(LIMIT),
-        consumers: vec![Consumer { id, used }],
-        wanted: account.reserved,
-        ..Demand::default()
+
+    let Side { ledger, account, .. } = load(objects).await?;
+    let needs = Needs {
+        waiting: growth(&account.counted, &account.reserved),
+        ..Needs::default()
     };
-    let (key, revision) = (ObjectKey::new(&QUOTA_ACCOUNTS, GPUS, GPUS), revision.unwrap_or(0));
-    let ops = allowances.step(demand, vec![Op::Require { key, revision }], Timestamp::default())?;
+    let ops = ledger.rebalance(&needs, Timestamp::default())?;
     if !ops.is_empty() {
         objects.commit(ops).await?;
     }
@@ -81,7 +100,7 @@ async fn adjust(objects: &Objects) -> Result<(), ObjectError> {
 /// Copies the grant down or the report up. The copy is read first, so that it is never replaced by an older version.
 async fn copy(sides: &[Objects; 2], from: usize) -> Result<(), ObjectError> {
     let kind = [ALLOWANCE_GRANTS, ALLOWANCE_REPORTS][from];
-    let key = ObjectKey::new(&kind, GPUS, format!("{GPUS}.{}.0", REGIONAL_GROUP.0));
+    let key = ObjectKey::new(&kind, GPUS, format!("{}.{}.0", Class::Compute.name(), REGIONAL_GROUP.0));
     let old = sides[1 - from]
         .get_local(&key)
         .await?
@@ -101,25 +120,33 @@ async fn copy(sides: &[Objects; 2], from: usize) -> Result<(), ObjectError> {
 /// Changes the usage of one side, or waits for more. After growth, returns a sum that both sides had at one instant.
 async fn consume(sides: &[Objects; 2], side: usize) -> Result<Option<Quantity>, ObjectError> {
     let (own, other) = (&sides[side], &sides[1 - side]);
-    let (allowances, (mut spec, revision)) = (Allowances::load(own, GPUS, GPUS).await?, account(own).await?);
+    let Side {
+        mut ledger,
+        account: mut spec,
+        written,
+    } = load(own).await?;
     let mut next = std::mem::take(&mut spec.reserved);
     if next.is_empty() || rand::random_bool(0.3) {
         next = gpus(rand::random_range(0..=LIMIT));
     }
-    let [before, after, most] = [&spec.counted, &next, &allowances.limits(&gpus(LIMIT), &[])].map(|a| amount(a, GPUS));
-    match after <= most.max(before) {
+    let before = amount(&spec.counted, GPUS);
+    let after = amount(&next, GPUS);
+    let fits = ledger
+        .reserve(GPUS, &Holding::unowned(next.clone()), Timestamp::default())
+        .is_ok();
+    match fits {
         true => spec.counted = next,
         false => spec.reserved = next,
     }
     let object = QuotaAccount::new(&QUOTA_ACCOUNTS, GPUS, GPUS, spec);
-    let put = Op::put(ObjectKey::new(&QUOTA_ACCOUNTS, GPUS, GPUS), &object, revision)?;
-    let written = own.commit([vec![put], allowances.guards()].concat()).await?;
-    if after <= before || after > most {
+    let put = Op::put(ObjectKey::new(&QUOTA_ACCOUNTS, GPUS, GPUS), &object, written)?;
+    let written = own.commit([vec![put], ledger.guard()].concat()).await?;
+    if after <= before || !fits {
         return Ok(None);
     }
     world(|world| world.admissions[side] += 1);
     other.revision().await?;
-    let sum = amount(&account(other).await?.0.counted, GPUS).plus(after);
+    let sum = amount(&load(other).await?.account.counted, GPUS).plus(after);
     own.revision().await?;
-    Ok((account(own).await?.1 == Some(written)).then_some(sum))
+    Ok((load(own).await?.written == Some(written)).then_some(sum))
 }

@@ -6,13 +6,12 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hanse_api::access::quota::allowance::{Consumer, Demand, total};
-use hanse_api::access::quota::{Amounts, add, amount};
+use hanse_api::access::quota::{Amounts, Holding, Limits, add, amount, growth};
 use hanse_api::kinds::PLATFORM_NAMESPACE;
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::NodeClaim;
@@ -22,10 +21,11 @@ use hanse_api::quantity::Quantity;
 use hanse_api::{Conditions, Timestamp};
 use hanse_autoscaler::{Ledger, Shares, Totals, allocation, choose_type};
 use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_ledger::{Balance, Class, Count, Needs, Scope};
 use hanse_state::objects::{ObjectError, Op};
 
-use crate::cache::{ALLOWANCE_SOURCE, Change, NodesCache, Owner, all, waiting_for};
-use crate::guard::LedgerGuard;
+use crate::cache::{Change, NodesCache, Owner, all, waiting_for};
+use crate::guard::count_preconditions;
 use crate::release::is_releasing;
 
 /// Number of node types that a request tries, if the cheaper ones are used up in other registries.
@@ -46,20 +46,29 @@ impl<'a> Budget<'a> {
             if allowances.is_undivided() {
                 continue;
             }
-            let Totals { limits, used } = totals(cache, &whole, scope);
+
             // Only the management group has copies, which must not count twice.
             let regions = allowances.by_region().filter(|_| cache.registry.is_none());
             let tenants = BTreeSet::from_iter(regions.flat_map(|(_, a)| &a.report.consumers).filter_map(|id| {
                 let (namespace, name) = id.split_once('@')?.0.split_once('/')?;
                 Some(ObjectRef::new(namespace, name))
             }));
-            let copies = Vec::from_iter(tenants.iter().flat_map(|tenant| cache.claims_naming(tenant)));
-            for (key, limit) in allowances.limits(&limits, &consumers(cache, &whole, &copies)) {
-                let used = amount(&used, &key);
-                if let Some(ceiling) = allowances.own().and_then(|own| own.grant.ceiling.get(&key)) {
-                    shares.obtainable.insert(key.clone(), limit.max(*ceiling).minus(used));
+            let count = count(cache, &whole, scope, &tenants);
+
+            let ledger = hanse_ledger::Ledger::new(count, allowances);
+            for Balance {
+                limit,
+                used,
+                part,
+                ceiling,
+            } in ledger.balances(&Default::default())
+            {
+                if let Some(ceiling) = ceiling {
+                    shares
+                        .obtainable
+                        .insert(limit.name.clone(), part.max(ceiling).minus(used));
                 }
-                shares.granted.insert(key, limit.minus(used));
+                shares.granted.insert(limit.name, part.minus(used));
             }
         }
         Self {
@@ -110,23 +119,45 @@ fn totals(cache: &NodesCache, ledger: &Ledger, scope: &str) -> Totals {
     }
 }
 
-/// Adds up `claims` for each delegated tenant cluster, and for all other owners together.
-fn consumers(cache: &NodesCache, ledger: &Ledger, claims: &[ObjectRef]) -> Vec<Consumer> {
-    let mut by_id = BTreeMap::<String, Amounts>::new();
-    for claim in claims.iter().filter_map(|key| cache.claims.object(key)) {
-        let Some(machine) = &claim.status.allocation else {
+/// Counts the machines in `scope`. Each of `tenants` that is delegated is a holder, and all other machines are one.
+fn count(cache: &NodesCache, whole: &Ledger, scope: &str, tenants: &BTreeSet<ObjectRef>) -> Count {
+    let Totals { limits, used } = totals(cache, whole, scope);
+    let mut count = Count::new(
+        Scope::new(Class::Nodes, scope),
+        cache.counted_at(),
+        Limits::shared(limits),
+    );
+
+    let mut delegated = Amounts::new();
+    for tenant in tenants {
+        let Some(delegation) = cache.delegation(tenant) else {
             continue;
         };
-        let (namespace, name) = (claim.namespace(), &claim.spec.v_cluster_ref);
-        let delegation = cache.delegation(&ObjectRef::new(namespace, name));
-        let id = delegation.map(|d| format!("{namespace}/{name}@{}", d.since.as_millis()));
-        let project = project_of_namespace(namespace).unwrap_or_default();
-        add(
-            by_id.entry(id.unwrap_or_default()).or_default(),
-            &ledger.amounts(project, &claim.spec.provider_ref, machine),
-        );
+
+        let amounts = usage_of(cache, whole, tenant);
+        add(&mut delegated, &amounts);
+
+        let id = format!("{}/{}@{}", tenant.namespace, tenant.name, delegation.since.as_millis());
+        count.add_reported(&id, id.clone(), &Holding::unowned(amounts));
     }
-    by_id.into_iter().map(|(id, used)| Consumer { id, used }).collect()
+
+    count.add("other machines", &Holding::unowned(growth(&delegated, &used)));
+    count
+}
+
+/// Returns what the machines of a tenant cluster use.
+fn usage_of(cache: &NodesCache, whole: &Ledger, tenant: &ObjectRef) -> Amounts {
+    let project = project_of_namespace(&tenant.namespace).unwrap_or_default();
+
+    let mut used = Amounts::new();
+    for key in cache.claims_naming(tenant) {
+        if let Some(claim) = cache.claims.object(&key)
+            && let Some(machine) = &claim.status.allocation
+        {
+            add(&mut used, &whole.amounts(project, &claim.spec.provider_ref, machine));
+        }
+    }
+    used
 }
 
 /// Returns the amounts of each machine that the pools of a delegated tenant cluster could claim, even if it sleeps.
@@ -185,52 +216,48 @@ fn requests(cache: &NodesCache, scope: &str, now: Timestamp) -> Amounts {
     smallest
 }
 
-fn demand(cache: &NodesCache, scope: &str, now: Timestamp) -> Demand {
-    let ledger = cache.ledger(now);
-    let limits = totals(cache, &ledger, scope).limits;
-    if limits.is_empty() {
-        return Demand::default();
-    }
-    let (claims, tenants) = match scope == PLATFORM_NAMESPACE {
-        true => (cache.claims.object_refs(), cache.stores.object_refs()),
-        false => (
-            cache.claims.refs_in(scope).cloned().collect(),
-            cache.stores.refs_in(scope).cloned().collect(),
-        ),
-    };
-    let mut consumers = consumers(cache, &ledger, &claims);
-    let (used, mut wanted, mut units) = (total(&consumers), requests(cache, scope, now), Amounts::new());
-    wanted.retain(|key, _| limits.contains_key(key));
-    for (key, more) in &mut wanted {
-        *more = more.plus(amount(&used, key));
-    }
-    // The unit is the largest machine that still fits, so that a share is enough for any of them.
-    for (key, size) in tenants
-        .iter()
-        .filter_map(|key| possible_amounts(cache, &ledger, key))
-        .flatten()
-    {
-        let fits = size <= amount(&limits, &key).minus(amount(&used, &key));
-        let unit = units.entry(key).or_insert(Quantity::ONE);
+/// Returns the unit of each limit that `tenants` could use. It is the largest machine that still fits, so that a share
+/// is enough for any of them.
+fn units(cache: &NodesCache, whole: &Ledger, totals: &Totals, tenants: &BTreeSet<ObjectRef>) -> Amounts {
+    let free = growth(&totals.used, &totals.limits);
+    let sizes = tenants.iter().filter_map(|key| possible_amounts(cache, whole, key));
+
+    let mut units = Amounts::new();
+    for (name, size) in sizes.flatten() {
+        let fits = size <= amount(&free, &name);
+        let unit = units.entry(name).or_insert(Quantity::ONE);
         if fits {
             *unit = size.max(*unit);
         }
     }
-    let possible = units
-        .keys()
-        .chain(wanted.keys())
-        .map(|key| (key.clone(), Quantity::ZERO));
-    consumers.push(Consumer {
-        id: String::new(),
-        used: possible.collect(),
-    });
-    Demand {
-        limits,
-        units,
-        consumers,
-        wanted,
-        announced: Vec::new(),
+    units
+}
+
+/// Returns the transaction that adjusts the allowances in `scope`.
+fn rebalance(cache: &NodesCache, scope: &str, now: Timestamp) -> Result<Vec<Op>, ObjectError> {
+    let whole = cache.ledger(now);
+    let totals = totals(cache, &whole, scope);
+
+    let mut tenants = BTreeSet::new();
+    let mut needs = Needs::default();
+    if !totals.limits.is_empty() {
+        if scope == PLATFORM_NAMESPACE {
+            tenants.extend(cache.stores.object_refs());
+        } else {
+            tenants.extend(cache.stores.refs_in(scope).cloned());
+        }
+        needs.units = units(cache, &whole, &totals, &tenants);
+        needs.waiting = requests(cache, scope, now);
     }
+
+    let mut count = count(cache, &whole, scope, &tenants);
+    count.unchanged = count_preconditions(cache, scope);
+
+    let possible = needs.units.keys().chain(needs.waiting.keys());
+    let possible = possible.map(|name| (name.clone(), Quantity::ZERO));
+    count.add("future machines", &Holding::unowned(possible.collect()));
+
+    hanse_ledger::Ledger::new(count, cache.allowances_in(scope)).rebalance(&needs, now)
 }
 
 /// Reconciler of the allowances of one registry. Its keys are namespaces.
@@ -260,7 +287,7 @@ impl Reconciler for Allowances {
     }
 
     fn keys(&self, cache: &NodesCache) -> Vec<String> {
-        let mut keys = BTreeSet::from_iter(cache.allowances.namespaces(ALLOWANCE_SOURCE));
+        let mut keys = BTreeSet::from_iter(cache.allowances.namespaces(Class::Nodes));
         if cache.registry.is_some() {
             keys.extend(cache.tenants_with_nodes().into_iter().map(|key| key.namespace));
             keys.insert(PLATFORM_NAMESPACE.to_owned());
@@ -277,10 +304,11 @@ impl Reconciler for Allowances {
 
     fn plan(&self, cache: &NodesCache, scope: &String, now: Timestamp) -> Plan<Self::Step> {
         cache.plan_if_settled(now, || {
-            let guard = LedgerGuard::for_allowances(cache, scope);
-            let allowances = cache.allowances_in(scope);
-            let ops = guard.and_then(|guard| allowances.step(demand(cache, scope, now), guard, now));
-            let times = [cache.ledger(now).next_change(), allowances.next_step(now)];
+            let ops = rebalance(cache, scope, now);
+            let times = [
+                cache.ledger(now).next_change(),
+                cache.allowances_in(scope).next_step(now),
+            ];
             let plan = Plan::converged().with_requeue(times.into_iter().flatten().min());
             match ops.as_ref().is_ok_and(Vec::is_empty) {
                 true => plan,

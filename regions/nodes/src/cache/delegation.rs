@@ -1,13 +1,15 @@
 //! Which tenant clusters the node controllers of this registry act on.
 
+use hanse_api::access::Owner;
 use hanse_api::access::quota::allowance::parse_name;
 use hanse_api::fleet::delegation::{Delegation, RegionalRegistry, is_reconciled_by};
 use hanse_api::kinds::PLATFORM_NAMESPACE;
 use hanse_api::nodes::NodeClaim;
-use hanse_controller::allowances::Allowances;
 use hanse_controller::{Delta, ObjectRef, key_of};
+use hanse_ledger::allowances::{Allowances, consumer_id};
+use hanse_ledger::{Class, Scope};
 
-use super::{ALLOWANCE_SOURCE, Change, NodesCache};
+use super::{Change, NodesCache};
 use crate::writes::Write;
 
 impl NodesCache {
@@ -27,7 +29,7 @@ impl NodesCache {
 
     pub(super) fn apply_allowance(&mut self, delta: &Delta) -> Option<Change> {
         self.allowances.apply(delta);
-        parse_name(&delta.key.name).filter(|(source, ..)| *source == ALLOWANCE_SOURCE)?;
+        parse_name(&delta.key.name).filter(|(source, ..)| *source == Class::Nodes.name())?;
         Some(Change::Allocation {
             namespace: delta.key.namespace.clone(),
             is_shared: delta.key.namespace == PLATFORM_NAMESPACE,
@@ -35,7 +37,12 @@ impl NodesCache {
     }
 
     pub(crate) fn allowances_in(&self, namespace: &str) -> Allowances {
-        self.allowances.get(self.registry, namespace, ALLOWANCE_SOURCE)
+        self.allowances.get(self.registry, &Scope::new(Class::Nodes, namespace))
+    }
+
+    /// Returns the ID under which a region reports the compute usage of `tenant`.
+    pub(crate) fn account_id(&self, tenant: &ObjectRef, owner: &Owner) -> String {
+        consumer_id(&tenant.name, self.delegation(tenant), owner, "")
     }
 
     pub(crate) fn delegation(&self, tenant: &ObjectRef) -> Option<Delegation> {

@@ -21,7 +21,7 @@ use crate::allowances::Budget;
 use crate::cache::{Change, NodesCache, tenant_of, waiting_for};
 use crate::calls::Verb;
 use crate::credentials;
-use crate::guard::LedgerGuard;
+use crate::guard::AllocationGuard;
 use crate::operations::{Action, Job, Operations, Task};
 use crate::release::{drain_deadline, is_releasing};
 use crate::writes::{self, Write};
@@ -276,7 +276,7 @@ fn writes_for(cache: &NodesCache, cached: &CachedObject<NodeClaim>, decision: &D
         writes.push(Write::put(&new_environment(cache, &allocated), None));
     }
     if before.status.allocation.is_none() && after.status.allocation.is_some() {
-        writes.extend(LedgerGuard::for_claims(cache, after.namespace(), &[after]).advance());
+        writes.extend(AllocationGuard::new(cache, after.namespace(), &[after]).writes());
     }
     if before.status.environment_uid.is_empty()
         && !after.status.environment_uid.is_empty()

@@ -1,14 +1,17 @@
 //! The `allowances` controller: grants and recalls in the management group, and reports and returns in a region.
 
 use super::QuotaCache;
-use crate::instances::Census;
-use crate::ledger::{Ledger, load_quotas};
-use crate::share::{ACTIVE, COMPUTE};
+use crate::holders::{Accounts, instance_ledger, load_quotas};
 use async_trait::async_trait;
 use hanse_api::Timestamp;
-use hanse_controller::allowances::Allowances;
+use hanse_api::access::quota::share_unit;
 use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_ledger::allowances::Allowances;
+use hanse_ledger::{Class, Count, Ledger, Needs, Scope};
 use hanse_state::objects::{ObjectError, Objects, Op, retry_on_conflict};
+
+/// The classes of limits that this crate counts.
+pub(super) const CLASSES: [Class; 2] = [Class::Compute, Class::Instances];
 
 /// Reconciler of the registry with this store group.
 pub(super) struct AllowanceController(pub(super) Option<u32>);
@@ -16,7 +19,7 @@ pub(super) struct AllowanceController(pub(super) Option<u32>);
 #[async_trait]
 impl Reconciler for AllowanceController {
     type Cache = QuotaCache;
-    /// The namespace of a project, and a source.
+    /// The namespace of a project, and the name of a class.
     type Key = ObjectRef;
     type Step = (ObjectRef, Timestamp);
 
@@ -24,11 +27,9 @@ impl Reconciler for AllowanceController {
     const CONCURRENCY: usize = 32;
 
     fn affected_keys(&self, cache: &QuotaCache, change: &ObjectRef) -> Vec<ObjectRef> {
-        let is_divided = |source: &&str| !cache.allowances.get(self.0, &change.namespace, source).is_undivided();
-        let sources = [COMPUTE, ACTIVE].into_iter().filter(is_divided);
-        sources
-            .map(|source| ObjectRef::new(change.namespace.clone(), source))
-            .collect()
+        let keys = CLASSES.map(|class| ObjectRef::new(&change.namespace, class.name()));
+        let is_divided = |key: &ObjectRef| !cache.allowances.get(self.0, &scope_of(key)).is_undivided();
+        keys.into_iter().filter(is_divided).collect()
     }
 
     fn keys(&self, cache: &QuotaCache) -> Vec<ObjectRef> {
@@ -44,7 +45,7 @@ impl Reconciler for AllowanceController {
     }
 
     fn plan(&self, cache: &QuotaCache, key: &ObjectRef, now: Timestamp) -> Plan<Self::Step> {
-        let allowances = cache.allowances.get(self.0, &key.namespace, &key.name);
+        let allowances = cache.allowances.get(self.0, &scope_of(key));
         Plan::one("limits or usage may have changed", (key.clone(), now)).with_requeue(allowances.next_step(now))
     }
 
@@ -60,28 +61,50 @@ impl Reconciler for AllowanceController {
     }
 }
 
-async fn adjust(objects: &Objects, key: &ObjectRef, now: Timestamp) -> Result<Vec<Op>, ObjectError> {
-    let (namespace, revision) = (&key.namespace, objects.revision().await?);
-    let (quotas, same_quotas) = load_quotas(objects, namespace).await?;
-    let limits = if key.name == ACTIVE {
-        quotas.active_limits()
+fn is_compute(key: &ObjectRef) -> bool {
+    key.name == Class::Compute.name()
+}
+
+fn scope_of(key: &ObjectRef) -> Scope {
+    let class = if is_compute(key) {
+        Class::Compute
     } else {
-        quotas.compute_limits()
+        Class::Instances
     };
-    if limits.is_empty() {
-        let allowances = Allowances::load(objects, namespace, &key.name).await?;
-        return allowances.step(Default::default(), vec![same_quotas], now);
+    Scope::new(class, &key.namespace)
+}
+
+async fn adjust(objects: &Objects, key: &ObjectRef, now: Timestamp) -> Result<Vec<Op>, ObjectError> {
+    let revision = objects.revision().await?;
+    let (quotas, same_quotas) = load_quotas(objects, &key.namespace).await?;
+    let limits = if is_compute(key) {
+        quotas.compute_limits()
+    } else {
+        quotas.active_limits()
+    };
+
+    let mut needs = Needs::default();
+    let ledger = if limits.is_empty() {
+        let scope = scope_of(key);
+        let allowances = Allowances::load(objects, &scope).await?;
+        Ledger::new(Count::new(scope, revision, limits), allowances)
+    } else if is_compute(key) {
+        let accounts = Accounts::load(objects, &key.namespace, revision).await?;
+        if !accounts.uncounted(&limits.names()).is_empty() {
+            return Ok(Vec::new());
+        }
+
+        for name in limits.names() {
+            needs.units.insert(name.clone(), share_unit(&name));
+        }
+        accounts.ledger(&limits)
+    } else {
+        instance_ledger(objects, &key.namespace, revision, &quotas).await?
+    };
+
+    let mut ops = ledger.rebalance(&needs, now)?;
+    if !ops.is_empty() {
+        ops.push(same_quotas);
     }
-    if key.name == ACTIVE {
-        let census = Census::load(objects, namespace).await?;
-        return census
-            .allowances
-            .step(census.demand(&limits), vec![same_quotas, census.unchanged()], now);
-    }
-    let ledger = Ledger::load(objects, namespace, revision).await?;
-    if !ledger.uncounted(&limits.names()).is_empty() {
-        return Ok(Vec::new());
-    }
-    let unchanged = [vec![same_quotas], ledger.guards.clone()].concat();
-    ledger.allowances.step(ledger.demand(&limits), unchanged, now)
+    Ok(ops)
 }

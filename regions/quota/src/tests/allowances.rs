@@ -2,8 +2,7 @@
 
 use super::compute::{with_controller_in, write};
 use super::{NAMESPACE, World, pod};
-use crate::instances::Census;
-use crate::share::{ACTIVE, COMPUTE};
+use crate::holders::instance_ledger;
 use hanse_api::access::quota::amount;
 use hanse_api::fleet::TenantStore;
 use hanse_api::kinds::{
@@ -11,7 +10,8 @@ use hanse_api::kinds::{
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::quantity::Quantity;
-use hanse_controller::allowances::{Allowances, fence_grants};
+use hanse_ledger::allowances::{Allowances, fence_grants};
+use hanse_ledger::{Class, Needs, Scope};
 use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_state::GroupId;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
@@ -39,7 +39,7 @@ async fn connected<T>(world: &World, region: &Objects, test: impl Future<Output 
     loop {
         copy(region, &world.objects, QUOTA_ACCOUNTS, "r").await;
         copy(region, &world.objects, VIRTUAL_CLUSTER_INSTANCES, "r").await;
-        for name in ["compute.2.1", "active.2.1"] {
+        for name in ["compute.2.1", "instances.2.1"] {
             copy(region, &world.objects, ALLOWANCE_REPORTS, name).await;
             copy(&world.objects, region, ALLOWANCE_GRANTS, name).await;
         }
@@ -94,9 +94,9 @@ async fn start(quotas: Value) -> (World, Objects) {
     (world, region)
 }
 
-async fn until_usable(region: &Objects, source: &str, key: &str, expected: u64) {
+async fn until_usable(region: &Objects, class: Class, key: &str, expected: u64) {
     let has_it = async || {
-        let allowances = Allowances::load(region, NAMESPACE, source).await.unwrap();
+        let allowances = Allowances::load(region, &Scope::new(class, NAMESPACE)).await.unwrap();
         allowances.own().map(|own| amount(&own.usable(), key)) == Some(Quantity::whole(expected))
     };
     eventually("the allowance", has_it).await.unwrap();
@@ -110,7 +110,7 @@ async fn each_side_has_a_share_in_a_partition_and_the_whole_quota_otherwise() {
         .with_store(Arc::clone(&world.groups[1]))
         .with_registry(region.clone());
     let test = Box::pin(async {
-        connected(world, region, until_usable(region, COMPUTE, "user ann cpu", 4)).await;
+        connected(world, region, until_usable(region, Class::Compute, "user ann cpu", 4)).await;
         write(&local, ("r", "1"), pod("3"), 0).await.unwrap();
         let (here, there) = tokio::join!(
             write(&local, ("r", "2"), pod("2"), 0),
@@ -136,7 +136,7 @@ async fn each_side_has_a_share_in_a_partition_and_the_whole_quota_otherwise() {
 async fn region_wakes_a_tenant_on_its_own_and_keeps_its_allowance_until_it_is_written_off() {
     let (world, region) = &start(json!({ "project": { AWAKE: "1" } })).await;
     let test = Box::pin(async {
-        connected(world, region, until_usable(region, ACTIVE, AWAKE, 1)).await;
+        connected(world, region, until_usable(region, Class::Instances, AWAKE, 1)).await;
         set_awake(region, "r", true).await.unwrap();
         let error = set_awake(&world.objects, "m", true).await.unwrap_err();
         assert!(error.contains("set aside for other regions"), "{error}");
@@ -149,17 +149,6 @@ async fn region_wakes_a_tenant_on_its_own_and_keeps_its_allowance_until_it_is_wr
         set_awake(&world.objects, "m", true).await.unwrap();
     });
     with_controller_in(world, &world.objects, with_controller_in(world, region, test)).await;
-}
-
-#[tokio::test]
-async fn admission_from_before_the_first_registry_does_not_commit_after_it() {
-    let world = World::new(&[]).await;
-    let allowances = Allowances::load(&world.objects, NAMESPACE, ACTIVE).await.unwrap();
-    world.objects.commit(allowances.guards()).await.unwrap();
-    let registry = json!({ "group": 2, "region": "eu", "generation": 1 });
-    world.put(&REGIONAL_REGISTRIES, "2", registry).await;
-    let error = world.objects.commit(allowances.guards()).await.unwrap_err();
-    assert!(matches!(error, ObjectError::PreconditionFailed { .. }), "{error}");
 }
 
 /// Returns the write that applies a merge patch to the tenant cluster `r`.
@@ -238,21 +227,16 @@ async fn place_of_a_template_is_not_freed_while_the_region_can_undo_the_change()
 async fn grant_from_before_a_take_back_does_not_commit_after_it() {
     let (world, region) = &start(json!({ "project": { AWAKE: "1" } })).await;
     let objects = &world.objects;
-    let limits = crate::project_quotas(objects, NAMESPACE).await.unwrap().active_limits();
+    let quotas = crate::project_quotas(objects, NAMESPACE).await.unwrap();
     let plan = async |side: &Objects| {
-        let census = Census::load(side, NAMESPACE).await.unwrap();
-        census
-            .allowances
-            .step(census.demand(&limits), Vec::new(), Default::default())
-            .unwrap()
+        let revision = side.revision().await.unwrap();
+        let ledger = instance_ledger(side, NAMESPACE, revision, &quotas).await.unwrap();
+        ledger.rebalance(&Needs::default(), Default::default()).unwrap()
     };
     region.commit(plan(region).await).await.unwrap();
-    copy(region, objects, ALLOWANCE_REPORTS, "active.2.1").await;
+    copy(region, objects, ALLOWANCE_REPORTS, "instances.2.1").await;
     let delayed = plan(objects).await;
-    objects
-        .commit(vec![fence_grants(objects, 7).await.unwrap()])
-        .await
-        .unwrap();
+    objects.commit(vec![fence_grants()]).await.unwrap();
     let error = objects.commit(delayed).await.unwrap_err();
     assert!(matches!(error, ObjectError::PreconditionFailed { .. }), "{error}");
     objects.commit(plan(objects).await).await.unwrap();

@@ -7,7 +7,7 @@ mod simulation;
 mod usage;
 
 use crate::count::{has_revision, measure, txn};
-use crate::ledger::Ledger;
+use crate::holders::Accounts;
 use crate::usage::{Container, Entry, Envelope, MAGIC, Pod, PodSpec, Requirements, Text};
 use crate::{QuotaStore, Subject};
 use bytes::Bytes;
@@ -104,8 +104,16 @@ impl World {
 
     /// Returns what the accounts of all tenants hold.
     async fn charged(&self, name: &str) -> Quantity {
-        let holdings = Ledger::load(&self.objects, NAMESPACE, 0).await.unwrap().others("");
-        let amounts = holdings.iter().filter_map(|holding| holding.amounts.get(name).copied());
+        let accounts = Accounts::load(&self.objects, NAMESPACE, 0).await.unwrap();
+        let tenants = accounts
+            .tenants
+            .into_values()
+            .flatten()
+            .map(|(account, _)| account.holding());
+        let spaces = accounts.spaces.into_values().map(|space| space.holding);
+        let amounts = tenants
+            .chain(spaces)
+            .filter_map(|holding| holding.amounts.get(name).copied());
         amounts.fold(Quantity::ZERO, Quantity::plus)
     }
 

@@ -1,12 +1,11 @@
 //! Node providers.
 
-use super::advance_ledger;
 use crate::admission::{AuthzContext, Change, TypedKind};
 use crate::columns::{Column, cell, column, wide_column};
 use async_trait::async_trait;
 use hanse_api::access::PolicyRule;
 use hanse_api::fleet::delegation::RegistryHeartbeat;
-use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_LEDGERS, NODE_PROVIDERS};
+use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_PROVIDERS};
 use hanse_api::nodes::NodeProvider;
 use hanse_api::nodes::validation::validate_provider;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
@@ -14,7 +13,7 @@ use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::{KindInfo, Listing};
-use hanse_state::objects::Op;
+use hanse_ledger::{Scope, guard};
 use serde_json::{Value, json};
 
 const KIND: &KindName = &NODE_PROVIDERS;
@@ -87,16 +86,19 @@ impl TypedKind for NodeProviders {
             );
             return Err(Box::new(Status::new(Reason::ServiceUnavailable, message)));
         }
-        let guard = advance_ledger(backend).await?;
-        // Every allocation advances some ledger.
-        let no_allocation = Op::none_modified_since(&NODE_LEDGERS, "", backend.objects.revision().await?);
+
+        // The deletion fails after a concurrent allocation, and an allocation fails after the deletion.
+        let revision = backend.objects.revision().await?;
+        let mut guards = guard([&Scope::catalog()], revision);
+        guards.push(Scope::allocations().unchanged_since(revision));
+
         for kind in [&NODE_CLAIMS, &NODE_ENVIRONMENTS] {
             let prefix = format!("node provider {name:?} still has {}", kind.plural);
             let uses = |user: &Value| user["spec"]["providerRef"] == name;
             backend.ensure_unused(kind, &prefix, uses).await?;
         }
         Ok(DeletePlan {
-            guards: vec![guard, no_allocation],
+            guards,
             ..DeletePlan::default()
         })
     }

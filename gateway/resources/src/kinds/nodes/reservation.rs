@@ -1,6 +1,6 @@
 //! GPU reservations.
 
-use super::{advance_ledger, phase_cell};
+use super::phase_cell;
 use crate::admission::{AuthzContext, TypedKind, find};
 use crate::columns::{Column, cell, column};
 use async_trait::async_trait;
@@ -14,6 +14,7 @@ use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_apiserver::kind::{KindInfo, Listing};
 use hanse_autoscaler::{Assignment, Inventory, Supply, Usage, assign};
+use hanse_ledger::{Scope, guard};
 use hanse_state::objects::{Op, Stored};
 use serde_json::json;
 
@@ -94,14 +95,14 @@ impl TypedKind for GpuReservations {
             return Err(errors::invalid_field(KIND, new.name(), "spec.project", &problem));
         };
 
-        let guard = advance_ledger(backend).await?;
+        let revision = backend.objects.revision().await?;
         let others = backend.objects.api::<GpuReservation>().select(|_| true).await?;
         let mut assignment = assign_new(backend, new, &others).await?;
         if let Some(problem) = assignment.problem {
             return Err(errors::invalid_field(KIND, new.name(), "spec.gpus", &problem.0));
         }
 
-        // `mutate` ran before the guard was read. If its choice is out of date, a precondition that cannot hold makes
+        // `mutate` ran before that revision. If its choice is out of date, a precondition that cannot hold makes
         // the server repeat the whole creation.
         if assignment.machines != new.status.machines {
             return Ok(vec![Op::Require {
@@ -110,7 +111,8 @@ impl TypedKind for GpuReservations {
             }]);
         }
 
-        let mut ops = vec![project.require(), guard];
+        let mut ops = vec![project.require()];
+        ops.extend(guard([&Scope::catalog()], revision));
         for mut other in others {
             if let Some(machines) = assignment.moved.remove(&other.key.name) {
                 other.status.machines = machines;

@@ -1,8 +1,6 @@
-//! Reads quotas, tenant clusters and accounts from the local replica of a registry.
+//! Reads quotas, tenant clusters and accounts from the local replica of a registry, and counts them for the ledger.
 
-use crate::share::{COMPUTE, Share, demand};
 use hanse_api::access::Owner;
-use hanse_api::access::quota::allowance::Demand;
 use hanse_api::access::quota::host::HostShare;
 use hanse_api::access::quota::{
     Account, Amounts, Holding, Limits, QuotaAccount, Quotas, instance_amounts, parse_compute_limits, raise,
@@ -16,12 +14,15 @@ use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::virtual_cluster_instance::SleepStatus;
 use hanse_api::tenants::{ClusterRef, InstanceKind, TemplateRef, VciStatus, VirtualClusterInstance};
 use hanse_api::{Reason, Status, Timestamp, json};
-use hanse_controller::allowances::{Allowances, registry_of};
+use hanse_ledger::allowances::{Allowances, consumer_id, registry_of};
+use hanse_ledger::{Class, Count, Ledger, Scope, busy};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
 use hanse_state::{Access, keys, pb};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The kinds that count against instance quotas.
+pub(crate) const INSTANCE_KINDS: [KindName; 2] = [VIRTUAL_CLUSTER_INSTANCES, SPACE_INSTANCES];
 /// Page size for tenant clusters. Each may be about a megabyte.
 const INSTANCE_PAGE: i64 = 64;
 
@@ -98,15 +99,6 @@ struct StoreFields {
     delegation: Option<Delegation>,
 }
 
-/// Returns the ID under which a region reports a tenant. The management group admits changes of the `owner` and of the
-/// `version` from its own part of the quota, so the region's report must not cover them before it has seen them.
-fn consumer_id(name: &str, delegation: Option<Delegation>, owner: &Owner, version: &str) -> String {
-    let Owner { user, team } = owner;
-    delegation.map_or_else(String::new, |d| {
-        format!("{name}/{}/{user}/{team}/{version}", d.since.as_millis())
-    })
-}
-
 /// Returns the precondition that the registry `objects` is still in charge of a tenant, or `None` if it is not.
 pub(crate) async fn in_charge(objects: &Objects, namespace: &str, name: &str) -> Result<Option<Op>, ObjectError> {
     let key = ObjectKey::new(&TENANT_STORES, namespace, name);
@@ -176,12 +168,6 @@ impl Instance {
         }
     }
 
-    /// Returns its ID in allowances, and its usage.
-    pub(crate) fn consumer(&self, name: &str) -> (String, Holding) {
-        let id = consumer_id(name, self.delegation, &self.holding.owner, &self.version);
-        (id, self.holding.clone())
-    }
-
     /// Returns what a space can use in its host cluster. Before its first grant, that is its reservation.
     pub(crate) fn on_host(&self) -> Holding {
         let mut holding = self.holding.clone();
@@ -204,6 +190,36 @@ impl Instance {
         }
         Ok(instances)
     }
+}
+
+/// Returns the name in the ledger of a tenant cluster or a space.
+pub(crate) fn holder(kind: &KindName, name: &str) -> String {
+    format!("{}/{name}", kind.plural)
+}
+
+/// Returns the ledger of a project's instance quotas. This server must have applied `revision`.
+pub(crate) async fn instance_ledger(
+    objects: &Objects,
+    namespace: &str,
+    revision: i64,
+    quotas: &Quotas,
+) -> Result<Ledger, ObjectError> {
+    let scope = Scope::new(Class::Instances, namespace);
+    let allowances = Allowances::load(objects, &scope).await?;
+
+    // A region wakes tenant clusters, but creates none.
+    let limits = quotas.instance_limits();
+    let undivided = &limits.names() - &quotas.active_limits().names();
+    let mut count = Count::new(scope, revision, limits);
+    count.undivided = undivided;
+
+    for kind in INSTANCE_KINDS {
+        for (name, instance) in Instance::list(objects, &kind, namespace).await? {
+            let id = consumer_id(&name, instance.delegation, &instance.holding.owner, &instance.version);
+            count.add_reported(&holder(&kind, &name), id, &instance.holding);
+        }
+    }
+    Ok(Ledger::new(count, allowances))
 }
 
 /// The owner and the own compute limits of a tenant cluster.
@@ -253,22 +269,22 @@ pub(crate) fn decode_account(value: &[u8]) -> Account {
     json::from_slice::<QuotaAccount>(value).unwrap_or_default().spec
 }
 
-/// The accounts of all tenants of one project that have a key space.
-pub(crate) struct Ledger {
+/// The holders of one project's compute quotas: its spaces, and the accounts of all tenants that have a key space.
+pub(crate) struct Accounts {
     /// Accounts and their revisions, by the name of the tenant cluster. `None` if the tenant was not counted yet.
-    pub(crate) accounts: BTreeMap<String, Option<(Account, i64)>>,
-    /// Preconditions that the ledger has not grown.
-    pub(crate) guards: Vec<Op>,
-    pub(crate) allowances: Allowances,
+    pub(crate) tenants: BTreeMap<String, Option<(Account, i64)>>,
+    namespace: String,
+    revision: i64,
+    allowances: Allowances,
     delegations: BTreeMap<String, Delegation>,
     /// The project's spaces, by name.
     pub(crate) spaces: BTreeMap<String, Instance>,
 }
 
-impl Ledger {
-    /// Reads the ledger. This server must have applied `revision`.
+impl Accounts {
+    /// Reads the accounts. This server must have applied `revision`.
     pub(crate) async fn load(objects: &Objects, namespace: &str, revision: i64) -> Result<Self, ObjectError> {
-        let allowances = Allowances::load(objects, namespace, COMPUTE).await?;
+        let allowances = Allowances::load(objects, &Scope::new(Class::Compute, namespace)).await?;
         let mut stored = BTreeMap::<String, (Account, i64)>::new();
         let mut pages = objects.pager(&QUOTA_ACCOUNTS, Some(namespace)).local();
         while let Some(list) = pages.next().await? {
@@ -313,51 +329,69 @@ impl Ledger {
             accounts.entry(name.to_owned()).or_insert(account);
         }
         let spaces = Instance::list(objects, &SPACE_INSTANCES, namespace).await?;
-        let mut guards = vec![
-            Op::none_modified_since(&SPACE_INSTANCES, namespace, revision),
-            Op::none_modified_since(&QUOTA_ACCOUNTS, namespace, revision),
-            Op::none_created_since(&TENANT_STORES, namespace, revision),
-        ];
-        guards.extend(allowances.guards());
         Ok(Self {
-            accounts,
-            guards,
+            tenants: accounts,
+            namespace: namespace.to_owned(),
+            revision,
             allowances,
             delegations,
             spaces,
         })
     }
 
-    /// Returns the usage of all tenants and spaces, as allowances see it.
-    pub(crate) fn demand(&self, limits: &Limits) -> Demand {
-        let tenants = self.accounts.iter().filter_map(|(name, account)| {
-            let (holding, delegation) = (account.as_ref()?.0.holding(), self.delegations.get(name).copied());
-            Some((consumer_id(name, delegation, &holding.owner, ""), holding))
-        });
-        demand(
-            limits,
-            tenants.chain(self.spaces.iter().map(|(name, space)| space.consumer(name))),
-        )
+    /// Returns the ledger of the compute quotas.
+    pub(crate) fn ledger(&self, limits: &Limits) -> Ledger {
+        let count = self.count(limits, |space| space.holding.clone());
+        Ledger::new(count, self.allowances.clone())
     }
 
-    /// Returns this registry's part of `limits`.
-    pub(crate) fn share(&self, limits: &Limits) -> Share {
-        Share::new(&self.allowances, || self.demand(limits))
+    /// Returns a ledger in which spaces count for what their hosts permit. It divides among the spaces what
+    /// [`Self::ledger`] has already reserved for them, so it needs no allowances.
+    pub(crate) fn host_ledger(&self, limits: &Limits) -> Ledger {
+        Ledger::undivided(self.count(limits, Instance::on_host))
+    }
+
+    fn count(&self, limits: &Limits, of_space: fn(&Instance) -> Holding) -> Count {
+        let scope = Scope::new(Class::Compute, &self.namespace);
+        let mut count = Count::new(scope, self.revision, limits.clone());
+
+        // Usage can also appear without a reservation: in a host's report, in a recount, or with a new tenant.
+        count.unchanged = vec![
+            Op::none_modified_since(&SPACE_INSTANCES, &self.namespace, self.revision),
+            Op::none_modified_since(&QUOTA_ACCOUNTS, &self.namespace, self.revision),
+            Op::none_created_since(&TENANT_STORES, &self.namespace, self.revision),
+        ];
+
+        for (name, account) in &self.tenants {
+            if let Some((account, _)) = account {
+                let id = consumer_id(name, self.delegations.get(name).copied(), &account.owner, "");
+                count.add_reported(&holder(&VIRTUAL_CLUSTER_INSTANCES, name), id, &account.holding());
+            }
+        }
+        for (name, space) in &self.spaces {
+            count.add(&holder(&SPACE_INSTANCES, name), &of_space(space));
+        }
+        count
     }
 
     /// Returns the tenants for which any of `names` is not counted.
     pub(crate) fn uncounted(&self, names: &BTreeSet<String>) -> Vec<String> {
         let is_counted = |account: &Option<(Account, i64)>| account.as_ref().is_some_and(|(a, _)| a.counts(names));
-        let uncounted = self.accounts.iter().filter(|(_, account)| !is_counted(account));
+        let uncounted = self.tenants.iter().filter(|(_, account)| !is_counted(account));
         uncounted.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns the usage of all spaces, and of all tenants but one.
-    pub(crate) fn others(&self, name: &str) -> Vec<Holding> {
-        let others = self.accounts.iter().filter(|(other, _)| *other != name);
-        others
-            .filter_map(|(_, account)| Some(account.as_ref()?.0.holding()))
-            .chain(self.spaces.values().map(|space| space.holding.clone()))
-            .collect()
+    /// Returns a 429 error unless all tenants are counted for each of `names`.
+    pub(crate) fn ensure_counted(&self, names: &BTreeSet<String>) -> Result<(), ObjectError> {
+        if names.is_empty() {
+            return Ok(());
+        }
+
+        match self.uncounted(names).first() {
+            Some(tenant) => Err(busy(&format!(
+                "the usage of tenant cluster {tenant} is not counted yet"
+            ))),
+            None => Ok(()),
+        }
     }
 }

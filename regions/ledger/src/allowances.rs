@@ -1,33 +1,48 @@
-//! Reads and writes the allowances of `hanse_api::access::quota::allowance`, for any source of limits and usage.
+//! Reads and writes the allowances of `hanse_api::access::quota::allowance`, for any scope.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hanse_api::Timestamp;
+use hanse_api::access::Owner;
 use hanse_api::access::quota::allowance::{
     Allowance, AllowanceGrant, AllowanceReport, Consumer, Demand, Grant, Report, distribute, parse_name, total,
 };
-use hanse_api::access::quota::{Amounts, add, amount, growth, raise};
-use hanse_api::fleet::delegation::{HEARTBEAT_INTERVAL, RegionalRegistry, RegistryHeartbeat};
+use hanse_api::access::quota::{Amounts, Limit, add, amount, growth, raise};
+use hanse_api::fleet::delegation::{Delegation, HEARTBEAT_INTERVAL, RegionalRegistry, RegistryHeartbeat};
 use hanse_api::kinds::{
     ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, KindName, PLATFORM_NAMESPACE, REGIONAL_REGISTRIES, REGISTRY_HEARTBEATS,
 };
+use hanse_api::quantity::Quantity;
+use hanse_controller::{Delta, KindCache};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_runtime::simulation::is_planted;
 use hanse_state::GroupId;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use serde::Serialize;
 
-use crate::delta::Delta;
-use crate::kind_cache::KindCache;
+use crate::scope::{Class, Scope};
 
 /// Age of its last heartbeat from which a region is granted nothing, because it could neither use nor return it.
 const SILENT_AFTER: Duration = Duration::from_secs(8);
 
-/// Namespace of the empty grants that [`fence_grants`] rewrites. No project has it, and the sync ignores them.
-const FENCES: &str = "hanse-grant-fences";
-/// Number of those, so that concurrent take-backs seldom conflict.
-const FENCE_COUNT: i64 = 64;
+/// What the other registries leave of the limits for the holders in this one.
+#[derive(Debug)]
+pub(crate) enum Part {
+    /// A region may use these amounts.
+    Only(Amounts),
+    /// The management group may use everything but these amounts.
+    AllBut(Amounts),
+}
+
+impl Part {
+    pub(crate) fn of(&self, limit: &Limit) -> Quantity {
+        match self {
+            Self::Only(usable) => amount(usable, &limit.key).min(limit.max),
+            Self::AllBut(withheld) => limit.max.minus(amount(withheld, &limit.key)),
+        }
+    }
+}
 
 /// An allowance, and the revisions of its two objects.
 #[derive(Clone, Debug, Default)]
@@ -45,19 +60,17 @@ impl Entry {
     }
 }
 
-/// The allowances for the limits of one source in one namespace, as one registry sees them.
+/// The allowances for the limits of one scope, as one registry sees them.
 #[derive(Clone, Debug, Default)]
 pub struct Allowances {
     /// The store group of a regional registry.
     registry: Option<u32>,
     namespace: String,
-    source: String,
+    source: &'static str,
     /// The regions of all registries, by the name of their allowance in the current generation.
     regions: BTreeMap<String, String>,
     /// Revision of the latest change of those registries.
     revision: Option<i64>,
-    /// Revision of the latest [`fence_grants`].
-    fenced: Option<i64>,
     entries: BTreeMap<String, Entry>,
     /// Name of this registry's own entry. That of the management group holds only its requests.
     own: Option<String>,
@@ -69,16 +82,19 @@ pub fn registry_of(objects: &Objects) -> Option<u32> {
     (group > GroupId::TENANTS).then_some(group.0)
 }
 
+/// Returns the ID under which a region reports a tenant. The management group admits changes of the `owner` and of the
+/// `version` from its own part of the quota, so the region's report must not cover them before it has seen them.
+pub fn consumer_id(name: &str, delegation: Option<Delegation>, owner: &Owner, version: &str) -> String {
+    let Owner { user, team } = owner;
+    delegation.map_or_else(String::new, |d| {
+        format!("{name}/{}/{user}/{team}/{version}", d.since.as_millis())
+    })
+}
+
 /// Returns the write after which no grant that was planned earlier can commit. It belongs in the commit that takes a
-/// tenant back, because such a grant may be meant for that tenant's usage. `seed` should differ between tenants.
-///
-/// # Errors
-///
-/// Returns an error if the read fails.
-pub async fn fence_grants(objects: &Objects, seed: i64) -> Result<Op, ObjectError> {
-    let key = ObjectKey::new(&ALLOWANCE_GRANTS, FENCES, seed.rem_euclid(FENCE_COUNT).to_string());
-    let revision = objects.get_local(&key).await?.map(|stored| stored.revision);
-    Op::put(key, &serde_json::json!({ "spec": {} }), revision)
+/// tenant back, because such a grant may be meant for that tenant's usage.
+pub fn fence_grants() -> Op {
+    Scope::take_backs().advance()
 }
 
 /// Returns the transaction with which a region gives back all allowances that a tenant in `namespace` can have used.
@@ -89,12 +105,18 @@ pub async fn fence_grants(objects: &Objects, seed: i64) -> Result<Op, ObjectErro
 ///
 /// Returns an error if an object cannot be read or decoded.
 pub async fn surrender(objects: &Objects, namespace: &str) -> Result<Vec<Op>, ObjectError> {
+    // Catch up, because the allowances are read from the local replica.
+    objects.revision().await?;
+
+    let of_project = Class::DIVIDED.map(|class| Scope::new(class, namespace));
+    let capacities = Scope::new(Class::Nodes, PLATFORM_NAMESPACE);
+
     let mut ops = Vec::new();
-    for namespace in [namespace, PLATFORM_NAMESPACE] {
-        let reports = objects.api::<AllowanceReport>().within(namespace).list().await?;
-        for (source, ..) in reports.iter().filter_map(|report| parse_name(&report.key.name)) {
-            let allowances = Allowances::load(objects, namespace, source).await?;
-            ops.extend(allowances.update_report(|own| own.report = own.surrender())?);
+    for scope in of_project.into_iter().chain([capacities]) {
+        let allowances = Allowances::load(objects, &scope).await?;
+        if let Some(report) = allowances.update_report(|own| own.report = own.surrender())? {
+            ops.push(report);
+            ops.push(scope.advance());
         }
     }
     Ok(ops)
@@ -103,11 +125,12 @@ pub async fn surrender(objects: &Objects, namespace: &str) -> Result<Vec<Op>, Ob
 impl Allowances {
     fn new<'a>(
         registry: Option<u32>,
-        namespace: &str,
-        source: &str,
+        scope: &Scope,
         registries: impl Iterator<Item = (&'a RegionalRegistry, i64)>,
     ) -> Self {
-        let (mut own, mut regions) = (registry.is_none().then(|| format!("{source}.0.0")), BTreeMap::new());
+        let source = scope.class.name();
+        let mut own = registry.is_none().then(|| format!("{source}.0.0"));
+        let mut regions = BTreeMap::new();
         let mut revision = None::<i64>;
         for (RegionalRegistry { spec, .. }, written) in registries {
             revision = revision.max(Some(written));
@@ -117,15 +140,14 @@ impl Allowances {
             }
             regions.insert(name, spec.region.clone());
         }
-        let (namespace, source, entries) = (namespace.to_owned(), source.to_owned(), BTreeMap::new());
+
         Self {
             registry,
-            namespace,
+            namespace: scope.name.clone(),
             source,
             regions,
             revision,
-            fenced: None,
-            entries,
+            entries: BTreeMap::new(),
             own,
         }
     }
@@ -168,7 +190,8 @@ impl Allowances {
     /// # Errors
     ///
     /// Returns an error if an object cannot be read or decoded.
-    pub async fn load(objects: &Objects, namespace: &str, source: &str) -> Result<Self, ObjectError> {
+    pub async fn load(objects: &Objects, scope: &Scope) -> Result<Self, ObjectError> {
+        let namespace = scope.name.as_str();
         let reports = objects
             .api::<AllowanceReport>()
             .within(namespace)
@@ -179,7 +202,7 @@ impl Allowances {
         // These come last, so that an allowance of a new generation does not look like one of an old generation.
         let registries = objects.api::<RegionalRegistry>().local().list().await?;
         let registries = registries.iter().map(|stored| (&stored.object, stored.revision));
-        let mut loaded = Self::new(registry_of(objects), namespace, source, registries);
+        let mut loaded = Self::new(registry_of(objects), scope, registries);
         for stored in grants {
             loaded.insert_grant(&stored.key.name, stored.object.spec, stored.revision);
         }
@@ -187,8 +210,6 @@ impl Allowances {
             loaded.insert_report(&stored.key.name, stored.object.spec, stored.revision);
         }
         if !loaded.entries.is_empty() {
-            let fences = objects.api::<AllowanceGrant>().within(FENCES).local().list().await?;
-            loaded.fenced = fences.iter().map(|stored| stored.revision).max();
             let heartbeats = objects.api::<RegistryHeartbeat>().local().list().await?;
             for stored in heartbeats {
                 loaded.insert_heartbeat(&stored.key.name, stored.object.spec.synced_at);
@@ -214,16 +235,12 @@ impl Allowances {
             .filter_map(|(name, region)| Some((region, &self.entries.get(name)?.allowance)))
     }
 
-    /// Returns what is left of `limits` for the sum of this registry's `consumers`. A commit that raises their usage
-    /// must include [`Self::guards`].
-    pub fn limits(&self, limits: &Amounts, consumers: &[Consumer]) -> Amounts {
-        let mut left = limits.clone();
+    /// Returns the part of the limits that is left for the sum of this registry's `consumers`.
+    pub(crate) fn part(&self, consumers: &[Consumer]) -> Part {
         if self.registry.is_some() {
-            let usable = self.own().map(Allowance::usable).unwrap_or_default();
-            left.iter_mut()
-                .for_each(|(key, limit)| *limit = amount(&usable, key).min(*limit));
-            return left;
+            return Part::Only(self.own().map(Allowance::usable).unwrap_or_default());
         }
+
         let reclaims = || planted(Bug::EarlyReclaim) || is_planted(Bug::EarlyReclaim);
         let mut withheld = Amounts::new();
         for Entry { allowance, .. } in self.entries.values() {
@@ -231,43 +248,25 @@ impl Allowances {
                 add(&mut withheld, &allowance.withheld(consumers));
             }
         }
-        left.iter_mut()
-            .for_each(|(key, limit)| *limit = limit.minus(amount(&withheld, key)));
-        left
+        Part::AllBut(withheld)
     }
 
     fn key(&self, kind: &KindName, name: &str) -> ObjectKey {
         ObjectKey::new(kind, &self.namespace, name)
     }
 
-    /// Returns the preconditions that this registry has given nothing away since the allowances were read.
-    pub fn guards(&self) -> Vec<Op> {
-        let require = |kind: &KindName, name: &String, revision: fn(&Entry) -> Option<i64>| Op::Require {
-            key: self.key(kind, name),
-            revision: self.entries.get(name).and_then(revision).unwrap_or(0),
-        };
-        if self.registry.is_some() {
-            return Vec::from_iter(
-                self.own
-                    .iter()
-                    .map(|own| require(&ALLOWANCE_REPORTS, own, |e| e.report)),
-            );
-        }
-        let grants = self
-            .regions
-            .keys()
-            .map(|name| require(&ALLOWANCE_GRANTS, name, |e| e.grant));
-        // Also without a registry: the first one can get a grant before a delayed commit arrives.
-        let registries = Op::none_modified_since(&REGIONAL_REGISTRIES, "", self.revision.unwrap_or(0));
-        grants.chain([registries]).collect()
-    }
-
-    /// Returns the operation that changes this registry's report, unless `change` leaves it as it is.
+    /// Returns the operation that asks for parts that will be needed soon, unless that is done already. Each of the
+    /// `groups` is granted entirely or not at all, and the most urgent comes first.
     ///
     /// # Errors
     ///
     /// Returns an error if the report cannot be encoded.
-    pub fn update_report(&self, change: impl FnOnce(&mut Allowance)) -> Result<Option<Op>, ObjectError> {
+    pub fn announce(&self, groups: Vec<Amounts>) -> Result<Option<Op>, ObjectError> {
+        self.update_report(|own| own.report.announced = groups)
+    }
+
+    /// Returns the operation that changes this registry's report, unless `change` leaves it as it is.
+    pub(crate) fn update_report(&self, change: impl FnOnce(&mut Allowance)) -> Result<Option<Op>, ObjectError> {
         let Some(name) = &self.own else { return Ok(None) };
         let old = self.entries.get(name).cloned().unwrap_or_default();
         let mut new = old.allowance.clone();
@@ -280,14 +279,8 @@ impl Allowances {
         )
     }
 
-    /// Returns the transaction that grants and recalls in the management group, or reports and returns in a region. It
-    /// is empty if there is nothing to do. `unchanged` are the preconditions that the limits of `demand` are the same
-    /// and that its usage has not grown. They are included only if something is given away.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if an object cannot be encoded.
-    pub fn step(&self, mut demand: Demand, unchanged: Vec<Op>, now: Timestamp) -> Result<Vec<Op>, ObjectError> {
+    /// Returns the transaction of [`crate::Ledger::rebalance`]. It includes `guard` only if something is given away.
+    pub(crate) fn step(&self, mut demand: Demand, guard: Vec<Op>, now: Timestamp) -> Result<Vec<Op>, ObjectError> {
         let mut gives = false;
         let mut ops = Vec::from_iter(self.update_report(|own| {
             if self.registry.is_some() {
@@ -307,11 +300,7 @@ impl Allowances {
         let (current, void): (Vec<_>, Vec<_>) = others.partition(|(name, _)| self.regions.contains_key(*name));
         for (name, entry) in void {
             // A cache may have a report before it has the generation of that report.
-            ops.push(Op::none_modified_since(
-                &REGIONAL_REGISTRIES,
-                "",
-                self.revision.unwrap_or(0),
-            ));
+            ops.push(self.same_registries());
             for (kind, revision) in [(ALLOWANCE_GRANTS, entry.grant), (ALLOWANCE_REPORTS, entry.report)] {
                 let key = self.key(&kind, name);
                 ops.extend(revision.map(|expected| Op::Delete { key, expected }));
@@ -339,14 +328,16 @@ impl Allowances {
             gives |= Allowance { grant, report }.held() != entry.allowance.held();
         }
         if gives {
-            ops.extend(unchanged.into_iter().chain(self.guards()));
-            ops.push(Op::none_modified_since(
-                &ALLOWANCE_GRANTS,
-                FENCES,
-                self.fenced.unwrap_or(0),
-            ));
+            ops.extend(guard);
+            if self.registry.is_none() {
+                ops.push(self.same_registries());
+            }
         }
         Ok(ops)
+    }
+
+    fn same_registries(&self) -> Op {
+        Op::none_modified_since(&REGIONAL_REGISTRIES, "", self.revision.unwrap_or(0))
     }
 }
 
@@ -389,20 +380,21 @@ impl AllowanceCache {
         }
     }
 
-    /// Returns the namespace of each grant and report of `source`.
-    pub fn namespaces(&self, source: &str) -> Vec<String> {
+    /// Returns the namespace of each grant and report of `class`.
+    pub fn namespaces(&self, class: Class) -> Vec<String> {
         let all = self.grants.object_refs().into_iter().chain(self.reports.object_refs());
-        let of_source = all.filter(|key| parse_name(&key.name).is_some_and(|name| name.0 == source));
+        let of_source = all.filter(|key| parse_name(&key.name).is_some_and(|name| name.0 == class.name()));
         of_source.map(|key| key.namespace).collect()
     }
 
-    /// Returns the allowances of `source` in `namespace`. `registry` is `None` in the management group.
-    pub fn get(&self, registry: Option<u32>, namespace: &str, source: &str) -> Allowances {
+    /// Returns the allowances of `scope`. `registry` is `None` in the management group.
+    pub fn get(&self, registry: Option<u32>, scope: &Scope) -> Allowances {
+        let namespace = scope.name.as_str();
         let registries = self
             .registries
             .iter()
             .map(|(_, cached)| (&*cached.object, cached.revision));
-        let mut found = Allowances::new(registry, namespace, source, registries);
+        let mut found = Allowances::new(registry, scope, registries);
         for (key, cached) in self.grants.refs_in(namespace).zip(self.grants.of_namespace(namespace)) {
             found.insert_grant(&key.name, cached.object.spec.clone(), cached.revision);
         }
@@ -413,7 +405,6 @@ impl AllowanceCache {
         {
             found.insert_report(&key.name, cached.object.spec.clone(), cached.revision);
         }
-        found.fenced = self.grants.of_namespace(FENCES).map(|cached| cached.revision).max();
         for (key, cached) in self.heartbeats.iter() {
             found.insert_heartbeat(&key.name, cached.object.spec.synced_at);
         }
@@ -424,7 +415,6 @@ impl AllowanceCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::quantity::Quantity;
     use hanse_runtime::rng::{Rng, SeededRng};
 
     const KEY: &str = "gpus";

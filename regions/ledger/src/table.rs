@@ -9,10 +9,11 @@ const MAX_IDLE_ENTRIES: usize = 4096;
 
 /// Shared values by name, which are created on first use.
 #[derive(Default)]
-pub(crate) struct Table<T>(Mutex<HashMap<String, Arc<T>>>);
+pub struct Table<T>(Mutex<HashMap<String, Arc<T>>>);
 
 impl<T: Default> Table<T> {
-    pub(crate) fn get(&self, name: &str) -> Arc<T> {
+    /// Returns the value for `name`.
+    pub fn get(&self, name: &str) -> Arc<T> {
         let mut entries = self.0.lock();
         if let Some(entry) = entries.get(name) {
             return Arc::clone(entry);
