@@ -101,33 +101,8 @@ pub fn find(group: &str, plural: &str) -> Option<&'static KindName> {
 /// name.
 pub const PLATFORM_NAMESPACE: &str = "vcluster-platform";
 
-/// Cluster annotation: the cluster's region. It is an annotation because shared kinds get no new fields.
-pub const ANNOTATION_REGION: &str = "hanse.dev/region";
-/// VirtualClusterInstance annotation: number of simulated nodes (0 to 1000).
-pub const ANNOTATION_SIMULATED_NODES: &str = "hanse.dev/simulated-nodes";
-/// VirtualClusterInstance annotation: number of GPUs (`nvidia.com/gpu`) per simulated node.
-pub const ANNOTATION_SIMULATED_GPUS: &str = "hanse.dev/simulated-gpus-per-node";
-/// VirtualClusterInstance annotation: storage quota in bytes.
-pub const ANNOTATION_STORE_BYTES: &str = "hanse.dev/store-bytes";
-/// VirtualClusterInstance annotation: maximum number of stored objects.
-pub const ANNOTATION_STORE_KEYS: &str = "hanse.dev/store-keys";
-/// VirtualClusterInstance annotation: maximum store writes per second, per server.
-pub const ANNOTATION_STORE_WRITES: &str = "hanse.dev/store-writes-per-second";
 /// Annotation of a webhook or a node provider. Each new value requests a test.
 pub const ANNOTATION_TEST_REQUEST: &str = "hanse.dev/test-request";
-/// VirtualClusterInstance annotation: the requested Kubernetes version, if its definition does not set one.
-pub const ANNOTATION_KUBERNETES_VERSION: &str = "hanse.dev/kubernetes-version";
-/// VirtualClusterInstance annotation: the requested version of the vCluster chart, if its definition does not set one.
-pub const ANNOTATION_CHART_VERSION: &str = "hanse.dev/chart-version";
-/// VirtualClusterInstance annotation: seconds after a manual sleep for which clients that had a watch open cannot wake
-/// it.
-pub const ANNOTATION_IGNORE_WATCHERS: &str = "hanse.dev/ignore-watchers-seconds";
-/// VirtualClusterInstance annotation: the requested region, if no cluster is named.
-pub const ANNOTATION_REQUESTED_REGION: &str = "hanse.dev/requested-region";
-/// VirtualClusterInstance annotation: the class of its first store group, `regional` or `multi-region`.
-pub const ANNOTATION_STORE: &str = "hanse.dev/store";
-/// VirtualClusterInstance annotation: the name of its first store group.
-pub const ANNOTATION_STORE_GROUP: &str = "hanse.dev/store-group";
 /// Annotation of the placeholder that lists and watches show for a stored object that cannot be decoded.
 pub const ANNOTATION_UNDECODABLE: &str = "hanse.dev/undecodable";
 /// Prefix of the finalizers that Hanse's controllers remove once they have released an object's resources.

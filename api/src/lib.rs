@@ -24,6 +24,7 @@
 //! - [`meta`], [`status`], [`time`], [`name`], [`audit`]: basic types, re-exported from `hanse-meta`.
 
 pub mod access;
+pub mod annotations;
 pub mod apps;
 pub mod audit_event;
 pub mod audit_search;

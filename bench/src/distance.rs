@@ -4,7 +4,7 @@ use crate::measure::curves::Curves;
 use crate::measure::requests::{API, create, get};
 use crate::measure::table::{machine, version};
 use anyhow::{Context as _, Result, ensure};
-use hanse_api::fleet::placement_policy::{ANNOTATION_PLACEMENT_POLICY, DEFAULT_FAILOVER_AFTER_SECONDS};
+use hanse_api::fleet::placement_policy::DEFAULT_FAILOVER_AFTER_SECONDS;
 use hanse_chaos_tests::lab::{self, Fault, Lab, REGIONS};
 use hanse_chaos_tests::runner::Signals;
 use hanse_testkit::{eventually, hanse_binary};
@@ -116,8 +116,9 @@ impl Setup {
 /// Creates a project whose tenant clusters fail over after the wait of the [`Setup`].
 pub(crate) async fn create_project(client: &Client, name: String) -> Result<()> {
     let project = json!({
-        "metadata": { "name": name, "annotations": { ANNOTATION_PLACEMENT_POLICY: POLICY } },
+        "metadata": { "name": name },
         "spec": {
+            "placementPolicy": POLICY,
             "allowedClusters": [{ "name": "*" }],
             "allowedTemplates": [{ "kind": "VirtualClusterTemplate", "name": "*" }],
             "requireTemplate": { "disabled": true },

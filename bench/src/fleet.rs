@@ -10,7 +10,6 @@ use crate::measure::stats::median_time;
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
-use hanse_api::kinds::ANNOTATION_REQUESTED_REGION;
 use hanse_api::nodes::claim::INITIALIZED;
 use hanse_chaos_tests::lab::{Access, Lab, REGIONS};
 use hanse_e2e::usage::{cpu_time, memory_mib};
@@ -241,8 +240,8 @@ impl Fleet<'_> {
     }
 
     /// Creates the tenant cluster with the number `n` and the label `batch`. Regions and projects take turns.
-    async fn create(&self, n: usize, batch: &str, mut annotations: Value, spec: Value) -> Result<()> {
-        annotations[ANNOTATION_REQUESTED_REGION] = REGIONS[n % REGIONS.len()].into();
+    async fn create(&self, n: usize, batch: &str, annotations: Value, mut spec: Value) -> Result<()> {
+        spec["region"] = REGIONS[n % REGIONS.len()].into();
         let metadata = json!({ "name": format!("t-{n}"), "labels": { batch: "true" }, "annotations": annotations });
         let path = format!("{API}/namespaces/p-team-{}/{TENANTS}", n % self.options.projects);
         create(&self.client, &path, json!({ "metadata": metadata, "spec": spec })).await

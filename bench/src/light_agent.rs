@@ -51,8 +51,8 @@ pub(crate) fn raise_file_limit() -> Result<()> {
 
 /// Creates the connected cluster `name` in `region`, and enrols its agent at the tunnel with `address`.
 pub(crate) async fn enrol(client: &Client, address: &str, name: String, region: &str) -> Result<Credentials> {
-    let metadata = json!({ "name": name, "annotations": { hanse_api::kinds::ANNOTATION_REGION: region } });
-    create(client, &format!("{API}/clusters"), json!({ "metadata": metadata })).await?;
+    let cluster = json!({ "metadata": { "name": name }, "spec": { "region": region } });
+    create(client, &format!("{API}/clusters"), cluster).await?;
     let issued = post(client, &format!("{API}/clusters/{name}/enrolmenttoken"), json!({})).await?;
     let token = EnrolmentToken::parse(issued["status"]["token"].as_str().context("no token was issued")?)?;
     let (key, clock) = (generate_key_pair()?.key, SystemClock::shared());

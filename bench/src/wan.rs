@@ -10,7 +10,6 @@ use crate::measure::requests::{API, get, poll, post, wait_for_status};
 use crate::measure::stats::median_time;
 use crate::measure::{ClientOperation, Targets, Window, closed_loop};
 use anyhow::{Context as _, Result};
-use hanse_api::kinds::ANNOTATION_REQUESTED_REGION;
 use hanse_chaos_tests::lab::{Access, Lab, REGIONS};
 use hanse_e2e::api_server::ApiServer;
 use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
@@ -117,9 +116,8 @@ pub fn run(options: &Options) -> Result<Targets> {
 /// Creates and measures a tenant cluster in `region`, which is also its name.
 async fn tenant(access: &Access, region: &str, options: &Options) -> Result<Figures> {
     let (management, client) = (access.client(region)?, access.tenant_client(region, PROJECT, region)?);
-    let annotations = json!({ ANNOTATION_REQUESTED_REGION: region });
-    let metadata = json!({ "name": region, "labels": { region: "true" }, "annotations": annotations });
-    let object = json!({ "metadata": metadata, "spec": { "template": {} } });
+    let metadata = json!({ "name": region, "labels": { region: "true" } });
+    let object = json!({ "metadata": metadata, "spec": { "region": region, "template": {} } });
     let started = Instant::now();
     post(&management, &format!("{API}/namespaces/p-{PROJECT}/{TENANTS}"), object).await?;
     wait_for_status(&management, (TENANTS, region), 1, |status| status["phase"] == "Ready").await?;

@@ -59,7 +59,7 @@ impl ManifestArgs {
                 object["metadata"][field][key] = value.clone();
             }
         }
-        let reply = api.client.put(api.path(&name) + self.query(), &object).await?;
+        let reply = api.dry_run(self.dry_run).replace(&name, &object).await?;
         self.report(app, &name, "updated", reply.warnings)
     }
 

@@ -9,7 +9,6 @@ use crate::suggest::name_list;
 use crate::wait::{Progress, Wait};
 use hanse_api::access::Project;
 use hanse_api::fleet::store_group::restore_notice;
-use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::name::{check_label, project_namespace};
 use hanse_api::tenants::version_catalog::VERSION_SUPPORTED;
 use hanse_api::tenants::virtual_cluster_instance::UNBLOCKED;
@@ -60,10 +59,7 @@ pub(crate) fn shown_phase(vci: &VirtualClusterInstance) -> &str {
 
 /// Returns the region in which the tenant cluster is hosted now.
 pub(crate) fn region(vci: &VirtualClusterInstance) -> &str {
-    match vci.status.placement.region.as_str() {
-        "" => objects::annotation(&vci.metadata, ANNOTATION_REGION),
-        region => region,
-    }
+    &vci.status.placement.region
 }
 
 /// Describes what the tenant cluster is waiting for: the first condition that is not true, or else the status message.

@@ -15,10 +15,10 @@ use hanse_api::fleet::delegation::RegionalRegistry;
 use hanse_api::fleet::intent::TenantState;
 use hanse_api::fleet::{AgentKey, Cluster, PlacementPolicy, Region, RegionLease, RevokedKey, Server, TenantStore};
 use hanse_api::kinds::{
-    AGENT_KEYS, ANNOTATION_REGION, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS,
-    INTENT_RECORDS, INTENTS, KUBERNETES_VERSIONS, NODE_CLAIMS, NODE_PROVIDERS, OBSERVATIONS, PLACEMENT_POLICIES,
-    PROJECTS, REGION_LEASES, REGIONAL_REGISTRIES, REGIONS, REVOKED_KEYS, SERVERS, SPACE_INSTANCES, SPACE_TEMPLATES,
-    STORE_GROUP_IDS, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    AGENT_KEYS, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, INTENT_RECORDS, INTENTS,
+    KUBERNETES_VERSIONS, NODE_CLAIMS, NODE_PROVIDERS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES,
+    REGIONAL_REGISTRIES, REGIONS, REVOKED_KEYS, SERVERS, SPACE_INSTANCES, SPACE_TEMPLATES, STORE_GROUP_IDS,
+    STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::{SharedConfig, TenantConfig};
@@ -375,10 +375,9 @@ impl ManagementCache {
         lost * 2 > expected && (self.registry.is_none() || lost > 1)
     }
 
-    /// Returns the region in the annotation of `cluster`, which may be empty, or `None` if the cluster is unknown.
+    /// Returns the region of `cluster`, which may be empty, or `None` if the cluster is unknown.
     pub fn region_of_cluster(&self, cluster: &str) -> Option<&str> {
-        let annotations = &self.clusters.get_by_name(cluster)?.object.metadata.annotations;
-        Some(annotations.get(ANNOTATION_REGION).map_or("", String::as_str))
+        Some(&self.clusters.get_by_name(cluster)?.object.spec.region)
     }
 
     /// Returns true if the region of `cluster` is drained.
@@ -434,7 +433,7 @@ impl ManagementCache {
         })
     }
 
-    /// Returns the scope responsible for `cluster`: the region in its annotation if that exists, otherwise the fleet.
+    /// Returns the scope responsible for `cluster`: its region if that exists, otherwise the fleet.
     pub fn scope_of_cluster(&self, cluster: &str) -> Scope {
         if self.registry.is_some() {
             // A regional registry has only the fleet lease.
@@ -445,7 +444,7 @@ impl ManagementCache {
         }
         self.clusters
             .get_by_name(cluster)
-            .and_then(|c| c.object.metadata.annotations.get(ANNOTATION_REGION))
+            .map(|c| &c.object.spec.region)
             .filter(|region| self.regions.get_by_name(region).is_some())
             .map_or(Scope::Fleet, |region| Scope::Region(region.clone()))
     }

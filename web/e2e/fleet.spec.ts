@@ -120,8 +120,8 @@ test('an administrator connects a cluster, and later revokes its agent and delet
     await dialog.getByRole('button', { name: 'Done' }).click();
     await expect(page.getByRole('region', { name: 'Events' })).toContainText('AgentConnected');
     await expect.poll(async () => (await api('GET', path)).status.agentVersion).toBeTruthy();
-    const { metadata, spec, status } = await api('GET', path);
-    expect([metadata.annotations['hanse.dev/region'], spec.unusable, status.online]).toEqual(['us', true, true]);
+    const { spec, status } = await api('GET', path);
+    expect([spec.region, spec.unusable, status.online]).toEqual(['us', true, true]);
 
     await page.getByRole('navigation', { name: 'Breadcrumbs' }).getByRole('link').click();
     const row = page.getByRole('row', { name });

@@ -75,8 +75,7 @@ async function expectText(page: Page, path: string, labels: string[], role: 'mai
 
 test('display names and descriptions that contain HTML are shown as text', async ({ page, api, account }) => {
   const { name } = account;
-  const create = (plural: string, spec: object, metadata = {}) =>
-    api('POST', `${LOFT}/${plural}`, { metadata: { name, ...metadata }, spec });
+  const create = (plural: string, spec: object) => api('POST', `${LOFT}/${plural}`, { metadata: { name }, spec });
   const parameters = [{ variable: 'a', label: markup('parameter-name'), description: markup('parameter-description') }];
   const member = { kind: 'User', group: 'storage.loft.sh', name, clusterRole: 'loft-management-project-admin' };
   const allowedTemplates = [{ kind: 'VirtualClusterTemplate', group: 'storage.loft.sh', name }];
@@ -91,8 +90,11 @@ test('display names and descriptions that contain HTML are shown as text', async
       allowedClusters: [{ name: '*' }],
     });
     // No host is in this region, so the tenant cluster starts no process.
-    const annotations = { 'hanse.dev/requested-region': 'nowhere' };
-    await create(`namespaces/p-${name}/virtualclusterinstances`, { ...texts('tenant'), template: {} }, { annotations });
+    await create(`namespaces/p-${name}/virtualclusterinstances`, {
+      ...texts('tenant'),
+      region: 'nowhere',
+      template: {},
+    });
 
     await expectText(page, `/access/users?q=${name}`, ['user-name']);
     await expectText(page, `/access/users/${name}`, ['user-name', 'user-description']);

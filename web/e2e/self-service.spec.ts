@@ -39,8 +39,8 @@ function deployment(cpu: string) {
 }
 
 test('a member deploys, finds out why the pods are rejected, and corrects that', async ({ context, page, api }) => {
-  const metadata = { name: 'dev', annotations: { 'hanse.dev/simulated-nodes': '1' } };
-  await api('POST', TENANTS, { metadata, spec: { owner: { user: name }, template: {} } });
+  const spec = { owner: { user: name }, simulatedNodes: 1, template: {} };
+  await api('POST', TENANTS, { metadata: { name: 'dev' }, spec });
   await signIn(context, member);
   await page.goto(`/ui/tenants/${name}/dev/workloads?kind=deployments.apps`);
   await button(page, 'Create').click();

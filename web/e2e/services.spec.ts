@@ -22,8 +22,8 @@ test.beforeAll(async ({ api }) => {
   // A tenant cluster has data only after it has run. Then it sleeps, which costs no process.
   const values = 'snapshots: {auto: {schedule: "0 3 29 2 *"}}';
   await api('POST', TENANTS, {
-    metadata: { name: 'shop', annotations: { 'hanse.dev/simulated-nodes': '0' } },
-    spec: { owner: { user: project }, template: { helmRelease: { values } } },
+    metadata: { name: 'shop' },
+    spec: { owner: { user: project }, simulatedNodes: 0, template: { helmRelease: { values } } },
   });
   await expect.poll(async () => (await api('GET', `${TENANTS}/shop`)).status?.phase).toBe('Ready');
   await hanse('sleep', 'shop', '--project', project);

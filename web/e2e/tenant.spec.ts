@@ -28,8 +28,8 @@ test.afterAll(async () => {
 
 /** Creates a sleeping tenant cluster, which costs no process, and returns a function that reads it. */
 async function createTenant(api: Api, name: string, spec: object) {
-  const metadata = { name, annotations: { 'sleepmode.loft.sh/force': 'true', 'hanse.dev/simulated-nodes': '0' } };
-  await api('POST', TENANTS, { metadata, spec: { owner: { user: owner }, ...spec } });
+  const metadata = { name, annotations: { 'sleepmode.loft.sh/force': 'true' } };
+  await api('POST', TENANTS, { metadata, spec: { owner: { user: owner }, simulatedNodes: 0, ...spec } });
   const read = () => api('GET', `${TENANTS}/${name}?extended=true`);
   await expect.poll(async () => (await read()).spec.clusterRef?.cluster).toBeTruthy();
   return read;
@@ -77,8 +77,7 @@ test('a form shows server errors at their field, and keeps an edit that conflict
   await expect(page.getByRole('textbox', { name: 'Changes' })).toContainText(/description: theirs.*description: mine/);
   await save(page, 'Overwrite with mine');
   expect(await read()).toMatchObject({
-    metadata: { annotations: { 'hanse.dev/simulated-nodes': '2' } },
-    spec: { description: 'mine', displayName: 'Also theirs' },
+    spec: { description: 'mine', displayName: 'Also theirs', simulatedNodes: 2 },
   });
 
   await showView(page, 'YAML');
@@ -126,8 +125,8 @@ test('an upgrade shows what will change, and then changes that', async ({ contex
   await expect(page.getByRole('textbox', { name: 'Preview of vcluster.yaml' })).toContainText(change);
   await save(page, 'Upgrade');
   await expect(status(page, 'Outdated')).toBeHidden();
-  const { metadata, status: result } = await read();
-  expect(metadata.annotations['hanse.dev/kubernetes-version']).toMatch(/^1\.33\./);
+  const { spec: requested, status: result } = await read();
+  expect(requested.kubernetesVersion).toMatch(/^1\.33\./);
   expect(result.appliedTemplate.version).toBe('1.1.0');
   expect(result.virtualCluster.helmRelease.values).toContain(change);
 });

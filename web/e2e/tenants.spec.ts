@@ -110,5 +110,5 @@ test('a tenant cluster without a template is created from its own vcluster.yaml'
   await expect(page.getByRole('heading', { name: /^own (is starting|cannot be placed)$/ })).toBeVisible();
   const created = await api('GET', `${tenants}/own`);
   expect(created.spec.template.helmRelease.values).toBe(values);
-  expect(created.metadata.annotations['hanse.dev/simulated-nodes']).toBe('2');
+  expect(created.spec.simulatedNodes).toBe(2);
 });

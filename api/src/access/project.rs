@@ -10,6 +10,7 @@ use crate::name;
 use crate::services::argocd::ArgoCdSpec;
 use crate::status::Cause;
 use crate::tenants::InstanceKind;
+use crate::tenants::settings::non_empty;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -115,6 +116,9 @@ pub struct ProjectSpec {
     /// Connected clusters that the project's tenant clusters may run on. An empty list allows none, and `*` allows all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_clusters: Vec<AllowedCluster>,
+    /// Name of the PlacementPolicy of the project's tenant clusters. The project's administrators cannot change it.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "non_empty")]
+    pub placement_policy: Option<String>,
     /// Binds the project's data to regions. Only an administrator of the installation may change it.
     #[serde(skip_serializing_if = "is_default")]
     pub residency: Residency,

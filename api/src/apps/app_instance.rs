@@ -17,8 +17,6 @@ pub const FINALIZER_APP: &str = "hanse.dev/app";
 pub const LABEL_INSTANCE: &str = "hanse.dev/app-instance";
 /// Annotation of an instance. Each change of its value deploys the instance again.
 pub const ANNOTATION_REDEPLOY: &str = "hanse.dev/redeploy";
-/// Annotation of a tenant cluster or space: `true` uninstalls the charts and apps that leave its definition.
-pub const ANNOTATION_PRUNE_APPS: &str = "hanse.dev/prune-apps";
 /// Condition of an instance that has left the definition of its destination, and stays until a user deletes it.
 pub const CONDITION_RETAINED: &str = "Retained";
 

@@ -2,7 +2,6 @@
 
 use super::intent::{PodOffer, Runtime};
 use crate::access::{AccessEntry, Owner};
-use crate::kinds::ANNOTATION_REGION;
 use crate::meta::{Condition, Object, is_default};
 use crate::name;
 use crate::status::Cause;
@@ -19,7 +18,7 @@ pub const AGENT_UP_TO_DATE: &str = "AgentUpToDate";
 /// Cluster condition, present only while it is false: the last agent with a valid token was allowed to enrol.
 pub const AGENT_ENROLLED: &str = "AgentEnrolled";
 
-/// A connected cluster. Its region is in the annotation [`crate::kinds::ANNOTATION_REGION`].
+/// A connected cluster.
 pub type Cluster = Object<ClusterSpec, ClusterStatus>;
 
 /// Desired state of a connected cluster.
@@ -29,6 +28,9 @@ pub struct ClusterSpec {
     /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub display_name: String,
+    /// Name of the region that the cluster is in.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub region: String,
     /// True if the cluster is connected through an agent that dials out.
     pub network_peer: bool,
     /// If true, no new tenant clusters are placed on this cluster.
@@ -153,11 +155,14 @@ pub fn validate(cluster: &Cluster) -> Vec<Cause> {
             format!("Invalid value: {:?}: {reason}", cluster.metadata.name),
         ));
     }
-    if let Some(region) = cluster.metadata.annotations.get(ANNOTATION_REGION)
+    let region = &cluster.spec.region;
+    if !region.is_empty()
         && let Err(reason) = name::check_label(region)
     {
-        let field = format!("metadata.annotations[{ANNOTATION_REGION}]");
-        errors.push(Cause::invalid(&field, format!("Invalid value: {region:?}: {reason}")));
+        errors.push(Cause::invalid(
+            "spec.region",
+            format!("Invalid value: {region:?}: {reason}"),
+        ));
     }
     errors
 }
@@ -172,11 +177,8 @@ mod tests {
         cluster.metadata.name = "eu-1".into();
         assert!(validate(&cluster).is_empty());
         cluster.metadata.name = "EU".into();
-        cluster
-            .metadata
-            .annotations
-            .insert(ANNOTATION_REGION.into(), "not a region".into());
+        cluster.spec.region = "not a region".into();
         let fields: Vec<String> = validate(&cluster).into_iter().map(|f| f.field).collect();
-        assert_eq!(fields, ["metadata.name", "metadata.annotations[hanse.dev/region]"]);
+        assert_eq!(fields, ["metadata.name", "spec.region"]);
     }
 }

@@ -9,14 +9,13 @@ pub use runtime::{lacks_nodes, runtime_on, runtime_problem};
 use super::Cluster;
 use super::intent::{BackingStore, Runtime};
 use super::placement_policy::{
-    self, DEFAULT_FAILBACK_AFTER_SECONDS, DEFAULT_FAILOVER_AFTER_SECONDS, PlacementPolicySpec,
+    DEFAULT_FAILBACK_AFTER_SECONDS, DEFAULT_FAILOVER_AFTER_SECONDS, DEFAULT_HELM_FAILOVER_AFTER_SECONDS,
+    PlacementPolicySpec,
 };
-use crate::access::Project;
-use crate::kinds::ANNOTATION_REGION;
-use crate::meta::ObjectMeta;
-use crate::tenants::VirtualClusterInstance;
+use crate::access::{Project, ProjectSpec};
 use crate::tenants::kubernetes_version::{self, Version};
 use crate::tenants::version_catalog::Download;
+use crate::tenants::{Settings, VirtualClusterInstance};
 use std::time::Duration;
 
 /// Reason of the `Relocated` condition if a failover or a drain leaves a vCluster where its volumes are.
@@ -61,7 +60,7 @@ impl Default for Rules {
 impl Rules {
     /// Returns the time for which a host with `runtime` must be unreachable, or `None` if failover is disabled.
     pub fn failover_wait(&self, runtime: Runtime) -> Option<Duration> {
-        let helm_default = Duration::from_secs(placement_policy::DEFAULT_HELM_FAILOVER_AFTER_SECONDS.into());
+        let helm_default = Duration::from_secs(DEFAULT_HELM_FAILOVER_AFTER_SECONDS.into());
         let uses_it = runtime == Runtime::Helm && !self.has_explicit_wait;
         self.failover_after
             .map(|wait| if uses_it { helm_default } else { wait })
@@ -94,7 +93,7 @@ impl Rules {
 #[error("{0}")]
 pub struct PlacementError(pub String);
 
-/// Returns the rules that the annotations of a project and a tenant cluster select. `lookup` finds a policy by name.
+/// Returns the rules that a project and a tenant cluster select. `lookup` finds a policy by name.
 ///
 /// The tenant's policy can only narrow the project's allowed regions, and cannot override its backing store. Each other
 /// field that it sets replaces the project's.
@@ -103,21 +102,23 @@ pub struct PlacementError(pub String);
 ///
 /// Returns the reason and the remedy if a policy does not exist, or if the two have no allowed region in common.
 pub fn rules(
-    project: &ObjectMeta,
-    tenant: &ObjectMeta,
+    project: &ProjectSpec,
+    tenant: &Settings,
     lookup: impl Fn(&str) -> Option<PlacementPolicySpec>,
 ) -> Result<Rules, PlacementError> {
     let mut rules = Rules::default();
     let (mut is_enabled, mut seconds) = (true, DEFAULT_FAILOVER_AFTER_SECONDS);
     let (mut fails_back, mut failback_seconds) = (true, DEFAULT_FAILBACK_AFTER_SECONDS);
-    for (owner, meta) in [("project", project), ("tenant cluster", tenant)] {
-        let Some(name) = placement_policy::selected(meta) else {
+    for (owner, selected) in [
+        ("project", &project.placement_policy),
+        ("tenant cluster", &tenant.placement_policy),
+    ] {
+        let Some(name) = selected else {
             continue;
         };
         let policy = lookup(name).ok_or_else(|| {
             PlacementError(format!(
-                "the PlacementPolicy {name:?} does not exist; create it, or change the {owner}'s annotation {}",
-                placement_policy::ANNOTATION_PLACEMENT_POLICY
+                "the PlacementPolicy {name:?} does not exist; create it, or change the {owner}'s spec.placementPolicy"
             ))
         })?;
         if !policy.allowed_regions.is_empty() {
@@ -229,7 +230,7 @@ impl Candidate {
     /// Describes `cluster` as a host for a tenant cluster of `project` that has `rules`.
     pub fn new(cluster: &Cluster, project: &Project, rules: &Rules, facts: HostFacts<'_>) -> Self {
         let meta = &cluster.metadata;
-        let region = meta.annotations.get(ANNOTATION_REGION).cloned().unwrap_or_default();
+        let region = cluster.spec.region.clone();
         let preference = rules.preferred_regions.iter().position(|name| *name == region);
         let (versions, _) = cluster.status.versions_of(facts.runtime);
         let available = Version::parse_all(versions);
@@ -447,19 +448,15 @@ mod tests {
     }
 
     fn rules_of(project: &str, tenant: &str) -> Result<Rules, PlacementError> {
-        let meta = |name: &str| {
-            let mut meta = ObjectMeta::default();
-            let key = placement_policy::ANNOTATION_PLACEMENT_POLICY;
-            meta.annotations.insert(key.into(), name.into());
-            meta
-        };
+        let project = crate::json::decode(&serde_json::json!({ "placementPolicy": project })).unwrap();
+        let tenant = crate::json::decode(&serde_json::json!({ "placementPolicy": tenant })).unwrap();
         let policies = serde_json::json!({
             "west": {"allowedRegions": ["eu", "us"], "preferredRegions": ["us"], "failover": {"afterSeconds": 30}},
             "east": {"allowedRegions": ["eu", "ap"]},
             "asia": {"allowedRegions": ["ap"]},
             "manual": {"failover": {"enabled": false}},
         });
-        rules(&meta(project), &meta(tenant), |name| {
+        rules(&project, &tenant, |name| {
             serde_json::from_value(policies.get(name)?.clone()).ok()
         })
     }
@@ -501,11 +498,11 @@ mod tests {
         use serde_json::json;
         let private = "privateNodes: {enabled: true}";
         // The host with the helm runtime is absent, online or offline.
-        for (default, annotation, values, expected) in [
+        for (default, nodes, values, expected) in [
             (0, None, "", ["no nodes", "on helm", "not connected"]),
             (3, None, "", ["on process", "on helm", "not connected"]),
-            (0, Some("2"), "", ["on process"; 3]),
-            (0, Some("0"), "", ["on process", "on helm", "on process"]),
+            (0, Some(2), "", ["on process"; 3]),
+            (0, Some(0), "", ["on process", "on helm", "on process"]),
             (0, None, private, ["on process"; 3]),
         ] {
             let mut tenant: VirtualClusterInstance = serde_json::from_value(json!({
@@ -514,8 +511,7 @@ mod tests {
                 "status": { "defaultSimulatedNodes": default },
             }))
             .unwrap();
-            let entry = annotation.map(|n| (crate::kinds::ANNOTATION_SIMULATED_NODES.to_owned(), n.to_owned()));
-            tenant.metadata.annotations.extend(entry);
+            tenant.spec.settings.simulated_nodes = nodes;
             let config = TenantConfig::of(&tenant);
             let host = |runtime: Runtime, online| {
                 let mut cluster = Cluster::default();
@@ -542,10 +538,7 @@ mod tests {
                 let remedy = remedy_for_no_nodes(&PlacementRequest::default(), &all);
                 assert_eq!(remedy.is_some(), expected == "no nodes");
                 let text = chosen.map_or_else(|error| error.0, |host| format!("on {}", host.cluster));
-                assert!(
-                    text.contains(expected),
-                    "{default} {annotation:?} {values} {helm:?}: {text}"
-                );
+                assert!(text.contains(expected), "{default} {nodes:?} {values} {helm:?}: {text}");
             }
         }
     }

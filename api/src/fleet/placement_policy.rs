@@ -1,13 +1,11 @@
 //! `hanse.dev/v1` PlacementPolicy: where tenant clusters may run, and whether they fail over.
 
-use crate::meta::{Object, ObjectMeta, is_default};
+use crate::meta::{Object, is_default};
 use crate::name;
 use crate::status::Cause;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Project or tenant cluster annotation: the name of its placement policy.
-pub const ANNOTATION_PLACEMENT_POLICY: &str = "hanse.dev/placement-policy";
 /// Seconds for which a host must be unreachable before its tenant clusters fail over, unless a policy says otherwise.
 pub const DEFAULT_FAILOVER_AFTER_SECONDS: u32 = 10;
 /// The default under the `helm` runtime. It leaves time for a restart of the agent's pod.
@@ -73,12 +71,6 @@ pub struct FailbackPolicy {
     /// Seconds for which a host in the region must be connected first, from 3 to 86400. The default is 300.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after_seconds: Option<u32>,
-}
-
-/// Returns the name of the policy that the annotation of a project or tenant cluster selects.
-pub fn selected(meta: &ObjectMeta) -> Option<&str> {
-    let name = meta.annotations.get(ANNOTATION_PLACEMENT_POLICY);
-    name.map(String::as_str).filter(|name| !name.is_empty())
 }
 
 /// Validates a placement policy and returns all errors. It does not check that the regions exist.

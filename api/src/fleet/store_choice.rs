@@ -2,31 +2,29 @@
 
 use super::residency::Residency;
 use super::store_group::{BUILT_IN_NAME, StoreClass, StoreGroup};
-use crate::kinds::{ANNOTATION_STORE, ANNOTATION_STORE_GROUP};
-use crate::meta::ObjectMeta;
+use crate::tenants::Settings;
 
 /// What a tenant cluster asks of its store group. An empty field asks for nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreRequest<'a> {
-    /// Class, as [`StoreClass::as_str`] spells it.
-    pub class: &'a str,
+    /// Class of the group.
+    pub class: Option<StoreClass>,
     /// Name of the group.
     pub group: &'a str,
 }
 
 impl<'a> StoreRequest<'a> {
-    /// Returns the request in the annotations of a tenant cluster.
-    pub fn of(meta: &'a ObjectMeta) -> Self {
-        let get = |key: &str| meta.annotations.get(key).map_or("", String::as_str);
+    /// Returns the request in the settings of a tenant cluster.
+    pub fn of(settings: &'a Settings) -> Self {
         Self {
-            class: get(ANNOTATION_STORE),
-            group: get(ANNOTATION_STORE_GROUP),
+            class: settings.store,
+            group: settings.store_group.as_deref().unwrap_or_default(),
         }
     }
 
     /// Returns the request for the group with this name.
     pub const fn named(group: &'a str) -> Self {
-        Self { class: "", group }
+        Self { class: None, group }
     }
 }
 
@@ -46,11 +44,7 @@ impl<'a> StoreChoice<'a> {
     ///
     /// Returns the reason and the remedy if no group satisfies `request`.
     pub fn choose(&self, request: StoreRequest<'_>, region: Option<&str>) -> Result<Option<&'a StoreGroup>, String> {
-        let [regional, multi_region] = [StoreClass::Regional, StoreClass::MultiRegion].map(StoreClass::as_str);
-        if !["", regional, multi_region].contains(&request.class) {
-            return Err(format!("{ANNOTATION_STORE} must be {regional:?} or {multi_region:?}"));
-        }
-        let must_be_regional = self.residency.is_bound() || request.class == regional;
+        let must_be_regional = self.residency.is_bound() || request.class == Some(StoreClass::Regional);
         let mut groups = self.groups.iter().copied();
         if !must_be_regional && request.group.is_empty() {
             return Ok(groups.find(|group| !group.spec.is_regional() && Some(group.name()) == region));
@@ -60,13 +54,14 @@ impl<'a> StoreChoice<'a> {
         }
         let found = groups.find(|group| {
             ["", group.name()].contains(&request.group)
-                && ["", group.spec.class.as_str()].contains(&request.class)
+                && request.class.is_none_or(|class| class == group.spec.class)
                 && (!group.spec.is_regional() || region.is_none_or(|region| region == group.spec.region))
         });
         found.map(Some).ok_or_else(|| self.explain(request, region))
     }
 
     fn explain(&self, StoreRequest { class, group }: StoreRequest<'_>, region: Option<&str>) -> String {
+        let class = class.map_or("", StoreClass::as_str);
         let regions = &self.residency.regions;
         let parts = [
             Some(format!("no {}", format!("{class} store group").trim_start())),
@@ -95,18 +90,17 @@ mod tests {
             group
         });
         for (is_bound, class, group, region, expected) in [
-            (false, "", "", "eu", Some("eu")),
-            (false, "multi-region", "", "us", Some("tenants")),
-            (false, "", "tenants", "eu", Some("tenants")),
-            (false, "", "eu", "us", Some("eu")),
-            (false, "regional", "", "eu", Some("eu-local")),
-            (false, "regional", "", "us", None),
-            (false, "regional", "tenants", "eu", None),
-            (false, "local", "", "eu", None),
-            (false, "", "eu-local", "us", None),
-            (true, "", "", "eu", Some("eu-local")),
-            (true, "", "tenants", "eu", None),
-            (true, "multi-region", "", "eu", None),
+            (false, None, "", "eu", Some("eu")),
+            (false, Some(StoreClass::MultiRegion), "", "us", Some("tenants")),
+            (false, None, "tenants", "eu", Some("tenants")),
+            (false, None, "eu", "us", Some("eu")),
+            (false, Some(StoreClass::Regional), "", "eu", Some("eu-local")),
+            (false, Some(StoreClass::Regional), "", "us", None),
+            (false, Some(StoreClass::Regional), "tenants", "eu", None),
+            (false, None, "eu-local", "us", None),
+            (true, None, "", "eu", Some("eu-local")),
+            (true, None, "tenants", "eu", None),
+            (true, Some(StoreClass::MultiRegion), "", "eu", None),
         ] {
             let residency = &Residency {
                 regions: Vec::from_iter(is_bound.then(|| "eu".to_owned())),
@@ -114,7 +108,7 @@ mod tests {
             let groups = Vec::from_iter(all.iter().filter(|group| residency.allows_group(group, |_| Some("eu"))));
             let chosen = StoreChoice { residency, groups }.choose(StoreRequest { class, group }, Some(region));
             let name = chosen.ok().map(|group| group.map_or(BUILT_IN_NAME, StoreGroup::name));
-            assert_eq!(name, expected, "{is_bound} {class} {group} {region}");
+            assert_eq!(name, expected, "{is_bound} {class:?} {group} {region}");
         }
     }
 }

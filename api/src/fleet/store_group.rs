@@ -35,7 +35,7 @@ pub enum StoreClass {
 }
 
 impl StoreClass {
-    /// Returns the value of the annotation `hanse.dev/store` that requests the class.
+    /// Returns the name of the class in commands and messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Regional => "regional",

@@ -123,10 +123,9 @@ pub fn record_source(status: &mut SnapshotStatus, tenant: &VirtualClusterInstanc
     status.service_cidr.clone_from(&source.service_cidr);
     status.pod_cidr.clone_from(&source.pod_cidr);
     status.cluster_domain.clone_from(&source.cluster_domain);
-    let mut annotations = tenant.metadata.annotations.clone();
-    annotations.retain(|key, _| key.starts_with("hanse.dev/"));
     let mut kept = VciSpec {
         parameters: spec.parameters.clone(),
+        settings: spec.settings.clone(),
         template_ref: spec.template_ref.clone(),
         template: spec.template.clone(),
         ..VciSpec::default()
@@ -135,7 +134,7 @@ pub fn record_source(status: &mut SnapshotStatus, tenant: &VirtualClusterInstanc
         // The users that the rules name may be deleted before the snapshot is.
         inline.access = InstanceRoles::default();
     }
-    let instance = json!({ "metadata": { "annotations": annotations }, "spec": kept.spelled_as(written) });
+    let instance = json!({ "spec": kept.spelled_as(written) });
     status.instance = if instance.to_string().len() <= MAX_INSTANCE_BYTES {
         instance
     } else {

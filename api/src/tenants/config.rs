@@ -205,10 +205,10 @@ impl TenantConfig {
         own.find(|switch| !known.contains(switch)).map(|(field, _)| field)
     }
 
-    /// Returns the requested Kubernetes version: the one in `vcluster.yaml`, or else that of the annotation in `meta`.
-    pub fn requested_version<'a>(&'a self, meta: &'a crate::ObjectMeta) -> Option<&'a str> {
+    /// Returns the requested Kubernetes version: the one in `vcluster.yaml`, or else that in the `spec` of `vci`.
+    pub fn requested_version<'a>(&'a self, vci: &'a VirtualClusterInstance) -> Option<&'a str> {
         let configured = self.kubernetes_version.as_deref();
-        configured.or_else(|| super::kubernetes_version::annotated(meta))
+        configured.or(vci.spec.settings.kubernetes_version.as_deref())
     }
 
     /// Returns all fields of `vci`, whose definition this is, that have no effect under its runtime.
@@ -217,10 +217,9 @@ impl TenantConfig {
         if vci.status.helm.is_some() {
             return [findings, helm::unsupported_fields(vci, self)].concat();
         }
-        let annotations = &vci.metadata.annotations;
-        if annotations.contains_key(crate::kinds::ANNOTATION_CHART_VERSION) {
+        if vci.spec.settings.chart_version.is_some() {
             findings.push(Finding::new(
-                helm::annotation_field(),
+                "spec.chartVersion",
                 Impact::Harmless,
                 unsupported::NO_CHART,
             ));

@@ -2,6 +2,7 @@
 //!
 //! In a template, each string may contain Go template actions.
 
+use super::settings::{SettingsMap, template_schema};
 use crate::access::InstanceRoles;
 use crate::apps::app::AppChart;
 use crate::meta::{add_preserved_fields, is_default};
@@ -92,6 +93,10 @@ pub struct InstanceTemplate {
     /// Labels and annotations of the instance. They take precedence over the definition's `metadata`.
     #[serde(skip_serializing_if = "is_default")]
     pub metadata: Metadata,
+    /// Settings in the `spec` of the instance. A number may be written as a string, so that it can be a parameter.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(schema_with = "template_schema")]
+    pub spec: SettingsMap,
 }
 
 /// Configuration of a control plane.

@@ -7,7 +7,7 @@
 use super::VirtualClusterInstance;
 use super::config::TenantConfig;
 use super::external::is_external;
-use super::kubernetes_version::{Selector, Version, annotated};
+use super::kubernetes_version::{Selector, Version};
 use super::virtual_cluster_instance::definition;
 use crate::name::check_subdomain;
 use serde::Serialize;
@@ -82,7 +82,7 @@ pub struct MinorUpgrade {
 
 /// Returns the first release of the minor version that a tenant cluster requests.
 pub(super) fn requested_minor(tenant: &VirtualClusterInstance) -> Option<Version> {
-    minor_version(TenantConfig::of(tenant).requested_version(&tenant.metadata)?)
+    minor_version(TenantConfig::of(tenant).requested_version(tenant)?)
 }
 
 impl MinorUpgrade {
@@ -90,7 +90,8 @@ impl MinorUpgrade {
     /// judged before, and does not count.
     pub fn between(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Option<Self> {
         // Most updates end here, without parsing a definition.
-        let is_unchanged = annotated(&old.metadata) == annotated(&new.metadata) && definition(old) == definition(new);
+        let is_unchanged = old.spec.settings.kubernetes_version == new.spec.settings.kubernetes_version
+            && definition(old) == definition(new);
         if is_unchanged || is_external(old) {
             return None;
         }
@@ -142,7 +143,6 @@ impl RemovedApis {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::ANNOTATION_KUBERNETES_VERSION;
 
     const METRICS: &str = r#"
 # TYPE apiserver_requested_deprecated_apis gauge
@@ -157,8 +157,7 @@ other{group="a.k8s.io",removed_release="1.34",resource="other",version="v1beta1"
     fn tenant(requested: &str) -> VirtualClusterInstance {
         let mut tenant = VirtualClusterInstance::default();
         tenant.status.kubernetes_version = "v1.33.4".into();
-        let annotations = &mut tenant.metadata.annotations;
-        annotations.insert(ANNOTATION_KUBERNETES_VERSION.into(), requested.into());
+        tenant.spec.settings.kubernetes_version = Some(requested.into());
         tenant
     }
 

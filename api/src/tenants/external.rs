@@ -5,9 +5,9 @@
 //! token names the instance's UID, so no other instance can claim that vCluster. It also has a secret part, so no other
 //! vCluster can pose as that instance.
 
+use super::VirtualClusterInstance;
 use super::sleep::annotations as sleep;
 use super::virtual_cluster_instance::definition;
-use super::{VirtualClusterInstance, kubernetes_version};
 use crate::name::check_label;
 use crate::status::Cause;
 use data_encoding::HEXLOWER;
@@ -23,11 +23,12 @@ pub const MAX_REGISTRATIONS: usize = 2000;
 const TOKEN_PREFIX: &str = "hanse-external.";
 /// Version in the inline definition. The `vcluster` CLI sends its own, whatever is installed.
 const CHART_VERSION: &str = "/helmRelease/chart/version";
-/// Annotations that only a control plane of Hanse can honour, in addition to those for sleep.
-const MANAGED_ANNOTATIONS: [&str; 3] = [
-    crate::kinds::ANNOTATION_CHART_VERSION,
-    crate::kinds::ANNOTATION_SIMULATED_NODES,
-    crate::kinds::ANNOTATION_SIMULATED_GPUS,
+/// Settings that only a control plane of Hanse can honour.
+const MANAGED_SETTINGS: [&str; 4] = [
+    "chartVersion",
+    "kubernetesVersion",
+    "simulatedGpusPerNode",
+    "simulatedNodes",
 ];
 const NOT_MANAGED: &str = "Hanse does not configure, upgrade or stop an external tenant cluster; use the tool that \
      installed it";
@@ -88,11 +89,15 @@ pub fn validate(vci: &VirtualClusterInstance) -> Vec<Cause> {
     let is_managed = |key: &&String| match key.as_str() {
         // Clients send these without being asked.
         sleep::LAST_ACTIVITY | sleep::TIMEZONE => false,
-        key => key.starts_with(sleep::PREFIX) || MANAGED_ANNOTATIONS.contains(&key),
+        key => key.starts_with(sleep::PREFIX),
     };
     let annotations = vci.metadata.annotations.keys().filter(is_managed);
     let mut fields: Vec<String> = annotations.map(|key| format!("metadata.annotations[{key}]")).collect();
-    fields.extend(kubernetes_version::annotated(&vci.metadata).map(|_| kubernetes_version::annotation_field()));
+
+    let settings = vci.spec.settings.to_map();
+    let managed = MANAGED_SETTINGS.into_iter().filter(|name| settings.contains_key(*name));
+    fields.extend(managed.map(|name| format!("spec.{name}")));
+
     if vci.spec.template_ref.is_some() {
         fields.push("spec.templateRef".to_owned());
     } else if configures(&definition(vci).to_value(), "") {

@@ -4,8 +4,6 @@
 //! [version skew policy](https://kubernetes.io/releases/version-skew-policy/): kube-apiserver must not skip a minor
 //! version, and Kubernetes does not support downgrades.
 
-use crate::kinds::ANNOTATION_KUBERNETES_VERSION;
-use crate::meta::ObjectMeta;
 use crate::status::Cause;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -181,16 +179,6 @@ pub fn join(versions: &[Version]) -> String {
     Vec::from_iter(versions.iter().map(Version::to_string)).join(", ")
 }
 
-/// Returns the version in the annotation of a tenant cluster.
-pub fn annotated(meta: &ObjectMeta) -> Option<&str> {
-    meta.annotations.get(ANNOTATION_KUBERNETES_VERSION).map(String::as_str)
-}
-
-/// Returns the path of the annotation, for errors.
-pub fn annotation_field() -> String {
-    format!("metadata.annotations[{ANNOTATION_KUBERNETES_VERSION}]")
-}
-
 /// Returns the error for a version that [`choose`] rejects for `reason`. `field` is its path.
 pub fn cause(field: &str, version: &str, reason: &str) -> Cause {
     let quoted = String::from_iter(version.chars().take(MAX_QUOTED_CHARS));
@@ -203,11 +191,11 @@ pub fn validate(field: &str, version: &str) -> Option<Cause> {
     (!is_valid).then(|| cause(field, version, MALFORMED))
 }
 
-/// Returns true if the annotation requests nothing that the version in `vcluster.yaml` does not already imply.
-pub fn agree(annotated: &str, configured: &str) -> bool {
-    let selectors = Selector::parse(annotated).zip(Selector::parse(configured));
-    selectors.is_some_and(|(annotated, configured)| {
-        annotated == configured || annotated.patch.is_none() && annotated.matches(configured.oldest())
+/// Returns true if `spec.kubernetesVersion` requests nothing that the version in `vcluster.yaml` does not imply.
+pub fn agree(requested: &str, configured: &str) -> bool {
+    let selectors = Selector::parse(requested).zip(Selector::parse(configured));
+    selectors.is_some_and(|(requested, configured)| {
+        requested == configured || requested.patch.is_none() && requested.matches(configured.oldest())
     })
 }
 

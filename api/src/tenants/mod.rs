@@ -19,6 +19,7 @@ mod parameter;
 pub mod protobuf;
 pub mod rollout;
 pub mod secret_sync;
+pub mod settings;
 pub mod sleep;
 pub mod sleep_status;
 pub mod space;
@@ -32,5 +33,6 @@ pub use deleted::{DeletedProject, DeletedProjectSpec, DeletedVirtualCluster, Del
 pub use instance_kind::InstanceKind;
 pub use node_kind::NodeKind;
 pub use parameter::Parameter;
+pub use settings::Settings;
 pub use template::{AppliedTemplate, TemplateRef, TemplateSpec, TemplateStatus, VirtualClusterTemplate};
 pub use virtual_cluster_instance::{ClusterRef, Phase, VciSpec, VciStatus, VirtualClusterInstance};

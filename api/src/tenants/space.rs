@@ -2,6 +2,7 @@
 //! the connected cluster sees.
 
 use super::config::objects::{Manifest, ObjectBundle, parse_manifests};
+use super::settings::SettingsMap;
 use super::sleep::annotations::DELETE_AFTER;
 use super::virtual_cluster_instance::{definition, template_name};
 use super::{Definition, VirtualClusterInstance, instance_metadata};
@@ -24,7 +25,9 @@ pub const INITIALIZED: &str = "Initialized";
 pub const RESERVED_NAME_PREFIX: &str = "hanse-space-";
 /// Prefix of the names under which the users of a space act in its connected cluster.
 pub const USER_PREFIX: &str = "hanse:space-user:";
-/// The fields of a space's `spec`.
+/// The [`super::Settings`] that a space has.
+pub const SETTINGS: [&str; 2] = ["ignoreWatchersSeconds", "pruneApps"];
+/// The other fields of a space's `spec`.
 pub const SPEC_FIELDS: [&str; 9] = [
     "access",
     "clusterRef",
@@ -153,6 +156,8 @@ pub fn validate(old: Option<&VirtualClusterInstance>, space: &VirtualClusterInst
             NO_AUTO_DELETION,
         ));
     }
+    errors.extend(spec.settings.validate());
+    errors.extend(check_settings("spec", &spec.settings.to_map()));
     let rules = ObjectAccess::default().with_roles(&spec.extra_access_rules, &Definition::empty().access);
     errors.extend(check_roles("spec.extraAccessRules", &rules));
     let is_unchanged = old.is_some_and(|old| template_name(old).is_none() && definition(old) == definition(space));
@@ -168,6 +173,13 @@ pub fn validate(old: Option<&VirtualClusterInstance>, space: &VirtualClusterInst
     errors
 }
 
+/// Rejects the settings below `path` that only tenant clusters have.
+fn check_settings(path: &str, settings: &SettingsMap) -> Option<Cause> {
+    let name = settings.keys().find(|name| !SETTINGS.contains(&name.as_str()))?;
+    let message = "Forbidden: a space does not have this setting; remove it";
+    Some(Cause::invalid(format!("{path}.{name}"), message))
+}
+
 /// Rejects roles other than the built-in ones. Any other ClusterRole might allow changes of the namespace itself.
 fn check_roles(field: &str, access: &ObjectAccess) -> Option<Cause> {
     let role = access.custom_roles().pop_first()?;
@@ -179,6 +191,10 @@ fn check_roles(field: &str, access: &ObjectAccess) -> Option<Cause> {
 
 /// Returns an error for a field of a definition that spaces do not have. The definition need not be rendered.
 pub fn check_definition_fields(definition: &Definition) -> Option<Cause> {
+    if let Some(error) = check_settings("instanceTemplate.spec", &definition.instance_template.spec) {
+        return Some(error);
+    }
+
     let document = definition.to_value();
     let mut fields = document.as_object()?.iter();
     let (field, _) = fields.find(|(field, value)| !DEFINITION_FIELDS.contains(&field.as_str()) && !is_empty(value))?;

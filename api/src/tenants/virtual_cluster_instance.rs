@@ -4,6 +4,7 @@ use super::InstanceKind;
 use super::definition::Definition;
 use super::deleted::{DeletionStatus, delete_after};
 use super::kubernetes_version::Version;
+use super::settings::Settings;
 pub use super::sleep_status::SleepStatus;
 use super::template::{AppliedTemplate, RenderInputs, TemplateRef};
 use crate::access::grantors::Grantors;
@@ -11,11 +12,7 @@ use crate::access::{AccessEntry, MAX_CUSTOM_ROLES, ObjectAccess, Owner, RoleRule
 use crate::fleet::StoreLimits;
 use crate::fleet::intent::{BackingStore, Runtime};
 use crate::fleet::placement_status::PlacementStatus;
-use crate::kinds::{
-    ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS,
-    ANNOTATION_STORE_WRITES,
-};
-use crate::meta::{Condition, Object, ObjectMeta, add_preserved_fields, is_default};
+use crate::meta::{Condition, Object, add_preserved_fields, is_default};
 use crate::name;
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
@@ -81,6 +78,9 @@ pub struct VciSpec {
     /// True if the tenant cluster has no host cluster. Not supported in this version.
     #[serde(skip_serializing_if = "is_default")]
     pub standalone: bool,
+    /// The fields that vCluster Platform does not have.
+    #[serde(flatten)]
+    pub settings: Box<Settings>,
     /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
@@ -163,7 +163,7 @@ pub struct VciStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<super::NodeKind>,
     /// Its project's `default-simulated-nodes` when it was created. It applies under the `process` runtime, unless the
-    /// tenant cluster has private nodes or the annotation `hanse.dev/simulated-nodes`.
+    /// tenant cluster has private nodes or `spec.simulatedNodes`.
     #[serde(skip_serializing_if = "is_default")]
     pub default_simulated_nodes: u32,
     /// Release of the vCluster chart, under the `helm` runtime.
@@ -348,109 +348,33 @@ pub fn replace_rendered(instance: &mut VirtualClusterInstance, definition: Defin
 
 /// Condition that is false while an object inside the tenant cluster blocks new pods or a repair.
 pub const UNBLOCKED: &str = "Unblocked";
-/// Maximum number of simulated nodes per tenant cluster.
-pub const MAX_SIMULATED_NODES: u32 = 1000;
-/// Maximum number of GPUs per simulated node.
-pub const MAX_SIMULATED_GPUS: u32 = 64;
-
-/// Returns the number of simulated nodes that the annotations request, if they do.
-///
-/// # Errors
-///
-/// Returns a field error if the annotation is not a number in the allowed range.
-pub fn simulated_nodes(meta: &ObjectMeta) -> Result<Option<u32>, Cause> {
-    parse_count_annotation(meta, ANNOTATION_SIMULATED_NODES, MAX_SIMULATED_NODES)
-}
 
 /// Returns the number of simulated nodes that a tenant cluster has under the `process` runtime, without those of node
-/// claims. An invalid annotation counts as absent.
+/// claims.
 pub fn fixed_simulated_nodes(vci: &VirtualClusterInstance, has_private_nodes: bool) -> u32 {
     let default = if has_private_nodes {
         0
     } else {
         vci.status.default_simulated_nodes
     };
-    simulated_nodes(&vci.metadata).ok().flatten().unwrap_or(default)
+    vci.spec.settings.simulated_nodes.unwrap_or(default)
 }
 
-/// Returns the number of GPUs per simulated node that the annotations request.
-///
-/// # Errors
-///
-/// Returns a field error if the annotation is not a number in the allowed range.
-pub fn simulated_gpus(meta: &ObjectMeta) -> Result<u32, Cause> {
-    parse_count_annotation(meta, ANNOTATION_SIMULATED_GPUS, MAX_SIMULATED_GPUS).map(Option::unwrap_or_default)
-}
-
-fn parse_count_annotation(meta: &ObjectMeta, key: &str, max: u32) -> Result<Option<u32>, Cause> {
-    let Some(text) = meta.annotations.get(key) else {
-        return Ok(None);
-    };
-    match text.parse() {
-        Ok(n) if n <= max => Ok(Some(n)),
-        Ok(_) | Err(_) => Err(out_of_range(key, text, 0, max.into())),
-    }
-}
-
-/// Names only the bound that `text` violates, because the project's ceiling is usually far below `max`.
-fn out_of_range(key: &str, text: &str, min: u64, max: u64) -> Cause {
-    let rule = match text.parse::<u64>() {
-        Ok(number) if number > max => format!("must be at most {max}"),
-        _ => format!("must be a whole number of at least {min}"),
-    };
-    Cause::invalid(
-        format!("metadata.annotations[{key}]"),
-        format!("Invalid value: {text:?}: {rule}"),
-    )
-}
-
-/// Allowed ranges of a tenant cluster's store limits. A control plane cannot start below the minimum.
-pub(crate) const STORE_BYTES_RANGE: (u64, u64) = (16 << 20, 1 << 40);
-pub(crate) const STORE_KEYS_RANGE: (u64, u64) = (1000, 100_000_000);
-pub(crate) const STORE_WRITES_RANGE: (u32, u32) = (20, 1_000_000);
-
-/// Store limits of a tenant cluster whose annotations set none.
+/// Store limits of a tenant cluster that sets none.
 pub const DEFAULT_STORE_LIMITS: StoreLimits = StoreLimits {
     bytes: 1 << 30,
     keys: 500_000,
     writes_per_second: 5000,
 };
 
-/// Returns the key space limits that the annotations set, or else the defaults. 0 means no limit.
-///
-/// # Errors
-///
-/// Returns a field error for each annotation that is not a number in the allowed range.
-pub fn store_limits(meta: &ObjectMeta) -> Result<StoreLimits, Vec<Cause>> {
+/// Returns the limits of a tenant cluster's key space. 0 means no limit.
+pub fn store_limits(vci: &VirtualClusterInstance) -> StoreLimits {
+    let settings = &vci.spec.settings;
     let default = DEFAULT_STORE_LIMITS;
-    let bytes = parse_limit_annotation(meta, ANNOTATION_STORE_BYTES, default.bytes, STORE_BYTES_RANGE);
-    let keys = parse_limit_annotation(meta, ANNOTATION_STORE_KEYS, default.keys, STORE_KEYS_RANGE);
-    let writes = parse_limit_annotation(
-        meta,
-        ANNOTATION_STORE_WRITES,
-        default.writes_per_second,
-        STORE_WRITES_RANGE,
-    );
-    match (bytes, keys, writes) {
-        (Ok(bytes), Ok(keys), Ok(writes_per_second)) => Ok(StoreLimits {
-            bytes,
-            keys,
-            writes_per_second,
-        }),
-        (bytes, keys, writes) => Err([bytes.err(), keys.err(), writes.err()].into_iter().flatten().collect()),
-    }
-}
-
-fn parse_limit_annotation<N>(meta: &ObjectMeta, key: &str, default: N, (min, max): (N, N)) -> Result<N, Cause>
-where
-    N: Copy + Default + PartialOrd + std::str::FromStr + Into<u64>,
-{
-    let Some(text) = meta.annotations.get(key) else {
-        return Ok(default);
-    };
-    match text.parse() {
-        Ok(n) if n == N::default() || (min..=max).contains(&n) => Ok(n),
-        Ok(_) | Err(_) => Err(out_of_range(key, text, min.into(), max.into())),
+    StoreLimits {
+        bytes: settings.store_bytes.unwrap_or(default.bytes),
+        keys: settings.store_keys.unwrap_or(default.keys),
+        writes_per_second: settings.store_writes_per_second.unwrap_or(default.writes_per_second),
     }
 }
 
@@ -483,10 +407,8 @@ pub fn validate(vci: &VirtualClusterInstance) -> Vec<Cause> {
             format!("Invalid value: {:?}: {reason}", vci.metadata.name),
         ));
     }
-    errors.extend(simulated_nodes(&vci.metadata).err());
+    errors.extend(vci.spec.settings.validate());
     errors.extend(delete_after(&vci.metadata).err());
-    errors.extend(simulated_gpus(&vci.metadata).err());
-    errors.extend(store_limits(&vci.metadata).err().into_iter().flatten());
     errors.extend(validate_roles(vci));
     errors
 }
@@ -552,39 +474,19 @@ fn extend_status_schema(schema: &mut Schema) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn annotations_are_bounded() {
-        let with = |text: &str| ObjectMeta {
-            name: "a".into(),
-            annotations: [(ANNOTATION_SIMULATED_NODES.to_owned(), text.to_owned())].into(),
-            ..Default::default()
-        };
-        assert_eq!(simulated_nodes(&ObjectMeta::default()).unwrap(), None);
-        assert_eq!(simulated_nodes(&with("0")).unwrap(), Some(0));
-        assert_eq!(simulated_nodes(&with("1000")).unwrap(), Some(1000));
-        for bad in ["1001", "-1", "x", "", "1.5"] {
-            let error = simulated_nodes(&with(bad)).unwrap_err();
-            assert!(
-                error.field.contains("simulated-nodes") && error.message.contains("1000") == (bad == "1001"),
-                "{bad}: {error:?}"
-            );
-        }
-    }
+    use crate::meta::ObjectMeta;
 
     #[test]
     fn tenant_with_private_nodes_has_simulated_nodes_only_on_request() {
-        for (default, annotation, expected) in [
+        for (default, requested, expected) in [
             (0, None, [0, 0]),
             (3, None, [3, 0]),
-            (3, Some("0"), [0, 0]),
-            (0, Some("2"), [2, 2]),
-            (3, Some("many"), [3, 0]),
+            (3, Some(0), [0, 0]),
+            (0, Some(2), [2, 2]),
         ] {
             let mut vci = VirtualClusterInstance::default();
             vci.status.default_simulated_nodes = default;
-            let entry = annotation.map(|text| (ANNOTATION_SIMULATED_NODES.to_owned(), text.to_owned()));
-            vci.metadata.annotations.extend(entry);
+            vci.spec.settings.simulated_nodes = requested;
             assert_eq!(
                 [false, true].map(|is_private| fixed_simulated_nodes(&vci, is_private)),
                 expected
@@ -593,39 +495,18 @@ mod tests {
     }
 
     #[test]
-    fn annotations_set_store_limits() {
-        let with = |all: &[(&str, &str)]| VirtualClusterInstance {
-            metadata: ObjectMeta {
-                name: "a".into(),
-                annotations: all
-                    .iter()
-                    .map(|(key, text)| ((*key).to_owned(), (*text).to_owned()))
-                    .collect(),
-                ..Default::default()
-            },
-            ..Default::default()
-        };
-        assert_eq!(store_limits(&ObjectMeta::default()), Ok(DEFAULT_STORE_LIMITS));
-        let all = with(&[
-            (ANNOTATION_STORE_BYTES, "67108864"),
-            (ANNOTATION_STORE_KEYS, "0"),
-            (ANNOTATION_STORE_WRITES, "100"),
-        ]);
-        let limits = StoreLimits {
+    fn absent_store_limits_have_their_defaults() {
+        let mut vci = VirtualClusterInstance::default();
+        assert_eq!(store_limits(&vci), DEFAULT_STORE_LIMITS);
+
+        vci.spec.settings.store_bytes = Some(64 << 20);
+        vci.spec.settings.store_keys = Some(0);
+        let expected = StoreLimits {
             bytes: 64 << 20,
             keys: 0,
-            writes_per_second: 100,
+            ..DEFAULT_STORE_LIMITS
         };
-        assert_eq!(store_limits(&all.metadata), Ok(limits));
-        assert!(validate(&all).is_empty());
-        let bad = with(&[
-            (ANNOTATION_STORE_BYTES, "64Mi"),
-            (ANNOTATION_STORE_KEYS, "999"),
-            (ANNOTATION_STORE_WRITES, "-1"),
-        ]);
-        let errors = validate(&bad);
-        assert_eq!(errors.len(), 3);
-        assert!(errors[0].field.contains("store-bytes") && errors[0].message.contains("at least 16777216"));
+        assert_eq!(store_limits(&vci), expected);
     }
 
     #[test]

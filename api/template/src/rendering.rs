@@ -33,6 +33,8 @@ pub struct BuiltIns<'a> {
     pub project: &'a str,
     /// Name of its host.
     pub cluster: &'a str,
+    /// Region of its host.
+    pub cluster_region: &'a str,
     /// Its namespace on the host.
     pub namespace: &'a str,
     /// Its name on the host, if that differs from `name`.
@@ -57,6 +59,7 @@ impl<'a> BuiltIns<'a> {
             cluster: cluster.map_or(hanse_api::tenants::virtual_cluster_instance::host(tenant), |host| {
                 host.metadata.name.as_str()
             }),
+            cluster_region: cluster.map_or("", |host| &host.spec.region),
             namespace: helm.map_or(&reference.namespace, |helm| &helm.namespace),
             name_on_host: helm.map_or(&reference.virtual_cluster, |helm| &helm.release),
             user: owner.map_or("", |owner| &owner.user),
@@ -84,6 +87,7 @@ impl<'a> BuiltIns<'a> {
             ("name", self.name),
             ("project", self.project),
             ("cluster", self.cluster),
+            ("clusterRegion", self.cluster_region),
             ("space", self.namespace),
             ("virtualClusterName", name_on_host),
             ("virtualClusterNamespace", self.namespace),

@@ -86,7 +86,8 @@ fn versions(spec: &TemplateSpec) -> Vec<(String, Selected<'_>)> {
 
 fn check_version(selected: Selected<'_>, audience: Audience) -> Vec<Finding> {
     let text = actions(selected.definition);
-    let lacks_values = selected.parameters.iter().any(is_unknown) || text.contains("clusterAnnotations");
+    let reads_unknown = text.contains("clusterAnnotations") || text.contains("clusterRegion");
+    let lacks_values = selected.parameters.iter().any(is_unknown) || reads_unknown;
     let is_constant = !lacks_values && !text.contains("loft");
     let (mut instances, mut failure) = (Vec::new(), None);
     for round in usize::from(is_constant) * (STAND_INS.len() - 1)..STAND_INS.len() {
@@ -204,6 +205,7 @@ fn render_stand_in(selected: Selected<'_>, actions: &str, round: usize) -> Resul
         name,
         project: name,
         cluster: name,
+        cluster_region: stand_in,
         namespace: name,
         user: if round == 0 { "" } else { name },
         team: if round == 0 { name } else { "" },
@@ -223,7 +225,7 @@ fn instance(rendered: Definition, audience: Audience) -> VirtualClusterInstance 
     });
     instance.status.runtime = audience.runtime;
     instance.status.helm = (audience.runtime == Some(Runtime::Helm)).then(Box::default);
-    instance_metadata::apply(&mut instance.metadata, Definition::empty(), &rendered);
+    instance_metadata::apply(&mut instance, Definition::empty(), &rendered);
     replace_rendered(&mut instance, rendered);
     instance
 }

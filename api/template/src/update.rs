@@ -104,10 +104,11 @@ impl<'a> Target<'a> {
     /// Returns the digests of everything that rendering this content for `tenant` on `cluster` depends on.
     pub fn inputs(&self, tenant: &VirtualClusterInstance, cluster: Option<&Cluster>) -> RenderInputs {
         let (spec, annotations) = (&tenant.spec, cluster.map(|cluster| &cluster.metadata.annotations));
+        let region = cluster.map(|cluster| &cluster.spec.region);
         RenderInputs {
             template: self.digest.clone(),
             request: digest(&json!([spec.template_ref, spec.parameters])),
-            context: digest(&json!([spec.cluster_ref, spec.owner, annotations])),
+            context: digest(&json!([spec.cluster_ref, spec.owner, annotations, region])),
         }
     }
 
@@ -148,12 +149,12 @@ impl<'a> Target<'a> {
         self.follows && has_definition && !self.is_applied_to(tenant) && !self.has_failed_for(tenant)
     }
 
-    /// Renders this content, and returns `tenant` with the new definition, labels and annotations. Its `syncOnce` is
+    /// Renders this content, and returns `tenant` with the new definition, metadata and settings. Its `syncOnce` is
     /// reset, and an empty version is set to the selected one.
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`render`], or an error if the labels or annotations are invalid for a tenant cluster.
+    /// Returns the errors of [`render`], or an error if the metadata or settings are invalid for a tenant cluster.
     pub fn apply(
         &self,
         tenant: &VirtualClusterInstance,
@@ -162,7 +163,7 @@ impl<'a> Target<'a> {
         let definition = render(self.selected, tenant, cluster)?;
         let mut updated = tenant.clone();
         let previous = replace_rendered(&mut updated, Definition::default());
-        instance_metadata::apply(&mut updated.metadata, &previous, &definition);
+        instance_metadata::apply(&mut updated, &previous, &definition);
         check_metadata(tenant, &updated, &definition)?;
         let reference = self.settled(tenant.spec.template_ref.clone().unwrap_or_default());
         let name = reference.name.clone();
@@ -189,7 +190,7 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Checks the new labels and annotations as the API would, so that users can still update the tenant cluster.
+/// Checks the new metadata and settings as the API would, so that users can still update the tenant cluster.
 fn check_metadata(
     before: &VirtualClusterInstance,
     after: &VirtualClusterInstance,
@@ -205,7 +206,7 @@ fn check_metadata(
     }
     Err(TemplateError {
         reason: "ErrorModifyingTemplate",
-        message: format!("instanceTemplate.metadata is invalid: {}", problems.join("; ")),
+        message: format!("instanceTemplate is invalid: {}", problems.join("; ")),
         causes: Vec::new(),
     })
 }
@@ -310,14 +311,14 @@ mod tests {
 
     #[test]
     fn metadata_that_the_api_would_reject_is_not_applied() {
-        for (metadata, named) in [
-            (json!({ "labels": { "a": "not valid" } }), "metadata.labels[a]"),
+        for (defined, named) in [
             (
-                json!({ "annotations": { "hanse.dev/simulated-nodes": "many" } }),
-                "simulated-nodes",
+                json!({ "metadata": { "labels": { "a": "not valid" } } }),
+                "metadata.labels[a]",
             ),
+            (json!({ "spec": { "simulatedNodes": "many" } }), "spec.simulatedNodes"),
         ] {
-            let spec = spec(json!({ "template": { "instanceTemplate": { "metadata": metadata } } }));
+            let spec = spec(json!({ "template": { "instanceTemplate": defined } }));
             let error = target(&spec, &tenant("")).apply(&tenant(""), None).unwrap_err();
             assert!(error.message.contains(named), "{error}");
         }

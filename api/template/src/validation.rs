@@ -7,8 +7,9 @@ use crate::parameters::{BUILT_INS, convert, is_below};
 use crate::program::Program;
 use crate::value::Context;
 use crate::versions::parse_version;
-use hanse_api::Cause;
-use hanse_api::tenants::{Definition, Parameter, TemplateSpec};
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+use hanse_api::tenants::{Definition, Parameter, TemplateSpec, instance_metadata};
+use hanse_api::{Cause, annotations};
 use std::collections::BTreeSet;
 
 /// Maximum number of versions of a template.
@@ -73,6 +74,17 @@ fn check_version(cx: &mut Context, path: &str, definition: &Definition, paramete
         Err(RenderError(message)) => Err(Cause::invalid(format!("{path}.template.{}", source.path), message)),
     };
     causes.extend(for_each_source(&mut definition.to_value(), &mut parse).err());
+
+    // Keys are not rendered, so they are known now.
+    let defined = instance_metadata::of(definition).annotations;
+    let mut unknown = annotations::validate(&VIRTUAL_CLUSTER_INSTANCES, &defined);
+    unknown.extend(instance_metadata::validate_setting_names(definition));
+    for error in unknown {
+        causes.push(Cause::invalid(
+            format!("{path}.template.{}", error.field),
+            error.message,
+        ));
+    }
     causes
 }
 

@@ -1,5 +1,6 @@
 //! Typed access to the objects of one kind, like `kube::Api`.
 
+use super::http::HttpResponse;
 use super::management::{ManagementClient, path, percent_encode};
 use super::served::Served;
 use crate::suggest;
@@ -317,11 +318,18 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
                 return Ok(false);
             }
             let body = encode_over(old.document(), &new).map_err(|error| self.client.decode_error(&error))?;
-            match self.client.put(self.path(name) + self.write_query, &body).await {
+            match self.replace(name, &body).await {
                 Err(error) if error.kind() == ErrorClass::Conflict && conflicts < MAX_CONFLICTS => conflicts += 1,
                 result => return result.map(|_| true),
             }
         }
+    }
+
+    /// Replaces an object that was read earlier. The server removes every field that `document` omits.
+    pub(crate) async fn replace(&self, name: &str, document: &Value) -> Result<HttpResponse> {
+        let separator = if self.write_query.is_empty() { '?' } else { '&' };
+        let path = format!("{}{}{separator}keepExtensions=false", self.path(name), self.write_query);
+        self.client.put(path, document).await
     }
 
     /// Deletes the object, and returns the server's warnings. Returns `None` if it did not exist.

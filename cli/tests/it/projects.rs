@@ -1,7 +1,6 @@
 //! Tests of the current project, of completion, and of the commands on several objects, against a fake server.
 
 use crate::support::{Server, User, finish, status_body};
-use hanse_api::kinds::ANNOTATION_REGION;
 use serde_json::json;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -20,8 +19,7 @@ fn member_of(projects: &'static [&'static str]) -> (User, Server) {
             ("GET", ["projects", name]) => own(name).map(named),
             ("GET", ["projects", _, "templates"]) => Some(json!({ "virtualClusterTemplates": [named(&"small")] })),
             ("GET", ["projects", _, "clusters"]) => {
-                let metadata = json!({ "name": "paris", "annotations": { ANNOTATION_REGION: "eu" } });
-                Some(json!({ "clusters": [{ "metadata": metadata, "spec": {} }] }))
+                Some(json!({ "clusters": [{ "metadata": { "name": "paris" }, "spec": { "region": "eu" } }] }))
             }
             ("GET", ["virtualclusterinstances"]) => {
                 Some(json!({ "items": Vec::from_iter(projects.iter().map(tenant)) }))

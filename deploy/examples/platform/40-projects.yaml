@@ -3,10 +3,10 @@ kind: Project
 metadata:
   name: shop
   annotations:
-    hanse.dev/placement-policy: patient
     argocd.argoproj.io/sync-wave: "2"
 spec:
   displayName: Shop
+  placementPolicy: patient
   members:
     - {kind: Team, name: platform, clusterRole: loft-management-project-admin}
     - {kind: Team, name: web, clusterRole: loft-management-project-user}

@@ -132,7 +132,14 @@ fn check_as_administrator(installation: &Installation, host: &str, admin: &CliUs
     let me = admin.vcluster("platform get current-user")?;
     ensure!(me.contains("admin"), "{me}");
     ensure!(admin.list()?.is_empty());
-    admin.vcluster("create demo --driver platform --project default --chart-version 0.36.1 --connect=false")?;
+
+    admin.vcluster(
+        "create demo --driver platform --project default --chart-version 0.36.1 --connect=false \
+         --annotations spec.hanse.dev/region=eu,spec.hanse.dev/storeKeys=90000",
+    )?;
+    let settings = installation.management("get vci demo -o=jsonpath={.spec.region},{.spec.storeKeys}")?;
+    ensure!(settings == "eu,90000", "{settings}");
+
     let all = admin.list()?;
     ensure!(
         all.len() == 1 && all[0]["Name"] == "demo" && all[0]["Status"] == "Ready",

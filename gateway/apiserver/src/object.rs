@@ -152,6 +152,21 @@ fn keep_own_finalizers(old: &Value, new: &mut Value) {
     }
 }
 
+/// Copies the field at `path`, which has dots between its parts, from `old` to `new`, unless `new` has it.
+pub fn keep_field(old: &Value, new: &mut Value, path: &str) {
+    let Some(value) = path.split('.').try_fold(old, |parent, name| parent.get(name)) else {
+        return;
+    };
+
+    let mut field = new;
+    for name in path.split('.') {
+        field = as_map(field).entry(name).or_insert(Value::Null);
+    }
+    if field.is_null() {
+        field.clone_from(value);
+    }
+}
+
 fn copy_field(from: &Value, to: &mut Value, key: &str) {
     let map = as_map(to);
     match from.get(key) {

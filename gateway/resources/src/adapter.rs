@@ -112,18 +112,6 @@ fn fill(value: &mut Value, defaults: &Value) {
     }
 }
 
-/// Copies the field at `path` below the member `parent`, unless `new` has it.
-fn keep(old: &Value, new: &mut Value, parent: &str, path: &str) {
-    let (field, rest) = path.split_once('.').unwrap_or((path, ""));
-    let Some(value) = old[parent].get(field) else { return };
-    let members = object::member_mut(new, parent);
-    if rest.is_empty() {
-        members.entry(field).or_insert_with(|| value.clone());
-    } else {
-        keep(&old[parent], &mut new[parent], field, rest);
-    }
-}
-
 impl<K: TypedKind> Kind for Adapter<K> {
     fn info(&self) -> &KindInfo {
         &self.0
@@ -140,7 +128,7 @@ impl<K: TypedKind> Kind for Adapter<K> {
 
     fn prepare(&self, old: Option<&Value>, new: &mut Value, caller: &Principal) -> ApiResult<()> {
         for path in K::KEPT_FIELDS {
-            keep(old.unwrap_or(&Value::Null), new, "spec", path);
+            object::keep_field(old.unwrap_or(&Value::Null), new, &format!("spec.{path}"));
         }
         let defaults = K::defaults(object::name(new));
         fill(new, &defaults);

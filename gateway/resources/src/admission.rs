@@ -36,8 +36,8 @@ pub(crate) trait TypedKind: Send + 'static {
     const INFO: KindInfo;
     /// The table columns between Name and Age.
     const COLUMNS: &[Column<Self::Object>];
-    /// Paths below `spec`, with dots between their parts, that keep their value if an update omits them. An empty value
-    /// is not omitted.
+    /// Paths below `spec`, with dots between their parts, that keep their value if an update or a patch omits them,
+    /// because the server fills them in. An empty value is not omitted.
     const KEPT_FIELDS: &[&str] = &[];
 
     /// Returns the values of omitted fields, where the type cannot tell those from empty ones.

@@ -9,10 +9,10 @@ use hanse_api::kinds::{
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{check_subdomain, project_of_namespace};
-use hanse_api::status::{ApiResult, Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
-use hanse_api::tenants::virtual_cluster_instance::{simulated_gpus, simulated_nodes, store_limits};
+use hanse_api::tenants::settings::SettingsMap;
 use hanse_apiserver::errors;
 use hanse_apiserver::object::{self, finalizers, meta_str};
 use hanse_state::objects::{Api, ObjectError, Objects};
@@ -59,9 +59,7 @@ pub(crate) async fn set_defaults(objects: &Objects, new: &mut VirtualClusterInst
     // The project may just have been changed through another server.
     objects.revision().await?;
     let project = load_project_of(objects, new.namespace()).await?;
-    for (key, text) in tenant::defaults(&project, &new.metadata.annotations) {
-        new.metadata.annotations.insert(key.to_owned(), text);
-    }
+    tenant::set_defaults(&project, &mut new.spec.settings);
     let nodes = tenant::default_simulated_nodes(&project);
     if nodes > 0 && TenantConfig::of(new).private_nodes.is_none() {
         new.status.default_simulated_nodes = nodes;
@@ -106,12 +104,6 @@ pub(crate) async fn admit_change(authz: AuthzContext<'_>, kind: &KindName, writt
         require_permission(authz, "change the installation's limits").await?;
         errors.extend(limits::validate_defaults(&strings(&new["data"])));
     }
-    if *kind == VIRTUAL_CLUSTER_INSTANCES {
-        let project = load_project_of(&authz.backend.objects, meta_str(new, "namespace")).await?;
-        if let Err(tenant::RestrictedAction(action)) = tenant::check(&project, before.as_ref(), &after) {
-            require_permission(authz, &action).await?;
-        }
-    }
     // Without its finalizer, an object would stop counting against quotas while it still uses resources.
     let is_removed = |name: &&str| name.starts_with(FINALIZER_PREFIX) && !finalizers(new).contains(name);
     if let Some(finalizer) = old.map(finalizers).unwrap_or_default().into_iter().find(is_removed) {
@@ -120,38 +112,42 @@ pub(crate) async fn admit_change(authz: AuthzContext<'_>, kind: &KindName, writt
     errors::require_valid(kind, object::name(new), errors)
 }
 
-/// Returns the errors of the annotations for which a project has a ceiling.
-pub(crate) fn size_errors(VirtualClusterInstance { metadata, .. }: &VirtualClusterInstance) -> Vec<Cause> {
-    let mut errors = store_limits(metadata).err().unwrap_or_default();
-    errors.extend(simulated_nodes(metadata).err());
-    errors.extend(simulated_gpus(metadata).err());
-    errors
+/// Admits the sizes and store limits of a new or updated tenant cluster.
+pub(crate) async fn admit_settings(
+    authz: AuthzContext<'_>,
+    old: Option<&VirtualClusterInstance>,
+    new: &VirtualClusterInstance,
+) -> ApiResult<()> {
+    let project = load_project_of(&authz.backend.objects, new.namespace()).await?;
+    match tenant::check(&project, old.map(|old| &*old.spec.settings), &new.spec.settings) {
+        Ok(()) => Ok(()),
+        Err(tenant::RestrictedAction(action)) => require_permission(authz, &action).await,
+    }
 }
 
-/// Rejects the [`size_errors`] that a write adds. It names the project's ceiling, if that applies to the caller.
+/// Rejects settings that are out of range. It names the project's ceiling, if that applies to the caller.
 pub(crate) async fn admit_sizes(
     authz: AuthzContext<'_>,
     old: Option<&VirtualClusterInstance>,
     new: &VirtualClusterInstance,
 ) -> ApiResult<()> {
-    let (known, mut errors) = (old.map(size_errors).unwrap_or_default(), size_errors(new));
-    errors.retain(|error| !known.contains(error));
+    let errors = new.spec.settings.validate();
     if errors.is_empty() {
         return Ok(());
     }
     let project = load_project_of(&authz.backend.objects, new.namespace()).await?;
-    let before = old.map(|old| &old.metadata.annotations);
-    if let Err(tenant::RestrictedAction(action)) = tenant::check_sizes(&project, before, &new.metadata.annotations) {
+    let before = old.map(|old| &*old.spec.settings);
+    if let Err(tenant::RestrictedAction(action)) = tenant::check_sizes(&project, before, &new.spec.settings) {
         require_permission(authz, &action).await?;
     }
     errors::require_valid(&VIRTUAL_CLUSTER_INSTANCES, new.name(), errors)
 }
 
-/// Admits a change of the annotations that a template sets on its tenant clusters. A rollout applies them without
+/// Admits a change of the settings that a template sets on its tenant clusters. A rollout applies them without
 /// asking anyone, so the author must be able to set them on a tenant cluster.
-pub(crate) async fn admit_template_annotations(authz: AuthzContext<'_>, annotations: &StringMap) -> ApiResult<()> {
+pub(crate) async fn admit_template_settings(authz: AuthzContext<'_>, defined: &SettingsMap) -> ApiResult<()> {
     let defaults = load(&authz.backend.objects, &PROJECTS, "").await;
-    match tenant::check(&defaults?, None, annotations) {
+    match tenant::check_template(&defaults?, defined) {
         Ok(()) => Ok(()),
         Err(tenant::RestrictedAction(action)) => require_permission(authz, &action).await,
     }

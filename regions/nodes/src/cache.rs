@@ -15,10 +15,10 @@ use hanse_api::access::Project;
 use hanse_api::access::quota::{Amounts, Holding, QuotaAccount, parse_compute_limits, raise};
 use hanse_api::fleet::{Cluster, Region, TenantStore};
 use hanse_api::kinds::{
-    ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, ANNOTATION_REGION, CLUSTERS, GPU_RESERVATIONS, NODE_CLAIMS, NODE_CREDENTIALS,
-    NODE_ENVIRONMENTS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES, PRICE_LISTS,
-    PROJECTS, QUOTA_ACCOUNTS, QUOTA_SWEEPS, REGIONAL_REGISTRIES, REGIONS, REGISTRY_HEARTBEATS, SPACE_INSTANCES,
-    TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, CLUSTERS, GPU_RESERVATIONS, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS,
+    NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES, PRICE_LISTS, PROJECTS,
+    QUOTA_ACCOUNTS, QUOTA_SWEEPS, REGIONAL_REGISTRIES, REGIONS, REGISTRY_HEARTBEATS, SPACE_INSTANCES, TENANT_STORES,
+    VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::nodes::catalog::split_type_name;
@@ -159,7 +159,7 @@ pub struct NodesCache {
     synced: i64,
     regions: KindCache<()>,
     /// The region that each connected cluster names.
-    cluster_regions: KindCache<Option<String>>,
+    cluster_regions: KindCache<String>,
     pub(crate) projects: KindCache<Project>,
     tenants: KindCache<Tenant>,
     claims_by_tenant: Index<ObjectRef>,
@@ -400,7 +400,7 @@ impl NodesCache {
     /// Returns the region of a tenant cluster's host, which may be empty, or `None` if it has no host.
     pub(crate) fn region_of(&self, key: &ObjectRef) -> Option<&str> {
         let region = self.cluster_regions.get_by_name(&self.host(key)?.object.spec.cluster);
-        Some(region.and_then(|region| region.object.as_deref()).unwrap_or_default())
+        Some(region.map_or("", |region| region.object.as_str()))
     }
 
     /// Returns the state of the owner of a claim or an environment. `uid` is empty until it is bound to a tenant.
@@ -568,7 +568,7 @@ impl Cache for NodesCache {
                 c.regions.summarize(delta, |_: &Region| ()).then_some(Change::All)
             })
             .on(CLUSTERS, |c, delta| {
-                let region = |cluster: &Cluster| cluster.metadata.annotations.get(ANNOTATION_REGION).cloned();
+                let region = |cluster: &Cluster| cluster.spec.region.clone();
                 c.cluster_regions.summarize(delta, region).then_some(Change::All)
             })
             .on(VIRTUAL_CLUSTER_INSTANCES, |c, delta| {

@@ -32,7 +32,7 @@ use hanse_api::fleet::{IntentObject, TenantStore};
 use hanse_api::kinds::INTENTS;
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::virtual_cluster_instance::{fixed_simulated_nodes, simulated_gpus};
+use hanse_api::tenants::virtual_cluster_instance::fixed_simulated_nodes;
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -366,7 +366,7 @@ pub(crate) fn tenant_intent(
             .map_or_else(String::new, |domain| domain.host_name(&store.spec.tenant)),
         key_generation: store.spec.key_generation(),
         simulated_nodes: fixed_simulated_nodes(tenant, config.private_nodes.is_some()),
-        simulated_gpus: simulated_gpus(&tenant.metadata).unwrap_or(0),
+        simulated_gpus: tenant.spec.settings.simulated_gpus_per_node.unwrap_or(0),
         roles: hanse_api::tenants::virtual_cluster_instance::custom_roles(tenant),
         control_plane: config.control_plane_of(tenant),
         objects_digest: config.objects_digest.clone(),
@@ -505,10 +505,7 @@ mod tests {
         let revision = fixture.intent("eu", &["a", "b"]);
         assert_eq!(written(&fixture, "eu"), None);
         let mut bigger = vci("a");
-        bigger
-            .metadata
-            .annotations
-            .insert(hanse_api::kinds::ANNOTATION_SIMULATED_NODES.into(), "9".into());
+        bigger.spec.settings.simulated_nodes = Some(9);
         fixture.tenant(&bigger);
         assert_eq!(written(&fixture, "eu"), Some((vec!["a".into(), "b".into()], revision)));
         let mut deleting = vci("b");

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use hanse_api::apps::AppInstance;
 use hanse_api::apps::app_instance::{
-    ANNOTATION_PRUNE_APPS, AppInstanceSpec, AppPhase, CONDITION_RETAINED, DestinationKind, FINALIZER_APP, is_retained,
+    AppInstanceSpec, AppPhase, CONDITION_RETAINED, DestinationKind, FINALIZER_APP, is_retained,
 };
 use hanse_api::event::Notice;
 use hanse_api::kinds::{APP_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
@@ -382,11 +382,7 @@ fn follow_entry(
     now: Timestamp,
 ) -> (AppInstance, Option<Notice>) {
     let (mut instance, mut warning) = (old.clone(), None);
-    let may_prune = parent
-        .metadata
-        .annotations
-        .get(ANNOTATION_PRUNE_APPS)
-        .is_some_and(|value| value == "true");
+    let may_prune = parent.spec.settings.prune_apps == Some(true);
     if let Some(spec) = entry {
         instance.spec = spec;
         instance.status.conditions.unset(CONDITION_RETAINED);

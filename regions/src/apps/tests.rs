@@ -242,9 +242,7 @@ fn instances_follow_the_definition_and_are_uninstalled_only_on_request() {
             .first()
             .is_some_and(|kept| is_retained(kept) && kept.spec.owner().user == "bob")
     );
-    world.tenant("p-a", "shop", |tenant| {
-        tenant["metadata"]["annotations"][ANNOTATION_PRUNE_APPS] = "true".into()
-    });
+    world.tenant("p-a", "shop", |tenant| tenant["spec"]["pruneApps"] = true.into());
     world.report(AppResult::default());
     assert_eq!(world.phase(), None);
 }

@@ -97,8 +97,8 @@ async fn prepare_key_space(
     tenant: &VirtualClusterInstance,
     store: &mut TenantStoreSpec,
 ) -> Result<(), StepError> {
-    // The `tenant_lifecycle` controller reports limits that are invalid.
-    let (id, limits) = (&tenant.metadata.uid, store_limits(&tenant.metadata).unwrap_or_default());
+    let id = &tenant.metadata.uid;
+    let limits = store_limits(tenant);
     let key = async {
         match tenant.status.encryption {
             Some(_) => first_key(ctx, &tenant.metadata, store).await,

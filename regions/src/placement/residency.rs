@@ -50,10 +50,7 @@ impl Cache for Locations {
             .store(kinds::RETAINED_STORES, |c| &mut c.retained, |key| key)
             .store(kinds::SNAPSHOTS, |c| &mut c.snapshots, |key| key)
             .on(kinds::CLUSTERS, |c, delta| {
-                let region = |cluster: &Cluster| {
-                    let region = cluster.metadata.annotations.get(kinds::ANNOTATION_REGION);
-                    region.cloned().unwrap_or_default()
-                };
+                let region = |cluster: &Cluster| cluster.spec.region.clone();
                 c.clusters.summarize(delta, region).then(|| delta.key.clone())
             })
             .on(kinds::SPACE_INSTANCES, |c, delta| {

@@ -1,7 +1,7 @@
 //! The `placement` controller: assigns a host to each new tenant cluster.
 //!
 //! **Flow.** [`hanse_api::fleet::placement::choose`] selects a connected cluster for each tenant cluster that has no
-//! `TenantStore`. The choice is narrowed by `spec.clusterRef.cluster` and the `hanse.dev/requested-region` annotation,
+//! `TenantStore`. The choice is narrowed by `spec.clusterRef.cluster` and `spec.region`,
 //! and limited by the project's `allowedClusters`, the placement policies, drains and each cluster's capacity.
 //! The choice of the store group is committed first, and is final unless that group is deleted.
 //! The key space next gets the fence 1, its limits and its encryption key, all at once. One commit then sets the
@@ -28,7 +28,7 @@ use hanse_api::fleet::placement::{
 };
 use hanse_api::fleet::store_group::BUILT_IN_NAME;
 use hanse_api::fleet::{Cluster, StoreGroup};
-use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, STORE_GROUPS};
+use hanse_api::kinds::{CLUSTERS, FINALIZER_TENANT, PROJECTS, STORE_GROUPS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::external::{ExternalRelease, is_external};
@@ -268,12 +268,7 @@ fn find_host<'a>(
     }
     let request = PlacementRequest {
         cluster: Some(tenant.spec.cluster_ref.cluster.clone()).filter(|c| !c.is_empty()),
-        region: tenant
-            .metadata
-            .annotations
-            .get(ANNOTATION_REQUESTED_REGION)
-            .filter(|r| !r.is_empty())
-            .cloned(),
+        region: tenant.spec.settings.region.clone(),
     };
     let rules = status::rules(cache, &project.object, tenant).map_err(|error| Unschedulable {
         reason: status::INVALID_POLICY,
@@ -518,10 +513,7 @@ mod tests {
     fn placement_honours_requests_and_policy_and_spreads_tenants() {
         let mut fixture = Fixture::new();
         let mut wants_us = vci("a");
-        wants_us
-            .metadata
-            .annotations
-            .insert(ANNOTATION_REQUESTED_REGION.into(), "us".into());
+        wants_us.spec.settings.region = Some("us".into());
         let mut names_us = vci("b");
         names_us.spec.cluster_ref.cluster = "us".into();
         fixture.tenant(&vci("free")).tenant(&wants_us).tenant(&names_us);

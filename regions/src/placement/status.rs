@@ -23,7 +23,7 @@ pub(crate) fn rules(
     project: &Project,
     tenant: &VirtualClusterInstance,
 ) -> Result<Rules, PlacementError> {
-    placement::rules(&project.metadata, &tenant.metadata, |name| {
+    placement::rules(&project.spec, &tenant.spec.settings, |name| {
         cache
             .policies
             .get_by_name(name)
@@ -42,7 +42,7 @@ pub(crate) fn candidates(
 ) -> Vec<Candidate> {
     let config = cache.config(key);
     let is_simulated = cache.node_kinds.of(key, tenant, config).has_simulated();
-    let requested = config.requested_version(&tenant.metadata);
+    let requested = config.requested_version(tenant);
     let is_placed = !tenant.status.placement.cluster.is_empty();
     let version = if is_placed {
         placement::required_version(tenant, requested)

@@ -8,8 +8,8 @@ use hanse_api::fleet::{
     ClusterSpec, ClusterStatus, EnrolmentTokenSpec, RegionSpec, RegionStatus, ServerSpec, ServerStatus,
 };
 use hanse_api::kinds::{
-    ACCESS_KEYS, ANNOTATION_REGION, BOOTSTRAP_KEYS, CLUSTERS, DELETED_PROJECTS, ENROLMENT_TOKENS, KUBERNETES_VERSIONS,
-    KindName, PROJECTS, REGIONS, SERVERS, USERS,
+    ACCESS_KEYS, BOOTSTRAP_KEYS, CLUSTERS, DELETED_PROJECTS, ENROLMENT_TOKENS, KUBERNETES_VERSIONS, KindName, PROJECTS,
+    REGIONS, SERVERS, USERS,
 };
 use hanse_api::meta::Object;
 use hanse_api::tenants::version_catalog::{INITIAL_VERSIONS, KubernetesVersionSpec};
@@ -203,10 +203,7 @@ impl Bootstrapper<'_> {
         self.ensure::<ClusterSpec, ClusterStatus>(CLUSTERS, &seed.name, |cluster, new| {
             if new {
                 cluster.spec.network_peer = true;
-                cluster
-                    .metadata
-                    .annotations
-                    .insert(ANNOTATION_REGION.to_owned(), seed.region.clone());
+                cluster.spec.region.clone_from(&seed.region);
             }
         })
         .await?;
@@ -320,7 +317,7 @@ mod tests {
         let project: Project = read(&objects, PROJECTS, DEFAULT_PROJECT).await;
         assert!(project.spec.allows_cluster("anything"));
         let cluster: Cluster = read(&objects, CLUSTERS, "eu").await;
-        assert_eq!(cluster.metadata.annotations[ANNOTATION_REGION], "eu");
+        assert_eq!(cluster.spec.region, "eu");
         let revision = objects.store().revision();
         run(seed()).await;
         assert_eq!(objects.store().revision(), revision);

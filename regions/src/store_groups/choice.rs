@@ -61,7 +61,7 @@ impl<'a, 'r> FirstGroup<'a, 'r> {
         tenant: &'r VirtualClusterInstance,
         attempted: Option<&'r str>,
     ) -> Self {
-        let request = StoreRequest::of(&tenant.metadata);
+        let request = StoreRequest::of(&tenant.spec.settings);
         let committed = cache.groups.all.get_by_name(&tenant.status.store.group);
         Self {
             committed: committed

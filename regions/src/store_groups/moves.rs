@@ -246,7 +246,7 @@ fn automatic_target(
     current: &StoreGroup,
 ) -> Option<u32> {
     let (status, placement) = (&tenant.status, &tenant.status.placement);
-    let is_pinned = status.store.pinned || StoreRequest::of(&tenant.metadata).group == BUILT_IN_NAME;
+    let is_pinned = status.store.pinned || StoreRequest::of(&tenant.spec.settings).group == BUILT_IN_NAME;
     // A control plane that is starting or moving is not disturbed without need.
     let stays = current.status.id != BUILT_IN_ID || is_pinned || status.phase == Phase::Pending;
     if stays && may_use(cache, project, current) {
@@ -255,11 +255,7 @@ fn automatic_target(
     let home = Some(&placement.displaced_from)
         .filter(|region| !region.is_empty())
         .unwrap_or(&placement.region);
-    let class = if current.spec.is_regional() {
-        StoreClass::Regional.as_str()
-    } else {
-        ""
-    };
+    let class = current.spec.is_regional().then_some(StoreClass::Regional);
     let (choice, request) = (available(cache, project), StoreRequest { class, group: "" });
     let chosen = match choice.choose(request, Some(home)) {
         Err(_) if project.spec.residency.is_bound() => choice.choose(request, None).ok()?,

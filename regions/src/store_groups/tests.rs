@@ -445,13 +445,13 @@ async fn residency_applies_to_existing_and_new_tenants() {
 
 #[tokio::test]
 async fn region_sleeps_wakes_and_fails_over_without_the_management_group() {
-    use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS};
+    use hanse_api::kinds::CLUSTERS;
     use hanse_api::tenants::sleep::{Client, annotations::FORCE, apply_commands};
     use hanse_api::tenants::{Phase, VirtualClusterInstance};
     use hanse_runtime::clock::Clock as _;
 
     let mut sim = upgraded().await;
-    let into_eu = |host: &mut Value| host["metadata"]["annotations"][ANNOTATION_REGION] = "eu".into();
+    let into_eu = |host: &mut Value| host["spec"]["region"] = "eu".into();
     sim.edit(ObjectRef::cluster_scoped("ap").key(CLUSTERS), into_eu).await;
     request(&sim, "target", "eu-local").await;
     sim.advance(Duration::from_secs(20)).await;
@@ -495,7 +495,6 @@ async fn region_sleeps_wakes_and_fails_over_without_the_management_group() {
 #[tokio::test]
 async fn region_reports_a_full_store_until_its_limit_is_raised() {
     use hanse_api::Conditions as _;
-    use hanse_api::kinds::ANNOTATION_STORE_BYTES;
     use hanse_api::tenants::store_usage::{STORE_FULL, STORE_PRESSURE};
     use hanse_state::{Access, Store as _, pb};
 
@@ -527,7 +526,7 @@ async fn region_reports_a_full_store_until_its_limit_is_raised() {
 
     for (limit, expected) in [(16 << 20, Some(STORE_FULL)), (32 << 20, None)] {
         let set_limit = |shop: &mut Value| {
-            shop["metadata"]["annotations"][ANNOTATION_STORE_BYTES] = json!(u64::to_string(&limit));
+            shop["spec"]["storeBytes"] = json!(limit);
         };
         sim.edit(tenant_ref("shop").key(VIRTUAL_CLUSTER_INSTANCES), set_limit)
             .await;

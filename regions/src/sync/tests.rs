@@ -270,8 +270,7 @@ async fn add_machine(objects: &Objects, name: &str) {
 async fn diverged(supervisor: &Supervisor) -> (Objects, Objects, Arc<FaultyStore>) {
     let (management, region) = (objects(), objects());
     let group = json!({ "spec": { "region": "eu" }, "status": { "id": 2, "established": true } });
-    let annotations = json!({ "annotations": { (kinds::ANNOTATION_REGION): "eu" } });
-    let host = json!({ "metadata": annotations, "status": { "agentVersion": "test" } });
+    let host = json!({ "spec": { "region": "eu" }, "status": { "agentVersion": "test" } });
     let record = json!({ "spec": { "group": 2, "region": "eu", "generation": 1 } });
     let store = json!({ "spec": { "tenant": "a", "cluster": "eu", "group": 2 } });
     let tenant = json!({ "status": { "store": { "region": "eu" } } });

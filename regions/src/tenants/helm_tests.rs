@@ -3,10 +3,7 @@
 use hanse_api::Conditions;
 use hanse_api::fleet::intent::{ApplyResult, HelmIntent, Runtime, TenantReport, TenantState};
 use hanse_api::fleet::placement::{Rules, check_target};
-use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
-use hanse_api::kinds::{
-    ANNOTATION_CHART_VERSION, INTENTS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS, VIRTUAL_CLUSTER_INSTANCES,
-};
+use hanse_api::kinds::{INTENTS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::sleep::SleepTransition;
 use hanse_api::tenants::{Phase, VirtualClusterInstance};
 use hanse_controller::{ObjectRef, Reconciler, Scope};
@@ -194,10 +191,7 @@ fn deleted_release_is_kept_wherever_its_region_has_run_it() {
 fn chart_version_changes_only_after_the_health_gate() {
     let (mut fixture, old) = running();
     edit(&mut fixture, |tenant| {
-        tenant
-            .metadata
-            .annotations
-            .insert(ANNOTATION_CHART_VERSION.into(), "0.36.2".into());
+        tenant.spec.settings.chart_version = Some("0.36.2".into());
     });
     assert_eq!(progress(&fixture), "Upgrading 0.36.1");
     let new = release(&fixture, "a").unwrap().config.digest();
@@ -251,10 +245,7 @@ fn state_in_the_cluster_excludes_quotas_and_moves() {
     let project = json!({ "metadata": meta("default"), "spec": spec });
     fixture.put(PROJECTS, &ObjectRef::cluster_scoped("default"), &project);
     let select = |tenant: &mut VirtualClusterInstance| {
-        tenant
-            .metadata
-            .annotations
-            .insert(ANNOTATION_PLACEMENT_POLICY.into(), "local".into());
+        tenant.spec.settings.placement_policy = Some("local".into());
     };
     assert!(place(&mut fixture, select).unwrap_err().contains("compute quotas"));
     place(fixture.project("default", &["*"]), select).unwrap();

@@ -26,10 +26,9 @@ use hanse_api::access::limits::CLUSTER_TENANTS;
 use hanse_api::fleet::intent::{Runtime, TenantState};
 use hanse_api::fleet::{StoreLimits, TenantStore};
 use hanse_api::kinds::TENANT_STORES;
-use hanse_api::meta::ObjectMeta;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::external::is_external;
-use hanse_api::tenants::virtual_cluster_instance::{simulated_gpus, simulated_nodes, store_limits};
+use hanse_api::tenants::virtual_cluster_instance::store_limits;
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 
@@ -232,14 +231,13 @@ fn owns_store(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
     tenant.metadata.uid == store.spec.tenant
 }
 
-/// Returns the step that applies changed limits, if any. An invalid annotation, which the API normally rejects, leaves
-/// the limits unchanged.
+/// Returns the step that applies changed limits, if any.
 fn limits_step(
     object_ref: &ObjectRef,
     tenant: &VirtualClusterInstance,
     store: &CachedObject<TenantStore>,
 ) -> Option<Step> {
-    let limits = store_limits(&tenant.metadata).ok()?;
+    let limits = store_limits(tenant);
     if store.object.spec.limits == limits {
         return None;
     }
@@ -268,19 +266,7 @@ fn describe_limits(limits: StoreLimits) -> String {
 }
 
 /// Returns the `StoreLimited` condition if limits are applied or requested.
-fn limits_condition(meta: &ObjectMeta, applied: StoreLimits) -> Option<Condition> {
-    let requested = match store_limits(meta) {
-        Ok(requested) => requested,
-        Err(errors) => {
-            let errors: Vec<&str> = errors.iter().map(|error| error.message.as_str()).collect();
-            let message = format!(
-                "{}; the limit annotations are invalid: {}",
-                describe_limits(applied),
-                errors.join("; ")
-            );
-            return Some(Condition::no(STORE_LIMITED, "InvalidAnnotation", message));
-        }
-    };
+fn limits_condition(requested: StoreLimits, applied: StoreLimits) -> Option<Condition> {
     if requested != applied {
         let message = format!(
             "{}; its limits are applied once all servers run a version that supports limits",
@@ -288,7 +274,7 @@ fn limits_condition(meta: &ObjectMeta, applied: StoreLimits) -> Option<Condition
         );
         return Some(Condition::no(STORE_LIMITED, "LimitsPending", message));
     }
-    (!applied.is_none()).then(|| Condition::yes(STORE_LIMITED, "AsAnnotated", describe_limits(applied)))
+    (!applied.is_none()).then(|| Condition::yes(STORE_LIMITED, "AsRequested", describe_limits(applied)))
 }
 
 /// Returns a plan that writes the status produced by `change`, or an empty plan if the status is unchanged.
@@ -348,7 +334,7 @@ fn compute_status(
     let direct_url = cache.domain_of(object_ref).map(|domain| domain.url(&spec.tenant));
     tenant.status.direct_url = direct_url.unwrap_or_default();
     observed.extend(super::settings::observe(cache.config(object_ref), tenant, report));
-    match limits_condition(&tenant.metadata, spec.limits).filter(|_| !is_external(tenant)) {
+    match limits_condition(store_limits(tenant), spec.limits).filter(|_| !is_external(tenant)) {
         Some(condition) => observed.push(condition),
         None => tenant.status.conditions.unset(STORE_LIMITED),
     }
@@ -387,14 +373,6 @@ fn synced_condition(
     tenant: &VirtualClusterInstance,
     store: &TenantStore,
 ) -> Condition {
-    let errors = [
-        simulated_nodes(&tenant.metadata).err(),
-        simulated_gpus(&tenant.metadata).err(),
-    ];
-    if let Some(error) = errors.into_iter().flatten().next() {
-        let message = format!("{}: {}; the default is used", error.field, error.message);
-        return Condition::no(SYNCED, "InvalidAnnotation", message);
-    }
     if let Some(blocker) = start_blocker(tenant).or_else(|| helm::install_blocker(cache, object_ref, tenant, store)) {
         return blocker;
     }
@@ -438,7 +416,7 @@ fn synced_condition(
 mod tests {
     use super::*;
     use crate::testing::{Fixture, START, tenant_ref, vci};
-    use hanse_api::kinds::{ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES, FINALIZER_TENANT};
+    use hanse_api::kinds::FINALIZER_TENANT;
     use hanse_api::tenants::Phase;
 
     pub(crate) const EU: &str = "eu";
@@ -519,10 +497,9 @@ mod tests {
     fn limits_reach_the_store_and_are_shown() {
         let (mut fixture, _) = hosted();
         let mut limited = vci("demo");
-        let annotations = &mut limited.metadata.annotations;
-        annotations.insert(ANNOTATION_STORE_BYTES.into(), "67108864".into());
-        annotations.insert("hanse.dev/store-keys".into(), "0".into());
-        annotations.insert("hanse.dev/store-writes-per-second".into(), "0".into());
+        limited.spec.settings.store_bytes = Some(64 << 20);
+        limited.spec.settings.store_keys = Some(0);
+        limited.spec.settings.store_writes_per_second = Some(0);
         fixture.tenant(&limited);
         let steps = plan(&fixture);
         let [Step::UpdateStatus { tenant, .. }, Step::SetLimits { store, .. }] = &steps[..] else {
@@ -540,14 +517,11 @@ mod tests {
         assert!(matches!(&steps[..], [Step::SetLimits { .. }]), "{steps:?}");
         fixture.put(TENANT_STORES, &tenant_ref("demo"), store.as_ref());
         let applied = observed(&fixture);
-        let expected = (true, "AsAnnotated", "the store is limited to 64 MiB");
+        let expected = (true, "AsRequested", "the store is limited to 64 MiB");
         assert_eq!(limits_status(&applied), Some(expected));
         // Setting every limit to 0 removes the condition.
         let mut free = applied.clone();
-        free.metadata
-            .annotations
-            .values_mut()
-            .for_each(|text| *text = "0".into());
+        free.spec.settings.store_bytes = Some(0);
         fixture.tenant(&free);
         let steps = plan(&fixture);
         let [Step::UpdateStatus { tenant, .. }, Step::SetLimits { store, .. }] = &steps[..] else {
@@ -574,23 +548,6 @@ mod tests {
         moved.spec.epoch = 2;
         fixture.put(TENANT_STORES, &tenant_ref("demo"), &moved);
         assert_eq!(observed(&fixture).status.reason, "Configuring");
-    }
-
-    #[test]
-    fn invalid_annotation_is_reported_and_generation_is_not_observed() {
-        let (mut fixture, _) = hosted();
-        let mut invalid = vci("demo");
-        invalid
-            .metadata
-            .annotations
-            .insert(ANNOTATION_SIMULATED_NODES.into(), "many".into());
-        fixture.tenant(&invalid);
-        let status = observed(&fixture).status;
-        assert_eq!(
-            (status.reason.as_str(), status.observed_generation),
-            ("InvalidAnnotation", 0)
-        );
-        assert!(status.message.contains("simulated-nodes"), "{}", status.message);
     }
 
     #[test]

@@ -85,20 +85,20 @@ impl NodeKinds {
 mod tests {
     use super::*;
     use crate::testing::{Fixture, tenant_ref, vci};
-    use hanse_api::kinds::{ANNOTATION_SIMULATED_NODES, NODE_CLAIMS, NODE_PROVIDERS};
+    use hanse_api::kinds::{NODE_CLAIMS, NODE_PROVIDERS};
     use serde_json::json;
 
     #[test]
     fn every_source_of_simulated_nodes_is_shown() {
         let private = "privateNodes: {enabled: true}";
         let pool = "privateNodes: {enabled: true, autoNodes: [{provider: lab, dynamic: [{name: a}]}]}";
-        for (values, annotation, claim, expected) in [
+        for (values, nodes, claim, expected) in [
             ("", None, None, NodeKind::Simulated),
-            ("", Some("0"), None, NodeKind::None),
+            ("", Some(0), None, NodeKind::None),
             (private, None, None, NodeKind::Private),
             (private, None, Some("cloud"), NodeKind::Private),
             (private, None, Some("lab"), NodeKind::Simulated),
-            (private, Some("1"), Some(""), NodeKind::PartlySimulated),
+            (private, Some(1), Some(""), NodeKind::PartlySimulated),
             (pool, None, None, NodeKind::Simulated),
             (pool, None, Some("cloud"), NodeKind::PartlySimulated),
         ] {
@@ -114,13 +114,12 @@ mod tests {
                 );
             }
             tenant.spec.template = serde_json::from_value(json!({ "helmRelease": { "values": values } })).unwrap();
-            let entry = annotation.map(|n| (ANNOTATION_SIMULATED_NODES.to_owned(), n.to_owned()));
-            tenant.metadata.annotations.extend(entry);
+            tenant.spec.settings.simulated_nodes = nodes;
             let kind = fixture
                 .cache
                 .node_kinds
                 .of(&tenant_ref("a"), &tenant, &TenantConfig::of(&tenant));
-            assert_eq!(kind, expected, "{values} {annotation:?} {claim:?}");
+            assert_eq!(kind, expected, "{values} {nodes:?} {claim:?}");
         }
     }
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 use hanse_api::kinds::{
-    ANNOTATION_REQUESTED_REGION, ANNOTATION_TEST_REQUEST, GPU_RESERVATIONS, KindName, NODE_CLAIMS, NODE_CREDENTIALS,
-    NODE_ENVIRONMENTS, NODE_LOGS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, PROJECTS,
-    PROVIDER_RECORDS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    ANNOTATION_TEST_REQUEST, GPU_RESERVATIONS, KindName, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LOGS,
+    NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, PROJECTS, PROVIDER_RECORDS,
+    VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::nodes::intent::NodesIntent;
 use hanse_api::nodes::provider::{requested_test, shown_phase};
@@ -127,8 +127,7 @@ impl World {
             .await;
         for region in regions {
             let edit = |object: &mut Value| {
-                object["metadata"]["annotations"][ANNOTATION_REQUESTED_REGION] = json!(region);
-                object["spec"] = json!({ "template": { "helmRelease": { "values": VALUES } } });
+                object["spec"] = json!({ "region": region, "template": { "helmRelease": { "values": VALUES } } });
             };
             world.edit(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref(region), edit).await;
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::event::Notice;
-use hanse_api::kinds::{ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::tenants::store_usage::{
     STORE_FULL, STORE_NEARLY_FULL, STORE_PRESSURE, ShareUsage, StoreUsage, TOO_MANY_EVENTS,
 };
@@ -193,8 +193,7 @@ fn pressure(usage: &StoreUsage, shown_reason: Option<&str>) -> Option<Condition>
         false => share.percent() >= percent,
     };
     let StoreUsage { objects, events } = usage;
-    let raise =
-        format!("ask an administrator to raise the annotation {ANNOTATION_STORE_BYTES} or {ANNOTATION_STORE_KEYS}");
+    let raise = "ask an administrator to raise spec.storeBytes or spec.storeKeys";
 
     if reaches(objects, FULL_PERCENT, STORE_FULL) {
         let message = format!("the store is full ({objects}) and rejects new objects; delete objects, or {raise}");

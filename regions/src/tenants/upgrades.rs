@@ -61,7 +61,7 @@ pub(crate) fn desired_version(
     let (offered, default) = host.versions_of(host.runtime_for(tenant.status.runtime, has_private_nodes));
     let running = Version::parse(&tenant.status.kubernetes_version);
     let kept = |otherwise: &str| running.map_or_else(|| otherwise.to_owned(), |running| running.to_string());
-    let Some(requested) = cache.config(object_ref).requested_version(&tenant.metadata) else {
+    let Some(requested) = cache.config(object_ref).requested_version(tenant) else {
         return DesiredVersion {
             version: kept(default),
             error: None,
@@ -326,7 +326,7 @@ mod tests {
     use crate::agents::intents::tenant_intent;
     use crate::testing::{Fixture, START, tenant_ref, vci};
     use hanse_api::fleet::intent::ApplyResult;
-    use hanse_api::kinds::{ANNOTATION_KUBERNETES_VERSION, NODE_CLAIMS};
+    use hanse_api::kinds::NODE_CLAIMS;
 
     /// Returns a tenant on a host that has three versions. Empty arguments are absent.
     fn hosted(running: &str, requested: &str) -> (Fixture, VirtualClusterInstance, TenantStore) {
@@ -337,8 +337,7 @@ mod tests {
         });
         tenant.status.kubernetes_version = running.into();
         if !requested.is_empty() {
-            let annotations = &mut tenant.metadata.annotations;
-            annotations.insert(ANNOTATION_KUBERNETES_VERSION.into(), requested.into());
+            tenant.spec.settings.kubernetes_version = Some(requested.into());
         }
         fixture.tenant(&tenant).store("a", "eu");
         let store = fixture.cache.stores.get(&tenant_ref("a")).unwrap();

@@ -47,7 +47,7 @@ pub(crate) fn observe(
         let condition = Condition::no(VERSION_DOWNLOADED, download.state.as_str(), &download.message);
         (download.state != DownloadState::NotNeeded).then_some(condition)
     });
-    let requested = cache.config(key).requested_version(&tenant.metadata);
+    let requested = cache.config(key).requested_version(tenant);
     let requested = requested.and_then(Version::parse).filter(|_| desired.error.is_none());
     let patch = requested
         .zip(target)
@@ -132,7 +132,7 @@ fn metric_families(cache: &ManagementCache) -> Vec<MetricFamily> {
 mod tests {
     use super::*;
     use crate::testing::{Fixture, START, tenant_ref, vci};
-    use hanse_api::kinds::{ANNOTATION_KUBERNETES_VERSION, KUBERNETES_VERSIONS};
+    use hanse_api::kinds::KUBERNETES_VERSIONS;
     use serde_json::json;
 
     #[test]
@@ -158,8 +158,7 @@ mod tests {
                 }];
             });
             tenant.status.kubernetes_version = running.into();
-            let annotations = &mut tenant.metadata.annotations;
-            annotations.insert(ANNOTATION_KUBERNETES_VERSION.into(), requested.into());
+            tenant.spec.settings.kubernetes_version = Some(requested.into());
             fixture.tenant(&tenant).store("a", "eu");
             let (cache, key) = (&fixture.cache, tenant_ref("a"));
             let observed = observe(cache, &key, &mut tenant, cache.stores.object(&key).unwrap(), START);

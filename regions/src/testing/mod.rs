@@ -11,8 +11,7 @@ use hanse_api::fleet::{
     ClusterSpec, ClusterStatus, RegionSpec, RegionStatus, ServerSpec, ServerStatus, TenantStoreSpec,
 };
 use hanse_api::kinds::{
-    ANNOTATION_REGION, CLUSTERS, INTENTS, KindName, OBSERVATIONS, PROJECTS, REGIONS, SERVERS, TENANT_STORES,
-    VIRTUAL_CLUSTER_INSTANCES,
+    CLUSTERS, INTENTS, KindName, OBSERVATIONS, PROJECTS, REGIONS, SERVERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::ownership::{Propagation, ServedKind};
@@ -180,10 +179,7 @@ impl Fixture {
         mutate: impl FnOnce(&mut ClusterSpec, &mut ClusterStatus),
     ) -> &mut Self {
         let mut cluster: Object<ClusterSpec, ClusterStatus> = object(CLUSTERS, meta(name), Default::default());
-        cluster
-            .metadata
-            .annotations
-            .insert(ANNOTATION_REGION.into(), region.into());
+        cluster.spec.region = region.into();
         mutate(&mut cluster.spec, &mut cluster.status);
         self.put(CLUSTERS, &ObjectRef::cluster_scoped(name), &cluster);
         self

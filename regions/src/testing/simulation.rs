@@ -8,7 +8,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::fleet::intent::{AgentReport, ApplyResult, Intent, Runtime, TenantReport, TenantState};
-use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::fleet::{Cluster, Region, RegionLease, ServerSpec, TenantStore};
 use hanse_api::kinds::{
     CLUSTERS, KindName, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
@@ -618,11 +617,7 @@ impl Simulation {
     pub(crate) async fn create_vci(&self, name: &str, requested_region: Option<&str>) {
         let mut vci = vci(name);
         vci.metadata.uid = self.rng.uuid();
-        if let Some(region) = requested_region {
-            vci.metadata
-                .annotations
-                .insert(hanse_api::kinds::ANNOTATION_REQUESTED_REGION.into(), region.into());
-        }
+        vci.spec.settings.region = requested_region.map(str::to_owned);
         let op = Op::put(tenant_ref(name).key(VIRTUAL_CLUSTER_INSTANCES), &vci, None).unwrap();
         self.objects.commit(vec![op]).await.unwrap();
     }
@@ -665,7 +660,7 @@ impl Simulation {
         };
         self.objects.commit(vec![op]).await.unwrap();
         self.edit(ObjectRef::cluster_scoped("default").key(PROJECTS), |project| {
-            project["metadata"]["annotations"][ANNOTATION_PLACEMENT_POLICY] = "policy".into();
+            project["spec"]["placementPolicy"] = "policy".into();
         })
         .await;
     }

@@ -8,7 +8,7 @@ use super::{CHECK_INTERVAL, Drills};
 use crate::changes::Changes;
 use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::fleet::{Cluster, Drill, DrillPhase, Server};
-use hanse_api::kinds::{ANNOTATION_REGION, DRILLS};
+use hanse_api::kinds::DRILLS;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{ObjectError, Stored};
@@ -102,8 +102,7 @@ async fn blocked_inside(drills: &Drills) -> Result<BlockedAgents, ObjectError> {
 }
 
 async fn clusters_of(drills: &Drills, region: &str) -> Result<BTreeSet<String>, ObjectError> {
-    let has_cluster =
-        |cluster: &Cluster| cluster.metadata.annotations.get(ANNOTATION_REGION).map(String::as_str) == Some(region);
+    let has_cluster = |cluster: &Cluster| cluster.spec.region == region;
     Ok(names(drills.objects.api().local().select(has_cluster).await?))
 }
 

@@ -91,3 +91,8 @@ export function conflictingFields(base: unknown, mine: unknown, theirs: unknown,
     conflictingFields(child(base, key), child(mine, key), child(theirs, key), [...path, key]),
   );
 }
+
+/** Returns the value of an integer field for a text. Anything but digits stays a text, which the server rejects. */
+export function toCount(text: string): number | string | undefined {
+  return /^\d+$/.test(text) ? Number(text) : text || undefined;
+}

@@ -6,7 +6,6 @@ use crate::fleet::Cluster;
 use crate::fleet::intent::{BackingStore, Runtime};
 use crate::tenants::VirtualClusterInstance;
 use crate::tenants::config::{TenantConfig, helm};
-use crate::tenants::virtual_cluster_instance::{simulated_gpus, simulated_nodes};
 
 const ENABLE_POD: &str = "set pod.enabled in the chart of its agent";
 
@@ -14,7 +13,7 @@ const ENABLE_POD: &str = "set pod.enabled in the chart of its agent";
 pub(super) const NO_NODES: (&str, &str) = (
     "it has no nodes for pods",
     "set privateNodes.enabled in vcluster.yaml to add machines, connect a Kubernetes cluster to use its nodes, or \
-     request simulated nodes with --simulated-nodes or the annotation hanse.dev/simulated-nodes (0 for no nodes)",
+     request simulated nodes with --simulated-nodes or spec.simulatedNodes (0 for no nodes)",
 );
 
 /// Returns the runtime that `tenant` would have on `cluster`. [`runtime_problem`] says whether it can run there.
@@ -28,7 +27,7 @@ pub fn lacks_nodes(cluster: &Cluster, tenant: &VirtualClusterInstance, config: &
     tenant.status.runtime.is_none()
         && matches!(cluster.status.runtime, Some(Runtime::Process | Runtime::Pod))
         && config.private_nodes.is_none()
-        && matches!(simulated_nodes(&tenant.metadata), Ok(None))
+        && tenant.spec.settings.simulated_nodes.is_none()
 }
 
 /// Returns the reason why the runtime of `cluster` cannot take `tenant`, and the remedy.
@@ -63,16 +62,16 @@ pub fn runtime_problem(
         // A tenant that already has this runtime loses nothing, and must still be able to fail over.
         (None | Some(Runtime::Process), Runtime::Pod) if has_simulated_nodes => Some((
             "its pod runtime cannot simulate nodes, which needs an agent on a machine",
-            "use only providers of real machines, without the annotation hanse.dev/simulated-nodes",
+            "use only providers of real machines, without spec.simulatedNodes",
         )),
         (None, Runtime::Process | Runtime::Pod)
             if lacks_nodes(cluster, tenant, config) && tenant.status.default_simulated_nodes == 0 =>
         {
             Some(NO_NODES)
         }
-        (None, Runtime::Helm) if matches!(simulated_nodes(&tenant.metadata), Ok(Some(1..))) => Some((
+        (None, Runtime::Helm) if matches!(tenant.spec.settings.simulated_nodes, Some(1..)) => Some((
             "its helm runtime has real nodes, but simulated ones were requested",
-            "remove the annotation hanse.dev/simulated-nodes",
+            "remove spec.simulatedNodes",
         )),
         (None, Runtime::Helm) => {
             let has_quota =
@@ -100,7 +99,12 @@ fn definition_problem(
             ENABLE_POD,
         ));
     }
-    if simulated_gpus(&tenant.metadata).is_ok_and(|gpus| gpus > 0) {
+    if tenant
+        .spec
+        .settings
+        .simulated_gpus_per_node
+        .is_some_and(|gpus| gpus > 0)
+    {
         return Some(("its helm runtime has no simulated GPUs", "remove that setting"));
     }
     let reason = "its helm runtime does not allow this chart or these values (name the cluster to see the fields)";

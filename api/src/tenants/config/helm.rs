@@ -12,7 +12,6 @@ use super::reader::{Reader, field, printable};
 use super::{MAX_FINDINGS, TenantConfig, arguments, control_plane, network, unsupported};
 use crate::compatibility::{Finding, Impact};
 use crate::fleet::intent::{ChartRef, HelmConfig};
-use crate::kinds::ANNOTATION_CHART_VERSION;
 use crate::name::check_label;
 use crate::quantity::format_bytes;
 use crate::status::Cause;
@@ -208,20 +207,16 @@ pub fn parse_chart_version(text: &str) -> Option<[u32; 3]> {
     numbers?.try_into().ok()
 }
 
-pub(super) fn annotation_field() -> String {
-    format!("metadata.annotations[{ANNOTATION_CHART_VERSION}]")
-}
-
 /// Returns the requested chart version, or else the one that runs, or else the host's `default`.
 fn chart_version<'a>(vci: &'a VirtualClusterInstance, defined: &'a str, default: &'a str) -> Result<&'a str, Cause> {
     let running = vci.status.helm.as_ref().map(|helm| helm.chart_version.as_str());
     let running = running.filter(|version| !version.is_empty());
     let current = running.unwrap_or(default);
-    let annotated = vci.metadata.annotations.get(ANNOTATION_CHART_VERSION);
+    let setting = vci.spec.settings.chart_version.as_deref();
     let defined_in = format!("{}.{CHART_VERSION}", definition_path(vci));
-    let (path, requested) = match annotated.map(|text| text.trim_start_matches('v')) {
+    let (path, requested) = match setting.map(|text| text.trim_start_matches('v')) {
         None if defined.is_empty() => return Ok(current),
-        Some(annotated) if annotated != defined => (annotation_field(), annotated),
+        Some(setting) if setting != defined => ("spec.chartVersion".to_owned(), setting),
         _ => (defined_in, defined),
     };
     let problem = match parse_chart_version(requested) {

@@ -2,7 +2,7 @@
 
 use super::annotations::{
     IGNORE_ACTIVE_CONNECTIONS, IGNORE_ALL, IGNORE_GROUPS, IGNORE_RESOURCE_NAMES, IGNORE_RESOURCE_VERBS,
-    IGNORE_RESOURCES, IGNORE_USER_AGENTS, IGNORE_VERBS, IGNORE_WATCHERS,
+    IGNORE_RESOURCES, IGNORE_USER_AGENTS, IGNORE_VERBS,
 };
 use super::state::Client;
 use super::{bounded, digest};
@@ -17,7 +17,7 @@ pub const NO_ACTIVITY_HEADER: &str = "x-hanse-no-activity";
 /// Maximum number of clients in `status.sleep.watchers`. Further ones can wake the tenant cluster through other
 /// servers.
 pub const MAX_WATCHERS: usize = 128;
-/// Time after a manual sleep for which its watchers cannot wake a tenant cluster, unless an annotation sets it.
+/// Time after a manual sleep for which its watchers cannot wake a tenant cluster, unless its spec sets it.
 const DEFAULT_IGNORE_WATCHERS: Duration = Duration::from_secs(1800);
 /// Minimum and maximum time between two records of a tenant cluster's activity.
 const RECORDING_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -174,7 +174,6 @@ pub fn add_watchers<'a>(sleep: &mut SleepStatus, clients: impl IntoIterator<Item
 pub fn watchers_ignored_until(vci: &VirtualClusterInstance) -> Option<Timestamp> {
     let sleep = &vci.status.sleep;
     let since = sleep.sleeping_since.filter(|_| sleep.is_manual())?;
-    let seconds = vci.metadata.annotations.get(IGNORE_WATCHERS);
-    let seconds = seconds.and_then(|text| text.parse().ok());
+    let seconds = vci.spec.settings.ignore_watchers_seconds.map(u64::from);
     Some(since.plus(seconds.map_or(DEFAULT_IGNORE_WATCHERS, Duration::from_secs)))
 }

@@ -23,8 +23,6 @@ pub const WAKEUP_SCHEDULE: &str = "sleepmode.loft.sh/wakeup-schedule";
 pub const TIMEZONE: &str = "sleepmode.loft.sh/timezone";
 /// Seconds without activity after which the tenant cluster is deleted.
 pub const DELETE_AFTER: &str = crate::tenants::deleted::ANNOTATION_DELETE_AFTER;
-/// Seconds after a manual sleep for which the clients that had a watch open cannot wake the tenant cluster.
-pub const IGNORE_WATCHERS: &str = crate::kinds::ANNOTATION_IGNORE_WATCHERS;
 /// Label or annotation of an access key whose requests are not activity. Its value is `true`.
 pub const IGNORE_ACTIVITY: &str = "sleepmode.loft.sh/ignore-activity";
 pub(super) const IGNORE_ALL: &str = "sleepmode.loft.sh/ignore-all";

@@ -3,8 +3,8 @@
 use super::activity::list_items;
 use super::annotations::{
     DELETE_AFTER, FORCE, FORCE_DURATION, IGNORE_ACTIVE_CONNECTIONS, IGNORE_ALL, IGNORE_GROUPS, IGNORE_RESOURCE_NAMES,
-    IGNORE_RESOURCE_VERBS, IGNORE_RESOURCES, IGNORE_USER_AGENTS, IGNORE_VERBS, IGNORE_WATCHERS, LAST_ACTIVITY, PREFIX,
-    REPORTED, SLEEP_AFTER, SLEEP_SCHEDULE, SLEEPING_SINCE, TIMEZONE, WAKEUP_SCHEDULE, mirror,
+    IGNORE_RESOURCE_VERBS, IGNORE_RESOURCES, IGNORE_USER_AGENTS, IGNORE_VERBS, LAST_ACTIVITY, PREFIX, REPORTED,
+    SLEEP_AFTER, SLEEP_SCHEDULE, SLEEPING_SINCE, TIMEZONE, WAKEUP_SCHEDULE, mirror,
 };
 use super::settings::AutoSleep;
 use super::state::{Client, fall_asleep, wake};
@@ -44,7 +44,7 @@ pub fn validate_annotations(
     let zone = schedule::parse_zone(annotations.get(TIMEZONE).map(String::as_str)).unwrap_or(TimeZone::UTC);
     let mut errors = Vec::new();
     for (key, value) in annotations {
-        if !(key.starts_with(PREFIX) || key == IGNORE_WATCHERS) || old.get(key) == Some(value) {
+        if !key.starts_with(PREFIX) || old.get(key) == Some(value) {
             continue;
         }
         // The `vcluster` CLI always sends its time zone, so that one cannot be rejected.
@@ -69,7 +69,7 @@ fn validate_value(key: &str, value: &str, zone: &TimeZone) -> Result<(), String>
         FORCE | IGNORE_ALL | IGNORE_ACTIVE_CONNECTIONS => {
             require(matches!(value, "true" | "false"), "must be true or false")
         }
-        FORCE_DURATION | SLEEP_AFTER | IGNORE_WATCHERS => require(
+        FORCE_DURATION | SLEEP_AFTER => require(
             value.parse::<u64>().is_ok_and(|seconds| seconds <= MAX_SECONDS),
             &format!("must be a whole number of seconds from 0 to {MAX_SECONDS}"),
         ),

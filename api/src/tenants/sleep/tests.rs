@@ -262,7 +262,6 @@ fn invalid_and_unsupported_annotations_are_rejected() {
         (FORCE_DURATION, "-1"),
         (SLEEP_AFTER, "1h"),
         (SLEEP_AFTER, "99999999999"),
-        (IGNORE_WATCHERS, "x"),
         (LAST_ACTIVITY, "now"),
         (SLEEP_SCHEDULE, "0 0 30 2 *"),
         (WAKEUP_SCHEDULE, "daily"),

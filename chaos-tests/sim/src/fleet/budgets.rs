@@ -6,7 +6,6 @@ use super::state::{CLUSTERS, REGIONS, agent, fleet};
 use crate::world::{PEER_BYTES, machine};
 use anyhow::{Context as _, Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, ANNOTATION_SIMULATED_NODES};
 use hanse_api::tenants::sleep::annotations::FORCE;
 use serde_json::json;
 use std::fmt::Write as _;
@@ -61,8 +60,8 @@ fn instances() -> String {
 
 /// Creates a tenant cluster without nodes in the first region.
 async fn create(number: usize, is_asleep: bool) -> Result<()> {
-    let mut tenant = json!({ "metadata": { "name": format!("tenant-{number}") }, "spec": { "template": {} } });
-    tenant["metadata"]["annotations"] = json!({ ANNOTATION_REQUESTED_REGION: "eu", ANNOTATION_SIMULATED_NODES: "0" });
+    let spec = json!({ "region": "eu", "simulatedNodes": 0, "template": {} });
+    let mut tenant = json!({ "metadata": { "name": format!("tenant-{number}") }, "spec": spec });
     if is_asleep {
         tenant["metadata"]["annotations"][FORCE] = json!("true");
     }

@@ -14,7 +14,6 @@ use crate::cluster::Fault;
 use crate::world::{HOSTS, machine, random_millis, step_start};
 use anyhow::{Context as _, Result, ensure};
 use futures::future::{LocalBoxFuture, join_all, try_join_all};
-use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, ANNOTATION_STORE_GROUP};
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::sleep::annotations::{FORCE, LAST_ACTIVITY};
 use hanse_fakes::LinkState;
@@ -247,11 +246,7 @@ pub(super) fn members(project: Project, count: usize) -> Value {
 async fn create(step: Step) -> Result<()> {
     let (group, region) = step.choose(&GROUPS);
     step.may_enter(group);
-    create_with(
-        step,
-        json!({ ANNOTATION_STORE_GROUP: group, ANNOTATION_REQUESTED_REGION: region }),
-    )
-    .await
+    create_with(step, json!({ "storeGroup": group, "region": region })).await
 }
 
 /// Creates a tenant cluster whose region and store group the scheduler chooses.
@@ -268,12 +263,11 @@ async fn create_batch(step: Step) -> Result<()> {
     try_join_all(creations).await.map(drop)
 }
 
-async fn create_with(step: Step, annotations: Value) -> Result<()> {
+async fn create_with(step: Step, mut spec: Value) -> Result<()> {
     let user = step.tenant.project.users[usize::from(step.flag())];
-    let tenant = json!({
-        "metadata": { "name": step.tenant.name, "annotations": annotations },
-        "spec": { "owner": { "user": user }, "template": definition(3) },
-    });
+    spec["owner"] = json!({ "user": user });
+    spec["template"] = definition(3);
+    let tenant = json!({ "metadata": { "name": step.tenant.name }, "spec": spec });
 
     let path = collection(LOFT, step.tenant, "virtualclusterinstances");
     let created = Client {

@@ -7,7 +7,6 @@ use super::state::{CLOUD_MACHINES, CLUSTERS, PROJECTS, REGIONAL_GROUPS, REGIONS,
 use crate::world::HOSTS;
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
-use hanse_api::kinds::ANNOTATION_REGION;
 use serde_json::{Value, json};
 
 const OPERATOR: Client = Client::operator(0);
@@ -44,8 +43,7 @@ pub(super) async fn prepare() -> Result<()> {
 async fn create_infrastructure() -> Result<()> {
     let mut objects = Vec::new();
     for (name, region) in CLUSTERS {
-        let mut cluster = named(name, &json!({ "networkPeer": true }));
-        cluster["metadata"]["annotations"] = json!({ ANNOTATION_REGION: HOSTS[region] });
+        let cluster = named(name, &json!({ "networkPeer": true, "region": HOSTS[region] }));
         objects.push((format!("{LOFT}/clusters"), cluster));
     }
     for (name, voter, learner) in REGIONAL_GROUPS {

@@ -24,7 +24,6 @@ use hanse_api::kinds::{PROJECTS, SPACE_INSTANCES};
 use hanse_api::name::check_label;
 use hanse_api::tenants::{DeletedProject, VirtualClusterInstance};
 use hanse_local::error::{Error, ErrorClass, Result};
-use serde_json::{Value, json};
 use std::time::Duration;
 use template_policy::TemplatePolicyArgs;
 
@@ -97,7 +96,7 @@ pub(crate) struct PlacementArgs {
 
 impl PlacementArgs {
     fn apply(&self, project: &mut Project) {
-        self.policy.apply(&mut project.metadata);
+        self.policy.apply(&mut project.spec.placement_policy);
         if let Some(regions) = &self.residency {
             project.spec.residency.regions = regions.iter().filter(|name| !name.is_empty()).cloned().collect();
         }
@@ -235,12 +234,6 @@ async fn update(
     }
     templates.check_names(management).await?;
     placement.policy.check_name(management).await?;
-    let regions = placement.residency.as_deref();
-    if regions.is_some_and(|regions| regions.iter().all(String::is_empty)) {
-        // A `Project` omits an empty residency, and the server keeps one that is omitted.
-        let unbind = |project: &mut Value| project["spec"]["residency"] = json!({ "regions": [] });
-        Box::pin(management.api_of::<Value>(&PROJECTS).update_with(name, unbind)).await?;
-    }
     let edit = |project: &mut Project| {
         placement.apply(project);
         templates.apply(&mut project.spec);

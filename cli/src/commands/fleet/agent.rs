@@ -11,7 +11,7 @@ use crate::objects;
 use crate::output::Format;
 use clap::{Args, Subcommand};
 use hanse_api::fleet::{Cluster, ClusterSpec, Region};
-use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS};
+use hanse_api::kinds::CLUSTERS;
 use hanse_api::requests::TokenStatus;
 use hanse_local::error::{Error, ErrorClass, Result};
 use serde_json::json;
@@ -121,7 +121,7 @@ async fn list(app: &App, format: Format) -> Result<()> {
 pub(crate) fn new_cluster(name: &str, region: &str) -> Cluster {
     let mut cluster = Cluster::new(&CLUSTERS, "", name, ClusterSpec::default());
     cluster.spec.network_peer = true;
-    objects::annotate(&mut cluster.metadata, ANNOTATION_REGION, region);
+    region.clone_into(&mut cluster.spec.region);
     cluster
 }
 
@@ -145,7 +145,7 @@ async fn find_or_create(management: &ManagementClient, name: &str, requested: Op
         Error::not_found(format!("there is no cluster {name:?}"))
             .with_hint("add --region NAME to create it, or see `hanse agent list`")
     })?;
-    let region = cluster.metadata.annotations.get(ANNOTATION_REGION).map(String::as_str);
+    let region = Some(cluster.spec.region.as_str()).filter(|region| !region.is_empty());
     if requested.is_some() && requested != region {
         let message = format!("cluster {name} already exists in another region");
         return Err(Error::new(ErrorClass::Conflict, message).with_hint("choose another name, or omit --region"));

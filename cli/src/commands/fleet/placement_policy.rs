@@ -8,9 +8,8 @@ use crate::flags::OutputArgs;
 use crate::objects;
 use crate::output::table::Table;
 use clap::{Args, Subcommand};
-use hanse_api::ObjectMeta;
 use hanse_api::fleet::intent::BackingStore;
-use hanse_api::fleet::placement_policy::{ANNOTATION_PLACEMENT_POLICY, FailbackPolicy, FailoverPolicy};
+use hanse_api::fleet::placement_policy::{FailbackPolicy, FailoverPolicy};
 use hanse_api::fleet::{PlacementPolicy, PlacementPolicySpec};
 use hanse_api::kinds::PLACEMENT_POLICIES;
 use hanse_api::name::check_label;
@@ -108,10 +107,10 @@ impl PlacementPolicyArgs {
         }
     }
 
-    /// Sets or removes the annotation of a project or tenant cluster.
-    pub(crate) fn apply(&self, metadata: &mut ObjectMeta) {
+    /// Sets or removes the policy of a project or tenant cluster.
+    pub(crate) fn apply(&self, selected: &mut Option<String>) {
         if let Some(name) = &self.placement_policy {
-            objects::annotate(metadata, ANNOTATION_PLACEMENT_POLICY, name);
+            *selected = Some(name.clone()).filter(|name| !name.is_empty());
         }
     }
 }
@@ -198,8 +197,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flag_sets_keeps_or_removes_the_annotation() {
-        let mut object = ObjectMeta::default();
+    fn flag_sets_keeps_or_removes_the_policy() {
+        let mut selected = None;
         for (flag, expected) in [
             (Some(""), None),
             (Some("west"), Some("west")),
@@ -207,9 +206,8 @@ mod tests {
             (Some(""), None),
         ] {
             let placement_policy = flag.map(str::to_owned);
-            PlacementPolicyArgs { placement_policy }.apply(&mut object);
-            let annotation = object.annotations.get(ANNOTATION_PLACEMENT_POLICY).map(String::as_str);
-            assert_eq!(annotation, expected, "{flag:?}");
+            PlacementPolicyArgs { placement_policy }.apply(&mut selected);
+            assert_eq!(selected.as_deref(), expected, "{flag:?}");
         }
     }
 }

@@ -9,7 +9,6 @@ use crate::output::style::Painter;
 use crate::output::table::Table;
 use hanse_api::fleet::store_group::BUILT_IN_ID;
 use hanse_api::fleet::{Cluster, GroupProgress, Region, Server, StoreGroup};
-use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::{Condition, Timestamp};
@@ -218,11 +217,10 @@ pub(crate) fn agents(
     for cluster in clusters {
         let name = cluster.name();
         let hosted = tenants.iter().filter(|t| host(t) == name).count();
-        let region = objects::annotation(&cluster.metadata, ANNOTATION_REGION);
         let sessions = sessions(servers, name);
         let mut row = vec![
             name.to_owned(),
-            region.to_owned(),
+            cluster.spec.region.clone(),
             if sessions.is_empty() { "no" } else { "yes" }.to_owned(),
             sessions.join(","),
             if is_revoked(cluster) {
@@ -287,13 +285,13 @@ mod tests {
             .map(decoded)
             .into(),
             clusters: [
-                json!({"metadata": {"name": "eu", "annotations": {ANNOTATION_REGION: "eu"}},
+                json!({"metadata": {"name": "eu"}, "spec": {"region": "eu"},
                                   "status": {"online": true, "phase": "Initialized", "agentVersion": "1.1.0",
                                              "conditions": [{"type": "AgentUpToDate", "status": "False",
                                                              "reason": "ManualUpgrade", "message": "upgrade it"}]}}),
-                json!({"metadata": {"name": "us", "annotations": {ANNOTATION_REGION: "us"}},
+                json!({"metadata": {"name": "us"}, "spec": {"region": "us"},
                                   "status": {"online": true, "phase": "Initialized"}}),
-                json!({"metadata": {"name": "ap", "annotations": {ANNOTATION_REGION: "ap"}},
+                json!({"metadata": {"name": "ap"}, "spec": {"region": "ap"},
                        "status": {"phase": "Failed", "reason": "AgentRevoked", "message": "what to do"}}),
             ]
             .map(decoded)

@@ -10,14 +10,12 @@ use crate::flags::{self, ProjectArgs, TimeoutArgs};
 use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use clap::Args;
-use hanse_api::kinds::{
-    ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REQUESTED_REGION, ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES,
-    ANNOTATION_STORE, ANNOTATION_STORE_BYTES, ANNOTATION_STORE_GROUP, ANNOTATION_STORE_KEYS, ANNOTATION_STORE_WRITES,
-    CLUSTERS, REGIONS, VIRTUAL_CLUSTER_INSTANCES,
-};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use hanse_api::fleet::store_group::StoreClass;
+use hanse_api::kinds::{CLUSTERS, REGIONS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::Object;
 use hanse_api::name::{check_label, project_namespace};
-use hanse_api::tenants::{InstanceKind, VciSpec, VirtualClusterInstance};
+use hanse_api::tenants::{InstanceKind, Settings, VciSpec, VirtualClusterInstance};
 use hanse_local::error::{Error, ErrorClass, Result};
 
 /// Options of `create`.
@@ -39,8 +37,8 @@ pub(crate) struct CreateArgs {
     #[command(flatten)]
     pub(crate) placement: PlacementPolicyArgs,
     /// Keep its objects only in its region, where writes are faster, or in all regions [default: multi-region]
-    #[arg(long, value_name = "CLASS", value_parser = ["regional", "multi-region"])]
-    store: Option<String>,
+    #[arg(long, value_name = "CLASS", value_parser = store_class_parser())]
+    store: Option<StoreClass>,
     /// Store group for its objects [default: one of its region]
     #[arg(long, value_name = "NAME", conflicts_with = "store")]
     store_group: Option<String>,
@@ -62,6 +60,17 @@ pub(crate) struct CreateArgs {
     pub(crate) no_wait: bool,
     #[command(flatten)]
     pub(crate) timeout: TimeoutArgs,
+}
+
+fn store_class_parser() -> impl TypedValueParser<Value = StoreClass> {
+    let names = [StoreClass::Regional, StoreClass::MultiRegion].map(StoreClass::as_str);
+    PossibleValuesParser::new(names).map(|name| {
+        if name == StoreClass::Regional.as_str() {
+            StoreClass::Regional
+        } else {
+            StoreClass::MultiRegion
+        }
+    })
 }
 
 /// Store limits of a tenant cluster. The server validates them.
@@ -87,7 +96,7 @@ pub(crate) struct NewTenant {
     pub(crate) region: Option<String>,
     pub(crate) cluster: Option<String>,
     pub(crate) placement: PlacementPolicyArgs,
-    pub(crate) store: Option<String>,
+    pub(crate) store: Option<StoreClass>,
     pub(crate) store_group: Option<String>,
     pub(crate) kubernetes: Option<String>,
     pub(crate) simulated_nodes: Option<u32>,
@@ -152,7 +161,7 @@ pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &
     }
     new_tenant.placement.check_name(management).await?;
     let mut body = body(new_tenant);
-    new_tenant.placement.apply(&mut body.metadata);
+    new_tenant.placement.apply(&mut body.spec.settings.placement_policy);
     new_tenant.deletion.apply(&mut body.metadata);
     new_tenant
         .definition
@@ -190,26 +199,19 @@ async fn name_taken(management: &ManagementClient, NewTenant { name, project, ..
 fn body(new_tenant: &NewTenant) -> VirtualClusterInstance {
     let (name, namespace) = (&new_tenant.name, project_namespace(&new_tenant.project));
     let mut vci = Object::new(&VIRTUAL_CLUSTER_INSTANCES, &namespace, name, VciSpec::default());
-    let annotations = &mut vci.metadata.annotations;
-    let mut annotate =
-        |key: &str, value: Option<String>| annotations.extend(value.map(|value| (key.to_owned(), value)));
-    annotate(
-        ANNOTATION_SIMULATED_NODES,
-        new_tenant.simulated_nodes.map(|n| n.to_string()),
-    );
-    annotate(ANNOTATION_SIMULATED_GPUS, new_tenant.gpus.map(|n| n.to_string()));
-    annotate(ANNOTATION_REQUESTED_REGION, new_tenant.region.clone());
-    annotate(ANNOTATION_KUBERNETES_VERSION, new_tenant.kubernetes.clone());
-    annotate(ANNOTATION_STORE, new_tenant.store.clone());
-    annotate(ANNOTATION_STORE_GROUP, new_tenant.store_group.clone());
-    let StoreLimitArgs {
-        store_bytes,
-        store_keys,
-        store_writes_per_second,
-    } = &new_tenant.limits;
-    annotate(ANNOTATION_STORE_BYTES, store_bytes.map(|n| n.to_string()));
-    annotate(ANNOTATION_STORE_KEYS, store_keys.map(|n| n.to_string()));
-    annotate(ANNOTATION_STORE_WRITES, store_writes_per_second.map(|n| n.to_string()));
+    *vci.spec.settings = Settings {
+        region: new_tenant.region.clone(),
+        store: new_tenant.store,
+        store_group: new_tenant.store_group.clone(),
+        kubernetes_version: new_tenant.kubernetes.clone(),
+        simulated_nodes: new_tenant.simulated_nodes,
+        simulated_gpus_per_node: new_tenant.gpus,
+        store_bytes: new_tenant.limits.store_bytes,
+        store_keys: new_tenant.limits.store_keys,
+        store_writes_per_second: new_tenant.limits.store_writes_per_second,
+        ..Settings::default()
+    };
+
     // `vcluster create --upgrade` can update only an instance that has an inline template with this chart.
     vci.spec.template.get_or_insert_default().helm_release.chart.name = "vcluster".to_owned();
     vci.spec.cluster_ref.cluster = new_tenant.cluster.clone().unwrap_or_default();
@@ -232,7 +234,6 @@ mod tests {
         };
         let object = hanse_api::json::encode_over(&json!({ "spec": {} }), &body(&plain)).unwrap();
         assert_eq!(object["metadata"]["namespace"], "p-default");
-        assert!(body(&plain).metadata.annotations.is_empty());
         let chart = json!({ "helmRelease": { "chart": { "name": "vcluster" } } });
         assert_eq!(object["spec"], json!({ "template": chart }));
         let full = NewTenant {
@@ -248,9 +249,9 @@ mod tests {
             ..plain
         };
         let object = json!(body(&full));
-        assert_eq!(object["metadata"]["annotations"][ANNOTATION_SIMULATED_NODES], "5");
-        assert_eq!(object["metadata"]["annotations"][ANNOTATION_SIMULATED_GPUS], "8");
-        assert_eq!(object["metadata"]["annotations"][ANNOTATION_REQUESTED_REGION], "us");
+        assert_eq!(object["spec"]["simulatedNodes"], 5);
+        assert_eq!(object["spec"]["simulatedGpusPerNode"], 8);
+        assert_eq!(object["spec"]["region"], "us");
         assert_eq!(object["spec"]["clusterRef"]["cluster"], "us");
         let typed: hanse_api::tenants::VirtualClusterInstance = serde_json::from_value(object).unwrap();
         assert!(virtual_cluster_instance::validate(&typed).is_empty());
@@ -259,7 +260,7 @@ mod tests {
             keys: 5000,
             writes_per_second: 100,
         };
-        assert_eq!(virtual_cluster_instance::store_limits(&typed.metadata), Ok(limits));
+        assert_eq!(virtual_cluster_instance::store_limits(&typed), limits);
     }
 
     #[test]

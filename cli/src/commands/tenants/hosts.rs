@@ -3,7 +3,7 @@
 use crate::client::management::path;
 use crate::client::{AnyObject, ManagementClient};
 use hanse_api::fleet::Cluster;
-use hanse_api::kinds::{ANNOTATION_REGION, KindName, PROJECTS, REGIONS};
+use hanse_api::kinds::{KindName, PROJECTS, REGIONS};
 use hanse_local::error::{Error, ErrorClass, Result};
 use std::collections::BTreeSet;
 
@@ -37,9 +37,9 @@ pub(crate) async fn names(
         Err(error) if error.kind().retryable() => return Err(error),
         allowed => allowed.unwrap_or_default(),
     };
-    let names = allowed.into_iter().filter_map(|Cluster { mut metadata, .. }| {
+    let names = allowed.into_iter().filter_map(|Cluster { metadata, spec, .. }| {
         if *kind == REGIONS {
-            metadata.annotations.remove(ANNOTATION_REGION)
+            Some(spec.region).filter(|region| !region.is_empty())
         } else {
             Some(metadata.name)
         }

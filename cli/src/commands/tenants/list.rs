@@ -14,7 +14,6 @@ use crate::{current_project, partition};
 use clap::Args;
 use futures::future::Either;
 use hanse_api::fleet::HostChange;
-use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::fleet::region::RegionalTenant;
 use hanse_api::fleet::store_group::restore_notice;
 use hanse_api::name::project_namespace;
@@ -239,7 +238,7 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     let placement = &vci.status.placement;
     line("Away from", &placement.displaced_from);
     line("Moving to", &placement.requested_cluster);
-    let policy = objects::annotation(&vci.metadata, ANNOTATION_PLACEMENT_POLICY);
+    let policy = vci.spec.settings.placement_policy.as_deref().unwrap_or_default();
     line("Placement", policy);
     line("Phase", tenant::shown_phase(vci));
     let cut_off = |time| partition::since(time, now) + "; this status is from then";

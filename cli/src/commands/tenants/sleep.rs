@@ -13,7 +13,7 @@ use clap::Args;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, REQUEST_REJECTED};
 use hanse_api::tenants::sleep::annotations::{
-    FORCE, FORCE_DURATION, IGNORE_WATCHERS, LAST_ACTIVITY, SLEEP_AFTER, SLEEP_SCHEDULE, TIMEZONE, WAKEUP_SCHEDULE,
+    FORCE, FORCE_DURATION, LAST_ACTIVITY, SLEEP_AFTER, SLEEP_SCHEDULE, TIMEZONE, WAKEUP_SCHEDULE,
 };
 use hanse_api::tenants::sleep::{
     AUTO_SLEEP_BLOCKED, ActivityInfo, AutoSleep, describe_sleep, describe_wake, percent_asleep, sleep_mode_config,
@@ -94,14 +94,17 @@ pub(crate) async fn annotate(
     instance: Instance<'_>,
     changes: impl Fn(&VirtualClusterInstance) -> Changes,
 ) -> Result<()> {
-    let edit = |vci: &mut VirtualClusterInstance| {
-        let before = vci.metadata.annotations.clone();
-        for (key, value) in changes(vci) {
-            objects::annotate(&mut vci.metadata, key, &value);
-        }
-        Ok(vci.metadata.annotations != before)
-    };
+    let edit = |vci: &mut VirtualClusterInstance| Ok(apply_changes(changes(vci), vci));
     instance.update(false, edit).await.map(drop)
+}
+
+/// Applies `changes`, and returns true if they had an effect.
+fn apply_changes(changes: Changes, vci: &mut VirtualClusterInstance) -> bool {
+    let before = vci.metadata.annotations.clone();
+    for (key, value) in changes {
+        objects::annotate(&mut vci.metadata, key, &value);
+    }
+    vci.metadata.annotations != before
 }
 
 fn sleep_changes(args: &SleepArgs, vci: &VirtualClusterInstance) -> Changes {
@@ -113,12 +116,7 @@ fn sleep_changes(args: &SleepArgs, vci: &VirtualClusterInstance) -> Changes {
         None if args.until_woken => "0".to_owned(),
         None => String::new(),
     };
-    let mut changes = vec![(FORCE, "true".to_owned()), (FORCE_DURATION, duration)];
-    changes.extend(
-        args.ignore_watchers
-            .map(|time| (IGNORE_WATCHERS, time.as_secs().to_string())),
-    );
-    changes
+    vec![(FORCE, "true".to_owned()), (FORCE_DURATION, duration)]
 }
 
 /// Runs `hanse sleep`.
@@ -130,11 +128,15 @@ pub(crate) async fn sleep(app: &App, args: &SleepArgs) -> Result<()> {
 
 async fn sleep_one(app: &App, args: &SleepArgs, instance: Instance<'_>) -> Result<()> {
     let name = instance.name;
-    let request = |code: String| {
-        let changes = move |vci: &VirtualClusterInstance| {
-            [sleep_changes(args, vci), vec![(ANNOTATION_CONFIRM, code.clone())]].concat()
+    let request = |code: String| async move {
+        let edit = |vci: &mut VirtualClusterInstance| {
+            if let Some(time) = args.ignore_watchers {
+                vci.spec.settings.ignore_watchers_seconds = Some(time.as_secs().try_into().unwrap_or(u32::MAX));
+            }
+            let changes = [sleep_changes(args, vci), vec![(ANNOTATION_CONFIRM, code.clone())]].concat();
+            Ok(apply_changes(changes, vci) || args.ignore_watchers.is_some())
         };
-        annotate(instance, changes)
+        instance.update(false, edit).await.map(drop)
     };
     args.confirm.send(app, InstanceKind::Tenant, name, request).await?;
     if args.no_wait {

@@ -12,7 +12,6 @@ use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
 use clap::Args;
 use hanse_api::Conditions as _;
-use hanse_api::kinds::ANNOTATION_KUBERNETES_VERSION;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, changes_pools};
 use hanse_api::tenants::virtual_cluster_instance::template_name;
@@ -96,7 +95,7 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
     }
     if !args.no_wait && definition.values.is_some() {
         let step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", args.name));
-        super::upgrade::wait(app, instance, old.metadata.generation, None, step, args.timeout.timeout).await?;
+        super::upgrade::wait(app, instance, old.metadata.generation, step, args.timeout.timeout).await?;
     } else if !args.no_wait && changes_template {
         let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", args.name));
         wait_resolved(instance, &mut step, args.timeout.timeout).await?;
@@ -129,9 +128,9 @@ async fn write(instance: Instance<'_>, args: &UpdateArgs, code: String, dry_run:
         args.definition.apply(&mut vci.spec, &args.unset)?;
         let values = vci.spec.template.as_ref().filter(|_| args.definition.values.is_some());
         if values.is_some_and(|inline| super::upgrade::version_in(&inline.helm_release.values).is_some()) {
-            vci.metadata.annotations.remove(ANNOTATION_KUBERNETES_VERSION);
+            vci.spec.settings.kubernetes_version = None;
         }
-        args.placement.apply(&mut vci.metadata);
+        args.placement.apply(&mut vci.spec.settings.placement_policy);
         args.deletion.apply(&mut vci.metadata);
         args.deletion.check(vci)?;
         if args.sync {

@@ -13,11 +13,10 @@ use clap::{ArgGroup, Args};
 use hanse_api::Conditions as _;
 use hanse_api::fleet::Cluster;
 use hanse_api::fleet::intent::Runtime;
-use hanse_api::kinds::{ANNOTATION_CHART_VERSION, ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REGION};
 use hanse_api::tenants::config::{TenantConfig, helm};
-use hanse_api::tenants::kubernetes_version::{Selector, Version, not_offered};
+use hanse_api::tenants::kubernetes_version::{Selector, Version};
 use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, REQUEST_REJECTED};
-use hanse_api::tenants::version_catalog::{Download, KubernetesVersion, VERSION_SUPPORTED, end_of_life};
+use hanse_api::tenants::version_catalog::{Download, KubernetesVersion, end_of_life};
 use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_api::tenants::{Definition, InstanceKind, VirtualClusterInstance};
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -102,18 +101,17 @@ pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
         step.done("requested; not waiting for it to finish");
         return app.output.line(&format!("upgrade of {name} requested"));
     }
-    let (requested, timeout) = (args.kubernetes.as_deref(), args.timeout.timeout);
-    wait(app, instance, old_generation, requested, step, timeout).await?;
+    let timeout = args.timeout.timeout;
+    wait(app, instance, old_generation, step, timeout).await?;
     Box::pin(rollout::follow(app, instance, timeout)).await
 }
 
-/// Waits until a tenant cluster runs its current spec and the `requested` version, and prints the result.
+/// Waits until a tenant cluster runs its current spec, and prints the result.
 /// Fails if its region undoes a change that followed `old_generation`.
 pub(crate) async fn wait(
     app: &App,
     instance: Instance<'_>,
     old_generation: i64,
-    requested: Option<&str>,
     mut step: Step,
     timeout: Duration,
 ) -> Result<()> {
@@ -124,7 +122,7 @@ pub(crate) async fn wait(
     });
     let running = instance.wait_for(wait.hint(hint), async |vci| {
         tenant::require_not_terminating(vci)?;
-        match progress(vci, old_generation, requested) {
+        match progress(vci, old_generation) {
             State::Waiting(status) => Ok(Progress::Waiting(status)),
             State::Asleep => Ok(Progress::Done(None)),
             State::Done => {
@@ -134,7 +132,7 @@ pub(crate) async fn wait(
             }
             State::Rejected(message) => {
                 let error = Error::new(ErrorClass::Conflict, message);
-                // The region restores the definition, and keeps the annotations.
+                // The region restores the definition, and keeps the settings.
                 Err(error.with_hint(format!(
                     "other changes, such as a new version, may still apply; run {details}"
                 )))
@@ -184,20 +182,20 @@ fn edit(vci: &mut VirtualClusterInstance, version: Option<&str>, values: Option<
     let current = vci.spec.template.as_ref().map_or("", |t| &t.helm_release.values);
     let rewritten = version.filter(|_| values.is_none() && template.is_empty());
     let rewritten = rewritten.and_then(|version| with_version(current, version));
-    let annotated = version.filter(|_| rewritten.is_none());
+    let setting = version.filter(|_| rewritten.is_none());
     if let Some(values) = rewritten.as_deref().or(values) {
         vci.spec.template.get_or_insert_default().helm_release.values = values.into();
         if version_in(values).is_some() {
-            vci.metadata.annotations.remove(ANNOTATION_KUBERNETES_VERSION);
+            vci.spec.settings.kubernetes_version = None;
         }
     }
-    if let Some(version) = annotated {
-        objects::annotate(&mut vci.metadata, ANNOTATION_KUBERNETES_VERSION, version);
+    if let Some(version) = setting {
+        vci.spec.settings.kubernetes_version = Some(version.into());
     }
     Ok(())
 }
 
-/// Puts the chart's version into the inline definition, or into an annotation if there is a template.
+/// Puts the chart's version into the inline definition, or into `spec.chartVersion` if there is a template.
 fn set_chart_version(vci: &mut VirtualClusterInstance, version: &str) -> Result<()> {
     // The server explains why an external tenant cluster cannot be upgraded.
     if vci.status.runtime != Some(Runtime::Helm) && !vci.spec.external {
@@ -205,23 +203,12 @@ fn set_chart_version(vci: &mut VirtualClusterInstance, version: &str) -> Result<
         return Err(error.with_hint("use --kubernetes to change its Kubernetes version"));
     }
     if template_name(vci).is_some() {
-        objects::annotate(&mut vci.metadata, ANNOTATION_CHART_VERSION, version);
+        vci.spec.settings.chart_version = Some(version.into());
         return Ok(());
     }
     vci.spec.template.get_or_insert_default().helm_release.chart.version = version.into();
-    vci.metadata.annotations.remove(ANNOTATION_CHART_VERSION);
+    vci.spec.settings.chart_version = None;
     Ok(())
-}
-
-/// Returns true unless the status of the release is about another chart version than the annotation requests.
-fn is_for_annotated_chart(vci: &VirtualClusterInstance) -> bool {
-    let Some(helm) = &vci.status.helm else { return true };
-    let target = match helm.target_chart_version.as_str() {
-        "" => &helm.chart_version,
-        target => target,
-    };
-    let annotated = vci.metadata.annotations.get(ANNOTATION_CHART_VERSION);
-    target.is_empty() || annotated.is_none_or(|version| version.trim_start_matches('v') == target)
 }
 
 /// State of an upgrade.
@@ -242,8 +229,8 @@ pub(super) fn rejection(vci: &VirtualClusterInstance, old_generation: i64) -> Op
     (rejected.observed_generation > old_generation).then(|| rejected.message.clone())
 }
 
-/// Returns the state of the upgrade from `old_generation` to the current spec and to the `requested` version.
-fn progress(vci: &VirtualClusterInstance, old_generation: i64, requested: Option<&str>) -> State {
+/// Returns the state of the upgrade from `old_generation` to the current spec.
+fn progress(vci: &VirtualClusterInstance, old_generation: i64) -> State {
     if let Some(message) = rejection(vci, old_generation) {
         return State::Rejected(message);
     }
@@ -254,29 +241,11 @@ fn progress(vci: &VirtualClusterInstance, old_generation: i64, requested: Option
         return State::Waiting(tenant::waiting_for(vci));
     };
     let (reason, message) = (condition.reason.as_str(), condition.message.as_str());
-    // A new annotation does not change the generation, so the version shows whether the status is about this request.
-    let target = match vci.status.target_kubernetes_version.as_str() {
-        "" => vci.status.kubernetes_version.as_str(),
-        target => target,
-    };
-    let warning = vci
-        .status
-        .conditions
-        .find(VERSION_SUPPORTED)
-        .zip(requested.and_then(Version::parse));
-    let is_replaced = warning.is_some_and(|(warning, requested)| warning.message.contains(&not_offered(requested)));
-    let is_for_version = requested.and_then(Selector::parse).is_none_or(|requested| {
-        is_replaced || target.is_empty() || Version::parse(target).is_some_and(|target| requested.matches(target))
-    });
     let is_for_spec = condition.observed_generation >= vci.metadata.generation;
-    // A rejected request has no target.
-    let is_for_chart = matches!(reason, "NotAllowed" | "InvalidVersion") || is_for_annotated_chart(vci);
     let resizing = vci.status.conditions.find("ReplicasReady");
     let resizing = resizing.filter(|replicas| replicas.reason == "Resizing");
     match reason {
-        _ if !is_for_version || !is_for_chart || !is_for_spec => {
-            State::Waiting("waiting for its controller".to_owned())
-        }
+        _ if !is_for_spec => State::Waiting("waiting for its controller".to_owned()),
         // The failure is that of the previous size.
         "StartFailed" if resizing.is_some() => State::Waiting("waiting for its new size".to_owned()),
         "Applied" if tenant::phase(vci) == "Ready" => State::Done,
@@ -311,13 +280,19 @@ pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
     let runtimes = allowed
         .iter()
         .flat_map(|host| host.status.runtimes().map(move |runtime| (host, runtime)));
-    for (Cluster { metadata, status, .. }, runtime) in runtimes {
+    for (
+        Cluster {
+            metadata, spec, status, ..
+        },
+        runtime,
+    ) in runtimes
+    {
         let (versions, default) = status.versions_of(runtime);
         for version in Version::parse_all(versions) {
             let entry = end_of_life(catalog.iter().map(|entry| &**entry), version);
             offers.push(Offer {
                 cluster: metadata.name.clone(),
-                region: metadata.annotations.get(ANNOTATION_REGION).cloned().unwrap_or_default(),
+                region: spec.region.clone(),
                 version: version.to_string(),
                 runtime,
                 default: Version::parse(default) == Some(version),
@@ -367,14 +342,12 @@ mod tests {
             ("", None, Some("{}"), ("{}", "1.33")),
         ] {
             let mut vci: VirtualClusterInstance = decoded(json!({
-                "metadata": { "annotations": { ANNOTATION_KUBERNETES_VERSION: "1.33" } },
-                "spec": { "template": { "helmRelease": { "values": current } } },
+                "spec": { "kubernetesVersion": "1.33", "template": { "helmRelease": { "values": current } } },
             }));
             edit(&mut vci, version, values).unwrap();
-            let annotation = vci.metadata.annotations.get(ANNOTATION_KUBERNETES_VERSION);
             let actual = (
                 vci.spec.template.as_ref().map_or("", |t| &t.helm_release.values),
-                annotation.map_or("", String::as_str),
+                vci.spec.settings.kubernetes_version.as_deref().unwrap_or_default(),
             );
             assert_eq!(actual, expected);
         }
@@ -394,9 +367,9 @@ mod tests {
                 { "type": REQUEST_REJECTED, "status": "True", "message": "m", "observedGeneration": 3 },
             ] },
         }));
-        assert_eq!(progress(&vci, 1, Some("1.34")), State::Rejected("m".into()));
-        // A later request that changes only an annotation does not remove the condition.
-        assert_eq!(progress(&vci, 3, Some("1.34")), State::Done);
+        assert_eq!(progress(&vci, 1), State::Rejected("m".into()));
+        // A later request that changes nothing does not remove the condition.
+        assert_eq!(progress(&vci, 3), State::Done);
     }
 
     #[test]
@@ -406,7 +379,7 @@ mod tests {
                 { "type": "ConfigurationApplied", "reason": "StartFailed" },
                 { "type": "ReplicasReady", "reason": reason },
             ] } });
-            assert_eq!(matches!(progress(&decoded(vci), 0, None), State::Failed(_)), has_failed);
+            assert_eq!(matches!(progress(&decoded(vci), 0), State::Failed(_)), has_failed);
         }
     }
 
@@ -414,8 +387,8 @@ mod tests {
     fn status_of_an_earlier_request_is_not_taken_for_the_result() {
         let waiting = || State::Waiting("waiting for its controller".into());
         for (running, target, generation, reason, expected) in [
-            ("v1.33.4", "", 2, "Applied", waiting()),
-            ("v1.33.4", "1.33.9", 2, "RolledBack", waiting()),
+            ("v1.33.4", "", 1, "Applied", waiting()),
+            ("v1.33.4", "1.33.9", 1, "RolledBack", waiting()),
             ("v1.34.3", "", 1, "Applied", waiting()),
             ("v1.33.4", "1.34.3", 2, "Upgrading", State::Waiting("m".into())),
             (
@@ -436,7 +409,7 @@ mod tests {
                 "conditions": [condition],
             });
             let vci = json!({ "metadata": { "generation": 2 }, "status": status });
-            assert_eq!(progress(&decoded(vci.clone()), 1, Some("1.34")), expected, "{vci}");
+            assert_eq!(progress(&decoded(vci.clone()), 1), expected, "{vci}");
         }
     }
 }

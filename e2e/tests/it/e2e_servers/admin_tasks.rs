@@ -57,9 +57,9 @@ fn check_store_errors_are_forwarded(installation: &Installation) -> Result<()> {
     inside.etcdctl(&["compaction", "20"])?;
     ensure_fails(inside.etcdctl(&["get", "k", "--rev=10"]), "has been compacted")?;
     // A quota set by an administrator shows up inside the tenant as etcd's usual error.
-    let limit = "hanse.dev/store-bytes=16777216";
-    let annotate = ["-n", "p-default", "annotate", "virtualclusterinstance", "one", limit];
-    installation.kubectl(MANAGEMENT, &annotate)?;
+    let limit = r#"--patch={"spec":{"storeBytes":16777216}}"#;
+    let patch = ["-n", "p-default", "patch", "vci", "one", "--type=merge", limit];
+    installation.kubectl(MANAGEMENT, &patch)?;
     let file = installation.scratch_path("large");
     std::fs::write(&file, "v".repeat(1_000_000))?;
     let (from, mut created) = (format!("--from-file={}", file.display()), 0);

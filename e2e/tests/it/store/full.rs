@@ -57,7 +57,7 @@ fn full_store_is_reported_and_its_objects_can_be_deleted() -> Result<()> {
     kubectl("delete pod web")?;
 
     // The last bytes of a full store may suffice for a deletion. Far above a lowered limit, none are left.
-    installation.management("annotate vci work --overwrite hanse.dev/store-bytes=16777216")?;
+    installation.management(r#"patch vci work --type=merge --patch={"spec":{"storeBytes":16777216}}"#)?;
     let limited = r#"get vci work -o=jsonpath={.status.conditions[?(@.type=="StoreLimited")].message}"#;
     wait_for_text("16 MiB", || installation.management(limited))?;
     kubectl("delete pod worker")?;

@@ -15,7 +15,7 @@ fn manifest(installation: &Installation, plan: &str, values: &str) -> Result<Str
     let template = json!({
         "apiVersion": "management.loft.sh/v1", "kind": "VirtualClusterTemplate", "metadata": { "name": "web" },
         "spec": { "template": {
-            "instanceTemplate": { "metadata": { "annotations": { "hanse.dev/simulated-nodes": "0" } } },
+            "instanceTemplate": { "spec": { "simulatedNodes": 0 } },
             "helmRelease": { "values": values }, "objects": objects,
         } },
     });

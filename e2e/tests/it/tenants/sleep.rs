@@ -140,7 +140,14 @@ mod e2e_vcluster {
         user.run("vcluster platform login $HANSE_URL --access-key $(cat access.key) --insecure --use-driver platform")?;
         let run = |line: &str| user.run(&format!("LOFT_TIMEOUT=3m vcluster {line} --project default"));
 
+        run("create dev --upgrade --connect=false --annotations spec.hanse.dev/ignoreWatchersSeconds=7")?;
+
+        // This command replaces the object with one that has none of Hanse's fields.
         run("platform sleep vcluster dev --prevent-wakeup 0")?;
+        let fields = "{.spec.region},{.spec.simulatedNodes},{.spec.ignoreWatchersSeconds}";
+        let kept = installation.management(&format!("get vci dev -o=jsonpath={fields}"))?;
+        ensure!(kept == "eu,1,7", "{kept}");
+
         ensure_stopped(&installation, "forcedDurationSleep")?;
         ensure_fails(run("connect dev"), "force-sleeping")?;
         run("platform wakeup vcluster dev")?;

@@ -5,6 +5,7 @@ mod commands;
 mod conformance;
 mod create;
 pub mod delete;
+mod extension_fields;
 mod field_validation;
 pub mod list;
 mod owner_references;

@@ -3,7 +3,7 @@
 use super::apply::{self, ApplyRequest};
 use super::create::{check_kind, check_namespace, check_type, check_values, check_version, create_named};
 use super::list::read;
-use super::{ResourceRequest, conformance, field_validation, owner_references, unsupported_fields};
+use super::{ResourceRequest, conformance, extension_fields, field_validation, owner_references, unsupported_fields};
 use crate::authorization::target;
 use crate::backend::Backend;
 use crate::body::Response;
@@ -91,7 +91,13 @@ impl Change {
         now: Timestamp,
     ) -> ApiResult<(Value, Option<ManagedFields>)> {
         match self {
-            Self::Replace(object) => Ok((object.clone(), None)),
+            Self::Replace(object) => {
+                let mut new = object.clone();
+                if call.query.optional_flag(extension_fields::PARAMETER).unwrap_or(true) {
+                    extension_fields::keep(call.kind.stored_as(), current, &mut new);
+                }
+                Ok((new, None))
+            }
             Self::Apply(apply) => {
                 let (mut new, managed) = apply::apply_to(call, apply, current, now)?;
                 if !self.is_conditional(call) {

@@ -90,6 +90,7 @@ fn type_mismatch(schema: &Value, value: &Value) -> Option<&'static str> {
         ("integer", _) => (value.is_i64(), "a 64-bit integer"),
         ("string", Some("date-time")) => (is_time(value), "a time (RFC 3339)"),
         ("string", Some("quantity")) => (value.is_string() || value.is_number(), "a quantity"),
+        ("string", Some("int-or-string")) => (value.is_string() || value.is_i64(), "an integer or a string"),
         _ => (value.is_string(), "a string"),
     };
     (!matches).then_some(expected)

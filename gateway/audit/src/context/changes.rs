@@ -3,9 +3,8 @@
 use hanse_api::audit_event::{ACTION, AuditEvent, CHANGES, FieldChange};
 use hanse_api::json;
 use hanse_api::kinds::{
-    ANNOTATION_CHART_VERSION, BACKUP_SCHEDULES, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, GPU_RESERVATIONS, KindName,
-    PLACEMENT_POLICIES, PRICE_LISTS, PROJECTS, REGIONS, SPACE_INSTANCES, STORE_GROUPS, TEAMS, USERS,
-    VIRTUAL_CLUSTER_INSTANCES,
+    BACKUP_SCHEDULES, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, GPU_RESERVATIONS, KindName, PLACEMENT_POLICIES,
+    PRICE_LISTS, PROJECTS, REGIONS, SPACE_INSTANCES, STORE_GROUPS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
@@ -29,7 +28,7 @@ const PUBLIC_FIELDS: [(KindName, &str); 11] = [
     (
         PROJECTS,
         "access allowedClusters allowedNodeProfiles allowedNodeTypes allowedTemplates defaultNodeProfile displayName \
-         members owner quotas requireTemplate residency",
+         members owner placementPolicy quotas requireTemplate residency",
     ),
     (TEAMS, "access clusterRoles displayName groups owner users"),
     (USERS, "access clusterRoles disabled groups owner"),
@@ -95,7 +94,7 @@ fn action(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Option<
 
 /// Returns the requested versions of the template, of Kubernetes and of the chart.
 fn versions(instance: &VirtualClusterInstance) -> [Option<String>; 3] {
-    let (meta, inline) = (&instance.metadata, instance.spec.template.as_deref());
+    let inline = instance.spec.template.as_deref();
     let config = inline.map(TenantConfig::parse).unwrap_or_default();
     let chart = inline.map(|definition| &definition.helm_release.chart.version);
     [
@@ -104,8 +103,8 @@ fn versions(instance: &VirtualClusterInstance) -> [Option<String>; 3] {
             .template_ref
             .as_ref()
             .map(|template| template.version.clone()),
-        config.requested_version(meta).map(str::to_owned),
-        meta.annotations.get(ANNOTATION_CHART_VERSION).or(chart).cloned(),
+        config.requested_version(instance).map(str::to_owned),
+        instance.spec.settings.chart_version.as_ref().or(chart).cloned(),
     ]
     .map(|version| version.filter(|version| !version.is_empty()))
 }

@@ -11,9 +11,10 @@ use hanse_api::access::Principal;
 use hanse_api::kinds::{SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_apiserver::errors::unknown_path;
+use hanse_apiserver::errors::{require_valid, unknown_path};
 use hanse_apiserver::hooks::{Caller, DeletePlan, Hooks, Statuses};
 use hanse_apiserver::kind::{Kind, typed};
+use hanse_apiserver::object;
 use hanse_apiserver::server::ApiServer;
 use hanse_state::objects::Op;
 use serde_json::Value;
@@ -40,6 +41,18 @@ fn is_undelete(kind: &dyn Kind, written: Written<'_>) -> bool {
         && typed::<VirtualClusterInstance>(written.new).is_ok_and(|tenant| tenant.status.deletion.restores > 0)
 }
 
+/// Rejects the unknown annotations that a write adds. Mutation has removed those that are only inputs.
+fn admit_annotations(kind: &dyn Kind, written: Written<'_>) -> ApiResult<()> {
+    let stored = object::annotations(written.old.unwrap_or(&Value::Null));
+    let all = object::annotations(written.new).as_object().into_iter().flatten();
+    let added = all
+        .filter(|(key, value)| stored.get(key) != Some(value))
+        .map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned()));
+
+    let errors = hanse_api::annotations::validate(kind.stored_as(), &added.collect());
+    require_valid(kind.names(), object::name(written.new), errors)
+}
+
 #[async_trait]
 impl Hooks for Context {
     async fn mutate(
@@ -62,6 +75,7 @@ impl Hooks for Context {
         new: &Value,
     ) -> ApiResult<()> {
         let (authz, written) = (AuthzContext::new(self, principal), Written { old, new });
+        admit_annotations(kind, written)?;
         limits::admit_change(authz, kind.stored_as(), written).await?;
         hooks(kind)?.admit_change(authz, written).await?;
         // The server copies the owner of a snapshot, and the owner and shares of an undeleted tenant cluster.

@@ -43,8 +43,12 @@ fn annotation(key: &str, value: impl Into<Value>) -> Value {
     json!({ "metadata": { "annotations": { key: value.into() } } })
 }
 
-fn tenant(name: &str, key: &str, value: &str) -> Value {
-    json!({ "metadata": { "name": name, "annotations": { key: value } } })
+fn setting(field: &str, value: impl Into<Value>) -> Value {
+    json!({ "spec": { field: value.into() } })
+}
+
+fn tenant(name: &str, field: &str, value: u64) -> Value {
+    json!({ "metadata": { "name": name }, "spec": { field: value } })
 }
 
 async fn set_limit(fixture: &Fixture, object: &str, name: &str, value: &str) {
@@ -69,40 +73,45 @@ async fn grant(fixture: &Fixture, rule: Value) {
 #[tokio::test]
 async fn owner_and_project_administrator_cannot_lift_the_limits_of_a_tenant() {
     let fixture = start(|_| {}).await;
-    let (bob, path, bytes) = (fixture.bob(), format!("{TENANTS}/a"), "hanse.dev/store-bytes");
-    let created = bob.post(TENANTS, &tenant("a", bytes, "16777216")).await.ok();
-    let nodes = "hanse.dev/simulated-nodes";
+    let bob = fixture.bob();
+    let path = format!("{TENANTS}/a");
+    let bytes = "storeBytes";
+    let created = bob.post(TENANTS, &tenant("a", bytes, 16 << 20)).await.ok();
+    let nodes = "simulatedNodes";
     let status = json!({ "status": { "online": true } });
     for query in ["", "?dryRun=All"] {
         let target = format!("{path}{query}");
         for patch in [
-            annotation(bytes, Value::Null),
-            annotation(bytes, "0"),
-            annotation(bytes, "33554432"),
-            annotation("hanse.dev/store-keys", "0"),
-            annotation(nodes, "1000"),
-            annotation("hanse.dev/simulated-gpus-per-node", "64"),
-            annotation("hanse.dev/weight", "9"),
-            json!({ "metadata": { "annotations": null } }),
+            setting(bytes, Value::Null),
+            setting(bytes, 0),
+            setting(bytes, 32 << 20),
+            setting("storeKeys", 0),
+            setting(nodes, 1000),
+            setting("simulatedGpusPerNode", 64),
+            setting("template", json!({ "instanceTemplate": { "spec": { bytes: 0 } } })),
+            annotation("spec.hanse.dev/storeBytes", "0"),
         ] {
             assert_fails(&bob.merge(&target, &patch).await, 403, "limits.hanse.dev");
             let alias = target.replace("management.loft.sh", "storage.loft.sh");
             assert_fails(&bob.merge(&alias, &patch).await, 403, "limits.hanse.dev");
         }
         let mut replaced = created.clone();
-        replaced["metadata"]["annotations"] = json!({});
-        bob.put(&target, &replaced).await.fails(403);
+        replaced["spec"][bytes] = Value::Null;
+        let separator = if query.is_empty() { '?' } else { '&' };
+        bob.put(&format!("{target}{separator}keepExtensions=false"), &replaced)
+            .await
+            .fails(403);
         bob.merge(&format!("{path}/status{query}"), &status).await.fails(403);
-        for (key, value) in [(bytes, "0"), (bytes, "1073741825"), (nodes, "51")] {
+        for (key, value) in [(bytes, 0), (bytes, (1 << 30) + 1), (nodes, 51)] {
             let response = bob.post(&format!("{TENANTS}{query}"), &tenant("b", key, value)).await;
             assert_fails(&response, 403, "limits.hanse.dev/max-");
         }
     }
-    bob.merge(&path, &annotation(nodes, "50")).await.ok();
+    bob.merge(&path, &setting(nodes, 50)).await.ok();
     bob.get(&format!("{path}/status")).await.ok();
     let rule = json!({ "verbs": ["update"], "apiGroups": ["hanse.dev"], "resources": ["limits"] });
     grant(&fixture, rule).await;
-    let lift = annotation(bytes, "0");
+    let lift = setting(bytes, 0);
     eventually("the role to apply", async || bob.merge(&path, &lift).await.code == 200)
         .await
         .unwrap();
@@ -117,9 +126,9 @@ async fn only_administrators_set_defaults_and_ceilings() {
     let one_node = defaults("project.default-simulated-nodes");
     admin.post(PLATFORM_MAPS, &one_node).await.ok();
     set_limit(&fixture, "projects/default", "max-store-bytes", "32Mi").await;
-    let expected = json!({ "hanse.dev/store-bytes": "33554432" });
     let created = bob.post(TENANTS, &named("a")).await.ok();
-    assert_eq!(created["metadata"]["annotations"], expected);
+    assert_eq!(created["spec"]["storeBytes"], 32 << 20);
+    assert_eq!(created["spec"]["simulatedNodes"], Value::Null);
     assert_eq!(created["status"]["defaultSimulatedNodes"], 1);
     let ceiling = "limits.hanse.dev/max-store-bytes";
     bob.merge(&project, &annotation(ceiling, "1Gi")).await.fails(403);
@@ -143,15 +152,14 @@ async fn only_administrators_set_defaults_and_ceilings() {
 async fn rejected_size_names_the_limit_of_the_caller() {
     let fixture = start(|_| {}).await;
     let (admin, bob, tenant) = (fixture.admin(), fixture.bob(), format!("{TENANTS}/a"));
-    let mut huge = annotation("hanse.dev/store-bytes", "9000000000000");
+    let mut huge = setting("storeBytes", 9_000_000_000_000_u64);
     huge["metadata"]["name"] = json!("a");
     assert_fails(&bob.post(TENANTS, &huge).await, 403, "beyond 1 GiB");
     admin.post(TENANTS, &huge).await.fails(422);
     bob.post(TENANTS, &named("a")).await.ok();
-    let nodes = |text: &str| annotation("hanse.dev/simulated-nodes", text);
-    assert_fails(&bob.merge(&tenant, &nodes("5000")).await, 403, "beyond 50,");
-    assert_fails(&bob.merge(&tenant, &nodes("many")).await, 422, "of at least 0");
-    assert_fails(&admin.merge(&tenant, &nodes("5000")).await, 422, "at most 1000");
+    let nodes = setting("simulatedNodes", 5000);
+    assert_fails(&bob.merge(&tenant, &nodes).await, 403, "beyond 50,");
+    assert_fails(&admin.merge(&tenant, &nodes).await, 422, "at most 1000");
 }
 
 #[tokio::test]

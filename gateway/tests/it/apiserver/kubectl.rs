@@ -88,8 +88,8 @@ impl Kubectl {
 }
 
 const DEMO: &str = "apiVersion: management.loft.sh/v1\nkind: VirtualClusterInstance\n\
-                    metadata: {name: web, namespace: p-default, annotations: {hanse.dev/simulated-nodes: '2'}}\n\
-                    spec: {displayName: before-edit}\n";
+                    metadata: {name: web, namespace: p-default}\n\
+                    spec: {displayName: before-edit, simulatedNodes: 2}\n";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn objects_through_kubectl() {
@@ -133,13 +133,13 @@ async fn objects_through_kubectl() {
     let vci = kubectl.file("vci.yaml", DEMO);
     assert!(kubectl.ok(&["apply", "-f", &vci]).await.contains("created"));
     assert!(kubectl.ok(&["apply", "-f", &vci]).await.contains("unchanged"));
-    let changed = kubectl.file("vci2.yaml", &DEMO.replace("'2'", "'5'"));
+    let changed = kubectl.file("vci2.yaml", &DEMO.replace("Nodes: 2", "Nodes: 5"));
     assert!(kubectl.ok(&["diff", "-f", &vci]).await.is_empty());
     assert!(
         kubectl
             .fails(&["diff", "-f", &changed])
             .await
-            .contains("+    hanse.dev/simulated-nodes: \"5\"")
+            .contains("+  simulatedNodes: 5")
     );
     assert!(kubectl.ok(&["apply", "-f", &changed]).await.contains("configured"));
     assert!(kubectl.ok(&["get", "vci"]).await.contains("Pending"));

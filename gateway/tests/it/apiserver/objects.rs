@@ -104,8 +104,8 @@ async fn invalid_input_is_rejected_and_names_the_field() {
         invalid_field(admin.post(PROJECTS, &json!({})).await.fails(422)),
         "metadata.name"
     );
-    let nodes = json!({ "metadata": { "name": "x", "annotations": { "hanse.dev/simulated-nodes": "many" } } });
-    assert!(invalid_field(admin.post(VCIS, &nodes).await.fails(422)).contains("simulated-nodes"));
+    let nodes = json!({ "metadata": { "name": "x" }, "spec": { "simulatedNodes": "many" } });
+    assert!(invalid_field(admin.post(VCIS, &nodes).await.fails(422)).contains("simulatedNodes"));
     assert_eq!(
         invalid_field(
             admin
@@ -298,7 +298,7 @@ async fn clusters_and_regions_in_use_cannot_be_deleted() {
     let regions = "/kubernetes/management/apis/hanse.dev/v1/regions";
     admin.delete(&format!("{API}/clusters/eu")).await.fails(409);
     admin.post(regions, &named("north")).await.ok();
-    let cluster = json!({ "metadata": { "name": "n1", "annotations": { "hanse.dev/region": "north" } } });
+    let cluster = json!({ "metadata": { "name": "n1" }, "spec": { "region": "north" } });
     admin.post(&format!("{API}/clusters"), &cluster).await.ok();
     admin.delete(&format!("{regions}/north")).await.fails(409);
     admin.delete(&format!("{API}/clusters/n1")).await.ok();

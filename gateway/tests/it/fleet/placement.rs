@@ -5,7 +5,7 @@ use crate::fixture::{API, Client, DEMO, Fixture, TENANT, TestResponse, soon};
 use crate::proxy::streams::streaming_response;
 use hanse_api::fleet::Server;
 use hanse_api::kinds::{
-    ANNOTATION_REGION, CLUSTERS, KindName, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    CLUSTERS, KindName, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_gateway::{ClusterStatus, GatewayDeps, MembershipError};
 use hanse_runtime::clock::{Clock as _, SystemClock};
@@ -23,7 +23,6 @@ const POLICIES: &str = "/kubernetes/management/apis/hanse.dev/v1/placementpolici
 const REGION_LIST: &str = "/kubernetes/management/apis/hanse.dev/v1/regions";
 pub(super) const TENANTS: &str =
     "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances";
-const POLICY: &str = "hanse.dev/placement-policy";
 
 /// One online voter in each of `eu`, `us` and `ap`. The one in `eu` leads the tenant group.
 struct ThreeServers;
@@ -107,7 +106,7 @@ pub(super) async fn start(adapt: impl FnOnce(&mut GatewayDeps)) -> Fixture {
         fixture.put(&REGIONS, "", name, json!({})).await;
         fixture.put(&CLUSTERS, "", name, json!({ "networkPeer": true })).await;
         edit(&fixture, &CLUSTERS, name, |cluster| {
-            cluster["metadata"]["annotations"] = json!({ ANNOTATION_REGION: name });
+            cluster["spec"]["region"] = json!(name);
             cluster["status"] = json!({ "online": true, "kubernetesVersions": ["1.36.3"] });
         })
         .await;
@@ -130,7 +129,7 @@ async fn create_policy(client: &Client, name: &str, regions: &[&str]) -> TestRes
 }
 
 async fn select(client: &Client, path: &str, policy: &str) -> TestResponse {
-    let patch = json!({ "metadata": { "annotations": { POLICY: policy } } });
+    let patch = json!({ "spec": { "placementPolicy": policy } });
     client.merge(path, &patch).await
 }
 
@@ -309,12 +308,12 @@ async fn move_is_the_only_way_to_request_another_host() {
 #[tokio::test]
 async fn unschedulable_tenant_cluster_can_be_moved() {
     let fixture = start(|_| {}).await;
-    let (bob, region) = (fixture.bob(), hanse_api::kinds::ANNOTATION_REQUESTED_REGION);
+    let bob = fixture.bob();
     fixture.remove(&TENANT_STORES, "p-default", "demo").await;
     assert_rejected(&move_to(&bob, "us").await, 409, "wait until it is placed");
     for reason in ["HasVolumes", "NoClusterFits"] {
         edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", |tenant| {
-            tenant["metadata"]["annotations"] = json!({ region: "mars" });
+            tenant["spec"]["region"] = json!("mars");
             tenant["status"] = json!({ "reason": reason, "conditions": [{ "type": "Scheduled", "status": "False" }] });
         })
         .await;
@@ -325,27 +324,27 @@ async fn unschedulable_tenant_cluster_can_be_moved() {
     move_to(&bob, "us").await.ok();
     let tenant = bob.get(&format!("{TENANTS}/demo")).await.ok();
     assert_eq!(tenant["spec"]["clusterRef"]["cluster"], "us");
-    assert!(tenant["metadata"]["annotations"][region].is_null(), "{tenant}");
+    assert!(tenant["spec"]["region"].is_null(), "{tenant}");
 }
 
 #[tokio::test]
 async fn move_of_an_unschedulable_tenant_cluster_keeps_the_region_of_its_template() {
     let fixture = start(|_| {}).await;
-    let (bob, region) = (fixture.bob(), hanse_api::kinds::ANNOTATION_REQUESTED_REGION);
+    let bob = fixture.bob();
     fixture.remove(&TENANT_STORES, "p-default", "demo").await;
     edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", |tenant| {
-        tenant["metadata"]["annotations"] = json!({ region: "us" });
+        tenant["spec"]["region"] = json!("us");
         tenant["spec"]["templateRef"] = json!({ "name": "regional" });
         tenant["status"] = json!({
             "reason": "NoClusterFits", "conditions": [{ "type": "Scheduled", "status": "False" }],
-            "virtualCluster": { "metadata": { "annotations": { region: "us" } } },
+            "virtualCluster": { "instanceTemplate": { "spec": { "region": "us" } } },
         });
     })
     .await;
     assert_rejected(&move_to(&bob, "eu").await, 422, "the template requests region");
     move_to(&bob, "us").await.ok();
     let tenant = bob.get(&format!("{TENANTS}/demo")).await.ok();
-    assert_eq!(tenant["metadata"]["annotations"][region], "us");
+    assert_eq!(tenant["spec"]["region"], "us");
 }
 
 #[tokio::test]

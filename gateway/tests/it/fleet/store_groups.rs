@@ -21,8 +21,7 @@ async fn add_group(fixture: &Fixture, region: &str, id: u32) {
 async fn group_keeps_to_its_region_and_is_deleted_only_when_empty() {
     let fixture = start(|_| {}).await;
     let (admin, path) = (fixture.admin(), format!("{GROUPS}/eu-local"));
-    let annotations = json!({ "hanse.dev/store": "regional" });
-    let bank = json!({ "metadata": { "name": "bank", "annotations": annotations }, "spec": { "template": {} } });
+    let bank = json!({ "metadata": { "name": "bank" }, "spec": { "store": "Regional", "template": {} } });
     assert_rejected(&admin.post(TENANTS, &bank).await, 422, "no regional store group");
     add_group(&fixture, "eu", 2).await;
     admin.post(TENANTS, &bank).await.ok();

@@ -1,10 +1,8 @@
 //! Tests of who may delete, restore and purge tenant clusters.
 
 use crate::fixture::{API, Client, Fixture};
-use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::kinds::{
-    ANNOTATION_REQUESTED_REGION, DELETED_VIRTUAL_CLUSTERS, PLACEMENT_POLICIES, RETAINED_STORES, TENANT_STORES,
-    VIRTUAL_CLUSTER_INSTANCES,
+    DELETED_VIRTUAL_CLUSTERS, PLACEMENT_POLICIES, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::tenants::deletion::retention::record;
 use hanse_api::tenants::{DeletedVirtualClusterSpec, VirtualClusterInstance};
@@ -264,15 +262,12 @@ async fn prevent_in_the_configuration_blocks_manual_forced_and_project_deletion(
 async fn tenant_is_restored_although_its_region_is_no_longer_allowed() {
     let fixture = start().await;
     let (admin, path) = (fixture.admin(), create(&fixture, "dev", &["get"]).await);
-    admin
-        .merge(&path, &annotate(ANNOTATION_REQUESTED_REGION, "us"))
-        .await
-        .ok();
+    admin.merge(&path, &json!({ "spec": { "region": "us" } })).await.ok();
     let record = retain(&fixture, "dev", DAY).await;
     let policy = json!({ "allowedRegions": ["eu"] });
     fixture.put(&PLACEMENT_POLICIES, "", "eu", policy).await;
     admin
-        .merge(PROJECT, &annotate(ANNOTATION_PLACEMENT_POLICY, "eu"))
+        .merge(PROJECT, &json!({ "spec": { "placementPolicy": "eu" } }))
         .await
         .ok();
     admin.post(&format!("{record}/restore"), &json!({})).await.ok();

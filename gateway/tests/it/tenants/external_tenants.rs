@@ -53,7 +53,11 @@ async fn external_tenant_cannot_be_managed_or_pointed_at_a_vcluster() {
     for (path, patch, field) in [
         ("legacy", annotation("sleepmode.loft.sh/force", "true"), "force"),
         ("legacy", annotation("sleepmode.loft.sh/sleep-after", "600"), "after"),
-        ("legacy", annotation("hanse.dev/chart-version", "0.36.2"), "version"),
+        (
+            "legacy",
+            json!({ "spec": { "chartVersion": "0.36.2" } }),
+            "chartVersion",
+        ),
         (
             "legacy",
             release(json!({ "chart": { "version": "0.36.2" } })),

@@ -1,13 +1,12 @@
 //! Admission of the Kubernetes versions that tenant clusters request.
 
 use crate::fixture::{API, Fixture};
-use hanse_api::kinds::ANNOTATION_KUBERNETES_VERSION;
 use serde_json::{Value, json};
 
-const ANNOTATION_FIELD: &str = "metadata.annotations[hanse.dev/kubernetes-version]";
+const FIELD: &str = "spec.kubernetesVersion";
 
-fn annotated(version: &str) -> Value {
-    json!({ "metadata": { "name": "x", "annotations": { ANNOTATION_KUBERNETES_VERSION: version } } })
+fn requested(version: &str) -> Value {
+    json!({ "metadata": { "name": "x" }, "spec": { "kubernetesVersion": version } })
 }
 
 fn configured(version: &str) -> Value {
@@ -50,9 +49,9 @@ async fn requested_version_is_judged_against_the_host_and_the_running_version() 
     let project = json!({ "metadata": { "name": "up" }, "spec": { "allowedClusters": [{ "name": "host" }] } });
     admin.post(&format!("{API}/projects"), &project).await.ok();
     let tenants = format!("{API}/namespaces/p-up/virtualclusterinstances");
-    let status = admin.post(&tenants, &annotated("1.30")).await.json();
-    assert_rejected(&status, ANNOTATION_FIELD, "1.36.0, 1.35.1, 1.34.3, 1.33.4");
-    admin.post(&tenants, &annotated("1.34")).await.ok();
+    let status = admin.post(&tenants, &requested("1.30")).await.json();
+    assert_rejected(&status, FIELD, "1.36.0, 1.35.1, 1.34.3, 1.33.4");
+    admin.post(&tenants, &requested("1.34")).await.ok();
     let tenant = format!("{tenants}/x");
     let running = json!({ "status": { "kubernetesVersion": "v1.34.3" } });
     admin.merge(&format!("{tenant}/status"), &running).await.ok();
@@ -66,15 +65,15 @@ async fn requested_version_is_judged_against_the_host_and_the_running_version() 
         ("1.36", Some("upgrade to 1.35 first")),
         ("1.34", None),
     ] {
-        let response = admin.merge(&tenant, &annotated(version)).await.json();
+        let response = admin.merge(&tenant, &requested(version)).await.json();
         match rejection {
-            Some(reason) => assert_rejected(&response, ANNOTATION_FIELD, reason),
+            Some(reason) => assert_rejected(&response, FIELD, reason),
             None => assert_eq!(response["kind"], "VirtualClusterInstance", "{response}"),
         }
     }
     let status = admin.merge(&tenant, &configured("1.35")).await.json();
-    assert_rejected(&status, ANNOTATION_FIELD, "vcluster.yaml sets the Kubernetes version");
-    let removal = json!({ "metadata": { "annotations": { ANNOTATION_KUBERNETES_VERSION: null } } });
+    assert_rejected(&status, FIELD, "vcluster.yaml sets the Kubernetes version");
+    let removal = json!({ "spec": { "kubernetesVersion": null } });
     admin.merge(&tenant, &removal).await.ok();
     let status = admin.merge(&tenant, &configured("1.33")).await.json();
     assert_rejected(&status, "spec.template.helmRelease.values", "cannot be downgraded");

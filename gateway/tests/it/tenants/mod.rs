@@ -5,6 +5,7 @@ pub(crate) mod deletion;
 pub(crate) mod external_tenants;
 pub(crate) mod forced_deletion;
 pub(crate) mod kubernetes_versions;
+pub(crate) mod settings;
 pub(crate) mod sleep;
 pub(crate) mod spaces;
 pub(crate) mod template_previews;

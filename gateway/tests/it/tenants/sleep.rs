@@ -365,8 +365,8 @@ async fn client_with_an_open_watch_cannot_undo_a_manual_sleep() {
     }
     assert_eq!(servers.status().await["sleep"]["watchers"].as_array().unwrap().len(), 1);
 
-    let elapsed = json!({ "hanse.dev/ignore-watchers-seconds": "0" });
-    servers.annotate(elapsed).await.ok();
+    let elapsed = json!({ "spec": { "ignoreWatchersSeconds": 0 } });
+    first.merge(&demo(), &elapsed).await.ok();
     let client = second.clone();
     let held = tokio::spawn(async move { get(&client, PODS, "k9s").await });
     eventually("it to be woken", async || servers.status().await["reason"] == "Waking")

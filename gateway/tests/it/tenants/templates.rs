@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 const VCIS: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances";
 const DEV: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/dev";
 const TEMPLATES: &str = "/kubernetes/management/apis/management.loft.sh/v1/virtualclustertemplates";
-const NODES: &str = "hanse.dev/simulated-nodes";
+const NODES: &str = "simulatedNodes";
 
 fn object(name: &str, spec: Value) -> Value {
     json!({ "metadata": { "name": name }, "spec": spec })
@@ -42,8 +42,8 @@ async fn user(fixture: &Fixture, name: &str) -> Client {
 async fn start() -> Fixture {
     let fixture = Fixture::start().await;
     let mut small = values("sleep:\n  auto:\n    afterInactivity: {{ if .Values.ha }}3h{{ else }}1h{{ end }}\n");
-    small["metadata"] = json!({ "labels": { "size": "small" }, "annotations": { NODES: "2" } });
-    small["instanceTemplate"] = json!({ "metadata": { "annotations": { NODES: "1" } } });
+    small["metadata"] = json!({ "labels": { "size": "any" } });
+    small["instanceTemplate"] = json!({ "metadata": { "labels": { "size": "small" } }, "spec": { NODES: 1 } });
     let ha = json!({ "variable": "ha", "type": "boolean", "defaultValue": "true" });
     let version = |version: &str| json!({ "version": version, "template": values(&format!("# {version}\n")) });
     for (name, spec) in [
@@ -86,7 +86,7 @@ async fn new_tenant_gets_the_rendered_definition_and_metadata() {
     manifest["spec"]["parameters"] = "ha: \"false\"\n".into();
     let created = bob.post(VCIS, &manifest).await.ok();
     assert!(rendered(&created).contains("afterInactivity: 1h"), "{created}");
-    assert_eq!(created["metadata"]["annotations"][NODES], "1");
+    assert_eq!(created["spec"][NODES], 1);
     assert_eq!(created["metadata"]["labels"]["size"], "small");
     assert_eq!(created["status"]["appliedTemplate"], Value::Null);
     let extended = bob.get(&format!("{DEV}?extended=true")).await.ok();
@@ -180,12 +180,12 @@ async fn unchanged_manifest_keeps_the_resolved_version() {
 async fn user_who_is_limited_to_templates_cannot_escape_by_an_update() {
     let fixture = start().await;
     let (bob, ann) = (fixture.bob(), user(&fixture, "ann").await);
-    let nodes = format!("metadata.annotations[{NODES}]");
+    let nodes = format!("spec.{NODES}");
     let mut larger = from_template("small");
-    larger["metadata"]["annotations"] = json!({ NODES: "9" });
+    larger["spec"][NODES] = json!(9);
     assert_rejected(&bob.post(VCIS, &larger).await, 403, &nodes);
     bob.post(VCIS, &from_template("small")).await.ok();
-    let annotate = |value: Value| json!({ "metadata": { "annotations": { NODES: value } } });
+    let resize = |value: Value| json!({ "spec": { NODES: value } });
     let inline = json!({ "spec": { "templateRef": null, "template": values("# mine\n") } });
     for (patch, code, field) in [
         (json!({ "spec": { "templateRef": null } }), 403, "spec.templateRef"),
@@ -205,7 +205,7 @@ async fn user_who_is_limited_to_templates_cannot_escape_by_an_update() {
             "spec.template",
         ),
         (inline.clone(), 403, "spec.templateRef"),
-        (annotate(json!("9")), 403, nodes.as_str()),
+        (resize(json!(9)), 403, nodes.as_str()),
         (
             json!({ "metadata": { "labels": { "size": "large" } } }),
             403,
@@ -217,13 +217,13 @@ async fn user_who_is_limited_to_templates_cannot_escape_by_an_update() {
     let status = json!({ "status": { "virtualCluster": values("# mine\n") } });
     bob.merge(&format!("{DEV}/status"), &status).await.fails(403);
     assert!(rendered(&bob.merge(DEV, &status).await.ok()).contains("3h"));
-    let removed = bob.merge(DEV, &annotate(Value::Null)).await.ok();
-    assert_eq!(removed["metadata"]["annotations"][NODES], "1");
+    let removed = bob.merge(DEV, &resize(Value::Null)).await.ok();
+    assert_eq!(removed["spec"][NODES], 1);
 
     // A project administrator is not limited, and what they set survives the owner's updates.
-    ann.merge(DEV, &annotate(json!("9"))).await.ok();
+    ann.merge(DEV, &resize(json!(9))).await.ok();
     let renamed = bob.merge(DEV, &json!({ "spec": { "displayName": "x" } })).await.ok();
-    assert_eq!(renamed["metadata"]["annotations"][NODES], "9");
+    assert_eq!(renamed["spec"][NODES], 9);
     assert_eq!(
         ann.merge(DEV, &inline).await.ok()["status"]["virtualCluster"],
         Value::Null
@@ -429,8 +429,7 @@ async fn members_see_allowed_templates_only_through_their_project() {
     eve.merge(&small, &json!({ "spec": { "owner": { "user": "eve" } } }))
         .await
         .fails(403);
-    let metadata = json!({ "annotations": { "hanse.dev/store-bytes": "0" } });
-    let unlimited = json!({ "spec": { "template": { "instanceTemplate": { "metadata": metadata } } } });
+    let unlimited = json!({ "spec": { "template": { "instanceTemplate": { "spec": { "storeBytes": 0 } } } } });
     eve.merge(&small, &unlimited).await.fails(403);
     admin
         .merge(&small, &json!({ "spec": { "owner": { "user": "eve" } } }))
@@ -548,7 +547,7 @@ async fn template_may_set_sleep_twice_and_depend_on_a_host_that_is_not_chosen_ye
 async fn invalid_size_is_rejected_with_the_limit_that_applies_to_the_caller() {
     let fixture = start().await;
     let mut manifest = from_template("versioned");
-    manifest["metadata"]["annotations"] = json!({ NODES: "2000" });
+    manifest["spec"][NODES] = json!(2000);
     for (client, limit) in [(fixture.bob(), "beyond 50"), (fixture.admin(), "at most 1000")] {
         let response = client.post(VCIS, &manifest).await;
         assert!(response.text.contains(limit), "{}", response.text);

@@ -6,7 +6,6 @@
 use hanse_api::Timestamp;
 use hanse_api::fleet::placement::{Candidate, PlacementRequest, Rules, choose};
 use hanse_api::fleet::{HostChange, HostChangeReason};
-use hanse_api::kinds::ANNOTATION_REQUESTED_REGION;
 use hanse_api::tenants::Phase;
 
 use super::MOVE_REJECTED;
@@ -21,14 +20,13 @@ pub(super) fn sets_region(change: &HostChange) -> bool {
     change.is_requested() && (change.ready_at.is_some() || change.asleep)
 }
 
-/// Returns the region of the latest requested move that has not failed, or else the one in the annotation, or else
+/// Returns the region of the latest requested move that has not failed, or else the one in the spec, or else
 /// the most preferred one.
 fn requested_region<'a>(subject: &Subject<'a>, rules: &'a Rules) -> Option<&'a String> {
     let mut changes = subject.status().placement.history.iter().rev();
     let moved = changes.find(|change| sets_region(change));
-    let annotations = &subject.tenant.object.metadata.annotations;
-    let annotated = annotations.get(ANNOTATION_REQUESTED_REGION).filter(|r| !r.is_empty());
-    let chosen = moved.map(|change| &change.to_region).or(annotated);
+    let requested = subject.tenant.object.spec.settings.region.as_ref();
+    let chosen = moved.map(|change| &change.to_region).or(requested);
     chosen.or(rules.preferred_regions.first())
 }
 

@@ -5,12 +5,8 @@ use std::time::Duration;
 use hanse_api::access::limits::CLUSTER_TENANTS;
 use hanse_api::fleet::HostChangeReason;
 use hanse_api::fleet::intent::TenantReport;
-use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::fleet::placement_status::STARTUP_QUEUE_MESSAGE;
-use hanse_api::kinds::{
-    ANNOTATION_REQUESTED_REGION, CLUSTERS, EVENTS, PLACEMENT_POLICIES, REGIONS, TENANT_STORES,
-    VIRTUAL_CLUSTER_INSTANCES,
-};
+use hanse_api::kinds::{CLUSTERS, EVENTS, PLACEMENT_POLICIES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::{Phase, VciStatus, sleep};
 use hanse_api::{Condition, Conditions};
 use hanse_controller::{ObjectRef, Scope};
@@ -201,10 +197,7 @@ async fn tenant_stays_if_its_policy_forbids_the_move_or_is_missing() {
     ] {
         let (mut sim, _) = tenant_in("us").await;
         sim.set_project_policy(policy).await;
-        edit_tenant(&sim, |vci| {
-            vci["metadata"]["annotations"][ANNOTATION_PLACEMENT_POLICY] = own_policy.into()
-        })
-        .await;
+        edit_tenant(&sim, |vci| vci["spec"]["placementPolicy"] = own_policy.into()).await;
         sim.cluster_offline("us");
         advance(&sim, 15).await;
         assert_eq!(host(&sim).await, "us 1");
@@ -418,7 +411,7 @@ async fn drain_moves_tenants_and_keeps_new_ones_away() {
         (Phase::Ready, HostChangeReason::Drain)
     );
     let new = sim.vci("new").await.unwrap();
-    assert_eq!(new.metadata.annotations[ANNOTATION_REQUESTED_REGION], "us");
+    assert_eq!(new.spec.settings.region.as_deref(), Some("us"));
     assert!(new.status.message.contains("its region is drained"), "{:?}", new.status);
     set_drain(&sim, "us", false).await;
     sim.run_until_quiet().await;
@@ -481,10 +474,7 @@ async fn volume_claims_keep_a_release_on_its_host_unless_the_policy_discards_the
         policy.to_string().into(),
     );
     sim.objects.commit(vec![Op::Create { key, value }]).await.unwrap();
-    edit_tenant(&sim, |vci| {
-        vci["metadata"]["annotations"][ANNOTATION_PLACEMENT_POLICY] = "stateless".into()
-    })
-    .await;
+    edit_tenant(&sim, |vci| vci["spec"]["placementPolicy"] = "stateless".into()).await;
     advance(&sim, 10).await;
     assert_eq!(host(&sim).await, "ap 3");
 

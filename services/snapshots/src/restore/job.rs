@@ -14,7 +14,7 @@ use hanse_api::services::snapshot::{Snapshot, SnapshotPhase, SnapshotTrigger};
 use hanse_api::services::snapshot_rules::{self, check_version};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
-use hanse_api::tenants::virtual_cluster_instance::{DEFAULT_STORE_LIMITS, store_limits};
+use hanse_api::tenants::virtual_cluster_instance::store_limits;
 use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::objects::{ObjectError, Op, Stored, retry_on_conflict};
 use hanse_state::pb::command::{Ownership, SpaceState};
@@ -357,7 +357,7 @@ impl Job<'_> {
         let (ctx, tenant) = (self.ctx, &self.tenant);
         let config = TenantConfig::of(tenant);
         let version = match tenant.status.kubernetes_version.as_str() {
-            "" => config.requested_version(&tenant.metadata).unwrap_or_default(),
+            "" => config.requested_version(tenant).unwrap_or_default(),
             running => running,
         };
         check_version(&self.restore.kubernetes_version, version).map_err(|error| Failure::Fatal(error.0))?;
@@ -378,12 +378,12 @@ impl Job<'_> {
 
     /// Checks the size of the staged data against the limits of the tenant's store.
     fn check_limits(&self, usage: &SpaceState) -> Result<(), Failure> {
-        let limits = store_limits(&self.tenant.metadata).unwrap_or(DEFAULT_STORE_LIMITS);
+        let limits = store_limits(&self.tenant);
         // The snapshot of a full store must fit, although it exceeds the limits.
         let capacity = hanse_state::mvcc::limits::capacity(limits);
-        for (unit, used, limit, capacity) in [
-            ("bytes", usage.live_bytes, limits.bytes, capacity.bytes),
-            ("keys", usage.live_keys, limits.keys, capacity.keys),
+        for (unit, field, used, limit, capacity) in [
+            ("bytes", "storeBytes", usage.live_bytes, limits.bytes, capacity.bytes),
+            ("keys", "storeKeys", usage.live_keys, limits.keys, capacity.keys),
         ] {
             if limit != 0 && used > capacity {
                 let [used, limit] = [used, limit].map(|amount| match unit {
@@ -391,8 +391,7 @@ impl Job<'_> {
                     _ => format!("{amount} {unit}"),
                 });
                 return Err(Failure::Fatal(format!(
-                    "the data has {used}, but the limit is {limit}; ask an administrator to raise the annotation \
-                     hanse.dev/store-{unit}"
+                    "the data has {used}, but the limit is {limit}; ask an administrator to raise spec.{field}"
                 )));
             }
         }

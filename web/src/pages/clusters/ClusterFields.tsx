@@ -2,14 +2,14 @@ import { Select, Switch, Textarea, TextInput } from '@mantine/core';
 import { useList } from '@/api/live';
 import { REGIONS, type Cluster } from '@/api/resources';
 import type { Editor } from '@/components/editor/useEditor';
-import { REGION_ANNOTATION, regionOf } from './cluster';
+import { regionOf } from './cluster';
 
 /** The fields of a new or an existing connected cluster. */
 export function ClusterFields({ editor }: { editor: Editor<Cluster> }) {
   const regions = useList(REGIONS).items.map(({ metadata }) => metadata.name);
   const current = regionOf(editor.draft);
   if (typeof current === 'string' && !regions.includes(current)) regions.push(current);
-  const region = editor.text(['metadata', 'annotations', REGION_ANNOTATION]);
+  const region = editor.text('spec.region');
   return (
     <>
       {editor.isNew && (

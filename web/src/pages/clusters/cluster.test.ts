@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import type { Cluster } from '@/api/resources';
 import { clusterState, connectCommand, connectedSince, helmCommand, joinCommand } from './cluster';
 
-const LAB: Cluster = { metadata: { name: 'lab', annotations: { 'hanse.dev/region': 'us' } } };
+const LAB: Cluster = { metadata: { name: 'lab' }, spec: { region: 'us' } };
 const TIME = '2026-01-01T00:00:00Z';
 
 test.each([

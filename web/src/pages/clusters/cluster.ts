@@ -3,8 +3,6 @@ import type { Tone } from '@/components/Badge';
 import { command } from '@/lib/format';
 import { hostOf } from '@/lib/tenant';
 
-export const REGION_ANNOTATION = 'hanse.dev/region';
-
 export type ClusterState = 'Connected' | 'Not enrolled' | 'Offline' | 'Revoked';
 
 export const CLUSTER_TONES: Record<ClusterState, Tone> = {
@@ -20,8 +18,8 @@ export function clusterState({ status }: Cluster): ClusterState {
   return status?.phase ? 'Offline' : 'Not enrolled';
 }
 
-export function regionOf({ metadata }: Cluster): string | undefined {
-  return metadata.annotations?.[REGION_ANNOTATION];
+export function regionOf({ spec }: Cluster): string | undefined {
+  return spec?.region;
 }
 
 export function clustersIn(clusters: readonly Cluster[], region: string): Cluster[] {

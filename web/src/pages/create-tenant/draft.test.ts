@@ -9,17 +9,16 @@ test('a template leaves out the inline definition, and the reverse', () => {
   expect(toTenant(draft).spec).toEqual({ templateRef: { name: 'small' }, parameters: 'team: a b' });
   expect(toTenant(draft).metadata).toEqual({ name: 'dev', namespace: 'p-shop' });
   const inline = toTenant({ ...draft, template: undefined, values: 'a: 1' });
-  expect(inline.spec).toEqual({ template: { helmRelease: { values: 'a: 1', chart: { name: 'vcluster' } } } });
-  expect(inline.metadata.annotations).toEqual({ 'hanse.dev/simulated-nodes': '5' });
+  expect(inline.spec).toEqual({
+    simulatedNodes: 5,
+    template: { helmRelease: { values: 'a: 1', chart: { name: 'vcluster' } } },
+  });
 });
 
 test('a placement names either a region or a connected cluster', () => {
   const [region, cluster] = ['region:eu', 'cluster:eu'].map((placement) => toTenant({ ...draft, placement }));
-  expect([region?.metadata.annotations, region?.spec?.clusterRef]).toEqual([
-    { 'hanse.dev/requested-region': 'eu' },
-    undefined,
-  ]);
-  expect([cluster?.metadata.annotations, cluster?.spec?.clusterRef]).toEqual([undefined, { cluster: 'eu' }]);
+  expect([region?.spec?.region, region?.spec?.clusterRef]).toEqual(['eu', undefined]);
+  expect([cluster?.spec?.region, cluster?.spec?.clusterRef]).toEqual([undefined, { cluster: 'eu' }]);
 });
 
 test('the command quotes values, and uses kubectl for what the CLI has no flag for', () => {
@@ -28,6 +27,7 @@ test('the command quotes values, and uses kubectl for what the CLI has no flag f
     "hanse create dev --project shop --template small --template-version 1.x.x --region eu --set 'team=a b'",
   );
   expect(createCommand({ ...draft, store: 'regional' })).toContain('--store regional');
+  expect(toTenant({ ...draft, store: 'regional' }).spec?.store).toBe('Regional');
   expect(createCommand({ ...draft, owner: { team: 'ops' } })).toMatch(/kubectl .* apply[^]*team: ops/);
 });
 

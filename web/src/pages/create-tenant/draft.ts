@@ -1,9 +1,8 @@
 import { TENANTS, type Cluster, type OwnerRef, type Tenant } from '@/api/resources';
 import { command } from '@/lib/format';
-import { getIn, setIn } from '@/lib/json';
+import { getIn, setIn, toCount } from '@/lib/json';
 import { projectNamespace } from '@/lib/tenant';
 import { kubectlApply } from '@/lib/yaml';
-import { CLUSTER_REGION, REQUESTED_REGION } from '../tenants/rows';
 import { readValues } from './parameters';
 
 /** What the user has entered. Empty text leaves the choice to the server. */
@@ -24,7 +23,7 @@ export interface Draft {
   /** `region:NAME`, `cluster:NAME`, or empty. */
   placement: string;
   kubernetes: string;
-  /** Class of the store group, or empty. */
+  /** Class of the store group as `hanse create` spells it, or empty. */
   store: string;
 }
 
@@ -41,19 +40,17 @@ export const BLANK: Omit<Draft, 'project'> = {
   store: '',
 };
 
-const annotation = (key: string) => ['metadata', 'annotations', key];
-
 /** The path of each field in the object. */
 export const FIELDS = {
   name: 'metadata.name',
   description: 'spec.description',
   owner: 'spec.owner',
   cluster: 'spec.clusterRef.cluster',
-  region: annotation(REQUESTED_REGION),
-  kubernetes: annotation('hanse.dev/kubernetes-version'),
-  store: annotation('hanse.dev/store'),
-  nodes: annotation('hanse.dev/simulated-nodes'),
-  gpus: annotation('hanse.dev/simulated-gpus-per-node'),
+  region: 'spec.region',
+  kubernetes: 'spec.kubernetesVersion',
+  store: 'spec.store',
+  nodes: 'spec.simulatedNodes',
+  gpus: 'spec.simulatedGpusPerNode',
   template: 'spec.templateRef.name',
   version: 'spec.templateRef.version',
   parameters: 'spec.parameters',
@@ -70,11 +67,18 @@ function settings(draft: Draft): Partial<Record<keyof typeof FIELDS, unknown>> {
   return Object.fromEntries(Object.entries(all).filter(([, value]) => value));
 }
 
+/** Converts what the user has entered to the type of its field. */
+function fieldValue(field: string, value: unknown): unknown {
+  if (field === 'nodes' || field === 'gpus') return toCount(String(value));
+  if (field === 'store') return value === 'regional' ? 'Regional' : 'MultiRegion';
+  return value;
+}
+
 export function toTenant(draft: Draft): Tenant {
   const metadata = { name: draft.name, namespace: projectNamespace(draft.project) };
   let tenant: Tenant = { apiVersion: TENANTS.apiVersion, kind: TENANTS.kind, metadata };
   for (const [field, value] of Object.entries(settings(draft))) {
-    tenant = setIn(tenant, FIELDS[field as keyof typeof FIELDS], value);
+    tenant = setIn(tenant, FIELDS[field as keyof typeof FIELDS], fieldValue(field, value));
   }
   // `vcluster create --upgrade` can update only an inline definition with this chart.
   return draft.template ? tenant : setIn(tenant, 'spec.template.helmRelease.chart.name', 'vcluster');
@@ -115,7 +119,7 @@ export function computed(tenant: Tenant | undefined, path: string): string {
   return String(getIn(tenant?.status?.virtualCluster ?? tenant?.spec?.template, path) ?? '');
 }
 
-const regionOf = (cluster: Cluster) => cluster.metadata.annotations?.[CLUSTER_REGION];
+const regionOf = (cluster: Cluster) => cluster.spec?.region;
 
 /** Returns the options for `Draft.placement`. */
 export function placementChoices(clusters: Cluster[]) {

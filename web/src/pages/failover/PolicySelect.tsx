@@ -3,7 +3,6 @@ import { useList } from '@/api/live';
 import type { KubeObject } from '@/api/resources';
 import type { Editor } from '@/components/editor/useEditor';
 import { PLACEMENT_POLICIES } from './kinds';
-import { POLICY_ANNOTATION } from './policy';
 
 /** The field for the placement policy of a project or a tenant cluster. */
 export function PolicySelect<T extends KubeObject>({
@@ -14,7 +13,7 @@ export function PolicySelect<T extends KubeObject>({
   description: string;
 }) {
   const { items, error: listError } = useList(PLACEMENT_POLICIES);
-  const { value, error, onChange } = editor.text(['metadata', 'annotations', POLICY_ANNOTATION]);
+  const { value, error, onChange } = editor.text('spec.placementPolicy');
   const names = new Set([...items.map(({ metadata }) => metadata.name), value].filter(Boolean));
   return (
     <Select

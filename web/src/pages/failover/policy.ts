@@ -1,8 +1,6 @@
-import type { KubeObject } from '@/api/resources';
+import type { Project, Tenant } from '@/api/resources';
 import type { PlacementPolicy } from './kinds';
 
-/** Annotation of a project or a tenant cluster that names its placement policy. */
-export const POLICY_ANNOTATION = 'hanse.dev/placement-policy';
 /** Seconds for which a host must be unreachable before a failover, unless a policy says otherwise. */
 export const DEFAULT_WAIT_SECONDS = 10;
 /** The same under the `helm` runtime, where a failover loses volumes. */
@@ -12,8 +10,8 @@ export const FAILBACK_WAIT_SECONDS = 300;
 
 export type Rules = NonNullable<PlacementPolicy['spec']>;
 
-export function policyName(object: KubeObject | undefined): string | undefined {
-  return object?.metadata.annotations?.[POLICY_ANNOTATION] || undefined;
+export function policyName(object: Project | Tenant | undefined): string | undefined {
+  return object?.spec?.placementPolicy || undefined;
 }
 
 /**

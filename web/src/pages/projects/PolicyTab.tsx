@@ -117,7 +117,7 @@ function Templates({ project }: { project: Project }) {
 // The response is not watched, so it shows nothing that changes by itself, such as whether a cluster is online.
 const CLUSTER_COLUMNS: Column<Cluster>[] = [
   { id: 'name', header: 'Name', width: 190, value: ({ metadata }) => metadata.name },
-  { id: 'region', header: 'Region', width: 130, value: ({ metadata }) => metadata.annotations?.['hanse.dev/region'] },
+  { id: 'region', header: 'Region', width: 130, value: ({ spec }) => spec?.region },
   { id: 'versions', header: 'Kubernetes versions', value: ({ status }) => status?.kubernetesVersions?.join(', ') },
 ];
 

@@ -4,7 +4,7 @@ import { Notice } from '@/components/states';
 import { projectOf } from '@/lib/tenant';
 import { ChartVersionField } from '../definition/ValuesForm';
 import { definitionOf } from './tenant';
-import { CHART_ANNOTATION, INLINE_CHART_VERSION, requestedChartVersion, withChartVersion } from './upgrade';
+import { CHART_VERSION, INLINE_CHART_VERSION, requestedChartVersion, withChartVersion } from './upgrade';
 
 interface Props {
   tenant: Tenant;
@@ -24,7 +24,7 @@ export function ChartVersion({ tenant, editor }: Props) {
       placeholder={running && `${running} (current)`}
       disabled={Boolean(pinned)}
       value={pinned || requestedChartVersion(editor.draft)}
-      error={editor.errorAt(INLINE_CHART_VERSION) ?? editor.errorAt(CHART_ANNOTATION)}
+      error={editor.errorAt(INLINE_CHART_VERSION) ?? editor.errorAt(CHART_VERSION)}
       onChange={(version) => editor.setDraft(withChartVersion(editor.draft, version || undefined))}
     />
   );

@@ -4,7 +4,7 @@ import { TENANTS, type Tenant } from '@/api/resources';
 import { ObjectForm } from '@/components/editor/ObjectForm';
 import { useEditor, type Editor } from '@/components/editor/useEditor';
 import { Card } from '@/components/Page';
-import { getIn, setIn } from '@/lib/json';
+import { getIn, setIn, toCount } from '@/lib/json';
 import { hostOf, isExternal, projectOf, runtimeOf, usesHostNodes } from '@/lib/tenant';
 import { KubernetesSetting, ValuesSections } from '../definition/ValuesForm';
 import { ChartChange, ChartVersion } from './ChartVersion';
@@ -48,8 +48,8 @@ export function ConfigurationTab({ tenant }: { tenant: Tenant }) {
         <TextInput label="Description" {...editor.text('spec.description')} />
         {!usesHostNodes(tenant) && (
           <Group grow align="start">
-            <Count {...props} label="Simulated nodes" name="hanse.dev/simulated-nodes" />
-            <Count {...props} label="GPUs per node" name="hanse.dev/simulated-gpus-per-node" />
+            <Count {...props} label="Simulated nodes" path="spec.simulatedNodes" />
+            <Count {...props} label="GPUs per node" path="spec.simulatedGpusPerNode" />
           </Group>
         )}
         {!isExternal(tenant) && (
@@ -102,10 +102,8 @@ function Definition({ editor }: FieldsProps) {
   );
 }
 
-function Count({ tenant, editor, label, name }: FieldsProps & { label: string; name: string }) {
-  const path = annotation(name);
-  const definition = definitionOf(tenant);
-  const isSet = [path, ['instanceTemplate', ...path]].some((place) => getIn(definition, place) !== undefined);
+function Count({ tenant, editor, label, path }: FieldsProps & { label: string; path: string }) {
+  const isSet = getIn(definitionOf(tenant), `instanceTemplate.${path}`) !== undefined;
   return (
     <TextInput
       label={label}
@@ -114,6 +112,7 @@ function Count({ tenant, editor, label, name }: FieldsProps & { label: string; n
       disabled={isSet}
       description={isSet && 'The template sets this.'}
       {...editor.text(path)}
+      onChange={(event) => editor.set(path, toCount(event.currentTarget.value))}
     />
   );
 }

@@ -18,7 +18,7 @@ import { useEndOfLife } from '../versions/catalog';
 import { ChartChange, ChartVersion } from './ChartVersion';
 import { DefinitionPreview, useDraftDefinition } from './DefinitionPreview';
 import { ValuesField } from './fields';
-import { annotatedVersion } from './preview';
+import { definedVersion } from './preview';
 import { TemplateParameters, useTemplates } from './TemplateParameters';
 import { definitionOf } from './tenant';
 import { carryOver, changeCommands, KUBERNETES_VERSION, pinnedVersion, selectVersion, upgradeBlocker } from './upgrade';
@@ -124,7 +124,7 @@ function useKubernetesVersions({ tenant, editor }: FieldsProps) {
     hasTemplate ? (parts?.['vcluster.yaml'] ?? stored) : definitionOf(editor.draft).helmRelease?.values,
   );
   const before = resolve(pinnedVersion(stored), getIn(editor.original, KUBERNETES_VERSION));
-  const after = resolve(pinned, annotatedVersion(parts) ?? getIn(editor.draft, KUBERNETES_VERSION));
+  const after = resolve(pinned, definedVersion(parts) ?? getIn(editor.draft, KUBERNETES_VERSION));
   const isKnown = !hasTemplate || !rendered.isChanged || rendered.isCurrent;
   return { offered, running, pinned, before, after, isKnown, error };
 }

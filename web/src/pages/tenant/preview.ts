@@ -11,7 +11,7 @@ import { KUBERNETES_VERSION } from './upgrade';
 /** The parts of a definition as text, by label. */
 export type Parts = Record<string, string>;
 
-const SETTINGS = 'Roles, labels and annotations';
+const SETTINGS = 'Roles, metadata and settings';
 
 export function partsOf(definition: Definition): Parts {
   const settings = ['access', 'metadata', 'instanceTemplate'].flatMap((key) => {
@@ -25,10 +25,10 @@ export function partsOf(definition: Definition): Parts {
   };
 }
 
-/** Returns the Kubernetes version that a definition sets with an annotation. */
-export function annotatedVersion(parts?: Parts): unknown {
+/** Returns the Kubernetes version that a definition sets in its `instanceTemplate`. */
+export function definedVersion(parts?: Parts): unknown {
   const settings = parts?.[SETTINGS] ? parseYamlMapping(parts[SETTINGS]) : {};
-  return getIn(settings.instanceTemplate, KUBERNETES_VERSION) ?? getIn(settings, KUBERNETES_VERSION);
+  return getIn(settings.instanceTemplate, KUBERNETES_VERSION);
 }
 
 /** Returns the values as a template sees them. The server's preview knows neither their defaults nor their types. */

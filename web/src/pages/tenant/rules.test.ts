@@ -77,7 +77,7 @@ test('a minor version selects its newest release', () => {
 test('hanse commands are shown only if they make the whole change', () => {
   const from = tenant(undefined, { spec: { templateRef: { name: 't', version: '1.0.0' }, parameters: 'a: 1\nb: 2' } });
   const spec = { templateRef: { name: 't', version: '2.0.0' }, parameters: 'a: x y' };
-  expect(changeCommands(from, tenant({ 'hanse.dev/kubernetes-version': '1.34' }, { spec }))).toBe(
+  expect(changeCommands(from, tenant(undefined, { spec: { ...spec, kubernetesVersion: '1.34' } }))).toBe(
     "hanse update dev --project shop --template-version 2.0.0 --set 'a=x y' --unset b\n" +
       'hanse upgrade dev --project shop --kubernetes 1.34',
   );
@@ -116,15 +116,14 @@ test.each<[Omit<Tenant, 'metadata'>, string | undefined]>([
   expect(runtimeOf(tenant(undefined, rest))).toBe(runtime);
 });
 
-test('the chart version goes into the inline definition, or else into an annotation', () => {
-  const old = { 'hanse.dev/chart-version': '0.36.1' };
-  const inline = tenant(old, { spec: { template: {} } });
-  const templated = tenant(old, { spec: { templateRef: { name: 'small' } } });
+test('the chart version goes into the inline definition, or else into its own field', () => {
+  const inline = tenant(undefined, { spec: { chartVersion: '0.36.1', template: {} } });
+  const templated = tenant(undefined, { spec: { chartVersion: '0.36.1', templateRef: { name: 'small' } } });
   const template = { helmRelease: { chart: { version: '0.36.2' } } };
   expect(withChartVersion(inline, '0.36.2')).toEqual({ ...tenant(), spec: { template } });
   expect(withChartVersion(inline, undefined).spec).toEqual({ template: {} });
   expect(withChartVersion(templated, '0.36.2')).toEqual(
-    tenant({ 'hanse.dev/chart-version': '0.36.2' }, { spec: templated.spec }),
+    tenant(undefined, { spec: { ...templated.spec, chartVersion: '0.36.2' } }),
   );
   for (const from of [inline, templated]) {
     expect(changeCommands(from, withChartVersion(from, '0.36.2'))).toBe(

@@ -2,25 +2,25 @@ import type { Tenant } from '@/api/resources';
 import { getIn, isEqual, setIn } from '@/lib/json';
 import { parseYamlMapping } from '@/lib/yaml';
 import { keepDeclared, readValues, writeValues, type Parameter } from '../create-tenant/parameters';
-import { annotation, tenantCommand } from './tenant';
+import { tenantCommand } from './tenant';
 
 /** Path of the Kubernetes version that the owner requests. */
-export const KUBERNETES_VERSION = annotation('hanse.dev/kubernetes-version');
+export const KUBERNETES_VERSION = 'spec.kubernetesVersion';
 
 /** Paths of the requested version of the vCluster chart, with and without a template. */
-export const CHART_ANNOTATION = annotation('hanse.dev/chart-version');
+export const CHART_VERSION = 'spec.chartVersion';
 export const INLINE_CHART_VERSION = 'spec.template.helmRelease.chart.version';
 
 export function requestedChartVersion(manifest: Tenant): string {
-  return String(getIn(manifest, INLINE_CHART_VERSION) || getIn(manifest, CHART_ANNOTATION) || '');
+  return String(getIn(manifest, INLINE_CHART_VERSION) || getIn(manifest, CHART_VERSION) || '');
 }
 
 /** Returns the manifest with another chart version. Without one, the version that runs stays. */
 export function withChartVersion(manifest: Tenant, version: string | undefined): Tenant {
-  if (manifest.spec?.templateRef?.name) return setIn(manifest, CHART_ANNOTATION, version);
-  // The annotation may not contradict the definition, and an empty definition differs from none.
+  if (manifest.spec?.templateRef?.name) return setIn(manifest, CHART_VERSION, version);
+  // The field in `spec` may not contradict the definition, and an empty definition differs from none.
   const template = setIn(manifest.spec?.template, 'helmRelease.chart.version', version);
-  return setIn(setIn(manifest, CHART_ANNOTATION, undefined), 'spec.template', template);
+  return setIn(setIn(manifest, CHART_VERSION, undefined), 'spec.template', template);
 }
 
 const numbers = (version: string) => version.replace(/^v/, '').split('.').map(Number);
@@ -44,7 +44,7 @@ export function selectVersion(offered: string[], request: string, running?: stri
   return patch !== undefined && patchOf(running) < patch && patch < patchOf(newest) ? newest : running;
 }
 
-/** Returns the Kubernetes version that `vcluster.yaml` sets. The annotation may not contradict it. */
+/** Returns the Kubernetes version that `vcluster.yaml` sets. The field in `spec` may not contradict it. */
 export function pinnedVersion(values = ''): string | undefined {
   try {
     const k8s = getIn(parseYamlMapping(values), 'controlPlane.distro.k8s');
@@ -57,7 +57,7 @@ export function pinnedVersion(values = ''): string | undefined {
 
 /** Returns the `hanse` commands that turn one manifest into the other, or undefined if only kubectl can. */
 export function changeCommands(from: Tenant, to: Tenant): string | undefined {
-  const paths = ['spec.templateRef', 'spec.parameters', KUBERNETES_VERSION, CHART_ANNOTATION, INLINE_CHART_VERSION];
+  const paths = ['spec.templateRef', 'spec.parameters', KUBERNETES_VERSION, CHART_VERSION, INLINE_CHART_VERSION];
   const rest = (tenant: Tenant) => paths.reduce((left, path) => setIn(left, path, undefined), tenant);
   const [before, after] = [from.spec?.templateRef ?? {}, to.spec?.templateRef ?? {}];
   const isSwitch = before.name !== after.name;

@@ -5,7 +5,7 @@ import { Badge, TenantStatus } from '@/components/Badge';
 import { Owner } from '@/components/Owner';
 import type { Column } from '@/components/table/DataTable';
 import { hostOf, isExternal, outdatedReason, projectOf, runtimeOf, tenantState } from '@/lib/tenant';
-import { CLUSTER_REGION, details, freshness, REQUESTED_REGION, templateVersion } from './rows';
+import { details, freshness, templateVersion } from './rows';
 import classes from './tenants.module.css';
 
 /** Widths of the window, in pixels, from which the table has more columns. */
@@ -97,8 +97,8 @@ export function tenantColumns(clusters: Cluster[], reached: number): Column<Tena
 }
 
 function regionOf(tenant: Tenant, host: Cluster | undefined): string | undefined {
-  const current = tenant.status?.placement?.region || host?.metadata.annotations?.[CLUSTER_REGION];
-  return current ?? tenant.metadata.annotations?.[REQUESTED_REGION];
+  const current = tenant.status?.placement?.region || host?.spec?.region;
+  return current ?? tenant.spec?.region;
 }
 
 function TemplateCell({ tenant }: { tenant: Tenant }) {

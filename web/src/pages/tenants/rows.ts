@@ -2,11 +2,6 @@ import type { Tenant } from '@/api/resources';
 import { excerpt, sentence } from '@/lib/format';
 import { hostOf, outdatedReason, projectOf, tenantState, waitingFor } from '@/lib/tenant';
 
-/** Annotation that asks for a region, if no connected cluster is named. */
-export const REQUESTED_REGION = 'hanse.dev/requested-region';
-/** Annotation with the region of a connected cluster. */
-export const CLUSTER_REGION = 'hanse.dev/region';
-
 /** Selects the tenant clusters of one project, template or connected cluster. */
 export interface TenantFilter {
   project?: string;

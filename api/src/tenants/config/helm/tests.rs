@@ -127,11 +127,9 @@ fn users_choose_only_newer_releases_from_the_agents_source() {
         let actual = [inline(&release), templated(&release)].map(|vci| resolved(&vci).is_ok());
         assert_eq!(actual, [for_user, for_template], "{key}: {value}");
     }
-    for (pinned, annotated, is_allowed) in [("", "0.36.2", true), ("", "0.36.0", false), ("0.36.1", "0.36.2", false)] {
+    for (pinned, requested, is_allowed) in [("", "0.36.2", true), ("", "0.36.0", false), ("0.36.1", "0.36.2", false)] {
         let mut vci = templated(&json!({ "chart": { "version": pinned } }));
-        vci.metadata
-            .annotations
-            .insert(ANNOTATION_CHART_VERSION.into(), annotated.into());
-        assert_eq!(resolved(&vci).is_ok(), is_allowed, "{pinned} {annotated}");
+        vci.spec.settings.chart_version = Some(requested.into());
+        assert_eq!(resolved(&vci).is_ok(), is_allowed, "{pinned} {requested}");
     }
 }

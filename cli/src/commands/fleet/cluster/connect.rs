@@ -14,7 +14,6 @@ use crate::output::table::sanitize;
 use crate::wait::{Progress, Wait};
 use clap::Args;
 use hanse_api::fleet::{Cluster, Region};
-use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
 use serde_json::{Value, json};
@@ -164,7 +163,7 @@ async fn choose_region<'a>(
 
 /// Creates the connected cluster, or gives the existing one its region.
 async fn register(management: &ManagementClient, name: &str, wanted: &str, existing: Option<&Cluster>) -> Result<()> {
-    let set_region = |cluster: &mut Cluster| objects::annotate(&mut cluster.metadata, ANNOTATION_REGION, wanted);
+    let set_region = |cluster: &mut Cluster| wanted.clone_into(&mut cluster.spec.region);
     match existing {
         Some(cluster) if region(cluster) == wanted => Ok(()),
         Some(_) => management.api().update_with(name, set_region).await,

@@ -11,7 +11,6 @@ use clap::Args;
 use hanse_api::Conditions as _;
 use hanse_api::fleet::Cluster;
 use hanse_api::fleet::cluster::AGENT_ENROLLED;
-use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_local::error::{Error, Result};
@@ -27,7 +26,7 @@ pub(crate) struct StatusArgs {
 
 /// Returns the cluster's region, or an empty string.
 pub(super) fn region(cluster: &Cluster) -> &str {
-    objects::annotation(&cluster.metadata, ANNOTATION_REGION)
+    &cluster.spec.region
 }
 
 /// Returns what the servers know about why the cluster is offline, as `Reason: message`.

@@ -2,12 +2,10 @@
 
 use crate::app::App;
 use crate::client::{AnyObject, Api, ManagementClient, Served};
-use crate::objects;
 use crate::output::progress::Step;
 use hanse_api::ObjectMeta;
 use hanse_api::kinds::{
-    ANNOTATION_REQUESTED_REGION, KindName, PROJECT_SECRETS, PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
-    VIRTUAL_CLUSTER_TEMPLATES,
+    KindName, PROJECT_SECRETS, PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_local::error::{Error, ErrorClass, Result};
 use serde::Serialize;
@@ -102,10 +100,9 @@ fn samples(regions: &[String]) -> Result<Vec<Sample>> {
         let mut new = AnyObject::clone(&written);
         let kind = KINDS.into_iter().find(|kind| new.kind == kind.kind);
         let kind = kind.ok_or_else(|| invalid(format!("unexpected kind {}", new.kind)))?;
-        let requested = objects::annotation(&new.metadata, ANNOTATION_REQUESTED_REGION);
-        let position = MANIFEST_REGIONS.iter().position(|region| *region == requested);
+        let position = MANIFEST_REGIONS.iter().position(|region| new.spec["region"] == *region);
         if let Some(region) = position.and_then(|position| regions.iter().cycle().nth(position)) {
-            objects::annotate(&mut new.metadata, ANNOTATION_REQUESTED_REGION, region);
+            new.spec["region"] = region.as_str().into();
         }
         let object = hanse_api::json::encode_over(written.document(), &new).map_err(|e| invalid(e.to_string()))?;
         Ok(Sample {
@@ -160,7 +157,7 @@ mod tests {
                 .iter()
                 .partition(|tenant| tenant["metadata"]["annotations"][FORCE] == "true");
             let region = |tenant: &Value| {
-                let region = tenant["metadata"]["annotations"][ANNOTATION_REQUESTED_REGION].as_str();
+                let region = tenant["spec"]["region"].as_str();
                 region.unwrap_or_default().to_owned()
             };
             let used: BTreeSet<String> = asleep.into_iter().map(region).collect();

@@ -149,10 +149,9 @@ spec:
           validation: "^[a-z0-9]([-a-z0-9]{0,38}[a-z0-9])?$"
       template:
         instanceTemplate:
-          metadata:
-            annotations:
-              hanse.dev/simulated-nodes: "2"
-              hanse.dev/simulated-gpus-per-node: "8"
+          spec:
+            simulatedNodes: 2
+            simulatedGpusPerNode: 8
         helmRelease:
           values: |
             sleep:
@@ -203,10 +202,9 @@ spec:
           defaultValue: "true"
       template:
         instanceTemplate:
-          metadata:
-            annotations:
-              hanse.dev/simulated-nodes: "2"
-              hanse.dev/simulated-gpus-per-node: "8"
+          spec:
+            simulatedNodes: 2
+            simulatedGpusPerNode: 8
         helmRelease:
           values: |
             sleep:
@@ -290,10 +288,9 @@ spec:
           defaultValue: 4h
       template:
         instanceTemplate:
-          metadata:
-            annotations:
-              hanse.dev/simulated-nodes: "2"
-              hanse.dev/simulated-gpus-per-node: "8"
+          spec:
+            simulatedNodes: 2
+            simulatedGpusPerNode: 8
         helmRelease:
           values: |
             sleep:
@@ -443,8 +440,9 @@ metadata:
   name: llm-finetune
   namespace: p-ml-research
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: us, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: us
   description: Fine-tuning of the 8B model
   owner: {user: alice}
   templateRef: {name: ml-workspace, version: 2.0.0}
@@ -462,8 +460,9 @@ metadata:
   name: vision-eval
   namespace: p-ml-research
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: eu, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: eu
   description: Benchmarks for the image encoder
   owner: {user: alice}
   templateRef: {name: ml-workspace, version: 1.1.0}
@@ -477,8 +476,9 @@ metadata:
   name: alice-scratch
   namespace: p-ml-research
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: eu, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: eu
   owner: {user: alice}
   templateRef: {name: small}
   parameters: |
@@ -490,8 +490,9 @@ metadata:
   name: speech-asr
   namespace: p-ml-research
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: ap, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: ap
   description: Multilingual speech recognition
   owner: {user: chen}
   templateRef: {name: ml-workspace, version: 1.0.0}
@@ -505,8 +506,9 @@ metadata:
   name: embeddings
   namespace: p-ml-research
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: ap, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: ap
   owner: {user: chen}
   templateRef: {name: ml-workspace, version: 2.x.x}
   parameters: |
@@ -519,8 +521,9 @@ metadata:
   name: rl-agents
   namespace: p-ml-research
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: ap, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: ap
   description: Reinforcement learning from tool use
   owner: {user: hana}
   templateRef: {name: ml-workspace, version: 1.x.x}
@@ -534,8 +537,9 @@ metadata:
   name: pretrain-70b
   namespace: p-ml-research
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: us, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: us
   description: Pre-training of the 70B model
   owner: {team: research}
   templateRef: {name: ml-workspace, version: 2.x.x}
@@ -551,8 +555,9 @@ metadata:
   name: inference-bench
   namespace: p-ml-research
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: us, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: us
   owner: {user: bob}
   templateRef: {name: gpu}
   parameters: |
@@ -564,8 +569,9 @@ metadata:
   name: diffusion
   namespace: p-ml-research
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: eu, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: eu
   owner: {user: bob}
   templateRef: {name: ml-workspace, version: 2.0.0}
   parameters: |
@@ -577,8 +583,9 @@ metadata:
   name: checkout-staging
   namespace: p-payments
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: eu, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: eu
   description: Release candidate of the checkout
   owner: {team: checkout}
   templateRef: {name: standard, version: 1.x.x}
@@ -592,8 +599,9 @@ metadata:
   name: ledger-staging
   namespace: p-payments
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: eu, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: eu
   owner: {team: checkout}
   templateRef: {name: standard, version: 1.1.0}
   parameters: |
@@ -605,8 +613,9 @@ metadata:
   name: fraud-scoring
   namespace: p-payments
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: us, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: us
   description: Replay of recorded transactions
   owner: {user: farah}
   templateRef: {name: standard, version: 1.0.0}
@@ -619,8 +628,9 @@ metadata:
   name: emre-dev
   namespace: p-payments
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: eu, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: eu
   owner: {user: emre}
   templateRef: {name: small}
   parameters: |
@@ -632,8 +642,9 @@ metadata:
   name: wallet-apac
   namespace: p-payments
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: ap, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: ap
   owner: {user: emre}
   templateRef: {name: standard, version: 1.0.0}
 ---
@@ -643,8 +654,9 @@ metadata:
   name: pr-4812
   namespace: p-ci
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: us, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: us
   owner: {team: platform}
   templateRef: {name: small}
   parameters: |
@@ -656,8 +668,9 @@ metadata:
   name: pr-4820
   namespace: p-ci
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: eu, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: eu
   owner: {team: platform}
   templateRef: {name: small}
   parameters: |
@@ -669,8 +682,9 @@ metadata:
   name: pr-4823
   namespace: p-ci
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: ap, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: ap
   owner: {team: platform}
   templateRef: {name: small}
   parameters: |
@@ -682,8 +696,9 @@ metadata:
   name: pr-4831
   namespace: p-ci
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: us, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: us
   owner: {team: platform}
   templateRef: {name: small}
   parameters: |
@@ -695,8 +710,9 @@ metadata:
   name: nightly-e2e
   namespace: p-ci
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: us, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: us
   description: End-to-end tests of the main branch
   owner: {user: gabriel}
   templateRef: {name: standard, version: 1.x.x}
@@ -709,8 +725,9 @@ metadata:
   name: upgrade-test
   namespace: p-ci
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: eu, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: eu
   owner: {user: dana}
   templateRef: {name: standard, version: 1.0.0}
 ---
@@ -720,8 +737,9 @@ metadata:
   name: load-test
   namespace: p-ci
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: ap, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: ap
   owner: {user: gabriel}
   templateRef: {name: standard, version: 1.1.0}
   parameters: |
@@ -733,8 +751,9 @@ metadata:
   name: onboarding
   namespace: p-default
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: eu, sleepmode.loft.sh/force: "true"}
+  annotations: {sleepmode.loft.sh/force: "true"}
 spec:
+  region: eu
   description: Exercises for new colleagues
   owner: {user: dana}
   templateRef: {name: small}
@@ -747,8 +766,8 @@ metadata:
   name: pix-pilot
   namespace: p-payments
   labels: {hanse.dev/demo: "true"}
-  annotations: {hanse.dev/requested-region: south-america}
 spec:
+  region: south-america
   description: Waits for a connected cluster in South America
   owner: {user: farah}
   templateRef: {name: standard, version: 1.x.x}

@@ -249,9 +249,17 @@ impl Checker<'_> {
     }
 
     fn instance(&self, mut instance: VirtualClusterInstance) -> Vec<Finding> {
+        instance.spec.settings.take_annotations(&mut instance.metadata);
         let mut errors = self.render(&mut instance);
         let defined = definition(&instance).clone();
-        instance_metadata::apply(&mut instance.metadata, Definition::empty(), &defined);
+        instance_metadata::apply(&mut instance, Definition::empty(), &defined);
+        for error in instance_metadata::validate_settings(&defined) {
+            let field = format!("{}.{}", admission::definition_path(&instance), error.field);
+            errors.push(Cause { field, ..error });
+        }
+        let kind = InstanceKind::of(&instance).instances();
+        errors.extend(hanse_api::annotations::validate(kind, &instance.metadata.annotations));
+
         let config = TenantConfig::of(&instance);
         errors.extend(sleep::validate_annotations(&BTreeMap::new(), &instance, || {
             config.sleep.clone()

@@ -216,6 +216,7 @@ fn describe(name: &str, spec: &TemplateSpec, pattern: &str, paint: Painter) -> R
     for (title, text) in [
         ("Labels", metadata(instance_metadata::of(definition).labels)),
         ("Annotations", metadata(instance_metadata::of(definition).annotations)),
+        ("Settings", yaml(&definition.to_value()["instanceTemplate"]["spec"])?),
         ("Access", yaml(&definition.to_value()["access"])?),
         ("vcluster.yaml", definition.helm_release.values.clone()),
         ("Objects", definition.objects.clone()),

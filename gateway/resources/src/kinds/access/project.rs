@@ -89,8 +89,6 @@ impl TypedKind for Projects {
     const COLUMNS: &[Column<Self::Object>] = &[wide_column("Display Name", "Human-readable name", |project| {
         cell(&project.spec.display_name)
     })];
-    // Clients of vCluster Platform do not know the field, so they drop it.
-    const KEPT_FIELDS: &[&str] = &["residency"];
 
     /// Also forbids removing the contents finalizer from a terminating project, which would orphan its objects.
     fn validate(old: Option<&Project>, new: &Project) -> Vec<Cause> {

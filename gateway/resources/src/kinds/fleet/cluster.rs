@@ -7,7 +7,7 @@ use crate::columns::{Column, cell, column, wide_column};
 use crate::kinds::access::grants::admit_grants;
 use async_trait::async_trait;
 use hanse_api::fleet::{Cluster, cluster};
-use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{CLUSTERS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
@@ -25,8 +25,8 @@ impl TypedKind for Clusters {
             token (subresource `enrolmenttoken`) and dials out to the servers.",
         example: || {
             json!({
-                "metadata": { "name": "lab", "annotations": { ANNOTATION_REGION: "eu" } },
-                "spec": { "displayName": "Lab", "networkPeer": true },
+                "metadata": { "name": "lab" },
+                "spec": { "displayName": "Lab", "networkPeer": true, "region": "eu" },
             })
         },
         has_status: true,
@@ -68,9 +68,7 @@ impl TypedKind for Clusters {
         ..KindInfo::of::<Self::Object>(&CLUSTERS)
     };
     const COLUMNS: &[Column<Self::Object>] = &[
-        column("Region", "Region of the cluster", |cluster| {
-            cell(cluster.metadata.annotations.get(ANNOTATION_REGION))
-        }),
+        column("Region", "Region of the cluster", |cluster| cell(&cluster.spec.region)),
         column("Phase", "Lifecycle phase of the cluster", |cluster| {
             cell(&cluster.status.phase)
         }),

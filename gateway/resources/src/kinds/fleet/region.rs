@@ -4,7 +4,7 @@ use crate::admission::{AuthzContext, Change, TypedKind};
 use crate::columns::{Column, cell, cell_if_set, column};
 use async_trait::async_trait;
 use hanse_api::fleet::{Region, region};
-use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, REGIONS};
+use hanse_api::kinds::{CLUSTERS, REGIONS};
 use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
@@ -60,7 +60,7 @@ impl TypedKind for Regions {
         object: &Region,
     ) -> ApiResult<DeletePlan> {
         let name = object.name();
-        let in_region = |cluster: &Value| object::annotations(cluster)[ANNOTATION_REGION] == name;
+        let in_region = |cluster: &Value| object::spec(cluster)["region"] == name;
         let prefix = format!("region {name:?} still has connected clusters");
         backend.ensure_unused(&CLUSTERS, &prefix, in_region).await?;
         Ok(DeletePlan::default())

@@ -4,7 +4,7 @@ use crate::admission::{AuthzContext, Change, is_stand_in};
 use hanse_api::access::Project;
 use hanse_api::fleet::store_group::{StoreGroup, is_open};
 use hanse_api::fleet::{Cluster, Region, Server, TenantStore};
-use hanse_api::kinds::{ANNOTATION_REGION, PROJECTS, RETAINED_STORES, STORE_GROUPS, TENANT_STORES};
+use hanse_api::kinds::{PROJECTS, RETAINED_STORES, STORE_GROUPS, TENANT_STORES};
 use hanse_api::name::project_namespace;
 use hanse_api::status::ApiResult;
 use hanse_apiserver::errors;
@@ -33,10 +33,8 @@ pub(in crate::kinds) async fn admit_project(authz: AuthzContext<'_>, change: &Ch
     let regions = objects.api::<Region>().select(|_| true).await?;
     let servers = objects.api::<Server>().local().select(|_| true).await?;
     let groups = objects.api::<StoreGroup>().local().select(is_open).await?;
-    let is_host = |cluster: &Cluster| {
-        let region = cluster.metadata.annotations.get(ANNOTATION_REGION);
-        new.spec.allows_cluster(cluster.name()) && region.is_some_and(|region| residency.allows_region(region))
-    };
+    let is_host =
+        |cluster: &Cluster| new.spec.allows_cluster(cluster.name()) && residency.allows_region(&cluster.spec.region);
     let hosts = objects.api::<Cluster>().local().select(is_host).await?;
     let known = Vec::from_iter(regions.iter().map(|region| region.name()));
     let problem = if let Some(name) = residency.regions.iter().find(|name| !known.contains(&name.as_str())) {

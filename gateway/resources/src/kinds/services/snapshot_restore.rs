@@ -9,9 +9,8 @@ use crate::kinds::tenants::virtual_cluster_instance::VirtualClusterInstances;
 use crate::request::SpecialRequest;
 use hanse_api::access::Principal;
 use hanse_api::fleet::intent::Runtime;
-use hanse_api::fleet::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::fleet::store_group::StoreClass;
-use hanse_api::kinds::{self, KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::services::restore::{RestorePhase, RestoreRequest, RestoreStatus};
 use hanse_api::services::snapshot::{Snapshot, SnapshotTrigger};
 use hanse_api::services::snapshot_rules::{self, check_version};
@@ -42,16 +41,19 @@ pub(crate) const CLONE: Subresource = Subresource {
     description: "Creates the tenant cluster `into` from this snapshot, even if the original was deleted.",
     ..RESTORE
 };
-/// Annotations that a clone gets from its source.
-const CLONED_ANNOTATIONS: [&str; 8] = [
-    ANNOTATION_PLACEMENT_POLICY,
-    kinds::ANNOTATION_CHART_VERSION,
-    kinds::ANNOTATION_REQUESTED_REGION,
-    kinds::ANNOTATION_SIMULATED_GPUS,
-    kinds::ANNOTATION_SIMULATED_NODES,
-    kinds::ANNOTATION_STORE_BYTES,
-    kinds::ANNOTATION_STORE_KEYS,
-    kinds::ANNOTATION_STORE_WRITES,
+/// Fields of `spec` that a clone gets from its source.
+const CLONED_FIELDS: [&str; 11] = [
+    "chartVersion",
+    "parameters",
+    "placementPolicy",
+    "region",
+    "simulatedGpusPerNode",
+    "simulatedNodes",
+    "storeBytes",
+    "storeKeys",
+    "storeWritesPerSecond",
+    "template",
+    "templateRef",
 ];
 
 /// Returns true if the request is for either subresource.
@@ -226,9 +228,10 @@ impl Call<'_> {
             name,
         );
         if !source.region.is_empty() {
-            let annotations = &mut tenant["metadata"]["annotations"];
-            annotations[kinds::ANNOTATION_STORE] = StoreClass::Regional.as_str().into();
-            annotations[kinds::ANNOTATION_REQUESTED_REGION] = source.region.as_str().into();
+            edit(&mut tenant, |clone| {
+                clone.spec.settings.store = Some(StoreClass::Regional);
+                clone.spec.settings.region = Some(source.region.clone());
+            })?;
         }
         let now = context.backend.clock.wall();
         object::init_metadata(&mut tenant, context.backend.rng.uuid(), now);
@@ -267,27 +270,23 @@ fn edit<T>(tenant: &mut Value, change: impl FnOnce(&mut VirtualClusterInstance) 
 
 /// Returns a new tenant cluster with the definition of `original`, but without its owner, sharing and host.
 fn copy_definition(original: &Value, namespace: &str, name: &str) -> Value {
-    let subset = |fields: &Value, names: &[&str]| {
-        let mut fields = fields.as_object().cloned().unwrap_or_default();
-        fields.retain(|name, _| names.contains(&name.as_str()));
-        fields
-    };
-    let mut annotations = subset(&original["metadata"]["annotations"], &CLONED_ANNOTATIONS);
-    annotations.retain(|_, value| value != "");
-    let mut spec = Value::from(subset(&original["spec"], &["parameters", "template", "templateRef"]));
+    let mut fields = original["spec"].as_object().cloned().unwrap_or_default();
+    fields.retain(|name, _| CLONED_FIELDS.contains(&name.as_str()));
+
+    let mut spec = Value::from(fields);
     if let Some(access) = spec.pointer_mut("/template/access").and_then(Value::as_object_mut) {
         access.remove("rules");
     }
     json!({
         "apiVersion": TENANTS.api_version(), "kind": TENANTS.kind,
-        "metadata": { "name": name, "namespace": namespace, "annotations": annotations },
+        "metadata": { "name": name, "namespace": namespace },
         "spec": spec,
     })
 }
 
 /// Returns the Kubernetes version that a clone requests. If its definition has none, it gets that of the snapshot.
 fn pin_version(tenant: &mut VirtualClusterInstance, snapshot: &Snapshot) -> String {
-    if let Some(requested) = TenantConfig::of(tenant).requested_version(&tenant.metadata) {
+    if let Some(requested) = TenantConfig::of(tenant).requested_version(tenant) {
         return requested.to_owned();
     }
     // A host may no longer have the patch release, but the image of a vCluster needs one.
@@ -298,8 +297,7 @@ fn pin_version(tenant: &mut VirtualClusterInstance, snapshot: &Snapshot) -> Stri
     };
     let written = snapshot.status.kubernetes_version.trim_start_matches('v');
     let version = Vec::from_iter(written.split(['.', '-', '+']).take(parts)).join(".");
-    let key = kinds::ANNOTATION_KUBERNETES_VERSION.to_owned();
-    tenant.metadata.annotations.insert(key, version.clone());
+    tenant.spec.settings.kubernetes_version = Some(version.clone());
     version
 }
 

@@ -4,13 +4,13 @@ use crate::admission::find;
 use hanse_api::access::Project;
 use hanse_api::fleet::Cluster;
 use hanse_api::fleet::intent::Runtime;
-use hanse_api::kinds::{ANNOTATION_SIMULATED_NODES, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_namespace};
 use hanse_api::status::{ApiResult, Cause};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::{TenantConfig, helm};
 use hanse_api::tenants::external::is_external;
-use hanse_api::tenants::virtual_cluster_instance::{host, simulated_nodes};
+use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 
@@ -34,11 +34,10 @@ pub(crate) async fn admit_release(
     let errors_of = |vci: &VirtualClusterInstance| {
         let result = helm::resolve(vci, &TenantConfig::of(vci), &cluster.default_chart_version);
         let mut errors = result.err().unwrap_or_default();
-        if matches!(simulated_nodes(&vci.metadata), Ok(Some(1..))) {
-            errors.push(Cause::forbidden(
-                format!("metadata.annotations[{ANNOTATION_SIMULATED_NODES}]"),
-                "Forbidden: a vCluster runs its pods on the real nodes of its host; remove it, or choose another cluster",
-            ));
+        if matches!(vci.spec.settings.simulated_nodes, Some(1..)) {
+            let message = "Forbidden: a vCluster runs its pods on the real nodes of its host; remove it, or choose \
+                           another cluster";
+            errors.push(Cause::forbidden("spec.simulatedNodes", message));
         }
         errors
     };

@@ -3,7 +3,7 @@
 use hanse_api::access::Project;
 use hanse_api::fleet::Cluster;
 use hanse_api::fleet::placement::runtime_on;
-use hanse_api::kinds::{ANNOTATION_REGION, ANNOTATION_REQUESTED_REGION, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::drift::{check_skew, kubelet_of};
@@ -16,6 +16,8 @@ use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_state::objects::Stored;
 
+const FIELD: &str = "spec.kubernetesVersion";
+
 /// Rejects a change of the requested version that no host could carry out, or that leaves a kubelet too far behind. A
 /// request that stays the same is not judged again, so a host that loses a version does not block unrelated changes.
 pub(crate) async fn admit_version(
@@ -24,29 +26,29 @@ pub(crate) async fn admit_version(
     new: &VirtualClusterInstance,
 ) -> ApiResult<()> {
     let (before, after) = (TenantConfig::of(old), TenantConfig::of(new));
-    let annotated = rules::annotated(&new.metadata);
-    let is_unchanged =
-        annotated == rules::annotated(&old.metadata) && after.kubernetes_version == before.kubernetes_version;
-    let Some(requested) = after.requested_version(&new.metadata).filter(|_| !is_unchanged) else {
+    let setting = new.spec.settings.kubernetes_version.as_deref();
+    let is_unchanged = setting == old.spec.settings.kubernetes_version.as_deref()
+        && after.kubernetes_version == before.kubernetes_version;
+    let Some(requested) = after.requested_version(new).filter(|_| !is_unchanged) else {
         return Ok(());
     };
     let reject = |cause: Cause| errors::invalid(&VIRTUAL_CLUSTER_INSTANCES, new.name(), vec![cause]);
     let (field, source) = match (&after.kubernetes_version, template_name(new)) {
-        (None, _) => (rules::annotation_field(), String::new()),
+        (None, _) => (FIELD.to_owned(), String::new()),
         (Some(_), Some(template)) => ("spec.templateRef".to_owned(), format!("the template {template:?}")),
         (Some(_), None) => (
             "spec.template.helmRelease.values".to_owned(),
             "vcluster.yaml".to_owned(),
         ),
     };
-    if let Some((annotated, configured)) = annotated.zip(after.kubernetes_version.as_deref())
-        && !rules::agree(annotated, configured)
+    if let Some((setting, configured)) = setting.zip(after.kubernetes_version.as_deref())
+        && !rules::agree(setting, configured)
     {
         let reason =
-            format!("{source} sets the Kubernetes version to {configured}; remove the annotation, and change it there");
-        return Err(reject(rules::cause(&rules::annotation_field(), annotated, &reason)));
+            format!("{source} sets the Kubernetes version to {configured}; remove this field, and change it there");
+        return Err(reject(rules::cause(FIELD, setting, &reason)));
     }
-    if before.requested_version(&old.metadata) == Some(requested) {
+    if before.requested_version(old) == Some(requested) {
         return Ok(());
     }
     let running = Version::parse(&old.status.kubernetes_version);
@@ -94,8 +96,7 @@ async fn available(backend: &Backend, tenant: &VirtualClusterInstance) -> ApiRes
     let Some(name) = name else { return Ok(Vec::new()) };
     let project = backend.objects.api::<Project>().get(name).await?;
     let host = host(tenant);
-    let region = tenant.metadata.annotations.get(ANNOTATION_REQUESTED_REGION);
-    let region = region.filter(|region| !region.is_empty());
+    let region = tenant.spec.settings.region.as_ref();
     let has_run = !tenant.status.kubernetes_version.is_empty();
     let is_candidate = |cluster: &Cluster| {
         let meta = &cluster.metadata;
@@ -103,7 +104,7 @@ async fn available(backend: &Backend, tenant: &VirtualClusterInstance) -> ApiRes
         if !host.is_empty() {
             return meta.name == host && (is_allowed || has_run);
         }
-        let is_in_region = region.is_none() || region == meta.annotations.get(ANNOTATION_REGION);
+        let is_in_region = region.is_none_or(|region| *region == cluster.spec.region);
         is_allowed && is_in_region && !cluster.spec.unusable
     };
     let clusters = backend.objects.api::<Cluster>().select(is_candidate).await?;

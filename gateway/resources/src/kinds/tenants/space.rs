@@ -89,6 +89,7 @@ impl TypedKind for SpaceInstances {
             &mut new.spec.access,
             caller,
         );
+        new.spec.settings.take_annotations(&mut new.metadata);
         if let Some(old) = old {
             return template_admission::keep_version(old, new);
         }
@@ -190,6 +191,9 @@ fn for_spaces(mut schemas: KindSchemas) -> KindSchemas {
                 if fields.contains_key("helmRelease") {
                     fields.retain(|name, _| space::DEFINITION_FIELDS.contains(&name.as_str()));
                 }
+                if fields.contains_key("simulatedNodes") {
+                    fields.retain(|name, _| space::SETTINGS.contains(&name.as_str()));
+                }
                 fields.values_mut().for_each(rewrite);
             }
             _ => {}
@@ -241,7 +245,7 @@ impl TypedKind for SpaceTemplates {
 fn instance_schemas() -> KindSchemas {
     let KindSchemas { mut spec, mut status } = (VirtualClusterInstances::INFO.schemas)();
     let rendered = status["properties"]["virtualCluster"].take();
-    retain_fields(&mut spec, &space::SPEC_FIELDS);
+    retain_fields(&mut spec, &[space::SPEC_FIELDS.as_slice(), &space::SETTINGS].concat());
     retain_fields(&mut spec["properties"]["clusterRef"], &["cluster", "namespace"]);
     retain_fields(&mut status, STATUS_FIELDS);
     status["properties"]["space"] = rendered;

@@ -9,13 +9,12 @@ use hanse_api::compatibility::{self, Finding};
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_TEMPLATES};
 use hanse_api::status::{ApiResult, Cause};
 use hanse_api::tenants::rollout::validate_annotations;
-use hanse_api::tenants::{InstanceKind, TemplateSpec, VirtualClusterTemplate, instance_metadata};
+use hanse_api::tenants::{InstanceKind, TemplateSpec, VirtualClusterTemplate};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_apiserver::kind::{KindInfo, Listing};
 use hanse_template::trial::{self, Audience};
 use serde_json::json;
-use std::collections::BTreeSet;
 
 pub(crate) struct VirtualClusterTemplates;
 
@@ -101,12 +100,16 @@ pub(crate) async fn admit_template(
     let rejected = findings.iter().cloned().filter_map(Finding::into_error).collect();
     errors::require_valid(kind, new.name(), rejected)?;
     authz.context.replace_warnings(compatibility::warnings(findings));
-    let annotations = |spec: &TemplateSpec| -> BTreeSet<_> {
-        let all = spec.definitions().map(instance_metadata::of);
-        all.map(|metadata| metadata.annotations).collect()
-    };
-    for added in annotations(&new.spec).difference(&annotations(&old.spec)) {
-        limits::admit_template_annotations(authz, added).await?;
+
+    for definition in new.spec.definitions() {
+        let settings = &definition.instance_template.spec;
+        if old
+            .spec
+            .definitions()
+            .all(|known| known.instance_template.spec != *settings)
+        {
+            limits::admit_template_settings(authz, settings).await?;
+        }
     }
     Ok(())
 }

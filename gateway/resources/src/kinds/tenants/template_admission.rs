@@ -16,7 +16,6 @@ use hanse_api::kinds::{ANNOTATION_NON_DELETABLE, KindName};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::config::{TenantConfig, deploy};
-use hanse_api::tenants::definition::Metadata;
 use hanse_api::tenants::deletion::auto;
 use hanse_api::tenants::instance_metadata::{self, DefinitionChange};
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
@@ -326,26 +325,44 @@ impl Admission<'_> {
         Err(self.forbidden("spec.extraAccessRules", &reason))
     }
 
-    /// Applies the labels and annotations of the definition. Returns true if that changes the request.
+    /// Rejects the invalid settings of a new definition.
+    fn check_settings(&self) -> ApiResult<()> {
+        let mut errors = instance_metadata::validate_settings(definition(&self.tenant));
+        for error in &mut errors {
+            if template_name(&self.tenant).is_some() {
+                error.message = format!("the template's {}: {}", error.field, error.message);
+                "spec.templateRef".clone_into(&mut error.field);
+            } else {
+                error.field.insert_str(0, "spec.template.");
+            }
+        }
+        errors::require_valid(self.names(), self.tenant.name(), errors)
+    }
+
+    /// Applies the labels, annotations and settings of the definition. Returns true if that changes the request.
     async fn apply_metadata(&mut self, is_redefined: bool) -> ApiResult<bool> {
-        let (old, new) = (definition(self.before), definition(&self.tenant));
-        let sets_none = |source| instance_metadata::of(source) == Metadata::default();
-        if sets_none(old) && sets_none(new) {
+        let old = definition(self.before);
+        let new = definition(&self.tenant);
+        if instance_metadata::sets_nothing(old) && instance_metadata::sets_nothing(new) {
             return Ok(false);
         }
+        if is_redefined {
+            self.check_settings()?;
+        }
+
         let is_limited = self.is_limited().await;
         // The stored definition lags behind the spec. Without the reset, switching to another template and back at
         // once would keep the other template's values.
         let reset = is_limited && is_redefined;
-        let mut meta = self.tenant.metadata.clone();
+        let mut merged = self.tenant.clone();
         let change = DefinitionChange { old, new, reset };
-        let overridden = instance_metadata::merge(&self.before.metadata, &mut meta, change);
+        let overridden = instance_metadata::merge(self.before, &mut merged, change);
         if let Some(field) = overridden.first().filter(|_| is_limited) {
             let reason = "the template sets this value; omit it, or change the template's parameters";
             return Err(self.forbidden(field, reason));
         }
-        let is_changed = meta != self.tenant.metadata;
-        self.tenant.metadata = meta;
+        let is_changed = merged != self.tenant;
+        self.tenant = merged;
         Ok(is_changed)
     }
 
@@ -382,6 +399,7 @@ impl Admission<'_> {
             new.status.clone_from(status);
         }
         new.metadata.clone_from(&self.tenant.metadata);
+        new.spec.settings.clone_from(&self.tenant.spec.settings);
         new.spec.template_ref.clone_from(&self.tenant.spec.template_ref);
         Ok(Some(self.tenant))
     }

@@ -130,6 +130,7 @@ impl TypedKind for VirtualClusterInstances {
             caller,
         );
         track_first_owner(old, new);
+        new.spec.settings.take_annotations(&mut new.metadata);
         if let Some(old) = old {
             return template_admission::keep_version(old, new);
         }
@@ -141,7 +142,7 @@ impl TypedKind for VirtualClusterInstances {
     fn validate(old: Option<&Self::Object>, new: &Self::Object) -> Vec<Cause> {
         let mut errors = validate_all(old, new);
         // An update is validated before `mutate`, which reports these with the limit that applies to the caller.
-        let sizes = old.map(|_| crate::limits::size_errors(new)).unwrap_or_default();
+        let sizes = old.map(|_| new.spec.settings.validate()).unwrap_or_default();
         errors.retain(|error| !sizes.contains(error));
         errors
     }
@@ -160,6 +161,7 @@ impl TypedKind for VirtualClusterInstances {
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
         let Change { old, new, written } = change;
         let existing = written.is_update().then_some(old);
+        crate::limits::admit_settings(authz, existing, new).await?;
         // Each change makes the region's concurrent write fail, so continuous ones could keep machines from release.
         let store = &old.status.store;
         let is_returning = store.delegation.is_some_and(|it| it.recalled_at.is_some());
@@ -326,7 +328,7 @@ fn validate_placement(old: &VirtualClusterInstance, new: &VirtualClusterInstance
     if old.status.default_simulated_nodes != new.status.default_simulated_nodes {
         return vec![Cause::forbidden(
             "status.defaultSimulatedNodes",
-            "Forbidden: only the server writes it; set the annotation hanse.dev/simulated-nodes",
+            "Forbidden: only the server writes it; set spec.simulatedNodes",
         )];
     }
     if old.status.restore != new.status.restore {

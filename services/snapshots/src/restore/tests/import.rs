@@ -8,7 +8,7 @@ use crate::testing::context_on;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use hanse_api::fleet::{StoreLimits, TenantStore, TenantStoreSpec};
-use hanse_api::kinds::{ANNOTATION_STORE_BYTES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::services::restore::{RestorePhase, RestoreStatus};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{ObjectRef, StepCtx};
@@ -40,14 +40,12 @@ impl Fixture {
         let ctx = context_on(Arc::clone(&engine));
         let key = ObjectRef::new("p-default", "shop");
 
-        let metadata = json!({
-            "namespace": "p-default", "name": "shop", "uid": UID, "annotations": { ANNOTATION_STORE_BYTES: "16Mi" },
-        });
+        let metadata = json!({ "namespace": "p-default", "name": "shop", "uid": UID });
         let store = json!({ "metadata": metadata, "spec": { "tenant": UID, "group": 2, "epoch": 1 } });
         let ops = vec![
             Op::put(
                 key.key(VIRTUAL_CLUSTER_INSTANCES),
-                &json!({ "metadata": metadata }),
+                &json!({ "metadata": metadata, "spec": { "storeBytes": 16 << 20 } }),
                 None,
             )
             .unwrap(),

@@ -1,6 +1,6 @@
 //! The admission of a region's drain, and the `drainplan` subresource, which lists what a drain has yet to move.
 
-use super::inventory::{Inventory, drained_regions, region_of};
+use super::inventory::{Inventory, drained_regions};
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::access::Project;
@@ -129,7 +129,10 @@ async fn plan_tenants(objects: &Objects, region: &str) -> ApiResult<Vec<PlannedM
     tenants.iter().for_each(|tenant| inventory.add(host(tenant), tenant));
     let projects: BTreeMap<&str, &Project> = projects.iter().map(|p| (p.name(), &p.object)).collect();
     let placed: BTreeSet<_> = stores.iter().map(|store| (store.namespace(), store.name())).collect();
-    let hosts = inventory.clusters.iter().filter(|cluster| region_of(cluster) == region);
+    let hosts = inventory
+        .clusters
+        .iter()
+        .filter(|cluster| cluster.spec.region == region);
     let hosts: BTreeSet<String> = hosts.map(|cluster| cluster.metadata.name.clone()).collect();
     tenants.retain(|tenant| {
         let is_here = hosts.contains(host(tenant)) && placed.contains(&(tenant.namespace(), tenant.name()));

@@ -1,25 +1,17 @@
 //! The connected clusters and their load, from which the candidates for a tenant cluster are computed.
 
 use crate::admission::find;
-use hanse_api::ObjectMeta;
-use hanse_api::access::Project;
 use hanse_api::access::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
+use hanse_api::access::{Project, ProjectSpec};
 use hanse_api::fleet::placement::{self, Candidate, HostFacts, PlacementError, Rules, required_version};
 use hanse_api::fleet::{AgentKey, Cluster, IntentObject, PlacementPolicy, Region};
-use hanse_api::kinds::ANNOTATION_REGION;
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::tenants::virtual_cluster_instance::definition;
-use hanse_api::tenants::{NodeKind, VirtualClusterInstance};
+use hanse_api::tenants::{NodeKind, Settings, VirtualClusterInstance};
 use hanse_state::objects::{Objects, Stored};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Returns the region of a connected cluster, or an empty string if it has none.
-pub(super) fn region_of(cluster: &Cluster) -> &str {
-    let region = cluster.metadata.annotations.get(ANNOTATION_REGION);
-    region.map_or("", String::as_str)
-}
 
 /// Returns the names of the regions that are drained.
 pub(super) async fn drained_regions(objects: &Objects) -> ApiResult<Vec<String>> {
@@ -30,8 +22,8 @@ pub(super) async fn drained_regions(objects: &Objects) -> ApiResult<Vec<String>>
 /// Returns the rules that a project and a tenant cluster select among `policies`, or the reason why there are none.
 pub(super) fn rules(
     policies: &[Stored<PlacementPolicy>],
-    project: &ObjectMeta,
-    tenant: &ObjectMeta,
+    project: &ProjectSpec,
+    tenant: &Settings,
 ) -> Result<Rules, PlacementError> {
     placement::rules(project, tenant, |name| {
         let policy = policies.iter().find(|policy| policy.metadata.name == name);
@@ -96,16 +88,16 @@ impl Inventory {
         project: &Project,
         tenant: &VirtualClusterInstance,
     ) -> Result<Vec<Candidate>, PlacementError> {
-        let rules = rules(&self.policies, &project.metadata, &tenant.metadata)?.confined(project, tenant);
+        let rules = rules(&self.policies, &project.spec, &tenant.spec.settings)?.confined(project, tenant);
         let config = TenantConfig::of(tenant);
-        let version = required_version(tenant, config.requested_version(&tenant.metadata));
+        let version = required_version(tenant, config.requested_version(tenant));
         let is_simulated = tenant.status.nodes.is_some_and(NodeKind::has_simulated);
         let candidate = |cluster: &Stored<Cluster>| {
             let load = self.loads.get(&cluster.metadata.name).copied().unwrap_or_default();
             let runtime = placement::runtime_on(cluster, tenant, &config);
             let slots = config.slots(tenant, runtime);
             let facts = HostFacts {
-                draining: self.drained_regions.iter().any(|name| name == region_of(cluster)),
+                draining: self.drained_regions.contains(&cluster.spec.region),
                 revoked: self.revoked_clusters.contains(&cluster.metadata.name),
                 version,
                 running: Version::parse(&tenant.status.kubernetes_version),

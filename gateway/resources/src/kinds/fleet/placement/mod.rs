@@ -1,7 +1,7 @@
 //! Where tenant clusters run. The decisions are those of [`hanse_api::fleet::placement`], which the controllers make
 //! too.
 //!
-//! - `policy`: the PlacementPolicy kind, and the admission of the annotation that selects one.
+//! - `policy`: the PlacementPolicy kind, and the admission of the field that selects one.
 //! - `moves`: the `move` subresource of a tenant cluster.
 //! - `stores`: the store group that a tenant cluster requests or moves to.
 //! - `drain`: the admission of a region's drain, and its `drainplan` subresource.

@@ -8,12 +8,12 @@ use crate::request::SpecialRequest;
 use hanse_api::access::{Principal, Project};
 use hanse_api::fleet::placement::check_target;
 use hanse_api::fleet::{HostChange, MigrationStatus, MoveRequest, TenantStore};
-use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, KindName, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
+use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::loss::{FIELD_CONFIRM, Operation};
 use hanse_api::tenants::virtual_cluster_instance::{definition, host, template_name};
-use hanse_api::tenants::{VirtualClusterInstance, instance_metadata};
 use hanse_api::{Conditions as _, Timestamp};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors::invalid_field;
@@ -140,16 +140,16 @@ async fn request_store_move(
 
 /// Returns the requested region, if it is the one that the template of `tenant` sets.
 fn template_region(tenant: &VirtualClusterInstance) -> Option<&String> {
-    let defined = instance_metadata::of(definition(tenant)).annotations;
-    let requested = template_name(tenant).and(tenant.metadata.annotations.get(ANNOTATION_REQUESTED_REGION));
-    requested.filter(|region| !region.is_empty() && defined.get(ANNOTATION_REQUESTED_REGION) == Some(region))
+    let defined = definition(tenant).instance_template.spec.get("region")?;
+    let requested = template_name(tenant).and(tenant.spec.settings.region.as_ref());
+    requested.filter(|region| defined == *region)
 }
 
 /// Replaces the placement that an unschedulable tenant cluster asks for, and removes the outdated reason.
 fn request_first_host(tenant: &mut VirtualClusterInstance, cluster: &str) {
     cluster.clone_into(&mut tenant.spec.cluster_ref.cluster);
     if template_region(tenant).is_none() {
-        tenant.metadata.annotations.remove(ANNOTATION_REQUESTED_REGION);
+        tenant.spec.settings.region = None;
     }
     tenant.metadata.generation += 1;
     tenant.status.conditions.unset("Scheduled");

@@ -1,20 +1,17 @@
-//! Placement policies, and the annotation that selects one.
+//! Placement policies, and the field that selects one.
 
-use super::inventory::{region_of, rules};
-use crate::admission::{AnyObject, AuthzContext, Change, TypedKind, find, is_stand_in};
+use super::inventory::rules;
+use crate::admission::{AnyObject, AuthzContext, Change, TypedKind, find};
 use crate::columns::{Column, column};
 use async_trait::async_trait;
-use hanse_api::ObjectMeta;
 use hanse_api::access::Project;
 use hanse_api::fleet::placement::{PlacementError, Rules};
-use hanse_api::fleet::placement_policy::{self, ANNOTATION_PLACEMENT_POLICY, DEFAULT_FAILOVER_AFTER_SECONDS, selected};
+use hanse_api::fleet::placement_policy::{self, DEFAULT_FAILOVER_AFTER_SECONDS};
 use hanse_api::fleet::{Cluster, PlacementPolicy, Region};
-use hanse_api::kinds::{
-    ANNOTATION_REQUESTED_REGION, KindName, PLACEMENT_POLICIES, PROJECTS, VIRTUAL_CLUSTER_INSTANCES,
-};
+use hanse_api::kinds::{KindName, PLACEMENT_POLICIES, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
-use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::{Settings, VirtualClusterInstance};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_apiserver::hooks::DeletePlan;
@@ -23,8 +20,8 @@ use hanse_state::objects::Stored;
 use serde_json::json;
 
 const KIND: &KindName = &PLACEMENT_POLICIES;
-/// Subresource of a project whose `update` permission allows changing the project's policy.
-const PROJECT_SUBRESOURCE: &str = "placementPolicy";
+/// Field of a project or a tenant cluster that selects a policy.
+const FIELD: &str = "spec.placementPolicy";
 
 pub(in crate::kinds) struct PlacementPolicies;
 
@@ -34,7 +31,7 @@ impl TypedKind for PlacementPolicies {
 
     const INFO: KindInfo = KindInfo {
         description: "The regions in which tenant clusters may run, and whether they fail over. A project or tenant \
-            cluster selects one with the annotation `hanse.dev/placement-policy`, and it cannot be deleted meanwhile. \
+            cluster selects one with `spec.placementPolicy`, and it cannot be deleted meanwhile. \
             Every user may read it.",
         example: || json!({ "metadata": { "name": "patient" }, "spec": { "failover": { "afterSeconds": 60 } } }),
         listing: Listing::Copied,
@@ -91,7 +88,7 @@ impl TypedKind for PlacementPolicies {
             return Ok(());
         }
         let clusters = authz.backend.objects.api::<Cluster>().select(|_| true).await?;
-        if clusters.iter().any(|c| allowed.iter().any(|name| name == region_of(c))) {
+        if clusters.iter().any(|c| allowed.contains(&c.spec.region)) {
             return Ok(());
         }
         let problem =
@@ -108,14 +105,13 @@ impl TypedKind for PlacementPolicies {
         for kind in [&PROJECTS, &VIRTUAL_CLUSTER_INSTANCES] {
             let objects = backend.objects.api_of::<AnyObject>(kind);
             if let Some(user) = objects
-                .select(|user| selected_by(&user.metadata) == name)
+                .select(|user| user.spec["placementPolicy"] == name)
                 .await?
                 .first()
             {
                 let path = format!("{}/{}", user.namespace(), user.name());
                 let message = format!(
-                    "placement policy {name:?} is still used by {} {}; change its annotation \
-                     {ANNOTATION_PLACEMENT_POLICY} first",
+                    "placement policy {name:?} is still used by {} {}; change its {FIELD} first",
                     kind.kind,
                     path.trim_start_matches('/')
                 );
@@ -126,13 +122,6 @@ impl TypedKind for PlacementPolicies {
     }
 }
 
-/// Returns the name of the policy that an object selects, or an empty string.
-fn selected_by(meta: &ObjectMeta) -> &str {
-    meta.annotations
-        .get(ANNOTATION_PLACEMENT_POLICY)
-        .map_or("", String::as_str)
-}
-
 fn failover_cell(policy: &PlacementPolicy) -> String {
     let failover = &policy.spec.failover;
     match failover.enabled {
@@ -141,28 +130,18 @@ fn failover_cell(policy: &PlacementPolicy) -> String {
     }
 }
 
-fn annotation_field(annotation: &str) -> String {
-    format!("metadata.annotations[{annotation}]")
-}
-
-/// Admits a change of a project's policy. It is a restriction, so the project's administrators may not change it.
+/// Rejects a new policy or residency of a project that leaves it without a connected cluster.
 pub(in crate::kinds) async fn admit_project(authz: AuthzContext<'_>, change: &Change<'_, Project>) -> ApiResult<()> {
-    let Change { old, new, written } = *change;
-    let is_repair = written.is_update() && is_stand_in(&old.metadata);
-    let is_same = selected_by(&old.metadata) == selected_by(&new.metadata) && old.spec.residency == new.spec.residency;
-    if is_same && !is_repair {
+    let Change { old, new, .. } = *change;
+    if old.spec.placement_policy == new.spec.placement_policy && old.spec.residency == new.spec.residency {
         return Ok(());
     }
-    if written.is_update() {
-        authz
-            .require("update", &PROJECTS, Some(PROJECT_SUBRESOURCE), "", Some(new.name()))
-            .await?;
-    }
+
     let policies = authz.backend.objects.api::<PlacementPolicy>().select(|_| true).await?;
     let clusters = authz.backend.objects.api::<Cluster>().select(|_| true).await?;
-    rules(&policies, &new.metadata, &ObjectMeta::default())
+    rules(&policies, &new.spec, &Settings::default())
         .and_then(|rules| check_satisfiable(&rules, new, &clusters))
-        .map_err(|reason| rejected_selection(&PROJECTS, &new.metadata, &reason.0))
+        .map_err(|reason| errors::invalid_field(&PROJECTS, new.name(), FIELD, &reason.0))
 }
 
 /// Admits a change of a tenant cluster's policy, and the host or region that a new tenant cluster asks for.
@@ -171,8 +150,8 @@ pub(in crate::kinds) async fn admit_tenant(
     change: &Change<'_, VirtualClusterInstance>,
 ) -> ApiResult<()> {
     let Change { old, new, written } = *change;
-    let is_selected =
-        !selected_by(&new.metadata).is_empty() && selected_by(&old.metadata) != selected_by(&new.metadata);
+    let selected = &new.spec.settings.placement_policy;
+    let is_selected = selected.is_some() && *selected != old.spec.settings.placement_policy;
     if written.is_update() && !is_selected {
         return Ok(());
     }
@@ -181,7 +160,7 @@ pub(in crate::kinds) async fn admit_tenant(
     let Some(project) = find(backend.objects.api::<Project>(), name).await? else {
         return Ok(());
     };
-    if !is_selected && selected(&project.metadata).is_none() && !project.spec.residency.is_bound() {
+    if !is_selected && project.spec.placement_policy.is_none() && !project.spec.residency.is_bound() {
         return Ok(());
     }
     // Reading the project has brought the local replica up to date.
@@ -192,8 +171,8 @@ pub(in crate::kinds) async fn admit_tenant(
         .select(|_| true)
         .await?;
     let kind = &VIRTUAL_CLUSTER_INSTANCES;
-    let reject = |reason: PlacementError| rejected_selection(kind, &new.metadata, &reason.0);
-    let rules = rules(&policies, &project.metadata, &new.metadata).map_err(reject)?;
+    let reject = |reason: PlacementError| errors::invalid_field(kind, new.name(), FIELD, &reason.0);
+    let rules = rules(&policies, &project.spec, &new.spec.settings).map_err(reject)?;
     if rules.allowed_regions.is_none() && !project.spec.residency.is_bound() {
         return Ok(());
     }
@@ -208,23 +187,13 @@ pub(in crate::kinds) async fn admit_tenant(
     }
 }
 
-fn rejected_selection(kind: &KindName, meta: &ObjectMeta, reason: &str) -> Box<Status> {
-    let problem = format!("{:?}: {reason}", selected_by(meta));
-    errors::invalid_field(
-        kind,
-        &meta.name,
-        &annotation_field(ANNOTATION_PLACEMENT_POLICY),
-        &problem,
-    )
-}
-
 /// Fails if `rules` exclude every connected cluster that the project allows.
 fn check_satisfiable(rules: &Rules, project: &Project, clusters: &[Stored<Cluster>]) -> Result<(), PlacementError> {
     let Some(regions) = &rules.allowed_regions else {
         return Ok(());
     };
     let allows = |region: &str| rules.allows_region(region) && project.spec.residency.allows_region(region);
-    let fits = |c: &Stored<Cluster>| project.spec.allows_cluster(&c.metadata.name) && allows(region_of(c));
+    let fits = |c: &Stored<Cluster>| project.spec.allows_cluster(&c.metadata.name) && allows(&c.spec.region);
     if project.spec.allowed_clusters.is_empty() || clusters.iter().any(fits) {
         return Ok(());
     }
@@ -245,11 +214,10 @@ fn conflicting_request(
     let problem =
         |value: &str| format!("{value:?}: the residency or placement policy allows only these regions: {allowed}");
     let host = &tenant.spec.cluster_ref.cluster;
-    let is_excluded = |c: &Stored<Cluster>| c.metadata.name == *host && !rules.allows_region(region_of(c));
+    let is_excluded = |c: &Stored<Cluster>| c.metadata.name == *host && !rules.allows_region(&c.spec.region);
     if clusters.iter().any(is_excluded) {
         return Some(("spec.clusterRef.cluster".to_owned(), problem(host)));
     }
-    let region = tenant.metadata.annotations.get(ANNOTATION_REQUESTED_REGION)?;
-    let is_excluded = !region.is_empty() && !rules.allows_region(region);
-    is_excluded.then(|| (annotation_field(ANNOTATION_REQUESTED_REGION), problem(region)))
+    let region = tenant.spec.settings.region.as_ref()?;
+    (!rules.allows_region(region)).then(|| ("spec.region".to_owned(), problem(region)))
 }

@@ -1,6 +1,6 @@
 //! Admission of the store group that a new tenant cluster requests, and of a move to another one.
 
-use super::inventory::{Inventory, drained_regions, region_of};
+use super::inventory::{Inventory, drained_regions};
 use crate::admission::{Change, find};
 use crate::context::Context;
 use hanse_api::Timestamp;
@@ -8,14 +8,12 @@ use hanse_api::access::Project;
 use hanse_api::fleet::store_choice::{StoreChoice, StoreRequest};
 use hanse_api::fleet::store_status::ABORTED;
 use hanse_api::fleet::{Cluster, MigrationPhase, Server, StoreGroup, StoreStatus, TenantStore};
-use hanse_api::kinds::{
-    ANNOTATION_REQUESTED_REGION, ANNOTATION_STORE, ANNOTATION_STORE_GROUP, VIRTUAL_CLUSTER_INSTANCES,
-};
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_of_namespace;
 use hanse_api::quantity::format_bytes;
 use hanse_api::status::ApiResult;
+use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::virtual_cluster_instance::{definition, template_name};
-use hanse_api::tenants::{VirtualClusterInstance, instance_metadata};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_state::objects::{ObjectError, Objects};
@@ -42,7 +40,9 @@ pub(in crate::kinds) async fn admit_tenant(
     backend: &Backend,
     change: &Change<'_, VirtualClusterInstance>,
 ) -> ApiResult<()> {
-    let (objects, tenant, request) = (&backend.objects, change.new, StoreRequest::of(&change.new.metadata));
+    let objects = &backend.objects;
+    let tenant = change.new;
+    let request = StoreRequest::of(&tenant.spec.settings);
     if change.written.is_update() || tenant.status.deletion.restores > 0 {
         return Ok(());
     }
@@ -54,23 +54,18 @@ pub(in crate::kinds) async fn admit_tenant(
     };
     let host = find(objects.api::<Cluster>().local(), &tenant.spec.cluster_ref.cluster).await?;
     let host = host.as_ref().filter(|host| project.spec.allows_cluster(host.name()));
-    let requested = tenant.metadata.annotations.get(ANNOTATION_REQUESTED_REGION);
-    let region = host.map(|host| region_of(host)).or(requested.map(String::as_str));
+    let requested = tenant.spec.settings.region.as_deref();
+    let region = host.map(|host| host.spec.region.as_str()).or(requested);
     let all = allowed_groups(objects, &project).await?;
     let (residency, groups) = (&project.spec.residency, all.iter().collect());
     let chosen = StoreChoice { residency, groups }.choose(request, region.filter(|region| !region.is_empty()));
     chosen.map(drop).map_err(|problem| {
-        let key = if request.group.is_empty() {
-            ANNOTATION_STORE
+        let field = if request.group.is_empty() {
+            "spec.store"
         } else {
-            ANNOTATION_STORE_GROUP
+            "spec.storeGroup"
         };
-        errors::invalid_field(
-            &VIRTUAL_CLUSTER_INSTANCES,
-            tenant.name(),
-            &format!("metadata.annotations[{key}]"),
-            &problem,
-        )
+        errors::invalid_field(&VIRTUAL_CLUSTER_INSTANCES, tenant.name(), field, &problem)
     })
 }
 
@@ -100,15 +95,16 @@ pub(super) async fn first_host_problem(
         residency: &project.spec.residency,
         groups: groups.iter().collect(),
     };
-    Ok(choice.choose(StoreRequest::of(&tenant.metadata), Some(region)).err())
+    Ok(choice
+        .choose(StoreRequest::of(&tenant.spec.settings), Some(region))
+        .err())
 }
 
 /// Returns a warning if the request of a tenant cluster changes after it has had its effect.
 pub(in crate::kinds) fn warning(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Option<String> {
-    let is_late =
-        !old.status.placement.cluster.is_empty() && StoreRequest::of(&old.metadata) != StoreRequest::of(&new.metadata);
-    is_late
-        .then(|| "the annotations choose only the first store group; run `hanse move NAME --store-group GROUP`".into())
+    let is_late = !old.status.placement.cluster.is_empty()
+        && StoreRequest::of(&old.spec.settings) != StoreRequest::of(&new.spec.settings);
+    is_late.then(|| "the spec chooses only the first store group; run `hanse move NAME --store-group GROUP`".into())
 }
 
 /// Aborts the move in `status`, or returns the reason why that is not possible.
@@ -134,10 +130,9 @@ pub(super) fn abort(status: &mut StoreStatus, is_admin: bool, now: Timestamp) ->
 
 /// Returns the reason why `tenant` cannot move to another store group at present, with the remedy.
 pub(super) fn state_problem(tenant: &VirtualClusterInstance, from: &str, is_admin: bool) -> Option<&'static str> {
-    let (status, defined) = (&tenant.status, instance_metadata::of(definition(tenant)).annotations);
-    let is_defined = [ANNOTATION_STORE, ANNOTATION_STORE_GROUP]
-        .iter()
-        .any(|key| defined.contains_key(*key));
+    let status = &tenant.status;
+    let defined = &definition(tenant).instance_template.spec;
+    let is_defined = defined.contains_key("store") || defined.contains_key("storeGroup");
     Some(if tenant.metadata.deletion_timestamp.is_some() {
         "is being deleted, so it cannot be moved"
     } else if status.store.group.is_empty() {
