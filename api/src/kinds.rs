@@ -101,8 +101,6 @@ pub fn find(group: &str, plural: &str) -> Option<&'static KindName> {
 /// name.
 pub const PLATFORM_NAMESPACE: &str = "vcluster-platform";
 
-/// Annotation of a webhook or a node provider. Each new value requests a test.
-pub const ANNOTATION_TEST_REQUEST: &str = "hanse.dev/test-request";
 /// Annotation of the placeholder that lists and watches show for a stored object that cannot be decoded.
 pub const ANNOTATION_UNDECODABLE: &str = "hanse.dev/undecodable";
 /// Prefix of the finalizers that Hanse's controllers remove once they have released an object's resources.

@@ -17,6 +17,7 @@
 //! - `registry`: one declaration for each kind. [`kinds`] has the resulting names and properties.
 //! - [`json`], [`stored`]: strict decoding, so that all readers of an object see the same value.
 //! - [`requests`]: bodies of subresources and of resources that are not stored.
+//! - [`commands`]: the subresources that change only the status of their object.
 //! - [`event`], [`audit_event`], [`audit_search`]: Kubernetes events, audit events, and searches for those.
 //! - [`ownership`]: owner references and cascading deletion.
 //! - [`schema`]: the schemas of the types. [`compatibility`]: the fields of vCluster Platform that have no effect.
@@ -28,6 +29,7 @@ pub mod annotations;
 pub mod apps;
 pub mod audit_event;
 pub mod audit_search;
+pub mod commands;
 pub mod compatibility;
 pub mod duration;
 pub mod event;

@@ -48,12 +48,20 @@ impl ManifestArgs {
         self.report(app, &name, "created", reply.warnings)
     }
 
-    /// Replaces the spec of the object, and adds the labels and annotations of the manifest to its own.
+    /// Replaces the spec of the object. Labels, annotations and rollout settings are added to its own.
     pub(crate) async fn update<K: Resource>(&self, app: &App) -> Result<()> {
         let (name, manifest) = read::<K>(&self.file)?;
         let api = app.management()?.api::<K>().untyped();
         let mut object = api.require(&name).await?.document().clone();
-        object["spec"] = manifest["spec"].clone();
+
+        let mut spec = manifest["spec"].clone();
+        if let Some(rollout) = object["spec"].get("rollout") {
+            // A template that was paused for the review of this change must stay paused.
+            spec = serde_json::json!({ "rollout": rollout });
+            hanse_api::json::merge(&mut spec, &manifest["spec"]);
+        }
+        object["spec"] = spec;
+
         for field in ["labels", "annotations"] {
             for (key, value) in manifest["metadata"][field].as_object().into_iter().flatten() {
                 object["metadata"][field][key] = value.clone();

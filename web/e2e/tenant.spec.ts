@@ -188,7 +188,7 @@ test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and d
   await save(page);
   expect((await read()).spec.extraAccessRules).toEqual([{ users: [guest], clusterRole: 'edit' }]);
   // Only a global administrator's share applies to a non-member.
-  await api('PATCH', `${TENANTS}/used`, { metadata: { annotations: { 'hanse.dev/take-over-grants': owner } } });
+  await api('POST', `${TENANTS}/used/takeovergrants`, { spec: { grantor: owner } });
   await hanse('member', 'remove', '--project', project, '--user', guest);
 
   // The guest may not change the tenant cluster, so the button wakes it with a request.

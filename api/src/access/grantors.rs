@@ -1,20 +1,16 @@
 //! The record of who made each grant of an object (docs/design/0010-access-control.md#grantors).
 //!
-//! The server keeps it in an annotation. A grant without a record has no grantor.
+//! The server keeps it in `status.grantors`. A grant without a record has no grantor.
 
 use super::subject::Grantor;
-use crate::meta::ObjectMeta;
+use crate::commands::{GrantScope, TakeOverGrants};
 use crate::status::{ApiResult, Reason, Status};
 use crate::time::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Annotation with the [`Grantors`] of an object in JSON. Only the server writes it.
-pub const ANNOTATION_GRANTORS: &str = "hanse.dev/grantors";
-/// Annotation by which the caller takes over the grants of `NAME`, the tokens with `NAME/tokens`, or the tokens and
-/// certificates with `NAME/credentials`. It is not stored.
-pub const ANNOTATION_TAKE_OVER: &str = "hanse.dev/take-over-grants";
 /// The grant of a Webhook.
 pub const WEBHOOK: &str = "webhook";
 /// The grant of a NodeClaim for a user's own machine.
@@ -36,7 +32,7 @@ const MAX_TOKEN_RECORDS: usize = 16;
 const EXCHANGE: &str = "exchange:";
 /// Maximum number of records of exchanges. Further ones are combined under `*`.
 const MAX_EXCHANGES: usize = 64;
-/// Maximum size of the annotation. A further grant is rejected.
+/// Maximum size of the records in JSON. A further grant is rejected.
 const MAX_BYTES: usize = 128 << 10;
 
 /// Credentials that one tenant cluster has issued.
@@ -90,15 +86,31 @@ impl Tokens {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// One grant and its grantor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 struct Record {
+    /// Name of the grant.
     grant: String,
+    /// User or team that made it.
     by: Grantor,
+    /// For tokens: the earliest and the latest `iat` claim.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Vec<i64>>")]
     issued: Issued,
-    /// The grant for the tokens that were presented in an exchange, and their times. Such a record has no grantor.
+    /// The tokens that were presented to obtain these. Such a record has no grantor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    via: Option<(String, Issued)>,
+    via: Option<Presented>,
+}
+
+/// The tokens that were presented in an exchange.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+struct Presented {
+    /// Name of their grant.
+    grant: String,
+    /// The earliest and the latest `iat` claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Vec<i64>>")]
+    issued: Issued,
 }
 
 impl Record {
@@ -108,7 +120,7 @@ impl Record {
 
     /// Returns the presented and the obtained tokens of an exchange.
     fn exchange(&self) -> Option<(Tokens, Tokens)> {
-        let (grant, issued) = self.via.as_ref()?;
+        let Presented { grant, issued } = self.via.as_ref()?;
         Tokens::parse(grant, *issued).zip(Tokens::parse(self.grant.strip_prefix(EXCHANGE)?, self.issued))
     }
 }
@@ -117,89 +129,75 @@ impl Record {
 pub type Grants = BTreeMap<String, Vec<Value>>;
 
 /// The grantors of one object.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(transparent)]
 pub struct Grantors(Vec<Record>);
 
 impl Grantors {
     /// Reads the grantors of a stored object.
     pub fn of(object: &Value) -> Self {
-        Self::parse(object["metadata"]["annotations"][ANNOTATION_GRANTORS].as_str())
+        let records = object["status"].get("grantors");
+        records
+            .and_then(|records| crate::json::decode(records).ok())
+            .unwrap_or_default()
     }
 
-    /// Reads the grantors in an object's metadata.
-    pub fn from_meta(meta: &ObjectMeta) -> Self {
-        Self::parse(meta.annotations.get(ANNOTATION_GRANTORS).map(String::as_str))
-    }
-
-    fn parse(text: Option<&str>) -> Self {
-        Self(
-            text.and_then(|text| serde_json::from_str(text).ok())
-                .unwrap_or_default(),
-        )
-    }
-
-    /// Merges two values of the annotation that have diverged from `base`. A region only adds holders of credentials.
-    pub fn merge(base: Option<&str>, management: Option<&str>, region: Option<&str>) -> String {
-        let (base, mut merged) = (Self::parse(base), Self::parse(management));
-        for record in Self::parse(region).0.iter().filter(|record| !base.0.contains(record)) {
+    /// Merges two versions that have diverged from `base`. A region only adds holders of credentials.
+    pub fn merge(base: &Self, management: &Self, region: &Self) -> Self {
+        let mut merged = management.clone();
+        for record in region.0.iter().filter(|record| !base.0.contains(record)) {
             if let Some(tokens) = record.tokens() {
                 merged.add_tokens(&tokens, &record.by);
             } else if let Some((presented, obtained)) = record.exchange() {
                 merged.add_exchange(&presented, &obtained);
             }
         }
-        serde_json::json!(merged.0).to_string()
+        merged
     }
 
     /// Makes [`UNKNOWN`] a holder of all credentials that a tenant cluster has issued until `now`, which suspends them.
     /// The size limit does not apply, or a member could prevent this.
-    pub fn suspend_credentials(meta: &mut ObjectMeta, now: Timestamp) {
-        let (mut grantors, account, issued) = (Self::from_meta(meta), "*".to_owned(), (0, now.as_millis() / 1000));
+    pub fn suspend_credentials(&mut self, now: Timestamp) {
         let unknown = Grantor {
             user: UNKNOWN.to_owned(),
             ..Grantor::default()
         };
-        grantors.add_tokens(&Tokens::Requested { account, issued }, &unknown);
-        grantors.add_tokens(&Tokens::InSecrets("*".to_owned()), &unknown);
-        let text = serde_json::json!(grantors.0).to_string();
-        meta.annotations.insert(ANNOTATION_GRANTORS.to_owned(), text);
+        let requested = Tokens::Requested {
+            account: "*".to_owned(),
+            issued: (0, now.as_millis() / 1000),
+        };
+
+        self.add_tokens(&requested, &unknown);
+        self.add_tokens(&Tokens::InSecrets("*".to_owned()), &unknown);
     }
 
-    fn to_text(&self) -> ApiResult<String> {
-        let text = serde_json::json!(self.0).to_string();
-        if text.len() > MAX_BYTES {
-            let message = format!(
-                "the object has too many grants; share it with teams instead of users, or take over the tokens of \
-                 former members with the annotation {ANNOTATION_TAKE_OVER}=NAME/credentials"
-            );
-            return Err(Box::new(Status::new(Reason::Forbidden, message)));
-        }
-        Ok(text)
-    }
-
-    /// Sets the annotation in `meta`.
+    /// Checks that the records may be stored.
     ///
     /// # Errors
     ///
     /// Returns 403 if there are too many records.
-    pub fn write_to_meta(&self, meta: &mut ObjectMeta) -> ApiResult<()> {
-        meta.annotations.insert(ANNOTATION_GRANTORS.to_owned(), self.to_text()?);
-        Ok(())
+    pub fn check_size(&self) -> ApiResult<()> {
+        if serde_json::json!(self).to_string().len() <= MAX_BYTES {
+            return Ok(());
+        }
+
+        let message = "the object has too many grants; share it with teams instead of users, or take over the tokens \
+                       of former members with `hanse owner take-grants --credentials`";
+        Err(Box::new(Status::new(Reason::Forbidden, message)))
     }
 
-    /// Replaces the annotation of `object`, whose metadata must match its schema.
+    /// Replaces the grantors of a stored object.
     ///
     /// # Errors
     ///
     /// Returns 403 if there are too many records.
     pub fn write_to(&self, object: &mut Value) -> ApiResult<()> {
+        self.check_size()?;
+
         if !self.0.is_empty() {
-            object["metadata"]["annotations"][ANNOTATION_GRANTORS] = self.to_text()?.into();
-        } else if let Some(annotations) = object
-            .pointer_mut("/metadata/annotations")
-            .and_then(Value::as_object_mut)
-        {
-            annotations.remove(ANNOTATION_GRANTORS);
+            crate::json::merge(object, &serde_json::json!({ "status": { "grantors": self } }));
+        } else if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
+            status.remove("grantors");
         }
         Ok(())
     }
@@ -239,21 +237,21 @@ impl Grantors {
         }
     }
 
-    /// Carries out a value of [`ANNOTATION_TAKE_OVER`]. Returns false if it matches no grant.
-    pub fn take_over(&mut self, request: &str, by: &Grantor, includes_registration: bool) -> bool {
-        let (name, scope) = request.split_once('/').unwrap_or((request, ""));
+    /// Makes `by` the grantor of the grants that `request` selects. Returns false if there are none.
+    pub fn take_over(&mut self, request: &TakeOverGrants, by: &Grantor, includes_registration: bool) -> bool {
+        let scope = request.scope;
         let is_taken = |record: &Record| {
             let is_in_scope = match record.tokens() {
-                None => scope.is_empty() && (includes_registration || record.grant != REGISTRATION),
-                Some(Tokens::Certificates) => scope == "credentials",
-                Some(_) => matches!(scope, "tokens" | "credentials"),
+                None => scope == GrantScope::Grants && (includes_registration || record.grant != REGISTRATION),
+                Some(Tokens::Certificates) => scope == GrantScope::Credentials,
+                Some(_) => scope != GrantScope::Grants,
             };
-            is_in_scope && record.via.is_none() && record.by.name() == name
+            is_in_scope && record.via.is_none() && record.by.name() == request.grantor
         };
         let (taken, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut self.0).into_iter().partition(is_taken);
         self.0 = kept;
         for record in &taken {
-            if scope == "tokens" {
+            if scope == GrantScope::Tokens {
                 // A certificate that was obtained with a token outlasts its service account.
                 self.add_tokens(&Tokens::Certificates, &record.by);
             }
@@ -289,14 +287,18 @@ impl Grantors {
         for (from_name, name, fits) in [(from_name, name, has_space), ("*", "*", true)] {
             let (from, grant) = (format!("{from_prefix}{from_name}"), format!("{EXCHANGE}{prefix}{name}"));
             for record in self.0.iter_mut().filter(|record| record.grant == grant) {
-                if let Some((_, known)) = record.via.as_mut().filter(|via| via.0 == from) {
-                    widen(known, from_issued);
+                if let Some(via) = record.via.as_mut().filter(|via| via.grant == from) {
+                    widen(&mut via.issued, from_issued);
                     widen(&mut record.issued, issued);
                     return;
                 }
             }
             if fits {
-                let (by, via) = (Grantor::default(), Some((from, from_issued)));
+                let by = Grantor::default();
+                let via = Some(Presented {
+                    grant: from,
+                    issued: from_issued,
+                });
                 self.0.push(Record { grant, by, issued, via });
                 return;
             }
@@ -331,15 +333,15 @@ mod tests {
 
     #[test]
     fn merge_keeps_the_changes_of_both_sides() {
-        let text = |namespaces: &[&str]| {
+        let holding = |namespaces: &[&str]| {
             let mut grantors = Grantors::default();
             for namespace in namespaces {
                 grantors.add_tokens(&Tokens::InSecrets((*namespace).into()), &Grantor::default());
             }
-            grantors.to_text().unwrap()
+            grantors
         };
-        let merged = Grantors::merge(Some(&text(&["a"])), Some(&text(&["b"])), Some(&text(&["a", "c"])));
-        assert_eq!(merged, text(&["b", "c"]));
+        let merged = Grantors::merge(&holding(&["a"]), &holding(&["b"]), &holding(&["a", "c"]));
+        assert_eq!(merged, holding(&["b", "c"]));
     }
 
     #[test]
@@ -354,11 +356,15 @@ mod tests {
             exchanges.add_exchange(&token(n), &token(n + 1));
         }
         exchanges.update(&Grants::new(), &Grants::new(), None);
-        assert!(!exchanges.take_over("", &ann, true) && exchanges.of_credentials().is_empty());
+        assert!(!exchanges.take_over(&TakeOverGrants::default(), &ann, true) && exchanges.of_credentials().is_empty());
         assert_eq!(exchanges.0.len(), MAX_EXCHANGES + 1);
-        let (a, b) = (holders.to_text().unwrap(), exchanges.to_text().unwrap());
-        for (management, region) in [(&a, &b), (&b, &a)] {
-            let merged = Grantors::parse(Some(&Grantors::merge(None, Some(management), Some(region))));
+
+        let mut object = serde_json::json!({});
+        exchanges.write_to(&mut object).unwrap();
+        assert_eq!(Grantors::of(&object), exchanges);
+
+        for (management, region) in [(&holders, &exchanges), (&exchanges, &holders)] {
+            let merged = Grantors::merge(&Grantors::default(), management, region);
             assert_eq!([1, 100, 101].map(|n| merged.of_tokens(&token(n)).len()), [1, 1, 0]);
         }
     }

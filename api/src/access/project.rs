@@ -1,6 +1,7 @@
 //! `management.loft.sh/v1` Project: the policy boundary for members and tenant clusters.
 
 use super::quota::{QuotaStatus, Quotas};
+use crate::access::grantors::Grantors;
 use crate::access::{AccessEntry, Member, Owner, ProjectAccess};
 use crate::fleet::placement_policy::validate_regions;
 use crate::fleet::residency::Residency;
@@ -176,6 +177,9 @@ pub struct ProjectStatus {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+    /// The user or team that made each invitation.
+    #[serde(skip_serializing_if = "is_default")]
+    pub grantors: Grantors,
 }
 
 impl ProjectSpec {

@@ -1,6 +1,7 @@
 //! `management.loft.sh/v1` ProjectSecret and SharedSecret: secret key-value data of one project or of the whole
 //! installation.
 
+use crate::access::grantors::Grantors;
 use crate::access::{AccessEntry, Owner};
 use crate::meta::{Object, is_default};
 use crate::quantity::format_bytes;
@@ -13,7 +14,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// A secret of a project. Shared secrets have the same type, and are read with `api_of`.
-pub type ProjectSecret = Object<SecretSpec, ()>;
+pub type ProjectSecret = Object<SecretSpec, SecretStatus>;
 
 /// Maximum total size of all values in bytes, as in Kubernetes.
 pub const MAX_SECRET_BYTES: usize = 1024 * 1024;
@@ -46,6 +47,15 @@ pub struct SecretSpec {
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
+}
+
+/// What the server records about a project's secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct SecretStatus {
+    /// The user or team that made each share.
+    #[serde(skip_serializing_if = "is_default")]
+    pub grantors: Grantors,
 }
 
 /// A project that a SharedSecret is granted to.

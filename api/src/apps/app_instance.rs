@@ -1,6 +1,7 @@
 //! `management.loft.sh/v1` AppInstance: one Helm release of an app in a tenant cluster, a space or a connected cluster.
 
 use super::app::AppDefinition;
+use crate::access::grantors::Grantors;
 use crate::access::{AccessEntry, Owner};
 use crate::kinds::{CLUSTERS, KindName, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use crate::meta::{Condition, Object, is_default};
@@ -15,8 +16,6 @@ use std::collections::BTreeMap;
 pub const FINALIZER_APP: &str = "hanse.dev/app";
 /// Label of a release that identifies its instance. Any other release is neither changed nor removed.
 pub const LABEL_INSTANCE: &str = "hanse.dev/app-instance";
-/// Annotation of an instance. Each change of its value deploys the instance again.
-pub const ANNOTATION_REDEPLOY: &str = "hanse.dev/redeploy";
 /// Condition of an instance that has left the definition of its destination, and stays until a user deletes it.
 pub const CONDITION_RETAINED: &str = "Retained";
 
@@ -245,6 +244,12 @@ pub struct AppInstanceStatus {
     /// Result of the last attempt with the current inputs.
     #[serde(skip_serializing_if = "is_default")]
     pub result: Option<AppResult>,
+    /// The users and teams that have shared it, or have decided its content.
+    #[serde(skip_serializing_if = "is_default")]
+    pub grantors: Grantors,
+    /// Number of the latest request to the subresource `redeploy`. It is one of the inputs of `inputDigest`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requested_deployment: u64,
 }
 
 /// Summary of the state of an installed app.

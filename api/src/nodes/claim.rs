@@ -3,6 +3,7 @@
 use super::devices::Devices;
 use super::power::{PowerSpec, PowerStatus};
 use super::resource_list::quantities;
+use crate::access::grantors::Grantors;
 use crate::meta::{Condition, Object, is_default};
 use crate::nodes::scheduling::{Requirement, Taint};
 use crate::nodes::{Labels, ResourceList};
@@ -163,6 +164,9 @@ pub struct NodeClaimStatus {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+    /// The user or team that added the machine, if it is their own.
+    #[serde(skip_serializing_if = "is_default")]
+    pub grantors: Grantors,
 }
 
 /// A copy of a node type from the time at which a claim was scheduled.

@@ -12,8 +12,6 @@ use std::time::Duration;
 
 /// Key of the `NoSchedule` taint of a new node that has not passed its validation.
 pub const UNVALIDATED_TAINT: &str = "hanse.dev/unvalidated";
-/// NodeProvider annotation: the `claimUID`s, separated by commas, of the quarantined machines to return to service.
-pub const ANNOTATION_RETURN: &str = "hanse.dev/return-machines";
 /// Time limit of a validation that sets none.
 const DEFAULT_VALIDATION_TIMEOUT: Duration = Duration::from_secs(600);
 /// The rules for NVSentinel's recommended actions, most severe first, with their tolerances in minutes.

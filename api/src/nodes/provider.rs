@@ -4,7 +4,6 @@ use super::devices::Devices;
 use super::health::QuarantinedMachine;
 use super::resource_list::quantities;
 use crate::Timestamp;
-use crate::kinds::ANNOTATION_TEST_REQUEST;
 use crate::meta::{Condition, Object, is_default};
 use crate::nodes::{Labels, ResourceList};
 use schemars::JsonSchema;
@@ -312,24 +311,30 @@ pub struct NodeProviderStatus {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
-    /// The latest connection test. A new value of the annotation `hanse.dev/test-request` starts one.
+    /// Number of the latest request to the subresource `test`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requested_test: u64,
+    /// The latest connection test.
     #[serde(skip_serializing_if = "is_default")]
     pub last_test: Option<ProviderTest>,
-    /// Machines that were released with a fault. To return some to service, list their `claimUID`s in the annotation
-    /// `hanse.dev/return-machines`, separated by commas.
+    /// Machines that were released with a fault. The subresource `returnmachines` returns them to service.
     #[serde(skip_serializing_if = "is_default")]
     pub quarantined: Vec<QuarantinedMachine>,
     /// Number of times that a machine was released with a fault, but a limit prevented its quarantine.
     #[serde(skip_serializing_if = "is_default")]
     pub not_quarantined: u32,
+    /// True while machines without a claim are kept, because a recovery may have lost their claims. It ends when there
+    /// are none, or with the subresource `releaseunclaimed`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub keeps_unclaimed_machines: bool,
 }
 
 /// The result of a connection test, which creates no machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ProviderTest {
-    /// Value of the annotation that requested it.
-    pub request: String,
+    /// Number of the request that it was run for.
+    pub request: u64,
     /// Generation of the provider that was tested.
     pub observed_generation: i64,
     /// Time at which it ended.
@@ -374,14 +379,13 @@ pub enum CheckResult {
     Skipped,
 }
 
-/// Returns the result of the test that the provider's annotation requests, once it has ended.
+/// Returns the result of the latest requested test, once it has ended.
 pub fn requested_test(provider: &NodeProvider) -> Option<&ProviderTest> {
-    let request = provider.metadata.annotations.get(ANNOTATION_TEST_REQUEST)?;
-    provider
-        .status
+    let status = &provider.status;
+    status
         .last_test
         .as_ref()
-        .filter(|test| test.request == *request)
+        .filter(|test| test.request == status.requested_test)
 }
 
 /// Returns the state of a provider that users see. A `Degraded` one accepts claims, but its latest check has failed.

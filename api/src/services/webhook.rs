@@ -1,7 +1,7 @@
 //! `hanse.dev/v1` Webhook: an HTTPS endpoint that receives signed lifecycle events.
 
-use crate::kinds::ANNOTATION_TEST_REQUEST;
-use crate::meta::{Condition, Object};
+use crate::access::grantors::Grantors;
+use crate::meta::{Condition, Object, is_default};
 use crate::status::Cause;
 use crate::time::Timestamp;
 use base64::Engine as _;
@@ -20,7 +20,6 @@ pub const MAX_WEBHOOKS: usize = 10;
 /// Maximum size of a webhook in bytes, without its status. Every delivery rewrites the object.
 pub const MAX_WEBHOOK_BYTES: usize = 48 << 10;
 const MAX_URL_BYTES: usize = 2048;
-const MAX_TEST_REQUEST_BYTES: usize = 64;
 const SECRET_PREFIX: &str = "whsec_";
 /// Key lengths that the Standard Webhooks specification allows.
 const KEY_BYTES: RangeInclusive<usize> = 24..=64;
@@ -36,7 +35,7 @@ pub struct WebhookSpec {
     pub events: Vec<WebhookEventType>,
     /// Signing secret: `whsec_` and 24 to 64 random bytes in base64. During a rotation, give two, separated by a
     /// space. It is stored sealed and never returned. An update that omits it keeps it.
-    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "String")]
     pub secret: SigningSecret,
     /// CA certificates of the receiver, in PEM. By default, the servers' system trust store is used.
@@ -149,9 +148,12 @@ pub struct WebhookStatus {
     /// The last request, other than a test.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_attempt: Option<WebhookAttempt>,
-    /// Value of the annotation `hanse.dev/test-request` that `lastTest` was sent for.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub observed_test_request: String,
+    /// Number of the latest request to the subresource `test`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requested_test: u64,
+    /// Number of the request that `lastTest` was sent for.
+    #[serde(skip_serializing_if = "is_default")]
+    pub observed_test: u64,
     /// The last test request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_test: Option<WebhookAttempt>,
@@ -159,6 +161,9 @@ pub struct WebhookStatus {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+    /// The user or team that set its URL.
+    #[serde(skip_serializing_if = "is_default")]
+    pub grantors: Grantors,
 }
 
 /// One request to a receiver.
@@ -197,14 +202,6 @@ pub fn validate(webhook: &Webhook) -> Vec<Cause> {
     }
     if spec.events.len() > WebhookEventType::ALL.len() {
         errors.push(Cause::invalid("spec.events", "Too many: list each type once"));
-    }
-    let test_request = webhook.metadata.annotations.get(ANNOTATION_TEST_REQUEST);
-    if test_request.is_some_and(|request| request.len() > MAX_TEST_REQUEST_BYTES) {
-        let message = format!("Too long: must have at most {MAX_TEST_REQUEST_BYTES} bytes");
-        errors.push(Cause::invalid(
-            format!("metadata.annotations[{ANNOTATION_TEST_REQUEST}]"),
-            message,
-        ));
     }
     errors
 }

@@ -1,6 +1,6 @@
 //! Encryption of the Secrets in a tenant cluster by its own API server (docs/design/0049-key-rotation.md).
 
-use crate::meta::{ObjectMeta, is_default};
+use crate::meta::is_default;
 use crate::time::Timestamp;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,20 +10,10 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Annotation of a tenant cluster. Each new value requests a new encryption key.
-pub const ANNOTATION_ROTATE: &str = "hanse.dev/rotate-encryption-key";
-/// Maximum length of its value, in bytes.
-pub const MAX_REQUEST_BYTES: usize = 64;
 /// Start of the name of every key, which tells Hanse's keys from those in the values of a vCluster.
 pub const KEY_NAME_PREFIX: &str = "hanse-";
 /// Argument of kube-apiserver that names its `EncryptionConfiguration`.
 pub const PROVIDER_CONFIG_FLAG: &str = "--encryption-provider-config";
-
-/// Returns the value of [`ANNOTATION_ROTATE`], unless it is empty or too long.
-pub fn request(meta: &ObjectMeta) -> Option<&str> {
-    let value = meta.annotations.get(ANNOTATION_ROTATE)?;
-    (1..=MAX_REQUEST_BYTES).contains(&value.len()).then_some(value.as_str())
-}
 
 /// The keys with which an API server encrypts and decrypts Secrets. Debug output has only their names.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,9 +122,9 @@ pub struct EncryptionStatus {
     pub key: String,
     /// Time at which it was generated.
     pub key_created_at: Timestamp,
-    /// Value of the annotation `hanse.dev/rotate-encryption-key` at that time. Another value requests a new key.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub request: String,
+    /// Value of `status.requestedKeyRotation` at that time.
+    #[serde(skip_serializing_if = "is_default")]
+    pub request: u64,
     /// Number of Secrets that have been rewritten with it.
     #[serde(skip_serializing_if = "is_default")]
     pub rewritten: u64,

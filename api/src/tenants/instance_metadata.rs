@@ -6,7 +6,6 @@
 use super::VirtualClusterInstance;
 use super::definition::{Definition, Metadata};
 use super::settings::{self, SettingsMap};
-use crate::access::grantors::{ANNOTATION_GRANTORS, ANNOTATION_TAKE_OVER};
 use crate::json::MAX_PATH_KEY_CHARS;
 use crate::name::{label_value_errors, qualified_name_errors};
 use crate::status::Cause;
@@ -33,13 +32,8 @@ pub fn of(definition: &Definition) -> Metadata {
         definition.metadata.clone(),
         definition.instance_template.metadata.clone(),
     );
-    for (map, preferred) in [
-        (&mut all.labels, preferred.labels),
-        (&mut all.annotations, preferred.annotations),
-    ] {
-        map.extend(preferred);
-        map.retain(|key, _| ![ANNOTATION_GRANTORS, ANNOTATION_TAKE_OVER].contains(&key.as_str()));
-    }
+    all.labels.extend(preferred.labels);
+    all.annotations.extend(preferred.annotations);
     all
 }
 

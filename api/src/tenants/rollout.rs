@@ -1,35 +1,14 @@
-//! Rollouts of template changes: their settings, which are annotations of the template, and their status.
+//! Rollouts of template changes: their settings and their status.
 //!
 //! The status identifies tenant clusters only by UID, because a template's readers may not know other projects' tenant
 //! clusters.
 
-use crate::meta::ObjectMeta;
+use crate::meta::is_default;
 use crate::status::Cause;
 use crate::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::ops::RangeInclusive;
 use std::time::Duration;
-
-/// Prefix of the template annotations that control rollouts.
-const ANNOTATION_PREFIX: &str = "hanse.dev/rollout-";
-/// Template annotation: number of running tenant clusters that are updated at the same time.
-pub const ANNOTATION_BATCH_SIZE: &str = "hanse.dev/rollout-batch-size";
-/// Template annotation: number of tenant clusters that may fail without pausing the rollout.
-pub const ANNOTATION_MAX_FAILURES: &str = "hanse.dev/rollout-max-failures";
-/// Template annotation: seconds within which the tenant clusters of a batch must become healthy.
-pub const ANNOTATION_DEADLINE: &str = "hanse.dev/rollout-deadline-seconds";
-/// Template annotation: while it is `true`, no batch starts.
-pub const ANNOTATION_PAUSED: &str = "hanse.dev/rollout-paused";
-/// Template annotation: each new value skips the failures that have paused the rollout.
-pub const ANNOTATION_RESUME: &str = "hanse.dev/rollout-resume";
-const ANNOTATIONS: [&str; 5] = [
-    ANNOTATION_BATCH_SIZE,
-    ANNOTATION_MAX_FAILURES,
-    ANNOTATION_DEADLINE,
-    ANNOTATION_PAUSED,
-    ANNOTATION_RESUME,
-];
 
 /// Type of the template's condition that summarizes its latest rollout.
 pub const ROLLED_OUT: &str = "RolledOut";
@@ -37,84 +16,73 @@ pub const ROLLED_OUT: &str = "RolledOut";
 const MAX_BATCH_SIZE: usize = 100;
 /// Maximum length of each list in [`RolloutStatus`]. It holds the tolerated failures and one more batch.
 pub const MAX_LISTED_TENANTS: usize = 2 * MAX_BATCH_SIZE;
-/// Maximum length of the value of [`ANNOTATION_RESUME`], in bytes.
-const MAX_RESUME_BYTES: usize = 64;
 
 /// Settings of a template's rollouts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RolloutSettings {
+    /// Number of running tenant clusters that are updated at the same time, from 1 to 100. The default is 10.
+    #[serde(skip_serializing_if = "is_default")]
+    pub batch_size: Option<usize>,
+    /// Number of tenant clusters that may fail without pausing the rollout, up to 100. The default is 0.
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_failures: usize,
+    /// Seconds within which a batch must become healthy, from 10 to 86400. The default is 600.
+    #[serde(skip_serializing_if = "is_default")]
+    pub deadline_seconds: Option<usize>,
+    /// While this is true, no batch starts.
+    #[serde(skip_serializing_if = "is_default")]
+    pub paused: bool,
+}
+
+impl RolloutSettings {
+    /// Returns the errors of the settings that are out of range.
+    pub fn validate(&self) -> Vec<Cause> {
+        let mut errors = Vec::new();
+        for (field, value, range) in [
+            ("batchSize", self.batch_size, 1..=MAX_BATCH_SIZE),
+            ("maxFailures", Some(self.max_failures), 0..=MAX_BATCH_SIZE),
+            ("deadlineSeconds", self.deadline_seconds, 10..=86_400),
+        ] {
+            if let Some(value) = value.filter(|value| !range.contains(value)) {
+                let message = format!(
+                    "Invalid value: {value}: must be from {} to {}",
+                    range.start(),
+                    range.end()
+                );
+                errors.push(Cause::invalid(format!("spec.rollout.{field}"), message));
+            }
+        }
+        errors
+    }
+}
+
+/// What administrators have asked of a rollout, with the defaults applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RolloutPolicy {
-    /// Value of [`ANNOTATION_BATCH_SIZE`].
+    /// See [`RolloutSettings::batch_size`].
     pub batch_size: usize,
-    /// Value of [`ANNOTATION_MAX_FAILURES`].
+    /// See [`RolloutSettings::max_failures`].
     pub max_failures: usize,
-    /// Value of [`ANNOTATION_DEADLINE`].
+    /// See [`RolloutSettings::deadline_seconds`].
     pub deadline: Duration,
-    /// Value of [`ANNOTATION_PAUSED`].
+    /// See [`RolloutSettings::paused`].
     pub paused: bool,
-    /// Value of [`ANNOTATION_RESUME`].
-    pub resume: String,
+    /// Number of the latest request to skip failures.
+    pub resume: u64,
 }
 
 impl RolloutPolicy {
-    /// Reads the settings from a template's annotations. An invalid annotation is treated as absent.
-    pub fn of(meta: &ObjectMeta) -> Self {
-        Self::parse(meta, &mut Vec::new())
-    }
-
-    fn parse(meta: &ObjectMeta, errors: &mut Vec<Cause>) -> Self {
-        let mut number = |key: &str, default: usize, range: RangeInclusive<usize>| {
-            let Some(text) = meta.annotations.get(key) else {
-                return default;
-            };
-            let value = text.parse::<usize>().ok().filter(|value| range.contains(value));
-            if value.is_none() {
-                let rule = format!("must be a whole number from {} to {}", range.start(), range.end());
-                errors.push(annotation_error(key, format!("Invalid value: {text:?}: {rule}")));
-            }
-            value.unwrap_or(default)
-        };
-        let resume = meta.annotations.get(ANNOTATION_RESUME);
-        let resume = resume.filter(|text| text.len() <= MAX_RESUME_BYTES);
+    /// Combines a template's `spec.rollout` with its `status.requestedResume`.
+    pub fn new(settings: &RolloutSettings, resume: u64) -> Self {
         Self {
-            batch_size: number(ANNOTATION_BATCH_SIZE, 10, 1..=MAX_BATCH_SIZE),
-            max_failures: number(ANNOTATION_MAX_FAILURES, 0, 0..=MAX_BATCH_SIZE),
-            deadline: Duration::from_secs(number(ANNOTATION_DEADLINE, 600, 10..=86_400) as u64),
-            paused: is_paused(meta),
-            resume: resume.cloned().unwrap_or_default(),
+            batch_size: settings.batch_size.unwrap_or(10),
+            max_failures: settings.max_failures,
+            deadline: Duration::from_secs(settings.deadline_seconds.unwrap_or(600) as u64),
+            paused: settings.paused,
+            resume,
         }
     }
-}
-
-/// Returns true if an administrator has paused the rollouts of the template with this metadata.
-pub fn is_paused(meta: &ObjectMeta) -> bool {
-    let paused = meta.annotations.get(ANNOTATION_PAUSED);
-    paused.is_some_and(|value| value == "true")
-}
-
-fn annotation_error(key: &str, message: String) -> Cause {
-    Cause::invalid(format!("metadata.annotations[{key}]"), message)
-}
-
-/// Validates the `hanse.dev/rollout-*` annotations of a template.
-pub fn validate_annotations(meta: &ObjectMeta) -> Vec<Cause> {
-    let mut errors = Vec::new();
-    RolloutPolicy::parse(meta, &mut errors);
-    for (key, value) in &meta.annotations {
-        let message = match key.as_str() {
-            ANNOTATION_PAUSED if value != "true" && value != "false" => {
-                format!("Invalid value: {value:?}: must be \"true\" or \"false\"")
-            }
-            ANNOTATION_RESUME if value.len() > MAX_RESUME_BYTES => {
-                format!("Too long: may not be more than {MAX_RESUME_BYTES} bytes")
-            }
-            key if key.starts_with(ANNOTATION_PREFIX) && !ANNOTATIONS.contains(&key) => {
-                format!("Invalid value: unknown setting; use {}", ANNOTATIONS.join(", "))
-            }
-            _ => continue,
-        };
-        errors.push(annotation_error(key, message));
-    }
-    errors
 }
 
 /// Phase of a rollout.
@@ -163,9 +131,9 @@ pub struct RolloutStatus {
     pub retry: Vec<String>,
     /// True once the batches are over, so that the remaining tenant clusters are updated without a health check.
     pub released: bool,
-    /// Last value of the annotation `hanse.dev/rollout-resume` that was acted on.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub observed_resume: String,
+    /// Last value of `status.requestedResume` that was acted on.
+    #[serde(skip_serializing_if = "is_default")]
+    pub observed_resume: u64,
 }
 
 impl RolloutStatus {
@@ -204,48 +172,35 @@ pub struct RolloutFailure {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn meta(key: &str, value: &str) -> ObjectMeta {
-        ObjectMeta {
-            annotations: [(key.to_owned(), value.to_owned())].into(),
-            ..ObjectMeta::default()
-        }
-    }
+    use serde_json::{from_value, json};
 
     #[test]
-    fn invalid_annotation_is_named_and_has_no_effect() {
-        let long = "x".repeat(MAX_RESUME_BYTES + 1);
-        for (key, value) in [
-            (ANNOTATION_BATCH_SIZE, "0"),
-            (ANNOTATION_BATCH_SIZE, "101"),
-            (ANNOTATION_BATCH_SIZE, "10%"),
-            (ANNOTATION_MAX_FAILURES, "-1"),
-            (ANNOTATION_DEADLINE, "5m"),
-            (ANNOTATION_PAUSED, "yes"),
-            (ANNOTATION_RESUME, long.as_str()),
-            ("hanse.dev/rollout-pause", "true"),
+    fn setting_out_of_range_is_named() {
+        for (field, value) in [
+            ("batchSize", 0),
+            ("batchSize", 101),
+            ("maxFailures", 101),
+            ("deadlineSeconds", 9),
         ] {
-            let meta = meta(key, value);
-            let fields: Vec<String> = validate_annotations(&meta).into_iter().map(|e| e.field).collect();
-            assert_eq!(fields, [format!("metadata.annotations[{key}]")], "{value}");
-            assert_eq!(RolloutPolicy::of(&meta), RolloutPolicy::of(&ObjectMeta::default()));
+            let settings: RolloutSettings = from_value(json!({ field: value })).unwrap();
+            let fields = Vec::from_iter(settings.validate().into_iter().map(|error| error.field));
+            assert_eq!(fields, [format!("spec.rollout.{field}")], "{value}");
         }
     }
 
     #[test]
-    fn valid_annotations_set_the_policy() {
-        let mut meta = meta("example.com/rollout-other", "any");
-        let settings = ANNOTATIONS.into_iter().zip(["3", "2", "45", "true", "1"]);
-        meta.annotations
-            .extend(settings.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        assert!(validate_annotations(&meta).is_empty());
+    fn valid_settings_set_the_policy() {
+        let written = json!({ "batchSize": 3, "maxFailures": 2, "deadlineSeconds": 45, "paused": true });
+        let settings: RolloutSettings = from_value(written).unwrap();
+        assert!(settings.validate().is_empty());
+
         let expected = RolloutPolicy {
             batch_size: 3,
             max_failures: 2,
             deadline: Duration::from_secs(45),
             paused: true,
-            resume: "1".into(),
+            resume: 1,
         };
-        assert_eq!(RolloutPolicy::of(&meta), expected);
+        assert_eq!(RolloutPolicy::new(&settings, 1), expected);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::definition::Definition;
 use super::parameter::Parameter;
-use super::rollout::RolloutStatus;
+use super::rollout::{RolloutSettings, RolloutStatus};
 use crate::access::{AccessEntry, Owner};
 use crate::meta::{Condition, Object, is_default};
 use schemars::JsonSchema;
@@ -38,6 +38,9 @@ pub struct TemplateSpec {
     /// Access list: the verbs that users and teams may use on the object.
     #[serde(skip_serializing_if = "is_default")]
     pub access: Vec<AccessEntry>,
+    /// How changes reach the tenant clusters that use the template.
+    #[serde(skip_serializing_if = "is_default")]
+    pub rollout: RolloutSettings,
     /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
@@ -76,6 +79,9 @@ pub struct TemplateStatus {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+    /// Number of the latest request to the subresource `resumerollout`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requested_resume: u64,
 }
 
 /// A tenant cluster's reference to its template.

@@ -124,7 +124,7 @@ fn named_roles(vci: &VirtualClusterInstance) -> BTreeSet<String> {
 pub fn access(vci: &VirtualClusterInstance) -> ObjectAccess {
     let (spec, roles) = (&vci.spec, &definition(vci).access);
     let mut access = ObjectAccess::new(spec.owner.as_ref(), &spec.access).with_roles(&spec.extra_access_rules, roles);
-    access.grantors = Grantors::from_meta(&vci.metadata);
+    access.grantors.clone_from(&vci.status.grantors);
     access.template_rules = template_name(vci).map_or(0, |_| roles.rules.len());
     access
 }
@@ -242,6 +242,12 @@ pub struct VciStatus {
     /// The latest restore from a snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<Box<crate::services::restore::RestoreStatus>>,
+    /// The user or team that made each share, and those that may hold its credentials.
+    #[serde(skip_serializing_if = "is_default")]
+    pub grantors: Grantors,
+    /// Number of the latest request to the subresource `rotateencryptionkey`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requested_key_rotation: u64,
     /// Encryption of its Secrets. Absent if Hanse does not encrypt them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Box<super::encryption::EncryptionStatus>>,

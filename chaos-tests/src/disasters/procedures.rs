@@ -399,9 +399,8 @@ impl<'a> Rehearsal<'a> {
     /// Ends the suspension of the regional tenant cluster's tokens and host name, as `autonomy.md` describes.
     fn end_suspension(&self) -> Result<()> {
         let name = self.regional.name;
-        let line = format!("annotate vci {name} hanse.dev/take-over-grants=UNKNOWN/credentials");
-        progress(&format!("  $ kubectl {line}"));
-        self.site.installation.management(&line).map(drop)
+        let line = format!("owner take-grants {name} --from UNKNOWN --credentials");
+        self.site.run(&line).map(drop)
     }
 
     /// Waits until exactly the servers that are not lost are online and vote.

@@ -5,6 +5,7 @@ use super::management::{ManagementClient, path, percent_encode};
 use super::served::Served;
 use crate::suggest;
 use hanse_api::Resource;
+use hanse_api::commands::Command;
 use hanse_api::json::{Verbatim, decode, encode, encode_over};
 use hanse_api::kinds::{KindName, PROJECTS, TEAMS, USERS};
 use hanse_api::meta::Object;
@@ -330,6 +331,16 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
         let separator = if self.write_query.is_empty() { '?' } else { '&' };
         let path = format!("{}{}{separator}keepExtensions=false", self.path(name), self.write_query);
         self.client.put(path, document).await
+    }
+
+    /// Sends a command for an object that the caller has read, and returns the changed object.
+    pub(crate) async fn command<C: Command>(&self, object: &Served<K>, command: C) -> Result<Served<K>> {
+        let metadata = &object.document()["metadata"];
+        let name = metadata["name"].as_str().unwrap_or_default();
+        let path = format!("{}/{}{}", self.path(name), C::NAME, self.write_query);
+
+        let body = json!({ "metadata": { "uid": metadata["uid"] }, "spec": command });
+        self.client.call(path, &body).await
     }
 
     /// Deletes the object, and returns the server's warnings. Returns `None` if it did not exist.

@@ -298,10 +298,7 @@ fn token_joins_one_machine_until_its_claim_is_deleted() -> Result<()> {
     let exec = "exec web -- node-probe get https://10.96.0.1/api";
     ensure_fails(journey.kubectl(TENANT, exec), "not connected")?;
     journey.wait_for(TENANT, &format!("get pod web {READY}"), "False")?;
-    journey.kubectl(
-        MANAGEMENT,
-        "annotate nodeclaims --all -n p-default hanse.dev/take-over-grants=kim",
-    )?;
+    journey.0.hanse(&format!("owner take-grants node/{node} --from kim"))?;
     journey.wait_for(TENANT, exec, "200 OK")?;
     journey.wait_for(TENANT, &format!("get pod web {READY}"), "True")?;
 

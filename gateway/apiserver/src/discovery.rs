@@ -70,7 +70,7 @@ fn resources(registry: &KindRegistry, group: &str, version: &str) -> Value {
         if kind.info().has_status {
             list.push(entry("status", names.kind, STATUS_VERBS));
         }
-        list.extend(kind.info().subresources.iter().map(|s| entry(s.name, s.kind, s.verbs)));
+        list.extend(kind.subresources().iter().map(|s| entry(s.name, s.kind, s.verbs)));
     }
     list.extend(registry.special_resources(group).map(|s| {
         json!({ "name": s.plural, "singularName": s.singular, "namespaced": false, "kind": s.kind, "verbs": s.verbs })
@@ -98,8 +98,7 @@ fn aggregated_group(registry: &KindRegistry, group: &str) -> Value {
         let names = kind.names();
         let sub = |name: &str, response_kind: &str, verbs: &[&str]| json!({ "subresource": name, "responseKind": gvk(response_kind), "verbs": verbs });
         let mut subresources: Vec<Value> = kind
-            .info()
-            .subresources
+            .subresources()
             .iter()
             .map(|s| sub(s.name, s.kind, s.verbs))
             .collect();

@@ -49,6 +49,20 @@ pub trait Hooks: Send + Sync {
         new: &mut Value,
     ) -> ApiResult<()>;
 
+    /// Applies the command `name` to the status of `object`. `body` is that of the request.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the command is rejected.
+    async fn run_command(
+        &self,
+        kind: &dyn Kind,
+        principal: &Principal,
+        name: &str,
+        body: &Value,
+        object: &mut Value,
+    ) -> ApiResult<()>;
+
     /// Admits a create or update that `principal` is authorized to make. `old` is `None` for a create.
     ///
     /// # Errors

@@ -100,7 +100,7 @@ pub struct KindInfo {
     /// Interval at which a watch samples the status, if that changes without a write. Only for cluster-scoped kinds
     /// with few objects. See [`crate::hooks::Hooks::sample_statuses`].
     pub status_interval: Option<Duration>,
-    /// Subresources other than `/status`.
+    /// Subresources other than `/status` and the commands.
     pub subresources: &'static [Subresource],
     /// Name of a Kubernetes subresource that Hanse does not support, and a hint about what to use instead.
     pub unsupported_subresource: Option<(&'static str, &'static str)>,
@@ -216,6 +216,18 @@ pub trait Kind: Send + Sync + 'static {
     /// Returns [`KindInfo::stored_as`].
     fn stored_as(&self) -> &'static KindName {
         self.info().stored_as
+    }
+
+    /// Returns the subresources that [`crate::hooks::Hooks::run_command`] carries out.
+    fn commands(&self) -> Vec<Subresource> {
+        Vec::new()
+    }
+
+    /// Returns all subresources other than `/status`.
+    fn subresources(&self) -> Vec<Subresource> {
+        let mut all = self.info().subresources.to_vec();
+        all.extend(self.commands());
+        all
     }
 
     /// Returns the table columns between Name and Age.

@@ -139,7 +139,7 @@ fn build_v3(registry: &KindRegistry, key: &str) -> Value {
 fn tags(registry: &KindRegistry, group: &str) -> Vec<Value> {
     let mut tags = Vec::new();
     for kind in registry.kinds_of(group) {
-        for subresource in kind.info().subresources {
+        for subresource in kind.subresources() {
             let name = format!("{}/{}", kind.names().plural, subresource.name);
             tags.push(json!({ "name": name, "description": subresource.description }));
         }

@@ -1,6 +1,6 @@
 //! Serves a [`TypedKind`] through the object-safe traits of the API server, which pass JSON documents.
 
-use crate::admission::{AuthzContext, Change, TypedKind, Written};
+use crate::admission::{AuthzContext, Change, ServedCommand, TypedKind, Written};
 use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
@@ -9,7 +9,7 @@ use hanse_api::kinds::{KindName, STORAGE_GROUP};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan, Statuses};
-use hanse_apiserver::kind::{Heading, Kind, KindInfo, Listing, WriteInfo, typed};
+use hanse_apiserver::kind::{Heading, Kind, KindInfo, Listing, Subresource, WriteInfo, typed};
 use hanse_apiserver::{errors, object};
 use hanse_state::objects::Op;
 use serde_json::{Value, json};
@@ -18,6 +18,7 @@ use std::marker::PhantomData;
 /// The object-safe form of the hooks of [`TypedKind`] that need I/O.
 #[async_trait]
 pub(crate) trait KindHooks: Kind {
+    fn command(&self, name: &str) -> Option<&'static dyn ServedCommand>;
     async fn mutate(&self, authz: AuthzContext<'_>, old: Option<&Value>, new: &mut Value) -> ApiResult<()>;
     async fn admit_change(&self, authz: AuthzContext<'_>, written: Written<'_>) -> ApiResult<()>;
     async fn admit_create(&self, backend: &Backend, new: &Value) -> ApiResult<Vec<Op>>;
@@ -103,6 +104,16 @@ fn rejection(kind: &KindName, object: &Value, cause: Cause) -> Box<Status> {
     errors::invalid(kind, object::name(object), causes)
 }
 
+/// Returns the error for a write to `/status` that changes a record on which access decisions depend.
+fn changed_record(old: &Value, new: &Value) -> Option<Cause> {
+    let mut records = ["grantors"].into_iter();
+    let field = records.find(|field| old["status"][field] != new["status"][field])?;
+    Some(Cause::forbidden(
+        format!("status.{field}"),
+        "Forbidden: only the server writes it; leave it as it is",
+    ))
+}
+
 /// Adds the members of `defaults` that `value` lacks, at any depth.
 fn fill(value: &mut Value, defaults: &Value) {
     if let (Value::Object(members), Value::Object(defaults)) = (value, defaults) {
@@ -115,6 +126,16 @@ fn fill(value: &mut Value, defaults: &Value) {
 impl<K: TypedKind> Kind for Adapter<K> {
     fn info(&self) -> &KindInfo {
         &self.0
+    }
+
+    fn commands(&self) -> Vec<Subresource> {
+        if self.0.is_alias {
+            return Vec::new();
+        }
+        K::COMMANDS
+            .iter()
+            .map(|command| command.subresource(self.names()))
+            .collect()
     }
 
     fn columns(&self) -> Vec<Heading> {
@@ -143,8 +164,16 @@ impl<K: TypedKind> Kind for Adapter<K> {
         if !causes.is_empty() {
             return causes;
         }
-        let old = old.and_then(|old| self.decode(old).ok());
-        typed(new).map_or_else(|cause| vec![cause], |new| K::validate(old.as_deref(), &new))
+
+        // An administrator may repair any part of an object that cannot be decoded.
+        let decoded = old.and_then(|old| self.decode(old).ok());
+        if decoded.is_some()
+            && let Some(cause) = old.and_then(|old| changed_record(old, new))
+        {
+            return vec![cause];
+        }
+
+        typed(new).map_or_else(|cause| vec![cause], |new| K::validate(decoded.as_deref(), &new))
     }
 
     fn apply_commands(&self, old: Option<&Value>, new: &mut Value, write: WriteInfo<'_>) -> ApiResult<()> {
@@ -163,6 +192,11 @@ impl<K: TypedKind> Kind for Adapter<K> {
 
 #[async_trait]
 impl<K: TypedKind> KindHooks for Adapter<K> {
+    fn command(&self, name: &str) -> Option<&'static dyn ServedCommand> {
+        let mut commands = K::COMMANDS.iter().copied();
+        commands.find(|command| command.subresource(self.names()).name == name)
+    }
+
     async fn mutate(&self, authz: AuthzContext<'_>, old: Option<&Value>, new: &mut Value) -> ApiResult<()> {
         let before = self.decode(new)?;
         let mut after = before.clone();

@@ -12,7 +12,7 @@ use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::config::deploy;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan, Statuses};
-use hanse_apiserver::kind::{KindInfo, WriteInfo};
+use hanse_apiserver::kind::{KindInfo, Subresource, WriteInfo};
 use hanse_apiserver::object;
 use hanse_auth::authz::roles::RoleCache;
 use hanse_auth::authz::{self, Authorizer};
@@ -39,6 +39,8 @@ pub(crate) trait TypedKind: Send + 'static {
     /// Paths below `spec`, with dots between their parts, that keep their value if an update or a patch omits them,
     /// because the server fills them in. An empty value is not omitted.
     const KEPT_FIELDS: &[&str] = &[];
+    /// The commands, each from [`crate::commands::command`]. Their changes pass only [`Self::admit_change`].
+    const COMMANDS: &[&dyn ServedCommand] = &[];
 
     /// Returns the values of omitted fields, where the type cannot tell those from empty ones.
     fn defaults(_name: &str) -> Value {
@@ -109,6 +111,16 @@ pub(crate) trait TypedKind: Send + 'static {
     async fn sample_statuses(_context: &Context) -> Statuses {
         Statuses::new()
     }
+}
+
+/// A command as the API server sees it.
+#[async_trait]
+pub(crate) trait ServedCommand: Sync {
+    /// Returns its entry in the discovery of `kind`.
+    fn subresource(&self, kind: &KindName) -> Subresource;
+
+    /// Applies the request `body` to an `object` of `kind`.
+    async fn run(&self, authz: AuthzContext<'_>, kind: &KindName, body: &Value, object: &mut Value) -> ApiResult<()>;
 }
 
 /// A create or update, decoded as the type that the authorizer and the controllers read.

@@ -5,6 +5,7 @@
 //! - `custom_handlers`: dispatch to subresources and to resources that are not stored; `request`: what they receive;
 //!   `request_schemas`: what they accept.
 //! - `admission`: the trait of a kind; `columns`: its table; `context`, `cluster_status`: its dependencies.
+//! - `commands`: declares a subresource that changes the status of its object.
 //! - `adapter`: decodes and encodes objects between the generic API server and the kinds.
 //! - `limits`: reads the configured limits, and admits changes to them.
 //! - `template_metrics`: counts admissions with a template.
@@ -17,6 +18,7 @@ pub mod api;
 pub mod cleanup;
 pub mod cluster_status;
 mod columns;
+mod commands;
 pub mod context;
 pub mod custom_handlers;
 #[cfg(test)]

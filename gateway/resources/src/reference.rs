@@ -135,10 +135,7 @@ fn subresources(kind: &dyn Kind, base: &str) -> String {
         verbs: STATUS_VERBS,
         description: "The object's status, which can be written only through this subresource.",
     });
-    let all: Vec<Subresource> = status
-        .into_iter()
-        .chain(kind.info().subresources.iter().copied())
-        .collect();
+    let all: Vec<Subresource> = status.into_iter().chain(kind.subresources()).collect();
     if all.is_empty() {
         return String::new();
     }

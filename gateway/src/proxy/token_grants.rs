@@ -8,7 +8,7 @@ use super::{AdmittedRequest, Credential, Upstream};
 use crate::state::GatewayState;
 use hanse_api::Timestamp;
 use hanse_api::access::GROUP_ADMINS;
-use hanse_api::access::grantors::{Grantors, MACHINE, Tokens};
+use hanse_api::access::grantors::{MACHINE, Tokens};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{check_label, project_namespace, project_of_namespace};
 use hanse_api::status::ApiResult;
@@ -109,7 +109,8 @@ impl TokenRequest {
         } else {
             objects
         };
-        let (context, before) = (&self.state.context, Grantors::from_meta(&tenant.metadata));
+        let context = &self.state.context;
+        let before = &tenant.status.grantors;
         let mut after = before.clone();
         let holders = match &self.credential {
             Credential::User(grant) => vec![context.authorizer.grantor(&grant.identity().principal).await?],
@@ -120,15 +121,16 @@ impl TokenRequest {
                 }
                 let project = project_of_namespace(&self.tenant.namespace).unwrap_or_default();
                 let machine = context.authorizer.machine_of(project, &self.tenant.name, token).await?;
-                let root = machine.and_then(|claim| Grantors::from_meta(&claim.metadata).get(MACHINE).cloned());
+                let root = machine.and_then(|claim| claim.status.grantors.get(MACHINE).cloned());
                 before.of_tokens(&token.grant).into_iter().chain(root).collect()
             }
         };
         for holder in &holders {
             after.add_tokens(tokens, holder);
         }
-        if after != before {
-            after.write_to_meta(&mut tenant.metadata)?;
+        if after != *before {
+            after.check_size()?;
+            tenant.status.grantors = after;
             objects.commit(vec![tenant.update()?]).await?;
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! Tests of the kinds of node pools: who may read and write them, and what admission checks. No node controller runs,
 //! so the tests store what it would.
 
+use crate::access::grantors::take_over;
 use crate::apiserver::schema_checks::make_bob_an_editor;
 use crate::fixture::{API, Client, Fixture, TestResponse};
 use hanse_api::kinds::{
@@ -336,12 +337,32 @@ async fn permission_to_write_providers_is_not_enough_to_run_modules() {
         .merge(&format!("{providers}/mine"), &change)
         .await
         .fails(403);
-    let test = json!({ "metadata": { "annotations": { "hanse.dev/test-request": "1" } } });
-    fixture
-        .bob()
-        .merge(&format!("{providers}/mine"), &test)
-        .await
-        .fails(403);
+
+    let mine = format!("{providers}/mine");
+    let providers = fixture.objects.api::<hanse_api::nodes::NodeProvider>();
+    let mut stored = providers.get("mine").await.unwrap();
+    let status = json!({ "keepsUnclaimedMachines": true, "quarantined": [{ "claimUID": "a" }] });
+    stored.status = serde_json::from_value(status).unwrap();
+    fixture.objects.commit(vec![stored.update().unwrap()]).await.unwrap();
+
+    for (command, spec, field, expected) in [
+        ("test", json!({}), "requestedTest", json!(1)),
+        ("dismisstest", json!({}), "requestedTest", Value::Null),
+        (
+            "returnmachines",
+            json!({ "claimUIDs": ["a"] }),
+            "quarantined",
+            Value::Null,
+        ),
+        ("releaseunclaimed", json!({}), "keepsUnclaimedMachines", Value::Null),
+    ] {
+        let path = format!("{mine}/{command}");
+        let request = json!({ "spec": spec });
+        fixture.bob().post(&path, &request).await.fails(403);
+
+        let changed = fixture.admin().post(&path, &request).await.ok();
+        assert_eq!(changed["status"][field], expected, "{command}");
+    }
 }
 
 #[tokio::test]
@@ -536,7 +557,7 @@ async fn machine_of_a_previous_owner_is_suspended_until_it_is_taken_over() {
     assert!(is_accepted().await);
 
     admin
-        .merge(&desk, &json!({ "metadata": { "annotations": null } }))
+        .merge(&desk, &json!({ "status": { "grantors": null } }))
         .await
         .ok();
     let without_members = json!({ "spec": { "members": [] } });
@@ -551,9 +572,8 @@ async fn machine_of_a_previous_owner_is_suspended_until_it_is_taken_over() {
     eventually("the suspension", async || !is_accepted().await)
         .await
         .unwrap();
-    let take_over = json!({ "metadata": { "annotations": { "hanse.dev/take-over-grants": "bob" } } });
-    bob.merge(&desk, &take_over).await.fails(403);
-    pat.merge(&desk, &take_over).await.ok();
+    take_over(&bob, &desk, "Grants").await.fails(403);
+    take_over(&pat, &desk, "Grants").await.ok();
     assert!(is_accepted().await);
 }
 

@@ -142,7 +142,6 @@ fn update_status(node_type: &mut NodeType, ledger: &Ledger, now: Timestamp) {
 /// Returns a provider with its phase, and the conditions `Ready` and `TenantsSeparated`.
 fn with_status(before: &NodeProvider, now: Timestamp) -> NodeProvider {
     let mut provider = before.clone();
-    crate::quarantine::return_machines(&mut provider);
     let NodeProvider { metadata, status, .. } = &mut provider;
     let test = requested_test(before).filter(|test| test.observed_generation == metadata.generation);
     let (reason, message) = match (

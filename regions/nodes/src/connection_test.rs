@@ -1,13 +1,12 @@
 //! The `node_provider_test` controller: runs the connection tests that administrators request.
 //!
-//! A request is an annotation, and stays open until its result is in the status. The next coordinator therefore repeats
+//! A request has a number, and stays open until its result is in the status. The next coordinator therefore repeats
 //! a test that was interrupted.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
-use hanse_api::kinds::ANNOTATION_TEST_REQUEST;
 use hanse_api::nodes::NodeProvider;
 use hanse_api::nodes::provider::{ProviderTest, TEST_TIMEOUT, requested_test};
 use hanse_controller::{COMMIT_TIMEOUT, Plan, Reconciler, StepCtx, StepError, StepOutcome};
@@ -25,7 +24,7 @@ pub(crate) struct Tester(pub(crate) Arc<Tenure>);
 #[derive(Debug)]
 pub(crate) struct Step {
     provider: Arc<NodeProvider>,
-    request: String,
+    request: u64,
 }
 
 #[async_trait]
@@ -53,10 +52,9 @@ impl Reconciler for Tester {
     fn plan(&self, cache: &NodesCache, name: &String, _: Timestamp) -> Plan<Step> {
         let step = cache.providers.get_by_name(name).and_then(|cached| {
             let provider = Arc::clone(&cached.object);
-            let request = provider.metadata.annotations.get(ANNOTATION_TEST_REQUEST)?.clone();
-            requested_test(&provider)
-                .is_none()
-                .then_some(Step { provider, request })
+            let request = provider.status.requested_test;
+            let is_open = request > 0 && requested_test(&provider).is_none();
+            is_open.then_some(Step { provider, request })
         });
         step.map_or_else(Plan::converged, |step| Plan::one("a test was requested", step))
     }
@@ -89,7 +87,7 @@ impl Tester {
             )))
         });
         ProviderTest {
-            request: request.clone(),
+            request: *request,
             observed_generation: provider.metadata.generation,
             time: ctx.clock.wall(),
             ..test.finish(result)

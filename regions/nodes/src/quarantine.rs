@@ -6,7 +6,7 @@
 use hanse_api::event::Notice;
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::claim::TERMINATING;
-use hanse_api::nodes::health::{ANNOTATION_RETURN, QuarantinedMachine};
+use hanse_api::nodes::health::QuarantinedMachine;
 use hanse_api::nodes::{NodeClaim, NodeProvider};
 use hanse_api::{Conditions, Timestamp};
 use hanse_providers::exceeds_quarantine_limit;
@@ -65,14 +65,6 @@ pub(crate) fn update(
     Some(Notice::new(true, reason, message))
 }
 
-/// Ends the quarantine of the machines that an administrator has named.
-pub(crate) fn return_machines(provider: &mut NodeProvider) {
-    if let Some(uids) = provider.metadata.annotations.remove(ANNOTATION_RETURN) {
-        let stays = |machine: &QuarantinedMachine| uids.split(',').all(|uid| uid.trim() != machine.claim_uid);
-        provider.status.quarantined.retain(stays);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -111,11 +103,7 @@ mod tests {
             update(&mut provider, &releasing, &claim, now);
             assert_eq!(capacity(&provider), Some(left));
         }
-        provider
-            .metadata
-            .annotations
-            .insert(ANNOTATION_RETURN.into(), "1,2".into());
-        return_machines(&mut provider);
+        provider.status.quarantined.drain(..2);
         assert_eq!((capacity(&provider), provider.status.not_quarantined), (Some(8), 1));
     }
 }

@@ -49,8 +49,6 @@ const MAX_ORPHANS: usize = 100;
 const PAGE_SIZE: i64 = 100;
 /// The key for logs and credentials. It is not the name of a provider.
 const LEFTOVERS: &str = "(leftovers)";
-/// Annotation of a provider whose orphans are not released. The sweep removes it once there are none.
-const KEEP_UNCLAIMED: &str = "hanse.dev/keep-unclaimed-machines";
 
 /// Keeps the machines whose claims a recovery or a write-off has lost, until an administrator decides.
 ///
@@ -58,10 +56,12 @@ const KEEP_UNCLAIMED: &str = "hanse.dev/keep-unclaimed-machines";
 ///
 /// Returns an error if a provider cannot be decoded, or the store fails.
 pub async fn keep_unclaimed_machines(objects: &Objects) -> Result<(), ObjectError> {
-    // A provider with an invalid spec needs the annotation too.
+    // A provider with an invalid spec keeps its machines too.
     for mut provider in objects.api_of::<Object<Value, Value>>(&NODE_PROVIDERS).list().await? {
-        let annotations = &mut provider.metadata.annotations;
-        annotations.insert(KEEP_UNCLAIMED.to_owned(), "true".to_owned());
+        hanse_api::json::merge(
+            &mut provider.status,
+            &serde_json::json!({ "keepsUnclaimedMachines": true }),
+        );
         objects.commit(vec![provider.update()?]).await?;
     }
     Ok(())
@@ -173,7 +173,7 @@ impl Sweep {
             return Ok(());
         }
         let interrupted = writes::commit_each(ctx, &lost).await;
-        if !provider.object.metadata.annotations.contains_key(KEEP_UNCLAIMED) {
+        if !provider.object.status.keeps_unclaimed_machines {
             self.release_orphans(ctx, name, unclaimed).await?;
         }
         interrupted.map(drop)
@@ -197,7 +197,7 @@ impl Sweep {
         }
         // A region may have been written off in the meantime.
         let latest = ctx.objects.api::<NodeProvider>().get_opt(provider).await?;
-        if latest.is_none_or(|latest| latest.metadata.annotations.contains_key(KEEP_UNCLAIMED)) {
+        if latest.is_none_or(|latest| latest.status.keeps_unclaimed_machines) {
             return Ok(());
         }
         let claims = ctx.objects.api::<NodeClaim>();
@@ -280,13 +280,14 @@ fn inventory_condition(
     unclaimed: Result<&BTreeSet<String>, &ProviderError>,
     now: Timestamp,
 ) -> Option<Write> {
-    let keeps = cached.object.metadata.annotations.contains_key(KEEP_UNCLAIMED);
+    let keeps = cached.object.status.keeps_unclaimed_machines;
     let (reason, message) = match unclaimed {
         Ok(uids) if keeps && !uids.is_empty() => (
             "UnclaimedMachines",
             format!(
-                "machines whose claims were lost in a recovery are kept; save their data, and then remove the \
-                 annotation {KEEP_UNCLAIMED} to release them; the claims had the UIDs {}",
+                "machines whose claims were lost in a recovery are kept; save their data, and then release them \
+                 with `hanse provider release-unclaimed {}`; the claims had the UIDs {}",
+                cached.object.name(),
                 Vec::from_iter(uids.iter().map(String::as_str)).join(", ")
             ),
         ),
@@ -306,7 +307,11 @@ fn inventory_condition(
     let condition = Condition::new(INVENTORY_READ, reason == INVENTORY_READ, reason, message);
     let is_new = all.is_changed_by(&condition);
     all.set(condition, generation, now);
-    let is_resolved = reason == INVENTORY_READ && provider.metadata.annotations.remove(KEEP_UNCLAIMED).is_some();
+    let is_resolved = reason == INVENTORY_READ && keeps;
+    if is_resolved {
+        provider.status.keeps_unclaimed_machines = false;
+    }
+
     (is_new || is_outdated || is_resolved).then(|| Write::put(&provider, Some(cached.revision)))
 }
 

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use hanse_api::apps::app::AppDefinition;
-use hanse_api::apps::app_instance::{
-    ANNOTATION_REDEPLOY, AppInstanceStatus, AppOperation, AppPhase, AppResult, is_retained, release_name,
-};
+use hanse_api::apps::app_instance::{AppInstanceStatus, AppOperation, AppPhase, AppResult, is_retained, release_name};
 use hanse_api::apps::dependencies::is_in_cycle;
 use hanse_api::apps::{App, AppInstance, digest};
 use hanse_api::meta::Condition;
@@ -60,7 +58,8 @@ pub(super) fn deploy<'a>(
     };
     progress.condition("Synced", true, "Resolved", "");
     version.clone_into(&mut progress.status.version);
-    let (spec, redeploy) = (&instance.spec, instance.metadata.annotations.get(ANNOTATION_REDEPLOY));
+    let spec = &instance.spec;
+    let redeploy = instance.status.requested_deployment;
     let content = json!([
         version,
         definition.config,

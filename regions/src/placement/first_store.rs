@@ -101,7 +101,7 @@ async fn prepare_key_space(
     let limits = store_limits(tenant);
     let key = async {
         match tenant.status.encryption {
-            Some(_) => first_key(ctx, &tenant.metadata, store).await,
+            Some(_) => first_key(ctx, store).await,
             None => Ok(()),
         }
     };
@@ -111,7 +111,7 @@ async fn prepare_key_space(
 
     match encrypted {
         // The key has overtaken the creation.
-        Err(StepError::TenantStore(StoreError::NotOwner { .. })) => first_key(ctx, &tenant.metadata, store).await,
+        Err(StepError::TenantStore(StoreError::NotOwner { .. })) => first_key(ctx, store).await,
         result => result,
     }
 }

@@ -5,7 +5,6 @@
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
-use hanse_api::access::grantors::Grantors;
 use hanse_api::event::Notice;
 use hanse_api::fleet::internal::unused_epoch;
 use hanse_api::fleet::{Delegation, StoreGroup, TenantStore};
@@ -175,7 +174,7 @@ impl Reconciler for Delegations {
             (tenant.status.store.delegation, tenant.status.store.cut_off_since) = (step.delegation, step.cut_off_since);
             tenant.status.store.autonomous &= previous == step.delegation;
             if is_void {
-                Grantors::suspend_credentials(&mut tenant.metadata, ctx.clock.wall());
+                tenant.status.grantors.suspend_credentials(ctx.clock.wall());
             }
             if step.cut_off_since.is_some() && step.delegation.is_some_and(|held| held.recalled_at.is_some()) {
                 let region = &tenant.status.store.region;

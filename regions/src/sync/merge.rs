@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use hanse_api::access::grantors::{ANNOTATION_GRANTORS, Grantors};
+use hanse_api::access::grantors::Grantors;
 use hanse_api::event::Event;
 use hanse_api::kinds::CLUSTERS;
 use hanse_api::tenants::sleep::{SleepStatus, SleepTransition, SleepType, annotations};
@@ -290,8 +290,9 @@ fn merge_field(path: &[&str], versions: Versions<'_>, is_granted: bool) -> Value
         ["status", "conditions"] => return merge_list(versions, |item| &item["type"], is_granted),
         ["status", "quarantined"] => return merge_list(versions, |item| &item["claimUID"], false),
         ["metadata", "finalizers"] => return merge_list(versions, |item| item, false),
-        ["metadata", "annotations", ANNOTATION_GRANTORS] => {
-            return Grantors::merge(base.as_str(), management.as_str(), region.as_str()).into();
+        ["status", "grantors"] => {
+            let decode = |value: &Value| json::decode::<Grantors>(value).unwrap_or_default();
+            return json!(Grantors::merge(&decode(base), &decode(management), &decode(region)));
         }
         ["status", "sleep", "lastActivity"] => time(management) > time(region),
         ["spec", "epoch"] => management.as_u64() > region.as_u64(),

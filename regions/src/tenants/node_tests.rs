@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 use hanse_api::kinds::{
-    ANNOTATION_TEST_REQUEST, GPU_RESERVATIONS, KindName, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LOGS,
-    NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, PROJECTS, PROVIDER_RECORDS,
-    VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    GPU_RESERVATIONS, KindName, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LOGS, NODE_OBSERVATIONS,
+    NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, PROJECTS, PROVIDER_RECORDS, VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::nodes::intent::NodesIntent;
 use hanse_api::nodes::provider::{requested_test, shown_phase};
@@ -460,7 +460,7 @@ async fn machine_whose_claim_a_recovery_lost_stays_until_an_administrator_releas
     let status = world.list(NODE_PROVIDERS).await[0]["status"].to_string();
     assert!(status.contains("UIDs newer"), "{status}");
 
-    let release = |provider: &mut Value| provider["metadata"]["annotations"] = json!({});
+    let release = |provider: &mut Value| provider["status"]["keepsUnclaimedMachines"] = json!(false);
     world
         .edit(NODE_PROVIDERS, &ObjectRef::cluster_scoped("dc"), release)
         .await;
@@ -472,7 +472,7 @@ async fn machine_whose_claim_a_recovery_lost_stays_until_an_administrator_releas
         assert!(format!("{error:?}").contains("PreconditionFailed"), "{error}");
     }
     world.advance(5).await;
-    assert!(world.list(NODE_PROVIDERS).await[0]["metadata"]["annotations"].is_null());
+    assert!(world.list(NODE_PROVIDERS).await[0]["status"]["keepsUnclaimedMachines"].is_null());
 }
 
 #[tokio::test]
@@ -604,10 +604,10 @@ async fn sleep_loses_a_machine_that_is_still_being_drained() {
 #[tokio::test]
 async fn connection_test_outlasts_its_coordinator_and_decides_whether_the_provider_is_ready() {
     let (mut world, dc) = (World::new(in_cloud(), &["eu"]).await, ObjectRef::cluster_scoped("dc"));
-    for (request, is_broken, started, shown) in [("a", true, 1, "Degraded"), ("b", false, 3, "Available")] {
+    for (request, is_broken, started, shown) in [(1, true, 1, "Degraded"), (2, false, 3, "Available")] {
         world.sim.cloud.0.lock().is_broken = is_broken;
-        let annotate = |object: &mut Value| object["metadata"]["annotations"][ANNOTATION_TEST_REQUEST] = json!(request);
-        world.edit(NODE_PROVIDERS, &dc, annotate).await;
+        let ask = |object: &mut Value| object["status"]["requestedTest"] = json!(request);
+        world.edit(NODE_PROVIDERS, &dc, ask).await;
         world
             .until("the test starts", |world, _| world.sim.cloud.0.lock().tests == started)
             .await;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hanse_api::tenants::rollout::{RolloutStatus, is_paused};
+use hanse_api::tenants::rollout::RolloutStatus;
 use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_api::tenants::{VirtualClusterInstance, VirtualClusterTemplate};
 use hanse_controller::{Delta, Index, KindCache, ObjectRef};
@@ -38,7 +38,7 @@ impl CachedTemplate {
 
     /// Returns true if the rollout lets every tenant cluster update.
     pub fn is_released(&self) -> bool {
-        self.rollout().is_some_and(|rollout| rollout.released) && !is_paused(&self.object.metadata)
+        self.rollout().is_some_and(|rollout| rollout.released) && !self.object.spec.rollout.paused
     }
 }
 

@@ -78,9 +78,12 @@ impl Step {
         let Some(current) = current.filter(|current| current.created == planned.created) else {
             return Ok(None);
         };
-        let planned = Stored::<Webhook>::decode(&WEBHOOKS, planned.clone())?;
+        let mut planned = Stored::<Webhook>::decode(&WEBHOOKS, planned.clone())?;
         // `Stored::update` keeps the sealed secret, which is not part of the type.
         let mut current = Stored::<Webhook>::decode(&WEBHOOKS, current)?;
+
+        // The attempts belong to the planned generation, but admission and commands may have changed the status since.
+        planned.status.clone_from(&current.status);
         current.status = next_status(&planned, &self.batch, attempts, ctx.clock.wall(), ctx.rng.unit());
         Ok(Some(current.update()?))
     }

@@ -1,7 +1,7 @@
 //! Decides what to send and what to discard for one webhook, and computes its status. It does no I/O.
 
 use crate::cache::Pending;
-use hanse_api::kinds::{ANNOTATION_TEST_REQUEST, PLATFORM_NAMESPACE};
+use hanse_api::kinds::PLATFORM_NAMESPACE;
 use hanse_api::meta::Condition;
 use hanse_api::services::webhook::{DELIVERING, Webhook, WebhookAttempt, WebhookStatus};
 use hanse_api::{Conditions, Timestamp};
@@ -32,7 +32,7 @@ pub(crate) struct Batch {
     /// Deliveries to attempt, in order.
     pub(crate) due: Vec<Pending>,
     /// The test request to carry out.
-    pub(crate) test: Option<String>,
+    pub(crate) test: Option<u64>,
     /// Size of the backlog without the discarded deliveries.
     remaining: u64,
 }
@@ -100,14 +100,13 @@ pub(crate) fn decide(webhook: Option<&Webhook>, mut backlog: Vec<&Pending>, now:
     backlog.sort_by_key(|pending| pending.attempts);
     batch.due = backlog.into_iter().take(BATCH_SIZE).cloned().collect();
 
-    let request = metadata.annotations.get(ANNOTATION_TEST_REQUEST);
-    let request = request.filter(|request| **request != status.observed_test_request);
+    let request = Some(status.requested_test).filter(|request| *request > status.observed_test);
     let test_at = request
         .and(status.last_test.as_ref())
         .map(|test| test.time.plus(TEST_INTERVAL))
         .filter(|at| *at > now);
     if request.is_some() && test_at.is_none() {
-        batch.test = request.cloned();
+        batch.test = request;
         batch.due.clear();
     }
     if is_changed || excess > 0 || !batch.due.is_empty() || batch.test.is_some() || batch.remaining != status.pending {
@@ -156,8 +155,8 @@ pub(crate) fn next_status(
         if attempt.succeeded {
             status.consecutive_failures = 0;
         }
-        if let Some(request) = &batch.test {
-            status.observed_test_request.clone_from(request);
+        if let Some(request) = batch.test {
+            status.observed_test = request;
             status.last_test = Some(attempt.clone());
             continue;
         }

@@ -53,6 +53,11 @@ export function patch<T extends KubeObject>(kind: Resource<T>, object: T, change
   return write<T>(objectPath(kind, object), { method: 'PATCH', body, query: { fieldManager: 'hanse-ui' }, ...options });
 }
 
+/** Sends a command, and returns the changed object. It fails if the object has been replaced. */
+export function runCommand<T extends KubeObject>(kind: Resource<T>, object: T, name: string, spec: object = {}) {
+  return write<T>(objectPath(kind, object, name), { body: { metadata: { uid: object.metadata.uid }, spec } });
+}
+
 /** Deletes an object, unless another one has taken its name. */
 export async function remove(kind: Resource, object: KubeObject, options?: WriteOptions): Promise<void> {
   const body = { apiVersion: 'v1', kind: 'DeleteOptions', preconditions: { uid: object.metadata.uid } };

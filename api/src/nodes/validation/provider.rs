@@ -1,7 +1,6 @@
 //! Validation of node providers.
 
 use crate::duration::parse_duration;
-use crate::kinds::ANNOTATION_TEST_REQUEST;
 use crate::nodes::findings::{Findings, entry};
 use crate::nodes::provider::{
     GitSource, KubeVirtProvider, NodeProviderSpec, ProviderClusterRef, ProviderNodeType, SimulatedProvider,
@@ -34,9 +33,6 @@ pub fn validate_provider(old: Option<&NodeProvider>, new: &NodeProvider) -> Vec<
     // The name has no dot, so that the name of a node type identifies its provider.
     findings.dns_label("metadata.name", &new.metadata.name);
     findings.text("spec.displayName", &spec.display_name);
-    if let Some(request) = new.metadata.annotations.get(ANNOTATION_TEST_REQUEST) {
-        findings.text(&entry("metadata.annotations", ANNOTATION_TEST_REQUEST), request);
-    }
     check_properties(&mut findings, "spec.properties", &spec.properties);
     let [kind] = kinds(spec)[..] else {
         findings.required("spec", "set exactly one of simulated, terraform, kubeVirt and metal3");

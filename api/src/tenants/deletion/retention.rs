@@ -83,6 +83,8 @@ pub fn record(
         runtime: status.runtime,
         default_simulated_nodes: status.default_simulated_nodes,
         helm: status.helm.clone(),
+        grantors: status.grantors.clone(),
+        requested_key_rotation: status.requested_key_rotation,
         encryption: status.encryption.clone(),
         service_cidr: status.service_cidr.clone(),
         pod_cidr: status.pod_cidr.clone(),

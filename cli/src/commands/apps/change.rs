@@ -6,16 +6,14 @@ use crate::client::{AnyObject, ManagementClient};
 use crate::commands::tenants::definition::{remove_path, set_path};
 use crate::confirm::ConfirmArgs;
 use crate::flags::{ProjectArgs, TimeoutArgs, parse_pair};
-use crate::objects;
 use crate::output::progress::Step;
 use crate::wait::{Progress, Wait};
 use clap::{ArgGroup, Args};
 use hanse_api::Conditions as _;
 use hanse_api::apps::AppInstance;
 use hanse_api::apps::app::AppDefinition;
-use hanse_api::apps::app_instance::{
-    ANNOTATION_REDEPLOY, AppDestination, AppInstanceSpec, AppPhase, AppRef, DestinationKind,
-};
+use hanse_api::apps::app_instance::{AppDestination, AppInstanceSpec, AppPhase, AppRef, DestinationKind};
+use hanse_api::commands::Redeploy;
 use hanse_api::kinds::APP_INSTANCES;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
@@ -209,9 +207,13 @@ async fn latest(management: &ManagementClient, name: &str) -> Result<AppRef> {
 }
 
 pub(super) async fn upgrade(app: &App, management: &ManagementClient, args: &UpgradeArgs) -> Result<()> {
-    let (target, mut previous) = (&args.instance, String::new());
+    let target = &args.instance;
+    let instances = target.api(management);
     target.require(management).await?;
+
+    let mut previous = Box::<AppInstance>::default();
     let edit = |instance: &mut AppInstance| {
+        AppInstance::clone_from(&mut previous, instance);
         let parameters = &mut instance.spec.parameters;
         for name in &args.unset {
             if parameters.remove(name).is_none() && !remove_path(parameters, name) {
@@ -219,14 +221,42 @@ pub(super) async fn upgrade(app: &App, management: &ManagementClient, args: &Upg
             }
         }
         args.content.apply(&mut instance.spec)?;
-        let now = app.clock.wall().to_micro_time();
-        objects::annotate(&mut instance.metadata, ANNOTATION_REDEPLOY, &now);
-        previous.clone_from(&instance.status.input_digest);
-        Ok(true)
+        Ok(instance.spec != previous.spec)
     };
-    target.api(management).try_update_with(&target.name, edit).await?;
-    let goal = Goal::Deployed { replaces: &previous };
+    instances.try_update_with(&target.name, edit).await?;
+
+    // New inputs start a deployment by themselves, which a request for another one would interrupt.
+    let updated = instances.require(&target.name).await?;
+    if !has_new_inputs(management, &previous, &updated.spec).await? {
+        instances.command(&updated, Redeploy {}).await?;
+    }
+
+    let goal = Goal::Deployed {
+        replaces: &previous.status.input_digest,
+    };
     wait(app, management, target, &args.wait, goal).await
+}
+
+/// Returns true if `spec` is known to deploy other content than `previous`.
+async fn has_new_inputs(management: &ManagementClient, previous: &AppInstance, spec: &AppInstanceSpec) -> Result<bool> {
+    if spec.parameters != previous.spec.parameters || spec.template != previous.spec.template {
+        return Ok(true);
+    }
+
+    let Some(reference) = &spec.template_ref else {
+        return Ok(false);
+    };
+    let catalog = management.api::<hanse_api::apps::App>();
+    if spec.template_ref == previous.spec.template_ref || catalog.is_denied("get", Some(&reference.name)).await {
+        return Ok(false);
+    }
+
+    // Another pattern can select the same version.
+    let Some(found) = catalog.get(&reference.name).await? else {
+        return Ok(false);
+    };
+    let selected = hanse_template::app::select(&found.spec, &reference.version);
+    Ok(selected.is_ok_and(|(version, _)| version != previous.status.version))
 }
 
 pub(super) async fn uninstall(app: &App, management: &ManagementClient, args: &UninstallArgs) -> Result<()> {

@@ -10,9 +10,9 @@ use crate::output::progress::Step;
 use crate::output::table::{Table, sanitize};
 use crate::wait::{Progress, Wait};
 use clap::Subcommand;
-use hanse_api::kinds::ANNOTATION_TEST_REQUEST;
+use hanse_api::commands::{ReleaseUnclaimed, ReturnMachines, Test};
 use hanse_api::nodes::NodeProvider;
-use hanse_api::nodes::health::{ANNOTATION_RETURN, QuarantinedMachine};
+use hanse_api::nodes::health::QuarantinedMachine;
 use hanse_api::nodes::provider::{ProviderCheck, TEST_TIMEOUT, requested_test};
 use hanse_local::error::{Error, Result};
 
@@ -49,6 +49,13 @@ pub(crate) enum ProviderCommand {
         /// ID of the machine, or the name of its last node
         machine: String,
     },
+    /// Release the machines whose claims were lost in a recovery
+    ReleaseUnclaimed {
+        /// Name of the node provider
+        name: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
     /// Delete a node provider
     Delete {
         /// Name of the node provider
@@ -68,6 +75,7 @@ pub(crate) async fn provider(app: &App, command: &ProviderCommand) -> Result<()>
         ProviderCommand::Test { name, output } => test(app, name, output.output).await,
         ProviderCommand::Quarantined(output) => quarantined(app, output.output).await,
         ProviderCommand::Return { name, machine } => return_machine(app, name, machine).await,
+        ProviderCommand::ReleaseUnclaimed { name, confirm } => release_unclaimed(app, name, *confirm).await,
         ProviderCommand::Delete { name, confirm } => {
             objects::delete::<NodeProvider>(app, name, "no pool can then claim its node types", *confirm).await
         }
@@ -130,39 +138,51 @@ async fn quarantined(app: &App, format: Format) -> Result<()> {
 }
 
 async fn return_machine(app: &App, name: &str, machine: &str) -> Result<()> {
-    let request = |provider: &mut NodeProvider| {
-        let is_named = |found: &&QuarantinedMachine| found.provider_id == machine || found.claim == machine;
-        let named = Vec::from_iter(provider.status.quarantined.iter().filter(is_named));
-        let [found] = named[..] else {
-            let message = format!(
-                "{} quarantined machines of node provider {name:?} match {machine:?}",
-                named.len()
-            );
-            return Err(Error::not_found(message).with_hint("use an ID that `hanse provider quarantined` lists"));
-        };
-        let uids = provider
-            .metadata
-            .annotations
-            .entry(ANNOTATION_RETURN.to_owned())
-            .or_default();
-        uids.extend([",", found.claim_uid.as_str()]);
-        Ok(true)
+    let providers = app.management()?.api::<NodeProvider>();
+    let provider = providers.require(name).await?;
+
+    let is_named = |found: &&QuarantinedMachine| found.provider_id == machine || found.claim == machine;
+    let named = Vec::from_iter(provider.status.quarantined.iter().filter(is_named));
+    let [found] = named[..] else {
+        let message = format!(
+            "{} quarantined machines of node provider {name:?} match {machine:?}",
+            named.len()
+        );
+        return Err(Error::not_found(message).with_hint("use an ID that `hanse provider quarantined` lists"));
     };
-    app.management()?.api().try_update_with(name, request).await?;
+
+    let claim_uids = vec![found.claim_uid.clone()];
+    providers.command(&provider, ReturnMachines { claim_uids }).await?;
     app.output.line(&format!("{machine} is being returned to service"))
 }
 
+async fn release_unclaimed(app: &App, name: &str, confirm: ConfirmArgs) -> Result<()> {
+    let providers = app.management()?.api::<NodeProvider>();
+    let provider = providers.require(name).await?;
+    if !provider.status.keeps_unclaimed_machines {
+        return app.output.line(&format!("{name} keeps no machines without a claim"));
+    }
+
+    let warning = "this releases the machines that have no claim, and their data is lost";
+    confirm.ask(app, warning, "provider", name)?;
+
+    providers.command(&provider, ReleaseUnclaimed {}).await?;
+    app.output
+        .line(&format!("the unclaimed machines of {name} are being released"))
+}
+
 async fn test(app: &App, name: &str, format: Format) -> Result<()> {
-    let (providers, id) = (app.management()?.api::<NodeProvider>(), app.rng.uuid());
-    let request = |provider: &mut NodeProvider| objects::annotate(&mut provider.metadata, ANNOTATION_TEST_REQUEST, &id);
-    providers.update_with(name, request).await?;
+    let providers = app.management()?.api::<NodeProvider>();
+    let provider = providers.require(name).await?;
+    providers.command(&provider, Test {}).await?;
+
     let mut step = Step::start(app.output, &app.clock, &format!("testing node provider {name}"));
     // The test may wait for another one, or be repeated by another server.
     let test = Wait::new(&mut step, TEST_TIMEOUT * 2, |_, _| "the test has not ended".to_owned())
         .hint("check the servers with `hanse status`")
         .wait_for(providers, name, async |found| {
-            let provider = found.filter(|found| found.metadata.annotations.contains_key(ANNOTATION_TEST_REQUEST));
-            let provider = provider.ok_or_else(|| Error::failed("the provider was replaced or deleted meanwhile"))?;
+            let provider = found.filter(|found| found.status.requested_test > 0);
+            let provider = provider.ok_or_else(|| Error::failed("the test was dismissed, or the provider deleted"))?;
             let test = requested_test(&provider).cloned();
             Ok(test.map_or(Progress::Waiting(String::new()), Progress::Done))
         })

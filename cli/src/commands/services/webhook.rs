@@ -4,14 +4,14 @@ use crate::app::App;
 use crate::client::{Api, ManagementClient, Served};
 use crate::confirm::ConfirmArgs;
 use crate::flags::{self, OutputArgs, ProjectArgs};
-use crate::objects;
 use crate::output::progress::Step;
 use crate::output::table::{Table, sanitize};
 use crate::output::{Format, secret};
 use crate::wait::{Progress, Wait};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
-use hanse_api::kinds::{ANNOTATION_TEST_REQUEST, PLATFORM_NAMESPACE, WEBHOOKS};
+use hanse_api::commands::Test;
+use hanse_api::kinds::{PLATFORM_NAMESPACE, WEBHOOKS};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::services::webhook::{SigningSecret, Webhook, WebhookEventType, WebhookSpec};
 use hanse_local::error::{Error, Result};
@@ -230,18 +230,20 @@ fn print(app: &App, webhooks: &[Served<Webhook>], format: Format) -> Result<()> 
 }
 
 async fn test(app: &App, management: &ManagementClient, args: &WebhookArgs) -> Result<()> {
-    let (name, webhooks, id) = (&args.name, args.api(management), app.rng.uuid());
+    let name = &args.name;
+    let webhooks = args.api(management);
     let mut step = Step::start(app.output, &app.clock, &format!("sending a test event to {name}"));
-    webhooks.get(name).await?.ok_or_else(|| args.not_found())?;
-    let request = |webhook: &mut Webhook| objects::annotate(&mut webhook.metadata, ANNOTATION_TEST_REQUEST, &id);
-    webhooks.update_with(name, request).await?;
+
+    let webhook = webhooks.get(name).await?.ok_or_else(|| args.not_found())?;
+    let request = webhooks.command(&webhook, Test {}).await?.status.requested_test;
+
     let attempt = Wait::new(&mut step, TEST_TIMEOUT, |_, _| {
         "no server has sent the test event yet".to_owned()
     })
     .hint("check the servers with `hanse status`")
     .wait_for(webhooks, name, async |found| {
-        let Webhook { metadata, status, .. } = found.ok_or_else(|| args.not_found())?.into_inner();
-        let is_current = metadata.annotations.get(ANNOTATION_TEST_REQUEST) == Some(&status.observed_test_request);
+        let Webhook { status, .. } = found.ok_or_else(|| args.not_found())?.into_inner();
+        let is_current = status.observed_test >= request;
         let attempt = status.last_test.filter(|_| is_current);
         Ok(attempt.map_or(Progress::Waiting(String::new()), Progress::Done))
     })

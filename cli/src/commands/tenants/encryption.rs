@@ -6,8 +6,9 @@ use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
+use hanse_api::commands::RotateEncryptionKey;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::encryption::{ANNOTATION_ROTATE, EncryptionPhase};
+use hanse_api::tenants::encryption::EncryptionPhase;
 use hanse_local::error::{Error, Result};
 
 const NOT_ENCRYPTED: &str = "Hanse does not encrypt its Secrets: either its state is not in Hanse's store, its values \
@@ -71,8 +72,7 @@ async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
         return Err(Error::failed(format!("{name} has no key to rotate")).with_hint(NOT_ENCRYPTED));
     }
 
-    let request = app.rng.uuid();
-    super::sleep::annotate(instance, |_| vec![(ANNOTATION_ROTATE, request.clone())]).await?;
+    instance.api().command(&vci, RotateEncryptionKey {}).await?;
     let follow = format!("`hanse encryption get {name} --project {project}` shows the progress");
     if args.no_wait {
         return app.output.line(&format!("requested a new key for {name}; {follow}"));
@@ -98,8 +98,7 @@ fn progress(vci: &VirtualClusterInstance) -> (bool, String) {
     let Some(status) = &vci.status.encryption else {
         return (false, NOT_ENCRYPTED.to_owned());
     };
-    let request = vci.metadata.annotations.get(ANNOTATION_ROTATE);
-    let is_requested = request.is_some_and(|request| *request != status.request);
+    let is_requested = vci.status.requested_key_rotation > status.request;
     let text = match status.phase {
         _ if !status.message.is_empty() => status.message.clone(),
         EncryptionPhase::Encrypted if is_requested => "waiting for the rotation to start".to_owned(),

@@ -1,13 +1,17 @@
 //! `hanse owner`: hands over an object in two steps, because a user becomes an owner only by their own write.
 
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{AnyObject, ManagementClient};
 use crate::commands::access::user::password::caller;
 use crate::flags::ProjectArgs;
 use crate::tenant;
 use clap::{Args, Subcommand};
 use hanse_api::access::{AccessEntry, OWNERSHIP_OFFER, Owner};
-use hanse_api::kinds::{PROJECT_SECRETS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::commands::{GrantScope, TakeOverGrants};
+use hanse_api::kinds::{
+    APP_INSTANCES, NODE_CLAIMS, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SPACE_INSTANCES,
+    VIRTUAL_CLUSTER_INSTANCES, WEBHOOKS,
+};
 use hanse_api::meta::Object;
 use hanse_api::name::check_subdomain;
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -34,6 +38,29 @@ pub(crate) enum OwnerCommand {
         #[arg(long, value_name = "NAME")]
         team: Option<String>,
     },
+    /// Take over what another user has granted, so that it keeps working after they leave
+    TakeGrants(TakeGrantsArgs),
+}
+
+/// Options of `owner take-grants`.
+#[derive(Debug, Args)]
+pub(crate) struct TakeGrantsArgs {
+    /// NAME of a tenant cluster, or KIND/NAME of a space, secret, app, node, webhook or project
+    name: String,
+    #[command(flatten)]
+    project: ProjectArgs,
+    /// Select a webhook that receives the events of all projects
+    #[arg(long, conflicts_with = "project")]
+    platform: bool,
+    /// User or team that made the grants
+    #[arg(long, value_name = "NAME")]
+    from: String,
+    /// Instead, accept the service account tokens of which they may have copies
+    #[arg(long, conflicts_with = "credentials")]
+    tokens: bool,
+    /// Instead, accept the tokens and the client certificates of which they may have copies
+    #[arg(long)]
+    credentials: bool,
 }
 
 /// Selects an object in a project.
@@ -67,6 +94,7 @@ pub(crate) async fn owner(app: &App, command: OwnerCommand) -> Result<()> {
             update(&management, &object, None, None).await?;
             app.output.line(&format!("{} is no longer offered", object.name))
         }
+        OwnerCommand::TakeGrants(args) => take_grants(app, &management, &args).await,
         OwnerCommand::Take { object, team } => {
             let me = caller(&management).await?;
             let user = me.user.unwrap_or_default().name;
@@ -78,6 +106,49 @@ pub(crate) async fn owner(app: &App, command: OwnerCommand) -> Result<()> {
             app.output.line(&format!("{field} {name} owns {}", object.name))
         }
     }
+}
+
+async fn take_grants(app: &App, management: &ManagementClient, args: &TakeGrantsArgs) -> Result<()> {
+    let (noun, name) = args.name.split_once('/').unwrap_or(("tenant", &args.name));
+    let kind = match noun {
+        "tenant" => &VIRTUAL_CLUSTER_INSTANCES,
+        "space" => &SPACE_INSTANCES,
+        "secret" => &PROJECT_SECRETS,
+        "app" => &APP_INSTANCES,
+        "node" => &NODE_CLAIMS,
+        "webhook" => &WEBHOOKS,
+        "project" => &PROJECTS,
+        _ => {
+            return Err(Error::usage(
+                "KIND must be space, secret, app, node, webhook or project",
+            ));
+        }
+    };
+
+    let api = management.api_of::<AnyObject>(kind);
+    let api = if args.platform {
+        api.within(Some(PLATFORM_NAMESPACE))
+    } else {
+        api.project(&args.project.project)
+    };
+    let Some(object) = api.get(name).await? else {
+        return Err(Error::not_found(format!(
+            "there is no {noun} {name:?} that you can see"
+        )));
+    };
+
+    let scope = if args.credentials {
+        GrantScope::Credentials
+    } else if args.tokens {
+        GrantScope::Tokens
+    } else {
+        GrantScope::Grants
+    };
+    let grantor = args.from.clone();
+    api.command(&object, TakeOverGrants { grantor, scope }).await?;
+
+    app.output
+        .line(&format!("took over the grants of {} on {}", args.from, args.name))
 }
 
 /// The fields that all kinds with an owner share.

@@ -85,11 +85,11 @@ fn webhook_is_signed_reaches_only_allowed_addresses_and_ends_with_its_grantor() 
     // The webhook ends with the member who answers for it.
     let lead = installation.add_user("webhooks-lead", "admin")?;
     eventually("the new role", || {
-        lead.management("annotate webhook hook hanse.dev/take-over-grants=admin")
+        lead.hanse("owner take-grants webhook/hook -p webhooks --from admin")
     })?;
     installation.hanse("member remove --user webhooks-lead")?;
     ensure_fails(installation.hanse("webhook test hook -p webhooks"), "not sent")?;
-    installation.management("annotate webhook hook hanse.dev/take-over-grants=webhooks-lead")?;
+    installation.hanse("owner take-grants webhook/hook -p webhooks --from webhooks-lead")?;
 
     installation.write("response", "307")?;
     ensure_fails(

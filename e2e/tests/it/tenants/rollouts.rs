@@ -33,7 +33,7 @@ fn template_change_is_previewed_rolled_out_and_stopped_by_a_failure() -> Result<
     installation.hanse("create a --template web --template-version x.x.x")?;
     installation.hanse("connect a")?;
     ensure_fails(
-        installation.management("annotate vct web hanse.dev/rollout-batch-size=0"),
+        installation.management(r#"patch vct web --type=merge -p={"spec":{"rollout":{"batchSize":0}}}"#),
         "from 1 to 100",
     )?;
 

@@ -9,6 +9,7 @@ mod extension_fields;
 mod field_validation;
 pub mod list;
 mod owner_references;
+mod run_command;
 mod unsupported_fields;
 mod update;
 mod virtual_resources;
@@ -151,6 +152,10 @@ async fn serve_resource(
     request: ApiRequest<'_>,
 ) -> ApiResult<Response> {
     check_scope(kind, info)?;
+    if run_command::handles(kind, info) {
+        return Box::pin(run_command::serve(server, kind, request)).await;
+    }
+
     let authorized = server
         .access
         .authorize(request.principal, &[info.verb.as_str()], &target(info))

@@ -200,7 +200,7 @@ async fn admit(server: &ApiServer, call: &ResourceRequest<'_>, old: &Value, new:
 
 /// Allows only administrators to change an object that does not match its type. Such an object grants nothing, and
 /// repairing it activates fields that admission may never have seen.
-fn check_repair(call: &ResourceRequest<'_>, current: &Value) -> ApiResult<()> {
+pub(super) fn check_repair(call: &ResourceRequest<'_>, current: &Value) -> ApiResult<()> {
     match hanse_api::stored::check(call.kind.stored_as(), current) {
         Err(error) if !call.principal.is_in(GROUP_ADMINS) => {
             let names = call.kind.names();
@@ -261,7 +261,7 @@ fn is_unconditional(call: &ResourceRequest<'_>, object: &Value) -> bool {
 }
 
 /// Returns `current` in its stored form: with `apiVersion` and `kind`, and without `resourceVersion`.
-fn stored_form(call: &ResourceRequest<'_>, current: &Value) -> ApiResult<Value> {
+pub(super) fn stored_form(call: &ResourceRequest<'_>, current: &Value) -> ApiResult<Value> {
     let mut old = call.renderer()?.with_type_meta(current.clone());
     object::meta_mut(&mut old).remove("resourceVersion");
     Ok(old)
@@ -350,7 +350,7 @@ fn merge_and_validate(call: &ResourceRequest<'_>, old: &Value, new: Value) -> Ap
 }
 
 /// Writes the object, or deletes it if it is terminating and has no finalizers.
-async fn write(
+pub(super) async fn write(
     backend: &Backend,
     call: &ResourceRequest<'_>,
     stored: &StoredObject,

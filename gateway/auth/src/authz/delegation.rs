@@ -2,7 +2,7 @@
 
 use super::Authorizer;
 use super::roles::{RoleCache, get_local};
-use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, MACHINE, WEBHOOK};
+use hanse_api::access::grantors::{Grantors, MACHINE, WEBHOOK};
 use hanse_api::access::{GROUP_ADMINS, Grantor, Owner, Principal, Project, ProjectSecret, Target};
 use hanse_api::kinds::{PLATFORM_NAMESPACE, SHARED_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::Object;
@@ -179,8 +179,7 @@ impl Authorizer {
     ///
     /// Returns 403 if not, or an error from the store.
     pub async fn authorize_machine(&self, claim: &NodeClaim) -> ApiResult<()> {
-        let grantors = Grantors::from_meta(&claim.metadata);
-        let Some(grantor) = grantors.get(MACHINE) else {
+        let Some(grantor) = claim.status.grantors.get(MACHINE) else {
             return Ok(());
         };
         let tenant = Target::Resource {
@@ -196,9 +195,11 @@ impl Authorizer {
             return Ok(());
         }
         let name = grantor.name();
+        let project = project_of_namespace(claim.namespace()).unwrap_or_default();
         Err(denied(format!(
             "the machine is suspended, because {name:?} added it and may no longer change its tenant cluster; release \
-             it, or ask a project administrator to annotate its node claim with {ANNOTATION_TAKE_OVER}={name}"
+             it, or ask a project administrator to run `hanse owner take-grants node/{} -p {project} --from {name}`",
+            claim.name()
         )))
     }
 
@@ -230,9 +231,12 @@ impl Authorizer {
             return Ok(());
         }
         let name = grantor.name();
+        let project = project_of_namespace(&webhook.namespace);
+        let scope = project.map_or_else(|| "--platform".to_owned(), |project| format!("-p {project}"));
         Err(denied(format!(
             "not sent, because {name:?} set up this webhook and may no longer see its events; delete it, or check its \
-             URL and annotate it with {ANNOTATION_TAKE_OVER}={name}"
+             URL and run `hanse owner take-grants webhook/{} {scope} --from {name}`",
+            webhook.name
         )))
     }
 

@@ -6,7 +6,7 @@
 use super::Authorizer;
 use super::roles::{load_object_access, owner_belongs_to_project};
 use crate::authn::service_account::TenantToken;
-use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Tokens, UNKNOWN};
+use hanse_api::access::grantors::{Tokens, UNKNOWN};
 use hanse_api::access::{ObjectAccess, Target};
 use hanse_api::name::{check_subdomain, project_namespace};
 use hanse_api::nodes::NodeClaim;
@@ -86,8 +86,8 @@ impl Authorizer {
                 };
                 return Some(format!(
                     "{closed}, because {cause}; use a clone, which has new keys, or exclude their addresses with \
-                     controlPlane.hostName.allowedSources and then annotate the tenant cluster with \
-                     {ANNOTATION_TAKE_OVER}={holder}/credentials"
+                     controlPlane.hostName.allowedSources and then run \
+                     `hanse owner take-grants {name} -p {project} --from {holder} --credentials`"
                 ));
             }
         }
@@ -160,7 +160,8 @@ impl Authorizer {
                 };
                 return Err(format!(
                     "this token is suspended, because {cause}; get a new one with `kubectl create token`, or recreate \
-                     the service accounts and annotate the tenant cluster with {ANNOTATION_TAKE_OVER}={holder}/tokens"
+                     the service accounts and run \
+                     `hanse owner take-grants {name} -p {project} --from {holder} --tokens`"
                 ));
             }
         }

@@ -67,6 +67,19 @@ impl Hooks for Context {
         grants::record_grantors(authz, kind.stored_as(), old, new).await
     }
 
+    async fn run_command(
+        &self,
+        kind: &dyn Kind,
+        principal: &Principal,
+        name: &str,
+        body: &Value,
+        object: &mut Value,
+    ) -> ApiResult<()> {
+        let command = hooks(kind)?.command(name).ok_or_else(unknown_path)?;
+        let authz = AuthzContext::new(self, principal);
+        command.run(authz, kind.stored_as(), body, object).await
+    }
+
     async fn admit_change(
         &self,
         kind: &dyn Kind,

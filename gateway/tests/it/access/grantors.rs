@@ -1,8 +1,7 @@
 //! Tests that users join a project or own an object only with their consent, and that grants end with their grantor.
 
-use crate::fixture::{API, Client, DEMO, Fixture};
+use crate::fixture::{API, Client, DEMO, Fixture, TestResponse};
 use hanse_api::access::OWNERSHIP_OFFER;
-use hanse_api::access::grantors::{ANNOTATION_GRANTORS, ANNOTATION_TAKE_OVER};
 use hanse_api::kinds::{PROJECTS, TEAMS, USERS};
 use hanse_gateway::access_key;
 use serde_json::{Value, json};
@@ -22,9 +21,10 @@ pub async fn set_members(fixture: &Fixture, users: &[(&str, &str)]) {
     fixture.admin().merge(PROJECT, &spec("members", members)).await.ok();
 }
 
-/// Returns the patch that takes over grants.
-pub fn take_over(request: &str) -> Value {
-    json!({ "metadata": { "annotations": { ANNOTATION_TAKE_OVER: request } } })
+/// Takes over Bob's grants in `scope` on the object at `path`.
+pub async fn take_over(client: &Client, path: &str, scope: &str) -> TestResponse {
+    let request = json!({ "spec": { "grantor": "bob", "scope": scope } });
+    client.post(&format!("{path}/takeovergrants"), &request).await
 }
 
 fn spec(field: &str, value: Value) -> Value {
@@ -197,11 +197,13 @@ async fn share_ends_with_its_grantor_whose_record_cannot_be_forged() {
     )
     .await
     .ok();
-    let erased = json!({ "metadata": { "annotations": { ANNOTATION_GRANTORS: "[]" } } });
+    let erased = json!({ "status": { "grantors": [] } });
     bob.merge(TENANT, &erased).await.ok();
-    bob.merge(TENANT, &spec("template", json!({ "instanceTemplate": erased })))
+    fixture
+        .admin()
+        .merge(&format!("{TENANT}/status"), &erased)
         .await
-        .ok();
+        .fails(422);
     for (members, code) in [(&both[..1], 403), (&both[1..], 403), (&both[..], 200)] {
         set_members(&fixture, members).await;
         assert_eq!(ann.get(&api).await.code, code, "{members:?}");
@@ -225,6 +227,6 @@ async fn share_ends_with_its_grantor_whose_record_cannot_be_forged() {
         groups
     };
     assert!(roles().await.is_empty());
-    admin.merge(TENANT, &take_over("bob")).await.ok();
+    take_over(&admin, TENANT, "Grants").await.ok();
     assert_eq!(roles().await, ["hanse:tenant-role:view"]);
 }

@@ -6,6 +6,7 @@ pub(crate) mod apiserver_diff_audit;
 pub(crate) mod apiserver_diff_builtin;
 pub(crate) mod apiserver_diff_kinds;
 pub(crate) mod builtin_kinds;
+pub(crate) mod commands;
 pub(crate) mod compression;
 pub(crate) mod differences;
 pub(crate) mod every_kind;

@@ -2,7 +2,6 @@
 
 use crate::fixture::{API, CLUSTER, DEMO, Fixture, TENANT, soon};
 use crate::proxy::streams::streaming_response;
-use hanse_api::access::grantors::Grantors;
 use hanse_api::kinds::{AUDIT_EVENTS, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
@@ -99,7 +98,7 @@ async fn holder_is_recorded_in_the_management_group_after_a_recall() {
         .wait_for_code(&format!("{DEMO}/api/v1/secrets"), 200)
         .await;
     let tenants = fixture.objects.api::<VirtualClusterInstance>().within("p-default");
-    let holders = Grantors::from_meta(&tenants.get("demo").await.unwrap().metadata);
+    let holders = tenants.get("demo").await.unwrap().object.status.grantors;
     assert_eq!(holders.of_credentials()[0].name(), "bob");
 }
 

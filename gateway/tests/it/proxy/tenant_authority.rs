@@ -9,7 +9,6 @@ use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use hanse_api::access::grantors::ANNOTATION_GRANTORS;
 use hanse_api::fleet::intent::KeyPair;
 use hanse_api::kinds::{NODE_CLAIMS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::{NodeKind, VirtualClusterInstance};
@@ -148,16 +147,8 @@ async fn tokens_end_with_the_user_who_obtained_them() {
     ] {
         other.get(&api).await.ok();
     }
-    fixture
-        .admin()
-        .merge(grantors::TENANT, &take_over("bob"))
-        .await
-        .fails(400);
-    fixture
-        .admin()
-        .merge(grantors::TENANT, &take_over("bob/tokens"))
-        .await
-        .ok();
+    take_over(&fixture.admin(), grantors::TENANT, "Grants").await.fails(400);
+    take_over(&fixture.admin(), grantors::TENANT, "Tokens").await.ok();
     own[2].get(&api).await.ok();
 }
 
@@ -167,10 +158,10 @@ async fn tokens_of_pods_end_with_the_user_who_added_their_machine() {
     set_members(&fixture, &[("bob", "admin")]).await;
     let bob = fixture.admin().get(&format!("{API}/users/bob")).await.ok();
     let grants = json!([{ "grant": "machine", "by": { "user": "bob", "uid": bob["metadata"]["uid"] } }]);
-    let annotations = json!({ ANNOTATION_GRANTORS: grants.to_string() });
     let claim = json!({
-        "metadata": { "name": "desk", "namespace": "p-default", "annotations": annotations },
+        "metadata": { "name": "desk", "namespace": "p-default" },
         "spec": { "vClusterRef": "demo" },
+        "status": { "grantors": grants },
     });
     let put = Op::put(ObjectKey::new(&NODE_CLAIMS, "p-default", "desk"), &claim, None).unwrap();
     fixture.objects.commit(vec![put]).await.unwrap();
@@ -233,9 +224,9 @@ async fn host_name_closes_when_a_possible_holder_of_credentials_leaves() {
             "{used}"
         );
         if closes {
-            admin.merge(grantors::TENANT, &take_over("bob/tokens")).await;
+            take_over(&admin, grantors::TENANT, "Tokens").await;
             assert!(!authorizer.allows_passthrough("default", "demo").await, "{used}");
-            admin.merge(grantors::TENANT, &take_over("bob/credentials")).await.ok();
+            take_over(&admin, grantors::TENANT, "Credentials").await.ok();
             assert!(authorizer.allows_passthrough("default", "demo").await, "{used}");
         }
     }

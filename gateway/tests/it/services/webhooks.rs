@@ -78,9 +78,7 @@ async fn webhook_ends_with_its_grantor_until_it_is_taken_over() {
     assert!(may_send().await);
     set_members(&fixture, &[("bob", "viewer")]).await;
     assert!(!may_send().await);
-    fixture
-        .admin()
-        .merge(&format!("{OF_PROJECT}/a"), &take_over("bob"))
+    take_over(&fixture.admin(), &format!("{OF_PROJECT}/a"), "Grants")
         .await
         .ok();
     assert!(may_send().await);

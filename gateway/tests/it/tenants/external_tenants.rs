@@ -95,9 +95,9 @@ async fn registration_ends_with_its_grantor_and_the_project_cannot_keep_it() {
     ann.merge(&path, &json!({ "spec": { "owner": { "user": "ann" } } }))
         .await
         .ok();
-    ann.merge(&path, &take_over("bob")).await.fails(400);
+    take_over(&ann, &path, "Grants").await.fails(400);
     ann.get(api).await.fails(403);
-    fixture.admin().merge(&path, &take_over("bob")).await.ok();
+    take_over(&fixture.admin(), &path, "Grants").await.ok();
     // The request is authorized, but no agent has found the vCluster.
     ann.get(api).await.fails(503);
 }

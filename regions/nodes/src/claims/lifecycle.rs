@@ -564,6 +564,7 @@ impl<'a> Transition<'a> {
         let claim = &mut self.next.claim;
         let is_deleted = claim.metadata.deletion_timestamp.is_some();
         let before = std::mem::take(&mut claim.status);
+        claim.status.grantors = before.grantors;
         (claim.status.tenant_uid, claim.status.coordinator) = (before.tenant_uid, before.coordinator);
         let release = before.release.clone().unwrap_or_default();
         if !is_deleted && release.reason == NO_CAPACITY {

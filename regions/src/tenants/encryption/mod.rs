@@ -21,7 +21,7 @@ use hanse_api::Timestamp;
 use hanse_api::fleet::intent::ApplyResult;
 use hanse_api::fleet::{TenantStore, TenantStoreSpec};
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::encryption::{self, EncryptionPhase, EncryptionState, EncryptionStatus, PROVIDER_CONFIG_FLAG};
+use hanse_api::tenants::encryption::{EncryptionPhase, EncryptionState, EncryptionStatus, PROVIDER_CONFIG_FLAG};
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
@@ -48,8 +48,8 @@ pub struct Step {
 
 #[derive(Debug)]
 enum Action {
-    /// Adds a key that only decrypts, for this value of the annotation.
-    AddKey(String),
+    /// Adds a key that only decrypts, for the request with this number.
+    AddKey(u64),
     /// Enters the next phase, because the agent has confirmed the keys.
     Advance,
     /// The same for a tenant cluster that was asleep at this revision.
@@ -112,8 +112,8 @@ impl Reconciler for Encryption {
                 _ => Plan::converged(),
             };
         }
-        let handled = state.map_or("", |state| state.status.request.as_str());
-        let request = encryption::request(&tenant.metadata).unwrap_or(handled);
+        let handled = state.map_or(0, |state| state.status.request);
+        let request = tenant.status.requested_key_rotation.max(handled);
         if !state.map_or_else(
             || can_encrypt(cache, tenant, &store.cluster),
             |s| s.exposed || request != handled,
@@ -122,7 +122,7 @@ impl Reconciler for Encryption {
         }
         match time_until_turn(&store.tenant, cache.tenants_on(&store.cluster), now) {
             Some(wait) if request == handled => Plan::requeue(now.plus(wait)),
-            _ => act("it needs a new key", Action::AddKey(request.to_owned())),
+            _ => act("it needs a new key", Action::AddKey(request)),
         }
     }
 

@@ -3,9 +3,8 @@
 use super::{Action, Step};
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::meta::ObjectMeta;
 use hanse_api::tenants::encryption::{
-    self, EncryptionKeys, EncryptionPhase, EncryptionState, EncryptionStatus, KEY_NAME_PREFIX,
+    EncryptionKeys, EncryptionPhase, EncryptionState, EncryptionStatus, KEY_NAME_PREFIX,
 };
 use hanse_controller::secret_cipher::{KEY_COPY_PREFIX, SECRETS_PREFIX, SecretCipher, key_copies};
 use hanse_controller::{StepCtx, StepError, StepOutcome, tenant_pki};
@@ -25,17 +24,9 @@ const PAGE_KEYS: usize = 16;
 const MAX_CURSOR_BYTES: usize = 512;
 
 /// Makes a new tenant encrypt from its first Secret on.
-pub(crate) async fn first_key(
-    ctx: &StepCtx,
-    tenant: &ObjectMeta,
-    store: &mut TenantStoreSpec,
-) -> Result<(), StepError> {
+pub(crate) async fn first_key(ctx: &StepCtx, store: &mut TenantStoreSpec) -> Result<(), StepError> {
     let mut pki = tenant_pki::open(&ctx.sealer, &store.tenant, &store.sealed_pki)?;
-    let mut state = add_key(
-        ctx,
-        &mut pki.encryption,
-        encryption::request(tenant).unwrap_or_default(),
-    );
+    let mut state = add_key(ctx, &mut pki.encryption, 0);
     activate(ctx, &store.tenant, &mut pki.encryption, &state.status.key).await?;
     state.status.phase = EncryptionPhase::Encrypted;
     store.encryption = Some(state);
@@ -49,7 +40,7 @@ pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, S
     let generation = pki.encryption.generation;
     match (&step.action, store.encryption.as_deref_mut()) {
         (Action::AddKey(request), _) => {
-            store.encryption = Some(add_key(ctx, &mut pki.encryption, request));
+            store.encryption = Some(add_key(ctx, &mut pki.encryption, *request));
         }
         (_, None) => return Ok(StepOutcome::Converged),
         // No later step would clear the message.
@@ -105,13 +96,13 @@ fn save_keys(
     Ok(())
 }
 
-fn add_key(ctx: &StepCtx, keys: &mut EncryptionKeys, request: &str) -> Box<EncryptionState> {
+fn add_key(ctx: &StepCtx, keys: &mut EncryptionKeys, request: u64) -> Box<EncryptionState> {
     let mut id = [0; 8];
     ctx.rng.fill(&mut id);
     let status = EncryptionStatus {
         key: format!("{KEY_NAME_PREFIX}{:016x}", u64::from_be_bytes(id)),
         key_created_at: ctx.clock.wall(),
-        request: request.to_owned(),
+        request,
         ..EncryptionStatus::default()
     };
     keys.add(&status.key, &Sealer::generate(ctx.rng.as_ref()));

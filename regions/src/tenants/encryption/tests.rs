@@ -2,7 +2,7 @@ use super::*;
 use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::tenant_ref;
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::tenants::encryption::{ANNOTATION_ROTATE, EncryptionKeys};
+use hanse_api::tenants::encryption::EncryptionKeys;
 use hanse_controller::secret_cipher::{KEY_COPY_PREFIX, SecretCipher};
 use hanse_controller::tenant_pki;
 use hanse_runtime::rng::SystemRng;
@@ -93,7 +93,7 @@ async fn clear_text_is_migrated_and_a_key_is_kept_until_a_current_host_confirms_
 
     behave(&sim, "eu", AgentBehaviour::Slow);
     sim.run_until_quiet().await;
-    let request = |tenant: &mut serde_json::Value| tenant["metadata"]["annotations"][ANNOTATION_ROTATE] = "1".into();
+    let request = |tenant: &mut serde_json::Value| tenant["status"]["requestedKeyRotation"] = 1.into();
     sim.edit(tenant_ref("demo").key(VIRTUAL_CLUSTER_INSTANCES), request)
         .await;
     sim.run_until_quiet().await;

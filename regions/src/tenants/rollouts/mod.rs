@@ -77,7 +77,7 @@ impl Reconciler for Rollouts {
             return Plan::converged();
         };
         let before = &template.object.status;
-        let policy = RolloutPolicy::of(&template.object.metadata);
+        let policy = RolloutPolicy::new(&template.object.spec.rollout, before.requested_resume);
         let start = || progress::start(before.rollout.as_ref(), &template.digests.revision, &policy, now);
         let mut rollout = template.rollout().cloned().unwrap_or_else(start);
         let requeue_at = progress::advance(&mut rollout, &policy, &CachedTenants { cache, template }, now);

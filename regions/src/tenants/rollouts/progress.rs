@@ -73,7 +73,7 @@ pub(super) fn start(
         started_at: now,
         progressed_at: now,
         retry: unfinished.take(MAX_LISTED_TENANTS).cloned().collect(),
-        observed_resume: policy.resume.clone(),
+        observed_resume: policy.resume,
         ..RolloutStatus::default()
     }
 }
@@ -129,12 +129,12 @@ pub(super) fn advance(
     finish(rollout, policy, &survey, now)
 }
 
-/// Skips the failures that have paused the rollout, if the annotation has a new value.
+/// Skips the failures that have paused the rollout, if there is a new request.
 fn resume(rollout: &mut RolloutStatus, policy: &RolloutPolicy) {
-    if policy.resume.is_empty() || policy.resume == rollout.observed_resume {
+    if policy.resume <= rollout.observed_resume {
         return;
     }
-    rollout.observed_resume.clone_from(&policy.resume);
+    rollout.observed_resume = policy.resume;
     if rollout.failures.len() > policy.max_failures {
         rollout.skipped.extend(rollout.failures.drain(..).map(|f| f.uid));
         let excess = rollout.skipped.len().saturating_sub(MAX_LISTED_TENANTS);
@@ -237,7 +237,7 @@ fn finish(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::ObjectMeta;
+    use hanse_api::tenants::rollout::RolloutSettings;
 
     /// A rollout over fake tenant clusters.
     struct Run {
@@ -277,7 +277,7 @@ mod tests {
         fn new(healthy: &[&'static str], others: &[(&'static str, Health)]) -> Self {
             let all = healthy.iter().map(|uid| (*uid, Health::Healthy));
             let all = all.chain(others.iter().copied());
-            let mut policy = RolloutPolicy::of(&ObjectMeta::default());
+            let mut policy = RolloutPolicy::new(&RolloutSettings::default(), 0);
             policy.batch_size = 2;
             Self {
                 tenants: Fake(all.map(|(uid, health)| (uid, (health, false))).collect()),
@@ -357,12 +357,12 @@ mod tests {
         let mut run = Run::new(&["eu1", "eu2", "eu3"], &[]);
         run.after(0);
         assert!(run.after(600).is_empty(), "eu1 never received the change");
-        run.policy.resume = "1".into();
+        run.policy.resume = 1;
         assert_eq!(run.after(1), ["eu2"]);
         assert_eq!(run.rollout.skipped, ["eu1"]);
         assert!(run.update(&["eu2"], Health::Failed("RolledBack")).after(1).is_empty());
-        run.policy.resume = String::new();
-        assert!(run.after(1).is_empty(), "removing the annotation does not resume");
+        run.policy.resume = 0;
+        assert!(run.after(1).is_empty(), "an earlier number does not resume");
         run.policy.max_failures = 1;
         assert_eq!(run.after(1), ["eu3"]);
         run.update(&["eu3"], Health::Healthy).after(1);

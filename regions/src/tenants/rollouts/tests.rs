@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use hanse_api::Conditions;
 use hanse_api::kinds::{EVENTS, KindName, PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES};
-use hanse_api::tenants::rollout::{
-    ANNOTATION_BATCH_SIZE, ANNOTATION_MAX_FAILURES, ANNOTATION_PAUSED, ANNOTATION_RESUME, RolloutPhase, RolloutStatus,
-};
+use hanse_api::tenants::rollout::{RolloutPhase, RolloutStatus};
 use hanse_api::tenants::{Phase, VirtualClusterInstance};
 use hanse_controller::{ObjectRef, Scope};
 use hanse_state::objects::Op;
@@ -63,8 +61,8 @@ async fn set_size(sim: &Simulation, size: &str) {
     edit_template(sim, |template| template["spec"]["template"] = definition(size)).await;
 }
 
-async fn annotate(sim: &Simulation, key: &str, value: &str) {
-    edit_template(sim, |template| template["metadata"]["annotations"][key] = value.into()).await;
+async fn configure(sim: &Simulation, key: &str, value: Value) {
+    edit_template(sim, |template| template["spec"]["rollout"][key] = value.clone()).await;
 }
 
 /// Creates a tenant cluster on the cluster that its name starts with.
@@ -217,7 +215,7 @@ async fn rollout_survives_its_coordinator_and_updates_sleeping_tenants_last() {
         t["status"]["sleep"]["sleepingSince"] = json!(START)
     })
     .await;
-    annotate(&sim, ANNOTATION_BATCH_SIZE, "2").await;
+    configure(&sim, "batchSize", json!(2)).await;
     sim.run_until_quiet().await;
     *sim.agents["us"].behaviour.lock() = AgentBehaviour::IgnoresObjects;
     set_size(&sim, "large").await;
@@ -248,11 +246,11 @@ async fn rollout_survives_its_coordinator_and_updates_sleeping_tenants_last() {
 async fn failing_objects_pause_the_rollout_until_it_is_resumed() {
     let names = ["ap-a", "eu-a", "us-a"];
     let sim = installation(&names).await;
-    annotate(&sim, ANNOTATION_PAUSED, "true").await;
+    configure(&sim, "paused", json!(true)).await;
     set_size(&sim, "large").await;
     assert_eq!(until_phase(&sim, RolloutPhase::Paused).await.pending, 3);
     *sim.agents["ap"].behaviour.lock() = AgentBehaviour::FailsObjects;
-    annotate(&sim, ANNOTATION_PAUSED, "false").await;
+    configure(&sim, "paused", json!(false)).await;
     sim.until("the first batch starts", |sim| !rollout(sim).batch.is_empty())
         .await;
     let paused = until_phase(&sim, RolloutPhase::Paused).await;
@@ -275,7 +273,7 @@ async fn failing_objects_pause_the_rollout_until_it_is_resumed() {
     let metrics = hanse_runtime::metrics::encode(&families);
     assert!(metrics.contains("{state=\"failed\",template=\"small\"} 1"), "{metrics}");
 
-    annotate(&sim, ANNOTATION_RESUME, "1").await;
+    edit_template(&sim, |template| template["status"]["requestedResume"] = 1.into()).await;
     assert_eq!(until_phase(&sim, RolloutPhase::Complete).await.skipped, ["uid-ap-a"]);
     assert_eq!(sizes(&sim, &names).await, ["large"; 3]);
 }
@@ -347,7 +345,7 @@ async fn rollout_skips_a_tenant_that_uses_an_api_that_the_new_version_removes() 
     sim.put_in_tenant("eu-a", "hanse/deprecated-apis", record).await;
 
     // The fake agents have only one version, so the other tenant cluster fails after it has received the change.
-    annotate(&sim, ANNOTATION_MAX_FAILURES, "1").await;
+    configure(&sim, "maxFailures", json!(1)).await;
     edit_template(&sim, |template| {
         let values = "controlPlane: {distro: {k8s: {version: v1.37}}}";
         template["spec"]["template"] = definition("large");

@@ -1,6 +1,6 @@
 import { Menu } from '@mantine/core';
 import { CircleArrowUp, RotateCw, Trash2 } from 'lucide-react';
-import { patch, remove } from '@/api/write';
+import { remove, runCommand } from '@/api/write';
 import { ActionMenuItem } from '@/components/actions';
 import { confirm } from '@/components/ConfirmDialog';
 import { notifySuccess } from '@/components/notify';
@@ -11,8 +11,7 @@ import { APP_INSTANCES, changeBlocker, instanceAction, instancePath, type AppIns
 
 /** Deploys an installed app again with the same inputs. */
 export async function redeploy(instance: AppInstance): Promise<void> {
-  const annotations = { 'hanse.dev/redeploy': new Date().toISOString() };
-  await patch(APP_INSTANCES, instance, { metadata: { annotations } });
+  await runCommand(APP_INSTANCES, instance, 'redeploy');
   notifySuccess(`Deploying ${instance.metadata.name} again.`);
 }
 

@@ -1,10 +1,10 @@
 import { Group, Stack, Text, TextInput } from '@mantine/core';
 import { CircleCheck, Pause, Play, Waypoints } from 'lucide-react';
-import { useMemo } from 'react';
+import { useMemo, type ChangeEvent } from 'react';
 import { useList } from '@/api/live';
 import { EVENTS, objectKey, TEMPLATES, TENANTS, type Template } from '@/api/resources';
 import { useCan } from '@/api/session';
-import { patch } from '@/api/write';
+import { patch, runCommand } from '@/api/write';
 import { ActionButton } from '@/components/actions';
 import { Age } from '@/components/Age';
 import { Badge, TenantStatus, type Tone } from '@/components/Badge';
@@ -18,16 +18,7 @@ import { command, plural, sentence } from '@/lib/format';
 import { paths } from '@/lib/paths';
 import { projectOf } from '@/lib/tenant';
 import { changeTemplate } from './actions';
-import {
-  PAUSED,
-  processed,
-  RESUME,
-  rolloutCounts,
-  rolloutPhase,
-  tenantProgress,
-  type Rollout,
-  type TenantProgress,
-} from './rollout';
+import { processed, rolloutCounts, rolloutPhase, tenantProgress, type Rollout, type TenantProgress } from './rollout';
 import classes from './templates.module.css';
 import { tenantsOf } from './versioning';
 
@@ -106,9 +97,12 @@ function PauseNotice({ template }: { template: Template }) {
 }
 
 function PauseButton({ template }: { template: Template }) {
-  const annotate = (annotations: object) => patch(TEMPLATES, template, { metadata: { annotations } });
+  const setPaused = (paused: true | null) => patch(TEMPLATES, template, { spec: { rollout: { paused } } });
   const failures = template.status?.rollout?.failures?.length ?? 0;
-  const run = () => annotate({ [PAUSED]: null, [RESUME]: crypto.randomUUID() });
+  const run = async () => {
+    await runCommand(TEMPLATES, template, 'resumerollout');
+    if (template.spec?.rollout?.paused) await setPaused(null);
+  };
   const skip = () =>
     confirm({
       title: 'Skip the failures and resume?',
@@ -122,12 +116,7 @@ function PauseButton({ template }: { template: Template }) {
       Resume
     </ActionButton>
   ) : (
-    <ActionButton
-      variant="default"
-      icon={Pause}
-      requires={changeTemplate(template)}
-      onClick={() => annotate({ [PAUSED]: 'true' })}
-    >
+    <ActionButton variant="default" icon={Pause} requires={changeTemplate(template)} onClick={() => setPaused(true)}>
       Pause
     </ActionButton>
   );
@@ -185,31 +174,34 @@ function Progress({ rollout }: { rollout: Rollout }) {
   );
 }
 
-/** The fields for the annotations that set the pace of a template's rollouts. */
+/** The fields that set the pace of a template's rollouts. */
 export function PaceFields({ editor }: { editor: Editor<Template> }) {
-  const field = (name: string) => ({
-    inputMode: 'numeric' as const,
-    ...editor.text(['metadata', 'annotations', `hanse.dev/rollout-${name}`]),
-  });
+  const field = (name: string) => {
+    const path = `spec.rollout.${name}`;
+    // Other text is kept, so that the server can reject it.
+    const onChange = ({ currentTarget: { value } }: ChangeEvent<HTMLInputElement>) =>
+      editor.set(path, /^\d+$/.test(value) ? Number(value) : value || undefined);
+    return { ...editor.text(path), inputMode: 'numeric' as const, onChange };
+  };
   return (
     <div className={classes.fields}>
       <TextInput
         label="Batch size"
         placeholder="10"
         description="Running tenant clusters that are updated together"
-        {...field('batch-size')}
+        {...field('batchSize')}
       />
       <TextInput
         label="Tolerated failures"
         placeholder="0"
         description="Any further failure pauses the rollout"
-        {...field('max-failures')}
+        {...field('maxFailures')}
       />
       <TextInput
         label="Deadline in seconds"
         placeholder="600"
         description="Time in which a batch must become healthy"
-        {...field('deadline-seconds')}
+        {...field('deadlineSeconds')}
       />
     </div>
   );

@@ -1,17 +1,14 @@
 import type { Template, Tenant } from '@/api/resources';
 import { findCondition } from '@/lib/tenant';
 
-export const PAUSED = 'hanse.dev/rollout-paused';
-export const RESUME = 'hanse.dev/rollout-resume';
-
 export type Rollout = NonNullable<NonNullable<Template['status']>['rollout']>;
 
 /** Conditions of a tenant cluster that explain a failed update, the most specific first. */
 const EXPLANATIONS = ['TemplateResolved', 'ConfigurationApplied', 'ObjectsSynced', 'Ready'];
 
 /** Returns the phase to show. A pause also holds later changes, so it counts even if nothing is being rolled out. */
-export function rolloutPhase({ metadata, status }: Template): Rollout['phase'] {
-  if (metadata.annotations?.[PAUSED] === 'true') return 'Paused';
+export function rolloutPhase({ spec, status }: Template): Rollout['phase'] {
+  if (spec?.rollout?.paused) return 'Paused';
   return status?.rollout?.total ? status.rollout.phase : undefined;
 }
 

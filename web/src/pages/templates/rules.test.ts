@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { parse } from 'yaml';
 import type { Template, Tenant } from '@/api/resources';
 import { previewValues } from './previewValues';
-import { PAUSED, rolloutCounts, rolloutPhase, tenantProgress, type Rollout } from './rollout';
+import { rolloutCounts, rolloutPhase, tenantProgress, type Rollout } from './rollout';
 import { branch, comparableParts, followers, indexOf, nextVersion } from './versioning';
 
 const metadata = { name: 't' };
@@ -111,7 +111,7 @@ test.each<[Template, string | undefined]>([
   [{ metadata }, undefined],
   [{ metadata, status: { rollout: { phase: 'Complete' } } }, undefined],
   [{ metadata, status: { rollout: ROLLOUT } }, 'Progressing'],
-  [{ metadata: { name: 't', annotations: { [PAUSED]: 'true' } } }, 'Paused'],
+  [{ metadata: { name: 't' }, spec: { rollout: { paused: true } } }, 'Paused'],
 ])('the phase follows the status and the pause (%#)', (template, phase) => expect(rolloutPhase(template)).toBe(phase));
 
 test.each([

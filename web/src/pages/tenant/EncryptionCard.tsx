@@ -1,6 +1,6 @@
 import { Group, Stack } from '@mantine/core';
 import { TENANTS, type Tenant } from '@/api/resources';
-import { patch } from '@/api/write';
+import { runCommand } from '@/api/write';
 import { ActionButton } from '@/components/actions';
 import { Age } from '@/components/Age';
 import { confirm } from '@/components/ConfirmDialog';
@@ -9,18 +9,15 @@ import { Notice } from '@/components/states';
 import { sentence } from '@/lib/format';
 import { tenantAction, tenantCommand, terminatingReason } from './tenant';
 
-/** Each new value of this annotation requests a new key. */
-const ROTATE = 'hanse.dev/rotate-encryption-key';
-
 /** Describes the rotation that is requested or in progress, if there is one. */
-function rotation({ metadata, status }: Tenant): string | false {
-  const { phase, request, rewritten = 0, remaining = 0 } = status?.encryption ?? {};
+function rotation({ status }: Tenant): string | false {
+  const { phase, request = 0, rewritten = 0, remaining = 0 } = status?.encryption ?? {};
   if (phase === 'Distributing') return 'Step 1 of 3: giving the new key to the API server';
   if (phase === 'Activating') return 'Step 2 of 3: switching to the new key';
   if (phase === 'Rewriting') {
     return `Step 3 of 3: rewriting Secrets${remaining ? ` (${rewritten} of ${rewritten + remaining})` : ''}`;
   }
-  return (metadata.annotations?.[ROTATE] ?? request) !== request && 'Rotation requested';
+  return (status?.requestedKeyRotation ?? 0) > request && 'Rotation requested';
 }
 
 /** The key with which a tenant cluster encrypts its Secrets. */
@@ -39,7 +36,7 @@ export function EncryptionCard({ tenant }: { tenant: Tenant }) {
       body: 'All Secrets are encrypted again. Open watches and terminals are disconnected. Earlier snapshots can still be restored.',
       action: 'Rotate',
       cli: tenantCommand('encryption rotate', tenant),
-      run: () => patch(TENANTS, tenant, { metadata: { annotations: { [ROTATE]: new Date().toISOString() } } }),
+      run: () => runCommand(TENANTS, tenant, 'rotateencryptionkey'),
     });
   const blocker = terminatingReason(tenant) || (progress !== false && 'A rotation is in progress.');
   return (

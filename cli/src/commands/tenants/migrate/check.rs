@@ -15,8 +15,7 @@ use hanse_api::schema::{drop_nulls, unknown_fields};
 use hanse_api::tenants::config::{TenantConfig, admission, helm};
 use hanse_api::tenants::virtual_cluster_instance::{self as tenant, definition, replace_rendered, template_name};
 use hanse_api::tenants::{
-    Definition, InstanceKind, VirtualClusterInstance, VirtualClusterTemplate, external, instance_metadata, rollout,
-    sleep, space,
+    Definition, InstanceKind, VirtualClusterInstance, VirtualClusterTemplate, external, instance_metadata, sleep, space,
 };
 use hanse_api::{Cause, json, yaml};
 use hanse_template::trial::{self, Audience};
@@ -222,7 +221,7 @@ impl Checker<'_> {
 
     fn template(&self, template: &VirtualClusterTemplate, kind: InstanceKind) -> Vec<Finding> {
         let errors = [
-            rollout::validate_annotations(&template.metadata),
+            template.spec.rollout.validate(),
             hanse_template::validate(&template.spec),
         ]
         .concat();

@@ -14,7 +14,6 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use clap::Args;
 use diffy::{DiffOptions, PatchFormatter};
 use hanse_api::fleet::Cluster;
-use hanse_api::tenants::rollout::validate_annotations;
 use hanse_api::tenants::{
     Definition, Parameter, TemplateSpec, VirtualClusterInstance, VirtualClusterTemplate, virtual_cluster_instance,
 };
@@ -115,7 +114,7 @@ fn read_manifest(path: &Path) -> Result<VirtualClusterTemplate> {
     let invalid = |problem: String| Error::usage(format!("{} is not a valid template: {problem}", path.display()));
     let template: VirtualClusterTemplate = hanse_api::json::decode(&manifest).map_err(|e| invalid(e.to_string()))?;
     let mut errors = hanse_template::validate(&template.spec);
-    errors.extend(validate_annotations(&template.metadata));
+    errors.extend(template.spec.rollout.validate());
     if errors.is_empty() {
         return Ok(template);
     }

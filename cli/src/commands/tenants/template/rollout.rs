@@ -10,8 +10,9 @@ use crate::output::table::Table;
 use crate::wait::{Progress, Wait};
 use clap::Subcommand;
 use hanse_api::Conditions as _;
+use hanse_api::commands::ResumeRollout;
 use hanse_api::tenants::loss::CONFIRMATION_REQUIRED;
-use hanse_api::tenants::rollout::{ANNOTATION_PAUSED, ANNOTATION_RESUME, RolloutPhase, RolloutPolicy, RolloutStatus};
+use hanse_api::tenants::rollout::{RolloutPhase, RolloutStatus};
 use hanse_api::tenants::virtual_cluster_instance::{host, template_name};
 use hanse_api::tenants::{VirtualClusterInstance, VirtualClusterTemplate};
 use hanse_local::error::{Error, Result};
@@ -75,16 +76,15 @@ pub(crate) async fn rollout(app: &App, command: &RolloutCommand) -> Result<()> {
             Ok(())
         }
         RolloutCommand::Pause { name } => {
-            let pause = |t: &mut VirtualClusterTemplate| objects::annotate(&mut t.metadata, ANNOTATION_PAUSED, "true");
+            let pause = |template: &mut VirtualClusterTemplate| template.spec.rollout.paused = true;
             templates.update_with(name, pause).await?;
             app.output.line(&format!("rollout of template {name} paused"))
         }
         RolloutCommand::Resume { name } => {
-            let token = app.rng.uuid();
-            let resume = |template: &mut VirtualClusterTemplate| {
-                objects::annotate(&mut template.metadata, ANNOTATION_RESUME, &token);
-                template.metadata.annotations.remove(ANNOTATION_PAUSED);
-            };
+            let template = templates.require(name).await?;
+            templates.command(&template, ResumeRollout {}).await?;
+
+            let resume = |template: &mut VirtualClusterTemplate| template.spec.rollout.paused = false;
             templates.update_with(name, resume).await?;
             app.output.line(&format!("rollout of template {name} resumed"))
         }
@@ -111,7 +111,7 @@ fn current(template: &VirtualClusterTemplate) -> Option<&RolloutStatus> {
 
 /// Returns the phase of the rollout. The controller may not have seen the latest change of the template yet.
 fn phase(template: &VirtualClusterTemplate, tenants: &[VirtualClusterInstance]) -> RolloutPhase {
-    let policy = RolloutPolicy::of(&template.metadata);
+    let policy = &template.spec.rollout;
     let Some(rollout) = current(template) else {
         // A template gets its first status only when a change affects a tenant cluster.
         let digests = Digests::of(&template.spec);
@@ -123,7 +123,7 @@ fn phase(template: &VirtualClusterTemplate, tenants: &[VirtualClusterInstance]) 
         }
         return RolloutPhase::Progressing;
     };
-    let is_resumed = !policy.resume.is_empty() && policy.resume != rollout.observed_resume;
+    let is_resumed = template.status.requested_resume > rollout.observed_resume;
     let is_halted = rollout.failures.len() > policy.max_failures && !is_resumed;
     match rollout.phase {
         RolloutPhase::Paused if !policy.paused && !is_halted => RolloutPhase::Progressing,
@@ -177,7 +177,7 @@ fn progress(rollout: &RolloutStatus) -> String {
 
 fn remedy(template: &VirtualClusterTemplate) -> String {
     let resume = format!("`hanse template rollout resume {}`", template.metadata.name);
-    let max_failures = RolloutPolicy::of(&template.metadata).max_failures;
+    let max_failures = template.spec.rollout.max_failures;
     if current(template).is_some_and(|rollout| rollout.failures.len() > max_failures) {
         format!("correct or revert the template, or skip the failures with {resume}")
     } else {
@@ -301,8 +301,7 @@ mod tests {
         });
         assert_eq!(phase(&template, &[]), RolloutPhase::Paused);
         let mut resumed = template.clone();
-        let annotations = &mut resumed.metadata.annotations;
-        annotations.insert(ANNOTATION_RESUME.into(), "1".into());
+        resumed.status.requested_resume = 1;
         assert_eq!(phase(&resumed, &[]), RolloutPhase::Progressing);
         template.spec.template.objects = "# corrected".into();
         assert_eq!(phase(&template, &[]), RolloutPhase::Progressing);

@@ -5,7 +5,6 @@ use crate::admission::AuthzContext;
 use hanse_api::access::grantors::{Grantors, MACHINE, Tokens};
 use hanse_api::access::{GROUP_ADMINS, Owner};
 use hanse_api::kinds::{APP_INSTANCES, KindName, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::meta::ObjectMeta;
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_apiserver::backend::Backend;
@@ -42,30 +41,29 @@ pub(super) async fn record_write(
     Ok(())
 }
 
-/// Returns the change that copies the holders of `source`, a machine or an app instance, to its tenant cluster `name`.
+/// Returns a write that copies the holders `recorded` for a machine or an app instance to its tenant cluster `name`.
 /// A certificate outlasts its source.
 pub(crate) async fn copy_to_tenant(
     backend: &Backend,
-    source: &ObjectMeta,
+    recorded: &Grantors,
+    namespace: &str,
     name: &str,
 ) -> Result<Option<Op>, ObjectError> {
-    let recorded = Grantors::from_meta(source);
     let mut holders = recorded.of_credentials();
     holders.extend(recorded.get(MACHINE));
     if holders.is_empty() {
         return Ok(None);
     }
-    let namespace = source.namespace.as_deref().unwrap_or_default();
     let tenants = backend.objects.api::<VirtualClusterInstance>();
     let mut tenant = tenants.within(namespace).get(name).await?;
-    let before = Grantors::from_meta(&tenant.metadata);
-    let mut after = before.clone();
+    let mut after = tenant.status.grantors.clone();
     for holder in holders {
         after.add_tokens(&Tokens::Certificates, holder);
     }
-    if after == before {
+    if after == tenant.status.grantors {
         return Ok(None);
     }
-    after.write_to_meta(&mut tenant.metadata)?;
+    after.check_size()?;
+    tenant.status.grantors = after;
     Ok(Some(tenant.update()?))
 }

@@ -1,9 +1,12 @@
 //! Defaulting and admission of an object's owner and access list, and the record of its grantors.
 
 use super::certificate_holders;
-use crate::admission::{AuthzContext, Written};
-use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, Grants, MACHINE, WEBHOOK};
-use hanse_api::access::{AccessEntry, Member, OWNERSHIP_OFFER, ObjectAccess, Owner, Principal, Subject};
+use crate::admission::{AuthzContext, ServedCommand, Written};
+use crate::commands::{Apply, command};
+use async_trait::async_trait;
+use hanse_api::access::grantors::{Grantors, Grants, MACHINE, WEBHOOK};
+use hanse_api::access::{AccessEntry, Grantor, Member, OWNERSHIP_OFFER, ObjectAccess, Owner, Principal, Subject};
+use hanse_api::commands::TakeOverGrants;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, PROJECTS, TEAMS, USERS, WEBHOOKS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::NodeClaim;
@@ -12,6 +15,9 @@ use hanse_apiserver::backend::Backend;
 use hanse_apiserver::object::{self, meta_str};
 use hanse_auth::authz::roles::RoleCache;
 use serde_json::Value;
+
+/// The command of the kinds that record grantors.
+pub(crate) const TAKE_OVER_GRANTS: &dyn ServedCommand = command::<TakeOverGrants, Value>();
 
 /// Makes the caller the owner of a new object that has none, which vCluster Platform clients rely on. In an update, a
 /// change of owner ends the offers of ownership.
@@ -100,7 +106,7 @@ pub(crate) async fn suspension_warning(
     namespace: &str,
     is_affected: impl Fn(&str, &Owner) -> bool + Send + Sync,
 ) -> Option<String> {
-    let grantor = |claim: &NodeClaim| Grantors::from_meta(&claim.metadata).get(MACHINE).cloned();
+    let grantor = |claim: &NodeClaim| claim.status.grantors.get(MACHINE).cloned();
     let claims = backend.objects.api::<NodeClaim>().within(namespace);
     let claims = claims.select(|claim| {
         grantor(claim).is_some_and(|grantor| is_affected(&claim.spec.v_cluster_ref, &grantor.subject()))
@@ -114,10 +120,11 @@ pub(crate) async fn suspension_warning(
         0 => String::new(),
         count => format!("; the same applies to {count} more, which `hanse node list` shows"),
     };
+    let project = project_of_namespace(namespace).unwrap_or_default();
     Some(format!(
         "{user} added the machine {machine}. Unless {user} may still change its tenant cluster, it is suspended now, \
-         and its pods are evicted in five minutes. To keep it, a project administrator annotates its node claim with \
-         {ANNOTATION_TAKE_OVER}={user}{others}"
+         and its pods are evicted in five minutes. To keep it, a project administrator runs \
+         `hanse owner take-grants node/{machine} -p {project} --from {user}`{others}"
     ))
 }
 
@@ -147,7 +154,7 @@ fn grants_in(kind: &KindName, object: &Value) -> Option<Grants> {
     }
 }
 
-/// Records the caller as the grantor of what a write adds, changes or takes over, whatever record the client sends.
+/// Records the caller as the grantor of what a write adds or changes.
 pub(crate) async fn record_grantors(
     authz: AuthzContext<'_>,
     kind: &KindName,
@@ -158,39 +165,66 @@ pub(crate) async fn record_grantors(
     let (Some(before), Some(after)) = (grants_in(kind, old), grants_in(kind, new)) else {
         return Ok(());
     };
-    let annotations = new.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
-    let take_over = annotations.and_then(|annotations| annotations.remove(ANNOTATION_TAKE_OVER));
-    let (mut grantors, namespace) = (Grantors::of(old), meta_str(new, "namespace"));
+
+    let mut grantors = Grantors::of(old);
     certificate_holders::record_write(authz, kind, [old, &*new], &mut grantors).await?;
-    if take_over.is_none() && after.iter().all(|(grant, content)| before.get(grant) == Some(content)) {
+
+    if after.iter().all(|(grant, content)| before.get(grant) == Some(content)) {
         grantors.update(&before, &after, None);
-        return grantors.write_to(new);
+    } else {
+        let caller = caller_as_grantor(authz, kind, meta_str(new, "namespace")).await?;
+        grantors.update(&before, &after, Some(&caller));
     }
-    let AuthzContext {
-        authorizer, principal, ..
-    } = authz;
-    let project = project_of_namespace(namespace).filter(|_| kind.traits.shareable);
-    if let Some(project) = project
-        && !RoleCache::new(authorizer, principal).belongs_to(project).await
+
+    grantors.write_to(new)
+}
+
+/// Returns the grantor of the grants that the caller makes on an object of `kind`.
+async fn caller_as_grantor(authz: AuthzContext<'_>, kind: &KindName, namespace: &str) -> ApiResult<Grantor> {
+    if kind.traits.shareable
+        && let Some(project) = project_of_namespace(namespace)
+        && !RoleCache::new(authz.authorizer, authz.principal)
+            .belongs_to(project)
+            .await
     {
         let message = format!("only the members of project {project:?} can share its objects");
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
-    let caller = authorizer.grantor(principal).await?;
-    grantors.update(&before, &after, Some(&caller));
-    if let Some(request) = take_over.as_ref().and_then(Value::as_str) {
-        if project.is_some() {
-            authz
-                .require("update", kind, Some("access"), namespace, Some(object::name(new)))
-                .await?;
+
+    authz.authorizer.grantor(authz.principal).await
+}
+
+#[async_trait]
+impl Apply<Value> for TakeOverGrants {
+    async fn apply(self, authz: AuthzContext<'_>, kind: &KindName, object: &mut Value) -> ApiResult<()> {
+        let namespace = meta_str(object, "namespace");
+        let caller = caller_as_grantor(authz, kind, namespace).await?;
+        if kind.traits.shareable {
+            let name = Some(object::name(object));
+            authz.require("update", kind, Some("access"), namespace, name).await?;
         }
-        // An external vCluster is its grantor's, so the project cannot decide to keep it.
-        if !grantors.take_over(request, &caller, authz.is_admin()) {
-            let message = format!("{ANNOTATION_TAKE_OVER}: {request:?} matches no grant that you can take over");
-            return Err(Box::new(Status::new(Reason::BadRequest, message)));
-        }
+
+        let mut grantors = Grantors::of(object);
+        take_over(authz, &mut grantors, &self, &caller)?;
+        grantors.write_to(object)
     }
-    grantors.write_to(new)
+}
+
+/// Carries out an authorized `request`, or fails with 400 if it matches no grant.
+pub(crate) fn take_over(
+    authz: AuthzContext<'_>,
+    grantors: &mut Grantors,
+    request: &TakeOverGrants,
+    caller: &Grantor,
+) -> ApiResult<()> {
+    // An external vCluster is its grantor's, so the project cannot decide to keep it.
+    if grantors.take_over(request, caller, authz.is_admin()) {
+        return Ok(());
+    }
+
+    let grantor = &request.grantor;
+    let message = format!("{grantor:?} has no such grant that you can take over; status.grantors lists the grants");
+    Err(Box::new(Status::new(Reason::BadRequest, message)))
 }
 
 /// Requires `impersonate` on a user or team to change its owner or access list, because full access to one is

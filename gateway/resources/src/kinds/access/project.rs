@@ -8,7 +8,7 @@ pub(crate) mod invitations;
 pub(crate) mod quotas;
 pub(crate) mod subresources;
 
-use crate::admission::{AnyObject, AuthzContext, Change, TypedKind};
+use crate::admission::{AnyObject, AuthzContext, Change, ServedCommand, TypedKind};
 use crate::columns::{Column, cell, wide_column};
 use crate::context::Context;
 use crate::kinds::deletion_protection::check_deletion_protection;
@@ -86,6 +86,7 @@ impl TypedKind for Projects {
         }),
         ..KindInfo::of::<Self::Object>(&PROJECTS)
     };
+    const COMMANDS: &[&dyn ServedCommand] = &[super::grants::TAKE_OVER_GRANTS];
     const COLUMNS: &[Column<Self::Object>] = &[wide_column("Display Name", "Human-readable name", |project| {
         cell(&project.spec.display_name)
     })];

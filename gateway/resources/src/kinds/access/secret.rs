@@ -1,13 +1,14 @@
 //! Project secrets and shared secrets: named values that are stored sealed
 //! (`secret_field`).
 
-use super::grants::{admit_grants, prepare_owner};
+use super::grants::{TAKE_OVER_GRANTS, admit_grants, prepare_owner};
 use super::project::require_active_project;
-use crate::admission::{AnyObject, AuthzContext, Change, TypedKind};
+use crate::admission::{AnyObject, AuthzContext, Change, ServedCommand, TypedKind};
 use crate::columns::{Column, cell, column, wide_column};
 use async_trait::async_trait;
 use hanse_api::access::{Principal, ProjectSecret, SecretSpec, secret};
 use hanse_api::kinds::{PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS};
+use hanse_api::meta::Object;
 use hanse_api::name::check_label;
 use hanse_api::status::{ApiResult, Cause, Status};
 use hanse_apiserver::backend::Backend;
@@ -37,6 +38,7 @@ impl TypedKind for ProjectSecrets {
         secret_field: Some("data"),
         ..KindInfo::of::<Self::Object>(&PROJECT_SECRETS)
     };
+    const COMMANDS: &[&dyn ServedCommand] = &[TAKE_OVER_GRANTS];
     const COLUMNS: &[Column<Self::Object>] = &[
         column("Keys", "Keys of the secret's values", |secret| {
             Vec::from_iter(secret.spec.data.keys().map(String::as_str)).join(",")
@@ -93,7 +95,7 @@ impl TypedKind for SharedSecrets {
             })
         },
         secret_field: Some("data"),
-        ..KindInfo::of::<Self::Object>(&SHARED_SECRETS)
+        ..KindInfo::of::<Object<SecretSpec, ()>>(&SHARED_SECRETS)
     };
     const COLUMNS: &[Column<Self::Object>] = ProjectSecrets::COLUMNS;
     const KEPT_FIELDS: &[&str] = &["owner"];

@@ -2,16 +2,18 @@
 
 use super::catalog::require_secrets;
 use super::{job, project, target};
-use crate::admission::{AuthzContext, Change, TypedKind, add_finalizer, is_stand_in};
+use crate::admission::{AuthzContext, Change, ServedCommand, TypedKind, add_finalizer, is_stand_in};
 use crate::columns::{Column, cell, column, wide_column};
-use crate::kinds::access::grants::{admit_grants, prepare_owner};
+use crate::commands::{Apply, command};
+use crate::kinds::access::grants::{TAKE_OVER_GRANTS, admit_grants, prepare_owner};
 use crate::kinds::access::project::require_active_project;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::apps::app::{App, AppSpec};
 use hanse_api::apps::app_instance::{AppInstance, FINALIZER_APP, is_retained};
 use hanse_api::apps::validation::validate_instance;
-use hanse_api::kinds::APP_INSTANCES;
+use hanse_api::commands::Redeploy;
+use hanse_api::kinds::{APP_INSTANCES, KindName};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
@@ -43,6 +45,7 @@ impl TypedKind for AppInstances {
         listing: Listing::Copied,
         ..KindInfo::of::<Self::Object>(&APP_INSTANCES)
     };
+    const COMMANDS: &[&dyn ServedCommand] = &[command::<Redeploy, AppInstance>(), TAKE_OVER_GRANTS];
     const COLUMNS: &[Column<Self::Object>] = &[
         column("App", "Name of the app in the catalog", |app| {
             cell(app.spec.template_ref.as_ref().map(|reference| &reference.name))
@@ -118,6 +121,14 @@ impl TypedKind for AppInstances {
             }
         }
         Ok(DeletePlan::default())
+    }
+}
+
+#[async_trait]
+impl Apply<AppInstance> for Redeploy {
+    async fn apply(self, _authz: AuthzContext<'_>, _kind: &KindName, app: &mut AppInstance) -> ApiResult<()> {
+        app.status.requested_deployment = app.status.requested_deployment.saturating_add(1);
+        Ok(())
     }
 }
 

@@ -45,7 +45,7 @@ pub async fn build_job(context: &Context, instance: &AppInstance) -> Result<AppJ
     };
     if let (Target::Tenant { name, .. }, Some(_)) = (&target, &content) {
         let recorded = retry_on_conflict(|| async {
-            match copy_to_tenant(&context.backend, &instance.metadata, name).await? {
+            match copy_to_tenant(&context.backend, &instance.status.grantors, instance.namespace(), name).await? {
                 Some(change) => context.backend.objects.commit(vec![change]).await.map(drop),
                 None => Ok(()),
             }

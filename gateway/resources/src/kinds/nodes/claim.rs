@@ -1,13 +1,15 @@
 //! Node claims. Pools create theirs through the autoscaler, so admission here covers those that users create.
 
 use super::phase_cell;
-use crate::admission::{AuthzContext, TypedKind, add_finalizer, default_to, find};
+use crate::admission::{AuthzContext, ServedCommand, TypedKind, add_finalizer, default_to, find};
 use crate::columns::{Column, cell, cell_if_set, column, wide_column};
+use crate::commands::{Apply, command};
+use crate::kinds::access::grants::take_over;
 use crate::kinds::access::project::require_active_project;
 use crate::kinds::tenants::template_admission::RESTRICTED;
 use async_trait::async_trait;
-use hanse_api::access::grantors::ANNOTATION_TAKE_OVER;
 use hanse_api::access::{Principal, Project};
+use hanse_api::commands::TakeOverGrants;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, PROJECT_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::catalog::{node_types, split_type_name};
@@ -52,6 +54,7 @@ impl TypedKind for NodeClaims {
         listing: Listing::Copied,
         ..KindInfo::of::<Self::Object>(KIND)
     };
+    const COMMANDS: &[&dyn ServedCommand] = &[command::<TakeOverGrants, NodeClaim>()];
     const COLUMNS: &[Column<Self::Object>] = &[
         column("Tenant", "Tenant cluster that the machine joins", |claim| {
             cell(&claim.spec.v_cluster_ref)
@@ -98,9 +101,6 @@ impl TypedKind for NodeClaims {
 
     async fn mutate(authz: AuthzContext<'_>, old: Option<&NodeClaim>, new: &mut NodeClaim) -> ApiResult<()> {
         if let Some(old) = old {
-            if new.metadata.annotations.contains_key(ANNOTATION_TAKE_OVER) {
-                authorize(authz, "create", old).await?;
-            }
             let reboots = |claim: &NodeClaim| claim.metadata.annotations.contains_key(ANNOTATION_REBOOT);
             if old.spec.power != new.spec.power || reboots(old) != reboots(new) {
                 authorize(authz, "update", old).await?;
@@ -313,5 +313,15 @@ async fn admit_profile(backend: &Backend, claim: &NodeClaim, name: &str, project
             "spec.profileRef",
             &format!("node profile {name:?} does not exist"),
         )),
+    }
+}
+
+#[async_trait]
+impl Apply<NodeClaim> for TakeOverGrants {
+    async fn apply(self, authz: AuthzContext<'_>, _kind: &KindName, claim: &mut NodeClaim) -> ApiResult<()> {
+        authorize(authz, "create", claim).await?;
+
+        let caller = authz.authorizer.grantor(authz.principal).await?;
+        take_over(authz, &mut claim.status.grantors, &self, &caller)
     }
 }

@@ -1,9 +1,11 @@
 //! Node providers.
 
-use crate::admission::{AuthzContext, Change, TypedKind};
+use crate::admission::{AuthzContext, Change, ServedCommand, TypedKind};
 use crate::columns::{Column, cell, column, wide_column};
+use crate::commands::{Apply, command};
 use async_trait::async_trait;
 use hanse_api::access::PolicyRule;
+use hanse_api::commands::{DismissTest, ReleaseUnclaimed, ReturnMachines, Test, next_request};
 use hanse_api::fleet::delegation::RegistryHeartbeat;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_PROVIDERS};
 use hanse_api::nodes::NodeProvider;
@@ -15,6 +17,7 @@ use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::{KindInfo, Listing};
 use hanse_ledger::{Scope, guard};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 const KIND: &KindName = &NODE_PROVIDERS;
 
@@ -38,6 +41,12 @@ impl TypedKind for NodeProviders {
         listing: Listing::Copied,
         ..KindInfo::of::<Self::Object>(KIND)
     };
+    const COMMANDS: &[&dyn ServedCommand] = &[
+        command::<DismissTest, NodeProvider>(),
+        command::<ReleaseUnclaimed, NodeProvider>(),
+        command::<ReturnMachines, NodeProvider>(),
+        command::<Test, NodeProvider>(),
+    ];
     const COLUMNS: &[Column<Self::Object>] = &[
         column("Kind", "Kind of provider", kind_cell),
         column("Types", "Number of node types", |provider| {
@@ -101,6 +110,42 @@ impl TypedKind for NodeProviders {
             guards,
             ..DeletePlan::default()
         })
+    }
+}
+
+#[async_trait]
+impl Apply<NodeProvider> for Test {
+    async fn apply(self, _authz: AuthzContext<'_>, _kind: &KindName, provider: &mut NodeProvider) -> ApiResult<()> {
+        let status = &mut provider.status;
+        let observed = status.last_test.as_ref().map_or(0, |test| test.request);
+        status.requested_test = next_request(status.requested_test, observed);
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Apply<NodeProvider> for DismissTest {
+    async fn apply(self, _authz: AuthzContext<'_>, _kind: &KindName, provider: &mut NodeProvider) -> ApiResult<()> {
+        provider.status.requested_test = 0;
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Apply<NodeProvider> for ReturnMachines {
+    async fn apply(self, _authz: AuthzContext<'_>, _kind: &KindName, provider: &mut NodeProvider) -> ApiResult<()> {
+        let returned = BTreeSet::from_iter(self.claim_uids);
+        let quarantined = &mut provider.status.quarantined;
+        quarantined.retain(|machine| !returned.contains(&machine.claim_uid));
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Apply<NodeProvider> for ReleaseUnclaimed {
+    async fn apply(self, _authz: AuthzContext<'_>, _kind: &KindName, provider: &mut NodeProvider) -> ApiResult<()> {
+        provider.status.keeps_unclaimed_machines = false;
+        Ok(())
     }
 }
 

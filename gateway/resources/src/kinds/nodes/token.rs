@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::kinds::access::certificate_holders::copy_to_tenant;
 use crate::kinds::access::credentials::TenantRef;
 use crate::request::SpecialRequest;
-use hanse_api::access::grantors::{Grantors, MACHINE};
+use hanse_api::access::grantors::MACHINE;
 use hanse_api::kinds::{KindName, NODE_CLAIMS};
 use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::claim::NodeClaimSpec;
@@ -59,9 +59,8 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
     bind_to_tenant(authz, &mut claim).await?;
     // The machines of a global administrator are the operator's, and must not depend on one employee.
     if !authz.is_admin() {
-        let mut grantors = Grantors::default();
-        grantors.set(MACHINE, &context.authorizer.grantor(request.principal).await?);
-        grantors.write_to_meta(&mut claim.metadata)?;
+        let caller = context.authorizer.grantor(request.principal).await?;
+        claim.status.grantors.set(MACHINE, &caller);
     }
     let name = claim.name();
     errors::require_valid(KIND, name, NodeClaims::validate(None, &claim))?;
@@ -80,7 +79,15 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
         let mut ops = vec![Op::put(ObjectKey::new(KIND, &info.namespace, name), &claim, None)?];
         ops.extend(NodeClaims::admit_create(backend, &claim).await?);
         ops.extend(credential.iter().cloned());
-        ops.extend(Box::pin(copy_to_tenant(backend, &claim.metadata, &info.name)).await?);
+        ops.extend(
+            Box::pin(copy_to_tenant(
+                backend,
+                &claim.status.grantors,
+                &info.namespace,
+                &info.name,
+            ))
+            .await?,
+        );
         backend.objects.commit(ops).await.map_err(|error| match error {
             ObjectError::PreconditionFailed { index: 0, .. } => {
                 Status::already_exists(KIND.group, KIND.plural, name).into()

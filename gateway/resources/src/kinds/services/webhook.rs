@@ -1,12 +1,15 @@
 //! Webhook: a receiver of the lifecycle events of one project, or of all projects.
 
-use crate::admission::{AuthzContext, Change, TypedKind, Written};
+use crate::admission::{AuthzContext, Change, ServedCommand, TypedKind, Written};
 use crate::columns::{Column, cell, column, wide_column};
+use crate::commands::{Apply, command};
+use crate::kinds::access::grants::TAKE_OVER_GRANTS;
 use crate::kinds::access::oidc::redact_last_applied;
 use crate::kinds::access::project::require_active_project;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
-use hanse_api::kinds::{PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, WEBHOOKS};
+use hanse_api::commands::{Test, next_request};
+use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, WEBHOOKS};
 use hanse_api::quantity::format_bytes;
 use hanse_api::services::webhook::{self, MAX_WEBHOOK_BYTES, MAX_WEBHOOKS, Webhook};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
@@ -43,6 +46,7 @@ impl TypedKind for Webhooks {
         hidden_fields: &[SECRET_FIELD],
         ..KindInfo::of::<Self::Object>(&WEBHOOKS)
     };
+    const COMMANDS: &[&dyn ServedCommand] = &[TAKE_OVER_GRANTS, command::<Test, Webhook>()];
     const COLUMNS: &[Column<Self::Object>] = &[
         column("Delivering", "Whether the last request succeeded", |hook| {
             cell(hook.status.conditions.first().map(|condition| &condition.status))
@@ -117,5 +121,14 @@ impl TypedKind for Webhooks {
         }
         guards.push(Op::none_created_since(&WEBHOOKS, namespace, existing.revision));
         Ok(guards)
+    }
+}
+
+#[async_trait]
+impl Apply<Webhook> for Test {
+    async fn apply(self, _authz: AuthzContext<'_>, _kind: &KindName, webhook: &mut Webhook) -> ApiResult<()> {
+        let status = &mut webhook.status;
+        status.requested_test = next_request(status.requested_test, status.observed_test);
+        Ok(())
     }
 }

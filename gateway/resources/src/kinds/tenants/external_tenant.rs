@@ -2,7 +2,7 @@
 //! key it authenticates nothing, so the readers of the vCluster's namespace gain no access to Hanse.
 
 use crate::context::Context;
-use hanse_api::access::grantors::{Grantors, REGISTRATION};
+use hanse_api::access::grantors::REGISTRATION;
 use hanse_api::access::{Owner, Principal};
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::ApiResult;
@@ -33,9 +33,9 @@ pub(crate) async fn issue_token(
             return Ok(Some(token));
         }
         check_creator(&tenant, caller)?;
-        let mut grantors = Grantors::from_meta(&tenant.metadata);
+        let grantors = &mut tenant.status.grantors;
         grantors.set(REGISTRATION, &context.authorizer.grantor(caller).await?);
-        grantors.write_to_meta(&mut tenant.metadata)?;
+        grantors.check_size()?;
         tenant.status.registration_hash = hash;
         backend.objects.commit(vec![tenant.update()?]).await?;
         Ok(Some(token))

@@ -3,15 +3,16 @@
 use super::template::{VirtualClusterTemplates, admit_template};
 use super::template_admission;
 use super::virtual_cluster_instance::{VirtualClusterInstances, phase_cell};
-use crate::admission::{AuthzContext, Change, TypedKind, add_finalizer, default_to};
+use crate::admission::{AuthzContext, Change, ServedCommand, TypedKind, add_finalizer, default_to};
 use crate::columns::{Column, cell, column, wide_column};
 use crate::context::Context;
-use crate::kinds::access::grants::{admit_grants, prepare_owner};
+use crate::kinds::access::grants::{TAKE_OVER_GRANTS, admit_grants, prepare_owner};
 use crate::kinds::access::project::{quotas, require_active_project};
 use crate::kinds::deletion_protection::check_deletion_protection;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{CLUSTERS, FINALIZER_SPACE, SPACE_INSTANCES, SPACE_TEMPLATES};
+use hanse_api::meta::is_default;
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause};
 use hanse_api::tenants::virtual_cluster_instance::definition;
@@ -31,6 +32,7 @@ const STATUS_FIELDS: &[&str] = &[
     "canUse",
     "conditions",
     "failedRender",
+    "grantors",
     "hostRequests",
     "message",
     "observedGeneration",
@@ -61,6 +63,7 @@ impl TypedKind for SpaceInstances {
         schemas: instance_schemas,
         ..KindInfo::new(&SPACE_INSTANCES)
     };
+    const COMMANDS: &[&dyn ServedCommand] = &[TAKE_OVER_GRANTS];
     const COLUMNS: &[Column<Self::Object>] = &[
         column("Phase", "Lifecycle phase", phase_cell),
         column("Cluster", "Connected cluster that hosts it", |space| {
@@ -225,6 +228,11 @@ impl TypedKind for SpaceTemplates {
     const COLUMNS: &[Column<Self::Object>] = VirtualClusterTemplates::COLUMNS;
 
     fn validate(_old: Option<&Self::Object>, new: &Self::Object) -> Vec<Cause> {
+        if !is_default(&new.spec.rollout) {
+            let message = "Forbidden: changes reach all spaces at once; remove this field";
+            return vec![Cause::forbidden("spec.rollout", message)];
+        }
+
         let versions = (0..).map(|index: usize| format!("spec.versions[{index}]"));
         let paths = std::iter::once("spec".to_owned()).chain(versions);
         let errors = new.spec.definitions().zip(paths).filter_map(|(definition, path)| {
@@ -261,8 +269,11 @@ fn instance_schemas() -> KindSchemas {
 }
 
 fn template_schemas() -> KindSchemas {
+    let mut spec = (VirtualClusterTemplates::INFO.schemas)().spec;
+    object::member_mut(&mut spec, "properties").remove("rollout");
+
     for_spaces(KindSchemas {
-        spec: (VirtualClusterTemplates::INFO.schemas)().spec,
+        spec,
         ..KindSchemas::default()
     })
 }

@@ -1,14 +1,15 @@
 //! VirtualClusterTemplate: reusable definitions of tenant clusters.
 
-use crate::admission::{AuthzContext, Change, TypedKind};
+use crate::admission::{AuthzContext, Change, ServedCommand, TypedKind};
 use crate::columns::{Column, cell, column, wide_column};
+use crate::commands::{Apply, command};
 use crate::kinds::access::grants::admit_grants;
 use crate::limits;
 use async_trait::async_trait;
+use hanse_api::commands::{ResumeRollout, next_request};
 use hanse_api::compatibility::{self, Finding};
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_TEMPLATES};
 use hanse_api::status::{ApiResult, Cause};
-use hanse_api::tenants::rollout::validate_annotations;
 use hanse_api::tenants::{InstanceKind, TemplateSpec, VirtualClusterTemplate};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
@@ -43,6 +44,7 @@ impl TypedKind for VirtualClusterTemplates {
         listing: Listing::Copied,
         ..KindInfo::of::<Self::Object>(&VIRTUAL_CLUSTER_TEMPLATES)
     };
+    const COMMANDS: &[&dyn ServedCommand] = &[command::<ResumeRollout, Self::Object>()];
     const COLUMNS: &[Column<Self::Object>] = &[
         column("Display Name", "Human-readable name", |template| {
             cell(&template.spec.display_name)
@@ -57,7 +59,7 @@ impl TypedKind for VirtualClusterTemplates {
 
     /// Checks the rollout settings. Parsing is too slow for an async worker, so admission does it.
     fn validate(_old: Option<&Self::Object>, new: &Self::Object) -> Vec<Cause> {
-        validate_annotations(&new.metadata)
+        new.spec.rollout.validate()
     }
 
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
@@ -69,6 +71,21 @@ impl TypedKind for VirtualClusterTemplates {
             return Vec::new();
         }
         Vec::from_iter(super::kubernetes_version::template_warning(backend, &new.spec).await)
+    }
+}
+
+#[async_trait]
+impl Apply<VirtualClusterTemplate> for ResumeRollout {
+    async fn apply(
+        self,
+        _authz: AuthzContext<'_>,
+        _kind: &KindName,
+        template: &mut VirtualClusterTemplate,
+    ) -> ApiResult<()> {
+        let status = &mut template.status;
+        let observed = status.rollout.as_ref().map_or(0, |rollout| rollout.observed_resume);
+        status.requested_resume = next_request(status.requested_resume, observed);
+        Ok(())
     }
 }
 
@@ -92,7 +109,8 @@ pub(crate) async fn admit_template(
     if old.spec.owner != new.spec.owner || old.spec.access != new.spec.access {
         admit_grants(authz, kind, written).await?;
     }
-    if written.keeps_spec() {
+    // A pause must work even if the content is no longer valid.
+    if written.is_update() && written.changed_fields().iter().all(|field| *field == "rollout") {
         return Ok(());
     }
     errors::require_valid(kind, new.name(), hanse_template::validate(&new.spec))?;

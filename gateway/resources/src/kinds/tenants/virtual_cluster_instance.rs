@@ -3,23 +3,24 @@
 use super::deletion::{admit_auto_deletion, track_first_owner, undelete_notice};
 use super::kubernetes_version::admit_version;
 use super::template_admission;
-use crate::admission::{AuthzContext, Change, TypedKind, add_finalizer, default_to};
+use crate::admission::{AuthzContext, Change, ServedCommand, TypedKind, add_finalizer, default_to};
 use crate::columns::{Column, cell, column, wide_column};
+use crate::commands::{Apply, command};
 use crate::context::Context;
-use crate::kinds::access::grants::{admit_grants, prepare_owner, suspension_warning};
+use crate::kinds::access::grants::{TAKE_OVER_GRANTS, admit_grants, prepare_owner, suspension_warning};
 use crate::kinds::access::project::require_active_project;
 use crate::kinds::deletion_protection::check_tenant_protection;
 use crate::kinds::fleet::placement::stores;
 use async_trait::async_trait;
 use hanse_api::Condition;
 use hanse_api::access::{Action, ObjectAccess, Owner, Principal, Target, decide};
+use hanse_api::commands::{RotateEncryptionKey, next_request};
 use hanse_api::compatibility;
-use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{FINALIZER_TENANT, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::NodeProvider;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::config::{TenantConfig, admission as config_rules};
-use hanse_api::tenants::encryption::{self, ANNOTATION_ROTATE, MAX_REQUEST_BYTES};
 use hanse_api::tenants::host_name::HOST_NAME_OPEN;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance, external, virtual_cluster_instance as rules};
 use hanse_apiserver::backend::Backend;
@@ -87,6 +88,7 @@ impl TypedKind for VirtualClusterInstances {
         listing: Listing::CopiedUnlessExtended,
         ..KindInfo::of::<Self::Object>(&VIRTUAL_CLUSTER_INSTANCES)
     };
+    const COMMANDS: &[&dyn ServedCommand] = &[command::<RotateEncryptionKey, Self::Object>(), TAKE_OVER_GRANTS];
     const COLUMNS: &[Column<Self::Object>] = &[
         column("Phase", "Lifecycle phase", phase_cell),
         column("Online", "Whether its API server is reachable", |tenant| {
@@ -281,7 +283,6 @@ fn validate_all(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
         old.map_or_else(Vec::new, |old| external::validate_change(old, new)),
         config_rules::validate(old, new),
         old.map_or_else(Vec::new, |old| validate_placement(old, new)),
-        validate_rotation(old, new),
     ]
     .concat()
 }
@@ -298,23 +299,24 @@ async fn property_warnings(backend: &Backend, tenant: &VirtualClusterInstance) -
     compatibility::warnings(config_rules::property_findings(tenant, &providers))
 }
 
-/// Rejects a new request to rotate the encryption key that would have no effect.
-fn validate_rotation(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstance) -> Vec<Cause> {
-    let request = new.metadata.annotations.get(ANNOTATION_ROTATE);
-    if request.is_none() || request == old.and_then(|old| old.metadata.annotations.get(ANNOTATION_ROTATE)) {
-        return Vec::new();
+#[async_trait]
+impl Apply<VirtualClusterInstance> for RotateEncryptionKey {
+    async fn apply(
+        self,
+        _authz: AuthzContext<'_>,
+        _kind: &KindName,
+        tenant: &mut VirtualClusterInstance,
+    ) -> ApiResult<()> {
+        if tenant.status.has_state_in_cluster() || external::is_external(tenant) {
+            let message = "the tenant cluster has no key, because its state is not in Hanse's store";
+            return Err(Box::new(Status::new(Reason::Invalid, message)));
+        }
+
+        let status = &mut tenant.status;
+        let observed = status.encryption.as_ref().map_or(0, |encryption| encryption.request);
+        status.requested_key_rotation = next_request(status.requested_key_rotation, observed);
+        Ok(())
     }
-    let message = if encryption::request(&new.metadata).is_none() {
-        format!("Invalid value: must have 1 to {MAX_REQUEST_BYTES} bytes")
-    } else if new.status.has_state_in_cluster() || external::is_external(new) {
-        "Invalid value: the tenant cluster has no key, because its state is not in Hanse's store".to_owned()
-    } else {
-        return Vec::new();
-    };
-    vec![Cause::invalid(
-        format!("metadata.annotations[{ANNOTATION_ROTATE}]"),
-        message,
-    )]
 }
 
 /// Rejects a write to `/status` that changes the placement, which must agree with the tenant's fenced host.

@@ -1,6 +1,6 @@
 import { Box, Group, Text } from '@mantine/core';
 import { PlugZap } from 'lucide-react';
-import { patch } from '@/api/write';
+import { runCommand } from '@/api/write';
 import { ActionButton } from '@/components/actions';
 import { Age } from '@/components/Age';
 import { Checks } from '@/components/Checks';
@@ -8,7 +8,6 @@ import { CodeBlock } from '@/components/CodeBlock';
 import classes from '@/components/components.module.css';
 import { Card } from '@/components/Page';
 import { plural } from '@/lib/format';
-import { TEST_REQUEST } from '../../projects/integrations/webhook';
 import { NODE_PROVIDERS, type NodeProvider } from '../kinds';
 
 function summary({ metadata, status }: NodeProvider): string {
@@ -21,13 +20,12 @@ function summary({ metadata, status }: NodeProvider): string {
 /** Starts a connection test, and shows the latest one. */
 export function ConnectionTest({ provider }: { provider: NodeProvider }) {
   const { metadata, status } = provider;
-  const requested = metadata.annotations?.[TEST_REQUEST];
+  const requested = status?.requestedTest;
   const isRunning = requested !== undefined && requested !== status?.lastTest?.request;
   const test = isRunning ? undefined : status?.lastTest;
   const passed = test?.checks?.filter(({ result }) => result === 'Passed') ?? [];
   const others = test?.checks?.filter(({ result }) => result !== 'Passed') ?? [];
-  const start = () =>
-    patch(NODE_PROVIDERS, provider, { metadata: { annotations: { [TEST_REQUEST]: crypto.randomUUID() } } });
+  const start = () => runCommand(NODE_PROVIDERS, provider, 'test');
   return (
     <Card title="Connection test" flush>
       <Group justify="space-between" p="md">

@@ -1,5 +1,5 @@
 import { Group, Stack, Text } from '@mantine/core';
-import { patch } from '@/api/write';
+import { runCommand } from '@/api/write';
 import { ActionButton } from '@/components/actions';
 import { Age } from '@/components/Age';
 import { confirm } from '@/components/ConfirmDialog';
@@ -7,11 +7,9 @@ import { Card } from '@/components/Page';
 import { command } from '@/lib/format';
 import { NODE_PROVIDERS, type NodeProvider } from '../kinds';
 
-const RETURN_MACHINES = 'hanse.dev/return-machines';
-
 /** The machines of a provider that were released with a fault. */
 export function Quarantine({ provider }: { provider: NodeProvider }) {
-  const { name, annotations } = provider.metadata;
+  const { name } = provider.metadata;
   const machines = provider.status?.quarantined;
   if (!machines?.length) return null;
   const giveBack = (id: string, claimUID: string) =>
@@ -20,10 +18,7 @@ export function Quarantine({ provider }: { provider: NodeProvider }) {
       body: `The next claim may get ${id}. Repair and test it first.`,
       action: 'Return to service',
       cli: command('hanse', 'provider', 'return', name, id),
-      run: async () => {
-        const uids = `${annotations?.[RETURN_MACHINES] ?? ''},${claimUID}`;
-        await patch(NODE_PROVIDERS, provider, { metadata: { annotations: { [RETURN_MACHINES]: uids } } });
-      },
+      run: () => runCommand(NODE_PROVIDERS, provider, 'returnmachines', { claimUIDs: [claimUID] }),
     });
   return (
     <Card title="Quarantined machines">

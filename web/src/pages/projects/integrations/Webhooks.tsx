@@ -4,7 +4,7 @@ import { useState } from 'react';
 import { useList } from '@/api/live';
 import { objectKey, type Project } from '@/api/resources';
 import { useCan } from '@/api/session';
-import { patch } from '@/api/write';
+import { runCommand } from '@/api/write';
 import { ActionButton, ActionMenuItem } from '@/components/actions';
 import { Age } from '@/components/Age';
 import { Badge } from '@/components/Badge';
@@ -20,7 +20,7 @@ import { projectNamespace, projectOf } from '@/lib/tenant';
 import { DeleteItem } from '../../nodes/DeleteItem';
 import { NameField } from '../../nodes/fields';
 import { terminatingReason } from '../actions';
-import { createCommand, deliveryState, EVENT_TYPES, newSecret, TEST_REQUEST, WEBHOOKS, type Webhook } from './webhook';
+import { createCommand, deliveryState, EVENT_TYPES, newSecret, WEBHOOKS, type Webhook } from './webhook';
 
 function count(id: 'delivered' | 'pending' | 'dropped'): Column<Webhook> {
   return { id, header: sentence(id), width: 92, align: 'right', value: ({ status }) => status?.[id] ?? 0 };
@@ -52,15 +52,14 @@ export function Webhooks({ project }: { project: Project }) {
   const namespace = projectNamespace(project.metadata.name);
   const list = useList(WEBHOOKS, { namespace });
   const [params, update] = useSearchParams();
-  const [test, setTest] = useState<string>();
+  const [asked, setAsked] = useState<Webhook>();
   const edited = list.items.find(({ metadata }) => metadata.name === params.edit);
-  const tested = list.items.find(({ status }) => test && status?.observedTestRequest === test);
+  const tested = list.items.find(
+    ({ metadata, status }) =>
+      asked && metadata.uid === asked.metadata.uid && status?.observedTest === asked.status?.requestedTest,
+  );
   const close = () => update({ create: undefined, edit: undefined });
-  const sendTest = (webhook: Webhook) => {
-    const id = crypto.randomUUID();
-    setTest(id);
-    return patch(WEBHOOKS, webhook, { metadata: { annotations: { [TEST_REQUEST]: id } } });
-  };
+  const sendTest = async (webhook: Webhook) => setAsked(await runCommand(WEBHOOKS, webhook, 'test'));
   const add = (
     <ActionButton
       icon={Plus}

@@ -5,9 +5,6 @@ import { command } from '@/lib/format';
 export type Webhook = ObjectOf<'dev.hanse.v1.Webhook'>;
 export const WEBHOOKS = resource<Webhook>('hanse.dev/v1', 'Webhook', 'webhooks');
 
-/** Annotation whose change makes the server send a test event. */
-export const TEST_REQUEST = 'hanse.dev/test-request';
-
 export const EVENT_TYPES: Record<NonNullable<NonNullable<Webhook['spec']>['events']>[number], string> = {
   'tenant.ready': 'A tenant cluster is ready',
   'tenant.failed': 'A tenant cluster has failed',
@@ -29,9 +26,9 @@ export function createCommand({ metadata, spec }: Webhook, project: string): str
   return command('hanse', 'webhook', 'create', metadata.name, '--project', project, '--url', spec?.url ?? '', ...flags);
 }
 
-export function deliveryState({ metadata, status }: Webhook): { label: string; tone: Tone; message?: string } {
-  const requested = metadata.annotations?.[TEST_REQUEST];
-  if (requested && requested !== status?.observedTestRequest) return { label: 'Testing', tone: 'info' };
+export function deliveryState({ status }: Webhook): { label: string; tone: Tone; message?: string } {
+  const { requestedTest = 0, observedTest = 0 } = status ?? {};
+  if (requestedTest > observedTest) return { label: 'Testing', tone: 'info' };
   const { status: delivering, message } = status?.conditions?.find(({ type }) => type === 'Delivering') ?? {};
   if (delivering === 'True') return { label: 'Delivering', tone: 'success', message };
   if (delivering === 'False') return { label: 'Failing', tone: 'danger', message };

@@ -2,7 +2,6 @@
 
 use crate::context::Context;
 use crate::request::SpecialRequest;
-use hanse_api::access::grantors::Grantors;
 use hanse_api::access::{Member, Project, Subject, Target};
 use hanse_api::kinds::{KindName, PROJECT_INVITATIONS, PROJECTS};
 use hanse_api::name::check_label;
@@ -48,7 +47,9 @@ async fn pending(context: &Context, own: &[Subject], project: &Project) -> Vec<(
     if project.metadata.deletion_timestamp.is_some() {
         return Vec::new();
     }
-    let (grantors, authorizer, mut found) = (Grantors::from_meta(&project.metadata), &context.authorizer, Vec::new());
+    let grantors = &project.status.grantors;
+    let authorizer = &context.authorizer;
+    let mut found = Vec::new();
     let target = Target::Resource {
         group: PROJECTS.group,
         resource: PROJECTS.plural,
