@@ -742,6 +742,7 @@ fn seed(config: &ServerConfig, cert_pem: &str) -> Seed {
             raft: own.map(|m| m.raft.clone()).unwrap_or_default(),
             tunnel: own.map(|m| m.tunnel.clone()).unwrap_or_default(),
             key_sha256: key_sha256.unwrap_or_default(),
+            ..ServerSpec::default()
         },
         kubernetes_versions: config.bootstrap.kubernetes_versions,
         admin: admin.map(|(id, hash)| AdminSeed {

@@ -41,6 +41,10 @@ pub struct TenantStoreSpec {
     pub limits: StoreLimits,
     /// PKI of the tenant ([`super::intent::TenantPki`] as JSON), sealed, in base64.
     pub sealed_pki: String,
+    /// Number of revoked keys that had [`RevokedKeySpec::rotates_tenant_keys`] when the service account key in it was
+    /// generated.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub key_version: usize,
     /// Expiry of the CA in it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_expires: Option<Timestamp>,
@@ -162,6 +166,9 @@ pub struct IntentSpec {
     pub epoch: i64,
     /// Tenant clusters to run.
     pub tenants: Vec<TenantIntent>,
+    /// Sum of their [`TenantStoreSpec::key_version`], so that a new key changes the intent.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub key_version: usize,
     /// Spaces to maintain.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub spaces: Vec<SpaceIntent>,
@@ -358,6 +365,9 @@ pub struct RevokedKeySpec {
     pub server: String,
     /// ID of the server.
     pub id: u64,
+    /// True once an administrator has asked to replace the tenant keys that the server knew.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub rotates_tenant_keys: bool,
 }
 
 /// The lease under which one server runs the controllers of the region with the same name.

@@ -26,6 +26,9 @@ pub struct ServerSpec {
     /// name. The key is revoked when the server is removed.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub key_sha256: String,
+    /// Version of Hanse with which the server last started. Absent until its first start.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub version: Option<String>,
 }
 
 /// A server's role in the Raft membership.

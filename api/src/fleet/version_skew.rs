@@ -2,8 +2,6 @@
 
 use crate::tenants::kubernetes_version::Version;
 
-/// Annotation of a Server: the version of Hanse with which it last started.
-pub const ANNOTATION_VERSION: &str = "hanse.dev/version";
 /// Annotation of a Cluster. If it is `true`, the platform does not upgrade the cluster's agent.
 pub const ANNOTATION_IGNORE_AGENT: &str = "loft.sh/cluster-ignore-agent";
 

@@ -11,8 +11,6 @@ use std::time::Duration;
 
 /// Tenant cluster annotation: seconds without activity after which it is deleted. 0 means never.
 pub const ANNOTATION_DELETE_AFTER: &str = "sleepmode.loft.sh/delete-after";
-/// Tenant cluster annotation: its owner before the first change of ownership. Only the server writes it.
-pub const ANNOTATION_FIRST_OWNER: &str = "deletion.hanse.dev/first-owner";
 /// Condition: the tenant cluster will be deleted unless it is used. Present only after a warning.
 pub const AUTO_DELETION_SCHEDULED: &str = "AutoDeletionScheduled";
 /// Maximum value of [`ANNOTATION_DELETE_AFTER`]: ten years.

@@ -245,6 +245,9 @@ pub struct VciStatus {
     /// The user or team that made each share, and those that may hold its credentials.
     #[serde(skip_serializing_if = "is_default")]
     pub grantors: Grantors,
+    /// Its owner before the first change of ownership, as `user:NAME` or `team:NAME`. Absent until then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_owner: Option<String>,
     /// Number of the latest request to the subresource `rotateencryptionkey`.
     #[serde(skip_serializing_if = "is_default")]
     pub requested_key_rotation: u64,

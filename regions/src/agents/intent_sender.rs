@@ -29,7 +29,7 @@ use super::intents::should_run;
 use super::key_audit::KeyAudit;
 use super::liveness::MAX_PROMPT_AGENTS;
 use crate::cache::{Change, ManagementCache};
-use crate::servers::key_rotation::{key_version, total_key_version};
+use crate::servers::key_rotation::total_key_version;
 use crate::tenant_pki;
 
 /// Interval between retries of undelivered intents when nothing changes.
@@ -300,7 +300,7 @@ fn arriving(cache: &ManagementCache, key: &ObjectRef) -> Option<TenantStoreSpec>
 fn sealed_intent(cache: &ManagementCache, cluster: &str) -> Option<SealedIntent> {
     let intent = cache.intents.get_by_name(cluster)?.clone();
     // An agent accepts each revision once, so it would keep an old key that is sent with this one.
-    if total_key_version(cache, &intent.object.spec.tenants) < key_version(&intent.object.metadata) {
+    if total_key_version(cache, &intent.object.spec.tenants) < intent.object.spec.key_version {
         return None;
     }
     let keys = intent
@@ -344,7 +344,6 @@ fn unseal_tenants(sealer: &Sealer, sealed: &mut SealedIntent) -> (Vec<TenantInte
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::servers::key_rotation::set_key_version;
     use crate::testing::simulation::Agent;
     use crate::testing::{Fixture, START, objects, tenant_ref, vci};
     use hanse_api::kinds::{INTENTS, TENANT_STORES};
@@ -467,7 +466,7 @@ mod tests {
         let mut fixture = Fixture::new();
         fixture.tenant(&vci("a")).store("a", "eu").intent("eu", &["a"]);
         let mut intent = fixture.cache.intents.get_by_name("eu").unwrap().object.as_ref().clone();
-        set_key_version(&mut intent.metadata, 1);
+        intent.spec.key_version = 1;
         fixture.put(INTENTS, &ObjectRef::cluster_scoped("eu"), &intent);
         assert!(sealed_intent(&fixture.cache, "eu").is_none());
         let mut store = fixture
@@ -478,7 +477,7 @@ mod tests {
             .object
             .as_ref()
             .clone();
-        set_key_version(&mut store.metadata, 1);
+        store.spec.key_version = 1;
         fixture.put(TENANT_STORES, &tenant_ref("a"), &store);
         assert!(sealed_intent(&fixture.cache, "eu").is_some());
     }

@@ -40,7 +40,7 @@ use std::time::Duration;
 use super::observation::MAX_TENANTS;
 use super::{intent_limits, intent_records};
 use crate::cache::{Change, ManagementCache};
-use crate::servers::key_rotation::{key_version, set_key_version, total_key_version};
+use crate::servers::key_rotation::total_key_version;
 use crate::tenants::template_conditions::awaits_template;
 use crate::tenants::{helm, replicas};
 
@@ -170,10 +170,9 @@ impl Reconciler for IntentCompiler {
             (Some((group, _)), Some(generation)) => compile_regional(cache, key, &intent.spec, *group, generation),
             (Some(_), None) => return Plan::converged(),
         };
-        let keys = total_key_version(cache, &spec.tenants);
         let lease = cache.leases.get_by_name(self.scope.lease_name());
         let has_current_epoch = stored.is_some() && lease.is_none_or(|lease| lease.revision <= spec.epoch);
-        let is_unchanged = missing.is_empty() && key_version(&intent.metadata) == keys && intent.spec == spec;
+        let is_unchanged = missing.is_empty() && intent.spec == spec;
         // Neither its record nor its object describes such a tenant, and an intent without it would remove it.
         let has_unknown_tenant = spec.tenants.iter().any(|tenant| tenant.name.is_empty());
         if has_current_epoch && is_unchanged || has_unknown_tenant {
@@ -186,7 +185,6 @@ impl Reconciler for IntentCompiler {
         );
         intent.spec = spec;
         intent.metadata.generation += i64::from(stored.is_some());
-        set_key_version(&mut intent.metadata, keys);
         let step = Step::Write {
             cluster: key.clone(),
             intent: Box::new(intent),
@@ -387,6 +385,7 @@ fn compile(cache: &ManagementCache, cluster: &str, before: &IntentSpec) -> Inten
     let upgrade = stored.and_then(|stored| stored.object.status.agent_upgrade.as_ref());
     IntentSpec {
         epoch: before.epoch,
+        key_version: total_key_version(cache, &tenants),
         apps: cache.apps.tasks(cluster),
         spaces: cache.spaces.intents(&cache.projects, cluster),
         roles: role_definitions(cache, &tenants, &cluster_roles, &before.roles),
@@ -438,6 +437,7 @@ fn compile_regional(
     let absent = absent.take(MAX_ABSENT).collect();
     IntentSpec {
         epoch: before.epoch,
+        key_version: total_key_version(cache, &tenants),
         roles: role_definitions(cache, &tenants, &BTreeSet::new(), &before.roles),
         regional: Some(RegionalScope {
             group,
@@ -708,12 +708,12 @@ mod tests {
             .object
             .as_ref()
             .clone();
-        set_key_version(&mut store.metadata, 1);
+        store.spec.key_version = 1;
         fixture.put(hanse_api::kinds::TENANT_STORES, &tenant_ref("a"), &store);
         let Step::Write { intent, .. } = compiler.plan(&fixture.cache, &key, START).steps.remove(0).step else {
             panic!("expected a write");
         };
-        assert_eq!(key_version(&intent.metadata), 1);
+        assert_eq!(intent.spec.key_version, 1);
         fixture.put(INTENTS, &ObjectRef::cluster_scoped("eu"), &intent);
         assert!(compiler.plan(&fixture.cache, &key, START).steps.is_empty());
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use hanse_api::fleet::Cluster;
 use hanse_api::fleet::cluster::{AGENT_UP_TO_DATE, AgentUpgrade};
-use hanse_api::fleet::version_skew::{ANNOTATION_IGNORE_AGENT, ANNOTATION_VERSION, Skew};
+use hanse_api::fleet::version_skew::{ANNOTATION_IGNORE_AGENT, Skew};
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, key_of};
@@ -137,7 +137,7 @@ impl<'a> ServerVersions<'a> {
             cache
                 .servers
                 .iter()
-                .map(|(_, server)| server.object.metadata.annotations.get(ANNOTATION_VERSION))
+                .map(|(_, server)| server.object.spec.version.as_ref())
         };
         let newest = all().flatten().max_by_key(|version| Version::parse(version))?;
         Some(Self {
@@ -295,10 +295,7 @@ mod tests {
 
     fn server(fixture: &mut Fixture, name: &str, version: &str) {
         let mut server: Server = object(SERVERS, meta(name), Default::default());
-        server
-            .metadata
-            .annotations
-            .insert(ANNOTATION_VERSION.into(), version.into());
+        server.spec.version = Some(version.into());
         fixture.put(SERVERS, &ObjectRef::cluster_scoped(name), &server);
     }
 

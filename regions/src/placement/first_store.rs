@@ -12,7 +12,7 @@ use hanse_runtime::simulation::is_planted;
 use hanse_state::objects::Op;
 use hanse_state::{GroupId, StoreError};
 
-use crate::servers::key_rotation::{read_key_version, set_key_version};
+use crate::servers::key_rotation::read_key_version;
 use crate::tenants::encryption::first_key;
 
 /// Initial host epoch of a key space.
@@ -71,7 +71,7 @@ pub(super) async fn assign_store(
     if tenant.status.deletion.restores == 0 {
         let version = read_key_version(ctx).await?;
         let mut store = tenant_store(ctx, object_ref, id, cluster)?;
-        set_key_version(&mut store.metadata, version);
+        store.spec.key_version = version;
         if tenant.status.helm.is_none() && !is_external(tenant) {
             store.spec.issuer = issuer::public_url(external_url, id);
         }

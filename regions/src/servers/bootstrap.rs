@@ -3,7 +3,6 @@
 use hanse_api::Timestamp;
 use hanse_api::access::project::{AllowedCluster, AllowedTemplate};
 use hanse_api::access::{AccessKeySpec, GROUP_ADMINS, KeyBinding, ProjectSpec, ProjectStatus, UserSpec};
-use hanse_api::fleet::version_skew::ANNOTATION_VERSION;
 use hanse_api::fleet::{
     ClusterSpec, ClusterStatus, EnrolmentTokenSpec, RegionSpec, RegionStatus, ServerSpec, ServerStatus,
 };
@@ -86,8 +85,7 @@ pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed
     bootstrapper
         .ensure::<ServerSpec, ServerStatus>(SERVERS, &seed.server, |server, _| {
             server.spec = spec.clone();
-            let annotations = &mut server.metadata.annotations;
-            annotations.insert(ANNOTATION_VERSION.to_owned(), hanse_runtime::version().to_owned());
+            server.spec.version = Some(hanse_runtime::version().to_owned());
         })
         .await?;
     bootstrapper.ensure_default_project().await?;

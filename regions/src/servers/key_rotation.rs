@@ -1,8 +1,8 @@
 //! The `key_rotation` controller: replaces each tenant's service account signing key when an administrator asks.
 //!
 //! **Flow.** A removed server's host knows every key that existed at its removal. Each removal leaves a `RevokedKey`,
-//! and `hanse server rotate-keys` marks them all. An annotation of the `TenantStore` records how many were marked when
-//! its key was generated. If there are more now, one commit replaces the key and the annotation. The `intents`
+//! and `hanse server rotate-keys` marks them all. A field of the `TenantStore` records how many were marked when
+//! its key was generated. If there are more now, one commit replaces the key and that number. The `intents`
 //! controller then writes a new intent, and the agent restarts the API server and the controller manager with the new
 //! key. The same commit asks the `encryption` controller for a new encryption key.
 //!
@@ -20,19 +20,11 @@ use hanse_api::Timestamp;
 use hanse_api::fleet::intent::TenantIntent;
 use hanse_api::fleet::{RevokedKey, TenantStore};
 use hanse_api::kinds::TENANT_STORES;
-use hanse_api::meta::ObjectMeta;
 use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_runtime::pki::generate_key_pair;
 
 use crate::cache::{Change, ManagementCache};
 use crate::tenant_pki;
-
-/// Annotation that marks a `RevokedKey`: an administrator has asked to replace the tenant keys that its server knew.
-/// The gateway writes it.
-const ANNOTATION_ROTATE_KEYS: &str = "hanse.dev/rotate-keys";
-/// Annotation of a `TenantStore`: the number of marked `RevokedKey` objects when its service account key was generated.
-/// The gateway reads it too. On an intent, it is the sum over the intent's tenants.
-const ANNOTATION_KEY_VERSION: &str = "hanse.dev/key-version";
 
 /// Reconciler that replaces the service account keys of all tenants.
 #[derive(Debug)]
@@ -71,7 +63,7 @@ impl Reconciler for KeyRotation {
         cache
             .stores
             .iter()
-            .filter(|(_, store)| key_version(&store.object.metadata) < required)
+            .filter(|(_, store)| store.object.spec.key_version < required)
             .map(|(object_ref, _)| object_ref.clone())
             .collect()
     }
@@ -79,11 +71,11 @@ impl Reconciler for KeyRotation {
     fn plan(&self, cache: &ManagementCache, key: &ObjectRef, _now: Timestamp) -> Plan<Step> {
         let required = required_key_version(cache);
         let cached = cache.stores.get(key);
-        let Some(cached) = cached.filter(|store| key_version(&store.object.metadata) < required) else {
+        let Some(cached) = cached.filter(|store| store.object.spec.key_version < required) else {
             return Plan::converged();
         };
         let mut store = cached.object.as_ref().clone();
-        set_key_version(&mut store.metadata, required);
+        store.spec.key_version = required;
         if let Some(encryption) = &mut store.spec.encryption {
             encryption.exposed = true;
         }
@@ -106,7 +98,7 @@ impl Reconciler for KeyRotation {
 }
 
 fn is_marked(key: &RevokedKey) -> bool {
-    key.metadata.annotations.contains_key(ANNOTATION_ROTATE_KEYS)
+    key.spec.rotates_tenant_keys
 }
 
 /// Returns the key version that every `TenantStore` must have, according to the cache.
@@ -123,27 +115,11 @@ pub(crate) async fn read_key_version(ctx: &StepCtx) -> Result<usize, StepError> 
     Ok(ctx.objects.api::<RevokedKey>().local().select(is_marked).await?.len())
 }
 
-/// Returns the key version of a `TenantStore` or an intent, or 0 if it has none.
-pub(crate) fn key_version(meta: &ObjectMeta) -> usize {
-    let text = meta.annotations.get(ANNOTATION_KEY_VERSION);
-    text.and_then(|text| text.parse().ok()).unwrap_or(0)
-}
-
-/// Sets the key version of a `TenantStore` or an intent. Version 0 is not stored.
-pub(crate) fn set_key_version(meta: &mut ObjectMeta, version: usize) {
-    if version == 0 {
-        meta.annotations.remove(ANNOTATION_KEY_VERSION);
-    } else {
-        meta.annotations
-            .insert(ANNOTATION_KEY_VERSION.to_owned(), version.to_string());
-    }
-}
-
 /// Returns the sum of the cached key versions of `tenants`. Versions only rise and caches see them in the same order,
 /// so a cache with a lower sum lacks a key.
 pub(crate) fn total_key_version(cache: &ManagementCache, tenants: &[TenantIntent]) -> usize {
     let stores = tenants.iter().filter_map(|tenant| cache.host_of(&tenant.tenant));
-    stores.map(|store| key_version(&store.object.metadata)).sum()
+    stores.map(|store| store.object.spec.key_version).sum()
 }
 
 #[cfg(test)]
@@ -162,15 +138,12 @@ mod tests {
             let mut revoked: RevokedKey = object(REVOKED_KEYS, meta(name), RevokedKeySpec::default());
             fixture.put(REVOKED_KEYS, &ObjectRef::cluster_scoped(name), &revoked);
             assert!(KeyRotation.plan(&fixture.cache, &key, START).steps.is_empty());
-            revoked
-                .metadata
-                .annotations
-                .insert(ANNOTATION_ROTATE_KEYS.to_owned(), "true".to_owned());
+            revoked.spec.rotates_tenant_keys = true;
             fixture.put(REVOKED_KEYS, &ObjectRef::cluster_scoped(name), &revoked);
             let affected = KeyRotation.affected_keys(&fixture.cache, &Change::Server(name.to_owned()));
             assert_eq!(affected, [tenant_ref("a")]);
             let step = KeyRotation.plan(&fixture.cache, &key, START).steps.remove(0).step;
-            assert_eq!(key_version(&step.store.metadata), version);
+            assert_eq!(step.store.spec.key_version, version);
             fixture.put(TENANT_STORES, &key, &step.store);
             assert!(KeyRotation.plan(&fixture.cache, &key, START).steps.is_empty());
         }

@@ -6,7 +6,7 @@ use crate::fleet::intent::{HelmIntent, Runtime};
 use crate::json;
 use crate::kinds::{DELETED_VIRTUAL_CLUSTERS, FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use crate::meta::{Object, ObjectMeta};
-use crate::tenants::deleted::{ANNOTATION_FIRST_OWNER, DeletionStatus};
+use crate::tenants::deleted::DeletionStatus;
 use crate::tenants::helm_status::HelmStatus;
 use crate::tenants::{DeletedVirtualCluster, DeletedVirtualClusterSpec, VciStatus, VirtualClusterInstance};
 use crate::time::Timestamp;
@@ -84,6 +84,7 @@ pub fn record(
         default_simulated_nodes: status.default_simulated_nodes,
         helm: status.helm.clone(),
         grantors: status.grantors.clone(),
+        first_owner: status.first_owner.clone(),
         requested_key_rotation: status.requested_key_rotation,
         encryption: status.encryption.clone(),
         service_cidr: status.service_cidr.clone(),
@@ -190,7 +191,7 @@ impl Owners {
     /// Returns the owners of a record.
     pub fn of(record: &DeletedVirtualCluster) -> Self {
         let last = owner_id(record.spec.owner.as_ref());
-        let first = record.spec.instance["metadata"]["annotations"][ANNOTATION_FIRST_OWNER].as_str();
+        let first = record.spec.instance["status"]["firstOwner"].as_str();
         Self {
             first: first.unwrap_or(&last).to_owned(),
             last,

@@ -15,7 +15,6 @@ use hanse_api::Timestamp;
 use hanse_api::access::grantors::Tokens;
 use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
 use hanse_api::fleet::RevokedKey;
-use hanse_api::meta::ObjectMeta;
 use hanse_api::name::{check_label, check_subdomain, project_namespace};
 use hanse_apiserver::backend::Backend;
 use http::HeaderMap;
@@ -26,12 +25,6 @@ use std::sync::Arc;
 
 /// Seconds for which kube-apiserver still accepts an expired token.
 const LEEWAY_SECONDS: i64 = 60;
-/// Annotation of a `RevokedKey`: an administrator has asked to replace the tenant keys that its server knew. The
-/// `key_rotation` controller reads it too.
-pub const ANNOTATION_ROTATE_KEYS: &str = "hanse.dev/rotate-keys";
-/// Annotation of a `TenantStore`: the number of `RevokedKey` objects that had [`ANNOTATION_ROTATE_KEYS`] when its key
-/// was generated. The `key_rotation` controller writes it.
-const ANNOTATION_KEY_VERSION: &str = "hanse.dev/key-version";
 
 /// The claims of a service account token that show who may have a copy of it.
 #[derive(Clone, Debug)]
@@ -153,9 +146,9 @@ impl ServiceAccountVerifier {
         }
         let (objects, namespace) = (&self.backend.objects, project_namespace(project));
         let store = own_store(objects, &namespace, name).await.ok()??;
-        let is_marked = |key: &RevokedKey| key.metadata.annotations.contains_key(ANNOTATION_ROTATE_KEYS);
+        let is_marked = |key: &RevokedKey| key.spec.rotates_tenant_keys;
         let required = objects.api().local().select(is_marked).await.ok()?.len();
-        if is_outdated(&store.metadata, required) {
+        if store.spec.key_version < required {
             return None;
         }
         let spec = store.spec;
@@ -174,12 +167,6 @@ impl ServiceAccountVerifier {
         self.keys.put(cache_key, version, Arc::clone(&key));
         Some(key)
     }
-}
-
-/// Returns true if the key version of the `TenantStore` with this metadata is lower than `required`.
-fn is_outdated(meta: &ObjectMeta, required: usize) -> bool {
-    let version = meta.annotations.get(ANNOTATION_KEY_VERSION);
-    version.and_then(|text| text.parse::<usize>().ok()).unwrap_or(0) < required
 }
 
 /// Returns the account that `token` names, if `key` has signed it and it has not expired.
@@ -225,25 +212,4 @@ fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
 pub fn split_user_name(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
     (check_label(namespace).is_ok() && check_subdomain(name).is_ok()).then_some((namespace, name))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn key_must_be_newer_than_every_rotation_request() {
-        for (version, required, rejected) in [
-            (None, 0, false),
-            (None, 1, true),
-            (Some("1"), 1, false),
-            (Some("1"), 2, true),
-            (Some("x"), 1, true),
-        ] {
-            let mut meta = ObjectMeta::default();
-            meta.annotations
-                .extend(version.map(|text: &str| (ANNOTATION_KEY_VERSION.to_owned(), text.to_owned())));
-            assert_eq!(is_outdated(&meta, required), rejected, "{version:?} {required}");
-        }
-    }
 }

@@ -275,22 +275,18 @@ async fn tenant_is_restored_although_its_region_is_no_longer_allowed() {
 
 #[tokio::test]
 async fn first_owner_is_recorded_and_cannot_be_forged() {
-    const KEY: &str = "deletion.hanse.dev/first-owner";
     let fixture = start().await;
     let (bob, eve) = (fixture.bob(), user(&fixture, "eve").await);
-    let forged = json!({ "metadata": { "name": "gift", "annotations": { KEY: "user:eve" } } });
-    assert_eq!(
-        bob.post(VCIS, &forged).await.ok()["metadata"]["annotations"][KEY],
-        Value::Null
-    );
+    let forged = json!({ "metadata": { "name": "gift" }, "status": { "firstOwner": "user:eve" } });
+    assert_eq!(bob.post(VCIS, &forged).await.ok()["status"]["firstOwner"], Value::Null);
     let path = format!("{VCIS}/gift");
     fixture
         .admin()
         .merge(&path, &json!({ "spec": { "owner": { "user": "eve" } } }))
         .await
         .ok();
-    let updated = eve.merge(&path, &annotate(KEY, "user:eve")).await.ok();
-    assert_eq!(updated["metadata"]["annotations"][KEY], "user:bob");
+    let updated = eve.merge(&path, &forged).await.ok();
+    assert_eq!(updated["status"]["firstOwner"], "user:bob");
 }
 
 #[tokio::test]

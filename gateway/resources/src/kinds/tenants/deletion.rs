@@ -8,7 +8,6 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
-use hanse_api::tenants::deleted::ANNOTATION_FIRST_OWNER;
 use hanse_api::tenants::deletion::{auto, retention};
 use hanse_apiserver::backend::Backend;
 use std::time::Duration;
@@ -44,22 +43,16 @@ pub(crate) async fn admit_auto_deletion(
     Err(status)
 }
 
-/// Maintains the annotation that names the first owner, whatever the client sends. `old` is `None` for a create.
+/// Records the first owner, if an update is the first change of ownership.
 pub(crate) fn track_first_owner(old: Option<&VirtualClusterInstance>, new: &mut VirtualClusterInstance) {
-    let first = match old {
-        // Only an administrator can repair an object, and then decides on this too.
-        Some(old) if is_stand_in(&old.metadata) => return,
-        Some(old) => {
-            let [before, after] = [old, &*new].map(|tenant| retention::owner_id(tenant.spec.owner.as_ref()));
-            let recorded = old.metadata.annotations.get(ANNOTATION_FIRST_OWNER).cloned();
-            recorded.or((before != after).then_some(before))
-        }
-        None => None,
+    let Some(old) = old.filter(|old| !is_stand_in(&old.metadata)) else {
+        return;
     };
-    match first {
-        Some(first) => new.metadata.annotations.insert(ANNOTATION_FIRST_OWNER.into(), first),
-        None => new.metadata.annotations.remove(ANNOTATION_FIRST_OWNER),
-    };
+
+    let previous = retention::owner_id(old.spec.owner.as_ref());
+    if previous != retention::owner_id(new.spec.owner.as_ref()) {
+        new.status.first_owner.get_or_insert(previous);
+    }
 }
 
 /// Returns the warning that tells the client until when the deletion can be undone, if it can.

@@ -7,7 +7,6 @@ use hanse_api::access::{Owner, Principal};
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::deleted::ANNOTATION_FIRST_OWNER;
 use hanse_api::tenants::external::{self, is_external};
 use hanse_apiserver::errors;
 use hanse_state::objects::{ObjectError, Stored, retry_on_conflict};
@@ -46,7 +45,7 @@ pub(crate) async fn issue_token(
 /// Fails unless the caller has always owned `tenant`. The `vcluster` CLI reuses a waiting instance of the same name, so
 /// a member could otherwise create one in advance, and own the vCluster that an administrator adds.
 fn check_creator(tenant: &VirtualClusterInstance, caller: &Principal) -> ApiResult<()> {
-    let was_transferred = tenant.metadata.annotations.contains_key(ANNOTATION_FIRST_OWNER);
+    let was_transferred = tenant.status.first_owner.is_some();
     if tenant.spec.owner == Some(Owner::of(caller)) && !was_transferred {
         return Ok(());
     }

@@ -131,7 +131,6 @@ impl TypedKind for VirtualClusterInstances {
             &mut new.spec.access,
             caller,
         );
-        track_first_owner(old, new);
         new.spec.settings.take_annotations(&mut new.metadata);
         if let Some(old) = old {
             return template_admission::keep_version(old, new);
@@ -150,6 +149,7 @@ impl TypedKind for VirtualClusterInstances {
     }
 
     async fn mutate(authz: AuthzContext<'_>, old: Option<&Self::Object>, new: &mut Self::Object) -> ApiResult<()> {
+        track_first_owner(old, new);
         crate::limits::admit_sizes(authz, old, new).await?;
         Box::pin(template_admission::admit(authz, old, new, validate_all)).await?;
         if old.is_none() {

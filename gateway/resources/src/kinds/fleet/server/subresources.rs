@@ -11,7 +11,6 @@ use hanse_api::fleet::{RevokedKey, Server};
 use hanse_api::kinds::SERVERS;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::request_info::RequestInfo;
-use hanse_auth::authn::service_account::ANNOTATION_ROTATE_KEYS;
 use hanse_auth::authz::is_admin;
 use hanse_state::objects::ObjectError;
 use schemars::JsonSchema;
@@ -98,8 +97,8 @@ async fn rotate_keys(context: &Context, principal: &Principal, name: &str) -> Ap
     let objects = &context.backend.objects;
     let mut ops = Vec::new();
     for mut key in objects.api::<RevokedKey>().list().await? {
-        let marks = &mut key.metadata.annotations;
-        if marks.insert(ANNOTATION_ROTATE_KEYS.into(), "true".into()).is_none() {
+        if !key.spec.rotates_tenant_keys {
+            key.spec.rotates_tenant_keys = true;
             ops.push(key.update()?);
         }
     }
