@@ -1,6 +1,8 @@
 //! Kubernetes resource quantities, such as `500m` and `2Gi`.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -211,6 +213,22 @@ pub fn format_bytes(bytes: u64) -> String {
     };
     let amount = format!("{:.1}", bytes as f64 / (1_u64 << shift) as f64);
     format!("{} {unit}", amount.trim_end_matches(".0"))
+}
+
+/// Decodes a map whose quantities may also be numbers, as in Kubernetes.
+///
+/// # Errors
+///
+/// Returns an error if a value is neither a string nor a number.
+pub fn quantities<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
+    let text = |(name, value): (String, Value)| match value {
+        Value::String(text) => Ok((name, text)),
+        Value::Number(number) => Ok((name, number.to_string())),
+        _ => Err(serde::de::Error::custom("each quantity must be a string or a number")),
+    };
+
+    let written = BTreeMap::<String, Value>::deserialize(deserializer)?;
+    written.into_iter().map(text).collect()
 }
 
 #[cfg(test)]

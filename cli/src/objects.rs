@@ -41,11 +41,6 @@ pub(crate) fn project(metadata: &ObjectMeta) -> &str {
     project_of_namespace(namespace).unwrap_or(namespace)
 }
 
-/// Returns the value of an annotation, or an empty string.
-pub(crate) fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> &'a str {
-    metadata.annotations.get(key).map_or("", String::as_str)
-}
-
 /// Sets an annotation, or removes it if `value` is empty.
 pub(crate) fn annotate(metadata: &mut ObjectMeta, key: &str, value: &str) {
     match value {

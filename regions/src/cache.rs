@@ -480,8 +480,7 @@ impl ManagementCache {
         let reports = observation.into_iter().flat_map(|it| &it.object.spec.tenants);
         let others = reports.filter(|it| it.state != TenantState::Sleeping && self.tenant_ref(&it.tenant).is_none());
         let total = self.clusters.get_by_name(cluster).map_or(0, |cluster| {
-            let annotations = &cluster.object.metadata.annotations;
-            let limits = LimitValues::resolve(LimitScope::Cluster, &StringMap::new(), annotations);
+            let limits = LimitValues::resolve(LimitScope::Cluster, &StringMap::new(), &cluster.object.spec.limits);
             usize::try_from(limits.get(&CLUSTER_TENANTS)).map_or(MAX_TENANTS, |capacity| capacity.min(MAX_TENANTS))
         });
         others.fold(total, |free, other| free.saturating_sub(other.size.slots()))

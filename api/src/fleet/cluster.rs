@@ -45,6 +45,11 @@ pub struct ClusterSpec {
     /// Access list: the verbs that users and teams may use on the object.
     #[serde(skip_serializing_if = "is_default")]
     pub access: Vec<AccessEntry>,
+    /// Limits that replace the defaults, by name. Changing them needs the verb `update` on `limits.hanse.dev`.
+    #[serde(skip_serializing_if = "is_default")]
+    #[serde(deserialize_with = "crate::quantity::quantities")]
+    #[schemars(extend("additionalProperties" = { "type": "string", "format": "quantity" }))]
+    pub limits: BTreeMap<String, String>,
     /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]

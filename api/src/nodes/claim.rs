@@ -2,11 +2,11 @@
 
 use super::devices::Devices;
 use super::power::{PowerSpec, PowerStatus};
-use super::resource_list::quantities;
 use crate::access::grantors::Grantors;
 use crate::meta::{Condition, Object, is_default};
 use crate::nodes::scheduling::{Requirement, Taint};
 use crate::nodes::{Labels, ResourceList};
+use crate::quantity::quantities;
 use crate::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

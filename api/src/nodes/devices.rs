@@ -2,8 +2,8 @@
 //! count them as resources named `devices/DRIVER/KIND`, a name that no container can request.
 
 use super::ResourceList;
-use super::resource_list::quantities;
 use crate::meta::is_default;
+use crate::quantity::quantities;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -7,10 +7,6 @@ use super::{Labels, NodeClaim, NodeProvider, NodeType};
 use crate::name::{label_value_errors, qualified_name_errors};
 use std::borrow::Cow;
 
-/// NodeProvider annotation: the properties, separated by commas, that pools and claims may pass to its module although
-/// they are settings of vCluster Platform, or although the provider has a default for them. An entry `KEY=A|B` permits
-/// only those values.
-pub const ANNOTATION_MEMBER_PROPERTIES: &str = "hanse.dev/member-properties";
 /// Value of a property that pools and claims choose.
 const ANY: &str = "*";
 /// Properties from which a module may take the place of a machine.
@@ -68,17 +64,11 @@ fn is_counted(provider: &NodeProvider, key: &str) -> bool {
     }
 }
 
-/// Returns the values that the provider's annotation permits for `key`, if it lists the key.
-fn listed<'a>(provider: &'a NodeProvider, key: &str) -> Option<&'a str> {
+/// Returns the values that the provider permits for `key`, if it lists the key.
+fn listed<'a>(provider: &'a NodeProvider, key: &str) -> Option<&'a [String]> {
     // Only modules read the properties of claims.
-    provider.spec.terraform.as_ref()?;
-    let entries = provider
-        .metadata
-        .annotations
-        .get(ANNOTATION_MEMBER_PROPERTIES)?
-        .split(',');
-    let mut entries = entries.map(|entry| entry.split_once('=').unwrap_or((entry, ANY)));
-    entries.find_map(|(own, values)| (own.trim() == key).then_some(values.trim()))
+    let terraform = provider.spec.terraform.as_ref()?;
+    terraform.member_properties.get(key).map(Vec::as_slice)
 }
 
 /// Returns the properties that are `*` for every node type of `provider`, and that nothing else restricts.
@@ -92,7 +82,7 @@ pub(super) fn open_keys(provider: &NodeProvider) -> Vec<String> {
         values.all(|value| value.is_some_and(|value| value == ANY))
             && !is_reserved(key)
             && !is_counted(provider, key)
-            && listed(provider, key).is_none_or(|values| values == ANY)
+            && listed(provider, key).is_none_or(|values| values == [ANY])
     };
     let inherited = shared.keys().filter(|key| !first.properties.contains_key(*key));
     first
@@ -142,7 +132,7 @@ pub fn resolve<'a>(node_type: &'a NodeType, own: &Labels, requirements: &[Requir
 pub fn is_permitted(provider: &NodeProvider, key: &str, value: &str) -> bool {
     match listed(provider, key) {
         _ if is_counted(provider, key) || (is_reserved(key) && !can_be_permitted(key)) => false,
-        Some(values) => values == ANY || values.split('|').any(|own| own.trim() == value),
+        Some(values) => values == [ANY] || values.iter().any(|own| own == value),
         None if is_reserved(key) => false,
         None if is_configured(provider, key) => open_keys(provider).iter().any(|open| open == key),
         // A zone could name a place outside the permitted regions.
@@ -150,7 +140,7 @@ pub fn is_permitted(provider: &NodeProvider, key: &str, value: &str) -> bool {
             !PLACES.contains(&key)
                 || PLACES
                     .iter()
-                    .all(|place| listed(provider, place).is_none_or(|values| values == ANY))
+                    .all(|place| listed(provider, place).is_none_or(|values| values == [ANY]))
         }
     }
 }
@@ -177,10 +167,10 @@ pub fn not_permitted(name: &str, provider: Option<&NodeProvider>, key: &str) -> 
         return "the node type determines it, because prices and quotas depend on it; select another type".to_owned();
     }
     match provider.and_then(|provider| listed(provider, key)) {
-        Some(values) => format!("node provider {name:?} permits only {}", values.replace('|', ", ")),
+        Some(values) => format!("node provider {name:?} permits only {}", values.join(", ")),
         None => format!(
-            "node provider {name:?} does not permit it; an administrator can list it in the annotation \
-             {ANNOTATION_MEMBER_PROPERTIES}"
+            "node provider {name:?} does not permit it; an administrator can list it in its \
+             spec.terraform.memberProperties"
         ),
     }
 }
@@ -212,10 +202,14 @@ mod tests {
     }
 
     fn cloud(listed: &str) -> NodeProvider {
+        let (key, values) = listed.split_once('=').unwrap_or((listed, ANY));
+        let permitted = serde_json::json!({ key: Vec::from_iter(values.split('|')) });
         let own = serde_json::json!({ "region": "*", "instance-type": "*", "vcluster.com/a": "*", "image": "os" });
         serde_json::from_value(serde_json::json!({
-            "metadata": { "annotations": { ANNOTATION_MEMBER_PROPERTIES: listed } },
-            "spec": { "properties": { "region": "a" }, "terraform": { "nodeTypes": [{ "properties": own }] } },
+            "spec": {
+                "properties": { "region": "a" },
+                "terraform": { "memberProperties": permitted, "nodeTypes": [{ "properties": own }] },
+            },
         }))
         .unwrap()
     }

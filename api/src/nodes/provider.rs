@@ -2,13 +2,14 @@
 
 use super::devices::Devices;
 use super::health::QuarantinedMachine;
-use super::resource_list::quantities;
 use crate::Timestamp;
 use crate::meta::{Condition, Object, is_default};
 use crate::nodes::{Labels, ResourceList};
+use crate::quantity::quantities;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Condition: the machines of one tenant cluster cannot reach those of another.
@@ -166,6 +167,10 @@ pub struct TerraformProvider {
     /// Name of a SharedSecret whose keys become environment variables of OpenTofu.
     #[serde(skip_serializing_if = "is_default")]
     pub credentials_secret: String,
+    /// Properties that pools and claims may pass to the module although they are in the domain `vcluster.com`, or
+    /// although the provider sets them. Each has a list of the permitted values, or `["*"]`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub member_properties: BTreeMap<String, Vec<String>>,
 }
 
 /// The modules of a node environment.

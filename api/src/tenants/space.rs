@@ -158,6 +158,10 @@ pub fn validate(old: Option<&VirtualClusterInstance>, space: &VirtualClusterInst
     }
     errors.extend(spec.settings.validate());
     errors.extend(check_settings("spec", &spec.settings.to_map()));
+    if !spec.withheld_addresses.is_empty() {
+        let message = "Forbidden: only a tenant cluster has load balancer addresses; remove this field";
+        errors.push(Cause::forbidden("spec.withheldAddresses", message));
+    }
     let rules = ObjectAccess::default().with_roles(&spec.extra_access_rules, &Definition::empty().access);
     errors.extend(check_roles("spec.extraAccessRules", &rules));
     let is_unchanged = old.is_some_and(|old| template_name(old).is_none() && definition(old) == definition(space));

@@ -19,6 +19,7 @@ use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 /// A tenant cluster.
 pub type VirtualClusterInstance = Object<VciSpec, VciStatus>;
@@ -69,6 +70,9 @@ pub struct VciSpec {
     /// Rules that grant roles inside the tenant cluster.
     #[serde(skip_serializing_if = "is_default")]
     pub extra_access_rules: Vec<RoleRule>,
+    /// Addresses that its load balancers must not use. A clone starts with those of its original.
+    #[serde(skip_serializing_if = "is_default")]
+    pub withheld_addresses: Vec<AddressRange>,
     /// True for a vCluster that was installed by other means. Immutable.
     #[serde(skip_serializing_if = "is_default")]
     pub external: bool,
@@ -92,6 +96,15 @@ impl VciSpec {
     pub(crate) fn spelled_as(&self, tenant: &Value) -> Value {
         crate::json::encode_over(&tenant["spec"], self).unwrap_or_else(|_| serde_json::json!(self))
     }
+}
+
+/// A range of IPv4 addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AddressRange {
+    /// Its first address.
+    pub first: Ipv4Addr,
+    /// Its last address.
+    pub last: Ipv4Addr,
 }
 
 /// Lifecycle phase of a tenant cluster.

@@ -2,7 +2,7 @@
 
 use crate::admission::{AuthzContext, Written};
 use hanse_api::access::limits::{
-    self, ANNOTATION_PREFIX, DEFAULTS_NAME, LimitScope, LimitValues, PERMISSION_RESOURCE, StringMap, tenant,
+    self, DEFAULTS_NAME, LimitScope, LimitValues, LimitsSpec, PERMISSION_RESOURCE, StringMap, tenant,
 };
 use hanse_api::kinds::{
     CONFIG_MAPS, FINALIZER_PREFIX, HANSE_GROUP, KindName, LIMITS, PLATFORM_NAMESPACE, PROJECTS,
@@ -25,8 +25,10 @@ fn strings(map: &Value) -> StringMap {
         .collect()
 }
 
-fn annotations(object: &Value) -> StringMap {
-    strings(object::annotations(object))
+/// Returns the `spec.limits` of an object. Undecodable ones, which the API rejects, have no effect.
+fn own_limits(object: &Value) -> StringMap {
+    let spec: LimitsSpec = hanse_api::json::decode(object::spec(object)).unwrap_or_default();
+    spec.limits
 }
 
 async fn read_local(api: Api<'_, Value>, name: &str) -> Result<Value, ObjectError> {
@@ -46,7 +48,7 @@ pub async fn load(objects: &Objects, kind: &KindName, name: &str) -> Result<Limi
         Ok(()) => read_local(objects.api_of(kind), name).await?,
         Err(_) => Value::Null,
     };
-    let resolve = |scope| LimitValues::resolve(scope, &strings(&defaults["data"]), &annotations(&subject));
+    let resolve = |scope| LimitValues::resolve(scope, &strings(&defaults["data"]), &own_limits(&subject));
     Ok(LimitScope::of(kind).map(resolve).unwrap_or_default())
 }
 
@@ -90,15 +92,10 @@ async fn require_permission(authz: AuthzContext<'_>, action: &str) -> ApiResult<
 /// Admits what a create or update does to limits. `kind` is the stored kind, so that aliases have the same rules.
 pub(crate) async fn admit_change(authz: AuthzContext<'_>, kind: &KindName, written: Written<'_>) -> ApiResult<()> {
     let Written { old, new } = written;
-    let (before, after) = (old.map(annotations), annotations(new));
     let mut errors = Vec::new();
-    let none = StringMap::new();
-    let changed = limits::changed_keys(before.as_ref().unwrap_or(&none), &after)
-        .find(|key| key.starts_with(ANNOTATION_PREFIX))
-        .map(|key| format!("set or remove the annotation {key}"));
-    if let Some(action) = changed {
-        require_permission(authz, &action).await?;
-        errors.extend(limits::validate_annotations(kind, &after));
+    if LimitScope::of(kind).is_some() && own_limits(new) != old.map(own_limits).unwrap_or_default() {
+        require_permission(authz, "change spec.limits").await?;
+        errors.extend(limits::validate(kind, &own_limits(new)));
     }
     if is_defaults(kind, new) {
         require_permission(authz, "change the installation's limits").await?;

@@ -277,7 +277,7 @@ impl Limiter {
         let message = format!(
             "{} {usage} on this server; try again later, or ask an administrator to raise {}",
             describe(account),
-            limit.annotation()
+            limit.field()
         );
         Box::new(Status::new(Reason::TooManyRequests, message).retry_after(retry_after))
     }

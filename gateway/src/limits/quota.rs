@@ -260,7 +260,7 @@ impl QuotaHook {
         let reason = format!(
             "exceeded quota: {} of {subject}, requested: {requested}, used: {used}, limited: {max}; {remedy}, or ask \
              an administrator to raise the limit",
-            limit.annotation()
+            limit.field()
         );
         Status::forbidden(key.kind.group, key.kind.plural, &key.name, &reason).into()
     }

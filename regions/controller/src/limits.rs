@@ -1,6 +1,6 @@
 //! Reads the limits of a project from the local replica.
 
-use hanse_api::access::limits::{DEFAULTS_NAME, LimitScope, LimitValues, StringMap};
+use hanse_api::access::limits::{DEFAULTS_NAME, LimitScope, LimitValues, LimitsSpec, StringMap};
 use hanse_api::json;
 use hanse_api::kinds::{CONFIG_MAPS, PLATFORM_NAMESPACE, PROJECTS};
 use hanse_api::meta::ObjectMeta;
@@ -17,6 +17,7 @@ use crate::reconciler::StepCtx;
 #[serde(default)]
 struct LimitSource {
     metadata: ObjectMeta,
+    spec: LimitsSpec,
     data: StringMap,
 }
 
@@ -38,18 +39,21 @@ pub async fn project_limits(ctx: &StepCtx, namespace: &str) -> Result<ProjectLim
     let sources = |kind| ctx.objects.api_of::<LimitSource>(kind).local();
     let defaults = sources(&CONFIG_MAPS).within(PLATFORM_NAMESPACE);
     let defaults = defaults.get_opt(DEFAULTS_NAME).await?.map(|found| found.object.data);
-    let mut project = ObjectMeta::default();
+    let mut project = LimitSource::default();
     if let Some(name) = project_of_namespace(namespace) {
         if let Some(found) = sources(&PROJECTS).get_opt(name).await? {
-            project = found.object.metadata;
+            project = found.object;
         } else if let Some(deleted) = ctx.objects.api::<DeletedProject>().local().get_opt(name).await? {
             let (object, copy) = (
                 deleted.key.to_string(),
                 json::decode::<LimitSource>(&deleted.spec.project),
             );
-            project = copy.map_err(|source| ObjectError::Json { object, source })?.metadata;
+            project = copy.map_err(|source| ObjectError::Json { object, source })?;
         }
     }
-    let limits = LimitValues::resolve(LimitScope::Project, &defaults.unwrap_or_default(), &project.annotations);
-    Ok(ProjectLimits { project, limits })
+    let limits = LimitValues::resolve(LimitScope::Project, &defaults.unwrap_or_default(), &project.spec.limits);
+    Ok(ProjectLimits {
+        project: project.metadata,
+        limits,
+    })
 }

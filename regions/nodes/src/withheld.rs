@@ -5,18 +5,13 @@ use std::net::Ipv4Addr;
 use hanse_api::nodes::pool::PrivateNodes;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
-
-/// Annotation with the ranges that a tenant cluster must not use, as `FIRST-LAST,FIRST-LAST`. Its owner may remove it.
-pub const ANNOTATION: &str = "clone.hanse.dev/withheld-addresses";
+use hanse_api::tenants::virtual_cluster_instance::AddressRange;
 
 /// Records the ranges that a new clone has copied from its original.
 pub fn record(clone: &mut VirtualClusterInstance) {
     let nodes = TenantConfig::of(clone).private_nodes;
     let ranges = nodes.iter().flat_map(|nodes| &nodes.addons.load_balancer_ranges);
-    let text = Vec::from_iter(ranges.map(|(first, last)| format!("{first}-{last}"))).join(",");
-    if !text.is_empty() {
-        clone.metadata.annotations.insert(ANNOTATION.to_owned(), text);
-    }
+    clone.spec.withheld_addresses = ranges.map(|&(first, last)| AddressRange { first, last }).collect();
 }
 
 /// Returns true if a range in `config` is withheld from `tenant`.
@@ -37,13 +32,9 @@ pub(crate) fn subtract(tenant: &VirtualClusterInstance, config: &TenantConfig) -
     Some(nodes)
 }
 
-fn overlaps(tenant: &VirtualClusterInstance, range: (Ipv4Addr, Ipv4Addr)) -> bool {
-    let text = tenant.metadata.annotations.get(ANNOTATION).map_or("", String::as_str);
-    let mut withheld = text.split(',').filter_map(|entry| entry.split_once('-'));
-    withheld.any(|(first, last)| {
-        first.parse::<Ipv4Addr>().is_ok_and(|first| first <= range.1)
-            && last.parse::<Ipv4Addr>().is_ok_and(|last| range.0 <= last)
-    })
+fn overlaps(tenant: &VirtualClusterInstance, (first, last): (Ipv4Addr, Ipv4Addr)) -> bool {
+    let mut withheld = tenant.spec.withheld_addresses.iter();
+    withheld.any(|range| range.first <= last && first <= range.last)
 }
 
 #[cfg(test)]

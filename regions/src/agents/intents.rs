@@ -519,8 +519,7 @@ mod tests {
         let mut fixture = Fixture::new();
         let name = ObjectRef::cluster_scoped("eu");
         let mut cluster = fixture.cache.clusters.get(&name).unwrap().object.as_ref().clone();
-        let limit = hanse_api::access::limits::CLUSTER_TENANTS.annotation();
-        cluster.metadata.annotations.insert(limit, "1".into());
+        cluster.spec.limits.insert("tenants".into(), "1".into());
         fixture.put(hanse_api::kinds::CLUSTERS, &name, &cluster);
         let asleep = |name| {
             let mut tenant = vci(name);

@@ -353,12 +353,12 @@ fn explain(request: &PlacementRequest, candidates: &[Candidate], error: &str) ->
         Some(full) => {
             let remedy = format!(
                 "Cluster {} hosts {} of {} allowed tenant clusters, and this one counts as {}. Delete one, connect \
-                 another cluster, or ask an administrator to raise the cluster's annotation {}",
+                 another cluster, or ask an administrator to raise the cluster's {}",
                 full.cluster,
                 full.tenants,
                 full.capacity,
                 full.slots,
-                CLUSTER_TENANTS.annotation()
+                CLUSTER_TENANTS.field()
             );
             ("ClustersFull", remedy)
         }
@@ -595,8 +595,7 @@ mod tests {
                 .object
                 .as_ref()
                 .clone();
-            let annotations = &mut cluster.metadata.annotations;
-            annotations.insert(CLUSTER_TENANTS.annotation(), capacity.into());
+            cluster.spec.limits.insert(CLUSTER_TENANTS.name.into(), capacity.into());
             fixture.put(CLUSTERS, &ObjectRef::cluster_scoped(name), &cluster);
         }
         fixture.tenant(&vci("new"));
@@ -604,7 +603,7 @@ mod tests {
         fixture.tenant(&vci("old")).store("old", "us");
         let (reason, message) = reason_and_message(&plan(&fixture, "new"));
         assert_eq!(reason, "ClustersFull");
-        assert!(message.contains("limits.hanse.dev/tenants"), "{message}");
+        assert!(message.contains("spec.limits.tenants"), "{message}");
         let deleted = Change::Store(tenant_ref("gone"), vec!["us".into()]);
         let Step::ReportUnschedulable { tenant, .. } = plan(&fixture, "new").remove(0) else {
             panic!("it was placed")

@@ -58,10 +58,7 @@ async fn edit(sim: &Simulation, name: &str, change: impl FnOnce(&mut VirtualClus
 async fn set_limit(sim: &Simulation, name: &str, text: &str) {
     let object_ref = ObjectRef::cluster_scoped("default");
     let (mut project, expected): (Project, i64) = sim.get(PROJECTS, &object_ref).await.unwrap();
-    project
-        .metadata
-        .annotations
-        .insert(format!("limits.hanse.dev/{name}"), text.into());
+    project.spec.limits.insert(name.into(), text.into());
     let put = Op::put(object_ref.key(PROJECTS), &project, Some(expected)).unwrap();
     sim.objects.commit(vec![put]).await.unwrap();
 }

@@ -404,8 +404,8 @@ fn synced_condition(
     if is_full && !tenant.status.is_asleep() && cache.clusters.get_by_name(cluster).is_some() {
         let message = format!(
             "cluster {cluster} runs as many tenant clusters as it may; this one starts when another one sleeps or is \
-             deleted, or when an administrator raises the cluster's annotation {}",
-            CLUSTER_TENANTS.annotation()
+             deleted, or when an administrator raises the cluster's {}",
+            CLUSTER_TENANTS.field()
         );
         return Condition::no(SYNCED, "ClusterFull", message);
     }

@@ -24,8 +24,7 @@ fn fixture() -> Fixture {
         kubernetes_versions: vec!["1.36.3".into(), "1.35.1".into()],
         default_kubernetes_version: "1.35.1".into(),
     });
-    let annotations = &mut cluster.metadata.annotations;
-    annotations.insert(CLUSTER_TENANTS.annotation(), "3".into());
+    cluster.spec.limits.insert(CLUSTER_TENANTS.name.into(), "3".into());
     fixture.put(CLUSTERS, &ObjectRef::cluster_scoped("b"), &cluster);
     fixture
 }

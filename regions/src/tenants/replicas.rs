@@ -67,8 +67,8 @@ pub(crate) fn observe(
     if report.size != size && listed.iter().any(lacks_capacity) {
         let message = format!(
             "the control plane keeps its size, because cluster {cluster} is full; use `hanse move`, or ask an \
-             administrator to raise the cluster's annotation {}",
-            CLUSTER_TENANTS.annotation()
+             administrator to raise the cluster's {}",
+            CLUSTER_TENANTS.field()
         );
         return Some(Condition::no(REPLICAS_READY, "ClusterFull", message));
     }

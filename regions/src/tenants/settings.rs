@@ -73,11 +73,8 @@ fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Opt
         return Some(Condition::no(SPEC_SUPPORTED, "NoSimulatedNodes", message));
     }
     if withheld::applies(tenant, config) {
-        let message = format!(
-            "this clone does not use the load balancer addresses of its original; change \
-             deploy.metallb.ipAddressPool.addresses, or remove the annotation {} if they are free in its network",
-            withheld::ANNOTATION
-        );
+        let message = "this clone does not use the load balancer addresses of its original; change \
+            deploy.metallb.ipAddressPool.addresses, or remove spec.withheldAddresses if they are free in its network";
         return Some(Condition::no(SPEC_SUPPORTED, "AddressesWithheld", message));
     }
     if config.host_name.is_some() && tenant.status.direct_url.is_empty() {

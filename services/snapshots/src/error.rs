@@ -41,7 +41,7 @@ pub enum SnapshotError {
     /// The project's snapshots would have more than this many bytes.
     #[error(
         "the project's snapshots would exceed {}; delete some, use a bucket of the project, or ask an \
-         administrator to raise {}", format_bytes(*max), SNAPSHOT_STORAGE_BYTES.annotation()
+         administrator to raise {}", format_bytes(*max), SNAPSHOT_STORAGE_BYTES.field()
     )]
     QuotaExceeded {
         /// The limit.

@@ -130,7 +130,7 @@ impl Reconciler for Schedules {
             } else {
                 let message = format!(
                     "the project has reached its limit of {max} snapshots; delete some, or ask an administrator to raise {}",
-                    PROJECT_SNAPSHOTS.count.annotation()
+                    PROJECT_SNAPSHOTS.count.field()
                 );
                 report(&mut tenant, now, false, "QuotaExceeded", &message);
             }

@@ -1,6 +1,6 @@
 //! Limits on what one identity, project or connected cluster may consume (docs/guides/limits.md).
 //!
-//! A limit has a built-in default. The ConfigMap [`DEFAULTS_NAME`] overrides it for the installation, and an annotation
+//! A limit has a built-in default. The ConfigMap [`DEFAULTS_NAME`] overrides it for the installation, and `spec.limits`
 //! overrides it for one user, team, project or cluster.
 //!
 //! - [`quota`]: limits on the number and size of stored objects.
@@ -11,10 +11,9 @@ pub mod tenant;
 
 use crate::kinds::{CLUSTERS, KindName, PROJECTS, TEAMS, USERS};
 use crate::status::Cause;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Prefix of the annotations that set limits.
-pub const ANNOTATION_PREFIX: &str = "limits.hanse.dev/";
 /// Name of the ConfigMap with the installation's defaults, in [`crate::kinds::PLATFORM_NAMESPACE`].
 pub const DEFAULTS_NAME: &str = "hanse-limits";
 /// Resource in `hanse.dev` on which the verb `update` allows changing limits. It exists only in roles, and is not
@@ -25,7 +24,7 @@ pub const UNLIMITED: u64 = u64::MAX;
 
 const MIB: u64 = 1 << 20;
 
-/// Annotations, or the data of a ConfigMap.
+/// The `spec.limits` of an object, or the data of a ConfigMap.
 pub type StringMap = BTreeMap<String, String>;
 
 /// What a limit applies to.
@@ -40,7 +39,7 @@ pub enum LimitScope {
 }
 
 impl LimitScope {
-    /// Returns the scope of the limits that annotations on objects of `kind` set, if any.
+    /// Returns the scope of the limits that objects of `kind` set, if any.
     pub fn of(kind: &KindName) -> Option<Self> {
         match *kind {
             USERS | TEAMS => Some(Self::Identity),
@@ -50,7 +49,7 @@ impl LimitScope {
         }
     }
 
-    /// Returns the prefix of this scope's keys in the ConfigMap, or `None` if only annotations set its limits.
+    /// Returns the prefix of this scope's keys in the ConfigMap, or `None` if only objects set its limits.
     const fn key_prefix(self) -> Option<&'static str> {
         match self {
             Self::Identity => Some("user."),
@@ -98,9 +97,9 @@ impl Limit {
         }
     }
 
-    /// Returns the annotation that sets this limit.
-    pub fn annotation(&self) -> String {
-        format!("{ANNOTATION_PREFIX}{}", self.name)
+    /// Returns the path of the field that sets this limit.
+    pub fn field(&self) -> String {
+        format!("spec.limits.{}", self.name)
     }
 
     /// Formats an amount of what this limit counts, for a message.
@@ -220,13 +219,13 @@ pub fn all() -> impl Iterator<Item = Limit> {
 pub struct LimitValues(BTreeMap<&'static str, u64>);
 
 impl LimitValues {
-    /// Combines the installation's `defaults` with an object's `annotations`. Invalid values, which the API rejects,
+    /// Combines the installation's `defaults` with an object's `own` limits. Invalid values, which the API rejects,
     /// have no effect.
-    pub fn resolve(scope: LimitScope, defaults: &StringMap, annotations: &StringMap) -> Self {
+    pub fn resolve(scope: LimitScope, defaults: &StringMap, own: &StringMap) -> Self {
         let value = |limit: Limit| {
             let parse = |text: &String| limit.parse(text).ok();
             let default = || defaults.get(&format!("{}{}", scope.key_prefix()?, limit.name));
-            let value = annotations.get(&limit.annotation()).and_then(parse);
+            let value = own.get(limit.name).and_then(parse);
             Some((limit.name, value.or_else(|| default().and_then(parse))?))
         };
         Self(all().filter(|limit| limit.scope == scope).filter_map(value).collect())
@@ -256,13 +255,22 @@ fn value_error(scope: Option<LimitScope>, name: &str, text: &str) -> Option<Stri
     })
 }
 
-/// Validates the annotations that set limits on an object of `kind`, and returns all errors.
-pub fn validate_annotations(kind: &KindName, annotations: &StringMap) -> Vec<Cause> {
-    let error = |(key, text): (&String, &String)| {
-        let message = value_error(LimitScope::of(kind), key.strip_prefix(ANNOTATION_PREFIX)?, text)?;
-        Some(Cause::invalid(format!("metadata.annotations[{key}]"), message))
+/// The part of the `spec` of a user, team, project or cluster that sets limits. It can be read even if the rest cannot.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LimitsSpec {
+    /// The values as they are written, by the name of the limit.
+    #[serde(deserialize_with = "crate::quantity::quantities")]
+    pub limits: StringMap,
+}
+
+/// Validates the `spec.limits` of an object of `kind`, and returns all errors.
+pub fn validate(kind: &KindName, limits: &StringMap) -> Vec<Cause> {
+    let error = |(name, text): (&String, &String)| {
+        let message = value_error(LimitScope::of(kind), name, text)?;
+        Some(Cause::invalid(format!("spec.limits.{name}"), message))
     };
-    annotations.iter().filter_map(error).collect()
+    limits.iter().filter_map(error).collect()
 }
 
 /// Validates the data of the ConfigMap with the installation's defaults, and returns all errors.
@@ -276,13 +284,6 @@ pub fn validate_defaults(data: &StringMap) -> Vec<Cause> {
     data.iter().filter_map(error).collect()
 }
 
-/// Returns the keys that were added, changed or removed.
-pub fn changed_keys<'a>(old: &'a StringMap, new: &'a StringMap) -> impl Iterator<Item = &'a str> {
-    let removed = old.keys().filter(|key| !new.contains_key(*key));
-    let set = new.keys().filter(|key| old.get(*key) != new.get(*key));
-    removed.chain(set).map(String::as_str)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -293,10 +294,10 @@ mod tests {
     }
 
     #[test]
-    fn annotation_overrides_the_installation_which_overrides_the_built_in_default() {
+    fn object_overrides_the_installation_which_overrides_the_built_in_default() {
         let defaults = map(&[("user.streams", "7"), ("user.request-bytes", "8Mi")]);
-        let annotations = map(&[("limits.hanse.dev/streams", "unlimited")]);
-        let values = LimitValues::resolve(LimitScope::Identity, &defaults, &annotations);
+        let own = map(&[("streams", "unlimited")]);
+        let values = LimitValues::resolve(LimitScope::Identity, &defaults, &own);
         assert_eq!(values.get(&STREAMS), UNLIMITED);
         assert_eq!(values.get(&REQUEST_BYTES), 8 * MIB);
         assert_eq!(values.get(&LOGINS_PER_MINUTE), LOGINS_PER_MINUTE.default);
@@ -313,8 +314,7 @@ mod tests {
             (CLUSTERS, "tenants", "unlimited"),
             (crate::kinds::PROJECT_SECRETS, "tenants", "1"),
         ] {
-            let annotations = map(&[(&format!("{ANNOTATION_PREFIX}{name}"), text)]);
-            assert_eq!(validate_annotations(&kind, &annotations).len(), 1, "{name} {text}");
+            assert_eq!(validate(&kind, &map(&[(name, text)])).len(), 1, "{name} {text}");
         }
         let data = map(&[("user.streams", "1"), ("streams", "1"), ("cluster.tenants", "1")]);
         assert_eq!(validate_defaults(&data).len(), 2);

@@ -102,7 +102,7 @@ impl Setting {
             "set spec.{} beyond {}, which is the project's {}",
             self.amount.name,
             self.ceiling.format(ceiling),
-            self.ceiling.annotation()
+            self.ceiling.field()
         )))
     }
 }

@@ -87,10 +87,10 @@ fn check_replacement(platform: &Installation) -> Result<()> {
 /// The key belongs to an administrator, but must not share the exemption from limits.
 fn check_limits(platform: &Installation) -> Result<()> {
     let client = argo_client(platform, ARGOCD, "old")?;
-    platform.run("kubectl annotate user/admin limits.hanse.dev/streams=0")?;
+    platform.run(r#"kubectl patch user/admin --type=merge -p '{"spec":{"limits":{"streams":0}}}'"#)?;
     let watch = format!("{client} get --raw '/api/v1/namespaces?watch=true&timeoutSeconds=1'");
     eventually("the limit", || ensure_fails(platform.run(&watch), "TooManyRequests"))?;
-    platform.run("kubectl annotate user/admin limits.hanse.dev/streams-")?;
+    platform.run(r#"kubectl patch user/admin --type=merge -p '{"spec":{"limits":{"streams":null}}}'"#)?;
     Ok(())
 }
 

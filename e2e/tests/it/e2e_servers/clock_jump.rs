@@ -17,8 +17,8 @@ fn deleted_project_is_purged_by_the_uptime_and_not_by_the_clock() -> Result<()> 
     for (project, seconds) in [("kept", 1800), ("purged", 61)] {
         site.hanse(&format!("project create {project}"))?;
         site.hanse(&format!("quota set --project {project} virtualclusterinstances=1"))?;
-        let period = format!("limits.hanse.dev/undelete-seconds={seconds}");
-        site.management(&format!("annotate project {project} {period}"))?;
+        let period = serde_json::json!({ "spec": { "limits": { "undelete-seconds": seconds } } });
+        site.management(&format!("patch project {project} --type=merge -p={period}"))?;
         site.hanse(&format!("project delete {project} --yes"))?;
     }
     wait_for_text("kept", || site.hanse("project list --deleted"))?;

@@ -12,7 +12,7 @@ fill_project() {
   hanse placement-policy create stay --failover=false
   hanse project create shop --require-template=false --placement-policy stay
   # A year is the maximum.
-  management annotate project shop limits.hanse.dev/undelete-seconds=31536000
+  management patch project shop --type merge -p '{"spec": {"limits": {"undelete-seconds": "31536000"}}}'
   date --date '+364 days' +%s > saved/undelete-until
   management apply -f - <<EOF
 apiVersion: management.loft.sh/v1

@@ -108,7 +108,8 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     let bob = shop.add_user("snapshots-bob", "user")?;
     let mut folders = Folders::default();
     let patch = |object: &str, change: Value| shop.management(&format!("patch {object} --type=merge -p={change}"));
-    let limit = |value: &str| shop.management(&format!("annotate project snapshots limits.hanse.dev/{value}"));
+    let limit =
+        |name: &str, value: Option<u32>| patch("project snapshots", json!({ "spec": { "limits": { name: value } } }));
     ann.hanse("create dev --simulated-nodes 0")?;
     ann.hanse("snapshot create dev first --description manual")?;
     let first = folders.files(&shop)?;
@@ -151,15 +152,15 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     })?;
     fs::write(&file, &first[0])?;
     ensure!(sleep()? == asleep && folders.files(&shop)?.len() == 5);
-    limit("manual-snapshots-per-tenant=2")?;
+    limit("manual-snapshots-per-tenant", Some(2))?;
     ensure_fails(ann.hanse("snapshot create dev"), "exceeded quota")?;
     ann.hanse("snapshot delete dev second --yes")?;
-    limit("snapshot-storage-bytes=1000")?;
+    limit("snapshot-storage-bytes", Some(1000))?;
     ensure_fails(ann.hanse("snapshot create dev"), "would exceed 1000 bytes")?;
     folders.update(&shop)?;
-    limit("snapshots=1")?;
+    limit("snapshots", Some(1))?;
     run_schedule(&shop, "QuotaExceeded")?;
-    limit("snapshots-")?;
+    limit("snapshots", None)?;
     ensure!(folders.files(&shop)?.len() == 4);
 
     // Every verb on the object is not enough without cluster-admin.

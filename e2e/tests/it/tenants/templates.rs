@@ -60,7 +60,7 @@ fn project_user_creates_and_changes_a_tenant_from_built_in_templates() -> Result
 
     // This is the default outside `hanse up`.
     installation.hanse("connect --management --no-switch")?;
-    let opt_out = "annotate project templates limits.hanse.dev/default-simulated-nodes=0";
+    let opt_out = r#"patch project templates --type=merge -p={"spec":{"limits":{"default-simulated-nodes":0}}}"#;
     installation.kubectl(hanse_e2e::MANAGEMENT, opt_out)?;
     ensure_fails(bob.hanse("create real"), "set privateNodes.enabled")?;
     installation.finish()

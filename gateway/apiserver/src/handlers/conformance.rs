@@ -58,7 +58,7 @@ pub(super) fn encode(
              {} may be lower",
             format_bytes(bytes.len() as u64),
             format_bytes(MAX_OBJECT_BYTES as u64),
-            MAX_OBJECT_SIZE.annotation()
+            MAX_OBJECT_SIZE.field()
         );
         return Err(Box::new(Status::new(Reason::RequestEntityTooLarge, message)));
     }

@@ -28,10 +28,10 @@ const PUBLIC_FIELDS: [(KindName, &str); 11] = [
     (
         PROJECTS,
         "access allowedClusters allowedNodeProfiles allowedNodeTypes allowedTemplates defaultNodeProfile displayName \
-         members owner placementPolicy quotas requireTemplate residency",
+         limits members owner placementPolicy quotas requireTemplate residency",
     ),
-    (TEAMS, "access clusterRoles displayName groups owner users"),
-    (USERS, "access clusterRoles disabled groups owner"),
+    (TEAMS, "access clusterRoles displayName groups limits owner users"),
+    (USERS, "access clusterRoles disabled groups limits owner"),
     (CLUSTER_ACCESSES, "clusters"),
     (CLUSTER_ROLE_TEMPLATES, "management"),
     (STORE_GROUPS, "class learner promoteLearner region voters"),

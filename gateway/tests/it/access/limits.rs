@@ -51,8 +51,12 @@ fn tenant(name: &str, field: &str, value: u64) -> Value {
     json!({ "metadata": { "name": name }, "spec": { field: value } })
 }
 
+fn limit_patch(name: &str, value: impl Into<Value>) -> Value {
+    json!({ "spec": { "limits": { name: value.into() } } })
+}
+
 async fn set_limit(fixture: &Fixture, object: &str, name: &str, value: &str) {
-    let patch = annotation(&format!("limits.hanse.dev/{name}"), value);
+    let patch = limit_patch(name, value);
     fixture.admin().merge(&format!("{API}/{object}"), &patch).await.ok();
 }
 
@@ -104,7 +108,7 @@ async fn owner_and_project_administrator_cannot_lift_the_limits_of_a_tenant() {
         bob.merge(&format!("{path}/status{query}"), &status).await.fails(403);
         for (key, value) in [(bytes, 0), (bytes, (1 << 30) + 1), (nodes, 51)] {
             let response = bob.post(&format!("{TENANTS}{query}"), &tenant("b", key, value)).await;
-            assert_fails(&response, 403, "limits.hanse.dev/max-");
+            assert_fails(&response, 403, "spec.limits.max-");
         }
     }
     bob.merge(&path, &setting(nodes, 50)).await.ok();
@@ -130,18 +134,20 @@ async fn only_administrators_set_defaults_and_ceilings() {
     assert_eq!(created["spec"]["storeBytes"], 32 << 20);
     assert_eq!(created["spec"]["simulatedNodes"], Value::Null);
     assert_eq!(created["status"]["defaultSimulatedNodes"], 1);
-    let ceiling = "limits.hanse.dev/max-store-bytes";
-    bob.merge(&project, &annotation(ceiling, "1Gi")).await.fails(403);
-    bob.merge(&project, &annotation(ceiling, Value::Null)).await.fails(403);
-    admin.merge(&project, &annotation(ceiling, "lots")).await.fails(422);
+    let ceiling = "max-store-bytes";
+    bob.merge(&project, &limit_patch(ceiling, "1Gi")).await.fails(403);
+    bob.merge(&project, &limit_patch(ceiling, Value::Null)).await.fails(403);
+    admin.merge(&project, &limit_patch(ceiling, "lots")).await.fails(422);
     let rule = json!({ "verbs": ["*"], "apiGroups": ["", "management.loft.sh"], "resources": ["*"] });
     grant(&fixture, rule).await;
     let map = format!("{PLATFORM_MAPS}/hanse-limits");
     bob.wait_for_code(&map, 200).await;
     bob.merge(&map, &defaults("user.streams")).await.fails(403);
     bob.delete(&map).await.fails(403);
-    let streams = annotation("limits.hanse.dev/streams", "unlimited");
+    let streams = limit_patch("streams", "unlimited");
     bob.merge(&format!("{API}/users/bob"), &streams).await.fails(403);
+    let annotated = annotation("limits.hanse.dev/streams", "1");
+    admin.merge(&format!("{API}/users/bob"), &annotated).await.fails(422);
     let large = json!({ "spec": { "description": "x".repeat(300_000) } });
     let response = bob.merge(&format!("{API}/users/bob"), &large).await;
     assert_fails(&response, 403, "max-object-size");
@@ -259,10 +265,10 @@ async fn streams_are_limited_per_identity_and_the_largest_holder_loses_one() {
     let mut held = vec![bob.watch(WATCH).await, bob.watch(WATCH).await];
     fixture.key("second", "bob").await;
     let second = fixture.client(Some(access_key("second", "second-secret")));
-    assert_fails(&second.get(WATCH).await, 429, "limits.hanse.dev/streams");
+    assert_fails(&second.get(WATCH).await, 429, "spec.limits.streams");
     let proxied = format!("{DEMO}/api/v1/pods?watch=true");
     let impersonating = bob.request("GET", &proxied, &[("impersonate-user", "another")], "");
-    assert_fails(&bob.send(impersonating).await, 429, "limits.hanse.dev/streams");
+    assert_fails(&bob.send(impersonating).await, 429, "spec.limits.streams");
     for _ in 0..7 {
         held.push(eve.watch(WATCH).await);
     }

@@ -184,7 +184,7 @@ async fn apps_are_not_uninstalled_from_a_tenant_cluster_whose_deletion_has_faile
     // Without a retention, the secrets are deleted after the apps, and so show that the collector has passed them.
     let annotate = |key: &str, value: &str| json!({ "metadata": { "annotations": { key: value } } });
     admin
-        .merge(SHOP, &annotate("limits.hanse.dev/undelete-seconds", "0"))
+        .merge(SHOP, &json!({ "spec": { "limits": { "undelete-seconds": "0" } } }))
         .await
         .ok();
     let terminating = admin.delete(&format!("{SHOP}?dryRun=All")).await.ok();

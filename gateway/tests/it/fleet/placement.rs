@@ -359,7 +359,7 @@ async fn move_to_an_unfit_cluster_is_rejected_without_revealing_others() {
     );
     assert_rejected(&move_to(&admin, "xx").await, 422, "no connected cluster is named");
     edit(&fixture, &CLUSTERS, "us", |cluster| {
-        cluster["metadata"]["annotations"]["limits.hanse.dev/tenants"] = "1".into();
+        cluster["spec"]["limits"]["tenants"] = "1".into();
     })
     .await;
     let intent = json!({ "epoch": 1, "records": { "tenants": [["uid", "record"]], "spaces": [], "roles": [] } });

@@ -47,7 +47,7 @@ async fn bob_with_rate(fixture: &Fixture, rate: &str) -> Client {
     fixture
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
-    let limit = json!({ "metadata": { "annotations": { "limits.hanse.dev/audit-events-per-minute": rate } } });
+    let limit = json!({ "spec": { "limits": { "audit-events-per-minute": rate } } });
     fixture.admin().merge(&format!("{API}/users/bob"), &limit).await.ok();
     fixture.bob()
 }

@@ -156,7 +156,7 @@ async fn restore_is_admitted_like_a_creation_and_succeeds_once() {
     bob.post(&restore, &named("Not/Valid")).await.fails(422);
     bob.post(&restore, &json!({ "spec": { "nmae": "x" } })).await.fails(422);
     let template = |disabled: bool| json!({ "spec": { "requireTemplate": { "disabled": disabled } } });
-    let limit = |count: &str| annotate("limits.hanse.dev/tenants", count);
+    let limit = |count: &str| json!({ "spec": { "limits": { "tenants": count } } });
     for (restriction, relaxation) in [(template(false), template(true)), (limit("1"), limit("9"))] {
         admin.merge(PROJECT, &restriction).await.ok();
         bob.post(&restore, &named("a")).await.fails(403);

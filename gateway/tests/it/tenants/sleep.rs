@@ -339,7 +339,7 @@ async fn held_requests_count_against_the_streams_of_their_user() {
     fixture.add_viewer("bob").await;
     let spec = json!({ "owner": { "user": "bob" }, "clusterRef": { "cluster": CLUSTER } });
     fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
-    let limit = json!({ "metadata": { "annotations": { "limits.hanse.dev/streams": "1" } } });
+    let limit = json!({ "spec": { "limits": { "streams": "1" } } });
     admin.merge(&format!("{API}/users/bob"), &limit).await.ok();
     servers.sleep(json!({ FORCE: "true" })).await;
     let _held = spawn_request(&fixture.bob());

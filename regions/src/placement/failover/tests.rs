@@ -66,7 +66,7 @@ async fn request_move(sim: &Simulation, to: &str) {
 
 async fn set_capacity(sim: &Simulation, cluster: &str, capacity: usize) {
     sim.edit(ObjectRef::cluster_scoped(cluster).key(CLUSTERS), |cluster| {
-        cluster["metadata"]["annotations"][CLUSTER_TENANTS.annotation()] = capacity.to_string().into();
+        cluster["spec"]["limits"][CLUSTER_TENANTS.name] = capacity.to_string().into();
     })
     .await;
 }

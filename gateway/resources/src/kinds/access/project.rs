@@ -24,8 +24,8 @@ use hanse_apiserver::kind::{KindInfo, Listing, Subresource};
 use hanse_state::objects::Op;
 use serde_json::{Value, json};
 
-/// Fields that need only the permission to update the project.
-const UNRESTRICTED_FIELDS: &[&str] = &["displayName", "description", "members", "invitations"];
+/// Fields that need no permission on a subresource of the project. `limits` has [its own](crate::limits).
+const UNRESTRICTED_FIELDS: &[&str] = &["displayName", "description", "members", "invitations", "limits"];
 /// Cause by which Kubernetes clients recognize a terminating namespace.
 const TERMINATING_CAUSE: &str = "NamespaceTerminating";
 

@@ -162,7 +162,7 @@ impl TypedKind for Snapshots {
         let reason = format!(
             "exceeded quota: {} of project {project:?}, limited: {max}; delete snapshots that are no longer needed, or \
              ask an administrator to raise the limit",
-            MANUAL_SNAPSHOTS.annotation()
+            MANUAL_SNAPSHOTS.field()
         );
         Err(errors::forbidden(&SNAPSHOTS, new.name(), &reason))
     }

@@ -148,12 +148,13 @@ mod tests {
     #[test]
     fn claim_sets_settings_and_replaces_properties_only_if_the_provider_permits_it() {
         let provider: NodeProvider = serde_json::from_value(json!({
-            "metadata": {
-                "name": "cloud", "annotations": { "hanse.dev/member-properties": "region, vcluster.com/vpc-cidr" },
-            },
+            "metadata": { "name": "cloud" },
             "spec": {
                 "properties": { "image": "https://example.com/os", "size": "default", "region": "a" },
-                "terraform": { "nodeTypes": [{ "name": "small", "properties": { "size": "small" } }] },
+                "terraform": {
+                    "memberProperties": { "region": ["*"], "vcluster.com/vpc-cidr": ["*"] },
+                    "nodeTypes": [{ "name": "small", "properties": { "size": "small" } }],
+                },
             },
         }))
         .unwrap();

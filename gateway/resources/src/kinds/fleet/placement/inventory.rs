@@ -117,6 +117,6 @@ impl Inventory {
 
 /// Returns the maximum number of tenant clusters that may be awake on `cluster`.
 fn capacity(cluster: &Cluster) -> usize {
-    let limits = LimitValues::resolve(LimitScope::Cluster, &StringMap::new(), &cluster.metadata.annotations);
+    let limits = LimitValues::resolve(LimitScope::Cluster, &StringMap::new(), &cluster.spec.limits);
     usize::try_from(limits.get(&CLUSTER_TENANTS)).unwrap_or(usize::MAX)
 }
