@@ -21,7 +21,7 @@ const MAX_DELETE_AFTER_SECONDS: u64 = 10 * 365 * 24 * 3600;
 /// # Errors
 ///
 /// Returns a field error if the annotation is not a number in the allowed range.
-pub fn delete_after(meta: &ObjectMeta) -> Result<Option<Duration>, Cause> {
+pub(crate) fn delete_after(meta: &ObjectMeta) -> Result<Option<Duration>, Cause> {
     let Some(text) = meta.annotations.get(ANNOTATION_DELETE_AFTER) else {
         return Ok(None);
     };

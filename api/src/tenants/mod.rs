@@ -9,6 +9,7 @@ pub mod encryption;
 pub mod external;
 pub mod helm_status;
 pub mod host_name;
+pub mod idle;
 pub(crate) mod instance_kind;
 pub mod instance_metadata;
 pub mod issuer;

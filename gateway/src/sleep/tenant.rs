@@ -3,9 +3,8 @@
 use hanse_api::Timestamp;
 use hanse_api::status::Status;
 use hanse_api::tenants::config::TenantConfig;
-use hanse_api::tenants::sleep::annotations::DELETE_AFTER;
+use hanse_api::tenants::idle::IdlePolicy;
 use hanse_api::tenants::sleep::{self, ActivityFilter, ActivityInfo, MAX_WATCHERS, SleepStatus};
-use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_api::tenants::{InstanceKind, Phase, VirtualClusterInstance};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::objects::ObjectKey;
@@ -60,14 +59,9 @@ impl SleepState {
                 ..Self::default()
             };
         };
-        let (config, annotations) = (TenantConfig::of(&vci), &vci.metadata.annotations);
-        let settings = config.sleep.with_annotations(definition(&vci), annotations);
-        let annotated = annotations.get(DELETE_AFTER).and_then(|text| text.parse::<u64>().ok());
-        let limits = [
-            settings.after_inactivity,
-            config.delete_after,
-            annotated.filter(|seconds| *seconds > 0).map(Duration::from_secs),
-        ];
+
+        let policy = IdlePolicy::of(&vci, &TenantConfig::of(&vci));
+        let limits = [policy.sleep.after_inactivity, policy.delete_after];
         Self {
             revision,
             group,
@@ -80,7 +74,7 @@ impl SleepState {
             is_moving: is_moving(&vci),
             waits_for_restore: !vci.status.online && !vci.status.store.restore_command.is_empty(),
             nodes_warning: vci.status.nodes.and_then(hanse_api::tenants::NodeKind::warning),
-            filter: ActivityFilter::new(annotations),
+            filter: policy.activity,
             watchers_ignored_until: sleep::watchers_ignored_until(&vci),
             recording_interval: sleep::recording_interval(limits.into_iter().flatten()),
             uid: vci.metadata.uid,

@@ -19,6 +19,8 @@ use hanse_api::event::Notice;
 use hanse_api::fleet::Cluster;
 use hanse_api::kinds::{FINALIZER_SPACE, SPACE_INSTANCES, SPACE_TEMPLATES};
 use hanse_api::name::project_namespace;
+use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::idle::IdlePolicy;
 use hanse_api::tenants::sleep::{self, AutoSleep, TimerOutcome};
 use hanse_api::tenants::virtual_cluster_instance::{definition, template_name};
 use hanse_api::tenants::{Phase, VirtualClusterInstance};
@@ -158,7 +160,7 @@ fn plan_work(cache: &ManagementCache, space: &mut VirtualClusterInstance, now: T
 }
 
 fn sleep_settings(space: &VirtualClusterInstance) -> AutoSleep {
-    AutoSleep::default().with_annotations(definition(space), &space.metadata.annotations)
+    IdlePolicy::of(space, &TenantConfig::default()).sleep
 }
 
 /// Returns the work that applies the template of a placed space, or else updates the conditions of its template.

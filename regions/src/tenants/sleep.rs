@@ -17,9 +17,9 @@ use hanse_api::Timestamp;
 use hanse_api::event::Notice;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::idle::IdlePolicy;
 use hanse_api::tenants::loss::Operation;
 use hanse_api::tenants::sleep::{self, AutoSleep, SleepType, TimerOutcome};
-use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome};
 use hanse_nodes::Inspector;
 use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
@@ -165,8 +165,7 @@ impl Sleep {
         {
             return None;
         }
-        let defined = &cache.config(key).sleep;
-        let settings = defined.with_annotations(definition(tenant), &tenant.metadata.annotations);
+        let settings = IdlePolicy::of(tenant, cache.config(key)).sleep;
         Some((sleep::next_timer(tenant, &settings)?, settings))
     }
 }

@@ -98,7 +98,7 @@ pub(super) fn list_items(text: &str) -> impl Iterator<Item = &str> {
 
 impl ActivityFilter {
     /// Reads the filter from the annotations of a tenant cluster.
-    pub fn new(annotations: &StringMap) -> Self {
+    pub(crate) fn new(annotations: &StringMap) -> Self {
         let text = |key: &str| annotations.get(key).map_or("", String::as_str);
         let list = |key: &str| Vec::from_iter(list_items(text(key)).map(str::to_owned));
         Self {

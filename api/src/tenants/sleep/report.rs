@@ -1,7 +1,7 @@
 //! Descriptions of the sleep state: for conditions and errors, for vCluster Platform clients, and for the audit log.
 
 use super::annotations::{
-    DELETE_AFTER, IGNORE_ACTIVE_CONNECTIONS, IGNORE_ALL, IGNORE_GROUPS, IGNORE_RESOURCE_NAMES, IGNORE_RESOURCE_VERBS,
+    IGNORE_ACTIVE_CONNECTIONS, IGNORE_ALL, IGNORE_GROUPS, IGNORE_RESOURCE_NAMES, IGNORE_RESOURCE_VERBS,
     IGNORE_RESOURCES, IGNORE_USER_AGENTS, IGNORE_VERBS,
 };
 use super::history::percent_asleep;
@@ -50,8 +50,8 @@ pub fn describe_wake(wake: &Wake) -> String {
     }
 }
 
-/// Returns `status.sleepModeConfig`, in the format of vCluster Platform. `settings` are those that apply, and
-/// `delete_after` is from the definition.
+/// Returns `status.sleepModeConfig`, in the format of vCluster Platform. `settings` and `delete_after` are those
+/// that are in effect.
 pub fn sleep_mode_config(
     vci: &VirtualClusterInstance,
     settings: &AutoSleep,
@@ -64,12 +64,11 @@ pub fn sleep_mode_config(
     let flag = |key: &str| text(key).map(|value| value == "true");
     let forced = sleep.forced_until.zip(sleep.sleeping_since);
     let forced = forced.map_or(0, |(end, start)| end.since(start).as_secs());
-    let delete_after = delete_after.map(|limit| limit.as_secs());
     let created = vci.metadata.creation_timestamp.unwrap_or(now);
     let spec = SleepModeSpec {
         force_sleep: sleep.is_manual().then_some(true),
         force_sleep_duration: (sleep.sleep_type == Some(SleepType::ForcedDuration)).then_some(forced),
-        delete_after: delete_after.or_else(|| text(DELETE_AFTER)?.parse::<u32>().ok().map(u64::from)),
+        delete_after: delete_after.map(|limit| limit.as_secs()),
         sleep_after: settings.after_inactivity.map(|limit| limit.as_secs()),
         sleep_schedule: settings.schedule.clone(),
         wakeup_schedule: settings.wakeup_schedule.clone(),

@@ -46,7 +46,7 @@ impl AutoSleep {
     /// Returns the settings that apply to a tenant cluster: these, which are from its `definition`, and those of its
     /// `annotations` that the definition does not override.
     #[must_use]
-    pub fn with_annotations(&self, definition: &Definition, annotations: &StringMap) -> Self {
+    pub(crate) fn with_annotations(&self, definition: &Definition, annotations: &StringMap) -> Self {
         let get = |key: &str| {
             let value = annotations.get(key).filter(|value| !value.is_empty());
             value.filter(|_| !self.overrides(definition, key)).cloned()

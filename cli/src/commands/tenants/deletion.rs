@@ -7,7 +7,8 @@ use clap::Args;
 use hanse_api::ObjectMeta;
 use hanse_api::kinds::ANNOTATION_NON_DELETABLE;
 use hanse_api::tenants::config::TenantConfig;
-use hanse_api::tenants::deleted::{ANNOTATION_DELETE_AFTER, delete_after};
+use hanse_api::tenants::deleted::ANNOTATION_DELETE_AFTER;
+use hanse_api::tenants::idle::IdlePolicy;
 use hanse_api::tenants::{VirtualClusterInstance, deletion};
 use hanse_local::error::{Error, Result};
 use std::time::Duration;
@@ -59,7 +60,7 @@ impl DeletionArgs {
 /// Returns the labels and values that `hanse get` shows about deletion.
 pub(super) fn describe(vci: &VirtualClusterInstance) -> Vec<(&'static str, String)> {
     let config = TenantConfig::of(vci);
-    let limit = config.delete_after.or(delete_after(&vci.metadata).unwrap_or_default());
+    let limit = IdlePolicy::of(vci, &config).delete_after;
     let automatic = limit.map(|limit| ("Auto-delete", format!("after {} without activity", age(limit))));
     let protected = deletion::protection(&vci.metadata, &config).map(|_| ("Protected", "from deletion".to_owned()));
     automatic.into_iter().chain(protected).collect()

@@ -11,6 +11,7 @@ use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
 use clap::Args;
 use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::idle::IdlePolicy;
 use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, REQUEST_REJECTED};
 use hanse_api::tenants::sleep::annotations::{
     FORCE, FORCE_DURATION, LAST_ACTIVITY, SLEEP_AFTER, SLEEP_SCHEDULE, TIMEZONE, WAKEUP_SCHEDULE,
@@ -18,7 +19,6 @@ use hanse_api::tenants::sleep::annotations::{
 use hanse_api::tenants::sleep::{
     AUTO_SLEEP_BLOCKED, ActivityInfo, AutoSleep, describe_sleep, describe_wake, percent_asleep, sleep_mode_config,
 };
-use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
 use hanse_api::{Conditions as _, Timestamp};
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -240,9 +240,8 @@ pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
     }
     let mut vci = instance.require().await?.into_inner();
     let (config, now) = (TenantConfig::of(&vci), app.clock.wall());
-    let settings = config
-        .sleep
-        .with_annotations(definition(&vci), &vci.metadata.annotations);
+    let policy = IdlePolicy::of(&vci, &config);
+    let settings = policy.sleep;
     if is_overridden(args.off, args.timezone.as_deref(), &config.sleep, &settings) {
         let error = Error::failed(format!(
             "the template or vcluster.yaml of {name} sets its automatic sleep"
@@ -251,7 +250,7 @@ pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
     }
     // The coordinator may not have computed the next times of new schedules yet.
     hanse_api::tenants::sleep::preview_schedules(&mut vci.status.sleep, &settings, now);
-    let document = sleep_mode_config(&vci, &settings, config.delete_after, now);
+    let document = sleep_mode_config(&vci, &settings, policy.delete_after, now);
     let state = match vci.status.sleep.sleeping_since {
         Some(since) => format!("asleep for {}; {}", age(now.since(since)), describe_sleep(&vci)),
         None => "awake".to_owned(),
@@ -275,8 +274,7 @@ pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
 
 /// Returns the labels and values that `hanse get` shows about sleep.
 pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp) -> Vec<(&'static str, String)> {
-    let defined = TenantConfig::of(vci).sleep;
-    let settings = defined.with_annotations(definition(vci), &vci.metadata.annotations);
+    let settings = IdlePolicy::of(vci, &TenantConfig::of(vci)).sleep;
     let mut lines = details(vci, &settings, now);
     if let Some(since) = vci.status.sleep.sleeping_since {
         let state = format!("for {}; {}", age(now.since(since)), vci.status.message);

@@ -6,6 +6,7 @@ use hanse_api::json::decode;
 use hanse_api::status::Cause;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::idle::IdlePolicy;
 use hanse_api::tenants::sleep::{self, Client};
 use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_apiserver::kind::WriteInfo;
@@ -38,9 +39,7 @@ pub(crate) fn add_sleep_mode_config(object: &mut Value, now: Timestamp) {
         true => TenantConfig::of(&vci),
         false => TenantConfig::default(),
     };
-    let settings = config
-        .sleep
-        .with_annotations(definition(&vci), &vci.metadata.annotations);
-    let computed = sleep::sleep_mode_config(&vci, &settings, config.delete_after, now);
+    let policy = IdlePolicy::of(&vci, &config);
+    let computed = sleep::sleep_mode_config(&vci, &policy.sleep, policy.delete_after, now);
     object::member_mut(object, "status").insert("sleepModeConfig".into(), json!(computed));
 }

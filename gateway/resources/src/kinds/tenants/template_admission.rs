@@ -16,7 +16,7 @@ use hanse_api::kinds::{ANNOTATION_NON_DELETABLE, KindName};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::config::{TenantConfig, deploy};
-use hanse_api::tenants::deletion::auto;
+use hanse_api::tenants::deletion::{auto, protection};
 use hanse_api::tenants::instance_metadata::{self, DefinitionChange};
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::virtual_cluster_instance::{definition, replace_rendered, template_name};
@@ -445,8 +445,8 @@ fn changes_grants(old: &Definition, new: &Definition) -> bool {
 
 /// Returns true if a tenant cluster's own annotation protects it from the automatic deletion that its template sets.
 fn blocks_auto_deletion(vci: &VirtualClusterInstance) -> bool {
-    let protection = vci.metadata.annotations.get(ANNOTATION_NON_DELETABLE);
-    if protection.is_none_or(|value| value != "true") || template_name(vci).is_none() {
+    let own_protection = protection(&vci.metadata, &TenantConfig::default());
+    if own_protection.is_none() || template_name(vci).is_none() {
         return false;
     }
     let mut defined = vci.metadata.clone();
