@@ -72,7 +72,11 @@ async fn tenant_becomes_ready_and_steady_state_writes_nothing() {
     let store = sim.store("demo").await.unwrap();
     let tenant = vci.metadata.uid.clone();
     assert_eq!(
-        (store.spec.cluster.as_str(), store.spec.epoch, &store.spec.tenant),
+        (
+            store.spec.cluster.as_str(),
+            store.spec.epochs.current(),
+            &store.spec.tenant
+        ),
         ("us", 1, &tenant)
     );
     let intent = sim.agents["us"].last_intent().unwrap();

@@ -1,5 +1,6 @@
 //! Internal objects of the control plane, which are never served.
 
+use super::host_epochs::HostEpochs;
 use super::intent::{AppTask, RegionalScope, SpaceIntent, TenantIntent, TenantRole};
 use crate::kinds::AGENT_KEYS;
 use crate::meta::{Object, ObjectMeta, is_zero};
@@ -8,17 +9,6 @@ use crate::time::Timestamp;
 use hanse_meta::StoreLimits;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Minimum increase of an epoch. It exceeds the number of times that a tenant cluster can have moved unobserved.
-/// It is only ten seconds, because the time no longer keeps recoveries apart while an epoch is ahead of the clock.
-const EPOCH_GAP: u64 = 10_000;
-
-/// Returns a host epoch that no host has had. The time keeps two recoveries from the same data apart.
-pub fn unused_epoch(known: u64, now: Timestamp) -> u64 {
-    known
-        .saturating_add(EPOCH_GAP)
-        .max(now.as_millis().try_into().unwrap_or(0))
-}
 
 /// Host and secrets of one tenant cluster. It has the same namespace and name as the VirtualClusterInstance.
 pub type TenantStore = Object<TenantStoreSpec, ()>;
@@ -31,8 +21,9 @@ pub struct TenantStoreSpec {
     pub tenant: String,
     /// Connected cluster that hosts it. Empty from its deletion until it is placed again after a restore.
     pub cluster: String,
-    /// Host epoch. It increases with each change of host, and the store rejects writes with an older epoch.
-    pub epoch: u64,
+    /// The epoch of that host, and the allocator of new ones.
+    #[serde(flatten)]
+    pub epochs: HostEpochs,
     /// Public service account issuer. It is chosen at the first placement, and never changes. Empty for a vCluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub issuer: String,
@@ -140,7 +131,7 @@ impl TenantStoreSpec {
         migration.abandoned = true;
         self.group = Some(migration.source);
         // The control plane may have seen writes that are now lost, so it must restart.
-        self.epoch = unused_epoch(self.epoch, now);
+        self.epochs.advance_after_loss(now);
     }
 
     /// Returns the generation of the encryption keys, or 0 if there are none.

@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod delegation;
 pub mod diagnostics;
 pub mod drill;
+mod host_epochs;
 pub mod intent;
 pub mod internal;
 pub mod keyring;
@@ -27,6 +28,7 @@ pub use cluster::{Cluster, ClusterSpec, ClusterStatus};
 pub use delegation::{Delegation, RegionalRegistry, RegistryHeartbeat};
 pub use drill::{Drill, DrillPhase, DrillSpec, DrillStatus, ProbeResult};
 pub use hanse_meta::{GroupProgress, StoreLimits};
+pub use host_epochs::HostEpochs;
 pub use internal::{
     AgentKey, AgentKeySpec, EnrolmentToken, EnrolmentTokenSpec, IntentObject, JoinToken, JoinTokenSpec, JoinTokenUse,
     RegionLease, RegionLeaseSpec, RevokedKey, RevokedKeySpec, TenantStore, TenantStoreSpec, agent_key,

@@ -55,7 +55,7 @@ impl Caller {
         if !cache.reconciles(&self.key()) {
             return None;
         }
-        let is_host = host.object.spec.tenant == self.tenant && host.object.spec.epoch == self.epoch;
+        let is_host = host.object.spec.tenant == self.tenant && host.object.spec.epochs.current() == self.epoch;
         (is_host && tenant.private_nodes.is_some() && !tenant.is_deleted).then_some(host.revision)
     }
 }

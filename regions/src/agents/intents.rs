@@ -357,7 +357,7 @@ pub(crate) fn tenant_intent(
             .unwrap_or_default()
             .to_owned(),
         name: object_ref.name.clone(),
-        epoch: store.spec.epoch,
+        epoch: store.spec.epochs.current(),
         issuer: store.spec.issuer.clone(),
         host_name: cache
             .domain_of(object_ref)
@@ -433,7 +433,7 @@ fn compile_regional(
         .filter(|id| tenants.binary_search_by(|it| it.tenant.cmp(id)).is_err() && !earlier.contains(id))
         .chain(earlier.iter().copied())
         .filter(|id| is_known && cache.holds(id) && named.insert(*id))
-        .filter_map(|id| Some((id.clone(), cache.host_of(id)?.object.spec.epoch)));
+        .filter_map(|id| Some((id.clone(), cache.host_of(id)?.object.spec.epochs.current())));
     let absent = absent.take(MAX_ABSENT).collect();
     IntentSpec {
         epoch: before.epoch,

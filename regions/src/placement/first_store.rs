@@ -1,7 +1,7 @@
 //! The key space, the keys and the `TenantStore` that a tenant cluster gets with its first host.
 
 use hanse_api::fleet::store_group::{BUILT_IN_ID, is_open};
-use hanse_api::fleet::{StoreGroup, TenantStore, TenantStoreSpec};
+use hanse_api::fleet::{HostEpochs, StoreGroup, TenantStore, TenantStoreSpec};
 use hanse_api::kinds::TENANT_STORES;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::virtual_cluster_instance::store_limits;
@@ -14,9 +14,6 @@ use hanse_state::{GroupId, StoreError};
 
 use crate::servers::key_rotation::read_key_version;
 use crate::tenants::encryption::first_key;
-
-/// Initial host epoch of a key space.
-pub(super) const FIRST_EPOCH: u64 = 1;
 
 /// Commits the store group of the new tenant cluster `planned`, so that no later attempt creates its key space in
 /// another one. Returns the revision that replaces `revision`.
@@ -105,7 +102,7 @@ async fn prepare_key_space(
             None => Ok(()),
         }
     };
-    let (created, encrypted) = tokio::join!(ctx.tenants.create(id, FIRST_EPOCH, limits), key);
+    let (created, encrypted) = tokio::join!(ctx.tenants.create(id, HostEpochs::FIRST.current(), limits), key);
     created.map_err(StepError::TenantStore)?;
     store.limits = limits;
 
@@ -123,7 +120,7 @@ fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) 
         ca_expires: Some(tenant_pki::ca_expiry(&pki)?),
         tenant: id.to_owned(),
         cluster: cluster.to_owned(),
-        epoch: FIRST_EPOCH,
+        epochs: HostEpochs::FIRST,
         sealed_pki: tenant_pki::seal(&ctx.sealer, ctx.rng.as_ref(), id, &pki)?,
         ..TenantStoreSpec::default()
     };

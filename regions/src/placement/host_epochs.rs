@@ -4,7 +4,6 @@
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
-use hanse_api::fleet::internal::unused_epoch;
 use hanse_api::fleet::{RegionalRegistry, TenantStore};
 use hanse_api::kinds::{RETAINED_STORES, TENANT_STORES};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
@@ -13,20 +12,6 @@ use hanse_state::objects::Objects;
 use hanse_state::{KeySpaces, StoreError};
 
 use crate::cache::{Change, ManagementCache};
-
-/// `TenantStore` annotation: its epoch is from a backup, so no host may use the key space until it has a new one.
-pub const ANNOTATION_RESTORED: &str = "hanse.dev/restored-epoch";
-
-/// Gives `store` an epoch that no host has had.
-pub fn renew(store: &mut TenantStore, now: Timestamp) {
-    store.spec.epoch = unused_epoch(store.spec.epoch, now);
-    store.metadata.annotations.remove(ANNOTATION_RESTORED);
-}
-
-/// Returns true if the epoch of `store` is still the one from a backup.
-pub(super) fn is_restored(store: &TenantStore) -> bool {
-    store.metadata.annotations.contains_key(ANNOTATION_RESTORED)
-}
 
 /// The controller that replaces the epochs from a backup. The offline restore cannot choose unused ones, because it
 /// must have the same result on every server.
@@ -43,7 +28,12 @@ impl Reconciler for RestoredEpochs {
 
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
         match change {
-            Change::Store(key, _) if cache.stores.get(key).is_some_and(|store| is_restored(&store.object)) => {
+            Change::Store(key, _)
+                if cache
+                    .stores
+                    .get(key)
+                    .is_some_and(|store| store.object.spec.epochs.is_restored()) =>
+            {
                 vec![key.clone()]
             }
             _ => Vec::new(),
@@ -51,20 +41,25 @@ impl Reconciler for RestoredEpochs {
     }
 
     fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
-        let restored = cache.stores.iter().filter(|(_, store)| is_restored(&store.object));
+        let restored = cache
+            .stores
+            .iter()
+            .filter(|(_, store)| store.object.spec.epochs.is_restored());
         restored.map(|(key, _)| key.clone()).collect()
     }
 
     fn plan(&self, cache: &ManagementCache, key: &ObjectRef, _now: Timestamp) -> Plan<Self::Step> {
         match cache.stores.get(key) {
-            Some(store) if is_restored(&store.object) => Plan::one("it was restored from a backup", store.clone()),
+            Some(store) if store.object.spec.epochs.is_restored() => {
+                Plan::one("it was restored from a backup", store.clone())
+            }
             _ => Plan::converged(),
         }
     }
 
     async fn step(&self, ctx: &StepCtx, cached: &Self::Step) -> Result<StepOutcome, StepError> {
         let mut store = TenantStore::clone(&cached.object);
-        renew(&mut store, ctx.clock.wall());
+        store.spec.epochs.advance_after_loss(ctx.clock.wall());
         ctx.update(key_of(&store), &store, cached.revision).await
     }
 }
@@ -86,9 +81,9 @@ pub async fn raise_all(objects: &Objects, tenants: &dyn KeySpaces, now: Timestam
     let mut dropped = Vec::new();
     for kind in [TENANT_STORES, RETAINED_STORES] {
         for mut store in objects.api_of::<TenantStore>(&kind).list().await? {
-            renew(&mut store.object, now);
+            store.spec.epochs.advance_after_loss(now);
             let group = tenants.in_group(hanse_state::GroupId(store.spec.group_id()));
-            match group.set_fence(&store.spec.tenant, store.spec.epoch).await {
+            match group.set_fence(&store.spec.tenant, store.spec.epochs.current()).await {
                 Err(StoreError::Fenced { .. }) => dropped.push(format!("{}/{}", store.key.namespace, store.key.name)),
                 // The lost majority had created the key space.
                 Err(StoreError::NotOwner { .. }) => {}
@@ -112,27 +107,16 @@ mod tests {
         sim.create_vci("demo", Some("us")).await;
         sim.run_until_quiet().await;
         sim.edit(tenant_ref("demo").key(TENANT_STORES), |store| {
-            store["metadata"]["annotations"][ANNOTATION_RESTORED] = "true".into();
+            store["spec"]["epochRestored"] = true.into();
         })
         .await;
         sim.run_until_quiet().await;
         let (store, hosts) = (sim.store("demo").await.unwrap().spec, sim.nodes["eu-1"].regions.hosts());
-        assert_eq!(sim.agents["us"].last_intent().unwrap().tenants[0].epoch, store.epoch);
-        hosts.check("us", &store.tenant, store.epoch).unwrap();
-        hosts.check("us", &store.tenant, 1).unwrap_err();
-    }
-
-    #[test]
-    fn new_epoch_exceeds_unobserved_moves_and_earlier_recoveries() {
-        let at = |seconds: i64| Timestamp::from_millis(1_800_000_000_000 + seconds * 1000);
-        let first = unused_epoch(3, at(0));
-        assert!(unused_epoch(3, at(60)) > first + 1000, "the same data, a minute later");
-        assert!(unused_epoch(first, at(-3600)) > first + 1000, "a clock that is behind");
-
-        let lost = unused_epoch(unused_epoch(first, at(60)), at(120));
-        assert!(
-            unused_epoch(first, at(180)) > lost,
-            "a backup from before two recent recoveries"
+        assert_eq!(
+            sim.agents["us"].last_intent().unwrap().tenants[0].epoch,
+            store.epochs.current()
         );
+        hosts.check("us", &store.tenant, store.epochs.current()).unwrap();
+        hosts.check("us", &store.tenant, 1).unwrap_err();
     }
 }

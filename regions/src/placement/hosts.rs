@@ -12,7 +12,6 @@ use hanse_controller::{ObjectRef, SharedCache};
 use hanse_state::PerGroup;
 use std::sync::Arc;
 
-use super::host_epochs::is_restored;
 use crate::cache::ManagementCache;
 use crate::space_cache;
 
@@ -85,7 +84,7 @@ impl Hosts {
         let position = |cache: &ManagementCache, group| {
             (
                 cache.generation_of(group),
-                cache.host_of(tenant).map(|store| store.object.spec.epoch),
+                cache.host_of(tenant).map(|store| store.object.spec.epochs.current()),
             )
         };
         self.regional.all().into_iter().find_map(|(group, regional)| {
@@ -111,7 +110,7 @@ impl Hosts {
         self.read(tenant, |cache| {
             cache
                 .host_of(tenant)
-                .map(|s| (s.object.spec.cluster.clone(), s.object.spec.epoch))
+                .map(|s| (s.object.spec.cluster.clone(), s.object.spec.epochs.current()))
         })
     }
 
@@ -180,13 +179,15 @@ impl Hosts {
         let tenant_owned = || tenant.to_owned();
         let found = self.read(tenant, |cache| {
             let store = &cache.host_of(tenant)?.object;
-            Some((store.spec.cluster.clone(), store.spec.epoch, is_restored(store)))
+            Some((store.spec.cluster.clone(), store.spec.epochs))
         });
-        let Some((host, current, awaits_epoch)) = found else {
+        let Some((host, epochs)) = found else {
             return Err(HostCheckError::UnknownTenant { tenant: tenant_owned() });
         };
+        let current = epochs.current();
+
         // A restored fence admits the control planes from before the restore, so only this check keeps them out.
-        if epoch > current || awaits_epoch {
+        if epoch > current || epochs.is_restored() {
             return Err(HostCheckError::UnknownEpoch {
                 tenant: tenant_owned(),
                 called: epoch,

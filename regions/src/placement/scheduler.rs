@@ -27,7 +27,7 @@ use hanse_api::fleet::placement::{
     Candidate, NO_NODES, PlacementRequest, choose, full_clusters, only_revoked, remedy_for_no_nodes, runtime_on,
 };
 use hanse_api::fleet::store_group::BUILT_IN_NAME;
-use hanse_api::fleet::{Cluster, StoreGroup};
+use hanse_api::fleet::{Cluster, HostEpochs, StoreGroup};
 use hanse_api::kinds::{CLUSTERS, FINALIZER_TENANT, PROJECTS, STORE_GROUPS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
@@ -37,7 +37,7 @@ use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepE
 use hanse_state::objects::Op;
 
 use super::failover::suspect_hosts;
-use super::first_store::{FIRST_EPOCH, assign_store, commit_group};
+use super::first_store::{assign_store, commit_group};
 use super::reservations::{PACING_INTERVAL, Reservation, Reservations, SharedReservations};
 use super::status;
 use crate::agents::health::AGENT_REVOKED;
@@ -422,8 +422,8 @@ fn plan_assignment(
     }
     let restored = cache.stores.get(object_ref).map(|store| &store.object.spec);
     let restored = restored.filter(|store| store.tenant == hosted.metadata.uid);
-    let epoch = restored.map_or(FIRST_EPOCH, |store| store.epoch);
-    status::set_host(cache, &mut hosted.status, cluster, epoch);
+    let epochs = restored.map_or(HostEpochs::FIRST, |store| store.epochs);
+    status::set_host(cache, &mut hosted.status, cluster, epochs.current());
     if hosted.status.deletion.restores == 0 {
         hosted.status.encryption = crate::tenants::encryption::can_encrypt(cache, &hosted, cluster).then(Box::default);
     }

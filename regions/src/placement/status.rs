@@ -160,7 +160,7 @@ pub(crate) fn observe(
     // A vCluster that has begun to crash would do so anywhere, and a move would delete its pods, which still serve.
     let stays = status.is_asleep() || status.helm.is_some() && report.is_some_and(|report| report.crashing);
     status.placement.failing_since = (!stays && is_failing(cache, store, report)).then_some(since);
-    set_host(cache, status, &store.cluster, store.epoch);
+    set_host(cache, status, &store.cluster, store.epochs.current());
     cache.groups.observe(store, &mut status.store);
     let (is_ready, is_asleep) = (status.phase == Phase::Ready, status.is_asleep());
     let latest = status.placement.history.last_mut();

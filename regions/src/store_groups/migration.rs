@@ -263,7 +263,7 @@ async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOut
     let (before, mut ops) = (store.spec.clone(), Vec::new());
     let mut abandoned_copy = None;
     if matches!(advance, Advance::Made(Progress::Aborted { .. })) {
-        fence_source(ctx, step, before.epoch).await?;
+        fence_source(ctx, step, before.epochs.current()).await?;
         abandoned_copy = record_abandoned_copy(ctx, step).await?;
     }
     let notice = apply(step, advance, &mut store.spec, &mut status, ctx.clock.wall());

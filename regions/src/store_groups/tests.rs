@@ -66,7 +66,10 @@ async fn assert_stored(sim: &Simulation, tenant: &str, id: u32, name: &str) -> S
         let state = all.in_group(GroupId(other)).describe(&store.tenant).await.unwrap();
         match state.ownership() {
             Ownership::Absent | Ownership::Moved => assert_ne!(other, id),
-            ownership => assert_eq!((other, ownership, state.fence), (id, Ownership::Active, store.epoch)),
+            ownership => assert_eq!(
+                (other, ownership, state.fence),
+                (id, Ownership::Active, store.epochs.current())
+            ),
         }
     }
     status
@@ -412,7 +415,7 @@ async fn deleting_a_lost_target_reopens_the_sealed_source() {
     set_local(&sim, LinkState::Partitioned, 30).await;
     sim.groups[3].set(LinkState::Open);
     assert_stored(&sim, "shop", EU, "eu").await;
-    assert!(sim.store("shop").await.unwrap().spec.epoch > 1);
+    assert!(sim.store("shop").await.unwrap().spec.epochs.current() > 1);
 }
 
 #[tokio::test]

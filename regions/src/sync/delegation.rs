@@ -6,7 +6,6 @@
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::event::Notice;
-use hanse_api::fleet::internal::unused_epoch;
 use hanse_api::fleet::{Delegation, StoreGroup, TenantStore};
 use hanse_api::kinds::{REGIONAL_REGISTRIES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
@@ -159,7 +158,7 @@ impl Reconciler for Delegations {
         let is_void = previous.is_some() && step.delegation.is_none();
         if is_void {
             // The region may have moved it to another host unobserved.
-            store.spec.epoch = unused_epoch(store.spec.epoch, ctx.clock.wall());
+            store.spec.epochs.advance_after_loss(ctx.clock.wall());
             let message = "its region was written off or restored, so its service account tokens and its host name are \
                 suspended; create new tokens, and check its node providers for machines without a claim";
             notices.push(Notice::warning("RegionalStateLost", message));

@@ -318,7 +318,7 @@ async fn restore_keeps_data_and_keys_under_a_higher_epoch_and_prefers_the_old_ho
             (
                 vci.spec.cluster_ref.cluster.as_str(),
                 store.cluster.as_str(),
-                store.epoch
+                store.epochs.current()
             ),
             (host, host, epoch)
         );

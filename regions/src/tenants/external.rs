@@ -96,7 +96,7 @@ pub(crate) fn intent(key: &ObjectRef, tenant: &VirtualClusterInstance, store: &T
         tenant: store.spec.tenant.clone(),
         project: project_of_namespace(&key.namespace).unwrap_or_default().to_owned(),
         name: key.name.clone(),
-        epoch: store.spec.epoch,
+        epoch: store.spec.epochs.current(),
         roles: custom_roles(tenant),
         ..TenantIntent::default()
     })

@@ -174,7 +174,7 @@ pub(crate) fn intent(
             .unwrap_or_default()
             .to_owned(),
         name: key.name.clone(),
-        epoch: store.spec.epoch,
+        epoch: store.spec.epochs.current(),
         key_generation: store.spec.key_generation(),
         roles: custom_roles(tenant),
         objects_digest: cache.config(key).objects_digest.clone(),

@@ -134,7 +134,7 @@ impl Reconciler for TenantLifecycle {
                     // It was restored and waits for placement, or its region knows nothing about it yet.
                     return Plan::converged();
                 }
-                if tenant.object.status.placement.epoch > store.object.spec.epoch {
+                if tenant.object.status.placement.epoch > store.object.spec.epochs.current() {
                     // It has moved, and the cached store still names the previous host, whose reports no longer count.
                     return Plan::converged();
                 }
@@ -312,7 +312,7 @@ fn compute_status(
         .observations
         .get_by_name(&spec.cluster)
         .and_then(|o| o.object.spec.tenant(&spec.tenant))
-        .filter(|report| report.epoch == spec.epoch);
+        .filter(|report| report.epoch == spec.epochs.current());
     let report = sleep_status::advance(cache, spec, report, &mut tenant.status);
     let synced = synced_condition(cache, object_ref, tenant, &store.object);
     if synced.is_true() {
@@ -545,7 +545,7 @@ mod tests {
             .object
             .as_ref()
             .clone();
-        moved.spec.epoch = 2;
+        moved.spec.epochs.advance();
         fixture.put(TENANT_STORES, &tenant_ref("demo"), &moved);
         assert_eq!(observed(&fixture).status.reason, "Configuring");
     }

@@ -163,7 +163,7 @@ impl World {
             namespace: tenant_ref(name).namespace,
             name: name.to_owned(),
             tenant: host.tenant,
-            epoch: host.epoch,
+            epoch: host.epochs.current(),
         })
     }
 

@@ -8,7 +8,7 @@ use hanse_api::access::{ProjectSpec, ProjectStatus};
 use hanse_api::fleet::intent::{TenantReport, TenantState};
 use hanse_api::fleet::internal::IntentSpec;
 use hanse_api::fleet::{
-    ClusterSpec, ClusterStatus, RegionSpec, RegionStatus, ServerSpec, ServerStatus, TenantStoreSpec,
+    ClusterSpec, ClusterStatus, HostEpochs, RegionSpec, RegionStatus, ServerSpec, ServerStatus, TenantStoreSpec,
 };
 use hanse_api::kinds::{
     CLUSTERS, INTENTS, KindName, OBSERVATIONS, PROJECTS, REGIONS, SERVERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
@@ -206,7 +206,7 @@ impl Fixture {
         let spec = TenantStoreSpec {
             tenant,
             cluster: cluster.into(),
-            epoch: 1,
+            epochs: HostEpochs::FIRST,
             sealed_pki: "sealed".into(),
             limits: hanse_api::tenants::virtual_cluster_instance::DEFAULT_STORE_LIMITS,
             ..TenantStoreSpec::default()

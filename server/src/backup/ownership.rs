@@ -10,7 +10,6 @@ use hanse_api::kinds::{KindName, RETAINED_STORES, STORE_GROUPS, TENANT_STORES};
 use hanse_consensus::identity::stored_groups;
 use hanse_consensus::recovery::survivor::begin_generation;
 use hanse_consensus::{GroupId, Member, NodeId};
-use hanse_regions::placement::host_epochs::ANNOTATION_RESTORED;
 use hanse_runtime::BoxError;
 use hanse_state::backup::copies::{self, Part};
 use hanse_state::backup::{BackupError, mark_restored};
@@ -51,8 +50,7 @@ fn replace(engine: &SharedEngine, mut row: KeyValue, store: &TenantStore) -> Res
 /// Keeps all control planes out of a restored store, until they have restarted with a new host epoch.
 pub(super) fn expire_epochs(engine: &SharedEngine) -> Result<(), BoxError> {
     for (row, mut store) in read::<TenantStore>(engine.as_ref(), &[TENANT_STORES])? {
-        let annotations = &mut store.metadata.annotations;
-        annotations.insert(ANNOTATION_RESTORED.to_owned(), "true".to_owned());
+        store.spec.epochs.mark_restored();
         replace(engine, row, &store)?;
     }
     engine.sync()?;
@@ -113,7 +111,7 @@ pub(crate) fn settle(
         let mut is_missing = !local.contains(&owner);
         for group in local.iter().copied() {
             let part = if group == owner { Part::Owner } else { Part::None };
-            is_missing |= copies::assign(engine, group, &spec.tenant, part, (spec.epoch, spec.limits))?;
+            is_missing |= copies::assign(engine, group, &spec.tenant, part, (spec.epochs.current(), spec.limits))?;
         }
         if is_missing || spec.migration.is_some() || spec.group_id() != owner.0 {
             (spec.migration, spec.staging) = (None, None);
@@ -146,7 +144,7 @@ pub(crate) fn settle_promoted(engine: &SharedEngine, group: GroupId) -> Result<(
             Some(migration) => Part::Source(migration.number),
             None => Part::Owner,
         };
-        if copies::assign(engine, group, &spec.tenant, part, (spec.epoch, spec.limits))? {
+        if copies::assign(engine, group, &spec.tenant, part, (spec.epochs.current(), spec.limits))? {
             tracing::error!(
                 tenant = spec.tenant,
                 "the learner has no copy of a tenant cluster; restore or delete it"

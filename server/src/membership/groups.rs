@@ -2,7 +2,6 @@
 
 use crate::backup::ownership;
 use crate::changes::Changes;
-use hanse_api::fleet::internal::unused_epoch;
 use hanse_api::fleet::store_group::{BUILT_IN_ID, IDS_NAME, StoreGroup, StoreGroupIds, complete_promotion};
 use hanse_api::fleet::{MigrationPhase, TenantStore};
 use hanse_api::kinds::{STORE_GROUP_IDS, STORE_GROUPS};
@@ -173,7 +172,7 @@ impl StoreGroups {
         let uses_group = |store: &TenantStore| store.spec.group_ids().any(|id| id == group.0);
         for mut store in self.objects.api().select(uses_group).await? {
             if store.spec.group_id() == group.0 {
-                store.spec.epoch = unused_epoch(store.spec.epoch, self.clock.wall());
+                store.spec.epochs.advance_after_loss(self.clock.wall());
             }
             let mut ops = Vec::new();
             if let Some(migration) = store.spec.migration {

@@ -46,7 +46,7 @@ pub fn stand_in(store: &TenantStore, release: Option<&HelmIntent>) -> VirtualClu
     let status = &mut vci.status;
     status.deletion.previous_cluster.clone_from(&store.spec.cluster);
     // Each deletion raises the epoch, so no scoped key is bound to this number of restores.
-    status.deletion.restores = store.spec.epoch.cast_signed();
+    status.deletion.restores = store.spec.epochs.current().cast_signed();
     status.encryption = store.spec.encryption.as_ref().map(|keys| Box::new(keys.status.clone()));
     status.runtime = Some(release.map_or(Runtime::Process, |_| Runtime::Helm));
     status.helm = release.map(|release| {

@@ -249,7 +249,7 @@ async fn only_administrators_write_off_a_region_and_only_without_contact() {
     let stores = fixture.objects.api::<hanse_api::fleet::TenantStore>().within("p-moves");
     let arriving = stores.get("arriving").await.unwrap().object.spec;
     assert_eq!(Vec::from_iter(arriving.serving_group_ids()), [3]);
-    assert!(arriving.epoch > 1);
+    assert!(arriving.epochs.current() > 1);
     let other = stores.get("other").await.unwrap().object.spec;
     assert_eq!(Vec::from_iter(other.serving_group_ids()), [4, 3]);
 

@@ -107,7 +107,7 @@ impl NodesCache {
     /// Returns true if a report is from the current host of a tenant cluster that is awake.
     pub(crate) fn is_from_host(&self, key: &ObjectRef, report: &NodesReport) -> bool {
         let host = self.host(key).map(|host| &host.object.spec);
-        host.is_some_and(|host| host.tenant == report.tenant && host.epoch == report.epoch)
+        host.is_some_and(|host| host.tenant == report.tenant && host.epochs.current() == report.epoch)
             && self.tenant(key).is_some_and(|t| !t.is_asleep && !t.is_deleted)
     }
 

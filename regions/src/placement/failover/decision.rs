@@ -14,7 +14,7 @@ use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef};
 
-use super::{MOVE_REJECTED, announced_epoch, failback, health};
+use super::{MOVE_REJECTED, failback, health};
 use crate::agents::health::AGENT_CONNECTED;
 use crate::cache::ManagementCache;
 use crate::placement::index::{Awaited, FAILBACK_BLOCKED, refusal, starting_since};
@@ -55,7 +55,7 @@ impl<'a> Subject<'a> {
         let project = project.map(|project| project.object.as_ref());
         // The two kinds have separate watches, so the cache may show only half of a move.
         let (epoch, spec) = (tenant.object.status.placement.epoch, &store.object.spec);
-        let is_usable = !spec.cluster.is_empty() && epoch <= spec.epoch && !is_external(&tenant.object);
+        let is_usable = !spec.cluster.is_empty() && epoch <= spec.epochs.current() && !is_external(&tenant.object);
         (is_usable && cache.reconciles(key)).then_some(Self {
             key,
             tenant,
@@ -70,12 +70,13 @@ impl<'a> Subject<'a> {
 
     /// Returns true if a move was interrupted, so that the fence may already exclude the host.
     pub(super) fn is_fenced(&self) -> bool {
-        announced_epoch(&self.store.object).is_some()
+        self.store.object.spec.epochs.announced().is_some()
     }
 
+    /// Returns the epoch that a move will announce, or has announced.
     pub(super) fn next_epoch(&self) -> u64 {
-        let store = &self.store.object;
-        announced_epoch(store).unwrap_or(store.spec.epoch.saturating_add(1))
+        let mut epochs = self.store.object.spec.epochs;
+        epochs.announce()
     }
 
     /// Returns true if a change of host for `reason` can lose something that no user has given up.

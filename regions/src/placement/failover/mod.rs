@@ -54,8 +54,6 @@ use crate::tenants::conditions::{self, DEPLOYED, ONLINE, READY, SCHEDULED};
 const MOVE_REJECTED: &str = "MoveRejected";
 /// Time for which the condition reports a rejected move.
 const REJECTION_RETENTION: Duration = Duration::from_secs(600);
-/// `TenantStore` annotation: the epoch to which the fence may already have been raised.
-const ANNOTATION_NEXT_EPOCH: &str = "hanse.dev/next-epoch";
 
 /// Reconciler that moves tenant clusters between hosts.
 #[derive(Debug)]
@@ -190,27 +188,22 @@ impl Reconciler for Failover {
 
 /// Announces the step's epoch and raises the fence to it. Returns the operation that gives the epoch to the new host.
 async fn fence(ctx: &StepCtx, step: &Step, cached: &CachedObject<TenantStore>) -> Result<Op, StepError> {
-    let (key, placement) = (step.key.key(TENANT_STORES), &step.tenant.status.placement);
-    let (mut store, mut expected) = (TenantStore::clone(&cached.object), cached.revision);
-    if announced_epoch(&store).is_none() {
-        let annotations = &mut store.metadata.annotations;
-        annotations.insert(ANNOTATION_NEXT_EPOCH.to_owned(), placement.epoch.to_string());
-        if let StepOutcome::Committed(commit) = ctx.update(key.clone(), &store, expected).await? {
-            expected = commit.revision;
-        }
-    }
-    let fenced = ctx.tenants.set_fence(&store.spec.tenant, placement.epoch).await;
-    fenced.map_err(StepError::TenantStore)?;
-    store.metadata.annotations.remove(ANNOTATION_NEXT_EPOCH);
-    store.spec.cluster.clone_from(&placement.cluster);
-    store.spec.epoch = placement.epoch;
-    Ok(Op::put(key, &store, Some(expected))?)
-}
+    let key = step.key.key(TENANT_STORES);
+    let mut store = TenantStore::clone(&cached.object);
+    let mut expected = cached.revision;
 
-/// Returns the epoch that was announced and that no host has yet.
-fn announced_epoch(store: &TenantStore) -> Option<u64> {
-    let epoch = store.metadata.annotations.get(ANNOTATION_NEXT_EPOCH)?.parse().ok();
-    epoch.filter(|epoch| *epoch > store.spec.epoch)
+    let is_resumed = store.spec.epochs.announced().is_some();
+    let epoch = store.spec.epochs.announce();
+    if !is_resumed && let StepOutcome::Committed(commit) = ctx.update(key.clone(), &store, expected).await? {
+        expected = commit.revision;
+    }
+
+    let fenced = ctx.tenants.set_fence(&store.spec.tenant, epoch).await;
+    fenced.map_err(StepError::TenantStore)?;
+
+    store.spec.cluster.clone_from(&step.tenant.status.placement.cluster);
+    store.spec.epochs.complete_move();
+    Ok(Op::put(key, &store, Some(expected))?)
 }
 
 /// Returns true if a tenant cluster may have to move, or has a refusal to withdraw.

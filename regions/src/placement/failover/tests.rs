@@ -16,7 +16,7 @@ use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
 use super::decision::{MAX_STARTS_PER_HOST, count_starts, is_upgrading};
-use super::{ANNOTATION_NEXT_EPOCH, refusal};
+use super::refusal;
 use crate::simulation_tests::{put, put_key};
 use crate::tenants::conditions::CONFIGURATION_APPLIED;
 use crate::tenants::upgrades::UPGRADING;
@@ -45,8 +45,11 @@ async fn status(sim: &Simulation) -> VciStatus {
 /// Returns the host and the epoch of `demo`, after checking that its status agrees with its `TenantStore`.
 async fn host(sim: &Simulation) -> String {
     let (store, placement) = (sim.store("demo").await.unwrap().spec, status(sim).await.placement);
-    assert_eq!((&store.cluster, store.epoch), (&placement.cluster, placement.epoch));
-    format!("{} {}", store.cluster, store.epoch)
+    assert_eq!(
+        (&store.cluster, store.epochs.current()),
+        (&placement.cluster, placement.epoch)
+    );
+    format!("{} {}", store.cluster, store.epochs.current())
 }
 
 async fn refusal_reason(sim: &Simulation) -> String {
@@ -424,7 +427,7 @@ async fn abandoned_move_gives_the_new_epoch_to_the_same_host() {
     let (sim, uid) = tenant_in("us").await;
     sim.tenant_store().set_fence(&uid, 2).await.unwrap();
     sim.edit(tenant_ref("demo").key(TENANT_STORES), |store| {
-        store["metadata"]["annotations"][ANNOTATION_NEXT_EPOCH] = "2".into();
+        store["spec"]["announcedEpoch"] = 2.into();
     })
     .await;
     sim.run_until_quiet().await;

@@ -175,7 +175,10 @@ fn report<'a>(cache: &'a ManagementCache, store: &TenantStoreSpec) -> Option<&'a
         .object
         .spec
         .tenant(&store.tenant)?;
-    report.encryption.as_ref().filter(|_| report.epoch == store.epoch)
+    report
+        .encryption
+        .as_ref()
+        .filter(|_| report.epoch == store.epochs.current())
 }
 
 /// Returns the `status.encryption` of a tenant cluster.

@@ -59,7 +59,7 @@ pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, S
         }
         (Action::Rewrite, Some(state)) => {
             state.status.message.clear();
-            let fenced = ctx.tenants.set_fence(&store.tenant, store.epoch).await;
+            let fenced = ctx.tenants.set_fence(&store.tenant, store.epochs.current()).await;
             fenced.map_err(StepError::TenantStore)?;
             let access = Access::tenant(&*store.tenant);
             if rewrite(ctx, &access, &SecretCipher::new(&pki.encryption)?, state).await? {
@@ -70,7 +70,7 @@ pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, S
     }
     if let Action::AdvanceAsleep(revision) = step.action {
         // A wake may start an API server from a stale cache, with the previous keys. It must not be able to write.
-        store.epoch = store.epoch.saturating_add(1);
+        store.epochs.advance();
         let key = step.key.key(VIRTUAL_CLUSTER_INSTANCES);
         ops.push(Op::Require { key, revision });
     }

@@ -212,12 +212,12 @@ async fn retire(
     let mut retained = TenantStore::clone(&store.object);
     let spec = &mut retained.spec;
     let written = read_deleted(ctx, object_ref, &spec.tenant, tenant.is_some()).await?;
-    spec.epoch = spec.epoch.saturating_add(1);
+    spec.epochs.advance();
     spec.cluster.clear();
     spec.force_deletion = false;
     // A removed host may still be running. The fence rejects its late writes.
     let group = ctx.tenants.in_group(hanse_state::GroupId(spec.group_id()));
-    match group.set_fence(&spec.tenant, spec.epoch).await {
+    match group.set_fence(&spec.tenant, spec.epochs.current()).await {
         // The key space may be dropped or missing, for example in a restored backup.
         Ok(()) | Err(StoreError::Fenced { .. } | StoreError::NotOwner { .. }) => {}
         Err(error) => return Err(StepError::TenantStore(error)),

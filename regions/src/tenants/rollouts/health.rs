@@ -93,7 +93,7 @@ fn health(cache: &ManagementCache, key: &ObjectRef, tenant: &VirtualClusterInsta
     }
     let observation = cache.observations.get_by_name(&store.spec.cluster);
     let report = observation.and_then(|o| o.object.spec.tenant(&store.spec.tenant));
-    let Some(report) = report.filter(|report| report.epoch == store.spec.epoch) else {
+    let Some(report) = report.filter(|report| report.epoch == store.spec.epochs.current()) else {
         return Health::Pending;
     };
     let desired = tenant_intent(cache, key, tenant, store);

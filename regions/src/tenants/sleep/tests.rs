@@ -56,7 +56,7 @@ fn is_in_intent(sim: &Simulation) -> bool {
 #[tokio::test]
 async fn tenant_is_sleeping_only_when_its_host_has_stopped_it() {
     let sim = ready_tenant().await;
-    let epoch = sim.store("dev").await.unwrap().spec.epoch;
+    let epoch = sim.store("dev").await.unwrap().spec.epochs.current();
     *sim.agents["us"].behaviour.lock() = AgentBehaviour::NeverStops;
     annotate(&sim, FORCE, "true").await;
     assert_eq!(settled(&sim).await, (Phase::Pending, "FallingAsleep".into()));

@@ -67,7 +67,7 @@ impl Tenants for LiveTenants {
             let key = cache.tenant_ref(tenant).filter(|key| cache.domain_of(key).is_some())?;
             let (vci, store) = cache.placed(key)?;
             let route = Route {
-                host: (store.spec.cluster.clone(), store.spec.epoch),
+                host: (store.spec.cluster.clone(), store.spec.epochs.current()),
                 project: project_of_namespace(&key.namespace)?.to_owned(),
                 settings: cache.config(key).host_name.clone()?,
                 is_asleep: vci.object.status.is_asleep(),

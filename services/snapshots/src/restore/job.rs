@@ -270,15 +270,16 @@ impl Job<'_> {
             store = Box::pin(self.close(&store)).await?;
         }
 
-        store.spec.epoch = store.spec.epoch.saturating_add(1);
+        store.spec.epochs.advance();
         self.begin_attempt(&store).await?;
-        let (target, progress) = (self.target.clone().with_epoch(store.spec.epoch), Progress::default());
+        let target = self.target.clone().with_epoch(store.spec.epochs.current());
+        let progress = Progress::default();
         let work = copy::replace(&self.copy, &self.staging, &target, &progress);
         self.with_progress(Box::pin(work), &progress, staged.live_bytes)
             .await??;
         let stores = self.ctx.objects.api::<TenantStore>().within(&self.key.namespace);
         let current = stores.get_opt(&self.key.name).await?;
-        let current = current.filter(|current| current.spec.epoch == store.spec.epoch);
+        let current = current.filter(|current| current.spec.epochs.current() == store.spec.epochs.current());
         let mut store = current.ok_or_else(|| self.conflict())?;
         let (id, committed) = (staging_id(&self.restore), false);
         store.spec.staging = Some(StagingSpace { id, committed });
@@ -295,7 +296,7 @@ impl Job<'_> {
     async fn close(&self, store: &Stored<TenantStore>) -> Result<Stored<TenantStore>, Failure> {
         // After this commit, only an attempt with a higher epoch can complete, and that fences the write below.
         self.begin_attempt(store).await?;
-        copy::close(&self.copy, &self.target.clone().with_epoch(store.spec.epoch)).await?;
+        copy::close(&self.copy, &self.target.clone().with_epoch(store.spec.epochs.current())).await?;
 
         let stores = self.ctx.objects.api::<TenantStore>().within(&self.key.namespace);
         let current = stores.get_opt(&self.key.name).await?;

@@ -266,7 +266,7 @@ async fn invalid_backup_changes_nothing() {
 
         assert_eq!(fixture.finish().await.phase, RestorePhase::Failed);
         assert_eq!(fixture.node().await, "later");
-        assert_eq!(fixture.store().await.epoch, 1);
+        assert_eq!(fixture.store().await.epochs.current(), 1);
     }
 }
 
