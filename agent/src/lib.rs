@@ -11,6 +11,7 @@
 //! - [`helm`]: the client for the `helm` program, and chart downloads; `apps`: installs apps with it.
 //! - [`external`]: access to vClusters that were installed by other means.
 //! - [`tenant`]: the files, probes and reconcilers of one tenant.
+//! - `applier`: applies, repairs and prunes the objects that the agent keeps in a tenant cluster or a space.
 //! - [`process`], [`ports`], [`tools`]: child processes that outlive the agent, their ports and their binaries.
 //! - [`isolation`]: the user, cgroup and directories that separate a tenant from the host and from other tenants.
 //! - [`store`]: the etcd endpoint of a tenant's kube-apiserver, in a process or in a pod.
@@ -22,6 +23,7 @@
 //! - [`paths`], [`files`], [`error`]: the data directory, file helpers and error types.
 
 mod agent;
+mod applier;
 pub mod apps;
 pub mod config;
 mod election;
@@ -53,6 +55,8 @@ mod spaces;
 mod storage_meter;
 pub mod store;
 pub mod tenant;
+#[cfg(test)]
+mod testing;
 pub mod tools;
 
 pub use agent::{Agent, Deps, stop_all};

@@ -3,8 +3,10 @@
 //! A space sleeps under a ResourceQuota that allows no pods. Its workloads keep their replicas, so there is no state to
 //! restore, and no autoscaler, operator or user can start a pod meanwhile.
 
+use crate::applier::{Applier, ApplyError, Content, Entry, Goal, Ownership};
 use crate::host_limits::{ACTIVE_PODS, Desired, LimitsError, NamespaceLimits, ResourceQuota};
 use crate::host_namespace::{self, LABEL_CLUSTER, NamespaceError, Owner, OwnerKind};
+use crate::tenant::roles;
 use hanse_api::access::TENANT_ROLES;
 use hanse_api::fleet::intent::SpaceIntent;
 use hanse_api::quantity::Quantity;
@@ -66,6 +68,12 @@ impl From<NamespaceError> for Unfinished {
 
 impl From<ApiError> for Unfinished {
     fn from(error: ApiError) -> Self {
+        Self::Failed(format!("check the cluster's API server and webhooks: {error}"))
+    }
+}
+
+impl From<ApplyError> for Unfinished {
+    fn from(error: ApplyError) -> Self {
         Self::Failed(format!("check the cluster's API server and webhooks: {error}"))
     }
 }
@@ -132,11 +140,10 @@ pub(super) async fn reconcile(
     } else {
         space.wake().await?;
     }
-    space.isolate().await?;
-    for role in TENANT_ROLES {
-        space.bind(role).await?;
-    }
-    Ok(())
+    space.isolation().await?.enforce(&space.api).await?;
+
+    let bindings: Vec<Entry> = TENANT_ROLES.iter().map(|role| space.binding(role)).collect();
+    Ok(Applier::new(&space.api).keep_all(&bindings).await?)
 }
 
 struct Space<'a> {
@@ -160,15 +167,15 @@ impl Space<'_> {
         self.api.apply(&self.path, &body).await.map(drop)
     }
 
-    /// Keeps other spaces and vClusters from connecting to the space, unless it has its own policy for all of its pods.
-    /// NetworkPolicies add up, so this one would then allow what that one denies.
-    async fn isolate(&self) -> Result<(), ApiError> {
+    /// Returns the policy that keeps other spaces and vClusters from connecting to the space. It is absent if the space
+    /// has its own for all of its pods, because NetworkPolicies add up: this one would allow what that one denies.
+    async fn isolation(&self) -> Result<Entry, ApiError> {
         let policies = format!(
             "/apis/networking.k8s.io/v1/namespaces/{}/networkpolicies",
             self.intent.namespace
         );
         let name = format!("{RESERVED_NAME_PREFIX}isolation");
-        let (path, mut has_own) = (format!("{policies}/{name}"), false);
+        let mut has_own = false;
         let find = |policy: Value| {
             let spec = &policy["spec"];
             let mut types = spec["policyTypes"].as_array().into_iter().flatten();
@@ -177,16 +184,19 @@ impl Space<'_> {
             ControlFlow::Continue(())
         };
         self.api.for_each(&Selection::at(policies), find).await?;
-        if has_own {
-            return self.api.delete_with(&path, &json!({})).await;
-        }
+        let goal = match has_own {
+            true => Goal::Absent(Ownership::Name),
+            false => Goal::Applied(Content::Access),
+        };
+
         let unmanaged = json!({"matchExpressions": [{"key": LABEL_CLUSTER, "operator": "DoesNotExist"}]});
         let peers = json!([{"podSelector": {}}, {"namespaceSelector": unmanaged}]);
         let policy = json!({
-            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name},
+            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+            "metadata": {"name": name, "namespace": self.intent.namespace},
             "spec": {"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{"from": peers}]},
         });
-        self.api.apply(&path, &policy).await.map(drop)
+        Ok(Entry::new(policy, goal))
     }
 
     /// Makes the quota of a sleeping space allow none of `names`.
@@ -234,26 +244,15 @@ impl Space<'_> {
         Ok(())
     }
 
-    async fn bind(&self, role: &str) -> Result<(), ApiError> {
-        const RBAC: &str = "rbac.authorization.k8s.io";
-        let (name, SpaceIntent { space, namespace, .. }) = (format!("{RESERVED_NAME_PREFIX}{role}"), self.intent);
-        let path = format!("/apis/{RBAC}/v1/namespaces/{namespace}/rolebindings/{name}");
-        let binding = json!({
-            "apiVersion": format!("{RBAC}/v1"), "kind": "RoleBinding",
-            "metadata": { "name": name, "labels": { SPACE_LABEL: space } },
-            "roleRef": { "apiGroup": RBAC, "kind": "ClusterRole", "name": role },
-            "subjects": [{ "apiGroup": RBAC, "kind": "Group", "name": role_group(space, role) }],
+    fn binding(&self, role: &str) -> Entry {
+        let SpaceIntent { space, namespace, .. } = self.intent;
+        let mut binding = roles::binding(&role_group(space, role), role);
+        binding["kind"] = "RoleBinding".into();
+        binding["metadata"] = json!({
+            "name": format!("{RESERVED_NAME_PREFIX}{role}"),
+            "namespace": namespace,
+            "labels": { SPACE_LABEL: space },
         });
-        match self.api.apply(&path, &binding).await {
-            // A user has replaced it with a binding to another role, which cannot be changed.
-            Err(ApiError::Rejected { code: 422, .. }) => {
-                self.api
-                    .merge(&path, &json!({ "metadata": { "finalizers": null } }))
-                    .await?;
-                self.api.delete_with(&path, &json!({})).await?;
-                self.api.apply(&path, &binding).await.map(drop)
-            }
-            result => result.map(drop),
-        }
+        Entry::new(binding, Goal::Exact(Ownership::Name))
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! This module names the object that has rejected a request, and finds webhooks that do not work.
 
-use super::managed::RepairError;
+use crate::applier::ApplyError;
 use futures::future::join_all;
 use hanse_api::fleet::intent::printable_prefix;
 use hanse_k8s::{ApiClient, ApiError, MAX_IDENTIFIER_CHARS, Metadata, Resource, Selection, optional};
@@ -147,12 +147,13 @@ impl Webhooks {
     }
 
     /// Describes `error` for the tenant's owners, if an object of the tenant has caused it.
-    pub(super) fn blame(&self, error: &RepairError) -> Option<String> {
-        let RepairError { object, reason, .. } = error;
+    pub(super) fn blame(&self, error: &ApplyError) -> Option<String> {
+        let (code, reason) = error.rejection()?;
+        let object = &error.object;
         match self.quoted(reason, "webhook ") {
             Some(culprit) => Some(format!("{culprit} blocks the repair of {object}: {}", cause(reason))),
             // The API server names a policy or a quota itself.
-            None => error.is_refusal.then(|| error.to_string()),
+            None => matches!(code, 400 | 403 | 422).then(|| format!("cannot repair {object}: {reason}")),
         }
     }
 
@@ -238,17 +239,18 @@ mod tests {
         ]);
         let named = Some("ValidatingWebhookConfiguration guard blocks the repair of X");
 
-        for (reason, is_refusal, expected) in [
-            ("failed calling webhook \"b.example.com\": EOF", false, named),
-            ("admission webhook \"b.example.com\" denied the request", true, named),
-            ("ValidatingAdmissionPolicy 'p' denied", true, Some("cannot repair X")),
-            ("etcdserver: request timed out", false, None),
+        for (reason, code, expected) in [
+            ("failed calling webhook \"b.example.com\": EOF", 500, named),
+            ("admission webhook \"b.example.com\" denied the request", 400, named),
+            ("ValidatingAdmissionPolicy 'p' denied", 422, Some("cannot repair X")),
+            ("etcdserver: request timed out", 500, None),
         ] {
-            let error = RepairError {
-                object: "X".to_owned(),
-                reason: reason.to_owned(),
-                is_refusal,
+            let rejection = ApiError::Rejected {
+                code,
+                reason: String::new(),
+                message: reason.to_owned(),
             };
+            let error = ApplyError::named("apply", "X", rejection);
             let expected = expected.map(|start| format!("{start}: {reason}"));
             assert_eq!(webhooks.blame(&error), expected);
         }

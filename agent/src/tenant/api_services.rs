@@ -2,9 +2,9 @@
 //!
 //! This needs a running API server. For one that starts, the module `store::start_blockers` does the same.
 
-use super::managed::RepairError;
+use crate::applier::ApplyError;
 use crate::store::start_blockers::BUILT_IN_API_SERVICES;
-use hanse_k8s::{ApiClient, ApiError, Metadata, Selection};
+use hanse_k8s::{ApiClient, Metadata, Selection};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -26,7 +26,7 @@ struct Spec {
 }
 
 /// Makes the API server serve all built-in APIs itself.
-pub(super) async fn repair(api: &ApiClient) -> Result<(), RepairError> {
+pub(super) async fn repair(api: &ApiClient) -> Result<(), ApplyError> {
     let mut redirected = BTreeSet::new();
     let visit = |found: ApiService| {
         if found.spec.service.is_some() && BUILT_IN_API_SERVICES.contains(&found.metadata.name.as_str()) {
@@ -35,26 +35,12 @@ pub(super) async fn repair(api: &ApiClient) -> Result<(), RepairError> {
         ControlFlow::Continue(())
     };
     let listed = api.for_each(&Selection::at(PATH), visit).await;
-    listed.map_err(|error| failure("the APIServices".to_owned(), &error))?;
+    listed.map_err(|error| ApplyError::named("list", "the APIServices", error))?;
 
     let local = json!({ "spec": { "service": null, "caBundle": null, "insecureSkipTLSVerify": null } });
     for name in redirected {
         let patched = api.merge(&format!("{PATH}/{name}"), &local).await;
-        patched.map_err(|error| failure(format!("APIService {name}"), &error))?;
+        patched.map_err(|error| ApplyError::named("repair", format!("APIService {name}"), error))?;
     }
     Ok(())
-}
-
-fn failure(object: String, error: &ApiError) -> RepairError {
-    RepairError {
-        object,
-        reason: error.to_string(),
-        is_refusal: matches!(
-            error,
-            ApiError::Rejected {
-                code: 400 | 403 | 422,
-                ..
-            }
-        ),
-    }
 }

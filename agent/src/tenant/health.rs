@@ -14,7 +14,7 @@ use crate::store::start_blockers;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::fleet::intent::TenantPki;
-use hanse_k8s::Limits;
+use hanse_k8s::{ApiClient, Limits};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::load_certs;
 use hanse_runtime::supervisor::error_chain;
@@ -239,8 +239,11 @@ impl Probe {
             return;
         }
 
+        let mut api = ApiClient::new(client.clone(), self.clock.clone());
+        api.bounds.timeout = BOOTSTRAP_TIMEOUT;
+
         let nodes = self.nodes.borrow().clone();
-        let repair = Box::pin(bootstrap::repair(client, &self.clock, &nodes));
+        let repair = Box::pin(bootstrap::repair(&api, &nodes));
         let outcome = timeout(&*self.clock, BOOTSTRAP_TIMEOUT, repair).await;
         if !matches!(outcome, Ok(Ok(()))) {
             let tenant = self.target.tenant();

@@ -3,14 +3,12 @@
 mod admission;
 mod api_services;
 pub(crate) mod api_tasks;
-mod apply;
 pub(crate) mod audit;
 mod bootstrap;
 pub(crate) mod certificates;
 pub(crate) mod component_health;
 mod deprecated_apis;
 pub mod health;
-mod managed;
 pub(crate) mod network;
 pub(crate) mod nodes;
 pub(crate) mod objects;

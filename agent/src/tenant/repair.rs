@@ -5,10 +5,10 @@
 
 use super::admission::{WEBHOOK_KINDS, Webhooks};
 use super::health::Health;
-use super::managed::RepairError;
 use super::roles::{self, RoleDefinitions, TENANT_MARKERS};
 use super::simulated_nodes::{self, DesiredNodes};
 use super::{Host, api_services, bootstrap};
+use crate::applier::ApplyError;
 use crate::error::AgentError;
 use futures::StreamExt;
 use futures::future::{join, join3};
@@ -102,7 +102,6 @@ pub(super) struct Repairer {
     desired: watch::Receiver<Option<TenantIntent>>,
     definitions: watch::Receiver<RoleDefinitions>,
     health: watch::Receiver<Health>,
-    client: Client,
     api: ApiClient,
 }
 
@@ -123,7 +122,6 @@ impl Repairer {
             desired: desired.clone(),
             definitions: host.role_definitions.subscribe(),
             health: health.clone(),
-            client: client.clone(),
             api,
         }
     }
@@ -171,7 +169,7 @@ impl Repairer {
         Ok(())
     }
 
-    async fn pass(&self, intent: &TenantIntent, definitions: &RoleDefinitions) -> Result<(), RepairError> {
+    async fn pass(&self, intent: &TenantIntent, definitions: &RoleDefinitions) -> Result<(), ApplyError> {
         let clock = &self.host.clock;
         let nodes = DesiredNodes::of(intent);
         let apis = async {
@@ -183,17 +181,13 @@ impl Repairer {
         };
         let repairs = join3(
             apis,
-            bootstrap::repair(&self.client, clock, &nodes),
-            roles::reconcile(&self.client, clock, TENANT_MARKERS, &intent.roles, definitions),
+            bootstrap::repair(&self.api, &nodes),
+            roles::reconcile(&self.api, TENANT_MARKERS, &intent.roles, definitions),
         );
 
         let outcome = match timeout(&**clock, TIMEOUT, repairs).await {
             Ok((apis, standard, roles)) => apis.and(standard).and(roles),
-            Err(elapsed) => Err(RepairError {
-                object: "the platform's objects".to_owned(),
-                reason: elapsed.to_string(),
-                is_refusal: false,
-            }),
+            Err(_elapsed) => Err(ApplyError::named("repair", "the platform's objects", ApiError::Timeout)),
         };
         if let Err(error) = &outcome {
             tracing::warn!(tenant = self.tenant, %error, "failed to repair a tenant cluster");
@@ -202,7 +196,7 @@ impl Repairer {
     }
 
     /// Reports the object that has blocked the last pass, or else keeps checking the webhooks. Never returns.
-    async fn report_obstacles(&self, intent: &TenantIntent, outcome: &Result<(), RepairError>) {
+    async fn report_obstacles(&self, intent: &TenantIntent, outcome: &Result<(), ApplyError>) {
         while intent.external.is_none() {
             let check = self.report_obstacle(outcome);
             let (needs_another, ()) = join(check, self.host.clock.sleep(WEBHOOK_CHECK_INTERVAL)).await;
@@ -214,7 +208,7 @@ impl Repairer {
     }
 
     /// Reports the current obstacle. Returns true if that can change although no watch reports anything.
-    async fn report_obstacle(&self, outcome: &Result<(), RepairError>) -> bool {
+    async fn report_obstacle(&self, outcome: &Result<(), ApplyError>) -> bool {
         let webhooks = match Webhooks::read(&self.api).await {
             Ok(webhooks) => webhooks,
             Err(error) => {

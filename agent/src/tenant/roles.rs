@@ -6,18 +6,15 @@
 //! Managed objects carry a label. A ClusterRole without the label belongs to the cluster and is only bound. Removing
 //! the label from an object stops the agent from modifying it.
 
-use super::managed::{ManagedKind, Ownership, RepairError, ensure, remove};
-use hanse_api::access::{
-    CLUSTER_ADMIN, GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ROLE_PREFIX, LABEL_CLUSTER_ROLE, PolicyRule,
-};
+use crate::applier::{Applier, ApplyError, Entry, Goal, Ownership, Scope};
+use hanse_api::access::{CLUSTER_ADMIN, GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ROLE_PREFIX, LABEL_CLUSTER_ROLE};
 use hanse_api::fleet::intent::TenantRole;
 use hanse_k8s::ApiClient;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
-use k8s_openapi::api::rbac::v1::{self as rbac, ClusterRole, ClusterRoleBinding, RoleRef, Subject};
-use kube::api::ObjectMeta;
-use kube::{Api, Client, ResourceExt};
+use kube::Client;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -30,8 +27,10 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(500), RESYNC_INTERVAL);
 /// Timeout of one reconciliation.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of labelled objects of a kind that one reconciliation reads in addition to the desired ones.
-const MAX_SURPLUS: usize = 1000;
+/// API group of roles and bindings.
+const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
+/// Their API version.
+pub(super) const RBAC_VERSION: &str = "rbac.authorization.k8s.io/v1";
 
 /// Role definitions by name, as provided by platform administrators.
 pub type RoleDefinitions = Arc<BTreeMap<String, TenantRole>>;
@@ -69,13 +68,14 @@ pub(crate) struct RoleReconciler {
 impl RoleReconciler {
     /// Runs until the future is dropped. Failures are logged and retried.
     pub(crate) async fn run(mut self, client: Client) -> Infallible {
+        let api = ApiClient::new(client, self.clock.clone());
         let mut backoff = Backoff::new(RETRY_BACKOFF.0, RETRY_BACKOFF.1);
         loop {
             let mut role_names = self.role_names.borrow_and_update().clone();
             role_names.insert(CLUSTER_ADMIN.to_owned());
             let definitions = self.definitions.borrow_and_update().clone();
 
-            let pass = reconcile(&client, &self.clock, CLUSTER_MARKERS, &role_names, &definitions);
+            let pass = reconcile(&api, CLUSTER_MARKERS, &role_names, &definitions);
             let failure = match timeout(&*self.clock, RECONCILE_TIMEOUT, Box::pin(pass)).await {
                 Ok(Ok(())) => None,
                 Ok(Err(error)) => Some(error.to_string()),
@@ -103,108 +103,71 @@ impl RoleReconciler {
 
 /// Makes the managed roles and bindings those of `role_names`.
 pub(super) async fn reconcile(
-    client: &Client,
-    clock: &SharedClock,
+    api: &ApiClient,
     markers: RoleMarkers,
     role_names: &BTreeSet<String>,
     definitions: &BTreeMap<String, TenantRole>,
-) -> Result<(), RepairError> {
-    let defined = role_names
-        .iter()
-        .filter_map(|name| Some((name, definitions.get(name)?)));
-    let roles = defined.map(|(name, role)| cluster_role(markers, name, role)).collect();
-    let bindings = role_names.iter().map(|name| role_binding(markers, name)).collect();
-    // Reconcile the bindings even if the roles fail.
-    let roles_result = reconcile_kind::<ClusterRole>(client, clock, markers, roles).await;
-    roles_result.and(reconcile_kind::<ClusterRoleBinding>(client, clock, markers, bindings).await)
+) -> Result<(), ApplyError> {
+    let mut roles = Vec::new();
+    let mut bindings = Vec::new();
+    for name in role_names {
+        if let Some(role) = definitions.get(name) {
+            roles.push(managed(markers, cluster_role(name, role)));
+        }
+        let group = format!("{}{name}", markers.group_prefix);
+        bindings.push(managed(markers, binding(&group, name)));
+    }
+
+    let selector = format!("{}%3Dtrue", markers.label);
+    let mut applier = Applier::new(api);
+    let mut outcome = Ok(());
+    for (kind, entries) in [("ClusterRole", roles), ("ClusterRoleBinding", bindings)] {
+        let scope = Scope {
+            api_version: RBAC_VERSION,
+            kind,
+            namespace: None,
+            selector: &selector,
+        };
+        outcome = outcome.and(applier.keep_only(&scope, &entries).await);
+    }
+    outcome
 }
 
-fn labels(markers: RoleMarkers, mut others: BTreeMap<String, String>) -> BTreeMap<String, String> {
-    others.insert(markers.label.to_owned(), "true".to_owned());
-    others
+/// Returns the entry that keeps `body` for as long as its object has the label of `markers`.
+fn managed(markers: RoleMarkers, mut body: Value) -> Entry {
+    body["metadata"]["labels"][markers.label] = "true".into();
+    let ownership = Ownership::Label {
+        key: markers.label,
+        value: "true",
+    };
+    Entry::new(body, Goal::Exact(ownership))
 }
 
 /// Builds a binding of `group` to `role`, named after the group.
-pub(super) fn binding(group: &str, role: &str) -> ClusterRoleBinding {
-    ClusterRoleBinding {
-        metadata: ObjectMeta {
-            name: Some(group.into()),
-            ..ObjectMeta::default()
-        },
-        role_ref: RoleRef {
-            api_group: Some("rbac.authorization.k8s.io".into()),
-            kind: "ClusterRole".into(),
-            name: role.into(),
-        },
-        subjects: Some(vec![Subject {
-            api_group: Some("rbac.authorization.k8s.io".into()),
-            kind: "Group".into(),
-            name: group.into(),
-            namespace: None,
-        }]),
-    }
+pub(crate) fn binding(group: &str, role: &str) -> Value {
+    json!({
+        "apiVersion": RBAC_VERSION,
+        "kind": "ClusterRoleBinding",
+        "metadata": { "name": group },
+        "roleRef": { "apiGroup": RBAC_GROUP, "kind": "ClusterRole", "name": role },
+        "subjects": [{ "apiGroup": RBAC_GROUP, "kind": "Group", "name": group }],
+    })
 }
 
-fn role_binding(markers: RoleMarkers, role: &str) -> ClusterRoleBinding {
-    let mut binding = binding(&format!("{}{role}", markers.group_prefix), role);
-    binding.metadata.labels = Some(labels(markers, BTreeMap::new()));
-    binding
-}
-
-fn cluster_role(markers: RoleMarkers, name: &str, role: &TenantRole) -> ClusterRole {
-    let rules: Vec<rbac::PolicyRule> = role.rules.iter().map(rule).collect();
-    ClusterRole {
-        metadata: ObjectMeta {
-            name: Some(name.to_owned()),
-            labels: Some(labels(markers, role.labels.clone())),
-            ..ObjectMeta::default()
-        },
-        rules: Some(rules).filter(|rules| !rules.is_empty()),
-        aggregation_rule: None,
-    }
-}
-
-/// Converts a rule to the form that the API server returns, in which empty lists are omitted.
-fn rule(rule: &PolicyRule) -> rbac::PolicyRule {
-    let non_empty = |list: &Vec<String>| Some(list.clone()).filter(|list| !list.is_empty());
-    rbac::PolicyRule {
-        verbs: rule.verbs.clone(),
-        api_groups: non_empty(&rule.api_groups),
-        resources: non_empty(&rule.resources),
-        resource_names: non_empty(&rule.resource_names),
-        non_resource_urls: non_empty(&rule.non_resource_urls),
-    }
-}
-
-async fn reconcile_kind<K: ManagedKind>(
-    client: &Client,
-    clock: &SharedClock,
-    markers: RoleMarkers,
-    desired: Vec<K>,
-) -> Result<(), RepairError> {
-    let api: Api<K> = Api::all(client.clone());
-    let names: BTreeSet<String> = desired.iter().map(ResourceExt::name_any).collect();
-    let mut outcome = Ok(());
-    // The cluster's administrator can label any objects, so only the desired ones are read whole, one at a time.
-    for object in desired {
-        outcome = outcome.and(ensure(&api, Ownership::ByLabel(markers.label), object).await);
-    }
-
-    let failure = |error: kube::Error| RepairError::new(format!("the {} objects", K::kind(&())), &error);
-    let labelled = format!("{}?labelSelector={}%3Dtrue", api.resource_url(), markers.label);
-    let lister = ApiClient::new(client.clone(), clock.clone());
-    let listed = lister.list(&labelled, names.len() + MAX_SURPLUS).await;
-    for object in listed.map_err(|error| failure(error.into()))? {
-        if !names.contains(&object.name) {
-            outcome = outcome.and(remove(&api, &object.name).await.map_err(failure));
-        }
-    }
-    outcome
+/// Builds a role in the form that the API server returns, which has no empty lists.
+fn cluster_role(name: &str, role: &TenantRole) -> Value {
+    json!({
+        "apiVersion": RBAC_VERSION,
+        "kind": "ClusterRole",
+        "metadata": { "name": name, "labels": role.labels },
+        "rules": Some(&role.rules).filter(|rules| !rules.is_empty()),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_api::access::PolicyRule;
 
     fn role(verb: &str) -> TenantRole {
         TenantRole {
@@ -214,10 +177,13 @@ mod tests {
     }
 
     #[test]
-    fn role_with_other_rules_differs() {
-        let with = |verb| cluster_role(TENANT_MARKERS, "deployer", &role(verb));
-        assert!(with("get").is_equivalent(&with("get")));
-        assert!(!with("get").is_equivalent(&with("list")));
+    fn rules_have_the_form_that_the_api_server_returns() {
+        let mut role = role("get");
+        let expected = json!([{ "verbs": ["get"], "apiGroups": [""], "resources": ["pods"] }]);
+        assert_eq!(cluster_role("a", &role)["rules"], expected);
+
+        role.rules.clear();
+        assert!(cluster_role("a", &role)["rules"].is_null());
     }
 
     #[test]
@@ -225,7 +191,7 @@ mod tests {
         let mut hidden = role("get");
         hidden.labels.insert(TENANT_MARKERS.label.into(), "false".into());
         assert_eq!(
-            cluster_role(TENANT_MARKERS, "a", &hidden).labels()[TENANT_MARKERS.label],
+            managed(TENANT_MARKERS, cluster_role("a", &hidden)).body["metadata"]["labels"][TENANT_MARKERS.label],
             "true"
         );
     }

@@ -1,16 +1,14 @@
 //! The fixed simulated nodes of a tenant. Those of node claims belong to the module `nodes`.
 
-use super::managed::{create_if_absent, remove};
 use super::render::SIMULATED_LABEL;
+use crate::applier::{ApplyError, Entry, Goal, Ownership};
 use futures::stream::{self, TryStreamExt};
 use hanse_api::fleet::intent::TenantIntent;
 use hanse_api::nodes::labels::{CLAIM_UID, SIMULATED_ROLE};
 use hanse_k8s::{ApiClient, Metadata, Selection};
-use hanse_runtime::clock::SharedClock;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kube::api::{ObjectMeta, Patch, PatchParams};
-use kube::{Api, Client};
+use kube::api::ObjectMeta;
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,8 +60,7 @@ pub(super) fn path() -> String {
 /// # Errors
 ///
 /// Returns an error if a request to the API server fails.
-pub async fn reconcile(client: &Client, clock: &SharedClock, desired: &DesiredNodes) -> Result<(), kube::Error> {
-    let api: Api<Node> = Api::all(client.clone());
+pub(super) async fn reconcile(api: &ApiClient, desired: &DesiredNodes) -> Result<(), ApplyError> {
     let mut present = BTreeMap::new();
     let keep = |node: ListedNode| {
         present.insert(node.metadata.name, gpus(node.status.as_ref()));
@@ -72,11 +69,11 @@ pub async fn reconcile(client: &Client, clock: &SharedClock, desired: &DesiredNo
             false => ControlFlow::Break(()),
         }
     };
-    ApiClient::new(client.clone(), clock.clone())
-        .for_each(&Selection::at(path()), keep)
-        .await?;
+    let listed = api.for_each(&Selection::at(path()), keep).await;
+    listed.map_err(|error| ApplyError::named("list", "the simulated nodes", error))?;
+
     stream::iter(changes(desired, &present).into_iter().map(Ok))
-        .try_for_each_concurrent(CONCURRENCY, |change| apply(&api, change, desired.gpus))
+        .try_for_each_concurrent(CONCURRENCY, |change| apply(api, change, desired.gpus))
         .await
 }
 
@@ -114,18 +111,20 @@ fn changes(desired: &DesiredNodes, present: &BTreeMap<String, u32>) -> Vec<NodeC
     changes
 }
 
-async fn apply(api: &Api<Node>, change: NodeChange, gpus: u32) -> Result<(), kube::Error> {
-    match change {
-        NodeChange::Create(name) => create_if_absent(api, &node(&name, gpus)).await,
-        NodeChange::Resize(name) => {
-            let resources = resources(gpus);
-            let patch = json!({ "status": { "capacity": resources, "allocatable": resources } });
-            api.patch_status(&name, &PatchParams::default(), &Patch::Merge(patch))
-                .await
-                .map(|_node| ())
-        }
-        NodeChange::Delete(name) => remove(api, &name).await,
-    }
+async fn apply(api: &ApiClient, change: NodeChange, gpus: u32) -> Result<(), ApplyError> {
+    let entry = match change {
+        NodeChange::Create(name) => Entry::new(json!(node(&name, gpus)), Goal::Exists),
+        NodeChange::Delete(name) => Entry::new(json!(node(&name, gpus)), Goal::Absent(Ownership::Name)),
+        NodeChange::Resize(name) => return resize(api, &name, gpus).await,
+    };
+    entry.enforce(api).await.map(drop)
+}
+
+async fn resize(api: &ApiClient, name: &str, gpus: u32) -> Result<(), ApplyError> {
+    let resources = resources(gpus);
+    let patch = json!({ "status": { "capacity": resources, "allocatable": resources } });
+    let patched = api.merge(&format!("/api/v1/nodes/{name}/status"), &patch).await;
+    patched.map_err(|error| ApplyError::named("resize", format!("Node {name}"), error))
 }
 
 /// Returns a node's resources. The GPU count is included even if zero, so that a merge patch overwrites the old count.

@@ -393,6 +393,16 @@ impl ApiClient {
         created.map(|_object: IgnoredAny| ())
     }
 
+    /// Replaces an object.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a request fails, or the resource version in `object` is no longer current.
+    pub async fn replace(&self, path: &str, object: &Value) -> Result<(), ApiError> {
+        let replaced = self.call(Method::PUT, path, JSON, Some((JSON, object))).await;
+        replaced.map(|_object: IgnoredAny| ())
+    }
+
     /// Deletes an object, unless it has been replaced by another of the same name.
     ///
     /// # Errors

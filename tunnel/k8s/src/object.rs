@@ -107,6 +107,22 @@ impl Resource {
         }
     }
 
+    /// Returns the resource of a kind whose plural is known to be regular, which saves a discovery request.
+    pub fn well_known(api_version: &str, kind: &str, is_namespaced: bool) -> Self {
+        let root = if api_version.contains('/') { "apis" } else { "api" };
+        let plural = match kind.to_lowercase() {
+            name if name == "endpoints" => name,
+            name if name.ends_with('s') => format!("{name}es"),
+            name if name.ends_with("policy") => format!("{}ies", name.trim_end_matches('y')),
+            name => format!("{name}s"),
+        };
+        Self {
+            prefix: format!("/{root}/{api_version}"),
+            plural,
+            is_namespaced,
+        }
+    }
+
     /// Returns the path of its objects in one namespace, or in all.
     pub fn collection(&self, namespace: Option<&str>) -> String {
         let Self { prefix, plural, .. } = self;

@@ -4,8 +4,8 @@
 //! It is kept beside those objects, so that it outlives the agent's files, but where the tenant can neither delete it
 //! nor block its changes.
 
+use crate::applier::Content;
 use crate::store::key_space::KeySpace;
-use crate::tenant::apply::Content;
 use hanse_api::tenants::config::objects::{
     DATA_KINDS, INVENTORY_KEY, LIMIT_RANGE_NAME, MAX_OBJECTS, ObjectId, may_own_claims,
 };

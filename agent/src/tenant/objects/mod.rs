@@ -5,15 +5,15 @@
 //!
 //! - `inventory`: the list of applied objects, and the places in which it is kept.
 //! - `runs`: the decisions about objects that run to completion, such as Jobs.
-//! - `applier`: one pass over the objects, and the watches that make the next one necessary.
+//! - `tracker`: one pass over the objects, and the watches that make the next one necessary.
 
-mod applier;
 mod inventory;
 mod runs;
+mod tracker;
 
 pub(crate) use self::inventory::Storage;
 
-use self::applier::{Applier, DesiredObjects};
+use self::tracker::{DesiredObjects, Tracker};
 use super::Host;
 use super::health::Health;
 use crate::error::AgentError;
@@ -49,8 +49,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// deleted with it. The error describes the first failure.
 pub(crate) async fn release(api: ApiClient, storage: Storage) -> Result<(), String> {
     let clock = api.clock.clone();
-    let mut applier = Applier::new(api, storage);
-    let released = timeout(&*clock, RELEASE_TIMEOUT, Box::pin(applier.release_all())).await;
+    let mut tracker = Tracker::new(api, storage);
+    let released = timeout(&*clock, RELEASE_TIMEOUT, Box::pin(tracker.release_all())).await;
     released.unwrap_or_else(|_elapsed| Err("the API server is too slow".to_owned()))
 }
 
@@ -134,29 +134,29 @@ impl ObjectSyncer {
         }
 
         let clock = self.host.clock.clone();
-        let mut applier = Applier::new(api.clone(), storage);
+        let mut tracker = Tracker::new(api.clone(), storage);
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let mut last_outcome = None;
         while self.health.wait_for(|health| health.ready).await.is_ok() {
-            let passed = timeout(&*clock, PASS_TIMEOUT, applier.pass(&objects)).await;
+            let passed = timeout(&*clock, PASS_TIMEOUT, tracker.pass(&objects)).await;
             let result =
                 passed.unwrap_or_else(|_elapsed| Err("the API server is too slow to apply all objects".into()));
-            let is_settled = result.is_ok() && applier.is_watching_all();
+            let is_settled = result.is_ok() && tracker.is_watching_all();
 
             let error = result.err().map(|error| error.to_string());
-            let outcome = (error.unwrap_or_default(), applier.retained());
+            let outcome = (error.unwrap_or_default(), tracker.retained());
             let has_changed = last_outcome
                 .replace(outcome.clone())
                 .is_some_and(|last| last != outcome);
             self.report(target, outcome.0, outcome.1);
 
             let pause = if has_changed { REPORT_INTERVAL } else { PASS_INTERVAL };
-            applier.observe_for(pause).await;
+            tracker.observe_for(pause).await;
             if is_settled {
                 backoff.reset();
-                applier.drifted().await;
+                tracker.drifted().await;
             } else {
-                applier.observe_for(backoff.next(&*self.host.rng)).await;
+                tracker.observe_for(backoff.next(&*self.host.rng)).await;
             }
         }
     }

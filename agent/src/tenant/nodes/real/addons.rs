@@ -1,21 +1,19 @@
 //! Applies the manifests once the tenant has had a claim with a machine, and reports the health of the add-ons.
 
 use super::addon_health::{self, Installed, Observed, Settling, Workload};
-use super::manifests::{self, ADDONS, APP_LABEL, Addon, Cluster, Inputs};
+use super::manifests::{ADDONS, APP_LABEL, Cluster, Inputs};
 use super::{Desired, RESYNC_INTERVAL, ranges, real_claims};
+use crate::applier::Applier;
 use crate::tenant::Host;
-use crate::tenant::apply::{ApplyError, Content, apply};
-use crate::tenant::nodes::session::{self, Session, ignore_race};
-use crate::tenant::nodes::summary::{ADDON_LABEL, Owner, hash};
+use crate::tenant::nodes::session::{self, Session};
+use crate::tenant::nodes::summary::{ADDON_LABEL, Owner};
 use crate::tenant::nodes::wire::Object;
 use hanse_api::nodes::addons::AddonHealth;
-use hanse_api::tenants::config::objects::Manifest;
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_k8s::{ApiClient, ApiError, Selection};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -84,20 +82,18 @@ fn inputs(session: &Session, desired: &Desired) -> Option<Inputs> {
 }
 
 async fn install(session: &Session, desired: &Desired, installed: &watch::Sender<Installed>) {
-    let mut installer = Installer {
-        api: &session.api,
-        written: BTreeMap::new(),
-    };
+    let mut applier = Applier::new(&session.api);
     let (mut backoff, mut applied, mut resync_at) = (session::backoff(), None, Duration::ZERO);
     loop {
         if resync_at <= session.clock.mono() {
-            installer.written.retain(|_, content| content.is_none());
+            applier.resync();
             (applied, resync_at) = (None, session.clock.mono() + RESYNC_INTERVAL);
         }
         let changed = next_change(session, PAUSE);
         let (current, pause) = session.measure(|| inputs(session, desired));
         if let Some(current) = current.filter(|current| applied.as_ref() != Some(current)) {
-            let outcome = installer.pass(&current).await.unwrap_or_else(|error| Installed {
+            let outcome = pass(&session.api, &mut applier, &current).await;
+            let outcome = outcome.unwrap_or_else(|error| Installed {
                 failure: Some(format!("cannot install the add-ons: {error}")),
                 ..Installed::default()
             });
@@ -122,80 +118,34 @@ async fn install(session: &Session, desired: &Desired, installed: &watch::Sender
     }
 }
 
-struct Installer<'a> {
-    api: &'a ApiClient,
-    /// A hash of what was applied at each path, or `None` if the object was deleted.
-    written: BTreeMap<String, Option<u64>>,
-}
-
-impl Installer<'_> {
-    /// Writes the objects that have changed. One that is rejected does not hold up the others.
-    async fn pass(&mut self, inputs: &Inputs) -> Result<Installed, ApiError> {
-        let mut installed = Installed::default();
-        let earlier =
-            format!("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?labelSelector={ADDON_LABEL}");
-        if !inputs.has_machine && self.api.list(&earlier, 1).await?.is_empty() {
-            return Ok(installed);
-        }
-        let cluster = read_cluster(self.api).await?;
-        for addon in &ADDONS {
-            let objects = addon.render(inputs, &cluster).unwrap_or_else(|error| {
-                installed.failure = Some(format!("{}: its manifest is invalid: {error}", addon.name));
-                Vec::new()
-            });
-            for object in &objects {
-                let is_wanted = addon.wants(object, inputs);
-                installed
-                    .workloads
-                    .extend(Workload::of(addon, object).filter(|_| is_wanted));
-                if let Err(error) = self.write(addon, object, is_wanted).await {
-                    let verb = if is_wanted { "apply" } else { "remove" };
-                    installed
-                        .failure
-                        .get_or_insert(format!("{}: cannot {verb} {}: {error}", addon.name, object.id));
-                }
-            }
-        }
-        Ok(installed)
+/// Keeps the objects of all add-ons. One that is rejected does not hold up the others.
+async fn pass(api: &ApiClient, applier: &mut Applier, inputs: &Inputs) -> Result<Installed, ApiError> {
+    let mut installed = Installed::default();
+    let earlier = format!("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?labelSelector={ADDON_LABEL}");
+    if !inputs.has_machine && api.list(&earlier, 1).await?.is_empty() {
+        return Ok(installed);
     }
 
-    async fn write(&mut self, addon: &Addon, object: &Manifest, is_wanted: bool) -> Result<(), ApplyError> {
-        let (collection, name) = (manifests::collection(object), &object.id.name);
-        let (path, content) = (
-            format!("{collection}/{name}"),
-            is_wanted.then(|| hash(object.body.to_string())),
-        );
-        if self.written.get(&path) == Some(&content) {
-            return Ok(());
-        }
-        // A request that fails may still have had its effect.
-        self.written.remove(&path);
-        match (is_wanted, manifests::is_shared(object)) {
-            (true, false) => drop(Box::pin(apply(self.api, &path, &object.body, Content::Reproducible)).await?),
-            (true, true) => match self
-                .api
-                .merge(&path, &json!({ "metadata": object.body["metadata"] }))
-                .await
-            {
-                Err(ApiError::Rejected { code: 404, .. }) => {
-                    ignore_race(self.api.create(&collection, &object.body).await)?
-                }
-                merged => merged?,
-            },
-            (false, false) => {
-                // The label spares an object of the same name that the tenant has installed in its place.
-                let query = format!(
-                    "fieldSelector=metadata.name%3D{name}&labelSelector={ADDON_LABEL}%3D{}",
-                    addon.name
-                );
-                let options = json!({ "propagationPolicy": "Background" });
-                self.api.delete_with(&format!("{collection}?{query}"), &options).await?;
+    let cluster = read_cluster(api).await?;
+    for addon in &ADDONS {
+        let objects = addon.render(inputs, &cluster).unwrap_or_else(|error| {
+            installed.failure = Some(format!("{}: its manifest is invalid: {error}", addon.name));
+            Vec::new()
+        });
+
+        let mut entries = Vec::new();
+        for object in objects {
+            if addon.wants(&object, inputs) {
+                installed.workloads.extend(Workload::of(addon, &object));
             }
-            (false, true) => {}
+            entries.extend(addon.entry(object, inputs));
         }
-        self.written.insert(path, content);
-        Ok(())
+
+        if let Err(error) = applier.keep_all(&entries).await {
+            installed.failure.get_or_insert(format!("{}: {error}", addon.name));
+        }
     }
+    Ok(installed)
 }
 
 async fn read_cluster(api: &ApiClient) -> Result<Cluster, ApiError> {

@@ -1,6 +1,7 @@
 //! The objects of the add-ons, as a pure function of the tenant's settings. They are in `addons/*.yaml`, with
 //! placeholders of the form `${NAME}`. The servers have checked that no setting needs escaping.
 
+use crate::applier::{Content, Entry, Goal, Ownership};
 use crate::tenant::nodes::summary::ADDON_LABEL;
 use crate::tenant::render::SIMULATED_LABEL;
 use hanse_api::fleet::intent::ControlPlaneConfig;
@@ -140,6 +141,20 @@ impl Addon {
         Ok(objects)
     }
 
+    /// Returns the entry for one of its objects, or `None` if that is left as it is.
+    pub(super) fn entry(&self, object: Manifest, inputs: &Inputs) -> Option<Entry> {
+        let goal = match (self.wants(&object, inputs), is_shared(&object)) {
+            (true, false) => Goal::Applied(Content::Reproducible),
+            (true, true) => Goal::Labelled,
+            (false, false) => Goal::Absent(Ownership::Label {
+                key: ADDON_LABEL,
+                value: self.name,
+            }),
+            (false, true) => return None,
+        };
+        Some(Entry::new(object.body, goal))
+    }
+
     /// Returns true if one of its objects must exist.
     pub(super) fn wants(&self, object: &Manifest, inputs: &Inputs) -> bool {
         let has_pool = !inputs.addons.load_balancer_ranges.is_empty();
@@ -155,25 +170,8 @@ impl Addon {
 }
 
 /// Returns true for an object that may contain the tenant's own. It is never replaced or deleted.
-pub(super) fn is_shared(object: &Manifest) -> bool {
+fn is_shared(object: &Manifest) -> bool {
     matches!(object.id.kind.as_str(), "Namespace" | "CustomResourceDefinition")
-}
-
-/// Returns the path of an object's resource, within its namespace.
-pub(super) fn collection(object: &Manifest) -> String {
-    let root = if object.id.group().is_empty() { "api" } else { "apis" };
-    let namespace = object.body["metadata"]["namespace"].as_str();
-    let scope = namespace.map(|name| format!("/namespaces/{name}")).unwrap_or_default();
-    let suffix = match object.id.kind.as_str() {
-        "Endpoints" => "",
-        "StorageClass" => "es",
-        _ => "s",
-    };
-    format!(
-        "/{root}/{}{scope}/{}{suffix}",
-        object.id.api_version,
-        object.id.kind.to_lowercase()
-    )
 }
 
 fn placeholders(inputs: &Inputs, cluster: &Cluster) -> Vec<(&'static str, String)> {

@@ -1,18 +1,23 @@
 //! Bootstrap token Secrets, and the permission of their holders to request a certificate.
 
 use super::{RESYNC_INTERVAL, real_claims, wait_for_change};
-use crate::tenant::apply::{ApplyError, Content, apply};
-use crate::tenant::nodes::session::{self, Session, ignore_race};
+use crate::applier::{Applier, ApplyError, Entry, Goal, Ownership, Scope};
+use crate::tenant::nodes::session::{self, Session};
+use crate::tenant::roles;
 use hanse_api::nodes::labels::CLAIM_UID;
-use hanse_k8s::{ApiClient, ApiError, Resource};
+use hanse_k8s::ApiClient;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
+/// The Secrets of the agent's tokens.
+const SECRETS: Scope<'static> = Scope {
+    api_version: "v1",
+    kind: "Secret",
+    namespace: Some("kube-system"),
+    selector: CLAIM_UID,
+};
 /// Group of the holders of the agent's tokens.
 const GROUP: &str = "system:bootstrappers:hanse";
-/// Maximum number of Secrets that one pass examines.
-const MAX_SECRETS: usize = 2000;
 
 /// The bootstrap token of one claim. It has no `Debug`, because it contains a secret.
 #[derive(PartialEq, Eq)]
@@ -27,7 +32,7 @@ impl Token {
         json!({
             "apiVersion": "v1",
             "kind": "Secret",
-            "metadata": { "name": name, "labels": { (CLAIM_UID): self.claim_uid } },
+            "metadata": { "name": name, "namespace": SECRETS.namespace, "labels": { (CLAIM_UID): self.claim_uid } },
             "type": "bootstrap.kubernetes.io/token",
             "stringData": {
                 "token-id": self.id,
@@ -63,11 +68,6 @@ pub(super) async fn run(session: &Session) {
         if let Some(tokens) = &tokens {
             match sync(&session.api, tokens).await {
                 Ok(()) => backoff.reset(),
-                // A webhook's message may quote the Secret.
-                Err(ApplyError::Api(ApiError::Rejected { code, .. })) => {
-                    tracing::warn!(tenant = session.tenant, code, "a bootstrap token was rejected");
-                    delay = backoff.next(&*session.rng);
-                }
                 Err(error) => {
                     tracing::warn!(tenant = session.tenant, %error, "failed to update bootstrap tokens");
                     delay = backoff.next(&*session.rng);
@@ -79,38 +79,16 @@ pub(super) async fn run(session: &Session) {
 }
 
 async fn sync(api: &ApiClient, tokens: &BTreeMap<String, Token>) -> Result<(), ApplyError> {
-    let path = format!("{SECRETS}?labelSelector={CLAIM_UID}");
-    let secrets = api.list(&path, MAX_SECRETS).await?.into_iter();
-    let present: BTreeMap<String, String> = secrets.map(|s| (s.name, s.uid)).collect();
-
-    // One failure must not keep other tokens from being created or revoked.
-    let mut result = Ok(());
-    for (name, uid) in &present {
-        if !tokens.contains_key(name) {
-            let path = Resource::core("secrets", true).path("kube-system", name);
-            let deleted = ignore_race(api.delete(&path, uid).await);
-            result = result.and(deleted.map_err(ApplyError::Api));
-        }
-    }
-
+    let mut entries = Vec::new();
     if !tokens.is_empty() {
         // The group may create certificate signing requests, and nothing else.
-        let (rbac, name) = ("rbac.authorization.k8s.io", "hanse:kubelet-bootstrap");
-        let binding = json!({
-            "apiVersion": format!("{rbac}/v1"), "kind": "ClusterRoleBinding", "metadata": { "name": name },
-            "roleRef": { "apiGroup": rbac, "kind": "ClusterRole", "name": "system:node-bootstrapper" },
-            "subjects": [{ "apiGroup": rbac, "kind": "Group", "name": GROUP }],
-        });
-        let path = format!("/apis/{rbac}/v1/clusterrolebindings/{name}");
-        let applied = Box::pin(apply(api, &path, &binding, Content::Reproducible)).await;
-        result = result.and(applied.map(drop));
+        let mut binding = roles::binding(GROUP, "system:node-bootstrapper");
+        binding["metadata"]["name"] = "hanse:kubelet-bootstrap".into();
+        entries.push(Entry::new(binding, Goal::Exact(Ownership::Name)));
+    }
+    for (name, token) in tokens {
+        entries.push(Entry::new(token.to_secret(name), Goal::Exists));
     }
 
-    for (name, token) in tokens {
-        if !present.contains_key(name) {
-            let created = ignore_race(api.create(SECRETS, &token.to_secret(name)).await);
-            result = result.and(created.map_err(ApplyError::Api));
-        }
-    }
-    result
+    Applier::new(api).keep_only(&SECRETS, &entries).await
 }

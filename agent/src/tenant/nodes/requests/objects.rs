@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) const DEFINITION_NAME: &str = "provisioningrequests.autoscaling.x-k8s.io";
+const DEFINITION_NAME: &str = "provisioningrequests.autoscaling.x-k8s.io";
 pub(super) const ACCEPTED: &str = "Accepted";
 pub(super) const PROVISIONED: &str = "Provisioned";
 pub(super) const FAILED: &str = "Failed";

@@ -1,13 +1,13 @@
 //! Installs the definition of ProvisioningRequests, watches them, and writes their status.
 
-use super::objects::{DEFINITION_NAME, Request, definition};
+use super::objects::{Request, definition};
+use crate::applier::{Entry, Goal};
 use crate::tenant::nodes::reflector;
 use crate::tenant::nodes::session::{self, Session, ignore_race};
 use crate::tenant::nodes::table::{Summary, Table};
 use hanse_k8s::{ApiError, Event, Selection, Watcher};
 use std::time::Duration;
 
-const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// Number of consecutive refused lists after which the cluster counts as having no requests.
 const MAX_REFUSALS: u32 = 5;
 /// Interval at which the deadlines of requests are checked, and at which a failed write is repeated.
@@ -17,13 +17,8 @@ const WRITE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Creates the definition unless it exists. After a failure, the watch tries again.
 pub(in crate::tenant::nodes) async fn install(session: &Session) {
-    let found = session
-        .api
-        .get_metadata(&format!("{DEFINITIONS}/{DEFINITION_NAME}"))
-        .await;
-    if matches!(found, Err(ApiError::Rejected { code: 404, .. }))
-        && let Err(error) = ignore_race(session.api.create(DEFINITIONS, &definition()).await)
-    {
+    let entry = Entry::new(definition(), Goal::Exists);
+    if let Err(error) = entry.enforce(&session.api).await {
         tracing::warn!(tenant = session.tenant, %error, "failed to install the ProvisioningRequest API");
     }
 }

@@ -2,16 +2,12 @@
 
 use super::workload::{bound_to, volume};
 use crate::tenant::nodes::fixtures::with;
+use crate::testing::ApiServer;
 use hanse_api::nodes::labels::ZONE;
-use hanse_k8s::{ApiClient, Limits};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::LeafSpec;
-use hanse_testkit::{eventually, lease_port, tool};
-use hanse_tunnel::testing::TestPki;
-use kube::config::{Config, KubeConfigOptions};
+use hanse_k8s::ApiClient;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 use std::cell::Cell;
-use tokio::process::{Child, Command};
 
 pub(super) const NODES: &str = "/api/v1/nodes";
 pub(super) const VOLUMES: &str = "/api/v1/persistentvolumes";
@@ -33,78 +29,24 @@ pub(super) fn beside(object: &Value, resource: &str) -> String {
 pub(super) struct Scheduler {
     pub(super) api: ApiClient,
     names: Cell<u64>,
-    _children: [Child; 3],
-    _dir: tempfile::TempDir,
+    _server: ApiServer,
 }
 
 impl Scheduler {
     pub(super) async fn start() -> Self {
-        let (dir, clock) = (tempfile::tempdir().unwrap(), SystemClock::shared());
-        let (store, peer, port) = (lease_port(), lease_port(), lease_port());
-        let pki = TestPki::new(clock.wall()).unwrap();
-        let spec = LeafSpec {
-            ips: vec![[127, 0, 0, 1].into()],
-            server: true,
-            days: 1,
-            ..LeafSpec::default()
-        };
-        let leaf = pki.authority().issue(&spec, clock.wall()).unwrap();
-        let server = format!("https://127.0.0.1:{port}");
-        let kubeconfig = json!({
-            "apiVersion": "v1", "kind": "Config", "current-context": "a",
-            "clusters": [{ "name": "a", "cluster": { "server": server, "insecure-skip-tls-verify": true } }],
-            "users": [{ "name": "a", "user": { "token": "test" } }],
-            "contexts": [{ "name": "a", "context": { "cluster": "a", "user": "a" } }],
-        });
-        let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
-        write("cert", &leaf.cert);
-        write("key", &leaf.key);
-        write("tokens", "test,admin,admin,system:masters\n");
-        write("kubeconfig", &kubeconfig.to_string());
-        let run = |program: &str, args: &str| {
-            let log = std::fs::File::create(dir.path().join(format!("{program}.log"))).unwrap();
-            let mut command = Command::new(tool(program));
-            command
-                .args(args.split(' '))
-                .current_dir(&dir)
-                .stderr(log)
-                .kill_on_drop(true)
-                .spawn()
-                .unwrap()
-        };
-        let store = format!("http://127.0.0.1:{store}");
-        let args = format!(
-            "--listen-client-urls={store} --advertise-client-urls={store} --listen-peer-urls=http://127.0.0.1:{peer} \
-             --unsafe-no-fsync"
-        );
-        let etcd = run("etcd", &args);
-        let args = format!(
-            "--etcd-servers={store} --bind-address=127.0.0.1 --secure-port={port} --tls-cert-file=cert \
-             --tls-private-key-file=key --token-auth-file=tokens --service-account-issuer=test \
-             --service-account-key-file=cert --service-account-signing-key-file=key --endpoint-reconciler-type=none \
-             --service-cluster-ip-range=10.96.0.0/16 --enable-priority-and-fairness=false \
-             --disable-admission-plugins=ServiceAccount,Priority,TaintNodesByCondition,StorageObjectInUseProtection"
-        );
-        let api_server = run("kube-apiserver", &args);
-        let options = KubeConfigOptions::default();
-        let config = Config::from_custom_kubeconfig(serde_json::from_value(kubeconfig).unwrap(), &options).await;
-        let api = ApiClient::new(hanse_k8s::connect(config.unwrap(), Limits::TENANT).unwrap(), clock);
-        eventually("the API server", async || {
-            api.get_metadata("/api/v1/namespaces/default").await
-        })
-        .await
-        .unwrap();
+        let mut server = ApiServer::start().await;
+        let api = server.api.clone();
         let node = json!({
             "metadata": { "name": BARRIER }, "spec": { "taints": [{ "key": BARRIER, "effect": "NoSchedule" }] },
             "status": { "capacity": { "pods": "10" } },
         });
         api.create(NODES, &node).await.unwrap();
         let args = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0 --kube-api-qps=5000";
+        server.run("kube-scheduler", args);
         Self {
             api,
             names: Cell::new(0),
-            _children: [run("kube-scheduler", args), api_server, etcd],
-            _dir: dir,
+            _server: server,
         }
     }
 

@@ -1,11 +1,12 @@
-//! Applies and prunes objects, and watches them for changes.
+//! Gives the applier the objects of a definition, which can be of any kind. This module discovers and watches those
+//! kinds, and finds in the inventory what to prune and what has already run.
 //!
 //! The watch of a kind starts before its objects are applied, so no later change is missed. An object is applied again
 //! only if an event shows another resource version than the one that the last apply returned.
 
 use super::inventory::{self, Inventory, Removal, Storage, limit_range_id};
 use super::runs::{self, Existing, Step};
-use crate::tenant::apply::{ApplyError, apply};
+use crate::applier::{Applier, ApplyError, Entry, Goal};
 use crate::tenant::settings::ADDON_NAMESPACES;
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
@@ -81,17 +82,15 @@ struct Location {
 /// API version and kind.
 type KindKey = (String, String);
 
-/// Applies the objects of one definition.
-pub(super) struct Applier {
+/// Tracks the objects of one definition.
+pub(super) struct Tracker {
     api: ApiClient,
     /// Result of discovery by kind, or the reason why the kind cannot be used. Failures last for one pass.
     resources: BTreeMap<KindKey, Result<Option<Resource>, ApiError>>,
     /// Whether a watch has started, by collection and by whether it has the label selector. Failures last for one pass.
     watches: BTreeMap<(String, bool), bool>,
     events: SelectAll<BoxStream<'static, Event>>,
-    /// Resource versions of the objects that are known to be in sync, by path. It is empty for an object that has
-    /// run to completion and is gone.
-    applied: BTreeMap<String, String>,
+    applier: Applier,
     storage: Storage,
     /// The inventory as the storage has it. `None` until it is read, and after a write whose outcome is unknown.
     recorded: Option<Inventory>,
@@ -101,15 +100,15 @@ pub(super) struct Applier {
     await_kinds_until: Duration,
 }
 
-impl Applier {
+impl Tracker {
     pub(super) fn new(api: ApiClient, storage: Storage) -> Self {
         Self {
+            applier: Applier::new(&api),
             api,
             storage,
             resources: BTreeMap::new(),
             watches: BTreeMap::new(),
             events: SelectAll::new(),
-            applied: BTreeMap::new(),
             recorded: None,
             retained: BTreeSet::new(),
             has_drifted: false,
@@ -158,16 +157,7 @@ impl Applier {
             return std::future::pending().await;
         };
         match event {
-            Event::Object(path, version) => {
-                if self
-                    .applied
-                    .get(&path)
-                    .is_some_and(|applied| Some(applied) != version.as_ref())
-                {
-                    self.applied.remove(&path);
-                    self.has_drifted = true;
-                }
-            }
+            Event::Object(path, version) => self.has_drifted |= self.applier.observe(&path, version.as_deref()),
             Event::Namespace => self.has_drifted = true,
             // Events may be lost, or a kind may be gone.
             Event::Ended => {
@@ -310,15 +300,21 @@ impl Applier {
     async fn apply(&mut self, manifest: &Manifest) -> Result<(), String> {
         let id = &manifest.id;
         let location = self.locate(id).await?;
-        if self.applied.contains_key(&location.path) {
+        if self.applier.is_settled(&location.path) {
             return Ok(());
         }
 
-        let body = labelled(manifest.body.clone());
-        let applied = Box::pin(apply(&self.api, &location.path, &body, inventory::content(id))).await;
-        let version = applied.map_err(|error| self.handle_failure(id, &location, error))?;
-        if location.is_watched {
-            self.applied.insert(location.path, version);
+        let entry = Entry {
+            id: id.clone(),
+            path: location.path.clone(),
+            body: labelled(manifest.body.clone()),
+            goal: Goal::Applied(inventory::content(id)),
+        };
+        let kept = self.applier.keep(&entry).await;
+        kept.map_err(|error| self.handle_failure(id, &location, &error))?;
+
+        if !location.is_watched {
+            self.applier.forget(&location.path);
         }
         if id.kind == "CustomResourceDefinition" {
             self.await_kinds_until = self.api.clock.mono() + ESTABLISH_TIMEOUT;
@@ -331,7 +327,7 @@ impl Applier {
         let id = &manifest.id;
         let location = self.locate(id).await?;
         let path = &location.path;
-        if self.applied.contains_key(path) {
+        if self.applier.is_settled(path) {
             return Ok(());
         }
 
@@ -350,7 +346,8 @@ impl Applier {
                     let body = body.ok_or_else(|| format!("{id} has malformed annotations or finalizers"))?;
                     // An existing object may still be running, so it is never replaced here.
                     let started = self.api.apply(path, &labelled(body)).await;
-                    started.map_err(|error| self.handle_failure(id, &location, error.into()))?;
+                    started
+                        .map_err(|error| self.handle_failure(id, &location, &ApplyError::new("apply", id, error)))?;
                 }
                 Step::Record => {
                     inventory.runs.insert(id.clone(), version.clone());
@@ -371,7 +368,7 @@ impl Applier {
                 }
                 Step::Done => {
                     if location.is_watched {
-                        self.applied.insert(location.path, metadata.resource_version);
+                        self.applier.accept(location.path, metadata.resource_version);
                     }
                     return Ok(());
                 }
@@ -399,18 +396,13 @@ impl Applier {
     }
 
     /// Handles a failure to apply an object, and returns its description.
-    fn handle_failure(&mut self, id: &ObjectId, location: &Location, error: ApplyError) -> String {
+    fn handle_failure(&mut self, id: &ObjectId, location: &Location, error: &ApplyError) -> String {
         if !location.is_watched {
             // Without a watch, nothing else would show that the kind is gone.
             self.resources.remove(&(id.api_version.clone(), id.kind.clone()));
         }
 
-        match error {
-            ApplyError::Api(error) => describe("apply", id, error),
-            // The reason for a Secret could quote a value.
-            ApplyError::HoldsData(ref reason) if id.kind != "Secret" => format!("cannot apply {id}: {error}: {reason}"),
-            ApplyError::HoldsData(_) | ApplyError::Terminating => format!("cannot apply {id}: {error}"),
-        }
+        error.to_string()
     }
 
     fn can_have(&self, resource: &Resource) -> bool {
@@ -465,7 +457,7 @@ impl Applier {
         if !is_kept {
             return self.api.delete(&path, &found.uid).await;
         }
-        self.applied.insert(path, found.resource_version);
+        self.applier.accept(path, found.resource_version);
         self.retained.insert(id.clone());
         Ok(())
     }
@@ -481,7 +473,7 @@ impl Applier {
     /// Stops maintaining an object, and removes the finalizer of an interrupted start. Returns its metadata if the
     /// agent has applied it. An entry of the inventory alone does not prove that.
     async fn disown(&mut self, path: &str) -> Result<Option<Metadata>, ApiError> {
-        self.applied.remove(path);
+        self.applier.forget(path);
         let Some(metadata) = optional(self.api.get_metadata(path).await)? else {
             return Ok(None);
         };
@@ -546,12 +538,6 @@ fn labelled(mut body: Value) -> Value {
     body
 }
 
-fn describe(verb: &str, id: &ObjectId, error: ApiError) -> String {
-    match error {
-        // The reason could quote a value.
-        ApiError::Rejected { code, .. } if id.kind == "Secret" => {
-            format!("cannot {verb} {id}: rejected with status {code}")
-        }
-        error => format!("cannot {verb} {id}: {error}"),
-    }
+fn describe(verb: &'static str, id: &ObjectId, error: ApiError) -> String {
+    ApplyError::new(verb, id, error).to_string()
 }

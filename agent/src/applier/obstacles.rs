@@ -1,8 +1,9 @@
-//! Applies a manifest in a cluster whose administrator may have put an obstacle in its place: an object that is stuck
-//! in deletion, or one with other immutable fields. The obstacle is removed, unless that could destroy data.
+//! Removes an object that is in the way of a manifest, because it is stuck in deletion or has other immutable fields.
+//! It stays if its removal could destroy data.
 
+use super::error::Cause;
 use hanse_api::Timestamp;
-use hanse_k8s::{ApiClient, ApiError, Metadata};
+use hanse_k8s::{ApiClient, ApiError, Metadata, optional};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -11,29 +12,20 @@ use std::time::Duration;
 
 /// Time that the finalizers of a deleted object get before the agent removes them.
 const FINALIZER_GRACE: Duration = Duration::from_secs(20);
-/// Finalizers that are never removed. That would delete the object's dependents, or leak a load balancer.
+/// Finalizers that stay after that time. Removing them would delete the object's dependents, or leak a load balancer.
 const KEPT_FINALIZERS: [&str; 2] = ["orphan", "service.kubernetes.io/load-balancer-cleanup"];
 /// Fields with the entries of a ConfigMap or a Secret.
 const ENTRY_FIELDS: [&str; 3] = ["binaryData", "data", "stringData"];
 
 /// What the deletion of an object would lose.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Content {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Content {
+    /// Nothing, and it decides who has access. Its finalizers are removed at once.
+    Access,
     /// Nothing that its manifest cannot bring back.
     Reproducible,
     /// It may hold data or own some, and its finalizers may protect that.
     Data,
-}
-
-/// The reason why an object differs from its manifest.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum ApplyError {
-    #[error(transparent)]
-    Api(#[from] ApiError),
-    #[error("it is being deleted, and is created again afterwards; if this lasts, check its finalizers")]
-    Terminating,
-    #[error("it must be replaced, but may hold data; save the data and delete it, or change its manifest")]
-    HoldsData(#[source] ApiError),
 }
 
 /// An object that has the name of a manifest.
@@ -53,37 +45,26 @@ impl Existing {
     }
 }
 
-/// Applies `body` at `path`. Returns the object's resource version.
-///
-/// # Errors
-///
-/// Returns an error if a request fails, or an obstacle is still there. The caller must then try again later.
-pub(super) async fn apply(api: &ApiClient, path: &str, body: &Value, content: Content) -> Result<String, ApplyError> {
-    match api.apply(path, body).await {
-        Ok(metadata) if metadata.deletion_timestamp.is_none() => return Ok(metadata.resource_version),
-        Ok(terminating) => release(api, path, &terminating, content).await?,
-        Err(error) if is_invalid(&error) && is_valid_as_new(api, path, body).await => {
-            if content == Content::Data {
-                return Err(ApplyError::HoldsData(error));
-            }
-            let existing: Existing = api.get(path).await?;
-            if existing.has_own_entries(body) {
-                return Err(ApplyError::HoldsData(error));
-            }
-
-            api.delete(path, &existing.metadata.uid).await?;
-            if !existing.metadata.finalizers.is_empty() {
-                release(api, path, &existing.metadata, content).await?;
-            }
-        }
-        Err(error) => return Err(error.into()),
+/// Returns the object at `path`, if it is the reason why `body` was rejected with `error` and may be replaced.
+pub(super) async fn find(
+    api: &ApiClient,
+    path: &str,
+    body: &Value,
+    content: Content,
+    error: ApiError,
+) -> Result<Metadata, Cause> {
+    if !is_invalid(&error) || !is_valid_as_new(api, path, body).await {
+        return Err(error.into());
+    }
+    if content == Content::Data {
+        return Err(Cause::HoldsData(error));
     }
 
-    let metadata = api.apply(path, body).await?;
-    match metadata.deletion_timestamp {
-        None => Ok(metadata.resource_version),
-        Some(_) => Err(ApplyError::Terminating),
+    let existing: Existing = api.get(path).await?;
+    if existing.has_own_entries(body) {
+        return Err(Cause::HoldsData(error));
     }
+    Ok(existing.metadata)
 }
 
 /// Returns true if validation has rejected a request. Admission policies use the same status, and are not overridden.
@@ -101,20 +82,32 @@ async fn is_valid_as_new(api: &ApiClient, path: &str, body: &Value) -> bool {
     matches!(created, Err(ApiError::Rejected { code: 409, .. }))
 }
 
-/// Removes the finalizers of an object that is being deleted, or fails if they must stay.
-async fn release(api: &ApiClient, path: &str, metadata: &Metadata, content: Content) -> Result<(), ApplyError> {
+/// Deletes an object and removes its finalizers, or fails if they must stay.
+pub(super) async fn remove(api: &ApiClient, path: &str, metadata: &Metadata, content: Content) -> Result<(), Cause> {
+    if metadata.deletion_timestamp.is_none() {
+        api.delete(path, &metadata.uid).await?;
+        if metadata.finalizers.is_empty() {
+            return Ok(());
+        }
+    }
+
     if !may_release(metadata, content, api.clock.wall()) {
-        return Err(ApplyError::Terminating);
+        return Err(Cause::Terminating);
     }
     let patch = json!({ "metadata": { "uid": metadata.uid, "finalizers": null } });
-    Ok(api.merge(path, &patch).await?)
+    optional(api.merge(path, &patch).await)?;
+    Ok(())
 }
 
 fn may_release(metadata: &Metadata, content: Content, now: Timestamp) -> bool {
     let deleted_at = metadata.deletion_timestamp;
     let is_stuck = deleted_at.is_some_and(|deleted_at| now >= deleted_at.plus(FINALIZER_GRACE));
     let is_kept = |finalizer: &String| KEPT_FINALIZERS.contains(&finalizer.as_str());
-    is_stuck && content == Content::Reproducible && !metadata.finalizers.iter().any(is_kept)
+    match content {
+        Content::Access => true,
+        Content::Reproducible => is_stuck && !metadata.finalizers.iter().any(is_kept),
+        Content::Data => false,
+    }
 }
 
 #[cfg(test)]
@@ -128,6 +121,7 @@ mod tests {
             ("example.com/hold", Content::Reproducible, 20, true),
             ("example.com/hold", Content::Reproducible, 19, false),
             ("example.com/hold", Content::Data, 3600, false),
+            ("orphan", Content::Access, 0, true),
             ("orphan", Content::Reproducible, 3600, false),
         ] {
             let metadata = json!({ "deletionTimestamp": deleted_at, "finalizers": [finalizer] });
