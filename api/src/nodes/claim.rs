@@ -16,6 +16,9 @@ use std::collections::BTreeMap;
 /// machine.
 pub type NodeClaim = Object<NodeClaimSpec, NodeClaimStatus>;
 
+/// Separator in the name of a pool's claim. Users' claims cannot have it, so they never take the name of a node that a
+/// region has added while it was cut off.
+pub const POOL_NAME_SEPARATOR: &str = "--";
 /// Finalizer that keeps a claim or an environment until its provider has released everything.
 pub const FINALIZER: &str = "hanse.dev/machine";
 /// Reason of the condition with which a claim waits for its node environment.

@@ -522,6 +522,8 @@ async fn node_token_creates_one_claim_for_the_owner_only() {
     bob.post(&path, &json!({ "spec": { "providerRef": "simulated" } }))
         .await
         .fails(422);
+    let reserved = json!({ "spec": { "nodeName": "train-gpu--0a1b2c" } });
+    assert_invalid(&bob.post(&path, &reserved).await, "metadata.name");
     let dry_run = bob.post(&format!("{path}?dryRun=All"), &request).await.ok();
     assert_eq!(dry_run["status"]["command"], "");
 

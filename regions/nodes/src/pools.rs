@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use hanse_api::kinds::{NODE_CLAIMS, NODE_OBSERVATIONS, NODE_POOL_SETS};
 use hanse_api::name::LABEL_MAX;
-use hanse_api::nodes::claim::{FINALIZER, SCHEDULED};
+use hanse_api::nodes::claim::{FINALIZER, POOL_NAME_SEPARATOR, SCHEDULED};
 use hanse_api::nodes::power::PowerState;
 use hanse_api::nodes::{Labels, NodeClaim, NodePoolSet};
 use hanse_api::{Condition, Conditions, Timestamp};
@@ -68,6 +68,8 @@ enum Effect {
 struct Allocate {
     /// The claims, without their names.
     batches: Vec<Vec<NodeClaim>>,
+    /// The store group of the regional registry in which they are created, if any.
+    registry: Option<u32>,
     guard: AllocationGuard,
 }
 
@@ -279,7 +281,11 @@ fn allocation(
         .map(|group| group.into_iter().map(to_claim).collect::<Vec<_>>());
     let batches = batches(groups);
     let guard = AllocationGuard::new(cache, &key.namespace, &Vec::from_iter(batches.iter().flatten()));
-    Allocate { batches, guard }
+    Allocate {
+        batches,
+        registry: cache.registry,
+        guard,
+    }
 }
 
 /// Packs groups into commits. A group is split only if it is larger than a commit. If the rest of such a gang is then
@@ -298,13 +304,17 @@ fn batches<T: Clone>(groups: impl Iterator<Item = Vec<T>>) -> Vec<Vec<T>> {
 }
 
 /// Returns the name of a pool's claim. It is a DNS label, because it becomes the host name of the node.
-fn claim_name(tenant: &str, pool: &str, random: &str) -> String {
+///
+/// A registry does not see the new claims of the others, so a regional one appends its ID.
+fn claim_name(tenant: &str, pool: &str, registry: Option<u32>, random: &str) -> String {
+    let registry = registry.map(|id| id.to_string()).unwrap_or_default();
+    let suffix = format!("{POOL_NAME_SEPARATOR}{random:.SUFFIX_LEN$}{registry}");
+
     let prefix: String = format!("{tenant}-{pool}")
         .chars()
-        .take(LABEL_MAX - SUFFIX_LEN - 1)
+        .take(LABEL_MAX - suffix.len())
         .collect();
-    let suffix: String = random.chars().take(SUFFIX_LEN).collect();
-    format!("{}-{suffix}", prefix.replace('.', "-").trim_end_matches('-'))
+    format!("{}{suffix}", prefix.replace('.', "-").trim_end_matches('-'))
 }
 
 async fn create_claims(ctx: &StepCtx, allocate: &Allocate) -> Result<StepOutcome, StepError> {
@@ -314,7 +324,12 @@ async fn create_claims(ctx: &StepCtx, allocate: &Allocate) -> Result<StepOutcome
         let mut writes = guard.writes();
         for claim in batch {
             let mut claim = claim.clone();
-            claim.metadata.name = claim_name(&claim.spec.v_cluster_ref, &claim.status.pool, &ctx.rng.uuid());
+            claim.metadata.name = claim_name(
+                &claim.spec.v_cluster_ref,
+                &claim.status.pool,
+                allocate.registry,
+                &ctx.rng.uuid(),
+            );
             writes.push(Write::put(&claim, None));
         }
         outcome = writes::commit(ctx, &writes).await?;
@@ -337,9 +352,11 @@ mod tests {
     }
 
     #[test]
-    fn claim_names_are_dns_labels() {
-        assert_eq!(claim_name("train", "gpu", "0a1b2c3d"), "train-gpu-0a1b2c");
-        let long = claim_name(&"t".repeat(55), &"p".repeat(63), "0a1b2c3d");
+    fn claim_names_are_dns_labels_that_differ_between_registries() {
+        assert_eq!(claim_name("train", "gpu", None, "0a1b2c3d"), "train-gpu--0a1b2c");
+        assert_eq!(claim_name("train", "gpu", Some(3), "0a1b2c3d"), "train-gpu--0a1b2c3");
+
+        let long = claim_name(&"t".repeat(55), &"p".repeat(63), Some(u32::MAX), "0a1b2c3d");
         assert_eq!(hanse_api::name::check_label(&long), Ok(()));
     }
 }

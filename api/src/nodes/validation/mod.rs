@@ -9,7 +9,7 @@ mod tests;
 
 pub use provider::{MAX_NODE_TYPES, validate_provider};
 
-use super::claim::NodeClaimSpec;
+use super::claim::{NodeClaimSpec, POOL_NAME_SEPARATOR};
 use super::{GpuReservation, NodeClaim, NodeProfile};
 use crate::nodes::findings::Findings;
 use crate::status::Cause;
@@ -49,6 +49,10 @@ pub fn validate_claim(old: Option<&NodeClaim>, new: &NodeClaim) -> Vec<Cause> {
         Some(_) => {}
         None => {
             findings.dns_label("metadata.name", &new.metadata.name);
+            if new.metadata.name.contains(POOL_NAME_SEPARATOR) {
+                let problem = "two hyphens in a row are reserved for the nodes of pools; choose another name";
+                findings.forbidden("metadata.name", problem);
+            }
             check_request(&mut findings, &new.spec);
         }
     }

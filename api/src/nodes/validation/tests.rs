@@ -115,6 +115,14 @@ fn claim_errors_name_the_field() {
 }
 
 #[test]
+fn user_can_update_a_claim_with_the_name_of_a_pool_node_but_not_create_one() {
+    let mut claim: NodeClaim = object(&json!({ "providerRef": "p" }));
+    claim.metadata.name = "train-gpu--0a1b2c".to_owned();
+    assert_eq!(fields(&validate_claim(None, &claim)), "metadata.name");
+    assert_eq!(fields(&validate_claim(Some(&claim), &claim)), "");
+}
+
+#[test]
 fn reservation_can_only_shrink() {
     let old = json!({
         "project": "a", "model": "h100", "gpus": 8, "start": "2026-02-01T00:00:00Z", "end": "2026-03-01T00:00:00Z",

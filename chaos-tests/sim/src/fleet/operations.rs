@@ -110,7 +110,7 @@ pub(super) struct Action {
 
 impl Action {
     pub(super) fn named(name: &str) -> Option<Self> {
-        let mut all = [OPERATIONS, FAULTS, OPEN_DEFECTS, &[HEAL]].concat().into_iter();
+        let mut all = [OPERATIONS, FAULTS, &[HEAL]].concat().into_iter();
         all.find(|action| action.name == name)
     }
 
@@ -161,6 +161,7 @@ pub(super) const OPERATIONS: &[Action] = &actions! {
     change_members: 1,
     reserve: 1,
     drain: 1,
+    take_claim_name: 1,
 };
 
 /// The faults. Each lasts until [`HEAL`]. Most mixed seeds have the first three.
@@ -187,11 +188,6 @@ pub(super) const FAULTS: &[Action] = &actions! {
     strand_move: 2,
     write_off: 1,
     promote: 1,
-};
-
-/// Operations that show a defect which is not fixed yet. Only the histories in `open/` have them.
-const OPEN_DEFECTS: &[Action] = &actions! {
-    take_claim_name: 0,
 };
 
 /// The faults that need the installation to themselves, each with the seconds that it takes.
