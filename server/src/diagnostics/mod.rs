@@ -10,7 +10,6 @@ pub mod local;
 mod ports;
 mod servers;
 
-use hanse_api::Conditions;
 use hanse_api::fleet::diagnostics::facts::{AgentFacts, Check, InstallationFacts, MoveFacts, Problem};
 use hanse_api::fleet::{Cluster, MigrationPhase, StoreGroup};
 use hanse_api::name::project_of_namespace;
@@ -18,6 +17,7 @@ use hanse_api::nodes::{NodeProvider, separation};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::store_usage::{STORE_FULL, STORE_NEARLY_FULL, STORE_PRESSURE};
 use hanse_api::tenants::virtual_cluster_instance::UNBLOCKED;
+use hanse_api::{Conditions, Timestamp};
 use hanse_consensus::Node;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::{ObjectError, Objects};
@@ -41,11 +41,19 @@ async fn running_moves(objects: &Objects) -> Result<Vec<MoveFacts>, ObjectError>
     Ok(moves.collect())
 }
 
-/// Adds the tenant clusters whose store is full or nearly full, and those that an object of their own blocks.
+/// Returns the time at which the region of `tenant` was asked to hand it back, unless that region is cut off.
+fn recalled_at(tenant: &VirtualClusterInstance) -> Option<Timestamp> {
+    let store = &tenant.status.store;
+    store.delegation?.recalled_at.filter(|_| store.cut_off_since.is_none())
+}
+
+/// Adds the tenant clusters whose store is full or nearly full, those that an object of their own blocks, and those
+/// that are being handed back.
 async fn add_tenants(objects: &Objects, facts: &mut InstallationFacts) -> Result<(), ObjectError> {
     let is_blocked = |tenant: &VirtualClusterInstance| tenant.status.conditions.unmet(UNBLOCKED).is_some();
-    let has_problem =
-        |tenant: &VirtualClusterInstance| is_blocked(tenant) || tenant.status.conditions.is_true(STORE_PRESSURE);
+    let has_problem = |tenant: &VirtualClusterInstance| {
+        is_blocked(tenant) || recalled_at(tenant).is_some() || tenant.status.conditions.is_true(STORE_PRESSURE)
+    };
 
     for tenant in objects.api().local().select(has_problem).await? {
         let project = project_of_namespace(tenant.namespace()).unwrap_or_default();
@@ -53,6 +61,9 @@ async fn add_tenants(objects: &Objects, facts: &mut InstallationFacts) -> Result
 
         if is_blocked(&tenant) {
             facts.blocked_tenants.push(name.clone());
+        }
+        if let Some(since) = recalled_at(&tenant) {
+            facts.recalled_tenants.insert(name.clone(), since);
         }
 
         let pressure = tenant.status.conditions.met(STORE_PRESSURE);

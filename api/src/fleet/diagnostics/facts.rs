@@ -34,6 +34,8 @@ pub struct InstallationFacts {
     pub nearly_full_stores: Vec<String>,
     /// Tenant clusters in which one of their own objects blocks pods or a repair, in the same way.
     pub blocked_tenants: Vec<String>,
+    /// Tenant clusters that a connected region has been asked to hand back, with the time of that request.
+    pub recalled_tenants: BTreeMap<String, Timestamp>,
     /// The node providers that may not separate tenant clusters, with the cause. Only a gateway reports them.
     pub shared_networks: BTreeMap<String, String>,
     /// The store groups that wait for a restore, with its command.

@@ -27,6 +27,8 @@ const MAX_BACKUP_DELAY: Duration = Duration::from_secs(2 * 3600);
 const MOVE_STUCK_AFTER: Duration = Duration::from_secs(30);
 /// Maximum number of agents or tenant clusters that a finding names.
 const MAX_NAMES: usize = 10;
+/// Time after which a connected region should have handed a tenant cluster back.
+const MAX_HANDOVER_TIME: Duration = Duration::from_secs(300);
 /// Subject of the findings that concern no single server.
 const INSTALLATION: &str = "installation";
 
@@ -110,6 +112,7 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     findings.extend(stores("full", &facts.full_stores));
     findings.extend(stores("nearly full", &facts.nearly_full_stores));
     findings.extend(blocked_tenants(&facts.blocked_tenants));
+    findings.extend(stuck_handovers(facts, now));
 
     for (name, cause) in &facts.shared_networks {
         let finding = Finding::new(Check::Networks, &format!("node provider {name}"), cause);
@@ -489,6 +492,17 @@ fn blocked_tenants(tenants: &[String]) -> Option<Finding> {
     let message = format!("blocked by an object of their own: {names}");
     let remedy = "`hanse get NAME --project PROJECT` names the object (see docs/guides/repair.md).";
     Some(Finding::new(Check::Tenants, INSTALLATION, message).warn_if(true, remedy))
+}
+
+/// Reports the tenant clusters that their region has not handed back. No controller acts on them meanwhile.
+fn stuck_handovers(facts: &InstallationFacts, now: Timestamp) -> Option<Finding> {
+    let recalled = facts.recalled_tenants.iter();
+    let stuck = recalled.filter(|(_, since)| now.since(**since) >= MAX_HANDOVER_TIME);
+    let names = first_names(stuck.map(|(name, _)| name.as_str()))?;
+
+    let message = format!("not handed back by their region, although it is connected: {names}");
+    let remedy = "Until then, they cannot sleep, move or release machines. Read the logs of that region's servers.";
+    Some(Finding::new(Check::Tenants, INSTALLATION, message).fail_if(true, remedy))
 }
 
 /// Lists the agents that match, or returns `None` if there are none.

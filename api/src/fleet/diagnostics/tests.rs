@@ -1,6 +1,6 @@
 //! Tests of the rules: each fault changes one fact of a healthy installation.
 
-use super::rules::evaluate;
+use super::rules::{Severity, evaluate};
 use crate::Timestamp;
 use serde_json::{Value, json};
 
@@ -129,4 +129,16 @@ fn voter_that_runs_without_a_copy_need_not_be_started() {
     let findings = evaluate(&serde_json::from_value(facts).unwrap(), Timestamp::from_millis(1));
     let found = findings.iter().find(|finding| finding.subject == "store group local");
     assert!(found.unwrap().remedy.starts_with("Wait until its leader"), "{found:?}");
+}
+
+#[test]
+fn handover_that_takes_minutes_fails() {
+    let facts = json!({ "recalledTenants": { "shop/web": "1970-01-01T00:00:00Z" } });
+    let facts = serde_json::from_value(facts).unwrap();
+
+    for (seconds, expected) in [(299, None), (300, Some(Severity::Failed))] {
+        let findings = evaluate(&facts, Timestamp::from_millis(seconds * 1000));
+        let finding = findings.iter().find(|finding| finding.message.ends_with("shop/web"));
+        assert_eq!(finding.map(|finding| finding.status), expected);
+    }
 }
