@@ -99,9 +99,9 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     REGISTRY_HEARTBEATS: server_written(fleet::delegation::RegistryHeartbeat) =
         internal("RegistryHeartbeat", "registryheartbeats",
         Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
-    /// The last common version of each object that two registries change. The namespace is the ID of the group.
-    MERGE_BASES: untyped() = internal("MergeBase", "mergebases",
-        Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: true });
+    /// Records in a region that both registries have had the claim or environment whose UID is its name.
+    CLAIM_RECEIPTS: untyped() = internal("ClaimReceipt", "claimreceipts",
+        Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// Desired state for the agent of each connected cluster.
     INTENTS: server_written(fleet::internal::IntentObject) = internal("Intent", "intents",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: true });

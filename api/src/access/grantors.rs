@@ -142,17 +142,22 @@ impl Grantors {
             .unwrap_or_default()
     }
 
-    /// Merges two versions that have diverged from `base`. A region only adds holders of credentials.
-    pub fn merge(base: &Self, management: &Self, region: &Self) -> Self {
-        let mut merged = management.clone();
-        for record in region.0.iter().filter(|record| !base.0.contains(record)) {
+    /// Returns the records that are new or wider than in `before`.
+    #[must_use]
+    pub fn added_since(&self, before: &Self) -> Self {
+        let added = self.0.iter().filter(|record| !before.0.contains(record));
+        Self(added.cloned().collect())
+    }
+
+    /// Adds the holders of credentials that `more` has. Adding them again changes nothing.
+    pub fn add_holders(&mut self, more: &Self) {
+        for record in &more.0 {
             if let Some(tokens) = record.tokens() {
-                merged.add_tokens(&tokens, &record.by);
+                self.add_tokens(&tokens, &record.by);
             } else if let Some((presented, obtained)) = record.exchange() {
-                merged.add_exchange(&presented, &obtained);
+                self.add_exchange(&presented, &obtained);
             }
         }
-        merged
     }
 
     /// Makes [`UNKNOWN`] a holder of all credentials that a tenant cluster has issued until `now`, which suspends them.
@@ -332,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn merge_keeps_the_changes_of_both_sides() {
+    fn region_adds_only_its_new_holders() {
         let holding = |namespaces: &[&str]| {
             let mut grantors = Grantors::default();
             for namespace in namespaces {
@@ -340,8 +345,9 @@ mod tests {
             }
             grantors
         };
-        let merged = Grantors::merge(&holding(&["a"]), &holding(&["b"]), &holding(&["a", "c"]));
-        assert_eq!(merged, holding(&["b", "c"]));
+        let mut management = holding(&["b"]);
+        management.add_holders(&holding(&["a", "c"]).added_since(&holding(&["a"])));
+        assert_eq!(management, holding(&["b", "c"]));
     }
 
     #[test]
@@ -364,7 +370,8 @@ mod tests {
         assert_eq!(Grantors::of(&object), exchanges);
 
         for (management, region) in [(&holders, &exchanges), (&exchanges, &holders)] {
-            let merged = Grantors::merge(&Grantors::default(), management, region);
+            let mut merged = management.clone();
+            merged.add_holders(region);
             assert_eq!([1, 100, 101].map(|n| merged.of_tokens(&token(n)).len()), [1, 1, 0]);
         }
     }

@@ -12,8 +12,6 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 pub const CUT_OFF_AFTER: Duration = Duration::from_secs(15);
 /// Number of heartbeats of a region of which the last is sure to cover the changes before the first was read.
 pub const HEARTBEATS_TO_CATCH_UP: usize = 3;
-/// Annotation of a heartbeat that a region sent although it could not copy all of its claims.
-pub const INCOMPLETE_HEARTBEAT: &str = "hanse.dev/incomplete";
 
 /// Records that a region reconciles a tenant cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -71,6 +69,9 @@ pub struct RegistryHeartbeatSpec {
     pub region: String,
     /// Time up to which the registry's changes have been copied.
     pub synced_at: Timestamp,
+    /// True if the region could not copy all of those changes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub incomplete: bool,
 }
 
 impl RegistryHeartbeatSpec {

@@ -15,6 +15,7 @@ pub mod placement_policy;
 pub mod placement_status;
 pub mod quorum;
 pub mod region;
+pub mod requests;
 pub mod residency;
 pub mod server;
 pub mod server_list;

@@ -46,24 +46,6 @@ pub struct StoreStatus {
     /// Set while its data is missing and it waits for a restore: the command with which an administrator restores it.
     #[serde(skip_serializing_if = "is_default")]
     pub restore_command: String,
-    /// What users have agreed to lose. The region compares it with the loss when a request arrives.
-    #[serde(skip_serializing_if = "is_default")]
-    pub confirmed_loss: ConfirmedLoss,
-}
-
-/// Fingerprints of the losses that were confirmed with the latest request of each kind.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct ConfirmedLoss {
-    /// For a sleep.
-    #[serde(skip_serializing_if = "is_default")]
-    pub sleep: String,
-    /// For a change of node pools.
-    #[serde(skip_serializing_if = "is_default")]
-    pub pools: String,
-    /// For a restore.
-    #[serde(skip_serializing_if = "is_default")]
-    pub restore: String,
 }
 
 impl StoreStatus {

@@ -3,6 +3,7 @@
 use super::devices::Devices;
 use super::power::{PowerSpec, PowerStatus};
 use crate::access::grantors::Grantors;
+use crate::fleet::requests::{Request, Requests};
 use crate::meta::{Condition, Object, is_default};
 use crate::nodes::scheduling::{Requirement, Taint};
 use crate::nodes::{Labels, ResourceList};
@@ -170,6 +171,40 @@ pub struct NodeClaimStatus {
     /// The user or team that added the machine, if it is their own.
     #[serde(skip_serializing_if = "is_default")]
     pub grantors: Grantors,
+    /// The requests that its region has yet to answer. Until then, the status shows their expected effect.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "serde_json::Value", extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
+    pub requests: Requests<ClaimRequest>,
+}
+
+/// A request to the registry that runs the tenant cluster of a claim.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ClaimRequest {
+    /// Deletes the claim, or brings the deadline of its deletion forward.
+    Release {
+        /// The reason and the deadline.
+        release: Release,
+        /// Time of the request.
+        time: Timestamp,
+    },
+    /// Shows what a server has learned from the machine.
+    Report {
+        /// The condition to set.
+        condition: Condition,
+        /// Time of the request.
+        time: Timestamp,
+    },
+}
+
+impl Request for ClaimRequest {
+    fn supersedes(&self, earlier: &Self) -> bool {
+        match (self, earlier) {
+            (Self::Release { .. }, Self::Release { .. }) => true,
+            (Self::Report { condition, .. }, Self::Report { condition: old, .. }) => condition.kind == old.kind,
+            _ => false,
+        }
+    }
 }
 
 /// A copy of a node type from the time at which a claim was scheduled.

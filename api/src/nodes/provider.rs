@@ -325,7 +325,13 @@ pub struct NodeProviderStatus {
     /// Machines that were released with a fault. The subresource `returnmachines` returns them to service.
     #[serde(skip_serializing_if = "is_default")]
     pub quarantined: Vec<QuarantinedMachine>,
-    /// Number of times that a machine was released with a fault, but a limit prevented its quarantine.
+    /// The entries that a region has added to that list or changed, until the management group has them. It is never
+    /// served.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub unreported_quarantine: Vec<QuarantinedMachine>,
+    /// Number of times that a machine was released with a fault, but a limit prevented its quarantine. The machines of
+    /// regional tenant clusters count only in the metric of their registry.
     #[serde(skip_serializing_if = "is_default")]
     pub not_quarantined: u32,
     /// True while machines without a claim are kept, because a recovery may have lost their claims. It ends when there

@@ -243,6 +243,17 @@ pub struct VciStatus {
     /// Digest of the node pools and the Kubernetes version that a user has confirmed, until the template is applied.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub confirmed_change: String,
+    /// Fingerprint of the loss that was confirmed with the latest update, until a request takes it to the region.
+    #[serde(skip_serializing_if = "is_default")]
+    pub confirmed_loss: String,
+    /// The requests that its region has yet to answer. Until then, the status shows their expected effect.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "serde_json::Value", extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
+    pub requests: crate::fleet::requests::Requests<super::request::TenantRequest>,
+    /// The earlier definition whose node pools it keeps, while it has the condition `NodePoolsHeld`.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "serde_json::Value", extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
+    pub held_definition: Option<Box<Definition>>,
     /// Current host, and the latest failovers and moves.
     #[serde(skip_serializing_if = "is_default")]
     pub placement: PlacementStatus,
@@ -258,6 +269,10 @@ pub struct VciStatus {
     /// The user or team that made each share, and those that may hold its credentials.
     #[serde(skip_serializing_if = "is_default")]
     pub grantors: Grantors,
+    /// The holders of credentials that its region has recorded, until the management group has them.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub unreported_holders: Grantors,
     /// Its owner before the first change of ownership, as `user:NAME` or `team:NAME`. Absent until then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_owner: Option<String>,
@@ -293,6 +308,12 @@ impl InstanceKind {
 }
 
 impl VciStatus {
+    /// Lets the node pools follow the current definition again.
+    pub fn release_pools(&mut self) {
+        self.held_definition = None;
+        self.conditions.retain(|condition| condition.kind != POOLS_HELD);
+    }
+
     /// Returns true if its objects are stored in its connected cluster, and not in the tenant store.
     pub fn has_state_in_cluster(&self) -> bool {
         let is_external = !self.service_uid.is_empty();
@@ -368,6 +389,8 @@ pub fn replace_rendered(instance: &mut VirtualClusterInstance, definition: Defin
     *rendered.replace(Box::new(definition)).unwrap_or_default()
 }
 
+/// Condition: the node pools do not follow the definition, because that would lose more than was confirmed.
+pub const POOLS_HELD: &str = "NodePoolsHeld";
 /// Condition that is false while an object inside the tenant cluster blocks new pods or a repair.
 pub const UNBLOCKED: &str = "Unblocked";
 

@@ -130,6 +130,11 @@ impl TokenRequest {
         }
         if after != *before {
             after.check_size()?;
+            let is_regional = !Arc::ptr_eq(objects.store(), management.store());
+            if is_regional {
+                let added = after.added_since(before);
+                tenant.status.unreported_holders.add_holders(&added);
+            }
             tenant.status.grantors = after;
             objects.commit(vec![tenant.update()?]).await?;
         }

@@ -6,6 +6,8 @@ use futures::StreamExt as _;
 use futures::future::select_all;
 use futures::stream::FuturesUnordered;
 use hanse_api::Timestamp;
+use hanse_api::tenants::home;
+use hanse_api::tenants::request::TenantRequest;
 use hanse_api::tenants::sleep::{self, ActivityInfo};
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
 use hanse_runtime::BoxError;
@@ -149,17 +151,24 @@ impl SleepTracker {
         watchers: &[String],
     ) -> Result<(), ObjectError> {
         let ObjectKey { kind, namespace, name } = &tenant.key;
-        let objects = self.delegations.registry(tenant.state().group);
+        let group = tenant.state().group;
+        let objects = self.delegations.registry(group);
         let instances = objects.api_of::<VirtualClusterInstance>(kind);
         let vci = instances.local().within(namespace).get_readable(name).await?;
         let Some(mut vci) = vci.filter(|vci| vci.metadata.uid == tenant.state().uid) else {
             return Ok(());
         };
         let before = vci.status.sleep.clone();
-        if let Some((time, info)) = activity {
-            sleep::record_activity(&mut vci.status.sleep, time, info);
+        if let Some((time, info)) = activity.filter(|(time, _)| before.last_activity <= Some(*time)) {
+            let info = Some(Box::new(info));
+            home::submit(&mut vci, group, TenantRequest::Activity { time, info });
         }
         sleep::add_watchers(&mut vci.status.sleep, watchers);
+        if vci.status.sleep.watchers != before.watchers {
+            let all = vci.status.sleep.watchers.clone();
+            home::submit(&mut vci, group, TenantRequest::Watchers(all));
+        }
+
         if vci.status.sleep != before {
             objects.commit(vec![vci.update()?]).await?;
             self.metrics.records.inc();

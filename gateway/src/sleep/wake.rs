@@ -8,6 +8,8 @@ use super::tenant::TrackedTenant;
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::home;
+use hanse_api::tenants::request::TenantRequest;
 use hanse_api::tenants::sleep::{self, ActivityInfo, Client, WakeCause};
 use hanse_state::objects::{AuditAuthor, ObjectError, ObjectKey, Op, Stored, StoredObject, retry_on_conflict};
 use std::sync::Arc;
@@ -96,8 +98,14 @@ impl SleepTracker {
             user_agent: &request.user_agent,
         };
         let now = self.clock.wall();
-        sleep::wake(&mut vci, WakeCause::Request, client, now);
-        sleep::record_activity(&mut vci.status.sleep, now, request.activity.clone());
+        home::submit(
+            &mut vci,
+            group,
+            TenantRequest::Wake(client.wake(WakeCause::Request, now)),
+        );
+        let info = Some(Box::new(request.activity.clone()));
+        home::submit(&mut vci, group, TenantRequest::Activity { time: now, info });
+
         let (op, value) = (vci.update()?, serde_json::json!(vci.object).to_string());
         let event = sleep::audit_event(&vci, &request.user, &self.rng.uuid(), now);
         let objects = objects.with_author(Arc::new(WakeAuthor(event)));

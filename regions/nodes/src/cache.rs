@@ -93,6 +93,10 @@ pub(crate) struct Tenant {
 
 impl Tenant {
     fn new(vci: &VirtualClusterInstance, config: &TenantConfig) -> Self {
+        let pod_limits = parse_compute_limits(&config.resource_quota);
+        let held = vci.status.held_definition.as_deref().map(TenantConfig::shared);
+        let config: &TenantConfig = held.as_ref().map_or(config, |held| held);
+
         let hides_pools = |e: &Cause| e.field == "helmRelease.values" || e.field.contains("privateNodes");
         // A template without a definition renders an empty one, which is no request to remove the pools.
         let definition =
@@ -107,7 +111,7 @@ impl Tenant {
             is_asleep: vci.status.sleep.sleeping_since.is_some(),
             is_online: vci.status.online,
             owner: vci.spec.owner.clone().unwrap_or_default(),
-            pod_limits: parse_compute_limits(&config.resource_quota),
+            pod_limits,
             private_nodes: crate::withheld::subtract(vci, config).filter(|_| !is_helm),
             has_valid_pools: is_valid || is_helm,
             settings: config

@@ -40,6 +40,7 @@ mod pools;
 mod quarantine;
 mod records;
 mod release;
+pub mod requests;
 mod reservations;
 mod service;
 mod sweep;

@@ -65,6 +65,17 @@ pub(crate) fn update(
     Some(Notice::new(true, reason, message))
 }
 
+/// Marks the entries that a region has added or changed since `before`, so that the management group gets them.
+pub(crate) fn mark_unreported(provider: &mut NodeProvider, before: &NodeProvider) {
+    let known = &before.status;
+    let is_unreported = |machine: &&QuarantinedMachine| {
+        known.unreported_quarantine.contains(machine) || !known.quarantined.contains(machine)
+    };
+
+    let status = &mut provider.status;
+    status.unreported_quarantine = status.quarantined.iter().filter(is_unreported).cloned().collect();
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@
 mod tests;
 
 use async_trait::async_trait;
+use hanse_api::nodes::claim::ClaimRequest;
 use hanse_api::nodes::{GpuReservation, NodeClaim};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_autoscaler::{Assignment, Inventory, Ledger, Overbooked, Reclaim, Supply, assign};
@@ -12,7 +13,7 @@ use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepE
 
 use crate::cache::{Change, NodesCache, all};
 use crate::guard::catalog_guard;
-use crate::release::{is_releasing, mark_deleted, release_machine};
+use crate::release::{is_releasing, release_machine};
 use crate::writes::{self, Write};
 
 /// Condition of a reservation: its project has all of its machines, or could claim them now.
@@ -125,7 +126,11 @@ fn reclaim(cache: &NodesCache, reclaim: &Reclaim, now: Timestamp) -> Option<Writ
     }
     let mut claim = NodeClaim::clone(&cached.object);
     if !claim.spec.v_cluster_ref.is_empty() {
-        mark_deleted(&mut claim, reclaim.release.clone(), now);
+        let request = ClaimRequest::Release {
+            release: reclaim.release.clone(),
+            time: now,
+        };
+        crate::requests::submit(&mut claim, !cache.reconciles_claim(&cached.object), request);
     } else if !is_releasing(&claim) {
         release_machine(&mut claim, reclaim.release.clone(), now);
     }

@@ -15,9 +15,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::fleet::TenantStore;
-use hanse_api::fleet::delegation::{
-    CUT_OFF_AFTER, HEARTBEAT_INTERVAL, HEARTBEATS_TO_CATCH_UP, INCOMPLETE_HEARTBEAT, RegistryHeartbeat,
-};
+use hanse_api::fleet::delegation::{CUT_OFF_AFTER, HEARTBEAT_INTERVAL, HEARTBEATS_TO_CATCH_UP, RegistryHeartbeat};
 use hanse_api::kinds::{NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LOGS, NODE_PROVIDERS};
 use hanse_api::meta::Object;
 use hanse_api::nodes::claim::{LAUNCHED, Release};
@@ -247,7 +245,7 @@ pub(crate) async fn wait_for_regions(ctx: &StepCtx) -> Result<bool, StepError> {
         ctx.clock.sleep(HEARTBEAT_INTERVAL / 3).await;
         for heartbeat in ctx.objects.api::<RegistryHeartbeat>().list().await? {
             if let Some(times) = seen.get_mut(&heartbeat.key.name)
-                && !heartbeat.metadata.annotations.contains_key(INCOMPLETE_HEARTBEAT)
+                && !heartbeat.spec.incomplete
             {
                 times.insert(heartbeat.spec.synced_at);
             }

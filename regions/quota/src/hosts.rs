@@ -8,7 +8,10 @@ use hanse_api::access::quota::{Amounts, CountedResource, Limits, amount, base_na
 use hanse_api::kinds::{PROJECTS, QUOTA_ACCOUNTS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::quantity::Quantity;
+use hanse_api::tenants::home;
+use hanse_api::tenants::request::TenantRequest;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
+use hanse_ledger::allowances::registry_of;
 use hanse_ledger::{busy, busy_if_conflict};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Stored, StoredObject, retry_on_conflict};
 use hanse_state::{Access, KeySpaces, StoreError, WatchItem, WatchRequest, keys, pb};
@@ -73,7 +76,11 @@ impl Hosted {
             let stored = objects.get_local(&self.key()).await?;
             let mut instance = self.identify(stored.ok_or_else(|| busy("it does not exist"))?)?;
             if instance.status.host_requests.as_deref() != Some(&requests) {
-                instance.status.host_requests = Some(Box::new(requests));
+                home::submit(
+                    &mut instance,
+                    registry_of(objects),
+                    TenantRequest::HostRequests(requests),
+                );
                 objects.commit(vec![instance.update()?]).await?;
             }
             Ok(())

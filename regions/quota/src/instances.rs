@@ -45,8 +45,8 @@ impl Change<'_> {
         self.changes_owner() || self.before.as_ref().is_none_or(grows)
     }
 
-    /// Returns the names of the per-template counts that it frees. A region undoes a change of the template that would
-    /// lose work, so no other tenant cluster may take that place while the region still has a say.
+    /// Returns the names of the per-template counts that it frees. A region keeps the template's node pools if the change
+    /// would lose work, so no other tenant cluster may take that place while the region still has a say.
     fn freed_template_counts(&self) -> impl Iterator<Item = &String> {
         let names = self.before.iter().flat_map(|before| before.amounts.keys());
         names.filter(|name| is_template_count(name) && !self.after.amounts.contains_key(*name))

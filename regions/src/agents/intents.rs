@@ -351,7 +351,7 @@ pub(crate) fn tenant_intent(
     }
     let config = cache.config(object_ref);
     let mut intent = TenantIntent {
-        private_nodes: config.private_nodes.is_some(),
+        private_nodes: config.private_nodes.is_some() || tenant.status.held_definition.is_some(),
         tenant: store.spec.tenant.clone(),
         project: project_of_namespace(&object_ref.namespace)
             .unwrap_or_default()

@@ -25,6 +25,8 @@ use hanse_api::apps::app_instance::{
 use hanse_api::event::Notice;
 use hanse_api::kinds::{APP_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::home;
+use hanse_api::tenants::request::TenantRequest;
 use hanse_api::tenants::sleep_status::WakeCause;
 use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_api::tenants::{VirtualClusterInstance, sleep};
@@ -190,7 +192,9 @@ impl Apps {
             user: &user,
             user_agent: "app uninstall",
         };
-        sleep::wake(&mut tenant, WakeCause::Request, client, ctx.clock.wall());
+        let wake = client.wake(WakeCause::Request, ctx.clock.wall());
+        home::submit(&mut tenant, None, TenantRequest::Wake(wake));
+
         let key = object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
         let ctx = with_change_reason(ctx, &self.server, "update", &key, "woken to uninstall an app");
         let update = [Op::put(key, &*tenant, Some(expected))?];

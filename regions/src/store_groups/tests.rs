@@ -449,7 +449,8 @@ async fn residency_applies_to_existing_and_new_tenants() {
 #[tokio::test]
 async fn region_sleeps_wakes_and_fails_over_without_the_management_group() {
     use hanse_api::kinds::CLUSTERS;
-    use hanse_api::tenants::sleep::{Client, annotations::FORCE, apply_commands};
+    use hanse_api::tenants::home::apply_commands;
+    use hanse_api::tenants::sleep::{Client, annotations::FORCE};
     use hanse_api::tenants::{Phase, VirtualClusterInstance};
     use hanse_runtime::clock::Clock as _;
 

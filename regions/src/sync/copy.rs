@@ -1,103 +1,131 @@
-//! Runs one job: reads the versions of each object, and commits the result of their merge in batches.
+//! Runs one job: reads both versions of each object, and commits the copies in batches.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
+use hanse_api::event::Event;
 use hanse_api::fleet::{IntentObject, TenantStore};
 use hanse_api::json;
-use hanse_api::kinds::{EVENTS, PROVIDER_RECORDS};
+use hanse_api::kinds::{NODE_CLAIMS, PROVIDER_RECORDS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::meta::Object;
+use hanse_api::nodes::{NodeClaim, NodeProvider};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::ObjectRef;
 use hanse_ledger::allowances::{fence_grants, surrender};
 use hanse_runtime::fault_injection::Bug;
 use hanse_runtime::simulation::is_planted;
-use hanse_state::objects::{ObjectKey, Op};
+use hanse_state::objects::{ObjectKey, Op, Stored, StoredObject};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::guard;
-use super::kinds::{INSTANCE, KINDS, Owner, STORE};
+use super::job::{Action, Item, Job, Mode};
+use super::kinds::{Owner, STORE, Split, Versions};
 use super::link::{Link, SyncError};
-use super::merge::{Versions, plan};
-use super::view::{Item, Job, Key, MANAGEMENT, Mode, REGION, Unit};
+use super::view::{Key, MANAGEMENT, REGION, Unit};
+use super::{events, machines, tenant};
 
 /// Limits of one commit, unless a single object is larger.
 const BATCH_OPS: usize = 120;
 const BATCH_BYTES: usize = 1 << 20;
 /// Number and interval of the checks for the intent of a tenant cluster that returns.
-const INTENT_CHECKS: (usize, Duration) = (40, Duration::from_millis(50));
+const INTENT_CHECKS: usize = 40;
+const INTENT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The revisions at which objects were found to need no write.
-pub(super) type Settled = BTreeMap<Key, [i64; 2]>;
+/// The items that were found to need no write.
+pub(super) type Settled = BTreeMap<Key, Item>;
+
+/// An object whose spec and status are not read.
+type AnyObject = Object<Value, Value>;
+
 /// Operations for each registry.
-type Batch = [Vec<Op>; 2];
-
-fn append(batch: &mut Batch, more: Batch) {
-    batch.iter_mut().zip(more).for_each(|(ops, more)| ops.extend(more));
+#[derive(Default)]
+struct Batch {
+    region: Vec<Op>,
+    management: Vec<Op>,
 }
 
-fn fits(batch: &Batch, more: &Batch) -> bool {
+impl Batch {
+    fn in_region(ops: impl IntoIterator<Item = Op>) -> Self {
+        Self {
+            region: Vec::from_iter(ops),
+            management: Vec::new(),
+        }
+    }
+
+    fn in_management(ops: impl IntoIterator<Item = Op>) -> Self {
+        Self {
+            region: Vec::new(),
+            management: Vec::from_iter(ops),
+        }
+    }
+
+    const fn is_empty(&self) -> bool {
+        self.region.is_empty() && self.management.is_empty()
+    }
+
+    fn append(&mut self, more: Self) {
+        self.region.extend(more.region);
+        self.management.extend(more.management);
+    }
+
+    fn has_space_for(&self, more: &Self) -> bool {
+        fits(&self.region, &more.region) && fits(&self.management, &more.management)
+    }
+}
+
+fn fits(ops: &[Op], more: &[Op]) -> bool {
     let size = |op: &Op| match op {
         Op::Create { value, .. } | Op::Update { value, .. } | Op::Overwrite { value, .. } => value.len(),
         _ => 0,
     };
-    let mut sides = batch.iter().zip(more);
-    sides.all(|(a, b)| a.len() + b.len() <= BATCH_OPS && a.iter().chain(b).map(size).sum::<usize>() <= BATCH_BYTES)
+    let bytes: usize = ops.iter().chain(more).map(size).sum();
+    ops.len() + more.len() <= BATCH_OPS && bytes <= BATCH_BYTES
 }
 
 /// Runs `job`. Its commits cause another run, which finds the objects settled.
 pub(super) async fn run(link: &Link<'_>, job: &Job, settled: &mut Settled) -> Result<(), SyncError> {
-    let (mut batch, mut next, mut skipped, mut is_equal) = (Batch::default(), Batch::default(), None, true);
     let known = std::mem::take(settled);
-    if let Unit::Tenant(tenant) = &job.unit
-        && job.mode == Mode::Erase
-        && job
-            .items
-            .iter()
-            .any(|item| item.key.0 == STORE && item.revisions[REGION] != 0)
-    {
-        // A grant that is still on its way may be meant for this tenant cluster.
-        if !is_planted(Bug::LateGrant) {
-            wait_for_shared(link, job).await?;
+    let mut batch = Batch::default();
+    let mut next = Batch::in_region(Box::pin(returned_allowances(link, job)).await?);
+    let mut skipped = None;
+    let mut is_copied_up = true;
+
+    for item in &job.items {
+        // The two objects of a tenant cluster share a commit.
+        let is_instance = item.key.kind().name == VIRTUAL_CLUSTER_INSTANCES;
+        if !is_instance && item.key != job.items[0].key {
+            add(link, job, &mut batch, std::mem::take(&mut next)).await?;
         }
-        next[REGION] = link.bounded(surrender(&link.stores[REGION], &tenant.namespace)).await?;
-    }
-    for (index, item) in job.items.iter().enumerate() {
-        let is_known = job.mode == Mode::Merge && known.get(&item.key) == Some(&item.revisions);
-        match if is_known {
+
+        let planned = if known.get(&item.key) == Some(item) {
             Ok(Batch::default())
         } else {
-            compare(link, job, item).await
-        } {
-            Ok(ops) if ops.iter().all(Vec::is_empty) => {
-                settled.extend((job.mode == Mode::Merge).then(|| (item.key.clone(), item.revisions)));
+            Box::pin(writes_for(link, job, item)).await
+        };
+        match planned {
+            Ok(writes) if writes.is_empty() => {
+                settled.insert(item.key.clone(), item.clone());
             }
-            Ok(ops) => {
-                // A take-back does not wait for requests, which the management group already has.
-                is_equal &= job.mode == Mode::Return && ops[MANAGEMENT].is_empty();
-                append(&mut next, ops);
+            Ok(writes) => {
+                // A withdrawn claim is copied up in the next run.
+                is_copied_up &= writes.management.is_empty() && item.action != Action::Withdraw;
+                next.append(writes);
             }
             Err(error @ SyncError::Skipped { .. }) if is_optional(job, item) => skipped = Some(error),
             Err(error) => return Err(error),
         }
-        // The two objects of a tenant cluster share a commit.
-        if job
-            .items
-            .get(index + 1)
-            .is_none_or(|following| following.key.0 != INSTANCE)
-        {
-            if !fits(&batch, &next) {
-                commit(link, job, std::mem::take(&mut batch)).await?;
-            }
-            append(&mut batch, std::mem::take(&mut next));
-        }
     }
+    add(link, job, &mut batch, next).await?;
     commit(link, job, batch).await?;
+
     match &job.unit {
         Unit::Shared => link.mirrored.send_modify(|revision| *revision = job.shared),
-        Unit::Tenant(tenant) if job.mode == Mode::Return && is_equal && skipped.is_none() => {
+        Unit::Tenant(tenant) if job.mode == Mode::Return && is_copied_up && skipped.is_none() => {
             Box::pin(end_delegation(link, tenant, job.revisions[REGION])).await?;
         }
-        Unit::Tenant(tenant) if job.mode != Mode::Merge && !is_equal => {
+        Unit::Tenant(tenant) if job.mode != Mode::Follow && !job.items.is_empty() => {
             tracing::info!(%tenant, mode = ?job.mode, objects = job.items.len(), "synced a tenant cluster");
         }
         Unit::Tenant(_) | Unit::Kind(_) => {}
@@ -105,9 +133,34 @@ pub(super) async fn run(link: &Link<'_>, job: &Job, settled: &mut Settled) -> Re
     skipped.map_or(Ok(()), Err)
 }
 
+/// Adds `more` to `batch`, which is committed first if it lacks the space.
+async fn add(link: &Link<'_>, job: &Job, batch: &mut Batch, more: Batch) -> Result<(), SyncError> {
+    if !batch.has_space_for(&more) {
+        commit(link, job, std::mem::take(batch)).await?;
+    }
+    batch.append(more);
+    Ok(())
+}
+
+/// Returns the operations that give back the project's allowances, if `job` erases a tenant cluster.
+async fn returned_allowances(link: &Link<'_>, job: &Job) -> Result<Vec<Op>, SyncError> {
+    let Unit::Tenant(tenant) = &job.unit else {
+        return Ok(Vec::new());
+    };
+    if job.mode != Mode::Erase || job.items.iter().all(|item| item.key.index != STORE) {
+        return Ok(Vec::new());
+    }
+
+    // A grant that is still on its way may be meant for this tenant cluster.
+    if !is_planted(Bug::LateGrant) {
+        wait_for_shared(link, job).await?;
+    }
+    Ok(link.bounded(surrender(&link.stores[REGION], &tenant.namespace)).await?)
+}
+
 /// Returns true if the other objects of `job` may be copied without `item`.
 fn is_optional(job: &Job, item: &Item) -> bool {
-    job.unit == Unit::Shared || job.mode != Mode::Handover && KINDS[item.key.0].1 != Owner::Itself
+    job.unit == Unit::Shared || job.mode != Mode::Handover && item.key.kind().owner != Owner::Itself
 }
 
 /// Waits until the region has the shared objects as of `job`.
@@ -118,13 +171,13 @@ async fn wait_for_shared(link: &Link<'_>, job: &Job) -> Result<(), SyncError> {
     Ok(())
 }
 
-async fn commit(link: &Link<'_>, job: &Job, [down, up]: Batch) -> Result<(), SyncError> {
-    if matches!(job.unit, Unit::Tenant(_)) && !down.is_empty() {
+async fn commit(link: &Link<'_>, job: &Job, batch: Batch) -> Result<(), SyncError> {
+    if matches!(job.unit, Unit::Tenant(_)) && !batch.region.is_empty() {
         // A tenant cluster or a claim must not arrive before its project or its provider.
         wait_for_shared(link, job).await?;
     }
-    link.write(REGION, down).await?;
-    link.write(MANAGEMENT, up).await.map(drop)
+    link.write(REGION, batch.region).await?;
+    link.write(MANAGEMENT, batch.management).await.map(drop)
 }
 
 fn skip(key: &ObjectKey, reason: impl ToString) -> SyncError {
@@ -134,122 +187,222 @@ fn skip(key: &ObjectKey, reason: impl ToString) -> SyncError {
     }
 }
 
-/// Reads an object and its revision from each registry, as of the job.
-async fn read(link: &Link<'_>, job: &Job, key: &ObjectKey, ignored: [bool; 2]) -> Result<[(Value, i64); 2], SyncError> {
-    let mut found = [(Value::Null, 0), (Value::Null, 0)];
-    for side in [REGION, MANAGEMENT] {
-        if !ignored[side]
-            && let Some(stored) = link.bounded(link.stores[side].get_at(key, job.revisions[side])).await?
-        {
-            found[side] = (
-                json::parse_stored(&stored.value).map_err(|error| skip(key, error))?,
-                stored.revision,
-            );
+/// Returns the writes for one object.
+async fn writes_for(link: &Link<'_>, job: &Job, item: &Item) -> Result<Batch, SyncError> {
+    let pair = Pair::read(link, job, item.key.stored()).await?;
+    let mut writes = match item.action {
+        Action::Down if item.key.kind().name == NODE_CLAIMS => pair.claim_down(),
+        Action::Down => pair.down(),
+        Action::DownWithoutStatus => pair.down_without_status(),
+        Action::HandOver => {
+            let copy = pair.decode::<VirtualClusterInstance>(MANAGEMENT)?;
+            Batch::in_region(pair.replace(REGION, Some(encode(&tenant::received(&copy)))))
+        }
+        Action::Up => pair.up(),
+        Action::MoveUp if pair.value(REGION).is_none() || pair.up().is_empty() => pair.erase(),
+        Action::MoveUp => pair.up(),
+        Action::CountEvent => pair.count_event(),
+        Action::Exchange(Split::Store) => pair.exchange(tenant::store)?,
+        Action::Exchange(Split::Tenant) => Box::pin(pair.exchange_tenant(link)).await?,
+        Action::Exchange(Split::Environment) => pair.exchange(machines::environment)?,
+        Action::Exchange(Split::Claim) => pair.exchange(machines::claim)?,
+        Action::Exchange(Split::Credential) => pair.exchange(machines::credential)?,
+        Action::Exchange(Split::Provider) if pair.is_one_provider() => pair.exchange(machines::provider)?,
+        Action::Exchange(Split::Provider) => pair.down(),
+        Action::Erase => pair.erase(),
+        Action::RemoveCopy => Batch::in_management(pair.replace(MANAGEMENT, None)),
+        Action::Withdraw => pair.withdraw(link, job).await?,
+        Action::Blocked => return Err(skip(&pair.key, "another object has the same name; delete one of them")),
+    };
+
+    if let (Some(uid), Unit::Tenant(tenant)) = (&item.new_receipt, &job.unit) {
+        let receipt = json!({ "metadata": { "uid": uid }, "spec": { "vClusterRef": tenant.name } });
+        let key = Key::of_receipt(&tenant.namespace, uid).stored();
+        writes.region.push(Op::put(key, &receipt, None)?);
+    }
+    Ok(writes)
+}
+
+fn encode(object: &impl Serialize) -> Bytes {
+    json!(object).to_string().into()
+}
+
+/// The stored versions of one object, as of a job.
+struct Pair {
+    key: ObjectKey,
+    stored: [Option<StoredObject>; 2],
+}
+
+impl Pair {
+    async fn read(link: &Link<'_>, job: &Job, key: ObjectKey) -> Result<Self, SyncError> {
+        let mut stored = [None, None];
+        for side in [REGION, MANAGEMENT] {
+            stored[side] = link
+                .bounded(link.stores[side].get_at(&key, job.revisions[side]))
+                .await?;
+        }
+        Ok(Self { key, stored })
+    }
+
+    fn value(&self, side: usize) -> Option<Bytes> {
+        Some(self.stored[side].as_ref()?.value.clone())
+    }
+
+    fn decode<T: Serialize + DeserializeOwned>(&self, side: usize) -> Result<Box<Stored<T>>, SyncError> {
+        let stored = self.stored[side].clone().ok_or_else(|| skip(&self.key, "it is gone"))?;
+        let decoded = Stored::decode(&self.key.kind, stored).map_err(|error| skip(&self.key, error))?;
+        Ok(Box::new(decoded))
+    }
+
+    /// Returns the operation that stores `value` on one side, or deletes the object for `None`, if that changes it.
+    fn replace(&self, side: usize, value: Option<Bytes>) -> Option<Op> {
+        if value == self.value(side) {
+            return None;
+        }
+
+        let key = self.key.clone();
+        let revision = self.stored[side].as_ref().map(|stored| stored.revision);
+        match (value, revision) {
+            (Some(value), None) => Some(Op::Create { key, value }),
+            (Some(value), Some(expected)) => Some(Op::Update { key, value, expected }),
+            (None, revision) => revision.map(|expected| Op::Delete { key, expected }),
         }
     }
-    Ok(found)
-}
 
-fn put(key: &ObjectKey, object: &Value, expected: i64) -> Option<Op> {
-    let (key, value) = (key.clone(), object.to_string().into());
-    match (object.is_null(), expected) {
-        (true, 0) => None,
-        (true, _) => Some(Op::Delete { key, expected }),
+    fn down(&self) -> Batch {
+        Batch::in_region(self.replace(REGION, self.value(MANAGEMENT)))
+    }
+
+    /// Gives the region a claim. Its status already has the effect of all requests, so none is carried out again.
+    fn claim_down(&self) -> Batch {
+        match self.decode::<NodeClaim>(MANAGEMENT) {
+            Ok(mut claim) if claim.status.requests.is_pending() => {
+                claim.status.requests.settle();
+                Batch::in_region(self.replace(REGION, Some(encode(&claim.object))))
+            }
+            _ => self.down(),
+        }
+    }
+
+    fn up(&self) -> Batch {
+        Batch::in_management(self.replace(MANAGEMENT, self.value(REGION)))
+    }
+
+    fn erase(&self) -> Batch {
+        Batch::in_region(self.replace(REGION, None))
+    }
+
+    fn down_without_status(&self) -> Batch {
+        let (Ok(own), Ok(mut next)) = (self.decode::<AnyObject>(REGION), self.decode::<AnyObject>(MANAGEMENT)) else {
+            return self.down();
+        };
+        if own.metadata.uid != next.metadata.uid {
+            return self.down();
+        }
+
+        next.status.clone_from(&own.status);
+        if next.object == own.object {
+            return Batch::default();
+        }
+        Batch::in_region(self.replace(REGION, Some(encode(&next.object))))
+    }
+
+    fn count_event(&self) -> Batch {
+        let decode = |side| json::from_slice::<Event>(&self.value(side)?).ok();
+        let Some(total) = decode(REGION).and_then(|event| events::count(decode(MANAGEMENT), event)) else {
+            return self.erase();
+        };
+
         // A user who keeps changing an event must not fail a batch that has the events of other projects.
-        (false, _) if key.kind == EVENTS => Some(Op::Overwrite { key, value }),
-        (false, 0) => Some(Op::Create { key, value }),
-        (false, _) => Some(Op::Update { key, value, expected }),
+        Batch::in_management([Op::Overwrite {
+            key: self.key.clone(),
+            value: encode(&total),
+        }])
+    }
+
+    fn is_one_provider(&self) -> bool {
+        let uid = |side| Some(self.decode::<NodeProvider>(side).ok()?.object.metadata.uid);
+        uid(REGION).is_some_and(|own| Some(own) == uid(MANAGEMENT))
+    }
+
+    fn exchange<T>(&self, compose: fn(&T, &T) -> Versions<T>) -> Result<Batch, SyncError>
+    where
+        T: Serialize + DeserializeOwned,
+    {
+        let mut own = self.decode::<T>(REGION)?;
+        let mut copy = self.decode::<T>(MANAGEMENT)?;
+        let next = compose(&own, &copy);
+
+        Ok(Batch {
+            region: update(&mut own, next.region)?,
+            management: update(&mut copy, next.management)?,
+        })
+    }
+
+    async fn exchange_tenant(&self, link: &Link<'_>) -> Result<Batch, SyncError> {
+        let mut own = self.decode::<VirtualClusterInstance>(REGION)?;
+        let mut copy = self.decode::<VirtualClusterInstance>(MANAGEMENT)?;
+        let (next, rejections) = tenant::exchange(link.inspector, &own, &copy).await?;
+
+        let recorder = link.ctx.events();
+        let mut region = recorder
+            .record(VIRTUAL_CLUSTER_INSTANCES, &own.metadata, &rejections)
+            .await?;
+        region.extend(update(&mut own, *next.region)?);
+        Ok(Batch {
+            region,
+            management: update(&mut copy, *next.management)?,
+        })
+    }
+
+    /// Removes a claim or an environment whose release an administrator has cut short. If the region has not even begun
+    /// to release it, it does that now. Without its receipt, the object is copied up again meanwhile.
+    async fn withdraw(&self, link: &Link<'_>, job: &Job) -> Result<Batch, SyncError> {
+        let mut own = self.decode::<AnyObject>(REGION)?;
+        if own.metadata.deletion_timestamp.is_some() || own.metadata.finalizers.is_empty() {
+            return Ok(self.erase());
+        }
+        own.metadata.deletion_timestamp = Some(link.ctx.clock.wall());
+
+        let receipt = Key::of_receipt(&self.key.namespace, &own.metadata.uid);
+        let mut writes = Self::read(link, job, receipt.stored()).await?.erase();
+        writes.region.push(own.update()?);
+        Ok(writes)
     }
 }
 
-/// Returns the writes for one object. Each registry has a base, and the one with the higher sequence number counts.
-async fn compare(link: &Link<'_>, job: &Job, item: &Item) -> Result<Batch, SyncError> {
-    let (kind, _, rule) = KINDS[item.key.0];
-    let (key, base_key) = (
-        item.key.1.key(kind),
-        job.unit.base_key(link.record.spec.group, &item.key),
-    );
-    let (objects, bases) = (
-        read(link, job, &key, item.is_taken).await?,
-        read(link, job, &base_key, [false; 2]).await?,
-    );
-    let sequences = bases.each_ref().map(|(base, _)| base["sequence"].as_u64().unwrap_or(0));
-    let [older, newer] = if sequences[REGION] > sequences[MANAGEMENT] {
-        [MANAGEMENT, REGION]
-    } else {
-        [REGION, MANAGEMENT]
-    };
-    let mut ops = Batch::default();
-    let ([(region, _), (management, _)], base) = (&objects, &bases[newer].0["object"]);
-    if job.mode == Mode::Erase || region.is_null() && management.is_null() {
-        ops[REGION].extend(put(&key, &Value::Null, objects[REGION].1));
-        // The older base goes first, or it would count again.
-        let side = if bases[older].1 == 0 { newer } else { older };
-        ops[side].extend(put(&base_key, &Value::Null, bases[side].1));
-        return Ok(ops);
+/// Returns the operation that makes `next` the stored object, if it differs.
+fn update<T: Serialize + DeserializeOwned>(stored: &mut Stored<T>, next: T) -> Result<Vec<Op>, SyncError> {
+    if json!(next) == json!(stored.object) {
+        return Ok(Vec::new());
     }
-    // If the region has reused the name of a claim that it deleted, the old copy makes way.
-    if item.is_taken[MANAGEMENT] || item.is_taken[REGION] && base.is_null() {
-        return Err(skip(
-            &key,
-            "an object of another tenant cluster has the same name; delete one of them",
-        ));
-    }
-    let overwrite = job.mode == Mode::Handover || item.is_orphan && management.is_null() && !base.is_null();
-    let versions = Versions {
-        base,
-        management,
-        region,
-    };
-    let planned = if item.key.0 == INSTANCE && !overwrite {
-        Box::pin(guard::plan_tenant(link, versions, &mut ops[REGION])).await?
-    } else {
-        plan(rule, versions, overwrite, link.ctx.clock.wall())
-    };
-    for ((side, writes), sequence) in planned.into_iter().enumerate().zip(sequences[newer] + 1..) {
-        let base = writes
-            .base
-            .map(|object| json!({ "sequence": sequence, "object": object }));
-        ops[side].extend(writes.object.and_then(|object| put(&key, &object, objects[side].1)));
-        ops[side].extend(base.and_then(|base| put(&base_key, &base, bases[side].1)));
-    }
-    Ok(ops)
+    stored.object = next;
+    Ok(vec![stored.update()?])
 }
 
 /// Gives a recalled tenant cluster back to the management group, which has its changes up to `copied`.
 async fn end_delegation(link: &Link<'_>, key: &ObjectRef, copied: i64) -> Result<(), SyncError> {
     // The recall does not fence provider records, because a cancelled call must still save its state.
     if (link.has_calls)(key) {
-        return Err(skip(
-            &key.key(KINDS[INSTANCE].0),
-            "a call to a node provider is still running",
-        ));
+        let reason = "a call to a node provider is still running";
+        return Err(skip(&key.key(VIRTUAL_CLUSTER_INSTANCES), reason));
     }
     let unchanged = Op::none_modified_since(&PROVIDER_RECORDS, "", copied);
     link.bounded(link.stores[REGION].commit(vec![unchanged])).await?;
+
     let management = &link.stores[MANAGEMENT];
     let stores = management.api::<TenantStore>().within(&key.namespace).local();
+    let mut store = stores.get(&key.name).await?;
     let tenants = management
         .api::<VirtualClusterInstance>()
         .within(&key.namespace)
         .local();
-    let (mut store, tenant) = (stores.get(&key.name).await?, tenants.get_opt(&key.name).await?);
-    // A control plane that the region has just started would stop if its host's other intent lacked it.
-    // A release must be listed even if it sleeps or is deleted.
-    let needs_entry = tenant
-        .as_ref()
-        .is_some_and(|t| t.status.helm.is_some() || t.status.online && t.metadata.deletion_timestamp.is_none());
-    for _ in 0..INTENT_CHECKS.0 * usize::from(needs_entry) {
-        let intent = management
-            .api::<IntentObject>()
-            .local()
-            .get_readable(&store.spec.cluster)
-            .await?;
-        if intent.is_none_or(|intent| intent.spec.tenant_ids().any(|id| *id == store.spec.tenant)) {
-            break;
-        }
-        link.ctx.clock.sleep(INTENT_CHECKS.1).await;
+    let tenant = tenants.get_opt(&key.name).await?;
+
+    if tenant.as_deref().is_some_and(needs_intent_entry) {
+        wait_for_intent_entry(link, &store).await?;
     }
+
     store.spec.delegation = None;
     let mut ops = vec![store.update()?];
     if !is_planted(Bug::LateGrant) {
@@ -257,9 +410,30 @@ async fn end_delegation(link: &Link<'_>, key: &ObjectRef, copied: i64) -> Result
     }
     if let Some(mut tenant) = tenant {
         tenant.status.store.delegation = None;
+        tenant.status.requests.settle();
         ops.push(tenant.update()?);
     }
     link.write(MANAGEMENT, ops).await?;
+
     tracing::info!(tenant = %key, "returned a tenant cluster to the management group");
+    Ok(())
+}
+
+/// Returns true if the host would stop or remove `tenant` once only the management group's intent counts, and that
+/// lacks it. A release must be listed even if it sleeps or is deleted.
+fn needs_intent_entry(tenant: &VirtualClusterInstance) -> bool {
+    tenant.status.helm.is_some() || tenant.status.online && tenant.metadata.deletion_timestamp.is_none()
+}
+
+/// Waits briefly until the management group's intent lists a control plane that the region may just have started.
+async fn wait_for_intent_entry(link: &Link<'_>, store: &TenantStore) -> Result<(), SyncError> {
+    let intents = link.stores[MANAGEMENT].api::<IntentObject>().local();
+    for _ in 0..INTENT_CHECKS {
+        let intent = intents.get_readable(&store.spec.cluster).await?;
+        if intent.is_none_or(|intent| intent.spec.tenant_ids().any(|id| *id == store.spec.tenant)) {
+            break;
+        }
+        link.ctx.clock.sleep(INTENT_CHECK_INTERVAL).await;
+    }
     Ok(())
 }

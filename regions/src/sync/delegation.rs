@@ -173,6 +173,7 @@ impl Reconciler for Delegations {
             (tenant.status.store.delegation, tenant.status.store.cut_off_since) = (step.delegation, step.cut_off_since);
             tenant.status.store.autonomous &= previous == step.delegation;
             if is_void {
+                tenant.status.requests.settle();
                 tenant.status.grantors.suspend_credentials(ctx.clock.wall());
             }
             if step.cut_off_since.is_some() && step.delegation.is_some_and(|held| held.recalled_at.is_some()) {

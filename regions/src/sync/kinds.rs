@@ -2,7 +2,7 @@
 
 use hanse_api::kinds::{self, KindName};
 
-/// The registry that decides the contents of an object.
+/// The registry that writes an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rule {
     /// The management group.
@@ -11,17 +11,43 @@ pub(super) enum Rule {
     DownWithoutStatus,
     /// The region.
     Up,
-    /// The region, once it has received the object.
-    HandedOver,
-    /// Both.
-    Merged,
-    /// Both, except that the management group decides its existence and its `spec`.
-    MergedStatus,
+    /// Each registry writes one part, and gets a copy of the other.
+    Split(Split),
     /// The region records Kubernetes events, and the sync moves them up.
     Event,
+    /// The sync itself, and only in the region.
+    Receipt,
 }
 
-/// What an object belongs to. The objects of a tenant cluster are copied in this order.
+/// The types of which each registry writes one part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Split {
+    Store,
+    Tenant,
+    Environment,
+    Claim,
+    Credential,
+    Provider,
+}
+
+/// The next versions of an object of which each registry writes one part.
+#[derive(Debug)]
+pub(super) struct Versions<T> {
+    pub(super) region: T,
+    pub(super) management: T,
+}
+
+impl<T: Clone> Versions<T> {
+    /// Gives both registries `object`.
+    pub(super) fn same(object: T) -> Self {
+        Self {
+            region: object.clone(),
+            management: object,
+        }
+    }
+}
+
+/// What an object belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
     /// All registries.
@@ -38,36 +64,51 @@ pub(super) enum Owner {
     UidInName(usize),
 }
 
+/// A kind, and how it is copied.
+pub(super) struct Kind {
+    pub(super) name: KindName,
+    pub(super) owner: Owner,
+    pub(super) rule: Rule,
+}
+
+const fn kind(name: KindName, owner: Owner, rule: Rule) -> Kind {
+    Kind { name, owner, rule }
+}
+
 /// Positions in [`KINDS`].
 pub(super) const STORE: usize = 0;
 pub(super) const INSTANCE: usize = 1;
+pub(super) const RECEIPT: usize = KINDS.len() - 1;
 
-pub(super) const KINDS: &[(KindName, Owner, Rule)] = &[
-    (kinds::TENANT_STORES, Owner::Itself, Rule::Merged),
-    (kinds::VIRTUAL_CLUSTER_INSTANCES, Owner::Itself, Rule::MergedStatus),
-    (kinds::QUOTA_ACCOUNTS, Owner::SameName, Rule::HandedOver),
-    (kinds::NODE_POOL_SETS, Owner::SameName, Rule::HandedOver),
-    (kinds::NODE_OBSERVATIONS, Owner::SameName, Rule::HandedOver),
-    (kinds::NODE_ENVIRONMENTS, Owner::Reference, Rule::Merged),
-    (kinds::NODE_CLAIMS, Owner::Reference, Rule::Merged),
-    (kinds::NODE_CREDENTIALS, Owner::UidInName(0), Rule::Merged),
-    (kinds::PROVIDER_RECORDS, Owner::UidInName(2), Rule::HandedOver),
-    (kinds::NODE_LOGS, Owner::UidInName(0), Rule::HandedOver),
-    (kinds::REGIONS, Owner::Fleet, Rule::DownWithoutStatus),
-    (kinds::SERVERS, Owner::Fleet, Rule::Down),
-    (kinds::AGENT_KEYS, Owner::Fleet, Rule::Down),
-    (kinds::CLUSTERS, Owner::Fleet, Rule::DownWithoutStatus),
-    (kinds::PLACEMENT_POLICIES, Owner::Fleet, Rule::Down),
-    (kinds::CLUSTER_ROLE_TEMPLATES, Owner::Fleet, Rule::Down),
-    (kinds::KUBERNETES_VERSIONS, Owner::Fleet, Rule::Down),
-    (kinds::WEBHOOKS, Owner::Fleet, Rule::Down),
-    (kinds::PRICE_LISTS, Owner::Fleet, Rule::Down),
-    (kinds::NODE_PROFILES, Owner::Fleet, Rule::Down),
-    (kinds::NODE_PROVIDERS, Owner::Fleet, Rule::MergedStatus),
-    (kinds::NODE_TYPES, Owner::Fleet, Rule::MergedStatus),
-    (kinds::GPU_RESERVATIONS, Owner::Fleet, Rule::Down),
-    (kinds::PROJECTS, Owner::Fleet, Rule::Down),
-    (kinds::ALLOWANCE_GRANTS, Owner::Allowance, Rule::Down),
-    (kinds::ALLOWANCE_REPORTS, Owner::Allowance, Rule::Up),
-    (kinds::EVENTS, Owner::Fleet, Rule::Event),
+/// The kinds, in the order in which a job copies them unless it has a reason for another.
+#[rustfmt::skip]
+pub(super) const KINDS: &[Kind] = &[
+    kind(kinds::TENANT_STORES, Owner::Itself, Rule::Split(Split::Store)),
+    kind(kinds::VIRTUAL_CLUSTER_INSTANCES, Owner::Itself, Rule::Split(Split::Tenant)),
+    kind(kinds::QUOTA_ACCOUNTS, Owner::SameName, Rule::Up),
+    kind(kinds::NODE_POOL_SETS, Owner::SameName, Rule::Up),
+    kind(kinds::NODE_OBSERVATIONS, Owner::SameName, Rule::Up),
+    kind(kinds::NODE_ENVIRONMENTS, Owner::Reference, Rule::Split(Split::Environment)),
+    kind(kinds::NODE_CLAIMS, Owner::Reference, Rule::Split(Split::Claim)),
+    kind(kinds::NODE_CREDENTIALS, Owner::UidInName(0), Rule::Split(Split::Credential)),
+    kind(kinds::PROVIDER_RECORDS, Owner::UidInName(2), Rule::Up),
+    kind(kinds::NODE_LOGS, Owner::UidInName(0), Rule::Up),
+    kind(kinds::REGIONS, Owner::Fleet, Rule::DownWithoutStatus),
+    kind(kinds::SERVERS, Owner::Fleet, Rule::Down),
+    kind(kinds::AGENT_KEYS, Owner::Fleet, Rule::Down),
+    kind(kinds::CLUSTERS, Owner::Fleet, Rule::DownWithoutStatus),
+    kind(kinds::PLACEMENT_POLICIES, Owner::Fleet, Rule::Down),
+    kind(kinds::CLUSTER_ROLE_TEMPLATES, Owner::Fleet, Rule::Down),
+    kind(kinds::KUBERNETES_VERSIONS, Owner::Fleet, Rule::Down),
+    kind(kinds::WEBHOOKS, Owner::Fleet, Rule::Down),
+    kind(kinds::PRICE_LISTS, Owner::Fleet, Rule::Down),
+    kind(kinds::NODE_PROFILES, Owner::Fleet, Rule::Down),
+    kind(kinds::NODE_PROVIDERS, Owner::Fleet, Rule::Split(Split::Provider)),
+    kind(kinds::NODE_TYPES, Owner::Fleet, Rule::DownWithoutStatus),
+    kind(kinds::GPU_RESERVATIONS, Owner::Fleet, Rule::Down),
+    kind(kinds::PROJECTS, Owner::Fleet, Rule::Down),
+    kind(kinds::ALLOWANCE_GRANTS, Owner::Allowance, Rule::Down),
+    kind(kinds::ALLOWANCE_REPORTS, Owner::Allowance, Rule::Up),
+    kind(kinds::EVENTS, Owner::Fleet, Rule::Event),
+    kind(kinds::CLAIM_RECEIPTS, Owner::Reference, Rule::Receipt),
 ];

@@ -4,7 +4,7 @@
 //! earlier link can take effect afterwards, whether it comes from a former holder of the lease or has timed out.
 
 use hanse_api::fleet::RegionalRegistry;
-use hanse_api::kinds::{KindName, MERGE_BASES};
+use hanse_api::kinds::KindName;
 use hanse_controller::{COMMIT_TIMEOUT, ObjectRef, Regional, StepCtx, key_of};
 use hanse_nodes::Inspector;
 use hanse_runtime::clock::timeout;
@@ -104,13 +104,11 @@ impl<'a> Link<'a> {
         } else {
             link.commit(REGION, Vec::from_iter(own.map(|own| own.delete()))).await?;
             link.fences[REGION] = 0;
-            let is_kept = |owner: Owner, rule: Rule| owner == Owner::Fleet && rule != Rule::Event;
-            for (kind, owner, rule) in KINDS {
-                if !is_kept(*owner, *rule) {
-                    link.wipe(kind).await?;
+            for kind in KINDS {
+                if kind.owner != Owner::Fleet || kind.rule == Rule::Event {
+                    link.wipe(&kind.name).await?;
                 }
             }
-            link.wipe(&MERGE_BASES).await?;
         }
         Ok(link)
     }
@@ -161,7 +159,7 @@ impl<'a> Link<'a> {
         }
     }
 
-    /// Like [`Self::commit`], and waits until the view has the commit, so that no job starts from an older base.
+    /// Like [`Self::commit`], and waits until the view has the commit, so that no job starts from an older state.
     pub(super) async fn write(&self, side: usize, ops: Vec<Op>) -> Result<i64, SyncError> {
         let (revision, mut applied) = (self.commit(side, ops).await?, self.applied.subscribe());
         self.bounded(async { Ok(applied.wait_for(|applied| applied[side] >= revision).await.is_ok()) })

@@ -6,12 +6,11 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::fleet::delegation::{CUT_OFF_AFTER, RegionalRegistrySpec};
 use hanse_api::fleet::{Region, RegionalRegistry, RegistryHeartbeat, StoreGroup};
-use hanse_api::kinds::{MERGE_BASES, REGIONAL_REGISTRIES};
+use hanse_api::kinds::REGIONAL_REGISTRIES;
 use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
 use hanse_runtime::metrics::{self, MetricFamily};
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Stored};
+use hanse_state::objects::{ObjectError, Objects, Op, Stored};
 
-use super::link::PAGE_SIZE;
 use crate::cache::{Change, ManagementCache};
 
 /// Interval at which the heartbeats are read.
@@ -115,20 +114,8 @@ impl Reconciler for RegistryRecords {
     }
 }
 
-/// Returns the next commit of the removal of what a deleted store group has left.
+/// Returns the operations that remove what a deleted store group has left.
 async fn removal(objects: &Objects, record: &Stored<RegionalRegistry>) -> Result<Vec<Op>, ObjectError> {
-    let bases = objects
-        .pager(&MERGE_BASES, Some(record.name()))
-        .page_size(PAGE_SIZE)
-        .next()
-        .await?;
-    let mut ops = Vec::from_iter(bases.into_iter().flat_map(|page| page.items).map(|base| Op::Delete {
-        key: ObjectKey::new(&MERGE_BASES, base.namespace, base.name),
-        expected: base.revision,
-    }));
-    if ops.is_empty() {
-        let heartbeat = objects.api::<RegistryHeartbeat>().get_readable(record.name()).await?;
-        ops.extend(heartbeat.iter().map(Stored::delete).chain([record.delete()]));
-    }
-    Ok(ops)
+    let heartbeat = objects.api::<RegistryHeartbeat>().get_readable(record.name()).await?;
+    Ok(heartbeat.iter().map(Stored::delete).chain([record.delete()]).collect())
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use hanse_api::fleet::RegistryHeartbeat;
-use hanse_api::fleet::delegation::{CUT_OFF_AFTER, HEARTBEAT_INTERVAL, INCOMPLETE_HEARTBEAT, RegistryHeartbeatSpec};
-use hanse_api::kinds::{MERGE_BASES, REGISTRY_HEARTBEATS};
+use hanse_api::fleet::delegation::{CUT_OFF_AFTER, HEARTBEAT_INTERVAL, RegistryHeartbeatSpec};
+use hanse_api::kinds::REGISTRY_HEARTBEATS;
 use hanse_controller::FairQueue;
 use hanse_controller::{Manager, Regional, SharedCache, StepCtx, key_of};
 use hanse_nodes::Inspector;
@@ -24,10 +24,11 @@ use tokio::sync::watch;
 
 use super::copy::{self, Settled};
 use super::delegation::Delegations;
+use super::job;
 use super::kinds::KINDS;
 use super::link::{HasCalls, Link, PAGE_SIZE, SyncError};
 use super::registries::{self, RegistryRecords};
-use super::view::{MANAGEMENT, Mode, REGION, Unit, View};
+use super::view::{MANAGEMENT, REGION, Unit, View};
 use crate::cache::ManagementCache;
 
 /// Number of tenant clusters that are copied at once.
@@ -146,10 +147,7 @@ async fn announce(link: &Link<'_>, backlog: &watch::Sender<Backlog>) -> Result<(
     // The first round copies what has changed during a partition.
     let mut limit = CUT_OFF_AFTER;
     loop {
-        let spec = RegistryHeartbeatSpec {
-            region: record.spec.region.clone(),
-            synced_at: clock.wall(),
-        };
+        let synced_at = clock.wall();
         backlog.send_modify(|backlog| backlog.round += 1);
         if link.is_new() {
             progress.wait_for(|backlog| backlog.is_caught_up(true)).await.ok();
@@ -160,11 +158,12 @@ async fn announce(link: &Link<'_>, backlog: &watch::Sender<Backlog>) -> Result<(
         }
         let is_complete = catch_up(&mut progress, &**clock, limit).await;
         limit = HEARTBEAT_INTERVAL;
-        let mut heartbeat = RegistryHeartbeat::new(&REGISTRY_HEARTBEATS, "", record.name(), spec);
-        if !is_complete || !backlog.borrow().failing.is_empty() {
-            let annotations = &mut heartbeat.metadata.annotations;
-            annotations.insert(INCOMPLETE_HEARTBEAT.to_owned(), "true".to_owned());
-        }
+        let spec = RegistryHeartbeatSpec {
+            region: record.spec.region.clone(),
+            synced_at,
+            incomplete: !is_complete || !backlog.borrow().failing.is_empty(),
+        };
+        let heartbeat = RegistryHeartbeat::new(&REGISTRY_HEARTBEATS, "", record.name(), spec);
         link.write(
             MANAGEMENT,
             vec![heartbeats.replacement(record.name(), &heartbeat).await?],
@@ -178,8 +177,8 @@ async fn announce(link: &Link<'_>, backlog: &watch::Sender<Backlog>) -> Result<(
 async fn load(link: &Link<'_>, side: usize, view: &mut View, units: &mut BTreeSet<Unit>) -> Result<Watch, ObjectError> {
     let objects = &link.stores[side];
     let revision = link.bounded(objects.revision()).await?;
-    let kinds = Vec::from_iter(KINDS.iter().map(|(kind, ..)| *kind).chain([MERGE_BASES]));
-    for kind in kinds {
+    for kind in KINDS {
+        let kind = kind.name;
         let mut next = Some(Page {
             limit: PAGE_SIZE,
             revision,
@@ -240,13 +239,8 @@ async fn follow(link: &Link<'_>, backlog: &watch::Sender<Backlog>, errors: &IntC
             queues[lane(&unit)].wake(unit, now);
         }
         while let Some(unit) = queues.iter_mut().find_map(|queue| queue.take(now)) {
-            let (mut job, mut known) = (
-                view.job(&unit, *link.applied.borrow()),
-                settled.remove(&unit).unwrap_or_default(),
-            );
-            if let Some(job) = job.as_mut().filter(|_| link.is_new() && unit == Unit::Shared) {
-                job.mode = Mode::Handover;
-            }
+            let job = job::plan(&view, &unit, *link.applied.borrow(), link.is_new());
+            let mut known = settled.remove(&unit).unwrap_or_default();
             backlog.send_modify(|backlog| backlog.running.extend(backlog.waiting.remove_entry(&unit)));
             runs.push(async move {
                 let result = match job {

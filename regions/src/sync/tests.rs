@@ -1,195 +1,30 @@
-//! Tests of the merge, and of the sync between two stores. They play the part of all other controllers.
+//! Tests of the sync between two stores. They play the part of all other controllers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use hanse_api::access::grantors::{Grantors, Tokens, UNKNOWN};
 use hanse_api::kinds::{self, KindName, NODE_CLAIMS, PROVIDER_RECORDS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::nodes::NodeProvider;
+use hanse_api::services::restore::{RestorePhase, RestoreStatus};
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::loss::{Loss, REQUEST_REJECTED};
+use hanse_api::tenants::home;
+use hanse_api::tenants::loss::Loss;
+use hanse_api::tenants::request::TenantRequest;
 use hanse_api::tenants::sleep::{Client, SleepType, WakeCause, fall_asleep, wake};
 use hanse_controller::{Fence, Manager, ObjectRef, Regional, Scope, StepCtx};
 use hanse_runtime::clock::testing::PauseFreeClock;
-use hanse_runtime::rng::{Rng, SeededRng, SystemRng};
+use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::objects::{ObjectKey, Objects, Op, Page, retry_on_conflict};
 use serde_json::{Value, json};
 
-use super::kinds::Rule;
-use super::merge::{Versions, plan};
-use super::view::{Item, Job, MANAGEMENT, Mode, REGION, Unit};
+use super::job::{Action, Item, Job, Mode};
+use super::view::{Key, Unit};
 use crate::cache::ManagementCache;
 use crate::testing::{START, objects, open_groups, vci};
 use hanse_fakes::{FaultyStore, LinkState};
-
-/// Makes the first `commits` of the two commits of a merge, and returns true if there was anything to write.
-fn merge(rule: Rule, base: &mut Value, sides: &mut [Value; 2], commits: usize) -> bool {
-    let [region, management] = &*sides;
-    let planned = plan(
-        rule,
-        Versions {
-            base,
-            management,
-            region,
-        },
-        false,
-        START,
-    );
-    let has_writes = planned.iter().any(|one| one.object.is_some() || one.base.is_some());
-    for (side, writes) in sides.iter_mut().zip(planned).take(commits) {
-        *side = writes.object.unwrap_or_else(|| side.take());
-        *base = writes.base.unwrap_or_else(|| base.take());
-    }
-    has_writes
-}
-
-/// Returns the value that a field has after a merge, from its last common value and its values on both sides.
-type Resolve = fn(u64, [u64; 2]) -> u64;
-
-fn prefer(winner: usize, common: u64, values: [u64; 2]) -> u64 {
-    if values[winner] == common {
-        values[1 - winner]
-    } else {
-        values[winner]
-    }
-}
-
-/// Returns fields with the winners that `docs/design/0071-regional-autonomy.md` names.
-fn contested_fields(rule: Rule) -> Vec<(&'static str, Resolve)> {
-    let management: Resolve = |common, values| prefer(MANAGEMENT, common, values);
-    let region: Resolve = |common, values| prefer(REGION, common, values);
-    let only_management: Resolve = |_, values| values[MANAGEMENT];
-    let higher: Resolve = |common, values| prefer(REGION, common, values).max(prefer(MANAGEMENT, common, values));
-    let in_spec = |resolve| if rule == Rule::Merged { resolve } else { only_management };
-
-    vec![
-        ("/metadata/labels/a", management),
-        ("/metadata/labels/b", management),
-        ("/spec/a", in_spec(region)),
-        ("/spec/power", in_spec(management)),
-        ("/spec/epoch", in_spec(higher)),
-        ("/status/conditions/0/n", region),
-        ("/status/conditions/1/n", region),
-        ("/status/placement/cluster", region),
-        ("/status/placement/requestedCluster", management),
-        ("/status/store/a", management),
-    ]
-}
-
-#[test]
-fn interrupted_merges_converge_and_undo_only_writes_that_lose_a_conflict() {
-    let initial = json!({
-        "metadata": { "labels": { "a": 0, "b": 0 } },
-        "spec": { "a": 0, "power": 0, "epoch": 0 },
-        "status": {
-            "conditions": [{ "type": "A", "n": 0 }, { "type": "B", "n": 0 }],
-            "placement": { "cluster": 0, "requestedCluster": 0 },
-            "store": { "a": 0 },
-        },
-    });
-
-    for seed in 0..200 {
-        let rng = SeededRng::new(seed);
-        let below = |limit: usize| (rng.unit() * limit as f64) as usize;
-        let rule = [Rule::Merged, Rule::MergedStatus][seed as usize % 2];
-        let fields = contested_fields(rule);
-
-        let mut base = Value::Null;
-        let mut sides = [Value::Null, initial.clone()];
-        merge(rule, &mut base, &mut sides, 2);
-        let mut common = initial.clone();
-
-        for _ in 0..40 {
-            // With three values, fields often conflict, and often return to an earlier value.
-            for _ in 0..below(8) {
-                let (path, _) = fields[below(fields.len())];
-                *sides[below(2)].pointer_mut(path).unwrap() = below(3).into();
-            }
-
-            let mut expected = initial.clone();
-            for (path, resolve) in &fields {
-                let read = |object: &Value| object.pointer(path).unwrap().as_u64().unwrap();
-                *expected.pointer_mut(path).unwrap() = resolve(read(&common), sides.each_ref().map(read)).into();
-            }
-
-            // The link fails before the first commit, between the two, or not at all.
-            let commits = below(3);
-            let is_news_for_region = sides[REGION] != expected;
-            merge(rule, &mut base, &mut sides, commits);
-            if commits == 0 {
-                continue;
-            }
-
-            assert_eq!(sides[REGION], expected, "seed {seed}");
-            if commits == 2 {
-                assert_eq!(sides[MANAGEMENT], expected, "seed {seed}");
-                assert!(!merge(rule, &mut base, &mut sides, 2), "seed {seed}");
-            }
-
-            // If the only write was the one that failed, the merge has left no trace.
-            if is_news_for_region || sides[MANAGEMENT] == expected {
-                common.clone_from(&sides[MANAGEMENT]);
-            }
-        }
-    }
-}
-
-#[test]
-fn latest_sleep_or_wake_counts_as_a_whole_unless_the_sleep_is_locked() {
-    let at = |seconds| START.plus(Duration::from_secs(seconds));
-    for (kind, requested_at, is_asleep) in [
-        (SleepType::Forced, 5, false),
-        (SleepType::Forced, 30, true),
-        (SleepType::ForcedDuration, 5, true),
-    ] {
-        let (mut copy, mut own) = (vci("a"), vci("a"));
-        fall_asleep(&mut copy, kind, None, at(requested_at));
-        fall_asleep(&mut own, SleepType::Inactivity, None, at(10));
-        wake(&mut own, WakeCause::Request, Client::default(), at(20));
-        own.status.online = true;
-        let mut sides = [json!(own), json!(copy)];
-        merge(Rule::MergedStatus, &mut json!(vci("a")), &mut sides, 2);
-        let VirtualClusterInstance { metadata, status, .. } = hanse_api::json::decode(&sides[REGION]).unwrap();
-        assert_eq!((status.is_asleep(), status.online), (is_asleep, !is_asleep));
-        assert_eq!(metadata, if is_asleep { copy.metadata } else { own.metadata });
-        assert!(status.sleep.last_activity == Some(at(20)) && !status.sleep.is_stopped());
-    }
-}
-
-#[test]
-fn tenant_is_autonomous_from_its_arrival_in_the_region_until_its_recall() {
-    let tenant = json!({ "metadata": { "uid": "a" }, "status": { "store": { "delegation": { "group": 2 } } } });
-    let (mut base, mut sides) = (Value::Null, [Value::Null, tenant]);
-    for (recalled_at, expected) in [(None, None), (None, Some(true)), (Some(START), None)] {
-        sides[MANAGEMENT]["status"]["store"]["delegation"]["recalledAt"] = json!(recalled_at);
-        merge(Rule::MergedStatus, &mut base, &mut sides, 2);
-        assert_eq!(sides[MANAGEMENT]["status"]["store"]["autonomous"].as_bool(), expected);
-    }
-}
-
-#[test]
-fn claim_that_got_a_machine_while_its_copy_was_deleted_is_released() {
-    let mut sides = [json!({ "metadata": { "finalizers": ["machine"] } }), Value::Null];
-    merge(Rule::Merged, &mut json!({ "metadata": {} }), &mut sides, 2);
-    assert!(
-        sides
-            .iter()
-            .all(|claim| claim["metadata"]["deletionTimestamp"].is_string())
-    );
-}
-
-#[test]
-fn each_occurrence_of_an_event_is_counted_once() {
-    let event = |uid: &str, count: u32| json!({ "metadata": { "uid": uid }, "involvedObject": {}, "count": count });
-    let mut sides = [Value::Null, event("a", 5)];
-    for (uid, count, total) in [("b", 1, 6), ("b", 3, 8), ("c", 1, 9), ("c", 1, 9)] {
-        sides[REGION] = event(uid, count);
-        merge(Rule::Event, &mut Value::Null, &mut sides, 2);
-        assert_eq!(sides[MANAGEMENT]["count"], total);
-    }
-    assert!(sides[REGION].is_null());
-}
 
 fn key(kind: &KindName, name: &str) -> ObjectKey {
     ObjectKey::new(kind, if kind.namespaced { "p-default" } else { "" }, name)
@@ -273,7 +108,7 @@ async fn diverged(supervisor: &Supervisor) -> (Objects, Objects, Arc<FaultyStore
     let host = json!({ "spec": { "region": "eu" }, "status": { "agentVersion": "test" } });
     let record = json!({ "spec": { "group": 2, "region": "eu", "generation": 1 } });
     let store = json!({ "spec": { "tenant": "a", "cluster": "eu", "group": 2 } });
-    let tenant = json!({ "status": { "store": { "region": "eu" } } });
+    let tenant = json!({ "metadata": { "namespace": "p-default" }, "status": { "store": { "region": "eu" } } });
     for (kind, name, object) in [
         (kinds::PROJECTS, "default", json!({})),
         (kinds::STORE_GROUPS, "eu", group),
@@ -310,10 +145,9 @@ async fn deleted_tenant_returns_with_the_machines_that_it_got_in_a_partition() {
     let deleted = json!({ "metadata": { "deletionTimestamp": START } });
     patch(&management, &VIRTUAL_CLUSTER_INSTANCES, "a", deleted).await;
     link.set(LinkState::Open);
-    for kind in [TENANT_STORES, NODE_CLAIMS, PROVIDER_RECORDS, kinds::MERGE_BASES] {
+    for kind in [TENANT_STORES, NODE_CLAIMS, PROVIDER_RECORDS, kinds::CLAIM_RECEIPTS] {
         until(&region, &kind, &[]).await;
     }
-    until(&management, &kinds::MERGE_BASES, &[]).await;
     until(&management, &NODE_CLAIMS, &["new"]).await;
     until(&management, &PROVIDER_RECORDS, &["p.state.new"]).await;
     assert!(get(&management, &TENANT_STORES, "a").await.0["spec"]["delegation"].is_null());
@@ -340,71 +174,303 @@ async fn registry_that_was_written_off_is_replaced_by_the_copies() {
     assert!(grantors.of_tokens(&issued_at(i64::MAX)).is_empty());
 }
 
-/// Returns both versions of the tenant cluster once a request is rejected, is applied, or has ended the delegation.
-async fn until_decided(management: &Objects, region: &Objects, is_applied: impl Fn(&Value) -> bool) -> (Value, Value) {
+#[tokio::test]
+async fn request_for_a_claim_is_not_repeated_at_the_next_handover() {
+    let supervisor = Supervisor::default();
+    let (management, region, link) = diverged(&supervisor).await;
+    let report = json!({ "condition": hanse_api::Condition::yes("Outdated", "Reported", ""), "time": START });
+    let requests = json!({ "pending": [{ "number": 1, "request": { "report": report } }] });
+    patch(
+        &management,
+        &NODE_CLAIMS,
+        "old",
+        json!({ "status": { "requests": requests } }),
+    )
+    .await;
+
+    let raised = json!({ "spec": { "generation": 2, "holder": 0 } });
+    patch(&management, &kinds::REGIONAL_REGISTRIES, "2", raised).await;
+    link.set(LinkState::Open);
+
+    let is_answered = |claim: &Value| claim["status"]["requests"]["answered"] == 1;
+    let claim = until_object(&region, &NODE_CLAIMS, "old", is_answered).await;
+    assert!(!claim.to_string().contains("Outdated"), "{claim}");
+}
+
+/// Waits until an object satisfies `condition`, and returns it.
+async fn until_object(objects: &Objects, kind: &KindName, name: &str, condition: impl Fn(&Value) -> bool) -> Value {
     for _ in 0..6000 {
-        let copy = get(management, &VIRTUAL_CLUSTER_INSTANCES, "a").await.0;
-        let own = get(region, &VIRTUAL_CLUSTER_INSTANCES, "a").await.0;
-        let is_back = copy["status"]["store"]["delegation"].is_null();
-        if copy.to_string().contains("was not applied") || is_applied(&own) || is_back {
-            return (copy, own);
+        let (object, _) = get(objects, kind, name).await;
+        if condition(&object) {
+            return object;
         }
         PauseFreeClock::shared().sleep(Duration::from_millis(5)).await;
     }
-    panic!("the request has not reached the region");
+    panic!("{} is not as expected", get(objects, kind, name).await.0);
+}
+
+async fn remove(objects: &Objects, kind: &KindName, name: &str) {
+    let attempt = || async {
+        let expected = get(objects, kind, name).await.1.unwrap();
+        let key = key(kind, name);
+        objects.commit(vec![Op::Delete { key, expected }]).await
+    };
+    retry_on_conflict(attempt).await.unwrap();
+}
+
+async fn submit(management: &Objects, request: TenantRequest) {
+    let tenants = management.api::<VirtualClusterInstance>().within("p-default");
+    let attempt = || async {
+        let mut tenant = tenants.get("a").await?;
+        home::submit(&mut tenant, None, request.clone());
+        management.commit(vec![tenant.update()?]).await
+    };
+    retry_on_conflict(attempt).await.unwrap();
+}
+
+/// Returns the management group's tenant cluster, once it has the region's answers.
+async fn answered(management: &Objects) -> VirtualClusterInstance {
+    let is_answered = |copy: &Value| copy["status"]["requests"]["pending"].is_null();
+    let copy = until_object(management, &VIRTUAL_CLUSTER_INSTANCES, "a", is_answered).await;
+    hanse_api::json::decode(&copy).unwrap()
+}
+
+fn sleep_request(confirmed: &Loss) -> TenantRequest {
+    TenantRequest::Sleep {
+        time: START,
+        sleep_type: SleepType::Forced,
+        seconds: 0,
+        confirmed_loss: confirmed.fingerprint(),
+    }
+}
+
+fn loss_of(machine: &str) -> Loss {
+    Loss {
+        machines: vec![machine.into()],
+        ..Loss::default()
+    }
+}
+
+fn any_loss() -> Loss {
+    Loss {
+        is_incomplete: true,
+        ..Loss::default()
+    }
+}
+
+/// Returns losses that a user may have confirmed in the partition, and whether each covers the machine `new`.
+fn confirmations() -> [(Loss, bool); 3] {
+    [(Loss::default(), false), (loss_of("old"), false), (any_loss(), true)]
+}
+
+/// Like [`diverged`], with the machine `new` in a pool.
+async fn diverged_with_pool(supervisor: &Supervisor) -> (Objects, Objects, Arc<FaultyStore>) {
+    let (management, region, link) = diverged(supervisor).await;
+    let claim = json!({ "spec": { "providerRef": "p" }, "status": { "tenantUID": "a", "pool": "workers" } });
+    patch(&region, &NODE_CLAIMS, "new", claim).await;
+    (management, region, link)
 }
 
 #[tokio::test]
-async fn delayed_request_applies_only_if_its_confirmation_covers_the_machines_of_the_region() {
-    let values = "privateNodes: {enabled: true, autoNodes: [{provider: p, dynamic: [{name: other}]}]}";
-    let sleep = json!({ "status": { "sleep": { "sleepingSince": START, "sleepType": SleepType::Forced } } });
-    let pools = json!({ "spec": { "template": { "helmRelease": { "values": values } } } });
-    let restore = json!({ "status": { "restore": { "id": "r", "phase": "Verifying" } } });
-    let known = Loss {
-        machines: vec!["old".into()],
-        ..Loss::default()
-    };
-    let unknown = Loss {
-        is_incomplete: true,
-        ..Loss::default()
-    };
-    assert!(known.is_covered_by(&known.fingerprint()));
-    for (name, request, path) in [
-        ("sleep", sleep, "/status/sleep/sleepingSince"),
-        ("pools", pools, "/spec/template/helmRelease/values"),
-        ("restore", restore, "/status/restore/phase"),
-    ] {
-        for (confirmed, applies) in [(&Loss::default(), false), (&known, false), (&unknown, true)] {
-            let (supervisor, kind) = (Supervisor::default(), &VIRTUAL_CLUSTER_INSTANCES);
-            let (management, region, link) = diverged(&supervisor).await;
-            let claim = json!({ "spec": { "providerRef": "p" }, "status": { "tenantUID": "a", "pool": "workers" } });
-            patch(&region, &NODE_CLAIMS, "new", claim).await;
-            patch(&region, kind, "a", json!({ "metadata": { "namespace": "p-default" } })).await;
-            if name == "restore" {
-                // A restore keeps the machines, but workloads that cannot be read count as a loss.
-                patch(
-                    &region,
-                    &kinds::NODE_OBSERVATIONS,
-                    "a",
-                    json!({ "spec": { "nodes": 1 } }),
-                )
-                .await;
-            }
-            let store = json!({ "confirmedLoss": { name: confirmed.fingerprint() } });
-            patch(&management, kind, "a", json!({ "status": { "store": store } })).await;
-            patch(&management, kind, "a", request.clone()).await;
-            link.set(LinkState::Open);
-            let (copy, own) =
-                until_decided(&management, &region, |own| own.pointer(path) == request.pointer(path)).await;
-            assert_eq!(copy.pointer(path) == request.pointer(path), applies, "{copy}");
-            assert_eq!(copy.to_string().contains("was not applied"), !applies, "{copy}");
-            // A restore takes the tenant cluster back.
-            if name != "restore" {
-                assert_eq!(own.pointer(path), copy.pointer(path), "{own}");
-                assert_eq!(own.to_string().contains(REQUEST_REJECTED), !applies, "{own}");
-            }
-        }
+async fn delayed_sleep_applies_only_if_its_confirmation_covers_the_machines_of_the_region() {
+    for (confirmed, applies) in confirmations() {
+        let supervisor = Supervisor::default();
+        let (management, region, link) = diverged_with_pool(&supervisor).await;
+        submit(&management, sleep_request(&confirmed)).await;
+        link.set(LinkState::Open);
+
+        let copy = answered(&management).await;
+        assert_eq!(copy.status.is_asleep(), applies);
+        assert_eq!(copy.metadata.annotations.is_empty(), !applies);
+        assert_eq!(json!(copy).to_string().contains("was not applied"), !applies);
+
+        let (own, _) = get(&region, &VIRTUAL_CLUSTER_INSTANCES, "a").await;
+        assert_eq!(own["status"]["sleep"]["sleepingSince"].is_string(), applies);
     }
+}
+
+#[tokio::test]
+async fn delayed_restore_fails_unless_its_confirmation_covers_the_workloads_of_the_region() {
+    for (confirmed, applies) in confirmations() {
+        let supervisor = Supervisor::default();
+        let (management, region, link) = diverged_with_pool(&supervisor).await;
+        // A restore keeps the machines, but workloads that cannot be read count as a loss.
+        patch(
+            &region,
+            &kinds::NODE_OBSERVATIONS,
+            "a",
+            json!({ "spec": { "nodes": 1 } }),
+        )
+        .await;
+
+        let request = TenantRequest::Restore {
+            restore: Box::<RestoreStatus>::default(),
+            confirmed_loss: confirmed.fingerprint(),
+        };
+        submit(&management, request).await;
+        link.set(LinkState::Open);
+
+        let restore = answered(&management).await.status.restore.unwrap();
+        assert_eq!(restore.phase == RestorePhase::Verifying, applies);
+        assert_eq!(restore.message.contains("was not applied"), !applies);
+    }
+}
+
+#[tokio::test]
+async fn rejected_pools_leave_the_spec_alone_and_apply_once_they_are_confirmed() {
+    let values = "privateNodes: {enabled: true, autoNodes: [{provider: p, dynamic: [{name: other}]}]}";
+    let change = json!({ "spec": { "template": { "helmRelease": { "values": values } } } });
+    let request = |confirmed: &Loss| TenantRequest::ApplyPools {
+        confirmed_loss: confirmed.fingerprint(),
+    };
+
+    let supervisor = Supervisor::default();
+    let (management, _region, link) = diverged_with_pool(&supervisor).await;
+    patch(&management, &VIRTUAL_CLUSTER_INSTANCES, "a", change.clone()).await;
+
+    for (confirmed, applies) in confirmations() {
+        submit(&management, request(&confirmed)).await;
+        link.set(LinkState::Open);
+
+        let copy = answered(&management).await;
+        assert_eq!(copy.status.held_definition.is_none(), applies);
+        assert_eq!(json!(copy).to_string().contains("was not applied"), !applies);
+        assert_eq!(
+            get(&management, &VIRTUAL_CLUSTER_INSTANCES, "a").await.0["spec"],
+            change["spec"]
+        );
+    }
+}
+
+/// Returns both versions of a tenant cluster right after its handover.
+fn handed_over() -> (Box<VirtualClusterInstance>, Box<VirtualClusterInstance>) {
+    let mut tenant = vci("a");
+    tenant.status.store.delegation = Some(Default::default());
+    (super::tenant::received(&tenant), Box::new(tenant))
+}
+
+async fn exchange(
+    own: &VirtualClusterInstance,
+    copy: &VirtualClusterInstance,
+) -> super::kinds::Versions<Box<VirtualClusterInstance>> {
+    let (next, _) = super::tenant::exchange(&inspector(&objects()), own, copy)
+        .await
+        .unwrap();
+    next
+}
+
+#[tokio::test]
+async fn request_is_carried_out_once_when_it_arrives_whatever_the_clocks_say() {
+    let later = START.plus(Duration::from_secs(3600));
+    let (mut own, mut copy) = handed_over();
+    home::submit(&mut copy, None, sleep_request(&any_loss()));
+    fall_asleep(&mut own, SleepType::Inactivity, None, later);
+    wake(&mut own, WakeCause::Request, Client::default(), later);
+
+    own = exchange(&own, &copy).await.region;
+    assert!(own.status.is_asleep());
+
+    // The answer is lost, and the region wakes it before the next exchange.
+    wake(&mut own, WakeCause::Request, Client::default(), START);
+    let next = exchange(&own, &copy).await;
+    assert_eq!(next.region, own);
+    assert!(!next.management.status.is_asleep() && !next.management.status.requests.is_pending());
+}
+
+#[tokio::test]
+async fn neither_registry_changes_the_part_of_the_other() {
+    let (mut own, mut copy) = handed_over();
+    for (tenant, writer) in [(&mut own, "region"), (&mut copy, "management")] {
+        tenant.spec.description = writer.into();
+        tenant.status.store.error = writer.into();
+        tenant.status.placement.cluster = writer.into();
+    }
+
+    let next = exchange(&own, &copy).await;
+    assert_eq!(next.region, next.management);
+    assert_eq!(next.management.spec, copy.spec);
+    assert_eq!(next.management.status.store.error, "management");
+    assert_eq!(next.management.status.placement, own.status.placement);
+}
+
+#[tokio::test]
+async fn tenant_is_autonomous_from_its_arrival_in_the_region_until_its_recall() {
+    let (own, copy) = handed_over();
+    let mut copy = exchange(&own, &copy).await.management;
+    assert!(copy.status.store.autonomous);
+
+    copy.status.store.delegation.get_or_insert_default().recalled_at = Some(START);
+    assert!(!exchange(&own, &copy).await.management.status.store.autonomous);
+}
+
+#[tokio::test]
+async fn holder_from_the_region_is_reported_until_the_management_group_has_it() {
+    let (mut own, copy) = handed_over();
+    own.status
+        .grantors
+        .add_tokens(&Tokens::Certificates, &Default::default());
+    let holders = own.status.grantors.clone();
+    own.status.unreported_holders = holders.clone();
+
+    // The first write to the management group is lost.
+    own = exchange(&own, &copy).await.region;
+    let next = exchange(&own, &copy).await;
+    assert_eq!(next.management.status.grantors, holders);
+
+    own = exchange(&next.region, &next.management).await.region;
+    assert_eq!(own.status.grantors, holders);
+
+    // Someone takes the credentials over.
+    assert_eq!(exchange(&own, &copy).await.region.status.grantors, Grantors::default());
+}
+
+#[test]
+fn quarantine_from_the_region_is_reported_until_it_is_listed_and_can_then_be_ended() {
+    let empty = NodeProvider::default();
+    let mut own = empty.clone();
+    own.status.unreported_quarantine.push(Default::default());
+
+    let reported = super::machines::provider(&own, &empty);
+    assert_eq!(reported.management.status.quarantined.len(), 1);
+
+    own = super::machines::provider(&reported.region, &reported.management).region;
+    assert_eq!(own, reported.management);
+    assert_eq!(super::machines::provider(&own, &empty).region, empty);
+}
+
+#[tokio::test]
+async fn claim_of_a_user_reaches_the_region_once_and_with_its_records() {
+    let supervisor = Supervisor::default();
+    let (management, region, link) = diverged(&supervisor).await;
+    add_machine(&management, "own").await;
+    link.set(LinkState::Open);
+    until(&region, &NODE_CLAIMS, &["new", "own"]).await;
+    assert!(get(&region, &PROVIDER_RECORDS, "p.state.own").await.1.is_some());
+
+    // Its record outlives it, and is left to the management group's sweep.
+    remove(&region, &NODE_CLAIMS, "own").await;
+    until(&management, &NODE_CLAIMS, &["new"]).await;
+    until(&region, &kinds::CLAIM_RECEIPTS, &["new"]).await;
+    until(&region, &PROVIDER_RECORDS, &["p.state.new"]).await;
+    until(&management, &PROVIDER_RECORDS, &["p.state.new", "p.state.own"]).await;
+}
+
+#[tokio::test]
+async fn claim_whose_copy_is_removed_is_released_first_and_removed_the_second_time() {
+    let supervisor = Supervisor::default();
+    let (management, region, link) = diverged(&supervisor).await;
+    let bound = json!({ "metadata": { "finalizers": [hanse_api::nodes::claim::FINALIZER] } });
+    patch(&region, &NODE_CLAIMS, "new", bound).await;
+    link.set(LinkState::Open);
+    until(&region, &kinds::CLAIM_RECEIPTS, &["new"]).await;
+
+    remove(&management, &NODE_CLAIMS, "new").await;
+    let is_deleted = |copy: &Value| copy["metadata"]["deletionTimestamp"].is_string();
+    until_object(&management, &NODE_CLAIMS, "new", is_deleted).await;
+    until(&region, &kinds::CLAIM_RECEIPTS, &["new"]).await;
+
+    remove(&management, &NODE_CLAIMS, "new").await;
+    until(&region, &NODE_CLAIMS, &[]).await;
 }
 
 #[tokio::test]
@@ -447,10 +513,10 @@ async fn grant_that_is_on_its_way_at_a_take_back_is_returned_too() {
         revisions: [written, management.revision().await.unwrap()],
         shared: 1,
         items: vec![Item {
-            key: (super::kinds::STORE, tenant),
+            key: Key::new(super::kinds::STORE, &tenant),
+            action: Action::Erase,
             revisions: [written, 0],
-            is_taken: [false; 2],
-            is_orphan: false,
+            new_receipt: None,
         }],
     };
     let (ctx, inspector) = (lease(&region).await, inspector(&region));

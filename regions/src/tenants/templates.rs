@@ -19,7 +19,9 @@ use hanse_api::event::Notice;
 use hanse_api::fleet::Cluster;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_of_namespace;
+use hanse_api::tenants::home;
 use hanse_api::tenants::loss::{CONFIRMATION_REQUIRED, Operation, change_digest, changes_pools};
+use hanse_api::tenants::request::TenantRequest;
 use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_api::tenants::{VirtualClusterInstance, VirtualClusterTemplate};
 use hanse_api::{Condition, Conditions, Timestamp, json};
@@ -273,8 +275,13 @@ impl Render {
             (tenant, event) = self.hold(&loss, now);
         }
         let before = self.tenant.object.as_ref();
-        if changes_pools(before, &tenant) && !has_confirmed_change(before, &tenant) {
-            tenant.status.store.confirmed_loss.pools.clear();
+        let mut confirmed_loss = std::mem::take(&mut tenant.status.confirmed_loss);
+        let is_redefined = before.status.virtual_cluster != tenant.status.virtual_cluster;
+        if is_redefined && (changes_pools(before, &tenant) || before.status.held_definition.is_some()) {
+            if !has_confirmed_change(before, &tenant) {
+                confirmed_loss.clear();
+            }
+            home::submit(&mut tenant, None, TenantRequest::ApplyPools { confirmed_loss });
         }
         tenant.status.confirmed_change.clear();
         let reason = event.message.clone();

@@ -3,7 +3,7 @@
 use crate::backup::ownership;
 use crate::changes::Changes;
 use hanse_api::fleet::store_group::{BUILT_IN_ID, IDS_NAME, StoreGroup, StoreGroupIds, complete_promotion};
-use hanse_api::fleet::{MigrationPhase, TenantStore};
+use hanse_api::fleet::{MigrationPhase, RegionalRegistry, TenantStore};
 use hanse_api::kinds::{STORE_GROUP_IDS, STORE_GROUPS};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_consensus::{GroupId, GroupMembers, GroupSpec, Node};
@@ -12,7 +12,7 @@ use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::engine::SharedEngine;
 use hanse_state::key_spaces::require_ownership;
-use hanse_state::objects::{ObjectError, Objects, Stored};
+use hanse_state::objects::{ObjectError, Objects, Op, Stored, retry_on_conflict};
 use hanse_state::{Role, Store as _};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -170,27 +170,57 @@ impl StoreGroups {
     /// Gives the tenants of a group new host epochs, and aborts their migrations, which may rely on lost writes.
     async fn fence_tenants(&self, group: GroupId) -> Result<(), ObjectError> {
         let uses_group = |store: &TenantStore| store.spec.group_ids().any(|id| id == group.0);
-        for mut store in self.objects.api().select(uses_group).await? {
-            if store.spec.group_id() == group.0 {
-                store.spec.epochs.advance_after_loss(self.clock.wall());
-            }
-            let mut ops = Vec::new();
-            if let Some(migration) = store.spec.migration {
-                // The learner may lack its activation. If it has it, the abort completes the migration instead.
-                if migration.target == group.0 {
-                    store.spec.group = Some(migration.source);
-                }
-                let tenants = self.objects.api::<VirtualClusterInstance>();
-                if let Some(mut tenant) = tenants.within(&store.key.namespace).get_readable(store.name()).await?
-                    && let Some(shown) = &mut tenant.status.store.migration
-                {
-                    shown.phase = MigrationPhase::Aborting;
-                    ops.push(tenant.update()?);
-                }
-            }
-            ops.push(store.update()?);
-            self.objects.commit(ops).await?;
+        for store in self.objects.api().select(uses_group).await? {
+            // Once their registry is void, the `delegations` controller writes the same records.
+            retry_on_conflict(|| self.fence_tenant(group, &store.key.namespace, &store.key.name)).await?;
         }
         Ok(())
+    }
+
+    async fn fence_tenant(&self, group: GroupId, namespace: &str, name: &str) -> Result<(), ObjectError> {
+        let stores = self.objects.api::<TenantStore>().within(namespace);
+        let stored = stores.get_opt(name).await?;
+        let Some(mut store) = stored.filter(|store| store.spec.group_ids().any(|id| id == group.0)) else {
+            return Ok(());
+        };
+
+        let mut ops = Vec::new();
+        if store.spec.group_id() == group.0 {
+            ops.extend(self.void_registry(&store).await?);
+            store.spec.epochs.advance_after_loss(self.clock.wall());
+        }
+
+        if let Some(migration) = store.spec.migration {
+            // The learner may lack its activation. If it has it, the abort completes the migration instead.
+            if migration.target == group.0 {
+                store.spec.group = Some(migration.source);
+            }
+            let tenants = self.objects.api::<VirtualClusterInstance>();
+            if let Some(mut tenant) = tenants.within(&store.key.namespace).get_readable(store.name()).await?
+                && let Some(shown) = &mut tenant.status.store.migration
+            {
+                shown.phase = MigrationPhase::Aborting;
+                ops.push(tenant.update()?);
+            }
+        }
+        ops.push(store.update()?);
+        self.objects.commit(ops).await.map(drop)
+    }
+
+    /// Returns the operation that voids the regional registry which writes the epochs of `store`, if one does. Its
+    /// voters may return, and would then replace a new epoch with their own.
+    async fn void_registry(&self, store: &TenantStore) -> Result<Option<Op>, ObjectError> {
+        let Some(delegation) = store.spec.delegation else {
+            return Ok(None);
+        };
+        let name = delegation.group.to_string();
+        let stored = self.objects.api::<RegionalRegistry>().get_opt(&name).await?;
+        let Some(mut registry) = stored.filter(|registry| registry.spec.generation == delegation.generation) else {
+            return Ok(None);
+        };
+
+        hanse_nodes::keep_unclaimed_machines(&self.objects).await?;
+        registry.spec.raise(self.clock.wall());
+        Ok(Some(registry.update()?))
     }
 }

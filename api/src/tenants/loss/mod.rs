@@ -18,6 +18,7 @@ use super::{InstanceKind, VirtualClusterInstance};
 use crate::nodes::NodeClaim;
 use crate::nodes::pool::Pool;
 use crate::status::{ApiResult, Cause, Details, Reason, Status};
+use crate::tenants::Definition;
 use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -31,7 +32,7 @@ pub const FIELD_CONFIRM: &str = "confirmLoss";
 pub const CONFIRMATION_REQUIRED: &str = "ConfirmationRequired";
 /// Reason of a condition that waits for Jobs or pods to end.
 pub const WORK_IN_PROGRESS: &str = "WorkInProgress";
-/// Condition: the region has undone the last request, because it would have lost more than was confirmed.
+/// Condition: the region has rejected the last sleep, because it would have lost more than was confirmed.
 pub const REQUEST_REJECTED: &str = "RequestRejected";
 /// The [`Loss::fingerprint`] of a loss that could not be listed. Its confirmation covers any loss.
 pub const ANY_LOSS: &str = "any";
@@ -133,6 +134,17 @@ fn pools(instance: &VirtualClusterInstance) -> Vec<Pool> {
     TenantConfig::of(instance).private_nodes.unwrap_or_default().pools
 }
 
+/// Returns the definition whose node pools a tenant cluster has now.
+pub fn definition_of_pools(instance: &VirtualClusterInstance) -> &Definition {
+    let held = instance.status.held_definition.as_deref();
+    held.unwrap_or_else(|| definition(instance))
+}
+
+fn current_pools(instance: &VirtualClusterInstance) -> Vec<Pool> {
+    let config = TenantConfig::shared(definition_of_pools(instance));
+    config.private_nodes.clone().unwrap_or_default().pools
+}
+
 /// Returns the nodes whose pods `operation` can stop.
 fn affected_nodes(
     instance: &VirtualClusterInstance,
@@ -140,7 +152,7 @@ fn affected_nodes(
     claims: &[NodeClaim],
 ) -> BTreeSet<String> {
     let (before, after) = match operation {
-        Operation::Update(new) if !claims.is_empty() => (pools(instance), pools(new)),
+        Operation::Update(new) if !claims.is_empty() => (current_pools(instance), pools(new)),
         _ => Default::default(),
     };
     let is_affected = |claim: &&NodeClaim| match operation {
@@ -246,9 +258,9 @@ pub fn change_digest(generation: i64, new: &VirtualClusterInstance) -> String {
     digest(&json!([generation, pools(new), requested_minor(new)]))
 }
 
-/// Returns true if the two versions of a tenant cluster have different node pools.
+/// Returns true if the definition of `new` has other node pools than `old` has now.
 pub fn changes_pools(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> bool {
-    definition(old) != definition(new) && json!(pools(old)) != json!(pools(new))
+    definition_of_pools(old) != definition(new) && json!(current_pools(old)) != json!(pools(new))
 }
 
 impl Loss {

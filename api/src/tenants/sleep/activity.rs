@@ -148,13 +148,6 @@ pub fn recording_interval(limits: impl IntoIterator<Item = Duration>) -> Duratio
         .map_or(max, |limit| (limit / 4).clamp(min, max))
 }
 
-/// Records a request at `time`, unless a later one is recorded.
-pub fn record_activity(sleep: &mut SleepStatus, time: Timestamp, info: ActivityInfo) {
-    if sleep.last_activity <= Some(time) {
-        (sleep.last_activity, sleep.last_activity_info) = (Some(time), Some(Box::new(info)));
-    }
-}
-
 /// Returns the digest that identifies a client: its access key, which may be empty, its user and its user agent.
 pub fn client_digest(key: &str, client: Client<'_>) -> String {
     digest(&[key, client.user, client.user_agent])

@@ -37,8 +37,6 @@ pub(super) const SLEEPING_SINCE: &str = "sleepmode.loft.sh/sleeping-since";
 const SLEEP_TYPE: &str = "sleepmode.loft.sh/sleep-type";
 const SCHEDULED_SLEEP: &str = "sleepmode.loft.sh/scheduled-sleep";
 const SCHEDULED_WAKEUP: &str = "sleepmode.loft.sh/scheduled-wakeup";
-/// The annotations that a sleep or a wake changes together.
-pub const STATE: [&str; 4] = [SLEEPING_SINCE, SLEEP_TYPE, FORCE, FORCE_DURATION];
 
 /// Annotations that report state. Exported manifests contain them, so a client's values are discarded.
 pub(super) const REPORTED: [&str; 9] = [
@@ -54,7 +52,7 @@ pub(super) const REPORTED: [&str; 9] = [
 ];
 
 /// Sets the annotations that copy the status, and removes the commands that no longer apply.
-pub(super) fn mirror(vci: &mut VirtualClusterInstance) {
+pub fn mirror(vci: &mut VirtualClusterInstance) {
     let (annotations, sleep) = (&mut vci.metadata.annotations, &vci.status.sleep);
     annotations.retain(|key, _| key != LAST_ACTIVITY && !REPORTED.contains(&key.as_str()));
     let unix = |time: Option<Timestamp>| time.map(|time| unix_seconds(time).to_string());

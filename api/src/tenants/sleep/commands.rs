@@ -1,16 +1,17 @@
-//! Validates the annotations that a user writes, and carries out the commands among them.
+//! Validates the annotations that a user writes, and translates the commands among them into requests.
 
 use super::activity::list_items;
 use super::annotations::{
     DELETE_AFTER, FORCE, FORCE_DURATION, IGNORE_ACTIVE_CONNECTIONS, IGNORE_ALL, IGNORE_GROUPS, IGNORE_RESOURCE_NAMES,
     IGNORE_RESOURCE_VERBS, IGNORE_RESOURCES, IGNORE_USER_AGENTS, IGNORE_VERBS, LAST_ACTIVITY, PREFIX, REPORTED,
-    SLEEP_AFTER, SLEEP_SCHEDULE, SLEEPING_SINCE, TIMEZONE, WAKEUP_SCHEDULE, mirror,
+    SLEEP_AFTER, SLEEP_SCHEDULE, SLEEPING_SINCE, TIMEZONE, WAKEUP_SCHEDULE,
 };
 use super::settings::AutoSleep;
-use super::state::{Client, fall_asleep, wake};
+use super::state::Client;
 use super::{bounded, from_unix_seconds, schedule};
 use crate::access::limits::StringMap;
 use crate::status::Cause;
+use crate::tenants::request::TenantRequest;
 use crate::tenants::sleep_status::{SleepType, WakeCause};
 use crate::tenants::virtual_cluster_instance::definition;
 use crate::tenants::{VirtualClusterInstance, instance_metadata};
@@ -95,9 +96,18 @@ fn validate_value(key: &str, value: &str, zone: &TimeZone) -> Result<(), String>
     }
 }
 
-/// Carries out the commands of a write that changes the annotations from `old` to those of `vci`, whose status is the
-/// stored one. The annotations must be valid.
-pub fn apply_commands(old: &StringMap, vci: &mut VirtualClusterInstance, client: Client<'_>, now: Timestamp) {
+/// Returns the request of a write that changes the annotations from `old` to those of `vci`, whose status is the stored
+/// one. The annotations must be valid.
+pub fn command(
+    old: &StringMap,
+    vci: &VirtualClusterInstance,
+    client: Client<'_>,
+    now: Timestamp,
+) -> Option<TenantRequest> {
+    if vci.metadata.deletion_timestamp.is_some() {
+        return None;
+    }
+
     let new = &vci.metadata.annotations;
     let changed = |key: &str| old.get(key) != new.get(key);
     let is_forced = |annotations: &StringMap| annotations.get(FORCE).is_some_and(|value| value == "true");
@@ -118,18 +128,20 @@ pub fn apply_commands(old: &StringMap, vci: &mut VirtualClusterInstance, client:
     });
     // A new limit starts now. The gateways may not have recorded recent activity yet.
     let has_new_limit = changed(SLEEP_AFTER) && new.contains_key(SLEEP_AFTER);
-    let (is_asleep, is_locked) = (vci.status.is_asleep(), sleep.is_locked(now));
 
-    if vci.metadata.deletion_timestamp.is_none() {
-        if is_asleep && (unforced || (is_active && !forced && !is_locked)) {
-            wake(vci, WakeCause::Manual, client, now);
-        } else if forced {
-            let kind = duration.map_or(SleepType::Forced, |_| SleepType::ForcedDuration);
-            let duration = duration.filter(|seconds| *seconds > 0).map(Duration::from_secs);
-            fall_asleep(vci, kind, duration, now);
-        } else if !is_asleep && (is_active || has_new_limit) {
-            (vci.status.sleep.last_activity, vci.status.sleep.last_activity_info) = (Some(now), None);
-        }
+    let is_asleep = vci.status.is_asleep();
+    if is_asleep && (unforced || (is_active && !forced && !sleep.is_locked(now))) {
+        Some(TenantRequest::Wake(client.wake(WakeCause::Manual, now)))
+    } else if forced {
+        Some(TenantRequest::Sleep {
+            time: now,
+            sleep_type: duration.map_or(SleepType::Forced, |_| SleepType::ForcedDuration),
+            seconds: duration.unwrap_or(0),
+            confirmed_loss: vci.status.confirmed_loss.clone(),
+        })
+    } else if !is_asleep && (is_active || has_new_limit) {
+        Some(TenantRequest::Activity { time: now, info: None })
+    } else {
+        None
     }
-    mirror(vci);
 }

@@ -1,7 +1,7 @@
 //! Rules for putting tenant clusters to sleep and waking them (docs/design/0038-sleep.md).
 //!
-//! `status.sleep` is the state. The management API, the gateway and the `sleep` controller change it with the functions
-//! of this module, each in one conditional write.
+//! `status.sleep` is the state. The `sleep` controller changes it with the functions of this module. The management API
+//! and the gateway do so through a request to [`super::home`].
 //!
 //! - `state`: the transitions between awake and asleep.
 //! - [`annotations`], `commands`: the `sleepmode.loft.sh/` annotations, and the commands that users give with them.
@@ -23,17 +23,15 @@ mod timers;
 
 pub use super::sleep_status::{ActivityInfo, SleepStatus, SleepTransition, SleepType, Wake, WakeCause};
 pub use activity::{
-    ActivityFilter, MAX_WATCHERS, NO_ACTIVITY_HEADER, Request, add_watchers, client_digest, record_activity,
-    recording_interval, watchers_ignored_until,
+    ActivityFilter, MAX_WATCHERS, NO_ACTIVITY_HEADER, Request, add_watchers, client_digest, recording_interval,
+    watchers_ignored_until,
 };
-pub use commands::{apply_commands, validate_annotations};
+pub use commands::{command, validate_annotations};
 pub use history::percent_asleep;
 pub use report::{audit_event, describe_sleep, describe_wake, sleep_mode_config};
 pub use schedule::last_occurrence;
 pub use settings::AutoSleep;
-pub use state::{
-    AUTO_SLEEP_BLOCKED, Client, REASON_FALLING_ASLEEP, REASON_SLEEPING, SERVING_CONDITIONS, fall_asleep, wake,
-};
+pub use state::{AUTO_SLEEP_BLOCKED, Client, REASON_FALLING_ASLEEP, REASON_SLEEPING, fall_asleep, wake};
 pub use timers::{TimerOutcome, next_timer, postpone, preview_schedules, run_timers};
 
 use super::VirtualClusterInstance;

@@ -18,7 +18,7 @@ const REASON_WAKING: &str = "Waking";
 /// Condition: an automatic sleep is due, and waits for Jobs or pods to end. Absent otherwise.
 pub const AUTO_SLEEP_BLOCKED: &str = "AutoSleepBlocked";
 /// Conditions that are false after a transition, until the host reports otherwise.
-pub const SERVING_CONDITIONS: [&str; 4] = [
+const SERVING_CONDITIONS: [&str; 4] = [
     "VirtualClusterDeployed",
     "VirtualClusterReady",
     "VirtualClusterOnline",
@@ -37,10 +37,25 @@ pub struct Client<'a> {
     pub user_agent: &'a str,
 }
 
+impl Client<'_> {
+    /// Returns the record of a wake by this client.
+    pub fn wake(self, cause: WakeCause, time: Timestamp) -> Wake {
+        Wake {
+            time,
+            cause,
+            user: bounded(self.user),
+            user_agent: bounded(self.user_agent),
+        }
+    }
+}
+
 /// Puts a tenant cluster to sleep, or starts a new sleep if it is asleep. `duration` applies to
 /// [`SleepType::ForcedDuration`], which has no end without it.
 pub fn fall_asleep(vci: &mut VirtualClusterInstance, kind: SleepType, duration: Option<Duration>, now: Timestamp) {
     end_postponement(vci);
+    // A sleep releases the machines of all pools.
+    vci.status.release_pools();
+
     let status = &mut vci.status;
     let has_host = status.conditions.is_true("Scheduled");
     if status.is_asleep() {
@@ -67,12 +82,7 @@ pub(super) fn end_postponement(vci: &mut VirtualClusterInstance) {
 
 /// Wakes a tenant cluster that is asleep. The wake counts as activity.
 pub fn wake(vci: &mut VirtualClusterInstance, cause: WakeCause, client: Client<'_>, now: Timestamp) {
-    let wake = Wake {
-        time: now,
-        cause,
-        user: bounded(client.user),
-        user_agent: bounded(client.user_agent),
-    };
+    let wake = client.wake(cause, now);
     let starting = match InstanceKind::of(vci) {
         InstanceKind::Tenant => "the control plane",
         InstanceKind::Space => "the space",

@@ -4,6 +4,8 @@ use super::annotations::*;
 use super::*;
 use crate::access::limits::StringMap;
 use crate::meta::Condition;
+use crate::tenants::home::{apply_commands, submit};
+use crate::tenants::request::TenantRequest;
 use crate::tenants::{Definition, Phase};
 use proptest::prelude::*;
 use serde_json::json;
@@ -152,7 +154,11 @@ fn fixed_duration_ends_only_with_time_or_an_explicit_wake() {
 #[test]
 fn inactivity_counts_from_the_last_activity_and_never_from_the_future() {
     let mut vci = tenant(&[(SLEEP_AFTER, "3600")]);
-    record_activity(&mut vci.status.sleep, today("00:30"), ActivityInfo::default());
+    let activity = TenantRequest::Activity {
+        time: today("00:30"),
+        info: None,
+    };
+    submit(&mut vci, None, activity);
     assert_eq!(tick(&mut vci, today("01:30")), TimerOutcome::Unchanged);
     patch(&mut vci, &[(LAST_ACTIVITY, "99999999999")], today("01:30"));
     assert_eq!(tick(&mut vci, today("02:30")), TimerOutcome::Unchanged);

@@ -12,14 +12,10 @@ use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
 use clap::Args;
 use hanse_api::Conditions as _;
-use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, changes_pools};
+use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_local::error::{Error, ErrorClass, Result};
 use std::time::Duration;
-
-/// Time for a region to reject the node pools of a template. It does not report that it has accepted them.
-const REJECTION_WAIT: Duration = Duration::from_secs(2);
 
 /// Options of `update`.
 #[derive(Clone, Debug, Args)]
@@ -98,27 +94,11 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
         super::upgrade::wait(app, instance, old.metadata.generation, step, args.timeout.timeout).await?;
     } else if !args.no_wait && changes_template {
         let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", args.name));
-        wait_resolved(instance, &mut step, args.timeout.timeout).await?;
-        if require_not_rejected(instance, &old).await? {
-            app.clock.sleep(REJECTION_WAIT).await;
-            require_not_rejected(instance, &old).await?;
-        }
+        wait_resolved(instance, old.metadata.generation, &mut step, args.timeout.timeout).await?;
         step.done("template applied");
     }
     app.output.line(&format!("{} updated", args.name))?;
     crate::commands::services::snapshot::warn_of_missing_secret(app, &args.project.project, &args.name).await
-}
-
-/// Fails if the region has undone a change that followed `old`. Returns true if it is one that the region checks.
-async fn require_not_rejected(instance: Instance<'_>, old: &VirtualClusterInstance) -> Result<bool> {
-    if old.status.store.region.is_empty() {
-        return Ok(false);
-    }
-    let new = instance.require().await?;
-    if let Some(message) = super::upgrade::rejection(&new, old.metadata.generation) {
-        return Err(Error::new(ErrorClass::Conflict, message));
-    }
-    Ok(changes_pools(old, &new))
 }
 
 /// Writes the change. Returns the confirmation `code` that was accepted, or `None` if there is no change.
@@ -138,24 +118,30 @@ async fn write(instance: Instance<'_>, args: &UpdateArgs, code: String, dry_run:
             let reference = vci.spec.template_ref.as_mut().filter(|r| !r.name.is_empty());
             reference.ok_or_else(missing)?.sync_once = true;
         }
-        let is_changed = *vci != old;
+        // Repeating a change of pools that the region has rejected asks for them again.
+        let is_changed = *vci != old || vci.status.held_definition.is_some();
         objects::annotate(&mut vci.metadata, ANNOTATION_CONFIRM, &code);
         Ok(is_changed)
     });
     Ok(written.await?.then_some(code))
 }
 
-/// Waits until the controller has rendered the current `spec`.
-async fn wait_resolved(instance: Instance<'_>, step: &mut Step, timeout: Duration) -> Result<()> {
+/// Waits until the controller has rendered the current `spec`, and a connected region has accepted its node pools.
+async fn wait_resolved(instance: Instance<'_>, old_generation: i64, step: &mut Step, timeout: Duration) -> Result<()> {
     let (name, hint) = (instance.name, format!("run {} for details", instance.get_command()));
     let wait = Wait::new(step, timeout, |waited, _| {
         format!("the template of {name} is not applied after {waited}")
     });
     let resolved = instance.wait_for(wait.hint(&hint), async |vci| {
         tenant::require_not_terminating(vci)?;
+        let awaits_region = vci.status.requests.is_pending() && vci.status.store.cut_off_since.is_none();
         let resolved = vci.status.conditions.find("TemplateResolved");
         match resolved.filter(|c| c.observed_generation >= vci.metadata.generation) {
-            Some(c) if c.is_true() => Ok(Progress::Done(())),
+            Some(c) if c.is_true() && awaits_region => Ok(Progress::Waiting("waiting for its region".to_owned())),
+            Some(c) if c.is_true() => match super::upgrade::rejection(vci, old_generation) {
+                Some(message) => Err(Error::new(ErrorClass::Conflict, message)),
+                None => Ok(Progress::Done(())),
+            },
             Some(c) if c.is_false() => {
                 Err(Error::failed(format!("the template of {name} cannot be applied: {}", c.message)).with_hint(&hint))
             }

@@ -15,8 +15,9 @@ use hanse_api::fleet::Cluster;
 use hanse_api::fleet::intent::Runtime;
 use hanse_api::tenants::config::{TenantConfig, helm};
 use hanse_api::tenants::kubernetes_version::{Selector, Version};
-use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, REQUEST_REJECTED};
+use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::version_catalog::{Download, KubernetesVersion, end_of_life};
+use hanse_api::tenants::virtual_cluster_instance::POOLS_HELD;
 use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_api::tenants::{Definition, InstanceKind, VirtualClusterInstance};
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -107,7 +108,7 @@ pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
 }
 
 /// Waits until a tenant cluster runs its current spec, and prints the result.
-/// Fails if its region undoes a change that followed `old_generation`.
+/// Fails if its region rejects a change that followed `old_generation`.
 pub(crate) async fn wait(
     app: &App,
     instance: Instance<'_>,
@@ -217,22 +218,26 @@ enum State {
     Waiting(String),
     Done,
     Asleep,
-    /// The region has restored the previous definition, with this message.
+    /// The region keeps the previous node pools, with this message.
     Rejected(String),
     /// The text continues "the upgrade of the tenant cluster".
     Failed(String),
 }
 
-/// Returns the region's message if it has undone a change that followed `old_generation`.
+/// Returns the region's message if it has rejected the current spec, or a change that followed `old_generation`.
 pub(super) fn rejection(vci: &VirtualClusterInstance, old_generation: i64) -> Option<String> {
-    let rejected = vci.status.conditions.find(REQUEST_REJECTED)?;
-    (rejected.observed_generation > old_generation).then(|| rejected.message.clone())
+    let rejected = vci.status.conditions.find(POOLS_HELD)?;
+    let generation = rejected.observed_generation;
+    (generation > old_generation || generation == vci.metadata.generation).then(|| rejected.message.clone())
 }
 
 /// Returns the state of the upgrade from `old_generation` to the current spec.
 fn progress(vci: &VirtualClusterInstance, old_generation: i64) -> State {
     if let Some(message) = rejection(vci, old_generation) {
         return State::Rejected(message);
+    }
+    if vci.status.requests.is_pending() {
+        return State::Waiting("waiting for its region".to_owned());
     }
     if vci.status.is_asleep() {
         return State::Asleep;
@@ -359,17 +364,22 @@ mod tests {
     }
 
     #[test]
-    fn definition_that_the_region_has_restored_is_not_taken_for_success() {
+    fn definition_that_the_region_has_rejected_is_not_taken_for_success() {
         let vci: VirtualClusterInstance = decoded(json!({
             "metadata": { "generation": 3 },
             "status": { "phase": "Ready", "kubernetesVersion": "v1.34.3", "conditions": [
                 { "type": "ConfigurationApplied", "reason": "Applied", "observedGeneration": 3 },
-                { "type": REQUEST_REJECTED, "status": "True", "message": "m", "observedGeneration": 3 },
+                { "type": POOLS_HELD, "status": "True", "message": "m", "observedGeneration": 3 },
             ] },
         }));
         assert_eq!(progress(&vci, 1), State::Rejected("m".into()));
-        // A later request that changes nothing does not remove the condition.
-        assert_eq!(progress(&vci, 3), State::Done);
+        // A repeated request has the same generation.
+        assert_eq!(rejection(&vci, 3).as_deref(), Some("m"));
+
+        // A later change of something else does not remove the condition.
+        let mut later = vci;
+        later.metadata.generation = 4;
+        assert_eq!(rejection(&later, 3), None);
     }
 
     #[test]

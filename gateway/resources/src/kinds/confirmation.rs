@@ -6,12 +6,13 @@ use crate::admission::is_stand_in;
 use crate::context::Context;
 use crate::kinds::deletion_protection::check_tenant_protection;
 use crate::request::SpecialRequest;
-use hanse_api::Conditions;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, Loss, Operation, REQUEST_REJECTED, change_digest, changes_pools};
-use hanse_api::tenants::sleep::{Client, SleepStatus};
+use hanse_api::tenants::home;
+use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, Loss, Operation, change_digest, changes_pools};
+use hanse_api::tenants::request::TenantRequest;
+use hanse_api::tenants::sleep::{self, Client};
 use hanse_api::tenants::virtual_cluster_instance::{definition, host, template_name};
 use hanse_apiserver::kind::Subresource;
 use hanse_state::objects::Stored;
@@ -53,27 +54,32 @@ pub(super) async fn admit_update(
         return Ok(());
     }
     let after = &mut *future.unwrap_or_else(|| Box::new(new.clone()));
-    hanse_api::tenants::sleep::apply_commands(
+    let command = sleep::command(
         &before.metadata.annotations,
         after,
         Client::default(),
         context.backend.clock.wall(),
     );
+    if let Some(command) = &command {
+        home::carry_out(after, command);
+    }
+    // A renewed sleep is not inspected here, but the region may have woken the tenant cluster since the earlier one.
+    if matches!(command, Some(TenantRequest::Sleep { .. })) {
+        new.status.confirmed_loss.clear();
+    }
+
     let is_redefined = definition(before) != definition(after);
     // A restored tenant cluster waits for the host that has its volumes, unless it is given another one.
     let (previous, next) = (before.status.deletion.previous_cluster.as_str(), host(after));
     let leaves_host = host(before).is_empty() && !previous.is_empty() && !next.is_empty() && next != previous;
-    // A renewed sleep is not inspected here, but the region may have woken the tenant cluster since the earlier one.
-    let state = |sleep: &SleepStatus| (sleep.sleeping_since, sleep.sleep_type, sleep.forced_until);
-    if after.status.is_asleep() && state(&before.status.sleep) != state(&after.status.sleep) {
-        new.status.store.confirmed_loss.sleep.clear();
-    }
+    let has_held_pools = before.status.held_definition.is_some();
+    let asks_for_pools = is_redefined || has_held_pools && is_repeated(before, new);
     let removed_apis = Box::pin(context.inspector.removed_apis(before, after)).await;
     let operation = match after.status.is_asleep() && !before.status.is_asleep() {
         _ if leaves_host => Operation::Move,
         // A sleep releases the machines of all pools.
         true => Operation::Sleep,
-        false if is_redefined || removed_apis.is_some() => Operation::Update(after),
+        false if asks_for_pools || removed_apis.is_some() => Operation::Update(after),
         false => return Ok(()),
     };
     let place = format!("the annotation {ANNOTATION_CONFIRM}");
@@ -82,16 +88,18 @@ pub(super) async fn admit_update(
         ..Box::pin(context.inspector.loss(before, operation)).await?
     };
     loss.require_confirmation(before, operation, &place, code)?;
-    new.status.conditions.unset(REQUEST_REJECTED);
-    if !before.status.store.region.is_empty() {
-        let confirmed = &mut new.status.store.confirmed_loss;
-        if matches!(operation, Operation::Sleep) {
-            confirmed.sleep = loss.fingerprint();
+
+    let confirmed_loss = loss.fingerprint();
+    let is_update = matches!(operation, Operation::Update(_));
+    if is_update && definition(new) == definition(after) {
+        if has_held_pools || changes_pools(before, after) {
+            home::submit(new, None, TenantRequest::ApplyPools { confirmed_loss });
         }
-        if changes_pools(before, after) {
-            confirmed.pools = loss.fingerprint();
-        }
+    } else if !before.status.store.region.is_empty() {
+        // The request follows: a sleep later in this write, and new pools once the template is rendered.
+        new.status.confirmed_loss = confirmed_loss;
     }
+
     if !loss.is_empty()
         && is_redefined
         && template_name(after).is_some()
@@ -100,6 +108,21 @@ pub(super) async fn admit_update(
         new.status.confirmed_change = change_digest(after.metadata.generation, after);
     }
     Ok(())
+}
+
+/// Returns true for an update that only asks for the stored definition again. Others, such as a change of access,
+/// must not depend on a confirmation.
+fn is_repeated(before: &VirtualClusterInstance, new: &VirtualClusterInstance) -> bool {
+    let syncs = new
+        .spec
+        .template_ref
+        .as_ref()
+        .is_some_and(|reference| reference.sync_once);
+    let is_unchanged = before.spec == new.spec
+        && before.metadata.labels == new.metadata.labels
+        && before.metadata.annotations == new.metadata.annotations
+        && before.metadata.finalizers == new.metadata.finalizers;
+    syncs || is_unchanged
 }
 
 /// Handles an authorized request for the subresource.

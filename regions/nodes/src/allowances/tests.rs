@@ -218,9 +218,6 @@ async fn only_a_complete_registry_acts_on_a_delegated_tenant() {
 #[tokio::test]
 async fn sweep_waits_for_new_heartbeats() {
     for (is_connected, is_complete) in [(true, true), (true, false), (false, true)] {
-        let annotations = std::collections::BTreeMap::from_iter(
-            (!is_complete).then_some((hanse_api::fleet::delegation::INCOMPLETE_HEARTBEAT, "true")),
-        );
         let ([mut management, _], clock) = (registries("p-free/eu", "l4").await, Arc::new(ManualClock::new(NOW)));
         let ctx = StepCtx {
             clock: clock.clone(),
@@ -233,7 +230,7 @@ async fn sweep_waits_for_new_heartbeats() {
                 break result.unwrap();
             }
             time = time.plus(Duration::from_secs(is_connected.into()));
-            let heartbeat = json!({ "metadata": { "annotations": annotations }, "spec": { "syncedAt": time } });
+            let heartbeat = json!({ "spec": { "syncedAt": time, "incomplete": !is_complete } });
             management.put(REGISTRY_HEARTBEATS, "2", heartbeat).await;
             clock.advance(Duration::from_millis(100));
         };

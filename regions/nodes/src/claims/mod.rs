@@ -130,7 +130,7 @@ impl Claims {
         let guard = tenant_of(claim).and_then(|tenant| cache.handover_guard(&tenant));
         if let Some(old) = cache.credentials.get_by_name(&claim.metadata.uid)
             && claim.metadata.deletion_timestamp.is_none()
-            && let Some(new) = credentials::with_requested_key(&old.object)
+            && let Some(new) = credentials::with_requested_key(&old.object, &claim.status.tenant_uid)
         {
             let writes = Vec::from_iter(guard.into_iter().chain([Write::put(&new, Some(old.revision))]));
             return Plan::one("register the key", Step(Effect::Commit { writes, released: None }));
@@ -267,6 +267,9 @@ fn writes_for(cache: &NodesCache, cached: &CachedObject<NodeClaim>, decision: &D
         {
             let mut provider = old.object.as_ref().clone();
             events.extend(crate::quarantine::update(&mut provider, before, after, now));
+            if cache.registry.is_some() {
+                crate::quarantine::mark_unreported(&mut provider, &old.object);
+            }
             writes.extend((provider != *old.object).then(|| Write::put(&provider, Some(old.revision))));
         }
         writes.push(Write::events(NODE_CLAIMS, &after.metadata, &events));
@@ -301,6 +304,9 @@ fn paused(cache: &NodesCache, before: &NodeType, claim: &NodeClaim, now: Timesta
     }
     let (mut node_type, until) = (before.clone(), now.plus(UNAVAILABLE_PERIOD));
     let status = &mut node_type.status;
+    // A region has no other controller that ends its pauses.
+    status.unavailable_for_projects.retain(|_, end| *end > now);
+
     // A member who names a zone that is sold out must not close the type for other projects.
     // Nor must a project for which Metal3 has no host, because the free ones still hold the data of others.
     let provider = cache.providers.get_by_name(&claim.spec.provider_ref);

@@ -5,8 +5,10 @@
 
 use super::CredentialError;
 use hanse_api::condition::quote;
+use hanse_api::fleet::{Delegation, TenantStore};
 use hanse_api::meta::Condition;
 use hanse_api::name::check_subdomain;
+use hanse_api::nodes::claim::ClaimRequest;
 use hanse_api::nodes::claim::REGISTERED;
 use hanse_api::nodes::credential::{JOIN_FAILED, POST_JOIN_FAILED, SUSPENDED, TOKEN_REUSED};
 use hanse_api::nodes::health::unvalidated_taint;
@@ -18,9 +20,10 @@ use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::tenants::version_catalog::{ARCHITECTURES, KubernetesVersion};
 use hanse_api::{Conditions, Timestamp};
+use hanse_ledger::allowances::registry_of;
 use hanse_runtime::pki::{Ca, LeafSpec, csr_key_sha256, sha256_hex};
 use hanse_runtime::seal::Sealer;
-use hanse_state::objects::{Objects, Op, Stored, retry_on_conflict};
+use hanse_state::objects::{ObjectError, Objects, Op, Stored, retry_on_conflict};
 use hanse_tunnel::{EnrolmentToken, Identity};
 use std::time::Duration;
 
@@ -98,7 +101,7 @@ impl Records {
 
     /// Returns the operations that show a second use of the token on the claim. Only the first one is recorded, so that
     /// the holder of a used token cannot cause more writes.
-    fn record_reuse(&self, now: Timestamp) -> Result<Vec<Op>, CredentialError> {
+    async fn record_reuse(&self, objects: &Objects, now: Timestamp) -> Result<Vec<Op>, CredentialError> {
         let mut claim = self.claim.clone();
         if claim.status.conditions.find(TOKEN_REUSED).is_some() {
             return Ok(Vec::new());
@@ -106,9 +109,28 @@ impl Records {
         let message = "a second machine presented the join token of this claim and was rejected; create one token per \
                        machine with `hanse node token`, and delete this claim if the first machine is not yours";
         let reused = Condition::yes(TOKEN_REUSED, "UsedByAnotherMachine", message);
-        claim.status.conditions.set(reused, self.claim.metadata.generation, now);
+        show(objects, &mut claim, reused, now).await?;
         Ok(vec![claim.update()?])
     }
+}
+
+/// Returns the delegation of the tenant cluster of `claim`, as the local replica of `objects` has it.
+pub(super) async fn delegation(objects: &Objects, claim: &NodeClaim) -> Result<Option<Delegation>, ObjectError> {
+    let stores = objects.api::<TenantStore>().within(claim.namespace()).local();
+    let store = stores.get_readable(&claim.spec.v_cluster_ref).await?;
+    Ok(store.and_then(|store| store.spec.delegation))
+}
+
+/// Sets a condition of `claim`, which was read from `objects`.
+async fn show(
+    objects: &Objects,
+    claim: &mut NodeClaim,
+    condition: Condition,
+    time: Timestamp,
+) -> Result<(), ObjectError> {
+    let is_copy = registry_of(objects).is_none() && delegation(objects, claim).await?.is_some();
+    crate::requests::submit(claim, is_copy, ClaimRequest::Report { condition, time });
+    Ok(())
 }
 
 /// Registers the key in `csr_pem` for the claim of `token`, and issues a certificate that names the claim's UID.
@@ -141,7 +163,7 @@ pub async fn enrol(
         let registered = &records.credential.spec.key_sha256;
         let is_reuse = !registered.is_empty() && *registered != key_sha256;
         let ops = if is_reuse {
-            records.record_reuse(now)?
+            records.record_reuse(objects, now).await?
         } else if registered.is_empty() {
             records.register(&key_sha256, now)?
         } else {
@@ -193,11 +215,12 @@ pub async fn request_key(
 }
 
 /// Returns `credential` with the key from [`request_key`] registered, unless there is none or another came first.
-pub(crate) fn with_requested_key(credential: &NodeCredential) -> Option<NodeCredential> {
+pub(crate) fn with_requested_key(credential: &NodeCredential, tenant_uid: &str) -> Option<NodeCredential> {
     let spec = &credential.spec;
     (spec.key_sha256.is_empty() && !spec.requested_key_sha256.is_empty()).then(|| {
         let mut registered = credential.clone();
         registered.spec.key_sha256.clone_from(&spec.requested_key_sha256);
+        tenant_uid.clone_into(&mut registered.spec.tenant_uid);
         registered
     })
 }
@@ -234,8 +257,7 @@ pub async fn record_failure(
         |text: &str| (1..=MAX_REASON_BYTES).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphabetic());
     let parts = report.split_once(": ").filter(|(reason, _)| is_reason(reason));
     let (reason, message) = parts.unwrap_or(("SetupFailed", report));
-    let generation = claim.metadata.generation;
-    let conditions = &mut claim.status.conditions;
+    let conditions = &claim.status.conditions;
     let before = conditions.find(JOIN_FAILED);
     // Pods may be able to read the token in the user data.
     if conditions.is_true(REGISTERED) && (reason != POST_JOIN_FAILED || before.is_some()) {
@@ -248,8 +270,7 @@ pub async fn record_failure(
         "the machine reports: {}",
         quote(message.trim()).replace(char::is_control, " ")
     );
-    conditions.unset(JOIN_FAILED);
-    conditions.set(Condition::yes(JOIN_FAILED, reason, message), generation, now);
+    show(objects, &mut claim, Condition::yes(JOIN_FAILED, reason, message), now).await?;
     objects.commit(vec![claim.update()?]).await?;
     Ok(())
 }

@@ -1,16 +1,12 @@
 //! Finds the registry that has the current version of a node's credential.
 
 use super::CredentialError;
-use super::enrolment::Records;
-use hanse_api::fleet::TenantStore;
-use hanse_api::fleet::delegation::{
-    Delegation, HEARTBEATS_TO_CATCH_UP, INCOMPLETE_HEARTBEAT, RegistryHeartbeat, is_reconciled_by,
-};
+use super::enrolment::{Records, delegation};
+use hanse_api::fleet::delegation::{Delegation, HEARTBEATS_TO_CATCH_UP, RegistryHeartbeat, is_reconciled_by};
 use hanse_api::name::check_subdomain;
-use hanse_api::nodes::NodeClaim;
 use hanse_runtime::clock::Clock;
 use hanse_state::Registries;
-use hanse_state::objects::{ObjectError, Objects};
+use hanse_state::objects::Objects;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -28,12 +24,6 @@ pub struct Home {
     pub is_current: bool,
     /// True if a region reconciles the claim.
     pub is_delegated: bool,
-}
-
-async fn delegation(objects: &Objects, claim: &NodeClaim) -> Result<Option<Delegation>, ObjectError> {
-    let stores = objects.api::<TenantStore>().within(claim.namespace()).local();
-    let store = stores.get_readable(&claim.spec.v_cluster_ref).await?;
-    Ok(store.and_then(|store| store.spec.delegation))
 }
 
 impl Home {
@@ -102,7 +92,7 @@ impl Home {
             home.is_current = !heartbeats.is_empty();
             for one in &heartbeats {
                 let times = seen.entry(one.key.name.clone()).or_default();
-                if !one.metadata.annotations.contains_key(INCOMPLETE_HEARTBEAT) {
+                if !one.spec.incomplete {
                     times.insert(one.spec.synced_at);
                 }
                 home.is_current &= times.len() >= HEARTBEATS_TO_CATCH_UP;

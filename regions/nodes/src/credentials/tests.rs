@@ -322,7 +322,13 @@ async fn key_that_is_requested_through_a_copy_counts_once_the_region_registers_i
         assert_eq!(fixture.grant(csr).await, None);
     }
     let mut credential = objects.api::<NodeCredential>().get(UID).await.unwrap().object;
-    put(objects, key(UID), &json!(with_requested_key(&credential).unwrap())).await;
+    let tenant = std::mem::take(&mut credential.spec.tenant_uid);
+    put(
+        objects,
+        key(UID),
+        &json!(with_requested_key(&credential, &tenant).unwrap()),
+    )
+    .await;
     request_key(objects, token, &first, NOW).await.unwrap();
     assert!(matches!(
         fixture.enrol(&second, NOW).await,
@@ -330,7 +336,7 @@ async fn key_that_is_requested_through_a_copy_counts_once_the_region_registers_i
     ));
     assert!(fixture.enrol(&first, NOW).await.is_ok() && fixture.grant(&first).await.is_some());
     credential.spec.key_sha256 = "from a voter".into();
-    assert!(with_requested_key(&credential).is_none());
+    assert!(with_requested_key(&credential, &tenant).is_none());
 }
 
 /// A clock that advances by sleeping. With a registry, each sleep also stores a new heartbeat there.

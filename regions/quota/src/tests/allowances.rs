@@ -207,7 +207,7 @@ async fn owner_in_a_region_that_is_cut_off_can_be_removed_but_not_replaced() {
 }
 
 #[tokio::test]
-async fn place_of_a_template_is_not_freed_while_the_region_can_undo_the_change() {
+async fn place_of_a_template_is_not_freed_while_the_region_can_keep_its_pools() {
     let (world, _) = &start(json!({ "project": { AWAKE: "1", "virtualclusterinstances.template=big": "1" } })).await;
     let cut_off = json!({
         "spec": { "templateRef": { "name": "big" } },

@@ -12,7 +12,9 @@ use hanse_api::services::restore::{RestorePhase, RestoreStatus};
 use hanse_api::services::snapshot_rules::unsupported_reason;
 use hanse_api::status::{Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::home;
 use hanse_api::tenants::loss::ANY_LOSS;
+use hanse_api::tenants::request::TenantRequest;
 use hanse_controller::StepError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
@@ -92,8 +94,11 @@ impl Importer {
             if let Some(problem) = blocker(tenant, uid) {
                 return Err(conflict(key, problem));
             }
-            ANY_LOSS.clone_into(&mut tenant.status.store.confirmed_loss.restore);
-            tenant.status.restore = Some(Box::new(restore.clone()));
+            let request = TenantRequest::Restore {
+                restore: Box::new(restore.clone()),
+                confirmed_loss: ANY_LOSS.to_owned(),
+            };
+            home::submit(tenant, None, request);
             Ok(())
         };
         let tenants = self.objects.api().within(&key.namespace);

@@ -17,7 +17,9 @@ use hanse_api::services::snapshot_rules::{self, check_version};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::home;
 use hanse_api::tenants::loss::{FIELD_CONFIRM, Operation};
+use hanse_api::tenants::request::TenantRequest;
 use hanse_apiserver::hooks::Hooks;
 use hanse_apiserver::kind::{Subresource, WriteInfo, typed};
 use hanse_apiserver::request_info::RequestInfo;
@@ -151,12 +153,16 @@ impl Call<'_> {
         let code = &self.sent.confirm_loss;
         let loss =
             crate::kinds::confirmation::require(self.context, &tenant, Operation::Restore, FIELD_CONFIRM, code).await?;
-        tenant.status.store.confirmed_loss.restore = loss.fingerprint();
         if !self.sent.skip_safety_snapshot {
             let prefix = snapshot_rules::name_prefix(&info.name, restore.started_at);
             restore.safety_snapshot = format!("{prefix}{:.5}", restore.id);
         }
-        tenant.status.restore = Some(Box::new(restore.clone()));
+
+        let request = TenantRequest::Restore {
+            restore: Box::new(restore.clone()),
+            confirmed_loss: loss.fingerprint(),
+        };
+        home::submit(&mut tenant, None, request);
         Ok((restore, vec![tenant.update()?, snapshot.require()]))
     }
 

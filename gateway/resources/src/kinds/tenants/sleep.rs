@@ -6,6 +6,7 @@ use hanse_api::json::decode;
 use hanse_api::status::Cause;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::home;
 use hanse_api::tenants::idle::IdlePolicy;
 use hanse_api::tenants::sleep::{self, Client};
 use hanse_api::tenants::virtual_cluster_instance::definition;
@@ -23,7 +24,7 @@ pub(crate) fn apply_commands(
     let before = old.map_or(&none, |old| &old.metadata.annotations);
     let errors = sleep::validate_annotations(before, new, || TenantConfig::of(new).sleep);
     if errors.is_empty() {
-        sleep::apply_commands(before, new, Client { user, user_agent }, now);
+        home::apply_commands(before, new, Client { user, user_agent }, now);
     }
     errors
 }

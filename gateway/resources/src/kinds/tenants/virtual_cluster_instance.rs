@@ -339,6 +339,12 @@ fn validate_placement(old: &VirtualClusterInstance, new: &VirtualClusterInstance
             "Forbidden: only the server writes it; use `hanse snapshot restore`",
         )];
     }
+    if old.status.requests != new.status.requests {
+        return vec![Cause::forbidden(
+            "status.requests",
+            "Forbidden: only the server writes it",
+        )];
+    }
     if old.status.store != new.status.store {
         let reason = "Forbidden: only the server writes it; use `hanse move NAME --store-group GROUP`";
         return vec![Cause::forbidden("status.store", reason)];

@@ -12,7 +12,9 @@ use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::home;
 use hanse_api::tenants::loss::{FIELD_CONFIRM, Operation};
+use hanse_api::tenants::request::TenantRequest;
 use hanse_api::tenants::virtual_cluster_instance::{definition, host, template_name};
 use hanse_api::{Conditions as _, Timestamp};
 use hanse_apiserver::backend::Backend;
@@ -73,8 +75,11 @@ async fn request_move(
     check_state(&tenant.object, has_host, sent)?;
     if has_host && cluster == host(&tenant) && !tenant.status.placement.displaced_from.is_empty() {
         // This only cancels the failback. The request makes the audit log show a move, and the controller removes it.
-        let placement = &mut tenant.status.placement;
-        (placement.requested_cluster, placement.displaced_from) = (cluster.clone(), String::new());
+        let request = TenantRequest::Move {
+            cluster: cluster.clone(),
+            loss_confirmed: false,
+        };
+        home::submit(&mut tenant, None, request);
         backend.objects.commit(vec![tenant.update()?]).await?;
         return Ok(cluster.clone());
     }
@@ -92,8 +97,11 @@ async fn request_move(
     }
 
     let loss = confirmation::require(context, &tenant, Operation::Move, FIELD_CONFIRM, &sent.confirm_loss).await?;
-    let placement = &mut tenant.status.placement;
-    (placement.requested_cluster, placement.loss_confirmed) = (cluster.clone(), !loss.is_empty());
+    let request = TenantRequest::Move {
+        cluster: cluster.clone(),
+        loss_confirmed: !loss.is_empty(),
+    };
+    home::submit(&mut tenant, None, request);
     backend.objects.commit(vec![tenant.update()?]).await?;
     Ok(host(&tenant).to_owned())
 }

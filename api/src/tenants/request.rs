@@ -1,0 +1,68 @@
+//! The changes of a tenant cluster's runtime state that do not come from its own controllers.
+//! [`super::home`] carries them out.
+
+use super::sleep_status::{ActivityInfo, SleepType, Wake};
+use crate::access::quota::host::HostRequests;
+use crate::fleet::requests::Request;
+use crate::services::restore::RestoreStatus;
+use crate::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// A request to the registry that runs a tenant cluster. Its times are recorded, and never order requests.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum TenantRequest {
+    /// Puts it to sleep.
+    Sleep {
+        /// Time of the request.
+        time: Timestamp,
+        /// Kind of the sleep.
+        sleep_type: SleepType,
+        /// Length of a [`SleepType::ForcedDuration`] in seconds, or 0 if it has no end.
+        seconds: u64,
+        /// Fingerprint of the loss that the caller has confirmed.
+        confirmed_loss: String,
+    },
+    /// Wakes it.
+    Wake(Wake),
+    /// Records a request that counts as activity.
+    Activity {
+        /// Time of that request.
+        time: Timestamp,
+        /// The request, unless it was a write to the management API.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        info: Option<Box<ActivityInfo>>,
+    },
+    /// Records the digests of all clients that had a watch open when it was put to sleep.
+    Watchers(Vec<String>),
+    /// Moves its control plane. A move to its current host only cancels a failback.
+    Move {
+        /// Name of the connected cluster.
+        cluster: String,
+        /// True if the caller has confirmed what the move loses.
+        loss_confirmed: bool,
+    },
+    /// Begins a restore.
+    Restore {
+        /// The restore, in its first phase.
+        restore: Box<RestoreStatus>,
+        /// Fingerprint of the loss that the caller has confirmed.
+        confirmed_loss: String,
+    },
+    /// Gives it the node pools of its current definition.
+    ApplyPools {
+        /// Fingerprint of the loss that the caller has confirmed.
+        confirmed_loss: String,
+    },
+    /// Records what its pods request on shared nodes.
+    HostRequests(HostRequests),
+}
+
+impl Request for TenantRequest {
+    fn supersedes(&self, earlier: &Self) -> bool {
+        match (self, earlier) {
+            (Self::Sleep { .. }, Self::Wake(_)) | (Self::Wake(_), Self::Sleep { .. } | Self::Watchers(_)) => true,
+            _ => std::mem::discriminant(self) == std::mem::discriminant(earlier),
+        }
+    }
+}
