@@ -108,7 +108,7 @@ impl Regions {
         cache.registry = manager.registry().map(|it| (it.group, it.region.clone()));
         let cache = manager.cache(cache);
         register_regional_controllers(&deps, &mut manager, &cache);
-        let reservations = register_failover_and_expiry(&deps, &mut manager, &cache);
+        let reservations = register_common_fleet_controllers(&deps, &mut manager, &cache);
         if manager.registry().is_none() {
             register_fleet_controllers(&deps, &mut manager, &cache, reservations);
             register_deletion_controllers(&deps, &mut manager, &cache);
@@ -251,7 +251,7 @@ fn register_regional_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
 }
 
 /// Registers the controllers of the fleet lease that every registry has. Returns the assignments in flight.
-fn register_failover_and_expiry(
+fn register_common_fleet_controllers(
     deps: &RegionsDeps,
     manager: &mut Manager,
     cache: &Arc<SharedCache<ManagementCache>>,
@@ -269,6 +269,7 @@ fn register_failover_and_expiry(
         };
         tenure.run(&cache, failover);
         tenure.run(&cache, RestoredEpochs);
+        tenure.run(&cache, Encryption);
         tenure.run(&no_cache, Expiry);
     });
     reservations
@@ -299,7 +300,6 @@ fn register_fleet_controllers(
         tenure.run(&cache, spaces);
         tenure.run(&cache, AgentUpgrades);
         tenure.run(&cache, KeyRotation);
-        tenure.run(&cache, Encryption);
     });
 }
 

@@ -42,6 +42,9 @@ pub struct TenantStoreSpec {
     /// State of the encryption keys in it, if there are any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Box<crate::tenants::encryption::EncryptionState>>,
+    /// Version of the encryption keys that every API server which can write to the key space is known to have.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub confirmed_keys: String,
     /// True if the tenant is being deleted without waiting for its host to stop it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force_deletion: bool,

@@ -10,7 +10,6 @@ use hanse_api::fleet::{Delegation, StoreGroup, TenantStore};
 use hanse_api::kinds::{REGIONAL_REGISTRIES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::encryption::EncryptionPhase;
 use hanse_api::tenants::external::is_external;
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::objects::Op;
@@ -32,8 +31,8 @@ pub(super) struct Step {
     cut_off_since: Option<Timestamp>,
 }
 
-/// Returns true if the region of `group` should reconcile a tenant cluster. Deletions, migrations, restores and
-/// rotations of encryption keys fence its key space, so they run in the management group.
+/// Returns true if the region of `group` should reconcile a tenant cluster. Deletions, migrations and restores replace
+/// or retire its key space, so they run in the management group.
 fn belongs_in_region(cache: &ManagementCache, key: &ObjectRef, group: &StoreGroup) -> bool {
     let Some((cached, TenantStore { spec: store, .. })) = cache.placed(key) else {
         return false;
@@ -48,10 +47,6 @@ fn belongs_in_region(cache: &ManagementCache, key: &ObjectRef, group: &StoreGrou
         && store.migration.is_none()
         && store.staging.is_none()
         && status.restore.as_ref().is_none_or(|restore| !restore.is_active())
-        && store
-            .encryption
-            .as_ref()
-            .is_none_or(|keys| keys.status.phase == EncryptionPhase::Encrypted)
 }
 
 fn plan_change(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Option<Plan<Step>> {

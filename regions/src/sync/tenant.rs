@@ -43,6 +43,7 @@ pub(super) fn store(own: &TenantStore, copy: &TenantStore) -> Versions<TenantSto
         cluster: region.cluster,
         epochs: region.epochs,
         limits: region.limits,
+        confirmed_keys: region.confirmed_keys,
 
         tenant: management.tenant,
         issuer: management.issuer,

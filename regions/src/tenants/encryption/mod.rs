@@ -4,6 +4,9 @@
 //! **Flow.** The new key first only decrypts, and then also encrypts. The agent confirms each of these steps. The
 //! controller then rewrites the stored Secrets in batches, and deletes the previous key.
 //!
+//! The management group writes the keys. The registry that runs the tenant records the confirmations, so a regional
+//! tenant stays with its region throughout.
+//!
 //! **Guarantees.** A key is deleted only after a complete pass that began when no API server could write with it. A
 //! sleeping tenant stays asleep: a new host epoch takes the place of the confirmation. The keys do not change while a
 //! snapshot is being restored.
@@ -50,10 +53,12 @@ pub struct Step {
 enum Action {
     /// Adds a key that only decrypts, for the request with this number.
     AddKey(u64),
-    /// Enters the next phase, because the agent has confirmed the keys.
+    /// Records that the agent has confirmed the keys.
+    Confirm,
+    /// Confirms the keys of a tenant cluster that was asleep at this revision.
+    ConfirmAsleep(i64),
+    /// Enters the next phase, because the keys are confirmed.
     Advance,
-    /// The same for a tenant cluster that was asleep at this revision.
-    AdvanceAsleep(i64),
     /// Rewrites one batch of Secrets. After the last one, deletes the previous key.
     Rewrite,
     /// Records why the other actions keep failing.
@@ -99,19 +104,19 @@ impl Reconciler for Encryption {
         }
         let state = store.encryption.as_deref();
         if let Some(state) = state.filter(|state| state.status.phase != EncryptionPhase::Encrypted) {
-            let is_confirmed = report(cache, store).is_some_and(|report| report.digest == state.version);
-            // Only its agent can tell whether a vCluster has an encryption configuration of its own.
-            let needs_agent = tenant.status.helm.is_some() && state.generation == 1;
+            if state.status.phase != EncryptionPhase::Rewriting && store.confirmed_keys != state.version {
+                return plan_confirmation(cache, key, cached, store, state);
+            }
             return match state.status.phase {
-                _ if store.delegation.is_some() => Plan::converged(),
+                _ if !writes_keys(cache) => Plan::converged(),
                 EncryptionPhase::Rewriting => act("Secrets remain to be rewritten", Action::Rewrite),
-                _ if is_confirmed => act("its API server has the keys", Action::Advance),
-                _ if tenant.status.sleep.is_stopped() && !needs_agent => {
-                    act("it has no API server", Action::AdvanceAsleep(cached.revision))
-                }
-                _ => Plan::converged(),
+                _ => act("its keys are confirmed", Action::Advance),
             };
         }
+        if !writes_keys(cache) {
+            return Plan::converged();
+        }
+
         let handled = state.map_or(0, |state| state.status.request);
         let request = tenant.status.requested_key_rotation.max(handled);
         if !state.map_or_else(
@@ -131,6 +136,9 @@ impl Reconciler for Encryption {
     }
 
     fn on_give_up(&self, cache: &ManagementCache, key: &ObjectRef, _now: Timestamp, failure: &str) -> Plan<Step> {
+        if !writes_keys(cache) {
+            return Plan::converged();
+        }
         one(
             cache,
             key,
@@ -138,6 +146,40 @@ impl Reconciler for Encryption {
             Action::Report(failure.to_owned()),
         )
     }
+}
+
+/// Returns true in the management group. Keys in a region alone could be lost with it, while a learner has the Secrets.
+const fn writes_keys(cache: &ManagementCache) -> bool {
+    cache.registry.is_none()
+}
+
+/// Plans to confirm the keys of `state`, if this registry runs the tenant and no API server can lack them.
+fn plan_confirmation(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    tenant: &CachedObject<VirtualClusterInstance>,
+    store: &TenantStoreSpec,
+    state: &EncryptionState,
+) -> Plan<Step> {
+    if !cache.reconciles(key) {
+        return Plan::converged();
+    }
+    if report(cache, store).is_some_and(|report| report.digest == state.version) {
+        return one(cache, key, "its API server has the keys", Action::Confirm);
+    }
+
+    // Only its agent can tell whether a vCluster has an encryption configuration of its own.
+    let status = &tenant.object.status;
+    let needs_agent = status.helm.is_some() && state.generation == 1;
+    if status.sleep.is_stopped() && !needs_agent {
+        return one(
+            cache,
+            key,
+            "it has no API server",
+            Action::ConfirmAsleep(tenant.revision),
+        );
+    }
+    Plan::converged()
 }
 
 fn one(cache: &ManagementCache, key: &ObjectRef, reason: &'static str, action: Action) -> Plan<Step> {

@@ -48,7 +48,8 @@ pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, S
             return Ok(StepOutcome::Converged);
         }
         (Action::Report(failure), Some(state)) => state.status.message.clone_from(failure),
-        (Action::Advance | Action::AdvanceAsleep(_), Some(state)) => {
+        (Action::Confirm | Action::ConfirmAsleep(_), Some(state)) => store.confirmed_keys.clone_from(&state.version),
+        (Action::Advance, Some(state)) => {
             state.status.message.clear();
             if state.status.phase == EncryptionPhase::Distributing {
                 activate(ctx, &store.tenant, &mut pki.encryption, &state.status.key).await?;
@@ -68,7 +69,7 @@ pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, S
             }
         }
     }
-    if let Action::AdvanceAsleep(revision) = step.action {
+    if let Action::ConfirmAsleep(revision) = step.action {
         // A wake may start an API server from a stale cache, with the previous keys. It must not be able to write.
         store.epochs.advance();
         let key = step.key.key(VIRTUAL_CLUSTER_INSTANCES);
