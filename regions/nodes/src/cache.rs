@@ -39,7 +39,7 @@ use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::tenants::virtual_cluster_instance::{find_definition, template_name};
 use hanse_api::tenants::{Definition, VirtualClusterInstance};
 use hanse_api::{Cause, Timestamp};
-use hanse_autoscaler::{Ledger, Usage};
+use hanse_autoscaler::{Occupancy, Usage};
 use hanse_controller::{Cache, CachedObject, Delta, Handlers, Index, KindCache, ObjectRef, Plan, Scope};
 use hanse_ledger::allowances::AllowanceCache;
 use hanse_providers::TenantHost;
@@ -169,8 +169,8 @@ pub struct NodesCache {
     claims_by_tenant: Index<ObjectRef>,
     /// The sum of `claims`.
     pub(crate) usage: Arc<Usage>,
-    /// The latest result of [`Self::ledger`], until one of its inputs changes.
-    latest_ledger: Mutex<Option<Arc<Ledger>>>,
+    /// The latest result of [`Self::occupancy`], until one of its inputs changes.
+    latest_occupancy: Mutex<Option<Arc<Occupancy>>>,
     /// The claims and the tenant clusters that wait for a machine, by namespace.
     pub(crate) pending_claims: Index<String>,
     pub(crate) blocked_tenants: Index<String>,
@@ -215,8 +215,8 @@ pub(crate) fn is_blocked(status: &NodePoolSetStatus) -> bool {
     status.waiting.iter().any(|pods| pods.is_blocked) || status.pools.iter().any(|pool| !pool.reason.is_empty())
 }
 
-/// Returns what the ledger reads of a claim, or `None` if it has no machine.
-fn ledger_entry(claim: &NodeClaim) -> Option<(&Allocation, &str, bool)> {
+/// Returns what the occupancy reads of a claim, or `None` if it has no machine.
+fn occupancy_entry(claim: &NodeClaim) -> Option<(&Allocation, &str, bool)> {
     let is_deleted = claim.metadata.deletion_timestamp.is_some();
     Some((
         claim.status.allocation.as_ref()?,
@@ -225,7 +225,7 @@ fn ledger_entry(claim: &NodeClaim) -> Option<(&Allocation, &str, bool)> {
     ))
 }
 
-/// Returns what the ledger reads of a reservation.
+/// Returns what the occupancy reads of a reservation.
 fn terms_of(reservation: &GpuReservation) -> (GpuReservationSpec, Machines, Option<Timestamp>) {
     (
         reservation.spec.clone(),
@@ -247,7 +247,7 @@ fn accepts_claims(provider: &NodeProvider) -> bool {
 
 impl NodesCache {
     fn apply_type(&mut self, delta: &Delta) -> [Change; 1] {
-        *self.latest_ledger.get_mut() = None;
+        *self.latest_occupancy.get_mut() = None;
         let provider = split_type_name(&delta.key.name).map_or("", |(provider, _)| provider);
         let relevant = |t: &NodeType| (t.spec.clone(), Vec::from_iter(t.status.pause_ends()));
         match self.types.apply_and_compare(delta, relevant) {
@@ -259,11 +259,11 @@ impl NodesCache {
     fn apply_claim(&mut self, delta: &Delta) -> Vec<Change> {
         let (before, namespace) = (self.claims.apply(delta), &delta.key.namespace);
         let (before, after) = (before.as_deref(), self.claims.object(&delta.key));
-        let (old, new) = (before.and_then(ledger_entry), after.and_then(ledger_entry));
+        let (old, new) = (before.and_then(occupancy_entry), after.and_then(occupancy_entry));
         let mut changes = vec![Change::Claim(delta.key.clone())];
         if old != new {
-            // The ledger shares the totals. It is dropped first, so that they are not copied.
-            *self.latest_ledger.get_mut() = None;
+            // The occupancy shares the totals. It is dropped first, so that they are not copied.
+            *self.latest_occupancy.get_mut() = None;
             let usage = Arc::make_mut(&mut self.usage);
             before.into_iter().for_each(|claim| usage.remove(claim));
             after.into_iter().for_each(|claim| usage.add(claim));
@@ -469,23 +469,23 @@ impl NodesCache {
     }
 
     /// Returns the allocations of all claims.
-    pub(crate) fn ledger(&self, now: Timestamp) -> Arc<Ledger> {
-        let mut latest = self.latest_ledger.lock();
-        if let Some(ledger) = latest.as_ref().filter(|ledger| ledger.is_current(now)) {
-            return Arc::clone(ledger);
+    pub(crate) fn occupancy(&self, now: Timestamp) -> Arc<Occupancy> {
+        let mut latest = self.latest_occupancy.lock();
+        if let Some(occupancy) = latest.as_ref().filter(|occupancy| occupancy.is_current(now)) {
+            return Arc::clone(occupancy);
         }
         let (claims, reservations) = (|| all(&self.claims), all(&self.reservations));
         let of_types =
-            |types: &[&NodeType]| Ledger::with_usage(now, types, Arc::clone(&self.usage), claims, &reservations);
-        let mut ledger = of_types(&all(&self.types));
+            |types: &[&NodeType]| Occupancy::with_usage(now, types, Arc::clone(&self.usage), claims, &reservations);
+        let mut occupancy = of_types(&all(&self.types));
         // A tenant can forge faults, so quarantine must not cost other projects their machines.
-        if !ledger.reclaims().is_empty() {
+        if !occupancy.reclaims().is_empty() {
             let types = Vec::from_iter(self.types.objects().map(|one| self.without_quarantine(one)));
-            ledger.take_reclaims(of_types(&Vec::from_iter(&types)));
+            occupancy.take_reclaims(of_types(&Vec::from_iter(&types)));
         }
-        let ledger = Arc::new(ledger);
-        *latest = Some(Arc::clone(&ledger));
-        ledger
+        let occupancy = Arc::new(occupancy);
+        *latest = Some(Arc::clone(&occupancy));
+        occupancy
     }
 
     /// Returns the node type called `name`, if it has a `maxCapacity`.
@@ -552,7 +552,7 @@ impl Cache for NodesCache {
             // A sweep fails all earlier counts. Every other commit that fails them writes one of the other kinds.
             .on(QUOTA_SWEEPS, |_, _| None)
             .on(NODE_PROVIDERS, |c, delta| {
-                *c.latest_ledger.get_mut() = None;
+                *c.latest_occupancy.get_mut() = None;
                 let all = c
                     .providers
                     .apply_and_compare(delta, accepts_claims)
@@ -564,7 +564,7 @@ impl Cache for NodesCache {
                 c.profiles.apply_and_compare(delta, relevant).then_some(Change::All)
             })
             .on(GPU_RESERVATIONS, |c, delta| {
-                *c.latest_ledger.get_mut() = None;
+                *c.latest_occupancy.get_mut() = None;
                 c.reservations.apply_and_compare(delta, terms_of).then_some(Change::All)
             })
             .on(PROJECTS, Self::apply_project)
@@ -644,9 +644,9 @@ mod tests {
             let mut recount = Usage::default();
             cache.claims.objects().for_each(|claim| recount.add(claim));
             assert_eq!(*cache.usage, recount);
-            let machines = cache.claims.objects().filter_map(ledger_entry);
+            let machines = cache.claims.objects().filter_map(occupancy_entry);
             let expected = machines.filter(|(machine, ..)| machine.node_type == "gpu").count();
-            assert_eq!(cache.ledger(Timestamp::default()).claimed("gpu") as usize, expected);
+            assert_eq!(cache.occupancy(Timestamp::default()).claimed("gpu") as usize, expected);
         }
     }
 
@@ -705,11 +705,11 @@ mod tests {
                     gpus,
                 ));
             }
-            let ledger = cache.ledger(now);
-            assert_eq!(ledger.reclaims().len(), reclaims);
+            let occupancy = cache.occupancy(now);
+            assert_eq!(occupancy.reclaims().len(), reclaims);
 
             let reservation = all(&cache.reservations)[0];
-            let result = ledger.check_reservation(reservation, &Project::default(), &all(&cache.types));
+            let result = occupancy.check_reservation(reservation, &Project::default(), &all(&cache.types));
             assert_eq!(result.unwrap_err().reason, "GpusNotFree");
         }
     }

@@ -9,7 +9,7 @@ use hanse_api::nodes::node_type::{ALL_CLAIMED, NodeTypeCapacity};
 use hanse_api::nodes::provider::{ProviderTest, requested_test};
 use hanse_api::nodes::{NodeProvider, NodeType, separation};
 use hanse_api::{Condition, Conditions, Timestamp};
-use hanse_autoscaler::Ledger;
+use hanse_autoscaler::Occupancy;
 use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome};
 
 use crate::cache::{Change, NodesCache, all};
@@ -98,7 +98,7 @@ fn type_writes(cache: &NodesCache, provider: &str, wanted: Vec<NodeType>, now: T
             writes.push(Write::delete(key.key(NODE_TYPES), cached.revision));
         }
     }
-    let ledger = cache.ledger(now);
+    let occupancy = cache.occupancy(now);
     for mut node_type in wanted {
         let cached = cache.types.get_by_name(&node_type.metadata.name);
         node_type.metadata.generation = 1;
@@ -108,7 +108,7 @@ fn type_writes(cache: &NodesCache, provider: &str, wanted: Vec<NodeType>, now: T
             node_type.metadata.generation += i64::from(spec != before.spec);
             node_type.spec = spec;
         }
-        update_status(&mut node_type, &ledger, now);
+        update_status(&mut node_type, &occupancy, now);
         if cached.is_none_or(|cached| *cached.object != node_type) {
             writes.push(Write::put(&node_type, cached.map(|c| c.revision)));
         }
@@ -116,11 +116,11 @@ fn type_writes(cache: &NodesCache, provider: &str, wanted: Vec<NodeType>, now: T
     writes
 }
 
-fn update_status(node_type: &mut NodeType, ledger: &Ledger, now: Timestamp) {
+fn update_status(node_type: &mut NodeType, occupancy: &Occupancy, now: Timestamp) {
     let NodeType {
         metadata, spec, status, ..
     } = node_type;
-    let (total, claimed) = (spec.max_capacity, ledger.claimed(&metadata.name));
+    let (total, claimed) = (spec.max_capacity, occupancy.claimed(&metadata.name));
     status.capacity = NodeTypeCapacity { total, claimed };
     status.unavailable_until = status.unavailable_until.filter(|until| *until > now);
     status.unavailable_for_projects.retain(|_, until| *until > now);

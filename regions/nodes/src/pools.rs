@@ -89,7 +89,7 @@ impl Reconciler for Pools {
                 let mut keys = waiting_for(&cache.blocked_tenants, namespace, *is_shared);
                 if *is_shared {
                     // Reservations may now take other claims.
-                    for reclaim in cache.ledger(self.clock.wall()).reclaims() {
+                    for reclaim in cache.occupancy(self.clock.wall()).reclaims() {
                         let claim = ObjectRef::new(&reclaim.namespace, &reclaim.name);
                         keys.extend(cache.claims.object(&claim).and_then(tenant_of));
                     }
@@ -184,7 +184,7 @@ fn plan_pools(cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Option<Pla
         previous: &pool_set.status,
         types: &cache.launchable_types(),
         profiles: &all(&cache.profiles),
-        ledger: &budget.ledger(),
+        occupancy: &budget.occupancy(),
         pod_quota: &crate::pod_quota::of_tenant(cache, key).unwrap_or_default(),
     };
     let planned = plan_within(&budget, &input);
@@ -221,8 +221,8 @@ fn plan_within(budget: &Budget<'_>, input: &Input<'_>) -> hanse_autoscaler::Plan
         // The status is committed first, and the allowance must stay until the claims exist.
         planned.status.wanted.clone_from(&input.previous.wanted);
     } else if is_blocked(&planned.status) || planned.status.rollout.blocked > 0 {
-        planned.status.wanted = budget.wanted(|ledger| {
-            let groups = hanse_autoscaler::plan(&Input { ledger, ..*input }).create;
+        planned.status.wanted = budget.wanted(|occupancy| {
+            let groups = hanse_autoscaler::plan(&Input { occupancy, ..*input }).create;
             let first = groups.into_iter().take(1).flatten();
             first
                 .filter_map(|new| Some((new.spec, new.status.allocation?)))

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use hanse_api::nodes::claim::ClaimRequest;
 use hanse_api::nodes::{GpuReservation, NodeClaim};
 use hanse_api::{Condition, Conditions, Timestamp};
-use hanse_autoscaler::{Assignment, Inventory, Ledger, Overbooked, Reclaim, Supply, assign};
+use hanse_autoscaler::{Assignment, Inventory, Occupancy, Overbooked, Reclaim, Supply, assign};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 
 use crate::cache::{Change, NodesCache, all};
@@ -18,7 +18,7 @@ use crate::writes::{self, Write};
 
 /// Condition of a reservation: its project has all of its machines, or could claim them now.
 const SATISFIED: &str = "Satisfied";
-/// The only key. All reservations are planned from one ledger.
+/// The only key. All reservations are planned from one occupancy.
 const KEY: &str = "all";
 
 /// Reconciler of all reservations.
@@ -74,14 +74,14 @@ fn plan(cache: &NodesCache, now: Timestamp) -> Plan<Step> {
         usage: &cache.usage,
         reservations: &all(&cache.reservations),
     };
-    let ledger = cache.ledger(now);
-    let plan = Plan::converged().with_requeue(ledger.next_change());
+    let occupancy = cache.occupancy(now);
+    let plan = Plan::converged().with_requeue(occupancy.next_change());
 
     // The oldest come first, because they keep their machines if there are no longer enough.
     let mut reservations = Vec::from_iter(cache.reservations.iter().map(|(_, cached)| cached));
     reservations.sort_by_key(|cached| cached.object.metadata.creation_timestamp);
 
-    let mut writes = Vec::from_iter(ledger.reclaims().iter().filter_map(|r| reclaim(cache, r, now)));
+    let mut writes = Vec::from_iter(occupancy.reclaims().iter().filter_map(|r| reclaim(cache, r, now)));
     for cached in reservations {
         let assignment = assign(&cached.object, &inventory);
         // Everything else derives from the assignments, so it waits for the next plan.
@@ -90,7 +90,7 @@ fn plan(cache: &NodesCache, now: Timestamp) -> Plan<Step> {
             return plan.then("other machines suit a reservation better", step);
         }
 
-        let next = with_status(cache, &cached.object, assignment.problem, &ledger, now);
+        let next = with_status(cache, &cached.object, assignment.problem, &occupancy, now);
         if next != *cached.object {
             writes.push(Write::put(&next, Some(cached.revision)));
         }
@@ -141,30 +141,30 @@ fn with_status(
     cache: &NodesCache,
     before: &GpuReservation,
     problem: Option<Overbooked>,
-    ledger: &Ledger,
+    occupancy: &Occupancy,
     now: Timestamp,
 ) -> GpuReservation {
-    let phase = ledger.reservation_phase(before);
+    let phase = occupancy.reservation_phase(before);
     let condition = match problem {
         Some(problem) => Condition::no(SATISFIED, "TooFewMachines", problem.0),
-        None if phase == "Active" => condition_of_active(cache, before, ledger),
+        None if phase == "Active" => condition_of_active(cache, before, occupancy),
         None => Condition::unknown(SATISFIED, phase, "the current time is outside its window"),
     };
 
     let mut reservation = before.clone();
     let status = &mut reservation.status;
     phase.clone_into(&mut status.phase);
-    status.used = ledger.reservation_use(before);
+    status.used = occupancy.reservation_use(before);
     status.conditions.set(condition, before.metadata.generation, now);
     reservation
 }
 
-fn condition_of_active(cache: &NodesCache, reservation: &GpuReservation, ledger: &Ledger) -> Condition {
+fn condition_of_active(cache: &NodesCache, reservation: &GpuReservation, occupancy: &Occupancy) -> Condition {
     let Some(project) = cache.projects.get_by_name(&reservation.spec.project) else {
         let message = "its project is gone or cannot be decoded; repair the project, or delete the reservation";
         return Condition::unknown(SATISFIED, "ProjectUnreadable", message);
     };
-    match ledger.check_reservation(reservation, &project.object, &cache.launchable_types()) {
+    match occupancy.check_reservation(reservation, &project.object, &cache.launchable_types()) {
         Ok(()) => Condition::yes(SATISFIED, SATISFIED, "its machines are held for the project"),
         Err(blocker) => Condition::no(SATISFIED, blocker.reason, blocker.message),
     }

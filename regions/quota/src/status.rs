@@ -57,7 +57,7 @@ pub async fn project_status(objects: &Objects, project: &str, quotas: &Quotas) -
     Ok(status)
 }
 
-/// Returns what the claims in `namespace` hold. As in the autoscaler's ledger, a claim counts from its allocation until
+/// Returns what the claims in `namespace` hold. As in the autoscaler, a claim counts from its allocation until
 /// it is gone, unless it cannot be decoded.
 async fn node_usage(objects: &Objects, namespace: &str) -> Result<Amounts, ObjectError> {
     let mut used = Amounts::new();

@@ -2,7 +2,7 @@
 
 mod choices;
 
-use crate::ledger::Usage;
+use crate::occupancy::Usage;
 use crate::reservation::{Supply, Window};
 use choices::Choices;
 use hanse_api::Timestamp;

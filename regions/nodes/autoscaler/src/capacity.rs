@@ -1,7 +1,7 @@
 //! The GPU capacity report.
 
-use crate::ledger::Ledger;
 use crate::machine::{allocation, project_of, whole_units};
+use crate::occupancy::Occupancy;
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
 use hanse_api::nodes::capacity::{GpuCapacity, ProjectGpus, RegionGpus};
@@ -28,7 +28,7 @@ pub fn capacity_report(
     reservations: &[&GpuReservation],
     projects: &[&Project],
 ) -> Vec<GpuCapacity> {
-    let ledger = Ledger::new(now, types, claims, reservations);
+    let occupancy = Occupancy::new(now, types, claims, reservations);
     let mut models = BTreeMap::<String, Rows<'_>>::new();
     for node_type in types {
         let machine = allocation(node_type, "");
@@ -56,7 +56,7 @@ pub fn capacity_report(
             row.used += used;
         }
     }
-    for (model, project, gpus) in ledger.holds() {
+    for (model, project, gpus) in occupancy.holds() {
         let rows = models.entry(model.to_owned()).or_default();
         rows.reserved += gpus;
         rows.projects.entry(project).or_default().reserved += gpus;
@@ -72,7 +72,7 @@ pub fn capacity_report(
     let visible = BTreeSet::from_iter(projects.iter().map(|project| project.metadata.name.as_str()));
     let models = models.into_iter();
     models
-        .map(|(model, rows)| summarize(model, rows, &visible, &ledger))
+        .map(|(model, rows)| summarize(model, rows, &visible, &occupancy))
         .collect()
 }
 
@@ -94,7 +94,7 @@ fn region_row<'a>(rows: &'a mut Vec<RegionGpus>, region: &str) -> &'a mut Region
     &mut rows[index]
 }
 
-fn summarize(model: String, mut rows: Rows<'_>, visible: &BTreeSet<&str>, ledger: &Ledger) -> GpuCapacity {
+fn summarize(model: String, mut rows: Rows<'_>, visible: &BTreeSet<&str>, occupancy: &Occupancy) -> GpuCapacity {
     for (region, capacity) in &rows.capacities {
         region_row(&mut rows.regions, region).capacity = *capacity;
     }
@@ -115,7 +115,7 @@ fn summarize(model: String, mut rows: Rows<'_>, visible: &BTreeSet<&str>, ledger
         allocated,
         used: rows.regions.iter().map(|row| row.used).sum(),
         reserved: rows.reserved,
-        available: capacity.map(|gpus| gpus.saturating_sub(allocated + ledger.outstanding(&model))),
+        available: capacity.map(|gpus| gpus.saturating_sub(allocated + occupancy.outstanding(&model))),
         projects: projects.collect(),
         regions: rows.regions,
         model,

@@ -1,8 +1,8 @@
 //! The node type of a claim that a user created.
 
 use crate::blocker::{Blocker, clip};
-use crate::ledger::Ledger;
 use crate::machine::allocation;
+use crate::occupancy::Occupancy;
 use hanse_api::access::Project;
 use hanse_api::nodes::claim::{Allocation, NodeClaimSpec};
 use hanse_api::nodes::gpus::includes_gpu;
@@ -22,7 +22,7 @@ pub fn choose_type(
     region: &str,
     project: &Project,
     types: &[&NodeType],
-    ledger: &Ledger,
+    occupancy: &Occupancy,
 ) -> Result<Allocation, Blocker> {
     let provider = clip(&spec.provider_ref);
     let types = Vec::from_iter(types.iter().map(|t| resolve(t, &spec.properties, &spec.requirements)));
@@ -70,8 +70,8 @@ pub fn choose_type(
             &t.metadata.name,
         )
     });
-    let permitted = candidates.iter().find(|t| ledger.check(project, t).is_ok());
+    let permitted = candidates.iter().find(|t| occupancy.check(project, t).is_ok());
     // If none is permitted, the cheapest one explains why. There is one, or `narrow` would have failed.
     let chosen = permitted.unwrap_or(&candidates[0]);
-    ledger.check(project, chosen).map(|()| allocation(chosen, region))
+    occupancy.check(project, chosen).map(|()| allocation(chosen, region))
 }

@@ -1,7 +1,7 @@
 //! The pure rules of node pools (docs/design/0042-node-pools.md): which machines to claim, and which to release.
 //!
 //! - [`plan`]: the decisions for one tenant cluster.
-//! - [`Ledger`]: capacity, quotas and reservations across all regions.
+//! - [`Occupancy`]: capacity, quotas and reservations across all regions.
 //! - [`assign`]: the machines that a reservation holds.
 //! - [`choose_type`]: the node type of a claim that a user created.
 //! - [`capacity_report`]: GPUs by model, project and region.
@@ -12,9 +12,9 @@ mod assignment;
 mod blocker;
 mod capacity;
 mod choose;
-mod ledger;
 mod machine;
 mod model;
+mod occupancy;
 mod planner;
 mod reservation;
 pub mod scenario;
@@ -23,8 +23,8 @@ pub use assignment::{Assignment, Inventory, Overbooked, assign};
 pub use blocker::Blocker;
 pub use capacity::capacity_report;
 pub use choose::choose_type;
-pub use ledger::{Ledger, Reclaim, Shares, Totals, Usage};
 pub use machine::{allocation, node_labels, node_taints};
 pub use model::{Input, NewClaim, Plan, PodQuota, Reboot, ReleasedClaim, TenantState, quota_usage};
+pub use occupancy::{Occupancy, Reclaim, Shares, Totals, Usage};
 pub use planner::plan;
 pub use reservation::{RESERVATION_LEAD, Supply};

@@ -1,6 +1,6 @@
 //! The input and the result of the planner.
 
-use crate::ledger::Ledger;
+use crate::occupancy::Occupancy;
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
 use hanse_api::access::quota::{Amounts, base_name};
@@ -55,7 +55,7 @@ pub struct Input<'a> {
     /// All node profiles.
     pub profiles: &'a [&'a NodeProfile],
     /// The allocations of all projects, including `claims`.
-    pub ledger: &'a Ledger,
+    pub occupancy: &'a Occupancy,
     /// The quotas on its pods.
     pub pod_quota: &'a PodQuota,
 }

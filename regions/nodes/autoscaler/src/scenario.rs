@@ -1,7 +1,7 @@
 //! One tenant cluster and its surroundings as plain values, for tests and benchmarks.
 
-use crate::ledger::Ledger;
 use crate::model::{Input, Plan, PodQuota, TenantState};
+use crate::occupancy::Occupancy;
 use hanse_api::access::Project;
 use hanse_api::meta::Object;
 use hanse_api::name::project_namespace;
@@ -97,11 +97,11 @@ impl Scenario {
         self.set_pending(&format!("s{index}"), shape, count);
     }
 
-    /// Returns the ledger of all claims.
-    pub fn ledger(&self) -> Ledger {
+    /// Returns the occupancy of all claims.
+    pub fn occupancy(&self) -> Occupancy {
         let claims = Vec::from_iter(self.claims.iter().chain(&self.other_claims));
         let (types, reservations) = (Vec::from_iter(&self.types), Vec::from_iter(&self.reservations));
-        Ledger::new(self.now, &types, &claims, &reservations)
+        Occupancy::new(self.now, &types, &claims, &reservations)
     }
 
     /// Returns the plan for the current state.
@@ -120,7 +120,7 @@ impl Scenario {
             previous: &self.status,
             types: &Vec::from_iter(&self.types),
             profiles: &Vec::from_iter(&self.profiles),
-            ledger: &self.ledger(),
+            occupancy: &self.occupancy(),
             pod_quota: &self.pod_quota,
         })
     }

@@ -19,9 +19,9 @@ use hanse_api::nodes::claim::{Allocation, NodeClaimSpec, SCHEDULED, WAITING_FOR_
 use hanse_api::nodes::properties::resolve;
 use hanse_api::quantity::Quantity;
 use hanse_api::{Conditions, Timestamp};
-use hanse_autoscaler::{Ledger, Shares, Totals, allocation, choose_type};
+use hanse_autoscaler::{Occupancy, Shares, Totals, allocation, choose_type};
 use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
-use hanse_ledger::{Balance, Class, Count, Needs, Scope};
+use hanse_ledger::{Balance, Class, Count, Ledger, Needs, Scope};
 use hanse_state::objects::{ObjectError, Op};
 
 use crate::cache::{Change, NodesCache, Owner, all, waiting_for};
@@ -34,13 +34,13 @@ const MAX_ALTERNATIVES: usize = 4;
 /// What this registry may allocate for one project.
 pub(crate) struct Budget<'a> {
     namespace: &'a str,
-    whole: Arc<Ledger>,
+    whole: Arc<Occupancy>,
     shares: Shares,
 }
 
 impl<'a> Budget<'a> {
     pub(crate) fn new(cache: &NodesCache, namespace: &'a str, now: Timestamp) -> Self {
-        let (whole, mut shares) = (cache.ledger(now), Shares::default());
+        let (whole, mut shares) = (cache.occupancy(now), Shares::default());
         for scope in [namespace, PLATFORM_NAMESPACE] {
             let allowances = cache.allowances_in(scope);
             if allowances.is_undivided() {
@@ -55,7 +55,7 @@ impl<'a> Budget<'a> {
             }));
             let count = count(cache, &whole, scope, &tenants);
 
-            let ledger = hanse_ledger::Ledger::new(count, allowances);
+            let ledger = Ledger::new(count, allowances);
             for Balance {
                 limit,
                 used,
@@ -78,16 +78,16 @@ impl<'a> Budget<'a> {
         }
     }
 
-    /// Returns the ledger to allocate from.
-    pub(crate) fn ledger(&self) -> Arc<Ledger> {
+    /// Returns the occupancy to allocate from.
+    pub(crate) fn occupancy(&self) -> Arc<Occupancy> {
         match self.shares.granted.is_empty() {
             true => Arc::clone(&self.whole),
             false => Arc::new(self.whole.with_shares(self.shares.clone())),
         }
     }
 
-    /// Returns the amounts to ask for. `plan` returns the machines that would be claimed next from a ledger.
-    pub(crate) fn wanted(&self, plan: impl Fn(&Ledger) -> Vec<(NodeClaimSpec, Allocation)>) -> Amounts {
+    /// Returns the amounts to ask for. `plan` returns the machines that would be claimed next from an occupancy.
+    pub(crate) fn wanted(&self, plan: impl Fn(&Occupancy) -> Vec<(NodeClaimSpec, Allocation)>) -> Amounts {
         let (Shares { granted, obtainable }, mut known) = (&self.shares, Shares::default());
         let (project, mut wanted) = (project_of_namespace(self.namespace).unwrap_or_default(), Amounts::new());
         if granted.is_empty() {
@@ -111,16 +111,16 @@ impl<'a> Budget<'a> {
     }
 }
 
-fn totals(cache: &NodesCache, ledger: &Ledger, scope: &str) -> Totals {
+fn totals(cache: &NodesCache, occupancy: &Occupancy, scope: &str) -> Totals {
     match cache.project(scope) {
-        _ if scope == PLATFORM_NAMESPACE => ledger.fleet_totals(&all(&cache.types)),
-        Some(project) => ledger.project_totals(project),
+        _ if scope == PLATFORM_NAMESPACE => occupancy.fleet_totals(&all(&cache.types)),
+        Some(project) => occupancy.project_totals(project),
         None => Totals::default(),
     }
 }
 
 /// Counts the machines in `scope`. Each of `tenants` that is delegated is a holder, and all other machines are one.
-fn count(cache: &NodesCache, whole: &Ledger, scope: &str, tenants: &BTreeSet<ObjectRef>) -> Count {
+fn count(cache: &NodesCache, whole: &Occupancy, scope: &str, tenants: &BTreeSet<ObjectRef>) -> Count {
     let Totals { limits, used } = totals(cache, whole, scope);
     let mut count = Count::new(
         Scope::new(Class::Nodes, scope),
@@ -146,7 +146,7 @@ fn count(cache: &NodesCache, whole: &Ledger, scope: &str, tenants: &BTreeSet<Obj
 }
 
 /// Returns what the machines of a tenant cluster use.
-fn usage_of(cache: &NodesCache, whole: &Ledger, tenant: &ObjectRef) -> Amounts {
+fn usage_of(cache: &NodesCache, whole: &Occupancy, tenant: &ObjectRef) -> Amounts {
     let project = project_of_namespace(&tenant.namespace).unwrap_or_default();
 
     let mut used = Amounts::new();
@@ -161,7 +161,7 @@ fn usage_of(cache: &NodesCache, whole: &Ledger, tenant: &ObjectRef) -> Amounts {
 }
 
 /// Returns the amounts of each machine that the pools of a delegated tenant cluster could claim, even if it sleeps.
-fn possible_amounts(cache: &NodesCache, ledger: &Ledger, key: &ObjectRef) -> Option<Vec<(String, Quantity)>> {
+fn possible_amounts(cache: &NodesCache, occupancy: &Occupancy, key: &ObjectRef) -> Option<Vec<(String, Quantity)>> {
     cache.delegation(key)?;
     let (project, mut amounts) = (cache.project(&key.namespace)?, Vec::new());
     for pool in &cache.tenant(key)?.private_nodes.as_ref()?.pools {
@@ -173,7 +173,7 @@ fn possible_amounts(cache: &NodesCache, ledger: &Ledger, key: &ObjectRef) -> Opt
                     .iter()
                     .all(|r| r.matches(&node_type.spec.properties))
             {
-                amounts.extend(ledger.amounts(project.name(), &pool.provider, &allocation(&node_type, "")));
+                amounts.extend(occupancy.amounts(project.name(), &pool.provider, &allocation(&node_type, "")));
             }
         }
     }
@@ -193,8 +193,8 @@ fn wanted_by_claim(cache: &NodesCache, claim: &NodeClaim, now: Timestamp) -> Opt
         return None;
     }
     let (project, types) = (cache.project(namespace)?, cache.launchable_types());
-    Some(Budget::new(cache, namespace, now).wanted(|ledger| {
-        Vec::from_iter(choose_type(spec, "", project, &types, ledger).map(|machine| (spec.clone(), machine)))
+    Some(Budget::new(cache, namespace, now).wanted(|occupancy| {
+        Vec::from_iter(choose_type(spec, "", project, &types, occupancy).map(|machine| (spec.clone(), machine)))
     }))
 }
 
@@ -218,7 +218,7 @@ fn requests(cache: &NodesCache, scope: &str, now: Timestamp) -> Amounts {
 
 /// Returns the unit of each limit that `tenants` could use. It is the largest machine that still fits, so that a share
 /// is enough for any of them.
-fn units(cache: &NodesCache, whole: &Ledger, totals: &Totals, tenants: &BTreeSet<ObjectRef>) -> Amounts {
+fn units(cache: &NodesCache, whole: &Occupancy, totals: &Totals, tenants: &BTreeSet<ObjectRef>) -> Amounts {
     let free = growth(&totals.used, &totals.limits);
     let sizes = tenants.iter().filter_map(|key| possible_amounts(cache, whole, key));
 
@@ -235,7 +235,7 @@ fn units(cache: &NodesCache, whole: &Ledger, totals: &Totals, tenants: &BTreeSet
 
 /// Returns the transaction that adjusts the allowances in `scope`.
 fn rebalance(cache: &NodesCache, scope: &str, now: Timestamp) -> Result<Vec<Op>, ObjectError> {
-    let whole = cache.ledger(now);
+    let whole = cache.occupancy(now);
     let totals = totals(cache, &whole, scope);
 
     let mut tenants = BTreeSet::new();
@@ -257,7 +257,7 @@ fn rebalance(cache: &NodesCache, scope: &str, now: Timestamp) -> Result<Vec<Op>,
     let possible = possible.map(|name| (name.clone(), Quantity::ZERO));
     count.add("future machines", &Holding::unowned(possible.collect()));
 
-    hanse_ledger::Ledger::new(count, cache.allowances_in(scope)).rebalance(&needs, now)
+    Ledger::new(count, cache.allowances_in(scope)).rebalance(&needs, now)
 }
 
 /// Reconciler of the allowances of one registry. Its keys are namespaces.
@@ -306,7 +306,7 @@ impl Reconciler for Allowances {
         cache.plan_if_settled(now, || {
             let ops = rebalance(cache, scope, now);
             let times = [
-                cache.ledger(now).next_change(),
+                cache.occupancy(now).next_change(),
                 cache.allowances_in(scope).next_step(now),
             ];
             let plan = Plan::converged().with_requeue(times.into_iter().flatten().min());

@@ -172,7 +172,7 @@ impl Claims {
         });
         // A claim that waits for a node type may get one when a pause or a reservation ends.
         let is_waiting = claim.status.phase == "Pending" && !is_releasing(claim);
-        let next_change = is_waiting.then(|| cache.ledger(now).next_change()).flatten();
+        let next_change = is_waiting.then(|| cache.occupancy(now).next_change()).flatten();
         let requeue_at = decision.requeue_at.into_iter().chain(next_change).min();
         self.operate(key, job).with_requeue(requeue_at)
     }
@@ -248,7 +248,7 @@ fn allocate(
         region,
         project,
         &cache.launchable_types(),
-        &Budget::new(cache, &key.namespace, now).ledger(),
+        &Budget::new(cache, &key.namespace, now).occupancy(),
     )
 }
 

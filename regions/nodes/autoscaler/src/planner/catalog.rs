@@ -6,9 +6,9 @@ use super::drift::current_aspects;
 use super::rules::{Rules, Site};
 use super::shapes::{Pods, Shapes, Space};
 use crate::blocker::{Blocker, clip};
-use crate::ledger::Limit;
 use crate::machine::{allocation, node_labels, node_taints, pool_amounts, whole_units};
 use crate::model::{Input, NewClaim};
+use crate::occupancy::Limit;
 use hanse_api::nodes::claim::{Allocation, NodeClaimSpec, NodeClaimStatus};
 use hanse_api::nodes::gpus::includes_gpu;
 use hanse_api::nodes::pool::{MAX_NODES, Pool};
@@ -124,9 +124,9 @@ impl<'a> Catalog<'a> {
                 let closed = |blocker| Limit::closed(pool_key(&pool.name), blocker);
                 let mut limits = Vec::from_iter(problem.clone().map(closed));
                 limits.extend(pool_limits(pool, &used, &machine));
-                limits.extend(input.ledger.limits(input.project, node_type, &machine));
+                limits.extend(input.occupancy.limits(input.project, node_type, &machine));
                 limits.push(tenant_limit(input));
-                let own_reservation = input.ledger.own_reservation(&input.project.metadata.name, &machine);
+                let own_reservation = input.occupancy.own_reservation(&input.project.metadata.name, &machine);
                 let mut offering = offering(input, shapes, rules, pool, profile, machine);
                 offering.needs = limits.into_iter().map(|limit| catalog.add_limit(limit)).collect();
                 if let Some(limit) = own_reservation {

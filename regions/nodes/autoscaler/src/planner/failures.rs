@@ -39,8 +39,8 @@ pub(super) fn forced_grace(pool: Option<&Pool>) -> Duration {
 impl<'a> Planner<'a> {
     pub(super) fn release_reclaimed(&mut self) {
         let namespace = project_namespace(&self.input.project.metadata.name);
-        let ledger = self.input.ledger;
-        for reclaim in ledger.reclaims().iter().filter(|r| r.namespace == namespace) {
+        let occupancy = self.input.occupancy;
+        for reclaim in occupancy.reclaims().iter().filter(|r| r.namespace == namespace) {
             if let Some(index) = self.members.iter().position(|member| member.name() == reclaim.name) {
                 self.release_as(index, reclaim.release.clone());
             }

@@ -132,7 +132,7 @@ impl<'a> Planner<'a> {
         self.disrupt();
         self.record_arrivals();
         self.plan.status.rollout = self.rollout_status();
-        if let Some(time) = self.input.ledger.next_change() {
+        if let Some(time) = self.input.occupancy.next_change() {
             self.replan_at(time);
         }
     }

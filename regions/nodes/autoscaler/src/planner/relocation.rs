@@ -252,7 +252,7 @@ impl<'a> Planner<'a> {
     /// Returns the cheapest new node for all pods of a node, if it costs less. Reserved GPUs are not given up.
     fn cheaper_node(&self, index: usize, pods: &[Pods], offerings: &[usize], effort: &mut Effort) -> Option<Packing> {
         let old = self.members[index].claim.status.allocation.as_ref()?;
-        let mut holds = self.input.ledger.holds();
+        let mut holds = self.input.occupancy.holds();
         let is_reserved =
             holds.any(|(model, project, _)| model == old.gpu_model && project == self.input.project.metadata.name);
         for &position in offerings {

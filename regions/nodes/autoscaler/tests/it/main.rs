@@ -1,4 +1,4 @@
-//! Tests of the planner and the ledger through their public interface.
+//! Tests of the planner and the occupancy through their public interface.
 
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
@@ -7,7 +7,7 @@ mod disruption;
 mod drift;
 mod failures;
 mod gangs;
-mod ledger;
+mod occupancy;
 mod properties;
 mod provisioning;
 mod requests;

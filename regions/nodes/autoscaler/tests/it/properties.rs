@@ -72,8 +72,8 @@ proptest! {
             s.step();
             prop_assert!(s.claims.len() <= nodes);
             prop_assert!(total(&s.claims, "cpu") <= cpus && total(&s.claims, "nvidia.com/gpu") <= gpus);
-            let ledger = s.ledger();
-            prop_assert!(s.types.iter().all(|t| ledger.claimed(&t.metadata.name) <= machines));
+            let occupancy = s.occupancy();
+            prop_assert!(s.types.iter().all(|t| occupancy.claimed(&t.metadata.name) <= machines));
             prop_assert!(is_idle(&s.plan()));
             s.set_pending("later", shape(2, 2, 0), 20);
         }

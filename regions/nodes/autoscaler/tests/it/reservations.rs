@@ -1,4 +1,4 @@
-//! The assignment of machines to reservations, together with the ledger that enforces it.
+//! The assignment of machines to reservations, together with the occupancy that enforces it.
 
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
@@ -9,7 +9,7 @@ use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_MODEL, REGION, SPOT};
 use hanse_api::nodes::provider::{ProviderNodeType, SimulatedProvider};
 use hanse_api::nodes::{GpuReservation, NodeClaim, NodeProvider, NodeType};
 use hanse_autoscaler::scenario::{map, named};
-use hanse_autoscaler::{Assignment, Inventory, Ledger, Supply, Usage, allocation, assign};
+use hanse_autoscaler::{Assignment, Inventory, Occupancy, Supply, Usage, allocation, assign};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -93,8 +93,8 @@ impl Fleet {
         node_types(&self.provider)
     }
 
-    fn ledger(&self) -> Ledger {
-        Ledger::new(
+    fn occupancy(&self) -> Occupancy {
+        Occupancy::new(
             minute(self.minutes),
             &Vec::from_iter(&self.types()),
             &Vec::from_iter(&self.claims),
@@ -162,7 +162,9 @@ impl Fleet {
     /// Claims a machine, or returns the reason why the project cannot.
     fn claim(&mut self, project: &str, index: usize) -> Result<(), &'static str> {
         let node_type = &self.types()[index];
-        let result = self.ledger().check(&self.projects[Self::position(project)], node_type);
+        let result = self
+            .occupancy()
+            .check(&self.projects[Self::position(project)], node_type);
         result.map_err(|blocker| blocker.reason)?;
         self.add_claim(project, node_type);
         Ok(())
@@ -179,7 +181,7 @@ impl Fleet {
     /// Removes the claims whose deadlines have passed, and returns their number.
     fn reclaim(&mut self) -> usize {
         let before = self.claims.len();
-        for reclaim in self.ledger().reclaims() {
+        for reclaim in self.occupancy().reclaims() {
             if reclaim.release.deadline <= Some(minute(self.minutes)) {
                 self.claims.retain(|claim| claim.name() != reclaim.name);
             }
@@ -197,17 +199,17 @@ impl Fleet {
         let reservation = &self.reservations[index];
         let project = &self.projects[Self::position(&reservation.spec.project)];
         let result = self
-            .ledger()
+            .occupancy()
             .check_reservation(reservation, project, &Vec::from_iter(&self.types()));
         result.map_err(|blocker| blocker.reason)
     }
 
     /// Returns the positions of a project's active reservations.
     fn active(&self, project: &str) -> Vec<usize> {
-        let ledger = self.ledger();
+        let occupancy = self.occupancy();
         let is_active = |index: &usize| {
             let reservation = &self.reservations[*index];
-            reservation.spec.project == project && ledger.reservation_phase(reservation) == "Active"
+            reservation.spec.project == project && occupancy.reservation_phase(reservation) == "Active"
         };
         (0..self.reservations.len()).filter(is_active).collect()
     }
@@ -254,7 +256,7 @@ fn reservation_holds_a_type_that_its_project_may_claim() {
     assert_eq!(fleet.claim("b", 0), Ok(()));
     assert_eq!(fleet.check(0), Ok(()));
     assert_eq!(fleet.claim("a", 1), Ok(()));
-    assert_eq!(fleet.ledger().reservation_use(&fleet.reservations[0]), 8);
+    assert_eq!(fleet.occupancy().reservation_use(&fleet.reservations[0]), 8);
 }
 
 #[test]
@@ -502,7 +504,7 @@ impl Fleet {
             Event::Claim(project, index) => self.claim(project, index % types.len()).unwrap_or_default(),
             Event::ClaimUnchecked(project, index) => {
                 let node_type = &types[index % types.len()];
-                if Some(self.ledger().claimed(node_type.name())) < node_type.spec.max_capacity {
+                if Some(self.occupancy().claimed(node_type.name())) < node_type.spec.max_capacity {
                     self.add_claim(project, node_type);
                 }
             }

@@ -1,7 +1,7 @@
-//! The limits of a ledger as sums, so that they can be divided between regions.
+//! The limits of an occupancy as sums, so that they can be divided between regions.
 
 use super::stock::{FOREVER, Stock};
-use super::{Ledger, Limit};
+use super::{Limit, Occupancy};
 use crate::blocker::Blocker;
 use crate::machine::whole_units;
 use hanse_api::access::Project;
@@ -29,7 +29,7 @@ pub struct Shares {
 pub struct Totals {
     /// The whole limits.
     pub limits: Amounts,
-    /// What the claims of the ledger use.
+    /// What the claims of the occupancy use.
     pub used: Amounts,
 }
 
@@ -59,8 +59,8 @@ impl Stock {
     }
 }
 
-impl Ledger {
-    /// Returns a ledger that permits new machines only within `shares`.
+impl Occupancy {
+    /// Returns an occupancy that permits new machines only within `shares`.
     #[must_use]
     pub fn with_shares(&self, shares: Shares) -> Self {
         Self { shares, ..self.clone() }

@@ -136,7 +136,7 @@ impl Usage {
 
 /// The allocations of all claims at one time and revision. A claim counts until it is gone.
 #[derive(Clone, Debug, Default)]
-pub struct Ledger {
+pub struct Occupancy {
     now: Timestamp,
     usage: Arc<Usage>,
     /// The reservations that are in effect.
@@ -148,7 +148,7 @@ pub struct Ledger {
     shares: Shares,
 }
 
-impl Ledger {
+impl Occupancy {
     /// Adds up the claims of all projects and regions.
     pub fn new(now: Timestamp, types: &[&NodeType], claims: &[&NodeClaim], reservations: &[&GpuReservation]) -> Self {
         let mut usage = Usage::default();
@@ -158,7 +158,7 @@ impl Ledger {
         Self::with_usage(now, types, Arc::new(usage), || claims.to_vec(), reservations)
     }
 
-    /// Returns the ledger for `usage`, which is the sum of `claims`. They are read only if a reservation needs one.
+    /// Returns the occupancy for `usage`, which is the sum of `claims`. They are read only if a reservation needs one.
     pub fn with_usage<'a>(
         now: Timestamp,
         types: &[&NodeType],
@@ -166,7 +166,7 @@ impl Ledger {
         claims: impl Fn() -> Vec<&'a NodeClaim>,
         reservations: &[&GpuReservation],
     ) -> Self {
-        let mut ledger = Self {
+        let mut occupancy = Self {
             now,
             usage,
             ..Self::default()
@@ -180,7 +180,7 @@ impl Ledger {
             if !window.is_in_effect(now) {
                 continue;
             }
-            ledger.reserved.push(reservation.spec.clone());
+            occupancy.reserved.push(reservation.spec.clone());
             for (node_type, machines) in &reservation.status.machines {
                 holds.entry(node_type).or_default().push(Hold {
                     window,
@@ -190,23 +190,27 @@ impl Ledger {
                 });
             }
         }
-        ledger.next_change = changes.into_iter().filter(|time| *time > now).min();
+        occupancy.next_change = changes.into_iter().filter(|time| *time > now).min();
 
         for node_type in types {
             let name = &node_type.metadata.name;
             if let Some(holds) = holds.remove(name.as_str())
                 && let Some(reservable) = Reservable::of(node_type)
             {
-                ledger.stocks.insert(name.clone(), Stock::new(name, reservable, holds));
+                occupancy
+                    .stocks
+                    .insert(name.clone(), Stock::new(name, reservable, holds));
             }
         }
 
-        for stock in ledger.stocks.values() {
-            if stock.first_shortage(&ledger.usage).is_some() {
-                ledger.reclaims.extend(stock.reclaims(&ledger.usage, claims(), now));
+        for stock in occupancy.stocks.values() {
+            if stock.first_shortage(&occupancy.usage).is_some() {
+                occupancy
+                    .reclaims
+                    .extend(stock.reclaims(&occupancy.usage, claims(), now));
             }
         }
-        ledger
+        occupancy
     }
 
     /// Replaces the claims to release for reservations with those of `other`.
@@ -214,7 +218,7 @@ impl Ledger {
         self.reclaims = other.reclaims;
     }
 
-    /// Returns true if the time alone has not changed the ledger by `now`.
+    /// Returns true if the time alone has not changed the occupancy by `now`.
     pub fn is_current(&self, now: Timestamp) -> bool {
         self.now <= now && self.next_change.is_none_or(|change| now < change)
     }

@@ -124,7 +124,7 @@ fn newest_nodes_are_reclaimed_once_by_the_start_of_the_window() {
     let check = |s: &Scenario| {
         let types = Vec::from_iter(&s.types);
         let result = s
-            .ledger()
+            .occupancy()
             .check_reservation(&s.reservations[0], &named("other"), &types);
         result.map_err(|blocker| blocker.reason)
     };
@@ -152,15 +152,15 @@ fn reservation_protects_its_nodes_until_it_ends() {
     reserve(&mut s, PROJECT, 4, (0, 5));
     reserve(&mut s, "other", 4, (5, 60));
     assert!(is_idle(&s.plan()));
-    let (ledger, own) = (s.ledger(), &s.reservations[0]);
+    let (occupancy, own) = (s.occupancy(), &s.reservations[0]);
     assert_eq!(
-        (ledger.reservation_phase(own), ledger.reservation_use(own)),
+        (occupancy.reservation_phase(own), occupancy.reservation_use(own)),
         ("Active", 4)
     );
-    assert_eq!(ledger.reservation_phase(&s.reservations[1]), "Upcoming");
+    assert_eq!(occupancy.reservation_phase(&s.reservations[1]), "Upcoming");
     wait(&mut s, 300);
     assert_eq!(released(&s.plan()), ["Reserved"; 4]);
-    assert_eq!(s.ledger().reservation_phase(&s.reservations[0]), "Ended");
+    assert_eq!(s.occupancy().reservation_phase(&s.reservations[0]), "Ended");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn claim_of_a_user_gets_the_cheapest_permitted_type() {
             ..NodeClaimSpec::default()
         };
         change(&mut spec);
-        let chosen = choose_type(&spec, "eu", &s.project, &Vec::from_iter(&s.types), &s.ledger());
+        let chosen = choose_type(&spec, "eu", &s.project, &Vec::from_iter(&s.types), &s.occupancy());
         chosen.map_or_else(|blocker| blocker.reason.to_owned(), |machine| machine.node_type)
     };
     assert_eq!(choose(|_| {}), "sim.small");
