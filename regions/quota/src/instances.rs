@@ -2,7 +2,8 @@
 
 use crate::count::{FENCE_KEY, UNFENCED, measure, read};
 use crate::holders::{
-    Accounts, INSTANCE_KINDS, Instance, decode_tenant_id, holder, instance_ledger, load_quotas, put_account, unchanged,
+    Accounts, INSTANCE_KINDS, Instance, decode_tenant_id, holder, in_charge, instance_ledger, load_quotas, put_account,
+    unchanged,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -45,8 +46,8 @@ impl Change<'_> {
         self.changes_owner() || self.before.as_ref().is_none_or(grows)
     }
 
-    /// Returns the names of the per-template counts that it frees. A region keeps the template's node pools if the change
-    /// would lose work, so no other tenant cluster may take that place while the region still has a say.
+    /// Returns the names of the per-template counts that it frees. A region keeps the template's node pools if the
+    /// change would lose work, so no other tenant cluster may take that place while the region still has a say.
     fn freed_template_counts(&self) -> impl Iterator<Item = &String> {
         let names = self.before.iter().flat_map(|before| before.amounts.keys());
         names.filter(|name| is_template_count(name) && !self.after.amounts.contains_key(*name))
@@ -367,7 +368,11 @@ async fn reserve_compute(
             after: account.holding(),
         };
         attempt.reserve(&mut ledger, &charged).await?;
-        ops.push(put_account(key, &account, written)?);
+
+        // A region writes the account of its tenant itself, when the new owner arrives there.
+        if in_charge(attempt.objects, namespace, &change.key.name).await?.is_some() {
+            ops.push(put_account(key, &account, written)?);
+        }
     }
     Ok(ops)
 }

@@ -241,3 +241,17 @@ async fn grant_from_before_a_take_back_does_not_commit_after_it() {
     assert!(matches!(error, ObjectError::PreconditionFailed { .. }), "{error}");
     objects.commit(plan(objects).await).await.unwrap();
 }
+
+#[tokio::test]
+async fn new_owner_leaves_the_copy_of_a_regional_account_unchanged() {
+    let (world, _) = &start(json!({ "project": { "cpu": "1" } })).await;
+    let account = json!({ "tenant": "r", "owner": { "user": "ann" } });
+    world.put(&QUOTA_ACCOUNTS, "r", account).await;
+    let key = ObjectKey::new(&QUOTA_ACCOUNTS, NAMESPACE, "r");
+    let before = world.objects.get(&key).await.unwrap();
+
+    let bob = json!({ "owner": { "user": "bob" } });
+    change_spec(&world.objects, &bob).await.unwrap();
+
+    assert_eq!(world.objects.get(&key).await.unwrap(), before);
+}
