@@ -115,6 +115,7 @@ pub(super) async fn settled_tenants() -> Result<()> {
     for tenant in &tenants {
         let running = hosts.remove(text(tenant, "/metadata/uid")).unwrap_or_default();
         check_settled(tenant, &running).with_context(|| describe(tenant))?;
+        check_rotated(tenant).with_context(|| describe(tenant))?;
     }
     ensure!(
         hosts.is_empty(),
@@ -151,6 +152,32 @@ fn check_settled(tenant: &Value, running: &[(&str, bool)]) -> Result<()> {
         _ => bail!("it is neither ready nor asleep"),
     }
     Ok(())
+}
+
+/// Fails unless every requested rotation of the encryption key is complete, and the control plane has only the new key.
+fn check_rotated(tenant: &Value) -> Result<()> {
+    let Some(requested) = tenant["status"]["requestedKeyRotation"].as_u64() else {
+        return Ok(());
+    };
+
+    let encryption = &tenant["status"]["encryption"];
+    let is_complete = encryption["phase"] == "Encrypted" && encryption["request"].as_u64() >= Some(requested);
+    ensure!(is_complete, "key rotation {requested} is not complete: {encryption}");
+
+    let uid = text(tenant, "/metadata/uid");
+    let expected = text(encryption, "/key");
+    fleet(|fleet| {
+        let running = fleet.agents.iter().filter_map(|agent| agent.control_planes.get(uid));
+        for pki in running.filter_map(|running| running.intent.pki.as_ref()) {
+            let keys = &pki.encryption;
+            let is_only_key = keys.active.as_deref() == Some(expected) && keys.iter().count() == 1;
+            ensure!(
+                is_only_key,
+                "its control plane has the keys {keys:?} instead of {expected}"
+            );
+        }
+        Ok(())
+    })
 }
 
 async fn finished_snapshots() -> Result<()> {

@@ -14,6 +14,7 @@ use crate::cluster::Fault;
 use crate::world::{HOSTS, machine, random_millis, step_start};
 use anyhow::{Context as _, Result, ensure};
 use futures::future::{LocalBoxFuture, join_all, try_join_all};
+use hanse_api::commands::{Command as _, RotateEncryptionKey};
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::sleep::annotations::{FORCE, LAST_ACTIVITY};
 use hanse_fakes::LinkState;
@@ -162,6 +163,8 @@ pub(super) const OPERATIONS: &[Action] = &actions! {
     reserve: 1,
     drain: 1,
     take_claim_name: 1,
+    rename_pool: 1,
+    rotate_key: 2,
 };
 
 /// The faults. Each lasts until [`HEAL`]. Most mixed seeds have the first three.
@@ -213,9 +216,12 @@ const RESOURCES: [&str; 5] = [
     "nodeclaims",
 ];
 
-/// Returns the definition of a tenant cluster whose pool has up to `nodes` machines.
-fn definition(nodes: usize) -> Value {
-    let pool = json!({ "name": "gpu", "limits": { "nodes": nodes }, "disruption": { "consolidateAfter": "2s" } });
+/// Name of the pool of a new tenant cluster.
+const POOL: &str = "gpu";
+
+/// Returns the definition of a tenant cluster whose pool `name` has up to `nodes` machines.
+fn definition(name: &str, nodes: usize) -> Value {
+    let pool = json!({ "name": name, "limits": { "nodes": nodes }, "disruption": { "consolidateAfter": "2s" } });
     let values =
         json!({ "privateNodes": { "enabled": true, "autoNodes": [{ "provider": "cloud", "dynamic": [pool] }] } });
     json!({ "helmRelease": { "values": values.to_string() } })
@@ -262,7 +268,7 @@ async fn create_batch(step: Step) -> Result<()> {
 async fn create_with(step: Step, mut spec: Value) -> Result<()> {
     let user = step.tenant.project.users[usize::from(step.flag())];
     spec["owner"] = json!({ "user": user });
-    spec["template"] = definition(3);
+    spec["template"] = definition(POOL, 3);
     let tenant = json!({ "metadata": { "name": step.tenant.name }, "spec": spec });
 
     let path = collection(LOFT, step.tenant, "virtualclusterinstances");
@@ -337,7 +343,7 @@ async fn patch_and_confirm(step: Step, mut patch: Value) -> Result<()> {
 }
 
 fn update_patch(step: Step) -> Value {
-    json!({ "spec": { "template": definition(step.choose(&[1, 2, 3])) } })
+    json!({ "spec": { "template": definition(POOL, step.choose(&[1, 2, 3])) } })
 }
 
 async fn update(step: Step) -> Result<()> {
@@ -346,6 +352,17 @@ async fn update(step: Step) -> Result<()> {
 
 async fn force_update(step: Step) -> Result<()> {
     patch_and_confirm(step, update_patch(step)).await
+}
+
+/// Replaces the pool, unless that would lose a machine. Unlike a lower limit, it releases those of the earlier one.
+async fn rename_pool(step: Step) -> Result<()> {
+    let template = definition(step.choose(&["other", POOL]), 3);
+    patch_tenant(step, json!({ "spec": { "template": template } })).await
+}
+
+async fn rotate_key(step: Step) -> Result<()> {
+    let path = format!("{}/{}", instance(step.tenant), RotateEncryptionKey::NAME);
+    step.customer().post(&path, &json!({})).await.ok().map(drop)
 }
 
 fn sleep_patch() -> Value {

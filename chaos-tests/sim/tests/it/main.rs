@@ -47,7 +47,12 @@ fn histories_of_fixed_defects_pass() -> Result<()> {
         let path = entry?.path();
         if path.is_file() && !path.ends_with("tour.txt") {
             let history = format!("--history={}", path.display());
-            simulate(&[&history], None).with_context(|| history)?;
+            let output = simulate(&[&history], None).with_context(|| history.clone())?;
+
+            let text = std::fs::read_to_string(&path)?;
+            for expected in text.lines().filter_map(|line| line.strip_prefix("# expect: ")) {
+                ensure!(output.contains(expected), "{history} lacks {expected:?}:\n{output}");
+            }
         }
     }
     Ok(())
