@@ -30,8 +30,13 @@ fn make_structural(schema: &mut Value) {
         *schema = json!({ PRESERVE_UNKNOWN: true });
     }
     let Some(map) = schema.as_object_mut() else { return };
-    for key in ["title", "default", "minimum", "$schema"] {
+    for key in ["title", "default", "$schema"] {
         map.remove(key);
+    }
+
+    // Kubernetes has no unsigned formats, so only the bounds describe those types.
+    if map.get("format").is_some_and(|format| format == "uint32") {
+        map.entry("maximum").or_insert_with(|| u32::MAX.into());
     }
     if map
         .get("format")

@@ -38,6 +38,9 @@ impl Checker {
             let message = format!("Invalid value: {:?}: must be {expected}", type_name(value));
             return self.report(Cause::type_invalid, message);
         }
+        if let Some(bound) = violated_bound(schema, value) {
+            return self.report(Cause::invalid, format!("Invalid value: must be {bound}"));
+        }
         if let Some(allowed) = schema["enum"].as_array().filter(|allowed| !allowed.contains(value)) {
             let allowed: Vec<String> = allowed.iter().map(Value::to_string).collect();
             let message = format!("Unsupported value: supported values: {}", allowed.join(", "));
@@ -96,6 +99,17 @@ fn type_mismatch(schema: &Value, value: &Value) -> Option<&'static str> {
     (!matches).then_some(expected)
 }
 
+/// Describes the bound that an integer violates. Decoding would reject it too, but cannot name a flattened field.
+fn violated_bound(schema: &Value, value: &Value) -> Option<String> {
+    let number = value.as_i64()?;
+    if let Some(min) = schema["minimum"].as_i64().filter(|min| number < *min) {
+        return Some(format!("at least {min}"));
+    }
+
+    let max = schema["maximum"].as_i64().filter(|max| number > *max)?;
+    Some(format!("at most {max}"))
+}
+
 /// Returns true for a time in the form that Go clients can decode. The parser alone also accepts other ISO 8601 forms.
 fn is_time(value: &Value) -> bool {
     let text = value.as_str().unwrap_or_default();
@@ -140,6 +154,9 @@ mod tests {
             (json!({ "spec": [] }), "spec"),
             (json!({ "spec": { "clusterRef": ["eu"] } }), "spec.clusterRef"),
             (json!({ "spec": { "owner": ["ann"] } }), "spec.owner"),
+            (json!({ "spec": { "storeBytes": -1 } }), "spec.storeBytes"),
+            (json!({ "spec": { "simulatedNodes": i64::MAX } }), "spec.simulatedNodes"),
+            (json!({ "spec": { "store": "local" } }), "spec.store"),
             (
                 json!({ "spec": { "access": [{ "users": [null] }] } }),
                 "spec.access[0].users[0]",

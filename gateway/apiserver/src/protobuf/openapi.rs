@@ -109,6 +109,8 @@ fn put_field(out: &mut Vec<u8>, number: u64, ty: FieldType, value: &Value) {
         FieldType::StringList => items().for_each(|item| put_bytes(out, number, &text(item))),
         FieldType::Bool => put_number(out, number, u64::from(value == &Value::Bool(true))),
         FieldType::Int => put_number(out, number, value.as_u64().unwrap_or_default()),
+        // proto3 omits a zero.
+        FieldType::Double if value.as_f64() == Some(0.0) => {}
         FieldType::Double => {
             put_varint(out, number << 3 | 1);
             out.extend(value.as_f64().unwrap_or_default().to_le_bytes());

@@ -150,7 +150,7 @@ async fn objects_through_kubectl() {
     );
     // Client-side apply can be followed by server-side apply, and other field managers conflict.
     kubectl.ok(&["apply", "--server-side", "-f", &changed]).await;
-    let mine = kubectl.file("mine.yaml", &DEMO.replace("'2'", "'4'"));
+    let mine = kubectl.file("mine.yaml", &DEMO.replace("Nodes: 2", "Nodes: 4"));
     let other = ["apply", "--server-side", "--field-manager=other", "-f", &mine];
     let conflict = kubectl.fails(&other).await;
     assert!(
@@ -204,12 +204,12 @@ async fn objects_through_kubectl() {
     assert_eq!(edited, "after-edit x");
     let described = kubectl.ok(&["describe", "vci", "web"]).await;
     assert!(described.contains("after-edit"), "{described}");
-    let bad = kubectl.file("bad.yaml", &DEMO.replace("'2'", "many"));
+    let bad = kubectl.file("bad.yaml", &DEMO.replace("Nodes: 2", "Nodes: -1"));
     assert!(
         kubectl
             .fails(&["apply", "-f", &bad])
             .await
-            .contains("must be a whole number of at least 0")
+            .contains("spec.simulatedNodes: Invalid value: must be at least 0")
     );
     assert!(kubectl.fails(&["get", "project", "none"]).await.contains("(NotFound)"));
     let dry = kubectl.ok(&["delete", "project", "default", "--dry-run=server"]).await;
