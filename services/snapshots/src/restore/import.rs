@@ -29,6 +29,8 @@ use std::time::Duration;
 const RECEIVING_FENCE: u64 = 1;
 /// Fence of a staging key space that has the whole verified file.
 pub(super) const RECEIVED_FENCE: u64 = 2;
+/// Key that an import adds with a random value. An open key space with that value has all of the import's data.
+pub(super) const MARKER_KEY: &str = "hanse/import";
 /// Time without progress after which an upload is given up.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -169,7 +171,9 @@ async fn fill(ctx: &CopyCtx, staging: &str, store: &TenantStoreSpec, file: ByteS
         tenant: &store.tenant,
         mode: Mode::Backup,
     };
-    copy::stage(ctx, file, &staging, &target, store, origin, &Progress::default()).await
+    copy::stage(ctx, file, &staging, &target, store, origin, &Progress::default()).await?;
+
+    Ok(copy::put(ctx, &staging, MARKER_KEY.into(), ctx.rng.uuid().into()).await?)
 }
 
 /// Ends `file` when its sender stalls, which leaves it truncated.

@@ -1,7 +1,7 @@
 //! The phases of one restore. Each can be repeated from its start by another server.
 
 use super::copy::{self, CopyCtx, Progress};
-use super::import::{IDLE_TIMEOUT, RECEIVED_FENCE};
+use super::import::{IDLE_TIMEOUT, MARKER_KEY, RECEIVED_FENCE};
 use super::rules::Mode;
 use super::{Failure, POLL_INTERVAL, Restores, staging_id, working_region};
 use crate::checks::{self, Depth};
@@ -18,7 +18,7 @@ use hanse_api::tenants::virtual_cluster_instance::store_limits;
 use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::objects::{ObjectError, Op, Stored, retry_on_conflict};
 use hanse_state::pb::command::{Ownership, SpaceState};
-use hanse_state::{Access, GroupId};
+use hanse_state::{Access, GroupId, StoreError};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -266,17 +266,31 @@ impl Job<'_> {
             let problem = "the store group has lost the data of this restore in a promotion or a recovery";
             return Err(Failure::Fatal(problem.to_owned()));
         }
-        if !self.restore.stops_tenant() {
+
+        // Under a running control plane, a second copy would undo the writes since the first.
+        let is_running = !self.restore.stops_tenant();
+        let is_copied = is_running && Box::pin(self.is_copied()).await?;
+        if is_running && !is_copied {
             store = Box::pin(self.close(&store)).await?;
         }
 
         store.spec.epochs.advance();
         self.begin_attempt(&store).await?;
-        let target = self.target.clone().with_epoch(store.spec.epochs.current());
-        let progress = Progress::default();
-        let work = copy::replace(&self.copy, &self.staging, &target, &progress);
-        self.with_progress(Box::pin(work), &progress, staged.live_bytes)
-            .await??;
+        let epoch = store.spec.epochs.current();
+        if is_copied {
+            // Until this fence, an earlier attempt can still close the key space.
+            self.ctx.tenants.set_fence(self.target.space.tenant(), epoch).await?;
+            if !Box::pin(self.is_copied()).await? {
+                return Err(self.conflict().into());
+            }
+        } else {
+            let target = self.target.clone().with_epoch(epoch);
+            let progress = Progress::default();
+            let work = copy::replace(&self.copy, &self.staging, &target, &progress);
+            self.with_progress(Box::pin(work), &progress, staged.live_bytes)
+                .await??;
+        }
+
         let stores = self.ctx.objects.api::<TenantStore>().within(&self.key.namespace);
         let current = stores.get_opt(&self.key.name).await?;
         let current = current.filter(|current| current.spec.epochs.current() == store.spec.epochs.current());
@@ -291,12 +305,26 @@ impl Job<'_> {
         Ok(outcome)
     }
 
+    /// Returns true if the tenant's key space is open, and has the data of this import.
+    async fn is_copied(&self) -> Result<bool, StoreError> {
+        let staged = copy::get(&self.copy, &self.staging, MARKER_KEY.as_bytes()).await?;
+        match copy::get(&self.copy, &self.target, MARKER_KEY.as_bytes()).await {
+            Ok(found) => Ok(found.is_some() && found == staged),
+            Err(StoreError::Restoring(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Closes the key space under a running control plane, so that the one of the next epoch never reads the old data.
     /// Returns the current version of `store`.
     async fn close(&self, store: &Stored<TenantStore>) -> Result<Stored<TenantStore>, Failure> {
         // After this commit, only an attempt with a higher epoch can complete, and that fences the write below.
         self.begin_attempt(store).await?;
-        copy::close(&self.copy, &self.target.clone().with_epoch(store.spec.epochs.current())).await?;
+
+        // An interrupted move may have raised the fence to the epoch that it announced.
+        let epochs = &store.spec.epochs;
+        let epoch = epochs.announced().unwrap_or(epochs.current());
+        copy::close(&self.copy, &self.target.clone().with_epoch(epoch)).await?;
 
         let stores = self.ctx.objects.api::<TenantStore>().within(&self.key.namespace);
         let current = stores.get_opt(&self.key.name).await?;

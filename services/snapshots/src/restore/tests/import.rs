@@ -210,6 +210,25 @@ async fn next_coordinator_finishes_a_restore_whose_server_died_with_the_tenant_c
 }
 
 #[tokio::test]
+async fn write_after_the_copy_survives_the_death_of_the_coordinator() {
+    let fixture = Fixture::new().await;
+    let file = fixture.backup_and_change().await;
+    fixture.upload(&file).await.unwrap();
+    fixture.with_coordinator(fixture.wait_until_closed(UID)).await;
+
+    // The copy ends, but the coordinator does not record that.
+    let staging = Access::tenant(staging_id(&fixture.status().await));
+    let tenant = Access::tenant(UID).with_epoch(fixture.store().await.epochs.current());
+    copy::replace(&fixture.copy, &staging, &tenant, &Arc::default())
+        .await
+        .unwrap();
+    fixture.put(NODE, "acknowledged").await;
+
+    assert_eq!(fixture.finish().await.phase, RestorePhase::Completed);
+    assert_eq!(fixture.node().await, "acknowledged");
+}
+
+#[tokio::test]
 async fn lost_data_is_restored_from_the_backup_of_its_group() {
     let fixture = Fixture::new().await;
     fixture
@@ -228,7 +247,10 @@ async fn lost_data_is_restored_from_the_backup_of_its_group() {
     fixture.finish().await;
 
     assert_eq!(fixture.node().await, "saved");
-    assert_eq!(fixture.ctx.tenants.describe(UID).await.unwrap().live_keys, 1);
+    assert_eq!(
+        copy::get(&fixture.copy, &Access::tenant(UID), b"foreign").await,
+        Ok(None)
+    );
 }
 
 #[tokio::test]
