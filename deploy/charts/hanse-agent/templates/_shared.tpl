@@ -289,10 +289,10 @@ rules:
   # The roles that ClusterAccess objects refer to.
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [clusterroles]
-    verbs: [get, list, create, update, delete, bind, escalate]
+    verbs: [get, list, create, update, patch, delete, bind, escalate]
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [clusterrolebindings]
-    verbs: [get, list, create, delete]
+    verbs: [get, list, create, update, patch, delete]
   {{- if .identifyCluster }}
   # The UID of this namespace identifies the cluster.
   - apiGroups: [""]
