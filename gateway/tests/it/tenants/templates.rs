@@ -580,3 +580,22 @@ async fn parameter_that_changes_what_is_installed_needs_the_permission_to_grant_
         bob.merge(&path, &set("lead: sam")).await.ok();
     }
 }
+
+#[tokio::test]
+async fn override_does_not_hide_a_parameter_above_the_ceiling() {
+    let fixture = start().await;
+    let template = json!({ "instanceTemplate": { "spec": { NODES: "{{ .Values.nodes }}" } } });
+    let nodes = json!({ "variable": "nodes", "type": "number", "defaultValue": "1" });
+    let sized = object("sized", json!({ "template": template, "parameters": [nodes] }));
+    fixture.admin().post(TEMPLATES, &sized).await.ok();
+    allow(&fixture, json!([{ "name": "sized" }])).await;
+
+    let ann = user(&fixture, "ann").await;
+    ann.post(VCIS, &from_template("sized")).await.ok();
+
+    let patch = |parameters: &str| json!({ "spec": { "parameters": parameters, NODES: 2 } });
+    let response = ann.merge(DEV, &patch("nodes: 1000")).await;
+    response.fails(403);
+    assert!(response.text.contains("beyond 50"), "{}", response.text);
+    ann.merge(DEV, &patch("nodes: 3")).await.ok();
+}

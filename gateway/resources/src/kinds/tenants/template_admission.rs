@@ -74,6 +74,7 @@ pub(crate) async fn admit(
                 future,
             ))
             .await?;
+            admit_rendered_settings(authz, old, future).await?;
             admit_version(authz.backend, old, future).await?;
             super::helm::admit_release(authz.backend, old, future).await?;
         }
@@ -85,6 +86,22 @@ pub(crate) async fn admit(
         Some(old) => confirmation::admit_update(authz.context, old, new, future, &code).await,
         None => Ok(()),
     }
+}
+
+/// Admits the settings that the controller will write together with the definition of `future`. It replaces even those
+/// that the request overrides, and checks no ceiling.
+async fn admit_rendered_settings(
+    authz: AuthzContext<'_>,
+    old: &VirtualClusterInstance,
+    future: &VirtualClusterInstance,
+) -> ApiResult<()> {
+    if template_name(future).is_none() {
+        return Ok(());
+    }
+
+    let mut applied = Box::new(future.clone());
+    instance_metadata::apply(&mut applied, definition(old), definition(future));
+    crate::limits::admit_settings(authz, Some(old), &applied).await
 }
 
 /// Admits the restore of a deleted tenant cluster. It keeps its rendered definition, so the template need not exist.
