@@ -526,6 +526,29 @@ export interface components {
                 destinationUID?: string;
                 /** @description True if the instance stands for an entry of `charts` or `apps` in the definition of its destination. */
                 fromTemplate?: boolean;
+                /** @description The users and teams that have shared it, or have decided its content. */
+                grantors?: {
+                    /** @description User or team that made it. */
+                    by: {
+                        /** @description Name of the team, if the request used a team's key. */
+                        team?: string;
+                        /** @description UID of the user or team. */
+                        uid?: string;
+                        /** @description Name of the user. */
+                        user?: string;
+                    };
+                    /** @description Name of the grant. */
+                    grant: string;
+                    /** @description For tokens: the earliest and the latest `iat` claim. */
+                    issued?: number[];
+                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
+                    via?: {
+                        /** @description Name of their grant. */
+                        grant: string;
+                        /** @description The earliest and the latest `iat` claim. */
+                        issued?: number[];
+                    };
+                }[];
                 /** @description Digest of the current inputs. */
                 inputDigest?: string;
                 /**
@@ -565,6 +588,8 @@ export interface components {
                 releaseName?: string;
                 /** @description Namespace of the Helm release. It is set before the first deployment, and never changes. */
                 releaseNamespace?: string;
+                /** @description Number of the latest request to the subresource `redeploy`. It is one of the inputs of `inputDigest`. */
+                requestedDeployment?: number;
                 /** @description Result of the last attempt with the current inputs. */
                 result?: {
                     /** @description Human-readable explanation of the failure. On success, it names the objects that were kept. */
@@ -613,6 +638,10 @@ export interface components {
                 description?: string;
                 /** @description Human-readable name. */
                 displayName?: string;
+                /** @description Limits that replace the defaults, by name. Changing them needs the verb `update` on `limits.hanse.dev`. */
+                limits?: {
+                    [key: string]: string;
+                };
                 /** @description A field of vCluster Platform that has no effect: every cluster is connected through an agent; run `hanse cluster add`. */
                 local?: boolean;
                 /** @description A field of vCluster Platform that is not needed: the agent runs where it is installed. */
@@ -630,6 +659,8 @@ export interface components {
                     /** @description Name of a user. */
                     user?: string;
                 };
+                /** @description Name of the region that the cluster is in. */
+                region?: string;
                 /** @description If true, no new tenant clusters are placed on this cluster. */
                 unusable?: boolean;
             };
@@ -672,8 +703,6 @@ export interface components {
                 defaultChartVersion?: string;
                 /** @description Kubernetes version of new tenant clusters that request none. */
                 defaultKubernetesVersion?: string;
-                /** @description True if the agent can run tenant clusters whose Secrets are encrypted. */
-                encryptsSecrets?: boolean;
                 /** @description The offered Kubernetes versions that the agent has not downloaded. */
                 kubernetesDownloads?: {
                     /** @description The progress, or the cause of the failure and its remedy. */
@@ -708,8 +737,6 @@ export interface components {
                 };
                 /** @description Machine-readable reason for the phase. */
                 reason?: string;
-                /** @description True if the agent can run tenant clusters that their region reconciles. */
-                regionalIntents?: boolean;
                 /**
                  * @description Runtime of the tenant clusters here. Absent if the agent has not reported that it can run any.
                  * @enum {string}
@@ -1080,6 +1107,29 @@ export interface components {
                 fault?: string;
                 /** @description The gang that it was created for, as `namespace/name`. */
                 gang?: string;
+                /** @description The user or team that added the machine, if it is their own. */
+                grantors?: {
+                    /** @description User or team that made it. */
+                    by: {
+                        /** @description Name of the team, if the request used a team's key. */
+                        team?: string;
+                        /** @description UID of the user or team. */
+                        uid?: string;
+                        /** @description Name of the user. */
+                        user?: string;
+                    };
+                    /** @description Name of the grant. */
+                    grant: string;
+                    /** @description For tokens: the earliest and the latest `iat` claim. */
+                    issued?: number[];
+                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
+                    via?: {
+                        /** @description Name of their grant. */
+                        grant: string;
+                        /** @description The earliest and the latest `iat` claim. */
+                        issued?: number[];
+                    };
+                }[];
                 /** @description Version that its kubelet last reported. */
                 kubeletVersion?: string;
                 /** @description What the claim waits for or why it failed, and what would help. */
@@ -1148,6 +1198,8 @@ export interface components {
                  * @description Time at which `requested` or `kubeletVersion` last changed.
                  */
                 requestedAt?: string;
+                /** @description The requests that its region has yet to answer. Until then, the status shows their expected effect. */
+                requests?: Record<string, unknown>;
                 /**
                  * Format: date-time
                  * @description Time of the next attempt.
@@ -1650,6 +1702,13 @@ export interface components {
                 terraform?: {
                     /** @description Name of a SharedSecret whose keys become environment variables of OpenTofu. */
                     credentialsSecret?: string;
+                    /**
+                     * @description Properties that pools and claims may pass to the module although they are in the domain `vcluster.com`, or
+                     *     although the provider sets them. Each has a list of the permitted values, or `["*"]`.
+                     */
+                    memberProperties?: {
+                        [key: string]: string[];
+                    };
                     /** @description Modules for what the machines of one tenant cluster share. */
                     nodeEnvironmentTemplate?: {
                         /** @description Location of the module. */
@@ -1879,7 +1938,12 @@ export interface components {
                     /** @description Type of the condition, in CamelCase. */
                     type: string;
                 }[];
-                /** @description The latest connection test. A new value of the annotation `hanse.dev/test-request` starts one. */
+                /**
+                 * @description True while machines without a claim are kept, because a recovery may have lost their claims. It ends when there
+                 *     are none, or with the subresource `releaseunclaimed`.
+                 */
+                keepsUnclaimedMachines?: boolean;
+                /** @description The latest connection test. */
                 lastTest?: {
                     /** @description What was and was not checked. The test ends at the first failure. */
                     checks?: {
@@ -1900,22 +1964,22 @@ export interface components {
                      * @description Generation of the provider that was tested.
                      */
                     observedGeneration?: number;
-                    /** @description Value of the annotation that requested it. */
-                    request?: string;
+                    /** @description Number of the request that it was run for. */
+                    request?: number;
                     /**
                      * Format: date-time
                      * @description Time at which it ended.
                      */
                     time?: string;
                 };
-                /** @description Number of times that a machine was released with a fault, but a limit prevented its quarantine. */
+                /**
+                 * @description Number of times that a machine was released with a fault, but a limit prevented its quarantine. The machines of
+                 *     regional tenant clusters count only in the metric of their registry.
+                 */
                 notQuarantined?: number;
                 /** @description `Pending`, `Available` or `Failed`. */
                 phase?: string;
-                /**
-                 * @description Machines that were released with a fault. To return some to service, list their `claimUID`s in the annotation
-                 *     `hanse.dev/return-machines`, separated by commas.
-                 */
+                /** @description Machines that were released with a fault. The subresource `returnmachines` returns them to service. */
                 quarantined?: {
                     /** @description Name of its last claim. */
                     claim?: string;
@@ -1937,6 +2001,8 @@ export interface components {
                      */
                     since?: string;
                 }[];
+                /** @description Number of the latest request to the subresource `test`. */
+                requestedTest?: number;
             };
         };
         /** @description One kind of machine, named `PROVIDER.TYPE`. To change it, change its NodeProvider. Members see the types that they may use in the subresource `nodetypes` of their project. */
@@ -2291,6 +2357,10 @@ export interface components {
                     /** @description Name of the user or team, or `*` for all users. */
                     name?: string;
                 }[];
+                /** @description Limits that replace the defaults, by name. Changing them needs the verb `update` on `limits.hanse.dev`. */
+                limits?: {
+                    [key: string]: string;
+                };
                 /** @description Users and teams that are members of the project. */
                 members?: {
                     /** @description Role in the project. */
@@ -2313,6 +2383,8 @@ export interface components {
                     /** @description Name of a user. */
                     user?: string;
                 };
+                /** @description Name of the PlacementPolicy of the project's tenant clusters. The project's administrators cannot change it. */
+                placementPolicy?: string;
                 /** @description Limits on the number of tenant clusters and on what runs in them. */
                 quotas?: {
                     /**
@@ -2385,6 +2457,29 @@ export interface components {
                      */
                     restores?: number;
                 };
+                /** @description The user or team that made each invitation. */
+                grantors?: {
+                    /** @description User or team that made it. */
+                    by: {
+                        /** @description Name of the team, if the request used a team's key. */
+                        team?: string;
+                        /** @description UID of the user or team. */
+                        uid?: string;
+                        /** @description Name of the user. */
+                        user?: string;
+                    };
+                    /** @description Name of the grant. */
+                    grant: string;
+                    /** @description For tokens: the earliest and the latest `iat` claim. */
+                    issued?: number[];
+                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
+                    via?: {
+                        /** @description Name of their grant. */
+                        grant: string;
+                        /** @description The earliest and the latest `iat` claim. */
+                        issued?: number[];
+                    };
+                }[];
                 /** @description Limits and usage of the quotas. Computed on get and list. */
                 quotas?: {
                     /** @description The parts of the limits that regions can use on their own. */
@@ -2513,8 +2608,32 @@ export interface components {
                     uid?: string;
                 }[];
             };
-            /** @description Observed state. */
-            status?: Record<string, unknown>;
+            /** @description What the server records about a project's secret. */
+            status?: {
+                /** @description The user or team that made each share. */
+                grantors?: {
+                    /** @description User or team that made it. */
+                    by: {
+                        /** @description Name of the team, if the request used a team's key. */
+                        team?: string;
+                        /** @description UID of the user or team. */
+                        uid?: string;
+                        /** @description Name of the user. */
+                        user?: string;
+                    };
+                    /** @description Name of the grant. */
+                    grant: string;
+                    /** @description For tokens: the earliest and the latest `iat` claim. */
+                    issued?: number[];
+                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
+                    via?: {
+                        /** @description Name of their grant. */
+                        grant: string;
+                        /** @description The earliest and the latest `iat` claim. */
+                        issued?: number[];
+                    };
+                }[];
+            };
         };
         /** @description Named values of the installation, stored sealed, in the namespace `vcluster-platform`. */
         "sh.loft.management.v1.SharedSecret": {
@@ -2608,6 +2727,8 @@ export interface components {
                     /** @description Names of users. `*` matches all users. */
                     users?: string[];
                 }[];
+                /** @description Seconds after a manual sleep for which clients that had a watch open cannot wake it. The default is 1800. */
+                ignoreWatchersSeconds?: number;
                 /** @description User or team that owns the object. */
                 owner?: {
                     /** @description Name of a team. */
@@ -2617,6 +2738,8 @@ export interface components {
                 };
                 /** @description Values of the template's parameters, as YAML. */
                 parameters?: string;
+                /** @description If true, the charts and apps that leave the definition are uninstalled. By default, their releases stay. */
+                pruneApps?: boolean;
                 /** @description Inline template that defines the space. */
                 template?: {
                     /** @description Roles inside the space. */
@@ -2714,6 +2837,16 @@ export interface components {
                                 [key: string]: string;
                             };
                         };
+                        /** @description Settings in the `spec` of the instance. A number may be written as a string, so that it can be a parameter. */
+                        spec?: {
+                            /**
+                             * Format: int-or-string
+                             * @description Seconds after a manual sleep for which clients that had a watch open cannot wake it. The default is 1800.
+                             */
+                            ignoreWatchersSeconds?: string;
+                            /** @description If true, the charts and apps that leave the definition are uninstalled. By default, their releases stay. */
+                            pruneApps?: string;
+                        };
                     };
                     /** @description Labels and annotations of the instance and, for a space, of its namespace. */
                     metadata?: {
@@ -2791,6 +2924,29 @@ export interface components {
                     /** @description Digest of the selected version of the template. */
                     template?: string;
                 };
+                /** @description The user or team that made each share, and those that may hold its credentials. */
+                grantors?: {
+                    /** @description User or team that made it. */
+                    by: {
+                        /** @description Name of the team, if the request used a team's key. */
+                        team?: string;
+                        /** @description UID of the user or team. */
+                        uid?: string;
+                        /** @description Name of the user. */
+                        user?: string;
+                    };
+                    /** @description Name of the grant. */
+                    grant: string;
+                    /** @description For tokens: the earliest and the latest `iat` claim. */
+                    issued?: number[];
+                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
+                    via?: {
+                        /** @description Name of their grant. */
+                        grant: string;
+                        /** @description The earliest and the latest `iat` claim. */
+                        issued?: number[];
+                    };
+                }[];
                 /** @description The limits of its namespace (`grant.limits`), and the most that it uses (`held`). */
                 hostQuota?: Record<string, unknown>;
                 /** @description The `cpu`, `memory` and `gpus` that its pods request on shared nodes, as the host last reported them. */
@@ -3090,6 +3246,16 @@ export interface components {
                                 [key: string]: string;
                             };
                         };
+                        /** @description Settings in the `spec` of the instance. A number may be written as a string, so that it can be a parameter. */
+                        spec?: {
+                            /**
+                             * Format: int-or-string
+                             * @description Seconds after a manual sleep for which clients that had a watch open cannot wake it. The default is 1800.
+                             */
+                            ignoreWatchersSeconds?: string;
+                            /** @description If true, the charts and apps that leave the definition are uninstalled. By default, their releases stay. */
+                            pruneApps?: string;
+                        };
                     };
                     /** @description Labels and annotations of the instance and, for a space, of its namespace. */
                     metadata?: {
@@ -3273,6 +3439,16 @@ export interface components {
                                 [key: string]: string;
                             };
                         };
+                        /** @description Settings in the `spec` of the instance. A number may be written as a string, so that it can be a parameter. */
+                        spec?: {
+                            /**
+                             * Format: int-or-string
+                             * @description Seconds after a manual sleep for which clients that had a watch open cannot wake it. The default is 1800.
+                             */
+                            ignoreWatchersSeconds?: string;
+                            /** @description If true, the charts and apps that leave the definition are uninstalled. By default, their releases stay. */
+                            pruneApps?: string;
+                        };
                     };
                     /** @description Labels and annotations of the instance and, for a space, of its namespace. */
                     metadata?: {
@@ -3422,6 +3598,16 @@ export interface components {
                                     [key: string]: string;
                                 };
                             };
+                            /** @description Settings in the `spec` of the instance. A number may be written as a string, so that it can be a parameter. */
+                            spec?: {
+                                /**
+                                 * Format: int-or-string
+                                 * @description Seconds after a manual sleep for which clients that had a watch open cannot wake it. The default is 1800.
+                                 */
+                                ignoreWatchersSeconds?: string;
+                                /** @description If true, the charts and apps that leave the definition are uninstalled. By default, their releases stay. */
+                                pruneApps?: string;
+                            };
                         };
                         /** @description Labels and annotations of the instance and, for a space, of its namespace. */
                         metadata?: {
@@ -3480,6 +3666,10 @@ export interface components {
                 groups?: string[];
                 /** @description A field of vCluster Platform that has no effect: pull secrets are not copied; sync a project secret instead. */
                 imagePullSecrets?: unknown[];
+                /** @description Limits that replace the defaults, by name. Changing them needs the verb `update` on `limits.hanse.dev`. */
+                limits?: {
+                    [key: string]: string;
+                };
                 /** @description User or team that owns the object. */
                 owner?: {
                     /** @description Name of a team. */
@@ -3541,6 +3731,10 @@ export interface components {
                 icon?: string;
                 /** @description A field of vCluster Platform that has no effect: pull secrets are not copied; sync a project secret instead. */
                 imagePullSecrets?: unknown[];
+                /** @description Limits that replace the defaults, by name. Changing them needs the verb `update` on `limits.hanse.dev`. */
+                limits?: {
+                    [key: string]: string;
+                };
                 /** @description User or team that owns the object. */
                 owner?: {
                     /** @description Name of a team. */
@@ -3588,6 +3782,8 @@ export interface components {
                     /** @description Allowed verbs. */
                     verbs?: string[];
                 }[];
+                /** @description Exact version of the vCluster chart, under the `helm` runtime. It must agree with a version in the definition. */
+                chartVersion?: string;
                 /** @description Host of the tenant cluster. Placement fills in empty fields. */
                 clusterRef?: {
                     /** @description Name of the connected cluster. */
@@ -3612,6 +3808,10 @@ export interface components {
                     /** @description Names of users. `*` matches all users. */
                     users?: string[];
                 }[];
+                /** @description Seconds after a manual sleep for which clients that had a watch open cannot wake it. The default is 1800. */
+                ignoreWatchersSeconds?: number;
+                /** @description Kubernetes version, such as `1.34` or `1.34.3`. It must agree with a version in `vcluster.yaml`. */
+                kubernetesVersion?: string;
                 /** @description Set together with `external`. Hanse always connects through the host's agent. */
                 networkPeer?: boolean;
                 /** @description User or team that owns the object. */
@@ -3623,8 +3823,32 @@ export interface components {
                 };
                 /** @description Values of the template's parameters, as YAML. */
                 parameters?: string;
+                /** @description Name of a PlacementPolicy. It can only narrow the regions that the project's policy allows. */
+                placementPolicy?: string;
+                /** @description If true, the charts and apps that leave the definition are uninstalled. By default, their releases stay. */
+                pruneApps?: boolean;
+                /** @description Region to start in, and to return to after a failover. Only a placement policy keeps the tenant cluster there. */
+                region?: string;
+                /** @description Number of GPUs (`nvidia.com/gpu`) of each simulated node, up to 64. The project has a default and a ceiling. */
+                simulatedGpusPerNode?: number;
+                /** @description Number of simulated nodes, which run no containers, up to 1000. The project has a default and a ceiling. */
+                simulatedNodes?: number;
                 /** @description True if the tenant cluster has no host cluster. Not supported in this version. */
                 standalone?: boolean;
+                /**
+                 * @description Class of the first store group. `Regional` keeps the objects in one region, where writes are faster. The default
+                 *     is `MultiRegion`, unless the project has a residency.
+                 * @enum {string}
+                 */
+                store?: "Regional" | "MultiRegion";
+                /** @description Storage quota in bytes: at least 16777216, or 0 for none. Only an administrator can change it later. */
+                storeBytes?: number;
+                /** @description Name of the first store group. `status.store` has the current one. */
+                storeGroup?: string;
+                /** @description Limit on stored objects: at least 1000, or 0 for none. Only an administrator can change it later. */
+                storeKeys?: number;
+                /** @description Limit on the write rate of each server: at least 20, or 0 for none. Only an administrator can change it later. */
+                storeWritesPerSecond?: number;
                 /** @description Inline template that defines the tenant cluster. */
                 template?: {
                     /** @description Roles inside the tenant cluster. */
@@ -3748,6 +3972,56 @@ export interface components {
                                 [key: string]: string;
                             };
                         };
+                        /** @description Settings in the `spec` of the instance. A number may be written as a string, so that it can be a parameter. */
+                        spec?: {
+                            /** @description Exact version of the vCluster chart, under the `helm` runtime. It must agree with a version in the definition. */
+                            chartVersion?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Seconds after a manual sleep for which clients that had a watch open cannot wake it. The default is 1800.
+                             */
+                            ignoreWatchersSeconds?: string;
+                            /** @description Kubernetes version, such as `1.34` or `1.34.3`. It must agree with a version in `vcluster.yaml`. */
+                            kubernetesVersion?: string;
+                            /** @description Name of a PlacementPolicy. It can only narrow the regions that the project's policy allows. */
+                            placementPolicy?: string;
+                            /** @description If true, the charts and apps that leave the definition are uninstalled. By default, their releases stay. */
+                            pruneApps?: string;
+                            /** @description Region to start in, and to return to after a failover. Only a placement policy keeps the tenant cluster there. */
+                            region?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Number of GPUs (`nvidia.com/gpu`) of each simulated node, up to 64. The project has a default and a ceiling.
+                             */
+                            simulatedGpusPerNode?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Number of simulated nodes, which run no containers, up to 1000. The project has a default and a ceiling.
+                             */
+                            simulatedNodes?: string;
+                            /**
+                             * @description Class of the first store group. `Regional` keeps the objects in one region, where writes are faster. The default
+                             *     is `MultiRegion`, unless the project has a residency.
+                             */
+                            store?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Storage quota in bytes: at least 16777216, or 0 for none. Only an administrator can change it later.
+                             */
+                            storeBytes?: string;
+                            /** @description Name of the first store group. `status.store` has the current one. */
+                            storeGroup?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Limit on stored objects: at least 1000, or 0 for none. Only an administrator can change it later.
+                             */
+                            storeKeys?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Limit on the write rate of each server: at least 20, or 0 for none. Only an administrator can change it later.
+                             */
+                            storeWritesPerSecond?: string;
+                        };
                     };
                     /** @description Labels and annotations of the instance and, for a space, of its namespace. */
                     metadata?: {
@@ -3776,6 +4050,19 @@ export interface components {
                     /** @description Version, or a pattern such as `1.x.x`. If it is empty at creation, it is set to the latest version. */
                     version?: string;
                 };
+                /** @description Addresses that its load balancers must not use. A clone starts with those of its original. */
+                withheldAddresses?: {
+                    /**
+                     * Format: ipv4
+                     * @description Its first address.
+                     */
+                    first: string;
+                    /**
+                     * Format: ipv4
+                     * @description Its last address.
+                     */
+                    last: string;
+                }[];
             };
             /** @description Observed state of a tenant cluster. */
             status?: {
@@ -3824,11 +4111,13 @@ export interface components {
                 }[];
                 /** @description Digest of the node pools and the Kubernetes version that a user has confirmed, until the template is applied. */
                 confirmedChange?: string;
+                /** @description Fingerprint of the loss that was confirmed with the latest update, until a request takes it to the region. */
+                confirmedLoss?: string;
                 /** @description Settings with which the control plane last ran successfully. It starts with them when it wakes. */
                 controlPlane?: Record<string, unknown>;
                 /**
                  * @description Its project's `default-simulated-nodes` when it was created. It applies under the `process` runtime, unless the
-                 *     tenant cluster has private nodes or the annotation `hanse.dev/simulated-nodes`.
+                 *     tenant cluster has private nodes or `spec.simulatedNodes`.
                  */
                 defaultSimulatedNodes?: number;
                 /** @description Automatic deletion, and earlier deletions. */
@@ -3875,8 +4164,8 @@ export interface components {
                     phase?: "Distributing" | "Activating" | "Rewriting" | "Encrypted";
                     /** @description Number of Secrets that remain to be rewritten, once they have been counted. */
                     remaining?: number;
-                    /** @description Value of the annotation `hanse.dev/rotate-encryption-key` at that time. Another value requests a new key. */
-                    request?: string;
+                    /** @description Value of `status.requestedKeyRotation` at that time. */
+                    request?: number;
                     /** @description Number of Secrets that have been rewritten with it. */
                     rewritten?: number;
                 };
@@ -3889,6 +4178,33 @@ export interface components {
                     /** @description Digest of the selected version of the template. */
                     template?: string;
                 };
+                /** @description Its owner before the first change of ownership, as `user:NAME` or `team:NAME`. Absent until then. */
+                firstOwner?: string;
+                /** @description The user or team that made each share, and those that may hold its credentials. */
+                grantors?: {
+                    /** @description User or team that made it. */
+                    by: {
+                        /** @description Name of the team, if the request used a team's key. */
+                        team?: string;
+                        /** @description UID of the user or team. */
+                        uid?: string;
+                        /** @description Name of the user. */
+                        user?: string;
+                    };
+                    /** @description Name of the grant. */
+                    grant: string;
+                    /** @description For tokens: the earliest and the latest `iat` claim. */
+                    issued?: number[];
+                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
+                    via?: {
+                        /** @description Name of their grant. */
+                        grant: string;
+                        /** @description The earliest and the latest `iat` claim. */
+                        issued?: number[];
+                    };
+                }[];
+                /** @description The earlier definition whose node pools it keeps, while it has the condition `NodePoolsHeld`. */
+                heldDefinition?: Record<string, unknown>;
                 /** @description Release of the vCluster chart, under the `helm` runtime. */
                 helm?: {
                     /** @description Chart and values with which the control plane last ran successfully. A new host starts with them. */
@@ -4008,6 +4324,10 @@ export interface components {
                 registrationHash?: string;
                 /** @description Requested number of replicas of the control plane, while it is awake under the `pod` runtime. */
                 replicas?: number;
+                /** @description Number of the latest request to the subresource `rotateencryptionkey`. */
+                requestedKeyRotation?: number;
+                /** @description The requests that its region has yet to answer. Until then, the status shows their expected effect. */
+                requests?: Record<string, unknown>;
                 /** @description The latest restore from a snapshot. */
                 restore?: {
                     /** @description Name of the tenant cluster that the snapshot was taken of, if this one is a clone of it. */
@@ -4017,6 +4337,8 @@ export interface components {
                      * @description Time at which it completed or failed.
                      */
                     finishedAt?: string;
+                    /** @description True if the data comes from a backup file that an administrator uploads, and not from a stored snapshot. */
+                    fromBackup?: boolean;
                     /** @description Unique ID of the restore. */
                     id?: string;
                     /** @description Kubernetes version that wrote the snapshot. */
@@ -4254,15 +4576,6 @@ export interface components {
                 store?: {
                     /** @description True if that region has confirmed the handover, so that the tenant cluster keeps working when it is cut off. */
                     autonomous?: boolean;
-                    /** @description What users have agreed to lose. The region compares it with the loss when a request arrives. */
-                    confirmedLoss?: {
-                        /** @description For a change of node pools. */
-                        pools?: string;
-                        /** @description For a restore. */
-                        restore?: string;
-                        /** @description For a sleep. */
-                        sleep?: string;
-                    };
                     /**
                      * Format: date-time
                      * @description Time of the last contact with that region, if it is cut off. The status is as old as this.
@@ -4292,7 +4605,7 @@ export interface components {
                      * @description Time at which the last move failed or was aborted.
                      */
                     failedAt?: string;
-                    /** @description Name of the store group. Empty until it has a host, and until every server supports store groups. */
+                    /** @description Name of the store group. Empty until it has a host, and until a new installation has its groups. */
                     group?: string;
                     /** @description The move that is waiting or running. */
                     migration?: {
@@ -4474,6 +4787,56 @@ export interface components {
                                 [key: string]: string;
                             };
                         };
+                        /** @description Settings in the `spec` of the instance. A number may be written as a string, so that it can be a parameter. */
+                        spec?: {
+                            /** @description Exact version of the vCluster chart, under the `helm` runtime. It must agree with a version in the definition. */
+                            chartVersion?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Seconds after a manual sleep for which clients that had a watch open cannot wake it. The default is 1800.
+                             */
+                            ignoreWatchersSeconds?: string;
+                            /** @description Kubernetes version, such as `1.34` or `1.34.3`. It must agree with a version in `vcluster.yaml`. */
+                            kubernetesVersion?: string;
+                            /** @description Name of a PlacementPolicy. It can only narrow the regions that the project's policy allows. */
+                            placementPolicy?: string;
+                            /** @description If true, the charts and apps that leave the definition are uninstalled. By default, their releases stay. */
+                            pruneApps?: string;
+                            /** @description Region to start in, and to return to after a failover. Only a placement policy keeps the tenant cluster there. */
+                            region?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Number of GPUs (`nvidia.com/gpu`) of each simulated node, up to 64. The project has a default and a ceiling.
+                             */
+                            simulatedGpusPerNode?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Number of simulated nodes, which run no containers, up to 1000. The project has a default and a ceiling.
+                             */
+                            simulatedNodes?: string;
+                            /**
+                             * @description Class of the first store group. `Regional` keeps the objects in one region, where writes are faster. The default
+                             *     is `MultiRegion`, unless the project has a residency.
+                             */
+                            store?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Storage quota in bytes: at least 16777216, or 0 for none. Only an administrator can change it later.
+                             */
+                            storeBytes?: string;
+                            /** @description Name of the first store group. `status.store` has the current one. */
+                            storeGroup?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Limit on stored objects: at least 1000, or 0 for none. Only an administrator can change it later.
+                             */
+                            storeKeys?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Limit on the write rate of each server: at least 20, or 0 for none. Only an administrator can change it later.
+                             */
+                            storeWritesPerSecond?: string;
+                        };
                     };
                     /** @description Labels and annotations of the instance and, for a space, of its namespace. */
                     metadata?: {
@@ -4566,6 +4929,17 @@ export interface components {
                     /** @description Path of the value below `.Values`, with dots between its parts. */
                     variable?: string;
                 }[];
+                /** @description How changes reach the tenant clusters that use the template. */
+                rollout?: {
+                    /** @description Number of running tenant clusters that are updated at the same time, from 1 to 100. The default is 10. */
+                    batchSize?: number;
+                    /** @description Seconds within which a batch must become healthy, from 10 to 86400. The default is 600. */
+                    deadlineSeconds?: number;
+                    /** @description Number of tenant clusters that may fail without pausing the rollout, up to 100. The default is 0. */
+                    maxFailures?: number;
+                    /** @description While this is true, no batch starts. */
+                    paused?: boolean;
+                };
                 /** @description A field of vCluster Platform that has no effect: a SpaceTemplate is not applied to the host namespace. */
                 spaceTemplateRef?: Record<string, unknown>;
                 /** @description Definition of an unversioned template. */
@@ -4690,6 +5064,56 @@ export interface components {
                             labels?: {
                                 [key: string]: string;
                             };
+                        };
+                        /** @description Settings in the `spec` of the instance. A number may be written as a string, so that it can be a parameter. */
+                        spec?: {
+                            /** @description Exact version of the vCluster chart, under the `helm` runtime. It must agree with a version in the definition. */
+                            chartVersion?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Seconds after a manual sleep for which clients that had a watch open cannot wake it. The default is 1800.
+                             */
+                            ignoreWatchersSeconds?: string;
+                            /** @description Kubernetes version, such as `1.34` or `1.34.3`. It must agree with a version in `vcluster.yaml`. */
+                            kubernetesVersion?: string;
+                            /** @description Name of a PlacementPolicy. It can only narrow the regions that the project's policy allows. */
+                            placementPolicy?: string;
+                            /** @description If true, the charts and apps that leave the definition are uninstalled. By default, their releases stay. */
+                            pruneApps?: string;
+                            /** @description Region to start in, and to return to after a failover. Only a placement policy keeps the tenant cluster there. */
+                            region?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Number of GPUs (`nvidia.com/gpu`) of each simulated node, up to 64. The project has a default and a ceiling.
+                             */
+                            simulatedGpusPerNode?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Number of simulated nodes, which run no containers, up to 1000. The project has a default and a ceiling.
+                             */
+                            simulatedNodes?: string;
+                            /**
+                             * @description Class of the first store group. `Regional` keeps the objects in one region, where writes are faster. The default
+                             *     is `MultiRegion`, unless the project has a residency.
+                             */
+                            store?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Storage quota in bytes: at least 16777216, or 0 for none. Only an administrator can change it later.
+                             */
+                            storeBytes?: string;
+                            /** @description Name of the first store group. `status.store` has the current one. */
+                            storeGroup?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Limit on stored objects: at least 1000, or 0 for none. Only an administrator can change it later.
+                             */
+                            storeKeys?: string;
+                            /**
+                             * Format: int-or-string
+                             * @description Limit on the write rate of each server: at least 20, or 0 for none. Only an administrator can change it later.
+                             */
+                            storeWritesPerSecond?: string;
                         };
                     };
                     /** @description Labels and annotations of the instance and, for a space, of its namespace. */
@@ -4870,6 +5294,56 @@ export interface components {
                                     [key: string]: string;
                                 };
                             };
+                            /** @description Settings in the `spec` of the instance. A number may be written as a string, so that it can be a parameter. */
+                            spec?: {
+                                /** @description Exact version of the vCluster chart, under the `helm` runtime. It must agree with a version in the definition. */
+                                chartVersion?: string;
+                                /**
+                                 * Format: int-or-string
+                                 * @description Seconds after a manual sleep for which clients that had a watch open cannot wake it. The default is 1800.
+                                 */
+                                ignoreWatchersSeconds?: string;
+                                /** @description Kubernetes version, such as `1.34` or `1.34.3`. It must agree with a version in `vcluster.yaml`. */
+                                kubernetesVersion?: string;
+                                /** @description Name of a PlacementPolicy. It can only narrow the regions that the project's policy allows. */
+                                placementPolicy?: string;
+                                /** @description If true, the charts and apps that leave the definition are uninstalled. By default, their releases stay. */
+                                pruneApps?: string;
+                                /** @description Region to start in, and to return to after a failover. Only a placement policy keeps the tenant cluster there. */
+                                region?: string;
+                                /**
+                                 * Format: int-or-string
+                                 * @description Number of GPUs (`nvidia.com/gpu`) of each simulated node, up to 64. The project has a default and a ceiling.
+                                 */
+                                simulatedGpusPerNode?: string;
+                                /**
+                                 * Format: int-or-string
+                                 * @description Number of simulated nodes, which run no containers, up to 1000. The project has a default and a ceiling.
+                                 */
+                                simulatedNodes?: string;
+                                /**
+                                 * @description Class of the first store group. `Regional` keeps the objects in one region, where writes are faster. The default
+                                 *     is `MultiRegion`, unless the project has a residency.
+                                 */
+                                store?: string;
+                                /**
+                                 * Format: int-or-string
+                                 * @description Storage quota in bytes: at least 16777216, or 0 for none. Only an administrator can change it later.
+                                 */
+                                storeBytes?: string;
+                                /** @description Name of the first store group. `status.store` has the current one. */
+                                storeGroup?: string;
+                                /**
+                                 * Format: int-or-string
+                                 * @description Limit on stored objects: at least 1000, or 0 for none. Only an administrator can change it later.
+                                 */
+                                storeKeys?: string;
+                                /**
+                                 * Format: int-or-string
+                                 * @description Limit on the write rate of each server: at least 20, or 0 for none. Only an administrator can change it later.
+                                 */
+                                storeWritesPerSecond?: string;
+                            };
                         };
                         /** @description Labels and annotations of the instance and, for a space, of its namespace. */
                         metadata?: {
@@ -4916,6 +5390,8 @@ export interface components {
                     /** @description Type of the condition, in CamelCase. */
                     type: string;
                 }[];
+                /** @description Number of the latest request to the subresource `resumerollout`. */
+                requestedResume?: number;
                 /** @description Progress of the latest rollout. Absent until a change of the template has affected a tenant cluster. */
                 rollout?: {
                     /** @description Tenant clusters that are being updated. */
@@ -4935,8 +5411,8 @@ export interface components {
                         /** @description UID of the tenant cluster. */
                         uid?: string;
                     }[];
-                    /** @description Last value of the annotation `hanse.dev/rollout-resume` that was acted on. */
-                    observedResume?: string;
+                    /** @description Last value of `status.requestedResume` that was acted on. */
+                    observedResume?: number;
                     /** @description Number of tenant clusters that wait for their turn. */
                     pending?: number;
                     /**
@@ -5505,7 +5981,7 @@ export interface components {
             /** @description Observed state. */
             status?: Record<string, unknown>;
         };
-        /** @description The regions in which tenant clusters may run, and whether they fail over. A project or tenant cluster selects one with the annotation `hanse.dev/placement-policy`, and it cannot be deleted meanwhile. Every user may read it. */
+        /** @description The regions in which tenant clusters may run, and whether they fail over. A project or tenant cluster selects one with `spec.placementPolicy`, and it cannot be deleted meanwhile. Every user may read it. */
         "dev.hanse.v1.PlacementPolicy": {
             /** @description Group and version of this object. */
             apiVersion?: string;
@@ -5670,6 +6146,8 @@ export interface components {
                 region?: string;
                 /** @description UDP `host:port` of the server's tunnel endpoint. */
                 tunnel?: string;
+                /** @description Version of Hanse with which the server last started. Absent until its first start. */
+                version?: string;
             };
             /** @description Observed state of a server. It is computed on request and never stored. */
             status?: {
@@ -6000,6 +6478,29 @@ export interface components {
                 delivered?: number;
                 /** @description Number of events that were discarded, because they expired or the backlog was full. */
                 dropped?: number;
+                /** @description The user or team that set its URL. */
+                grantors?: {
+                    /** @description User or team that made it. */
+                    by: {
+                        /** @description Name of the team, if the request used a team's key. */
+                        team?: string;
+                        /** @description UID of the user or team. */
+                        uid?: string;
+                        /** @description Name of the user. */
+                        user?: string;
+                    };
+                    /** @description Name of the grant. */
+                    grant: string;
+                    /** @description For tokens: the earliest and the latest `iat` claim. */
+                    issued?: number[];
+                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
+                    via?: {
+                        /** @description Name of their grant. */
+                        grant: string;
+                        /** @description The earliest and the latest `iat` claim. */
+                        issued?: number[];
+                    };
+                }[];
                 /** @description The last request, other than a test. */
                 lastAttempt?: {
                     /** @description ID of the event, as in the `webhook-id` header. */
@@ -6047,10 +6548,12 @@ export interface components {
                  * @description Generation of `spec` that the status was computed for.
                  */
                 observedGeneration?: number;
-                /** @description Value of the annotation `hanse.dev/test-request` that `lastTest` was sent for. */
-                observedTestRequest?: string;
+                /** @description Number of the request that `lastTest` was sent for. */
+                observedTest?: number;
                 /** @description Number of events that wait for delivery. */
                 pending?: number;
+                /** @description Number of the latest request to the subresource `test`. */
+                requestedTest?: number;
             };
         };
         /** @description Non-secret key-value data, as used by Kubernetes tools. */
