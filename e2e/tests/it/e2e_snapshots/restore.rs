@@ -56,18 +56,21 @@ async fn kill_while_replacing(installation: &Installation, command: &str) -> Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_server_finishes_an_interrupted_restore_without_the_storage() -> Result<()> {
-    check_interrupted_restore("hanse snapshot restore work --yes --no-wait").await
+    check_interrupted_restore(|_| "hanse snapshot restore work --yes --no-wait".to_owned()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_server_finishes_the_interrupted_restore_of_a_backup() -> Result<()> {
     // This is the request of `hanse backup restore`, which would also wait for the end.
-    let upload = format!("kubectl --context {MANAGEMENT} create --raw '/restore?project=default&name=work' -f saved");
-    check_interrupted_restore(&upload).await
+    let request = "create --raw '/restore?project=default&name=work' -f saved";
+    // Without --server, kubectl 1.34 puts the path below that of the management API.
+    check_interrupted_restore(|gateway| format!("kubectl --context {MANAGEMENT} --server=https://{gateway} {request}"))
+        .await
 }
 
-/// Takes a snapshot and the backup `saved`, and checks that the command `restore` survives its coordinator.
-async fn check_interrupted_restore(restore: &str) -> Result<()> {
+/// Takes a snapshot and the backup `saved`, and checks that a restore survives its coordinator. `command` returns the
+/// command that starts it, given the address of a gateway.
+async fn check_interrupted_restore(command: impl Fn(&str) -> String) -> Result<()> {
     let installation = Installation::up()?;
     installation.disable_failover()?;
     installation.create_tenant("work", "eu")?;
@@ -90,8 +93,9 @@ async fn check_interrupted_restore(restore: &str) -> Result<()> {
     installation.kubectl(WORK, "delete secret s0")?;
     installation.kubectl(WORK, "create secret generic later")?;
 
+    let restore = command(&installation.gateways()[0]);
     let kill = async {
-        while !kill_while_replacing(&installation, restore).await? {}
+        while !kill_while_replacing(&installation, &restore).await? {}
         anyhow::Ok(())
     };
     tokio::time::timeout(TIMEOUT, kill).await??;
