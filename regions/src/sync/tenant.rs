@@ -12,7 +12,7 @@ use hanse_api::services::snapshot::CONDITION_SCHEDULED_SNAPSHOTS;
 use hanse_api::tenants::deleted::AUTO_DELETION_SCHEDULED;
 use hanse_api::tenants::loss::{self, ANY_LOSS, Loss, Operation, REQUEST_REJECTED, WORK_IN_PROGRESS};
 use hanse_api::tenants::request::TenantRequest;
-use hanse_api::tenants::virtual_cluster_instance::{POOLS_HELD, definition};
+use hanse_api::tenants::virtual_cluster_instance::POOLS_HELD;
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance, home, sleep};
 use hanse_api::{Condition, Conditions};
 use hanse_nodes::Inspector;
@@ -157,7 +157,7 @@ pub(super) async fn exchange(
             request => answers.answer(request).await?,
         }
     }
-    if confirmed_pools.is_some() || definition(own) != definition(copy) {
+    if confirmed_pools.is_some() || loss::changes_pools(own, &answers.next) {
         answers.decide_pools(confirmed_pools.unwrap_or_default()).await?;
     }
 
@@ -227,6 +227,8 @@ impl Answers<'_> {
 
     /// Applies the pools of the new definition, or keeps the current ones. The spec stays as the user has written it.
     async fn decide_pools(&mut self, confirmed: &str) -> Result<(), ObjectError> {
+        self.next.status.release_pools();
+
         if !self.next.status.is_asleep()
             && loss::changes_pools(self.own, &self.next)
             && let Some(lost) = self.unconfirmed_loss(Operation::Update(&self.next), confirmed).await?
@@ -234,8 +236,6 @@ impl Answers<'_> {
             let message = self.reject("the change of the node pools", &lost);
             self.show(POOLS_HELD, &message);
             self.next.status.held_definition = Some(Box::new(loss::definition_of_pools(self.own).clone()));
-        } else {
-            self.next.status.release_pools();
         }
         Ok(())
     }

@@ -378,6 +378,17 @@ async fn request_is_carried_out_once_when_it_arrives_whatever_the_clocks_say() {
 }
 
 #[tokio::test]
+async fn change_of_something_else_leaves_held_pools_alone() {
+    let (mut own, mut copy) = handed_over();
+    own.status.held_definition = Some(Box::default());
+    copy.spec.template.get_or_insert_default().helm_release.values = "policies: {}".into();
+
+    let next = exchange(&own, &copy).await;
+    assert_eq!(next.region.spec, copy.spec);
+    assert_eq!(next.region.status.held_definition, own.status.held_definition);
+}
+
+#[tokio::test]
 async fn neither_registry_changes_the_part_of_the_other() {
     let (mut own, mut copy) = handed_over();
     for (tenant, writer) in [(&mut own, "region"), (&mut copy, "management")] {

@@ -276,8 +276,7 @@ impl Render {
         }
         let before = self.tenant.object.as_ref();
         let mut confirmed_loss = std::mem::take(&mut tenant.status.confirmed_loss);
-        let is_redefined = before.status.virtual_cluster != tenant.status.virtual_cluster;
-        if is_redefined && (changes_pools(before, &tenant) || before.status.held_definition.is_some()) {
+        if changes_pools(before, &tenant) {
             if !has_confirmed_change(before, &tenant) {
                 confirmed_loss.clear();
             }

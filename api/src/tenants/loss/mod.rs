@@ -140,6 +140,11 @@ pub fn definition_of_pools(instance: &VirtualClusterInstance) -> &Definition {
     held.unwrap_or_else(|| definition(instance))
 }
 
+/// Returns true if an update leaves held node pools alone, because it neither ends the hold nor declares other pools.
+pub fn keeps_held_pools(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> bool {
+    new.status.held_definition.is_some() && json!(pools(old)) == json!(pools(new))
+}
+
 fn current_pools(instance: &VirtualClusterInstance) -> Vec<Pool> {
     let config = TenantConfig::shared(definition_of_pools(instance));
     config.private_nodes.clone().unwrap_or_default().pools
@@ -152,6 +157,7 @@ fn affected_nodes(
     claims: &[NodeClaim],
 ) -> BTreeSet<String> {
     let (before, after) = match operation {
+        Operation::Update(new) if keeps_held_pools(instance, new) => return BTreeSet::new(),
         Operation::Update(new) if !claims.is_empty() => (current_pools(instance), pools(new)),
         _ => Default::default(),
     };
@@ -258,9 +264,12 @@ pub fn change_digest(generation: i64, new: &VirtualClusterInstance) -> String {
     digest(&json!([generation, pools(new), requested_minor(new)]))
 }
 
-/// Returns true if the definition of `new` has other node pools than `old` has now.
+/// Returns true if an update asks for other node pools than `old` has, or for the end of their hold.
 pub fn changes_pools(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> bool {
-    definition_of_pools(old) != definition(new) && json!(current_pools(old)) != json!(pools(new))
+    if old.status.held_definition.is_some() {
+        return !keeps_held_pools(old, new);
+    }
+    definition(old) != definition(new) && json!(pools(old)) != json!(pools(new))
 }
 
 impl Loss {

@@ -118,9 +118,12 @@ async fn write(instance: Instance<'_>, args: &UpdateArgs, code: String, dry_run:
             let reference = vci.spec.template_ref.as_mut().filter(|r| !r.name.is_empty());
             reference.ok_or_else(missing)?.sync_once = true;
         }
-        // Repeating a change of pools that the region has rejected asks for them again.
-        let is_changed = *vci != old || vci.status.held_definition.is_some();
-        objects::annotate(&mut vci.metadata, ANNOTATION_CONFIRM, &code);
+
+        let definition = &args.definition;
+        let sets_definition = definition.uses_template() || definition.values.is_some() || !args.unset.is_empty();
+        let code = super::upgrade::code_to_send(vci, sets_definition, &code);
+        let is_changed = *vci != old || !code.is_empty();
+        objects::annotate(&mut vci.metadata, ANNOTATION_CONFIRM, code);
         Ok(is_changed)
     });
     Ok(written.await?.then_some(code))

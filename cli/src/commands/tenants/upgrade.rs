@@ -92,7 +92,8 @@ pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
             if let Some(version) = &args.chart_version {
                 set_chart_version(vci, version)?;
             }
-            objects::annotate(&mut vci.metadata, ANNOTATION_CONFIRM, &code);
+            let code = code_to_send(vci, values.is_some(), &code);
+            objects::annotate(&mut vci.metadata, ANNOTATION_CONFIRM, code);
             Ok(true)
         })
     };
@@ -222,6 +223,15 @@ enum State {
     Rejected(String),
     /// The text continues "the upgrade of the tenant cluster".
     Failed(String),
+}
+
+/// Returns the confirmation code for an update. Without any code, a repeated definition would change nothing. With a
+/// wrong one, the server lists what the pools that a region has rejected would lose.
+pub(super) fn code_to_send<'a>(vci: &VirtualClusterInstance, sets_definition: bool, code: &'a str) -> &'a str {
+    if code.is_empty() && sets_definition && vci.status.held_definition.is_some() {
+        return "ask";
+    }
+    code
 }
 
 /// Returns the region's message if it has rejected the current spec, or a change that followed `old_generation`.

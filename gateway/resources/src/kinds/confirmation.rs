@@ -10,7 +10,7 @@ use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::home;
-use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, Loss, Operation, change_digest, changes_pools};
+use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, Loss, Operation, change_digest, changes_pools, keeps_held_pools};
 use hanse_api::tenants::request::TenantRequest;
 use hanse_api::tenants::sleep::{self, Client};
 use hanse_api::tenants::virtual_cluster_instance::{definition, host, template_name};
@@ -72,14 +72,18 @@ pub(super) async fn admit_update(
     // A restored tenant cluster waits for the host that has its volumes, unless it is given another one.
     let (previous, next) = (before.status.deletion.previous_cluster.as_str(), host(after));
     let leaves_host = host(before).is_empty() && !previous.is_empty() && !next.is_empty() && next != previous;
-    let has_held_pools = before.status.held_definition.is_some();
-    let asks_for_pools = is_redefined || has_held_pools && is_repeated(before, new);
+
+    let ends_hold = keeps_held_pools(before, after) && asks_for_held_pools(before, new, code);
+    if ends_hold {
+        after.status.release_pools();
+    }
+
     let removed_apis = Box::pin(context.inspector.removed_apis(before, after)).await;
     let operation = match after.status.is_asleep() && !before.status.is_asleep() {
         _ if leaves_host => Operation::Move,
         // A sleep releases the machines of all pools.
         true => Operation::Sleep,
-        false if asks_for_pools || removed_apis.is_some() => Operation::Update(after),
+        false if is_redefined || ends_hold || removed_apis.is_some() => Operation::Update(after),
         false => return Ok(()),
     };
     let place = format!("the annotation {ANNOTATION_CONFIRM}");
@@ -91,8 +95,8 @@ pub(super) async fn admit_update(
 
     let confirmed_loss = loss.fingerprint();
     let is_update = matches!(operation, Operation::Update(_));
-    if is_update && definition(new) == definition(after) {
-        if has_held_pools || changes_pools(before, after) {
+    if is_update && (ends_hold || definition(new) == definition(after)) {
+        if changes_pools(before, after) {
             home::submit(new, None, TenantRequest::ApplyPools { confirmed_loss });
         }
     } else if !before.status.store.region.is_empty() {
@@ -110,19 +114,14 @@ pub(super) async fn admit_update(
     Ok(())
 }
 
-/// Returns true for an update that only asks for the stored definition again. Others, such as a change of access,
-/// must not depend on a confirmation.
-fn is_repeated(before: &VirtualClusterInstance, new: &VirtualClusterInstance) -> bool {
-    let syncs = new
-        .spec
-        .template_ref
-        .as_ref()
-        .is_some_and(|reference| reference.sync_once);
-    let is_unchanged = before.spec == new.spec
-        && before.metadata.labels == new.metadata.labels
-        && before.metadata.annotations == new.metadata.annotations
-        && before.metadata.finalizers == new.metadata.finalizers;
-    syncs || is_unchanged
+/// Returns true for an update that asks again for the pools that a region has rejected: it syncs the template, or it
+/// sends a confirmation `code` with the stored spec.
+fn asks_for_held_pools(before: &VirtualClusterInstance, new: &VirtualClusterInstance, code: &str) -> bool {
+    let syncs = |tenant: &VirtualClusterInstance| {
+        let reference = tenant.spec.template_ref.as_ref();
+        reference.is_some_and(|reference| reference.sync_once)
+    };
+    (syncs(new) && !syncs(before)) || (!code.is_empty() && before.spec == new.spec)
 }
 
 /// Handles an authorized request for the subresource.
