@@ -94,7 +94,12 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
         super::upgrade::wait(app, instance, old.metadata.generation, step, args.timeout.timeout).await?;
     } else if !args.no_wait && changes_template {
         let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", args.name));
-        wait_resolved(instance, old.metadata.generation, &mut step, args.timeout.timeout).await?;
+        let is_pending = wait_resolved(instance, old.metadata.generation, &mut step, args.timeout.timeout).await?;
+        if is_pending {
+            step.done("requested; its region is cut off");
+            let outcome = "its region applies or rejects it when it is connected again";
+            return app.output.line(&format!("update of {name} requested; {outcome}"));
+        }
         step.done("template applied");
     }
     app.output.line(&format!("{} updated", args.name))?;
@@ -130,7 +135,13 @@ async fn write(instance: Instance<'_>, args: &UpdateArgs, code: String, dry_run:
 }
 
 /// Waits until the controller has rendered the current `spec`, and a connected region has accepted its node pools.
-async fn wait_resolved(instance: Instance<'_>, old_generation: i64, step: &mut Step, timeout: Duration) -> Result<()> {
+/// Returns true if the region is cut off, and has not answered.
+async fn wait_resolved(
+    instance: Instance<'_>,
+    old_generation: i64,
+    step: &mut Step,
+    timeout: Duration,
+) -> Result<bool> {
     let (name, hint) = (instance.name, format!("run {} for details", instance.get_command()));
     let wait = Wait::new(step, timeout, |waited, _| {
         format!("the template of {name} is not applied after {waited}")
@@ -143,7 +154,7 @@ async fn wait_resolved(instance: Instance<'_>, old_generation: i64, step: &mut S
             Some(c) if c.is_true() && awaits_region => Ok(Progress::Waiting("waiting for its region".to_owned())),
             Some(c) if c.is_true() => match super::upgrade::rejection(vci, old_generation) {
                 Some(message) => Err(Error::new(ErrorClass::Conflict, message)),
-                None => Ok(Progress::Done(())),
+                None => Ok(Progress::Done(vci.status.requests.is_pending())),
             },
             Some(c) if c.is_false() => {
                 Err(Error::failed(format!("the template of {name} cannot be applied: {}", c.message)).with_hint(&hint))
