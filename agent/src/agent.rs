@@ -157,7 +157,8 @@ impl std::fmt::Debug for Agent {
 #[async_trait]
 impl AgentEvents for Agent {
     async fn request(&self, _server: &str, head: RequestHead, body: Body) -> http::Response<Body> {
-        let (target, started) = (metrics::target_label(&head.target), self.host.clock.mono());
+        let target = metrics::target_label(&head.target);
+        let started = self.host.clock.mono();
         let response = if let Target::Logs { id } = &head.target {
             let read = match self.proxy.authenticate(&head) {
                 Ok(_reader) => self.runtime.logs(id, &head).await,
@@ -181,7 +182,8 @@ impl AgentEvents for Agent {
     }
 
     async fn upgrade(&self, _server: &str, head: RequestHead) -> UpgradeOutcome {
-        let (target, started) = (metrics::target_label(&head.target), self.host.clock.mono());
+        let target = metrics::target_label(&head.target);
+        let started = self.host.clock.mono();
         if let Target::Tenant { id } | Target::TenantWithToken { id } = &head.target {
             self.host.await_tenant(id).await;
         }
@@ -273,7 +275,8 @@ impl Agent {
     ///
     /// Returns the errors of [`Self::run`].
     pub async fn run_until(config: AgentConfig, deps: Deps, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
-        let (mut stop, shutdown) = (Box::pin(stop), deps.supervisor.shutdown_token());
+        let mut stop = Box::pin(stop);
+        let shutdown = deps.supervisor.shutdown_token();
         let (agent, dialer) = tokio::select! {
             biased;
             () = &mut stop => return Ok(()),
@@ -290,7 +293,8 @@ impl Agent {
             stop.await;
             return Ok(());
         };
-        let (pod, leadership) = (replica::pod_name()?, self.host.leadership.clone());
+        let pod = replica::pod_name()?;
+        let leadership = self.host.leadership.clone();
         let replica = Replica {
             host: &self.host,
             runtime: &*self.runtime,
@@ -364,7 +368,9 @@ impl Agent {
         };
         let dialer = dialer.map_err(AgentError::Tunnel)?;
         let stop = || deps.supervisor.shutdown_token().phase(TaskKind::BestEffort.phase());
-        let (known_servers, dialer_handle, stopped) = (Arc::clone(&self.servers), dialer.clone(), stop());
+        let known_servers = Arc::clone(&self.servers);
+        let dialer_handle = dialer.clone();
+        let stopped = stop();
         deps.supervisor.spawn(TaskKind::BestEffort, "server list", async move {
             known_servers.follow(dialer_handle, stopped).await;
             Ok(())
@@ -377,7 +383,8 @@ impl Agent {
             servers: Arc::clone(&self.servers),
             dialer: dialer.clone(),
         };
-        let (stopped, verifier) = (stop(), self.proxy.verifier());
+        let stopped = stop();
+        let verifier = self.proxy.verifier();
         // Renewal and re-enrolment both replace the certificate file. In one task, they never write at the same time.
         deps.supervisor.spawn(TaskKind::BestEffort, "credentials", async move {
             tokio::select! {
@@ -388,7 +395,8 @@ impl Agent {
             }
             Ok(())
         });
-        let (servers, tunnel) = (Arc::clone(&self.servers), dialer.clone());
+        let servers = Arc::clone(&self.servers);
+        let tunnel = dialer.clone();
         register_callback(&self.registry, "tunnel", move || {
             metrics::tunnel_families(&servers.current(), &tunnel.connections())
         });
@@ -489,8 +497,10 @@ impl Agent {
     }
 
     fn spawn_reports(&self, cluster: String, version: String) {
-        let (mut applied, is_replica) = (self.applied.clone(), self.state.shared.is_some());
-        let (host, uplink) = (self.host.clone(), self.uplink.clone());
+        let mut applied = self.applied.clone();
+        let is_replica = self.state.shared.is_some();
+        let host = self.host.clone();
+        let uplink = self.uplink.clone();
         let external = self.external.clone();
         let runtime = self.runtime.clone();
         let chart_version = self.runtime.default_chart_version().map(str::to_owned);
@@ -555,7 +565,8 @@ impl Agent {
                         () = shutdown.cancelled() => return Ok(()),
                         () = host.clock.sleep(LOG_ROTATION_INTERVAL) => {}
                     }
-                    let (layout, now) = (host.info.layout.clone(), host.clock.wall());
+                    let layout = host.info.layout.clone();
+                    let now = host.clock.wall();
                     tokio::task::spawn_blocking(move || rotate_all(&layout, now)).await??;
                 }
             });
@@ -579,7 +590,8 @@ async fn open_host(
     let ports = PortAllocator::open(layout.ports(), config.listen_address, config.ports)?;
     let (info, releases) = load_releases(config, &isolation, tools, &*deps.clock).await?;
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let (dir, shared) = (layout.releases(), state.shared.clone());
+    let dir = layout.releases();
+    let shared = state.shared.clone();
     let host = Arc::new(Host {
         info,
         leadership: shared.as_ref().map_or(Leadership::sole(), |_| Leadership::follower()),

@@ -160,7 +160,8 @@ impl Runner {
 
     /// Runs `job`, and returns the revision that it deployed.
     async fn execute(&self, task: &AppTask, job: AppJob, guard: &Arc<DataGuard>) -> Result<u32, AppResult> {
-        let (helm, mut release) = (&self.host.helm, self.release(&job)?);
+        let helm = &self.host.helm;
+        let mut release = self.release(&job)?;
         if self.is_exposed_to_users(&job).await? {
             let message = format!(
                 "namespace {} belongs to a space or tenant cluster, whose users could act as this app's owner; use \

@@ -129,15 +129,14 @@ mod tests {
             (146, Some("4"), "", true),
             (147, Some("5"), "own", true),
         ] {
-            let (version, holder) = (version.map(str::to_owned), holder.to_owned());
-            let (record, now) = (
-                Record {
-                    version,
-                    holder,
-                    term: 1,
-                },
-                Duration::from_secs(seconds),
-            );
+            let version = version.map(str::to_owned);
+            let holder = holder.to_owned();
+            let record = Record {
+                version,
+                holder,
+                term: 1,
+            };
+            let now = Duration::from_secs(seconds);
             assert_eq!(observer.is_vacant(&record, "own", now), expected, "{seconds}");
         }
     }

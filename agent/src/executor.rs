@@ -135,7 +135,9 @@ impl Executor {
             );
             self.remove_orphans(&intent, &exited_tx).await?;
         }
-        let (host, mut is_pending, mut search_at) = (self.host.clone(), true, Duration::ZERO);
+        let host = self.host.clone();
+        let mut is_pending = true;
+        let mut search_at = Duration::ZERO;
         loop {
             if is_pending {
                 match self.apply_latest(&exited_tx).await {
@@ -210,10 +212,8 @@ impl Executor {
 
     /// Returns true while a new replica lacks a regional intent, and so might stop what that region has started.
     fn awaits_region(&mut self) -> bool {
-        let (is_new, now) = (
-            self.shared.is_some() && self.applied.borrow().is_none(),
-            self.host.clock.mono(),
-        );
+        let is_new = self.shared.is_some() && self.applied.borrow().is_none();
+        let now = self.host.clock.mono();
         is_new && self.intent_store.is_behind() && now < *self.behind_since.get_or_insert(now) + REGIONAL_WAIT
     }
 
@@ -285,10 +285,12 @@ impl Executor {
         let (sender, receiver) = watch::channel(desired.cloned());
         match check_tenant(tenant) {
             Ok(()) => {
-                let (runtime, external) = (self.runtime.clone(), self.external.clone());
+                let runtime = self.runtime.clone();
+                let external = self.external.clone();
                 let is_external = desired.is_some_and(|intent| intent.external.is_some());
                 self.workers.insert(tenant.to_owned(), sender);
-                let (set_desired, tenant) = (exited_tx.clone(), tenant.to_owned());
+                let set_desired = exited_tx.clone();
+                let tenant = tenant.to_owned();
                 self.host
                     .supervisor
                     .spawn(TaskKind::Session, format!("tenant {tenant}"), async move {

@@ -52,7 +52,8 @@ pub async fn load_or_enrol(
     if state.read([CERT_FILE]).await? == [None] {
         // An unreadable CA must be reported before the token is spent.
         read(&config.ca_file)?;
-        let (token, key) = (read_token(config, state)?, load_or_generate_key(state).await?);
+        let token = read_token(config, state)?;
+        let key = load_or_generate_key(state).await?;
         let enrolled = request_enrolment(config, &token, &key, servers, settings, clock).await?;
         check_cluster(&enrolled.cluster, config)?;
         let stored = state.update([CERT_FILE], |[cert]| {
@@ -207,7 +208,8 @@ pub async fn re_enrol(
         let stored = state.update([CERT_FILE, KEY_FILE, NEXT_KEY_FILE, USED_TOKEN_FILE], |files| {
             // Otherwise another replica has completed this enrolment, and may have begun the next one.
             if files[2].as_ref() == Some(&key) {
-                let (cert, used) = (enrolled.cert_pem.clone(), token.id().to_owned());
+                let cert = enrolled.cert_pem.clone();
+                let used = token.id().to_owned();
                 *files = [Some(cert), Some(key.clone()), None, Some(used)];
             }
             Ok(())

@@ -85,7 +85,8 @@ impl Leadership {
 
     /// Runs `work` while this process leads. A resignation drops it, and the result then stays pending.
     pub fn lead<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        let (leadership, work) = (self.clone(), Box::pin(work));
+        let leadership = self.clone();
+        let work = Box::pin(work);
         async move {
             tokio::select! {
                 biased;
@@ -128,7 +129,8 @@ mod tests {
 
     #[tokio::test]
     async fn leader_with_an_expired_lease_waits_for_its_renewal() {
-        let (leadership, clock) = (Leadership::follower(), hanse_runtime::clock::SystemClock::new());
+        let leadership = Leadership::follower();
+        let clock = hanse_runtime::clock::SystemClock::new();
         leadership.promote();
         leadership.extend(clock.mono());
         let mut confirmed = Box::pin(leadership.confirm(&clock));
@@ -139,7 +141,8 @@ mod tests {
 
     #[test]
     fn work_runs_only_between_promotion_and_resignation() {
-        let (leadership, lock) = (Leadership::follower(), tokio::sync::Mutex::new(()));
+        let leadership = Leadership::follower();
+        let lock = tokio::sync::Mutex::new(());
         let mut work = Box::pin(leadership.lead(async {
             let _held = lock.lock().await;
             pending::<()>().await;

@@ -307,7 +307,8 @@ mod tests {
     #[test]
     fn socket_paths_are_short_and_unique() {
         let layout = Layout::new(Path::new("/d"));
-        let (a, b) = (layout.socket("tenant-a"), layout.socket(&"b".repeat(200)));
+        let a = layout.socket("tenant-a");
+        let b = layout.socket(&"b".repeat(200));
         assert_ne!(a, b);
         assert_eq!(b.as_os_str().len(), "/d/s/".len() + 12 + ".sock".len());
     }

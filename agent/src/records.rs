@@ -30,7 +30,8 @@ pub(crate) struct OwnNamespace {
 
 impl OwnNamespace {
     pub(crate) fn new(client: kube::Client, name: &str, clock: SharedClock) -> Self {
-        let (namespace, name) = (client.default_namespace().to_owned(), name.to_owned());
+        let namespace = client.default_namespace().to_owned();
+        let name = name.to_owned();
         let mut api = ApiClient::new(client, clock);
         api.bounds.timeout = REQUEST_TIMEOUT;
         Self { api, namespace, name }
@@ -104,7 +105,8 @@ impl StateFiles {
         let Some(own) = &self.shared else {
             return self.update_on_disk(names, change);
         };
-        let (path, mut conflicts) = (format!("{}/{}-state", own.secrets(), own.name), 0);
+        let path = format!("{}/{}-state", own.secrets(), own.name);
+        let mut conflicts = 0;
         loop {
             let secret: Secret = Box::pin(own.api.get(&path)).await.map_err(AgentError::SharedState)?;
             let data = secret.data.unwrap_or_default();
@@ -129,7 +131,8 @@ impl StateFiles {
         names: [&str; N],
         change: impl Fn(&mut [Option<String>; N]) -> Result<T, AgentError>,
     ) -> Result<T, AgentError> {
-        let (paths, mut old) = (names.map(|name| self.dir.join(name)), [const { None }; N]);
+        let paths = names.map(|name| self.dir.join(name));
+        let mut old = [const { None }; N];
         for (path, text) in paths.iter().zip(&mut old) {
             *text = files::read_optional(path)?.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         }
@@ -175,7 +178,8 @@ impl Records {
             files::private_dir(&self.dir)?;
             return files::write_atomic(&self.location(key), record);
         };
-        let (metadata, record) = (own.metadata(&own.record_name(key)), ByteString(record.to_vec()));
+        let metadata = own.metadata(&own.record_name(key));
+        let record = ByteString(record.to_vec());
         let secret = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": { key: record } });
         let applied = Box::pin(own.api.apply(&own.record_path(key), &secret)).await;
         applied.map(drop).map_err(AgentError::SharedState)

@@ -90,7 +90,8 @@ pub(crate) async fn wait_for_status(host: &Host, runtime: &dyn TenantRuntime, ap
 }
 
 fn is_complete(cache: &StatusCache, intent: &Intent, present: &[String]) -> bool {
-    let (tenants, spaces) = (cache.all(), cache.spaces().unwrap_or_default());
+    let tenants = cache.all();
+    let spaces = cache.spaces().unwrap_or_default();
     if !present.iter().all(|id| tenants.iter().any(|it| it.tenant == *id)) {
         return false;
     }
@@ -289,7 +290,8 @@ mod tests {
 
     #[test]
     fn first_report_waits_for_every_tenant_and_its_objects() {
-        let (cache, mut intent) = (StatusCache::default(), Intent::default());
+        let cache = StatusCache::default();
+        let mut intent = Intent::default();
         intent.tenants.push(TenantIntent::default());
         assert!(!is_complete(&cache, &intent, &[]));
         cache.set(TenantReport {
@@ -305,7 +307,9 @@ mod tests {
     #[tokio::test]
     async fn replica_is_cut_off_only_while_another_one_has_servers() {
         for has_servers in [false, true] {
-            let (state, mut own, mut other) = (crate::records::tests::shared_state(), 0, 0);
+            let state = crate::records::tests::shared_state();
+            let mut own = 0;
+            let mut other = 0;
             for _round in 0..CUT_OFF_ROUNDS {
                 own = count_cut_off(&state, false, own).await.unwrap();
                 other = count_cut_off(&state, has_servers, other).await.unwrap();

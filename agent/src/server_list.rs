@@ -192,7 +192,8 @@ mod tests {
                 .unwrap()
         };
         let names = |known: &KnownServers| -> Vec<String> { known.current().all.into_iter().map(|s| s.name).collect() };
-        let (known, lagging) = (open().await, open().await);
+        let known = open().await;
+        let lagging = open().await;
         assert_eq!(names(&known), ["eu-1"]);
         let encode = |revision, endpoints: &[ServerEndpoint]| {
             let members = ServerList {

@@ -89,7 +89,8 @@ impl AuditFilter {
 
     /// Returns true if the event meets all conditions.
     pub fn matches(&self, record: &AuditRecord) -> bool {
-        let (event, at) = (&record.status, Timestamp::from_millis(record.spec.at));
+        let event = &record.status;
+        let at = Timestamp::from_millis(record.spec.at);
         let among = |wanted: &str, actual: &[&str]| wanted.is_empty() || actual.contains(&wanted);
         let object = event.object_ref.clone().unwrap_or_default();
         let with_subresource = format!("{}/{}", object.resource, object.subresource);

@@ -97,7 +97,8 @@ pub fn validate(references: &Value) -> Vec<Cause> {
             format!("Too many: {}: must have at most {MAX_OWNERS} items", items.len()),
         )];
     }
-    let (mut causes, mut read) = (Vec::new(), Vec::with_capacity(items.len()));
+    let mut causes = Vec::new();
+    let mut read = Vec::with_capacity(items.len());
     for item in items {
         match OwnerReference::deserialize(item) {
             Ok(reference) if item.is_object() => read.push(reference),
@@ -156,7 +157,8 @@ fn validate_reference(reference: &OwnerReference, invalid: &dyn Fn(&str, String)
 
 /// Removes exact duplicates from `references` and returns their UIDs.
 pub fn deduplicate(references: &mut Vec<Value>) -> Vec<String> {
-    let (mut seen, mut duplicates) = (HashSet::new(), Vec::new());
+    let mut seen = HashSet::new();
+    let mut duplicates = Vec::new();
     references.retain(|item| {
         let is_new = seen.insert(item.to_string());
         if !is_new {
@@ -369,7 +371,8 @@ mod tests {
 
     #[test]
     fn duplicate_references_are_removed() {
-        let (a, b) = (json!({ "uid": "1", "name": "a" }), json!({ "uid": "1", "name": "b" }));
+        let a = json!({ "uid": "1", "name": "a" });
+        let b = json!({ "uid": "1", "name": "b" });
         let mut references = vec![a.clone(), b.clone(), a.clone()];
         assert_eq!(deduplicate(&mut references), ["1"]);
         assert_eq!(references, [a, b]);

@@ -17,7 +17,8 @@ impl<'a> Version<'a> {
         let text = text.strip_prefix('v').unwrap_or(text);
         let text = text.split_once('+').map_or(text, |(version, _)| version);
         let (core, prerelease) = text.split_once('-').unwrap_or((text, ""));
-        let (mut numbers, mut given) = ([0u64; 3], 0);
+        let mut numbers = [0u64; 3];
+        let mut given = 0;
         for (index, part) in core.split('.').enumerate() {
             let slot = numbers.get_mut(index)?;
             if !matches!(part, "x" | "X" | "*") && given == index {

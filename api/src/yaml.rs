@@ -118,7 +118,8 @@ pub fn check_merges(text: &str) -> Result<(), InvalidYaml> {
     if !text.contains("<<") && !text.contains('!') {
         return Ok(());
     }
-    let (mut current, mut parents) = (Cost::default(), Vec::new());
+    let mut current = Cost::default();
+    let mut parents = Vec::new();
     let mut anchors = HashMap::<usize, Cost>::new();
     for (event, _) in Parser::new_from_str(text.trim_start_matches('\u{feff}')).map_while(Result::ok) {
         let (anchor, child) = match event {
@@ -160,7 +161,8 @@ mod tests {
         let merged = parse("a: &a {x: 1}\nb: {<<: *a, z: 2}", 100).unwrap();
         assert_eq!(merged[0]["b"], serde_json::json!({ "x": 1, "z": 2 }));
         for key in ["<<", "*k "] {
-            let (list, open) = ("1,".repeat(1000), format!("{{{key}: ").repeat(50));
+            let list = "1,".repeat(1000);
+            let open = format!("{{{key}: ").repeat(50);
             let text = format!("k: &k <<\na: &a {{x: [{list}]}}\nb: {open}*a{}", "}".repeat(50));
             assert!(parse(&text, 1 << 20).unwrap_err().0.contains("merge keys"), "{key}");
         }

@@ -59,10 +59,12 @@ impl Setup {
     }
 
     async fn prepare(&self, lab: &Lab) -> Result<()> {
-        let (access, wait) = (lab.access(), format!("--failover-after={}s", self.failover_seconds));
+        let access = lab.access();
+        let wait = format!("--failover-after={}s", self.failover_seconds);
         access.hanse(&["placement-policy", "create", POLICY, &wait]).await?;
         access.hanse(&["server", "leader-preference", LEADER]).await?;
-        let (client, path) = (access.client(LEADER)?, format!("/apis/hanse.dev/v1/servers/{LEADER}-1"));
+        let client = access.client(LEADER)?;
+        let path = format!("/apis/hanse.dev/v1/servers/{LEADER}-1");
         eventually("the leaders to move", async || {
             let server: Value = serde_json::from_str(&get(&client, &path).await?)?;
             let groups = server["status"]["groups"].as_array().context("there are no groups")?;
@@ -81,7 +83,8 @@ impl Setup {
 
     /// Makes `region` go silent, and returns that time.
     pub(crate) async fn lose_region(&self, lab: &mut Lab, region: &str) -> Result<Instant> {
-        let (lost_at, percent) = (Instant::now(), self.loss);
+        let lost_at = Instant::now();
+        let percent = self.loss;
         lab.inject(&Fault::PacketLoss { percent, jitter_ms: 0 }).await?;
         lab.inject(&Fault::SilenceRegion { region: region.into() }).await?;
         Ok(lost_at)
@@ -89,7 +92,8 @@ impl Setup {
 
     /// Returns the title of the results of a failover.
     pub(crate) fn failover_title(&self) -> String {
-        let (wait, loss) = (self.failover_seconds, self.loss);
+        let wait = self.failover_seconds;
+        let loss = self.loss;
         format!("Failover with a wait of {wait} s and {loss} % packet loss (s)")
     }
 

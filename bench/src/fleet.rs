@@ -77,7 +77,9 @@ pub struct Options {
 ///
 /// Returns an error if the sizes contradict each other, the installation does not start or a request fails.
 pub fn run(options: &Options) -> Result<Targets> {
-    let (tenants, awake, claims) = (options.tenants, options.awake, options.claims);
+    let tenants = options.tenants;
+    let awake = options.awake;
+    let claims = options.claims;
     ensure!(awake <= tenants, "--awake must not exceed --tenants");
     ensure!(awake > 0 || claims == 0, "--awake=0 needs --claims=0");
     ensure!(options.agents >= REGIONS.len(), "--agents must be at least 3");
@@ -86,7 +88,8 @@ pub fn run(options: &Options) -> Result<Targets> {
     let outcome = options.setup.run(options.rtt, async |lab| {
         let access = lab.access();
         let agents = REGIONS.into_iter().cycle().take(options.agents).map(|region| {
-            let (intent, start_time) = (Default::default(), options.start_time);
+            let intent = Default::default();
+            let start_time = options.start_time;
             (region, LightAgent { intent, start_time })
         });
         let agents = Vec::from_iter(agents);
@@ -147,10 +150,13 @@ async fn run_agents(access: &Access, region: &'static str, agents: &[(&'static s
     let mut servers = Servers::default();
     servers.preferred.insert(format!("{region}-1"));
     for region in REGIONS {
-        let (name, address) = (format!("{region}-1"), address(region)?);
+        let name = format!("{region}-1");
+        let address = address(region)?;
         servers.all.push(ServerAddress { name, address });
     }
-    let (client, address, agents) = (access.client(region)?, address(region)?, agents.to_vec());
+    let client = access.client(region)?;
+    let address = address(region)?;
+    let agents = agents.to_vec();
     let run = async move || {
         let own = agents.into_iter().enumerate().filter(|(_, (own, _))| *own == region);
         let starts = iter(own.map(async |(n, (_, agent))| {
@@ -180,7 +186,8 @@ impl Fleet<'_> {
         let options = self.options;
         self.prepare().await?;
         self.measure_idle(0).await;
-        let (asleep, step) = (options.tenants - options.awake, options.step.get());
+        let asleep = options.tenants - options.awake;
+        let step = options.step.get();
         for first in (0..asleep).step_by(step) {
             let end = asleep.min(first + step);
             self.create_asleep(first..end).await?;
@@ -192,7 +199,8 @@ impl Fleet<'_> {
             get(&self.client, &format!("{API}/{TENANTS}?limit={PAGE_SIZE}")).await?;
             times.push(started.elapsed());
         }
-        let (title, time) = (format!("List of up to {PAGE_SIZE} (ms)"), median_time(times)?);
+        let title = format!("List of up to {PAGE_SIZE} (ms)");
+        let time = median_time(times)?;
         self.curves.add(&title, "median", asleep, time.as_secs_f64() * 1000.0);
         if options.awake > 0 {
             self.create_awake(asleep..options.tenants).await?;
@@ -227,7 +235,8 @@ impl Fleet<'_> {
         tokio::time::sleep(window).await;
         for (index, pid) in self.servers.iter().enumerate() {
             let mut add = |title, value| self.curves.add(title, REGIONS[index], tenants, value);
-            let (cpu, memory) = (cpu_time(&[*pid]).saturating_sub(before[index]), memory_mib(&[*pid]));
+            let cpu = cpu_time(&[*pid]).saturating_sub(before[index]);
+            let memory = memory_mib(&[*pid]);
             add(IDLE_CPU, cpu.div_duration_f64(window) * 100.0);
             add("Memory (MiB)", memory as f64);
             if let Some(empty) = self.empty_mib.get(index) {
@@ -248,7 +257,9 @@ impl Fleet<'_> {
     }
 
     async fn create_asleep(&mut self, numbers: Range<usize>) -> Result<()> {
-        let (started, batch, count) = (Instant::now(), format!("from-{}", numbers.start), numbers.len());
+        let started = Instant::now();
+        let batch = format!("from-{}", numbers.start);
+        let count = numbers.len();
         concurrently(numbers.clone().map(|n| {
             let spec = json!({ "templateRef": { "name": "small" }, "parameters": format!("team: t{n}") });
             self.create(n, &batch, json!({ "sleepmode.loft.sh/force": "true" }), spec)
@@ -266,7 +277,9 @@ impl Fleet<'_> {
     }
 
     async fn create_awake(&mut self, numbers: Range<usize>) -> Result<()> {
-        let (started, count, claims) = (Instant::now(), numbers.len(), self.options.claims);
+        let started = Instant::now();
+        let count = numbers.len();
+        let claims = self.options.claims;
         concurrently(numbers.clone().enumerate().map(|(index, n)| {
             // These quantities add up to `claims`.
             let pool = json!({ "name": "gpu", "quantity": (claims + index) / count });
@@ -295,7 +308,8 @@ impl Fleet<'_> {
     }
 
     async fn fail_over(&mut self, lab: &mut Lab) -> Result<()> {
-        let (options, agents) = (self.options, self.agents);
+        let options = self.options;
+        let agents = self.agents;
         let without_host = || {
             let mut hosted = BTreeSet::new();
             for (_, agent) in agents.iter().filter(|(region, _)| *region != LEADER) {
@@ -303,7 +317,8 @@ impl Fleet<'_> {
             }
             options.awake.saturating_sub(hosted.len())
         };
-        let (lost, title) = (without_host(), options.setup.failover_title());
+        let lost = without_host();
+        let title = options.setup.failover_title();
         ensure!(lost > 0, "no tenant cluster runs in {LEADER}; raise --awake");
         let lost_at = options.setup.lose_region(lab, LEADER).await?;
         let mut add = |series: String| {

@@ -55,7 +55,8 @@ pub(crate) async fn enrol(client: &Client, address: &str, name: String, region: 
     create(client, &format!("{API}/clusters"), cluster).await?;
     let issued = post(client, &format!("{API}/clusters/{name}/enrolmenttoken"), json!({})).await?;
     let token = EnrolmentToken::parse(issued["status"]["token"].as_str().context("no token was issued")?)?;
-    let (key, clock) = (generate_key_pair()?.key, SystemClock::shared());
+    let key = generate_key_pair()?.key;
+    let clock = SystemClock::shared();
     let enrolled = hanse_tunnel::enrol(address, &token, &key, &Settings::default(), &clock).await?;
     Ok(Credentials::from_pem(&enrolled.cert_pem, &key, &enrolled.ca_pem)?)
 }
@@ -121,9 +122,11 @@ impl LightAgent {
         // For each tenant and host epoch, the time at which it is ready and the task for its nodes.
         let mut running = BTreeMap::<(String, u64), (Instant, JoinSet<()>)>::new();
         loop {
-            let (intent, now) = (intents.borrow_and_update().clone(), Instant::now());
+            let intent = intents.borrow_and_update().clone();
+            let now = Instant::now();
             let mut previous = std::mem::take(&mut running);
-            let (mut tenants, mut next) = (Vec::new(), now + REPORT_INTERVAL);
+            let mut tenants = Vec::new();
+            let mut next = now + REPORT_INTERVAL;
             for tenant in &intent.tenants {
                 let key = (tenant.tenant.clone(), tenant.epoch);
                 let (ready_at, mut task) = previous.remove(&key).unwrap_or((now + self.start_time, JoinSet::new()));
@@ -203,7 +206,9 @@ async fn report_nodes(dialer: &Dialer, tenant: &str, epoch: u64) -> Result<Infal
         ensure!(response.status().is_success(), "{path}: {}", response.status());
         Ok(response)
     };
-    let (mut server, mut kept, mut is_kept) = (HeaderValue::from_static(""), empty_body(), false);
+    let mut server = HeaderValue::from_static("");
+    let mut kept = empty_body();
+    let mut is_kept = false;
     let response = call(WATCH_PATH, server.clone(), Vec::new()).await?;
     let chunks = response.into_body().into_data_stream();
     let chunks = futures::TryStreamExt::map_err(chunks, std::io::Error::other);

@@ -108,7 +108,8 @@ fn random_gpus(rng: &mut StdRng) -> u32 {
 }
 
 fn random_shape(rng: &mut StdRng, max_cpus: u32) -> PodShape {
-    let (cpus, memory) = (rng.random_range(1..=max_cpus), rng.random_range(1..=4 * max_cpus));
+    let cpus = rng.random_range(1..=max_cpus);
+    let memory = rng.random_range(1..=4 * max_cpus);
     shape(cpus, memory, random_gpus(rng))
 }
 
@@ -170,7 +171,9 @@ fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32, has_rules: bool, 
 }
 
 fn compare_costs(rng: &mut StdRng, cases: u32, pods: usize, targets: &mut Targets) -> Result<()> {
-    let (mut sum, mut worst, mut misses) = (0.0, 0.0_f64, 0_u32);
+    let mut sum = 0.0;
+    let mut worst = 0.0_f64;
+    let mut misses = 0_u32;
     for _ in 0..cases {
         let mut scenario = Scenario::new(random_types(rng, 8));
         for index in 0..pods {

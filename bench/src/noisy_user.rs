@@ -200,7 +200,8 @@ async fn measure_client(
     path: &str,
     expected: Option<(&'static str, usize)>,
 ) -> Result<RunStats> {
-    let (caller, path) = (caller.clone(), path.to_owned());
+    let caller = caller.clone();
+    let path = path.to_owned();
     run_with_priority(1, SchedPriority::RealTime, async move {
         let clients = vec![Connection::open(&caller).await?];
         let stats = closed_loop(&[], clients, window, RepeatedGet { path, expected }).await?;
@@ -233,10 +234,8 @@ async fn flood(caller: Target, count: usize, path: String, window: Window) -> Re
 /// Returns an error if the setup or a measurement fails.
 #[tokio::main]
 pub async fn run(options: Options) -> Result<Targets> {
-    let (busy, idle) = (
-        start_fixture(&options, options.projects).await?,
-        start_fixture(&options, 1).await?,
-    );
+    let busy = start_fixture(&options, options.projects).await?;
+    let idle = start_fixture(&options, 1).await?;
     let window = Window::from_seconds(options.seconds);
     let tenants = "virtualclusterinstances";
     let own_tenants = Some((r#""uid":""#, TENANTS_PER_PROJECT));

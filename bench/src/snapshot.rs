@@ -99,7 +99,8 @@ async fn load(installation: &Installation, context: &str, megabytes: usize) -> R
     };
     let etcd = StoreCluster::start(StoreKind::Etcd, &programs, 1).await?;
     let socket = installation.store_sockets().pop().context("no API server is running")?;
-    let (mut source, target) = (KvClient::connect(socket).await?, &KvClient::new(etcd.channel(0)?));
+    let mut source = KvClient::connect(socket).await?;
+    let target = &KvClient::new(etcd.channel(0)?);
     let mut range = RangeRequest {
         key: "\0".into(),
         range_end: "\0".into(),

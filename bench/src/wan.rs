@@ -79,7 +79,8 @@ type Figures = Vec<(String, f64)>;
 /// Returns an error if a system does not start or a workload fails. The results so far are kept.
 pub fn run(options: &Options) -> Result<Targets> {
     let mut curves = Curves::new("ms round trip");
-    let (seconds, wakes) = (options.seconds, options.wakes);
+    let seconds = options.seconds;
+    let wakes = options.wakes;
     let (name, size) = match options.groups {
         true => ("wan --groups", format!("; moves of {} MB", options.megabytes)),
         false => ("wan", format!(" and of {wakes} wakes; one creation and one failover")),
@@ -115,7 +116,8 @@ pub fn run(options: &Options) -> Result<Targets> {
 
 /// Creates and measures a tenant cluster in `region`, which is also its name.
 async fn tenant(access: &Access, region: &str, options: &Options) -> Result<Figures> {
-    let (management, client) = (access.client(region)?, access.tenant_client(region, PROJECT, region)?);
+    let management = access.client(region)?;
+    let client = access.tenant_client(region, PROJECT, region)?;
     let metadata = json!({ "name": region, "labels": { region: "true" } });
     let object = json!({ "metadata": metadata, "spec": { "region": region, "template": {} } });
     let started = Instant::now();
@@ -165,10 +167,12 @@ async fn baseline(access: &Access, region: &str, options: &Options) -> Result<Fi
             .await?;
     }
     let member = REGIONS.iter().position(|name| *name == region);
-    let (member, options) = (member.context("unknown region")?, options.clone());
+    let member = member.context("unknown region")?;
+    let options = options.clone();
     let measure = async move || {
         etcd.wait_ready().await?;
-        let (target_id, leader) = (etcd.id(0).await?, etcd.leader().await?);
+        let target_id = etcd.id(0).await?;
+        let leader = etcd.leader().await?;
         let mut leader = MaintenanceClient::new(etcd.channel(leader)?);
         leader.move_leader(MoveLeaderRequest { target_id }).await?;
         let (server, time) = start_api_server(&etcd, member, "/readyz").await?;

@@ -57,7 +57,8 @@ impl WriteLoad {
         let history: Arc<Mutex<WriteHistory>> = Arc::default();
         let (count_tx, count) = watch::channel(0);
         let (stop, stopped) = watch::channel(false);
-        let (prefix, task_history) = (prefix.to_owned(), history.clone());
+        let prefix = prefix.to_owned();
+        let task_history = history.clone();
         let task = tokio::spawn(async move {
             let mut number = 0;
             while !*stopped.borrow() {

@@ -66,7 +66,8 @@ fn projects(client: &Client) -> (ApiResource, Api<DynamicObject>) {
 pub fn management_writes(client: &Client, prefix: &str) -> WriteLoad {
     let (resource, api) = projects(client);
     let write = move |name: String| {
-        let (api, resource) = (api.clone(), resource.clone());
+        let api = api.clone();
+        let resource = resource.clone();
         async move {
             let object = DynamicObject::new(&name, &resource).data(json!({ "spec": {} }));
             outcome(api.create(&PostParams::default(), &object).await)

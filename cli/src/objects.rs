@@ -60,7 +60,8 @@ pub(crate) fn conditions(conditions: &[Condition], now: Timestamp, paint: Painte
         &["CONDITION", "STATUS", "SINCE", "REASON", "MESSAGE"],
         conditions,
         |c| {
-            let (status, since) = (c.status.to_string(), progress::age(now.since(c.last_transition_time)));
+            let status = c.status.to_string();
+            let since = progress::age(now.since(c.last_transition_time));
             vec![c.kind.clone(), status, since, c.reason.clone(), c.message.clone()]
         },
     );
@@ -87,7 +88,8 @@ where
 
 /// Shows an object of any kind: its name and age, the fields of its spec and status, and its conditions.
 pub(crate) fn describe(app: &App, object: &Served<AnyObject>, format: Format) -> Result<()> {
-    let (now, mut status) = (app.clock.wall(), object.document()["status"].clone());
+    let now = app.clock.wall();
+    let mut status = object.document()["status"].clone();
     let listed = status.as_object_mut().and_then(|fields| fields.remove("conditions"));
     let listed: Vec<Condition> = listed
         .and_then(|all| hanse_api::json::decode(&all).ok())
@@ -133,7 +135,8 @@ async fn delete_now<K: Resource>(app: &App, api: Api<K>, name: &str) -> Result<(
 pub(crate) async fn delete_owner<K: Resource>(app: &App, api: Api<K>, name: &str, confirm: ConfirmArgs) -> Result<()> {
     if !confirm.yes && hanse_api::name::check_subdomain(name).is_ok() {
         api.require_exists(name).await?;
-        let (noun, mut losses) = (&api.noun(), Vec::new());
+        let noun = &api.noun();
+        let mut losses = Vec::new();
         let is_it = |owner: &Owner| name == if K::KIND == TEAMS { &owner.team } else { &owner.user };
         for kind in [InstanceKind::Tenant, InstanceKind::Space] {
             let instances: Api<VirtualClusterInstance> = api.client.api_of(kind.instances());

@@ -57,7 +57,8 @@ pub(crate) async fn warn_about_claims(app: &App, project: Option<&str>, claims: 
 
 /// Returns the server's report if it is cut off. Errors are left to the command, which the report only explains.
 async fn report(app: &App) -> Option<RegionReport> {
-    let (management, request) = (app.management().ok()?, HttpRequest::get("/region"));
+    let management = app.management().ok()?;
+    let request = HttpRequest::get("/region");
     let limit = app.lookup_timeout(REPORT_TIMEOUT);
     let sent = timeout(&*app.clock, limit, management.http().send_once(&request)).await;
     let response = management.check_status(sent.ok()?.ok()?).ok()?;
@@ -122,10 +123,8 @@ pub(crate) async fn show_or_regional(
     };
     let headers = ["NAME", "PROJECT", "CLUSTER", "PHASE", "STATUS AGE", "MESSAGE"];
     let table = Table::of(&headers, tenants, |tenant| {
-        let (phase, old) = (
-            format!("{:?}", tenant.phase),
-            age(Duration::from_secs(tenant.age_seconds)),
-        );
+        let phase = format!("{:?}", tenant.phase);
+        let old = age(Duration::from_secs(tenant.age_seconds));
         vec![tenant.name, tenant.project, tenant.cluster, phase, old, tenant.message]
     });
     app.output

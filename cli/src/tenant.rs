@@ -131,7 +131,8 @@ pub(crate) async fn add_summaries(
     struct Summaries {
         items: Vec<Served<VirtualClusterInstance>>,
     }
-    let (api, projects) = (management.api::<VirtualClusterInstance>(), management.api::<Project>());
+    let api = management.api::<VirtualClusterInstance>();
+    let projects = management.api::<Project>();
     if !api
         .within(project.map(project_namespace).as_deref())
         .is_denied("list", None)
@@ -219,7 +220,9 @@ impl<'a> Instance<'a> {
         if let Some(found) = found {
             return Ok(found);
         }
-        let (kind, project, name) = (self.kind, self.project, self.name);
+        let kind = self.kind;
+        let project = self.project;
+        let name = self.name;
         let error = Error::not_found(format!("there is no {kind} {name:?} in project {project:?}"));
         let existing = name_list(&list_in(self.api(), Some(project)).await?);
         let everywhere = self.api().within(None).untyped().list().await.unwrap_or_default();
@@ -256,7 +259,8 @@ impl<'a> Instance<'a> {
     ) -> Result<T> {
         let check = async |found: Option<Served<VirtualClusterInstance>>| -> Result<Progress<T>> {
             let vci = Box::new(self.or_not_found(found).await?);
-            let (mut progress, store) = (check(&vci).await?, &vci.status.store);
+            let mut progress = check(&vci).await?;
+            let store = &vci.status.store;
             if let Some(time) = store.cut_off_since
                 && let Progress::Waiting(status) | Progress::Polling(status) = &mut progress
             {
@@ -279,7 +283,9 @@ impl<'a> Instance<'a> {
         timeout: Duration,
         missing_data: MissingData,
     ) -> Result<()> {
-        let (project, name, get) = (self.project, self.name, self.get_command());
+        let project = self.project;
+        let name = self.name;
+        let get = self.get_command();
         let target = ContextTarget::Tenant {
             project: project.to_owned(),
             name: name.to_owned(),
@@ -336,7 +342,8 @@ impl<'a> Instance<'a> {
     /// Waits until the agent has tried to apply the objects of a ready tenant cluster, or until `timeout` has passed
     /// since the start of `step`. Returns a warning for each part of the definition that has no effect.
     pub(crate) async fn wait_applied(self, step: &mut Step, timeout: Duration) -> Result<Vec<String>> {
-        let (left, mut warnings) = (timeout.saturating_sub(step.elapsed()), Vec::new());
+        let left = timeout.saturating_sub(step.elapsed());
+        let mut warnings = Vec::new();
         let applied = self.wait_for(Wait::new(step, left, |_, _| String::new()), async |vci| {
             let conditions = &vci.status.conditions;
             let unmet = ["SpecSupported", VERSION_SUPPORTED, OBJECTS_SYNCED].map(|kind| conditions.unmet(kind));

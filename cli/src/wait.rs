@@ -123,7 +123,8 @@ impl<'a> Wait<'a> {
         if self.fallbacks.is_empty() {
             return api.get(name).await;
         }
-        let (client, request) = (&api.client, HttpRequest::get(api.path(name)));
+        let client = &api.client;
+        let request = HttpRequest::get(api.path(name));
         match timeout(&*self.clock, FAILOVER_TIMEOUT, client.http().send_once(&request)).await {
             Ok(Ok(reply)) if reply.warnings.is_empty() && !reply.status.is_server_error() => match reply.status {
                 http::StatusCode::NOT_FOUND => Ok(None),

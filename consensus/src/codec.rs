@@ -542,8 +542,11 @@ pub fn rejection_to_pb(rejection: &MembershipRejection) -> pb::change_reply::Rej
 pub fn rejection_from_pb(message: pb::change_reply::Rejected) -> MembershipRejection {
     use pb::change_reply::rejected::Reason;
     let count = |n: u64| usize::try_from(n).unwrap_or(usize::MAX);
-    let (id, reason) = (message.id, message.reason());
-    let (voters, present, needed) = (count(message.voters), count(message.present), count(message.needed));
+    let id = message.id;
+    let reason = message.reason();
+    let voters = count(message.voters);
+    let present = count(message.present);
+    let needed = count(message.needed);
     match reason {
         Reason::NoSuchMember => MembershipRejection::NoSuchMember { id },
         Reason::IdUsed => MembershipRejection::IdUsed { id },
@@ -681,7 +684,9 @@ mod tests {
             assert_eq!(change_from_pb(change_to_pb(&change, true)).unwrap(), (change, true));
         }
         assert!(change_from_pb(pb::ChangeRequest::default()).is_err());
-        let (voters, present, needed) = (5, 2, 3);
+        let voters = 5;
+        let present = 2;
+        let needed = 3;
         let rejections = [
             MembershipRejection::NoSuchMember { id: 1 },
             MembershipRejection::IdUsed { id: 2 },

@@ -208,7 +208,8 @@ impl DiskMonitor {
         self.min_free.store(min_free, Ordering::Relaxed);
         self.threshold.store(current, Ordering::Relaxed);
         if current > previous {
-            let (free_mib, local_free_mib) = (min_free >> 20, local_free >> 20);
+            let free_mib = min_free >> 20;
+            let local_free_mib = local_free >> 20;
             tracing::error!(
                 free_mib,
                 local_free_mib,
@@ -324,7 +325,8 @@ mod tests {
 
     #[test]
     fn writes_are_rejected_below_the_threshold_until_space_is_freed() {
-        let (free, monitor) = (Arc::new(AtomicU64::new(1000)), DiskMonitor::default());
+        let free = Arc::new(AtomicU64::new(1000));
+        let monitor = DiskMonitor::default();
         assert!(
             !monitor.rejects_writes(GroupId::TENANTS),
             "free space has not been measured yet"

@@ -112,7 +112,8 @@ impl Group {
     /// Returns true if a leader is known and has been in contact recently. The leader may be this server.
     pub(crate) fn has_leader(&self) -> bool {
         let known = Some(self.leadership.borrow()).is_some_and(|current| current.is_local || current.leader.is_some());
-        let (silence, minimum) = (self.time_since_contact(), self.settings().election_max * 2);
+        let silence = self.time_since_contact();
+        let minimum = self.settings().election_max * 2;
         known && (silence <= minimum || silence <= self.peers.round_trips().timeout(None, minimum))
     }
 
@@ -190,7 +191,8 @@ impl Group {
         self.leadership.send_if_modified(|published| {
             let changed = *published != latest;
             if changed {
-                let (term, leader) = (latest.term, latest.leader);
+                let term = latest.term;
+                let leader = latest.leader;
                 tracing::info!(group = %self.id, term, ?leader, is_local, "leadership changed");
                 if is_local && !published.is_local {
                     // A quorum has just voted for this server.

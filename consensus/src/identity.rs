@@ -100,7 +100,8 @@ pub fn stored_specs(engine: &SharedEngine) -> Result<Vec<GroupSpec>, ConsensusEr
     let record: pb::GroupsRecord = codec::decode("group list", bytes)?;
     codec::check_format("group list", record.format)?;
     let spec = |group: pb::groups_record::Group| {
-        let (voters, learner) = (group.voters.into_iter().collect(), group.learner);
+        let voters = group.voters.into_iter().collect();
+        let learner = group.learner;
         let named = GroupMembers::Named { voters, learner };
         GroupSpec {
             id: GroupId(group.id),
@@ -130,7 +131,8 @@ pub(crate) fn save_specs<'a>(specs: impl Iterator<Item = &'a GroupSpec>) -> Writ
             generation: spec.generation.into(),
         }
     };
-    let (format, groups) = (codec::FORMAT, specs.map(group).collect());
+    let format = codec::FORMAT;
+    let groups = specs.map(group).collect();
     let record = pb::GroupsRecord { format, groups }.encode_to_vec();
     let mut batch = WriteBatch::new();
     batch.put(Cf::Meta, meta_key(GroupId::MANAGEMENT, GROUPS_KEY), record);

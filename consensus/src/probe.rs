@@ -116,9 +116,11 @@ impl Prober {
     }
 
     async fn request(&self, id: NodeId, member: &Member) -> Result<ProbeResponse, BoxError> {
-        let (peers, clock) = (&self.0, self.0.clock());
+        let peers = &self.0;
+        let clock = self.0.clock();
         let mut client = peers.client(id, member, TrafficClass::Control)?;
-        let (sent_at, start) = (clock.wall(), clock.mono());
+        let sent_at = clock.wall();
+        let start = clock.mono();
         let call = request_status(&mut client);
         let reply = timeout(clock.as_ref(), peers.settings().status_timeout, call).await?;
         let reply = reply.map_err(|status| root_cause(&status))?.into_inner();

@@ -55,10 +55,8 @@ impl ReplicaTasks {
     }
 
     pub(crate) fn spawn(&self, name: &str, task: impl Future<Output = Result<(), BoxError>> + Send + 'static) {
-        let (name, running) = (
-            format!("{name} of {}", group_name(self.group)),
-            self.running.subscribe(),
-        );
+        let name = format!("{name} of {}", group_name(self.group));
+        let running = self.running.subscribe();
         let task = Box::pin(task);
         self.supervisor.spawn(TaskKind::Consensus, name, async move {
             let _running = running;

@@ -193,7 +193,8 @@ pub(crate) fn group_statuses(replies: &[pb::StatusReply]) -> BTreeMap<GroupId, G
     let combine = |group: GroupId| {
         let rank = |of: &pb::GroupStatus| (generation_of(of.term), of.leads_quorum, of.term, of.last_index);
         let (server, best) = initialized_replicas(group, replies).max_by_key(|(_, status)| rank(status))?;
-        let (membership, generation) = (best.membership.as_ref()?, generation_of(best.term));
+        let membership = best.membership.as_ref()?;
+        let generation = generation_of(best.term);
         let member = |(id, member): (&NodeId, &pb::Member)| ReplicaStatus {
             id: *id,
             name: member.name.clone(),

@@ -65,7 +65,8 @@ impl ApiServer {
             std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
             Ok::<_, anyhow::Error>(path.display().to_string())
         };
-        let (cert, key) = (file("tls.crt", &leaf.cert)?, file("tls.key", &leaf.key)?);
+        let cert = file("tls.crt", &leaf.cert)?;
+        let key = file("tls.key", &leaf.key)?;
         let tokens = file("tokens", &format!("{TOKEN},admin,admin,system:masters\n"))?;
         let log = path_for("log");
         let output = File::create(&log).context("open a log")?;

@@ -45,7 +45,9 @@ pub fn file(markdown: &str, language: &str) -> Result<String> {
 }
 
 fn blocks_in(markdown: &str, language: &str) -> Vec<Block> {
-    let (mut blocks, mut section, mut lines) = (Vec::new(), "", markdown.lines());
+    let mut blocks = Vec::new();
+    let mut section = "";
+    let mut lines = markdown.lines();
     while let Some(line) = lines.next() {
         section = line.strip_prefix("## ").unwrap_or(section);
         let Some((indent, info)) = line.split_once("```").filter(|(indent, _)| indent.trim().is_empty()) else {

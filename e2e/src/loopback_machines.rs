@@ -63,7 +63,8 @@ impl Machines {
 
     /// Returns the arguments that join server `n` through server `via`, with the token in the file `token`.
     pub fn join(&self, n: u8, via: u8) -> String {
-        let (url, address) = (self.url(via), self.address(n));
+        let url = self.url(via);
+        let address = self.address(n);
         format!("server join {url} --token-file token --name s{n} --address {address} --dir s{n}")
     }
 
@@ -142,7 +143,8 @@ impl Machines {
         let socket = UnixDatagram::bind(self.path("notify"))?;
         socket.set_nonblocking(true)?;
         self.spawn(name, &format!("{args} --start"))?;
-        let (log, mut message) = (self.path(&format!("{name}.log")), [0; 7]);
+        let log = self.path(&format!("{name}.log"));
+        let mut message = [0; 7];
         let Background(child) = self.processes.get_mut(name).context("no such process")?;
         let waited = eventually(name, || {
             socket.recv(&mut message).is_ok() || !matches!(child.try_wait(), Ok(None))

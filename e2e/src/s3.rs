@@ -43,7 +43,8 @@ impl S3Server {
     fn try_start() -> Result<Self> {
         let block = AddressBlock::lease()?;
         // SeaweedFS also binds 127.0.0.1, and names Unix sockets after its ports, so the block is not enough.
-        let (ip, ports) = (block.ip(9, 1), COMPONENTS.map(|name| (name, lease_port())));
+        let ip = block.ip(9, 1);
+        let ports = COMPONENTS.map(|name| (name, lease_port()));
         let address = SocketAddr::from((ip, ports[0].1));
         let dir = tempfile::tempdir()?;
         let key = json!({ "accessKey": Self::ACCESS_KEY, "secretKey": Self::SECRET_KEY });

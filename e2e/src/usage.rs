@@ -23,7 +23,8 @@ pub fn cpu_time(pids: &[u32]) -> Duration {
     let ticks = sum(pids, |pid| {
         let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let mut fields = text.rsplit_once(')')?.1.split_whitespace().skip(11);
-        let (user, system): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let user: u64 = fields.next()?.parse().ok()?;
+        let system: u64 = fields.next()?.parse().ok()?;
         Some(user + system)
     });
     // A tick is 10 ms on all supported Linux systems (USER_HZ, proc(5)).
@@ -71,8 +72,9 @@ mod tests {
         let before = memory_mib(&own_pid);
         let (checksum, usage) = measure_usage(&own_pid, async {
             // Spin until this process has used several ticks of CPU time, regardless of other load.
-            let (target, started, mut checksum) =
-                (cpu_time(&own_pid) + Duration::from_millis(50), Instant::now(), 0_u64);
+            let target = cpu_time(&own_pid) + Duration::from_millis(50);
+            let started = Instant::now();
+            let mut checksum = 0_u64;
             while cpu_time(&own_pid) < target && started.elapsed() < Duration::from_secs(60) {
                 checksum += vec![1_u8; 1 << 20].iter().map(|byte| u64::from(*byte)).sum::<u64>();
             }

@@ -24,7 +24,8 @@ impl Gateway {
     ///
     /// Returns the status code for the agent if it should repeat the call.
     pub async fn app_call(&self, cluster: &str, call: AppCall) -> Result<Option<AppJob>, StatusCode> {
-        let (deps, task) = (&self.state.deps, &call.task);
+        let deps = &self.state.deps;
+        let task = &call.task;
         if check_subdomain(&task.namespace)
             .and(check_subdomain(&task.name))
             .is_err()

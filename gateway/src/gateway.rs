@@ -219,7 +219,8 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
     let freshness = Freshness::new(clock.clone(), deps.limits.staleness, &deps.metrics);
     let freshness_task = freshness.clone().run(objects.clone(), stop.clone());
     supervisor.spawn(TaskKind::Controller, "replica freshness", freshness_task);
-    let (region, file) = (deps.region.clone(), deps.confirmation_file.clone());
+    let region = deps.region.clone();
+    let file = deps.confirmation_file.clone();
     let autonomy_task = freshness
         .clone()
         .follow_region(objects.clone(), region, file, stop.clone());

@@ -81,7 +81,9 @@ struct Compressor {
 impl Compressor {
     /// Compresses the next chunk. Returns it with the remaining state, if any.
     async fn next(mut self) -> Result<(Frame<Bytes>, Option<Self>), BoxError> {
-        let (mut chunks, mut size, mut is_last) = (Vec::new(), 0, false);
+        let mut chunks = Vec::new();
+        let mut size = 0;
+        let mut is_last = false;
         while size < CHUNK_SIZE && !is_last {
             match self.body.frame().await.transpose()? {
                 Some(frame) => chunks.extend(frame.into_data().inspect(|data| size += data.len())),
@@ -98,7 +100,8 @@ impl Compressor {
             Ok::<_, std::io::Error>((std::mem::take(encoder.get_mut()), Some(encoder)))
         };
         let (compressed, encoder) = tokio::task::spawn_blocking(work).await??;
-        let (permits, body) = (Arc::clone(&self.permits), self.body);
+        let permits = Arc::clone(&self.permits);
+        let body = self.body;
         let rest = encoder.map(|encoder| Self { permits, body, encoder });
         Ok((Frame::data(compressed.into()), rest))
     }

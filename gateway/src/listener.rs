@@ -102,7 +102,9 @@ pub(crate) async fn serve(
 
         let eviction = Eviction::default();
         let connection = Arc::new(state.shares.admit_connection(peer.ip(), &eviction));
-        let (task_state, tls, router) = (Arc::clone(&state), Arc::clone(&tls), router.clone());
+        let task_state = Arc::clone(&state);
+        let tls = Arc::clone(&tls);
+        let router = router.clone();
         state
             .deps
             .supervisor
@@ -221,7 +223,8 @@ async fn accept_tls(
     connection: &Connection,
 ) -> std::io::Result<Option<(TlsStream<TcpStream>, IpAddr)>> {
     stream.set_nodelay(true)?;
-    let (clock, limit) = (state.deps.clock.as_ref(), state.deps.limits.handshake);
+    let clock = state.deps.clock.as_ref();
+    let limit = state.deps.limits.handshake;
     let deadline = clock.mono() + limit;
     let hello = timeout(clock, limit, async {
         let peer = read_proxy_header(state, &mut stream, peer).await?;

@@ -162,12 +162,15 @@ pub(crate) async fn observe(
 ) -> Result<Response, ApiError> {
     let ClientAddress(client) = take(request.extensions_mut())?;
     let route = resolver.route(request.uri().path());
-    let (label, is_public, version) = (route.label(), route.is_public(), request.version());
+    let label = route.label();
+    let is_public = route.is_public();
+    let version = request.version();
     let login_route = match &route {
         Route::Login(login_route) => Some(login_route.clone()),
         _ => None,
     };
-    let (id, now) = (state.deps.rng.uuid(), state.deps.clock.wall());
+    let id = state.deps.rng.uuid();
+    let now = state.deps.clock.wall();
     let registry = state.context.backend.registry;
     let audit = Arc::new(AuditContext::new(
         id,
@@ -181,7 +184,8 @@ pub(crate) async fn observe(
         route,
         audit: Arc::clone(&audit),
     });
-    let (started, _gauge_guard) = (state.deps.clock.mono(), GaugeGuard::new(&state.metrics.in_flight));
+    let started = state.deps.clock.mono();
+    let _gauge_guard = GaugeGuard::new(&state.metrics.in_flight);
     let span = (!is_public).then(|| start_span(&mut request, label, &audit));
 
     let mut response = match AssertUnwindSafe(next.run(request)).catch_unwind().await {
@@ -209,7 +213,8 @@ pub(crate) async fn observe(
             .insert(CONNECTION, HeaderValue::from_static("close"));
     }
     let elapsed = state.deps.clock.mono().saturating_sub(started);
-    let (method, code) = (&audit.method, response.status().as_u16());
+    let method = &audit.method;
+    let code = response.status().as_u16();
     state.metrics.record_response(label, method, code, elapsed);
     if let Some(span) = span {
         span.finish(code);
@@ -352,7 +357,8 @@ pub(crate) async fn authenticate(
     let in_flight = admit_account(&state, &account, &audit)?;
     let principal = principal?;
     let freshness = authenticator.freshness();
-    let (started, stale_age) = (state.deps.clock.mono(), freshness.stale_age());
+    let started = state.deps.clock.mono();
+    let stale_age = freshness.stale_age();
     request.extensions_mut().insert(Authenticated {
         route,
         audit,
@@ -453,7 +459,8 @@ fn failed_login(
 /// Returns the 401 for an invalid session cookie. An open page causes many at once when its session ends, so they never
 /// become a 429 and do not count against the user's next login. Only their audit events are throttled.
 fn ended_session(state: &GatewayState, audit_context: &AuditContext, status: Box<Status>) -> Response {
-    let (source, now) = (audit_context.source, state.deps.clock.mono());
+    let source = audit_context.source;
+    let now = state.deps.clock.mono();
     let counted = state.cookie_throttle.lock().record_failure(source, None, now);
     match counted {
         Ok(times) => {
@@ -491,7 +498,8 @@ fn throttled_error(state: &GatewayState, exceeded: Throttled) -> Box<Status> {
 
 /// Records the response in the audit log if the policy requires it. Denials are already recorded.
 async fn audit_response(state: &GatewayState, audit_context: &AuditContext, response: Response) -> Response {
-    let (policy, code) = (&state.deps.audit_policy, response.status().as_u16());
+    let policy = &state.deps.audit_policy;
+    let code = response.status().as_u16();
     if policy.is_empty() || matches!(code, 401 | 403) {
         return response;
     }

@@ -100,7 +100,9 @@ impl Route {
         let (project, rest) = split_segment(path.strip_prefix("/kubernetes/project/")?);
         let (kind, rest) = split_segment(rest.strip_prefix('/')?);
         let (name, rest) = split_segment(rest.strip_prefix('/')?);
-        let (project, name, rest) = (decode_label(project)?, decode_label(name)?, rest.to_owned());
+        let project = decode_label(project)?;
+        let name = decode_label(name)?;
+        let rest = rest.to_owned();
         match kind {
             "virtualcluster" => Some(Self::Tenant { project, name, rest }),
             "space" => Some(Self::Space { project, name, rest }),

@@ -221,7 +221,8 @@ impl Subscription {
     async fn owner(&self) -> Option<Owner> {
         let instances = self.state.context.backend.objects.api_of(self.kind.instances());
         let instance = instances.local().within(&self.namespace).get(&self.tenant).await.ok()?;
-        let (access, authorizer) = (access(&instance.object), &self.state.context.authorizer);
+        let access = access(&instance.object);
+        let authorizer = &self.state.context.authorizer;
         if let Some(grantor) = access.grantors.get(REGISTRATION) {
             authorizer
                 .grantor_in(grantor, project_of_namespace(&self.namespace)?)
@@ -232,7 +233,8 @@ impl Subscription {
 
     /// Returns the revision and data of a secret, if the owner and the project may use it.
     async fn read(&self, secret: &str) -> Option<(i64, BTreeMap<String, String>)> {
-        let (backend, (kind, namespace)) = (&self.state.context.backend, self.source());
+        let backend = &self.state.context.backend;
+        let (kind, namespace) = self.source();
         let target = Target::Resource {
             group: kind.group,
             resource: kind.plural,
@@ -241,7 +243,8 @@ impl Subscription {
             name: Some(secret),
         };
         let authorizer = &self.state.context.authorizer;
-        let (owner, project) = (self.owner.as_ref()?, project_of_namespace(&self.namespace)?);
+        let owner = self.owner.as_ref()?;
+        let project = project_of_namespace(&self.namespace)?;
         Box::pin(authorizer.authorize_in_project(owner, project, "use", &target))
             .await
             .ok()?;

@@ -216,12 +216,11 @@ impl GatewayState {
 
     fn recorders_of(&self, group: u32) -> (Recorder, ProxyRecorder) {
         let start = || {
-            let (delegations, supervisor) = (self.delegations().clone(), &self.deps.supervisor);
+            let delegations = self.delegations().clone();
+            let supervisor = &self.deps.supervisor;
             let (recorder, task) = self.recorder.for_log(move || delegations.registry(Some(group)));
-            let (proxied, stop) = (
-                self.proxy_recorder.with_new_buffer(),
-                self.shutdown.phase(Phase::Controllers),
-            );
+            let proxied = self.proxy_recorder.with_new_buffer();
+            let stop = self.shutdown.phase(Phase::Controllers);
             supervisor.spawn(TaskKind::Controller, "regional audit", task.run(stop.clone()));
             let task = proxied.clone().run(recorder.clone(), stop);
             supervisor.spawn(TaskKind::Controller, "regional proxy audit", task);

@@ -68,7 +68,8 @@ impl AppCache {
     /// Applies the delta of an instance.
     pub(crate) fn apply(&mut self, delta: &Delta) -> AppChange {
         self.instances.apply(delta);
-        let (key, instance) = (&delta.key, self.instances.object(&delta.key));
+        let key = &delta.key;
+        let instance = self.instances.object(&delta.key);
         let operation = instance.and_then(|instance| instance.status.operation.as_ref());
         let position = operation.map(|operation| (operation.cluster.clone(), operation.request_time));
         let positions = self.operations.set(key, position);
@@ -92,7 +93,8 @@ impl AppCache {
             let instance = self.instances.object(key)?;
             Some((key, instance.status.operation.as_ref()?, destination_key(instance)?))
         });
-        let (mut tasks, mut busy) = (Vec::<AppTask>::new(), BTreeSet::new());
+        let mut tasks = Vec::<AppTask>::new();
+        let mut busy = BTreeSet::new();
         for (key, operation, destination) in operations {
             if operation.cluster != cluster || tasks.len() == MAX_TASKS {
                 break;

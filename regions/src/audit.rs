@@ -106,7 +106,8 @@ pub struct RegionalLog {
 impl RegionalLog {
     /// Creates the spool with which `server` moves the events.
     pub fn new(server: &str, clock: &SharedClock, rng: &SharedRng) -> Self {
-        let (author, limit) = (ServerAuthor::new(server, clock, rng), MAX_UNSENT);
+        let author = ServerAuthor::new(server, clock, rng);
+        let limit = MAX_UNSENT;
         Self { author, limit }
     }
 }
@@ -171,7 +172,8 @@ mod tests {
 
     impl Logs {
         async fn new(count: u64) -> Self {
-            let (region, management) = (crate::testing::objects(), crate::testing::objects());
+            let region = crate::testing::objects();
+            let management = crate::testing::objects();
             for number in 1..=count {
                 let event = format!(r#"{{"number":{number},"status":{{}}}}"#);
                 region.record_audit_events(vec![event]).await.unwrap();
@@ -181,7 +183,9 @@ mod tests {
 
         /// Returns a forwarder that holds the lease if `token` is 0, and trims the log to 100 events.
         fn forwarder(&self, token: i64) -> Forwarder<RegionalLog> {
-            let (clock, rng, scope) = (SystemClock::shared(), SystemRng::shared(), Scope::Fleet);
+            let clock = SystemClock::shared();
+            let rng = SystemRng::shared();
+            let scope = Scope::Fleet;
             let author = ServerAuthor::new("eu-1", &clock, &rng);
             let ctx = StepCtx {
                 objects: self.region.clone(),
@@ -217,7 +221,8 @@ mod tests {
         let mut logs = Logs::new(200).await;
         logs.forwarder(1).forward().await.unwrap_err();
         assert_eq!(logs.received().await.len(), 63);
-        let (mut one, mut other) = (logs.forwarder(0), logs.forwarder(0));
+        let mut one = logs.forwarder(0);
+        let mut other = logs.forwarder(0);
         let _either_may_conflict = tokio::join!(one.forward(), other.forward());
         one.forward().await.unwrap();
         assert_eq!(logs.received().await, Vec::from_iter(1..=200_u64));

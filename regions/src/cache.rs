@@ -178,7 +178,8 @@ impl ManagementCache {
 
     fn apply_tenant(&mut self, delta: &Delta) -> Vec<Change> {
         self.tenants.apply(delta);
-        let (key, tenant) = (&delta.key, self.tenants.object(&delta.key));
+        let key = &delta.key;
+        let tenant = self.tenants.object(&delta.key);
         self.templates.index(key, tenant);
         match tenant {
             Some(_) => self.configs.insert(key.clone(), delta.config()),
@@ -218,7 +219,8 @@ impl ManagementCache {
 
     fn apply_store(&mut self, delta: &Delta) -> [Change; 1] {
         self.stores.apply(delta);
-        let (key, store) = (&delta.key, self.stores.object(&delta.key));
+        let key = &delta.key;
+        let store = self.stores.object(&delta.key);
         self.groups.index(key, store);
         self.by_tenant.set(key, store.map(|store| store.spec.tenant.clone()));
         let clusters = self.by_cluster.set(key, store.map(|store| store.spec.cluster.clone()));
@@ -358,7 +360,8 @@ impl ManagementCache {
     /// Returns the number of agents that this server does not hear, and the number that it should hear. Clusters whose
     /// agent was revoked or has never connected are not counted.
     pub fn lost_agents(&self) -> (usize, usize) {
-        let (mut lost, mut expected) = (0, 0);
+        let mut lost = 0;
+        let mut expected = 0;
         for (key, cluster) in self.clusters.iter() {
             if !cluster.object.status.phase.is_empty() && !self.is_revoked(&key.name) && self.covers(&key.name) {
                 expected += 1;
@@ -419,7 +422,8 @@ impl ManagementCache {
     /// Returns true if this registry decides the host, sleep and status of a tenant cluster. A region never deletes.
     pub fn reconciles(&self, key: &ObjectRef) -> bool {
         let group = self.registry.as_ref().map(|(group, _)| *group);
-        let (tenant, store) = (self.tenants.object(key), self.stores.object(key));
+        let tenant = self.tenants.object(key);
+        let store = self.stores.object(key);
         tenant.is_none_or(|it| it.status.store.is_reconciled_by(group))
             && store.is_none_or(|it| it.spec.is_reconciled_by(group))
             && (group.is_none() || self.placed(key).is_some_and(|(_, it)| self.holds(&it.spec.tenant)))
@@ -503,10 +507,8 @@ impl ManagementCache {
 
     /// Returns a tenant cluster and its `TenantStore`, if it has a host and is not being deleted.
     pub fn placed(&self, object_ref: &ObjectRef) -> Option<(&CachedObject<VirtualClusterInstance>, &TenantStore)> {
-        let (tenant, store) = (
-            self.tenants.get(object_ref)?,
-            self.stores.get(object_ref)?.object.as_ref(),
-        );
+        let tenant = self.tenants.get(object_ref)?;
+        let store = self.stores.get(object_ref)?.object.as_ref();
         let meta = &tenant.object.metadata;
         (meta.uid == store.spec.tenant && meta.deletion_timestamp.is_none()).then_some((tenant, store))
     }
@@ -577,11 +579,13 @@ impl Cache for ManagementCache {
             .store(STORE_GROUPS, |c| &mut c.groups.all, |_| Change::StoreGroups)
             .store(STORE_GROUP_IDS, |c| &mut c.groups.ids, |_| Change::StoreGroups)
             .on(VIRTUAL_CLUSTER_TEMPLATES, |c, delta| {
-                let (name, all) = (delta.key.name.clone(), c.templates.apply(delta));
+                let name = delta.key.name.clone();
+                let all = c.templates.apply(delta);
                 [Change::Template { name, all }]
             })
             .on(SPACE_INSTANCES, |c, delta| {
-                let (key, cluster) = (delta.key.clone(), c.spaces.apply(delta));
+                let key = delta.key.clone();
+                let cluster = c.spaces.apply(delta);
                 [Change::Space { key, cluster }]
             })
             .on(SPACE_TEMPLATES, |c, delta| {
@@ -708,7 +712,8 @@ mod tests {
 
     #[test]
     fn sessions_and_complete_intents_survive_a_relist() {
-        let (mut old, mut new) = (Fixture::new(), ManagementCache::default());
+        let mut old = Fixture::new();
+        let mut new = ManagementCache::default();
         old.intent("eu", &[]);
         old.intent("us", &[]);
         old.cache.set_sessions(&BTreeSet::from(["eu".to_owned()]), START);

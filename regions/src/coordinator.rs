@@ -116,7 +116,9 @@ impl Coordinators {
         }
         let leases = self.held.clone().into_iter();
         let ended = Vec::from_iter(leases.filter_map(|(scope, held)| Some((self.end_tenure(&scope)?, scope, held))));
-        let (writer, clock, objects) = (&self.writer, &self.deps.clock, &self.deps.objects);
+        let writer = &self.writer;
+        let clock = &self.deps.clock;
+        let objects = &self.deps.objects;
         join_all(ended.into_iter().map(|(tenure, scope, held)| async move {
             let mut running = tenure.running.subscribe();
             let ended = async { running.wait_for(|running| *running == 0).await.is_ok() };
@@ -149,7 +151,8 @@ impl Coordinators {
             tracing::warn!(%scope, "another server took over the lease");
             self.end_tenure(&scope);
         }
-        let (mut work, lost_servers) = (Vec::new(), (self.deps.lost_servers)());
+        let mut work = Vec::new();
+        let lost_servers = (self.deps.lost_servers)();
         for scope in self.scopes() {
             let (observed, lease_preference) = self.observe(&scope, &lost_servers, now);
             let held = observed.held;

@@ -246,10 +246,8 @@ mod tests {
         let day = Timestamp::from_millis(24 * 3600 * 1000);
         let expiring_at = |end: &str| format!("{{\"spec\":{{\"expires\":{end}}}}}");
         let expired = |object: &str, retention| is_expired(&ACCESS_KEYS, object.as_bytes(), retention, day);
-        let (midnight, noon) = (
-            expiring_at("\"1970-01-01T00:00:00Z\""),
-            expiring_at("\"1970-01-01T12:00:00Z\""),
-        );
+        let midnight = expiring_at("\"1970-01-01T00:00:00Z\"");
+        let noon = expiring_at("\"1970-01-01T12:00:00Z\"");
         assert!(expired(&midnight, Duration::ZERO) && expired(&noon, Duration::ZERO));
         assert!(!expired(&midnight, DAY), "the retention must have passed completely");
         assert!(expired(&midnight, DAY - Duration::from_millis(1)) && !expired(&noon, DAY));
@@ -269,11 +267,9 @@ mod tests {
     #[test]
     fn events_expire_an_hour_after_they_were_last_observed() {
         let event = |more: &str| format!("{{\"metadata\":{{\"creationTimestamp\":\"1970-01-01T00:00:00Z\"}}{more}}}");
-        let (plain, repeated, far_future) = (
-            event(""),
-            event(",\"lastTimestamp\":null,\"series\":{\"lastObservedTime\":\"1970-01-01T02:00:00.5Z\"}"),
-            event(",\"eventTime\":\"2999-01-01T00:00:00Z\""),
-        );
+        let plain = event("");
+        let repeated = event(",\"lastTimestamp\":null,\"series\":{\"lastObservedTime\":\"1970-01-01T02:00:00.5Z\"}");
+        let far_future = event(",\"eventTime\":\"2999-01-01T00:00:00Z\"");
         let expired = |event: &str, hours: i64| {
             is_expired(
                 &EVENTS,

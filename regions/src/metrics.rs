@@ -101,7 +101,8 @@ pub(crate) fn fleet_families(cache: &ManagementCache) -> Vec<MetricFamily> {
     let mut families = metrics::collect(&[&tenants, &addons]);
     families.extend(key_families(cache));
     for (key, cluster) in cache.clusters.iter() {
-        let (name, status) = (&key.name, &cluster.object.status);
+        let name = &key.name;
+        let status = &cluster.object.status;
         if status.phase.is_empty() || cache.is_revoked(name) {
             continue;
         }

@@ -102,7 +102,10 @@ impl Regions {
     ///
     /// A regional registry gets only the controllers that keep its tenant clusters running.
     pub fn start(deps: RegionsDeps, mut manager: Manager) -> Self {
-        let (objects, clock, rng, supervisor) = (&deps.objects, &deps.clock, &deps.rng, &deps.supervisor);
+        let objects = &deps.objects;
+        let clock = &deps.clock;
+        let rng = &deps.rng;
+        let supervisor = &deps.supervisor;
         let mut cache = ManagementCache::new(clock.wall());
         cache.tenant_domain.clone_from(&deps.tenant_domain);
         cache.registry = manager.registry().map(|it| (it.group, it.region.clone()));
@@ -214,7 +217,9 @@ impl Regions {
 
 /// Registers the controllers of the clusters and tenants in the scope of each lease.
 fn register_regional_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<SharedCache<ManagementCache>>) {
-    let (cache, server, inspector) = (Arc::clone(cache), deps.server.clone(), deps.inspector.clone());
+    let cache = Arc::clone(cache);
+    let server = deps.server.clone();
+    let inspector = deps.inspector.clone();
     let metrics = LifecycleMetrics::default();
     let exported = metrics.clone();
     register_callback(&deps.metrics, "lifecycle", move || exported.families());
@@ -256,10 +261,14 @@ fn register_common_fleet_controllers(
     manager: &mut Manager,
     cache: &Arc<SharedCache<ManagementCache>>,
 ) -> SharedReservations {
-    let (cache, server, inspector) = (Arc::clone(cache), deps.server.clone(), deps.inspector.clone());
-    let (metrics, reservations) = (FailoverMetrics::default(), SharedReservations::default());
+    let cache = Arc::clone(cache);
+    let server = deps.server.clone();
+    let inspector = deps.inspector.clone();
+    let metrics = FailoverMetrics::default();
+    let reservations = SharedReservations::default();
     metrics.register(&deps.metrics, &cache);
-    let (shared, no_cache) = (Arc::clone(&reservations), manager.cache(NoCache));
+    let shared = Arc::clone(&reservations);
+    let no_cache = manager.cache(NoCache);
     manager.on_fleet_lease(move |tenure| {
         let failover = Failover {
             reservations: Arc::clone(&shared),
@@ -282,7 +291,9 @@ fn register_fleet_controllers(
     cache: &Arc<SharedCache<ManagementCache>>,
     reservations: SharedReservations,
 ) {
-    let (cache, server, inspector) = (Arc::clone(cache), deps.server.clone(), deps.inspector.clone());
+    let cache = Arc::clone(cache);
+    let server = deps.server.clone();
+    let inspector = deps.inspector.clone();
     let placement = Placement {
         external_url: deps.external_url.clone(),
         reservations,
@@ -305,10 +316,13 @@ fn register_fleet_controllers(
 
 /// Registers the controllers that delete inactive and ownerless objects, and retained data.
 fn register_deletion_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<SharedCache<ManagementCache>>) {
-    let (cache, server, inspector) = (Arc::clone(cache), deps.server.clone(), deps.inspector.clone());
+    let cache = Arc::clone(cache);
+    let server = deps.server.clone();
+    let inspector = deps.inspector.clone();
     let metrics = DeletionMetrics::default();
     metrics.register(&deps.metrics);
-    let (deletions, fleet) = (metrics.auto_deletions.clone(), Arc::clone(&cache));
+    let deletions = metrics.auto_deletions.clone();
+    let fleet = Arc::clone(&cache);
     manager.on_every_lease(move |tenure| {
         let auto_deletion = AutoDeletion {
             inspector: inspector.clone(),
@@ -334,9 +348,11 @@ fn register_deletion_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
 
 /// Registers the controllers of store groups and migrations, and spawns the probe of the groups.
 fn register_store_groups(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<SharedCache<ManagementCache>>) {
-    let (shared, ended) = (Arc::clone(cache), migration::register_metrics(&deps.metrics, cache));
+    let shared = Arc::clone(cache);
+    let ended = migration::register_metrics(&deps.metrics, cache);
     manager.on_every_lease(move |tenure| {
-        let (scope, ended) = (tenure.scope(), ended.clone());
+        let scope = tenure.scope();
+        let ended = ended.clone();
         if scope == hanse_controller::Scope::Fleet {
             tenure.run(&shared, StoreGroups);
             tenure.run(&shared, StoreMoves::default());
@@ -344,7 +360,8 @@ fn register_store_groups(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<
         }
         tenure.run(&shared, Migrations { scope, ended });
     });
-    let (cache, clock) = (Arc::clone(cache), Arc::clone(&deps.clock));
+    let cache = Arc::clone(cache);
+    let clock = Arc::clone(&deps.clock);
     let tenants = Arc::clone(&deps.tenants);
     let stop = deps.supervisor.shutdown_token().phase(Phase::Agents);
     deps.supervisor
@@ -358,7 +375,9 @@ fn register_store_groups(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<
 
 /// Spawns the intent sender, and the task that records agents' sessions in the cache.
 fn spawn_agent_tasks(deps: &RegionsDeps, cache: &Arc<SharedCache<ManagementCache>>) {
-    let (cache, hub, clock) = (Arc::clone(cache), Arc::clone(&deps.hub), Arc::clone(&deps.clock));
+    let cache = Arc::clone(cache);
+    let hub = Arc::clone(&deps.hub);
+    let clock = Arc::clone(&deps.clock);
     let intent_sender = IntentSender {
         cache: Arc::clone(&cache),
         hub: Arc::clone(&hub),

@@ -387,7 +387,8 @@ async fn only_one_of_two_racing_servers_gets_the_lease() {
         rng: hanse_runtime::rng::SystemRng::shared(),
         server: server.into(),
     };
-    let (a, b) = (writer("a"), writer("b"));
+    let a = writer("a");
+    let b = writer("b");
     let mut observed = ObservedLease::default();
     for round in 0..20 {
         let (by_a, by_b) = tokio::join!(a.acquire(&scope, &observed), b.acquire(&scope, &observed));
@@ -413,7 +414,8 @@ async fn only_one_of_two_racing_servers_gets_the_lease() {
             ..ObservedLease::default()
         };
         // A renewal that conflicts with an earlier one, of which the holder has not learned, still extends the lease.
-        let (mut behind, started) = (held, winner.clock.mono());
+        let mut behind = held;
+        let started = winner.clock.mono();
         behind.renewed_at = Duration::MAX;
         let adopted = winner.renew(&scope, behind).await.unwrap();
         assert_eq!(adopted.renewal, renewal);

@@ -38,7 +38,8 @@ impl SpaceCache {
     /// Applies the delta of a space. Returns its current or else its previous host, which is empty if it had none.
     pub(crate) fn apply(&mut self, delta: &Delta) -> String {
         self.instances.apply(delta);
-        let (key, space) = (&delta.key, self.instances.object(&delta.key));
+        let key = &delta.key;
+        let space = self.instances.object(&delta.key);
         self.templates.index(key, space);
         self.by_uid.set(key, space.map(|space| space.metadata.uid.clone()));
         match space.is_some_and(|space| host(space).is_none()) {
@@ -76,7 +77,8 @@ impl SpaceCache {
 
     /// Returns the desired state of a cached space.
     pub(crate) fn intent(&self, projects: &KindCache<Project>, space: &VirtualClusterInstance) -> SpaceIntent {
-        let (meta, reserved) = (&space.metadata, &space.status.reserved_quota);
+        let meta = &space.metadata;
+        let reserved = &space.status.reserved_quota;
         let project_name = meta.namespace.as_deref().and_then(project_of_namespace);
         let project = project_name.and_then(|name| projects.get_by_name(name));
         let quota = project.map_or_else(

@@ -111,10 +111,13 @@ fn collect_parse_errors<T: DeserializeOwned>(text: &str, first: toml::de::Error,
     /// Maximum number of errors reported at once.
     const MAX_ERRORS: usize = 50;
     let mut lines: Vec<&str> = text.lines().collect();
-    let (mut error, mut blanked, mut found) = (first, Vec::new(), Vec::new());
+    let mut error = first;
+    let mut blanked = Vec::new();
+    let mut found = Vec::new();
     while found.len() < MAX_ERRORS {
         // Report only the position and message. The parser's source excerpt could contain a secret.
-        let (message, remaining) = (error.message().to_owned(), lines.join("\n"));
+        let message = error.message().to_owned();
+        let remaining = lines.join("\n");
         let at = error.span().and_then(|span| remaining.get(..span.start));
         let at = at.map(|before| before.matches('\n').count());
         // Stop at errors that the blanking itself caused: a missing field, or text that is no longer TOML.

@@ -141,7 +141,8 @@ impl Shares {
     }
 
     fn customer(&self, name: &str) -> Arc<Customer> {
-        let (mut customers, now) = (self.customers.lock(), Instant::now());
+        let mut customers = self.customers.lock();
+        let now = Instant::now();
         if let Some(customer) = customers.get(name) {
             return Arc::clone(customer);
         }
@@ -191,16 +192,20 @@ where
         return work.await;
     }
 
-    let (mut work, wakeup) = (Box::pin(work.in_current_span()), Arc::new(Wakeup(Notify::new())));
+    let mut work = Box::pin(work.in_current_span());
+    let wakeup = Arc::new(Wakeup(Notify::new()));
     loop {
-        let (polling, mut permits) = (Arc::clone(&POLLS), Vec::new());
+        let polling = Arc::clone(&POLLS);
+        let mut permits = Vec::new();
         for limit in limits {
             permits.push(Arc::clone(limit).acquire_owned().await);
         }
-        let (waker, payer) = (Waker::from(Arc::clone(&wakeup)), payer.cloned());
+        let waker = Waker::from(Arc::clone(&wakeup));
+        let payer = payer.cloned();
         // The thread owns the permits and the charge, so that a caller cannot avoid them by hanging up.
         let turn = tokio::task::spawn_blocking(move || {
-            let (_permits, before) = (permits, thread_cpu_time());
+            let _permits = permits;
+            let before = thread_cpu_time();
             let poll = work.as_mut().poll(&mut Context::from_waker(&waker));
             if let Some(payer) = payer {
                 payer.charge(thread_cpu_time().saturating_sub(before));
@@ -226,11 +231,13 @@ mod tests {
 
     #[tokio::test]
     async fn busy_customer_blocks_neither_the_runtime_nor_other_customers() {
-        let (shares, running) = (Shares::new(1), Arc::new(AtomicUsize::new(0)));
+        let shares = Shares::new(1);
+        let running = Arc::new(AtomicUsize::new(0));
         let (release, released) = std::sync::mpsc::channel::<()>();
         let released = Arc::new(Mutex::new(released));
         let busy = (0..20).map(|_| {
-            let (running, released) = (Arc::clone(&running), Arc::clone(&released));
+            let running = Arc::clone(&running);
+            let released = Arc::clone(&released);
             shares.run("busy", async move {
                 running.fetch_add(1, Ordering::SeqCst);
                 released.lock().recv().unwrap_err();
@@ -250,7 +257,8 @@ mod tests {
 
     #[tokio::test]
     async fn long_polls_spend_only_their_own_customers_budget() {
-        let (shares, start) = (Shares::new(1), Instant::now());
+        let shares = Shares::new(1);
+        let start = Instant::now();
         let spin = async {
             let end = thread_cpu_time() + 3 * FREE_TIME;
             while thread_cpu_time() < end {}

@@ -189,7 +189,8 @@ async fn save(
         .mode(0o600)
         .open(path)
         .await?;
-    let (mut digest, mut size) = (Context::new(&SHA256), 0_u64);
+    let mut digest = Context::new(&SHA256);
+    let mut size = 0_u64;
     loop {
         let next = timeout(&**clock, STALL_TIMEOUT, response.chunk()).await;
         let Some(chunk) = next.map_err(transfer)?.map_err(transfer)? else {
@@ -218,7 +219,8 @@ mod tests {
 
     #[test]
     fn checksum_is_found_in_each_upstream_format() {
-        let (sum, other) = (sha256_hex(b"a"), sha256_hex(b"b"));
+        let sum = sha256_hex(b"a");
+        let other = sha256_hex(b"b");
         for (text, is_found) in [
             (sum.clone(), true),
             (format!("{sum} *dist/runc.amd64\r\n"), true),
@@ -243,7 +245,8 @@ mod tests {
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                let mut stream = BufReader::new(stream);
+                let mut head = String::new();
                 while stream.read_line(&mut head).await.unwrap() > 2 {}
                 let response = match head.split(' ').nth(1).unwrap() {
                     "/file" => "200 OK\r\ncontent-length: 2\r\n\r\nok",
@@ -259,7 +262,9 @@ mod tests {
                     .unwrap();
             }
         });
-        let (dir, clock, pin) = (tempfile::tempdir().unwrap(), SystemClock::shared(), sha256_hex(b"ok"));
+        let dir = tempfile::tempdir().unwrap();
+        let clock = SystemClock::shared();
+        let pin = sha256_hex(b"ok");
         let target = dir.path().join("kubelet");
         let artifact = |path: &str, pin: &str| Artifact {
             name: "kubelet".into(),

@@ -89,7 +89,8 @@ mod tests {
     #[test]
     fn write_replaces_a_leftover_temp_file_and_sets_the_mode() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, leftover) = (dir.path().join("a.key"), dir.path().join("a.key.tmp"));
+        let path = dir.path().join("a.key");
+        let leftover = dir.path().join("a.key.tmp");
         fs::write(&leftover, "left by a crash").unwrap();
         fs::set_permissions(&leftover, Permissions::from_mode(0o644)).unwrap();
         write_atomic(&path, b"new", FileMode::Exact(0o600)).unwrap();

@@ -306,7 +306,8 @@ duration_seconds_count 3
     #[test]
     fn gauge_guard_counts_until_it_is_dropped() {
         let in_flight = gauge("in_flight", "Operations in flight.");
-        let (first, second) = (GaugeGuard::new(&in_flight), GaugeGuard::new(&in_flight));
+        let first = GaugeGuard::new(&in_flight);
+        let second = GaugeGuard::new(&in_flight);
         assert_eq!(in_flight.get(), 2);
         drop(first);
         assert_eq!(in_flight.get(), 1);

@@ -153,7 +153,8 @@ impl Endpoint {
     /// Responds on a thread that may block, because collectors read files and walk caches.
     async fn handle(self: Arc<Self>, request: Request<Incoming>) -> io::Result<Response<String>> {
         let permit = Arc::clone(&self.scrapes).acquire_owned().await;
-        let (permit, (head, _body)) = (permit.map_err(io::Error::other)?, request.into_parts());
+        let permit = permit.map_err(io::Error::other)?;
+        let (head, _body) = request.into_parts();
         let respond = move || {
             let _permit = permit;
             self.respond(&head)

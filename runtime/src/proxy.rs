@@ -151,7 +151,8 @@ mod tests {
             ("http://u:a secret@p", "", "a.example", Err(())),
             ("not a URL", "a.example", "a.example", Ok(false)),
         ] {
-            let (url, no_proxy) = (url.to_owned(), no_proxy.to_owned());
+            let url = url.to_owned();
+            let no_proxy = no_proxy.to_owned();
             let proxy = Proxy { url, no_proxy };
             let selected = proxy.select(&format!("https://{host}:8443").parse().unwrap());
             assert!(!format!("{proxy:?} {selected:?}").contains("secret"));

@@ -60,7 +60,8 @@ mod tests {
     fn rate_limiter_tolerates_small_chunks_and_late_timers() {
         let second = Duration::from_secs(1);
         // 40 MiB in chunks of one TLS record, with a timer that fires two milliseconds late.
-        let (mut limiter, mut now) = (RateLimiter::new(20 << 20, second), second);
+        let mut limiter = RateLimiter::new(20 << 20, second);
+        let mut now = second;
         for _ in 0..2560 {
             let pause = limiter.pause(now, 16 << 10);
             if pause > Duration::ZERO {

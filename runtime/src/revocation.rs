@@ -354,7 +354,8 @@ mod tests {
     #[test]
     fn change_applies_immediately_to_new_connections_and_soon_to_open_ones() {
         let ca = Ca::generate("ca", 10, NOW).unwrap();
-        let [good, bad] = [leaf(&ca), leaf(&ca)];
+        let good = leaf(&ca);
+        let bad = leaf(&ca);
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("list");
         fs::write(&path, ca.revoke(&[], NOW).unwrap()).unwrap();
@@ -388,10 +389,8 @@ mod tests {
 
     #[test]
     fn invalid_list_is_rejected_at_startup() {
-        let (ca, other) = (
-            Ca::generate("ca", 10, NOW).unwrap(),
-            Ca::generate("ca", 10, NOW).unwrap(),
-        );
+        let ca = Ca::generate("ca", 10, NOW).unwrap();
+        let other = Ca::generate("ca", 10, NOW).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("list");
         let open = |bytes: &[u8]| {

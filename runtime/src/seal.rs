@@ -168,7 +168,9 @@ mod tests {
 
     #[test]
     fn clones_seal_with_the_active_key_and_open_with_all() {
-        let (rng, old, new) = (SeededRng::new(3), [1; KEY_LEN], [2; KEY_LEN]);
+        let rng = SeededRng::new(3);
+        let old = [1; KEY_LEN];
+        let new = [2; KEY_LEN];
         let sealer = Sealer::from_key(&old).unwrap();
         let before = sealer.seal(&rng, b"before", b"").unwrap();
         sealer.clone().set_keys(&new, [&old]).unwrap();

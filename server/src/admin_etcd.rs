@@ -48,7 +48,8 @@ pub(crate) fn open(
     supervisor: &Supervisor,
     clock: &SharedClock,
 ) {
-    let (server_key, stores) = (tls.key.clone(), node.stores());
+    let server_key = tls.key.clone();
+    let stores = node.stores();
     let etcd_listener = EtcdListener {
         socket: listener.into(),
         tls: Some(tls),
@@ -82,7 +83,8 @@ impl fmt::Debug for TenantCertAuthorizer {
 
 /// Returns the URI that endorses the name, the key and the expiry of `certificate`.
 fn endorsement(server_key: &str, identity: &Identity, certificate: &CertificateDer<'_>) -> Result<String, PkiError> {
-    let (key, expires) = (pki::cert_key_sha256(certificate)?, pki::cert_expiry(certificate)?);
+    let key = pki::cert_key_sha256(certificate)?;
+    let expires = pki::cert_expiry(certificate)?;
     let message = format!("hanse etcd-cert 1\0{}\0{key}\0{}", identity.uri(), expires.as_millis());
     let mac = pki::hmac_hex(pki::load_key(server_key)?.secret_der(), message.as_bytes());
     Ok(format!("{ENDORSEMENT_PREFIX}{mac}"))
@@ -194,7 +196,8 @@ pub fn issue_credentials(
         tenant: tenant.to_owned(),
     };
     let keyring = Keyring::load(&config.tls)?;
-    let (ca, ca_pem) = (keyring.ca()?, keyring.ca_pem());
+    let ca = keyring.ca()?;
+    let ca_pem = keyring.ca_pem();
     let cause = |error| ServerError::component("issuing the certificate", error);
     let server_key = files::read_secret("the server's key", &config.tls.key)?;
     let pair = issue_endorsed(&ca, &server_key, &identity, now).map_err(cause)?;

@@ -24,7 +24,9 @@ const MAX_CONCURRENT_COMPACTIONS: usize = 16;
 
 /// Starts the compaction of the groups of which this server has a replica.
 pub(crate) fn spawn(settings: HistorySection, node: &Node, clock: &SharedClock, supervisor: &Supervisor) {
-    let (kind, node, clock) = (TaskKind::BestEffort, node.clone(), Arc::clone(clock));
+    let kind = TaskKind::BestEffort;
+    let node = node.clone();
+    let clock = Arc::clone(clock);
     let stop = supervisor.shutdown_token().phase(kind.phase());
     supervisor.spawn(kind, "compaction", async move {
         stop.run_until_cancelled(run_all(settings, &node, &clock)).await;
@@ -34,7 +36,9 @@ pub(crate) fn spawn(settings: HistorySection, node: &Node, clock: &SharedClock, 
 
 /// Runs one loop per group, so that a group without quorum does not hold up the others.
 async fn run_all(settings: HistorySection, node: &Node, clock: &SharedClock) {
-    let (mut stores, mut started, mut loops) = (node.stores(), BTreeSet::new(), FuturesUnordered::new());
+    let mut stores = node.stores();
+    let mut started = BTreeSet::new();
+    let mut loops = FuturesUnordered::new();
     loop {
         let groups = Vec::from_iter(stores.borrow_and_update().keys().copied());
         for group in groups.into_iter().filter(|group| started.insert(*group)) {

@@ -524,7 +524,8 @@ impl ServerConfig {
                 "must be 64 lower-case hex digits",
             );
         }
-        let (id, hash) = (&self.bootstrap.admin_key_id, &self.bootstrap.admin_key_sha256);
+        let id = &self.bootstrap.admin_key_id;
+        let hash = &self.bootstrap.admin_key_sha256;
         let both_or_neither = id.is_some() == hash.is_some();
         errors.require(
             both_or_neither,

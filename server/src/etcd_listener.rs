@@ -21,7 +21,8 @@ pub(crate) fn spawn_listener(
     clock: &SharedClock,
 ) {
     let shutdown = supervisor.shutdown_token();
-    let (refuse, drain) = (shutdown.phase(Phase::Refuse), shutdown.phase(Phase::Drain));
+    let refuse = shutdown.phase(Phase::Refuse);
+    let drain = shutdown.phase(Phase::Drain);
     let clock = Arc::clone(clock);
     supervisor.spawn(TaskKind::Controller, name, async move {
         let deadline = async {

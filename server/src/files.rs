@@ -200,7 +200,8 @@ pub fn check_free_space(path: &Path) -> Result<(), ServerError> {
     if free >= MIN_FREE_SPACE {
         return Ok(());
     }
-    let (has, needs) = (free >> 20, MIN_FREE_SPACE >> 20);
+    let has = free >> 20;
+    let needs = MIN_FREE_SPACE >> 20;
     Err(file_error(
         description,
         path,

@@ -108,7 +108,8 @@ fn group_families(group: &str, store: &dyn Store) -> [MetricFamily; 4] {
 
 /// Returns this server's view of the other members, from the status requests that it sends anyway.
 fn peer_families(node: &Node) -> Vec<MetricFamily> {
-    let (round_trips, mut families) = (node.round_trips().current(), Vec::new());
+    let round_trips = node.round_trips().current();
+    let mut families = Vec::new();
     let groups = Vec::from_iter(node.stores().borrow().keys().copied());
     for (group, voters) in groups
         .into_iter()

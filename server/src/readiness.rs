@@ -37,7 +37,9 @@ pub fn await_agents(
     let done = CancellationToken::new();
     // The guard makes the server ready however the task ends.
     let guard = done.clone().drop_guard();
-    let (node, clock, stop) = (node.clone(), Arc::clone(clock), supervisor.shutdown_token());
+    let node = node.clone();
+    let clock = Arc::clone(clock);
+    let stop = supervisor.shutdown_token();
     supervisor.spawn(TaskKind::BestEffort, "waiting for agents", async move {
         let _guard = guard;
         tokio::select! {

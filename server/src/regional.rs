@@ -117,9 +117,11 @@ impl RegionalRegistries<'_> {
     }
 
     fn start_one(&self, group: &StoreGroup, store: Arc<dyn Store>) -> Running {
-        let (id, name) = (group.status.id, group.metadata.name.clone());
+        let id = group.status.id;
+        let name = group.metadata.name.clone();
         tracing::info!(group = name, "starting a regional registry");
-        let (supervisor, metrics) = (Supervisor::default(), Registry::new());
+        let supervisor = Supervisor::default();
+        let metrics = Registry::new();
         let regional = Regional {
             group: id,
             region: group.spec.region.clone(),
@@ -129,10 +131,8 @@ impl RegionalRegistries<'_> {
         self.registries.insert(id, objects);
         self.hosts.regional.insert(id, Arc::clone(regions.cache()));
         self.regions.insert(id, regions);
-        let (shutdown, stop) = (
-            supervisor.shutdown_token(),
-            self.supervisor.shutdown_token().phase(Phase::Drain),
-        );
+        let shutdown = supervisor.shutdown_token();
+        let stop = self.supervisor.shutdown_token().phase(Phase::Drain);
         self.supervisor
             .spawn(TaskKind::Controller, format!("registry of {name}"), async move {
                 stop.run_until_cancelled(supervisor.shutdown_token().cancelled()).await;

@@ -500,7 +500,8 @@ impl<'a> Startup<'a> {
             revoked: None,
             renewing: Some(self.secrets.certificate.clone()),
         };
-        let (objects, supervisor) = (self.objects.clone(), self.supervisor);
+        let objects = self.objects.clone();
+        let supervisor = self.supervisor;
         admin_etcd::open(self.config, listener, tls, self.node, objects, supervisor, self.clock);
         tracing::info!(address = %store.listen, "the admin etcd endpoint is open");
         Ok(())
@@ -566,10 +567,14 @@ impl<'a> Startup<'a> {
     fn instrumented_etcd(&self, regions: Arc<OnceLock<Regions>>) -> Arc<TenantEtcd> {
         let directory: hanse_quota::Directory =
             Box::new(move |tenant: &str| regions.get()?.hosts().quota_subject(tenant));
-        let (objects, clock) = (Objects::new(Arc::clone(self.objects.store())), Arc::clone(self.clock));
-        let (spaces, calls) = (Arc::clone(&self.key_spaces), Arc::<hanse_etcd::GrpcMetrics>::default());
+        let objects = Objects::new(Arc::clone(self.objects.store()));
+        let clock = Arc::clone(self.clock);
+        let spaces = Arc::clone(&self.key_spaces);
+        let calls = Arc::<hanse_etcd::GrpcMetrics>::default();
         let quota = hanse_quota::QuotaStore::new(self.node.tenants(), spaces, objects, directory, clock, self.metrics);
-        let (shared, sealer, rng) = (Arc::clone(&calls), self.secrets.sealer.clone(), Arc::clone(self.rng));
+        let shared = Arc::clone(&calls);
+        let sealer = self.secrets.sealer.clone();
+        let rng = Arc::clone(self.rng);
         let build = move |store: Arc<dyn Store>| {
             let registry = sealed_objects(Arc::clone(&store), &sealer, &rng);
             let store = quota.with_store(store).with_registry(registry);
@@ -577,7 +582,8 @@ impl<'a> Startup<'a> {
         };
         let services = TenantEtcd::start(&self.router, Box::new(build));
         spawn_until_shutdown(self.context, "etcd services", Arc::clone(&services).release_replicas());
-        let (metrics_node, data_dir) = (self.node.clone(), self.config.data_dir.clone());
+        let metrics_node = self.node.clone();
+        let data_dir = self.config.data_dir.clone();
         metrics::register_callback(self.metrics, "store", move || {
             let own = recovery::metric_families(&data_dir);
             [metrics_node.families(), calls.metric_families(), own].concat()
@@ -675,9 +681,12 @@ impl<'a> Startup<'a> {
         self.spawn_membership_tasks();
         compaction::spawn(self.config.history, self.node, self.clock, self.supervisor);
         let seed = seed(self.config, &self.secrets.cert_pem);
-        let (node, objects) = (self.node.clone(), self.objects.clone());
-        let (joins, data_dir) = (!founding::may_bootstrap(self.config), self.config.data_dir.clone());
-        let (clock, rng) = (Arc::clone(self.clock), Arc::clone(self.rng));
+        let node = self.node.clone();
+        let objects = self.objects.clone();
+        let joins = !founding::may_bootstrap(self.config);
+        let data_dir = self.config.data_dir.clone();
+        let clock = Arc::clone(self.clock);
+        let rng = Arc::clone(self.rng);
         let stop = self.supervisor.shutdown_token();
         self.supervisor
             .spawn(TaskKind::Controller, "cluster bootstrap", async move {

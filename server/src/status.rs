@@ -83,7 +83,8 @@ pub(crate) async fn servers(node: &Node, objects: &Objects) -> Vec<Server> {
         Ok(groups) => mirrored.extend(groups.iter().map(|group| group.status.id)),
         Err(error) => tracing::warn!(%error, "cannot list the store groups"),
     }
-    let (live, membership) = (node.cluster_status().await, node.membership());
+    let live = node.cluster_status().await;
+    let membership = node.membership();
     let describe = |server: Stored<Server>| with_live_status(server.object, &live, &membership, &mirrored);
     registered.into_iter().map(describe).collect()
 }
@@ -95,7 +96,8 @@ impl ClusterStatus for LiveStatus {
     }
 
     async fn sampled_servers(&self) -> Vec<Server> {
-        let (node, objects) = (self.node.clone(), self.objects.clone());
+        let node = self.node.clone();
+        let objects = self.objects.clone();
         let take = async move { servers(&node, &objects).await };
         self.sample.get(self.clock.mono(), take.boxed()).await
     }
@@ -155,7 +157,8 @@ type SharedTotals = parking_lot::Mutex<(BTreeMap<GroupId, (u64, u64)>, Duration)
 /// Describes this server's replicas of store groups.
 fn replicas(node: &Node, totals: &SharedTotals, clock: &SharedClock) -> Vec<ReplicaStatus> {
     let stores = node.stores().borrow().clone().split_off(&GroupId::TENANTS);
-    let (mut totals, began) = (totals.lock(), clock.mono());
+    let mut totals = totals.lock();
+    let began = clock.mono();
     if began >= totals.1 {
         let counted = BTreeMap::from_iter(stores.iter().map(|(id, store)| {
             let spaces = store.machine().tenants();
@@ -205,7 +208,9 @@ pub(crate) fn report_extra(
     clock: SharedClock,
     keyring: impl Fn() -> KeyReport + Send + Sync + 'static,
 ) {
-    let (round_trips, own, totals) = (node.round_trips(), node.clone(), SharedTotals::default());
+    let round_trips = node.round_trips();
+    let own = node.clone();
+    let totals = SharedTotals::default();
     node.set_status_extra(move || {
         let agents = connected_agents(hub.as_ref())
             .into_iter()

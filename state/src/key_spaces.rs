@@ -138,7 +138,8 @@ impl KeySpaces for LocalKeySpaces {
     async fn export(&self, tenant: &str, request: ExportRequest) -> Result<ExportPage, StoreError> {
         let store = self.store(tenant)?;
         store.linearize().await?;
-        let (machine, tenant) = (Arc::clone(store.machine()), tenant.to_owned());
+        let machine = Arc::clone(store.machine());
+        let tenant = tenant.to_owned();
         let read = run_blocking(move || machine.export_page(&tenant, request));
         read.await.unwrap_or(Err(StoreError::Stopped))
     }
@@ -149,7 +150,8 @@ impl KeySpaces for LocalKeySpaces {
     }
 
     fn in_group(&self, group: GroupId) -> Arc<dyn KeySpaces> {
-        let (stores, pinned) = (self.stores.clone(), Some(group));
+        let stores = self.stores.clone();
+        let pinned = Some(group);
         Arc::new(Self { stores, pinned })
     }
 }

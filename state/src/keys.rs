@@ -80,7 +80,8 @@ impl KeySpace {
         if group > GroupId::TENANTS || (*self == Self::Registry) == (group == GroupId::MANAGEMENT) {
             return Ok(());
         }
-        let (requested, actual) = (self.default_group(), group);
+        let requested = self.default_group();
+        let actual = group;
         Err(StoreError::WrongGroup { requested, actual })
     }
 
@@ -333,7 +334,8 @@ mod tests {
             b in proptest::collection::vec(prop_oneof![Just(0u8), Just(1), Just(0xff), any::<u8>()], 0..5),
             ra in 1i64..1000, rb in 1i64..1000,
         ) {
-            let (ka, kb) = (version_key(b"p", &a, ra), version_key(b"p", &b, rb));
+            let ka = version_key(b"p", &a, ra);
+            let kb = version_key(b"p", &b, rb);
             prop_assert_eq!(ka.cmp(&kb), a.cmp(&b).then(rb.cmp(&ra)));
             prop_assert_eq!(split_version_key(&ka[1..]), Some((Bytes::from(a), ra)));
         }

@@ -193,12 +193,14 @@ impl<'a> Migration<'a> {
     }
 
     async fn change(&self, group: &dyn KeySpaces, action: Action) -> Result<SpaceState, StoreError> {
-        let (number, action) = (self.number, Some(action));
+        let number = self.number;
+        let action = Some(action);
         group.change_space(self.tenant, ChangeSpace { number, action }).await
     }
 
     async fn advance(&self) -> Result<Progress, StoreError> {
-        let (tenant, number) = (self.tenant, self.number);
+        let tenant = self.tenant;
+        let number = self.number;
         let (mut source, mut target) = try_join(self.source.describe(tenant), self.target.describe(tenant)).await?;
         if source.migration() < number {
             source = self.change(self.source, Action::Pin(Step {})).await?;
@@ -212,7 +214,8 @@ impl<'a> Migration<'a> {
             let cursor = self.cursor(&source, &target)?;
             let sealed = self.is(&source, Ownership::Sealed);
             if !sealed && pages >= PAGES_PER_STEP {
-                let (copied, total) = (target.bytes, source.bytes.max(target.bytes));
+                let copied = target.bytes;
+                let total = source.bytes.max(target.bytes);
                 return Ok(Progress::Copying { copied, total });
             }
             if !sealed && target.bytes > cursor.initial_bytes * GROWTH_FACTOR + GROWTH_BYTES {

@@ -688,7 +688,8 @@ fn decode_object(kind: &KindName, kv: pb::KeyValue) -> Result<StoredObject, Obje
         let key = String::from_utf8_lossy(&kv.key).into_owned();
         return Err(StoreError::Corrupt(format!("registry key {key:?} is not a valid key for {}", kind.plural)).into());
     };
-    let (namespace, name) = (namespace.to_owned(), name.to_owned());
+    let namespace = namespace.to_owned();
+    let name = name.to_owned();
     Ok(StoredObject {
         namespace,
         name,

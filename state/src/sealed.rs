@@ -167,7 +167,9 @@ impl Store for SealedStore {
 
     async fn watch(&self, access: &Access, req: WatchRequest) -> Result<Watch, StoreError> {
         let watch = self.inner.watch(access, req).await?;
-        let (created, inner, sealer) = (watch.created(), Some(watch), self.sealer.clone());
+        let created = watch.created();
+        let inner = Some(watch);
+        let sealer = self.sealer.clone();
         Ok(Watch::new(created, Box::new(OpeningWatch { inner, sealer })))
     }
 
@@ -295,7 +297,8 @@ mod tests {
         let inner: Arc<dyn Store> = LocalStore::open(keys::GroupId::MANAGEMENT, deps).unwrap();
         let sealer = Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap();
         let store = Arc::new(SealedStore::new(Arc::clone(&inner), &[KIND], sealer, rng));
-        let (raw, objects) = (Objects::new(inner), Objects::new(store.clone()));
+        let raw = Objects::new(inner);
+        let objects = Objects::new(store.clone());
         let key = |name: &str| ObjectKey::new(&KIND, "", name);
         let create = |name: &str, value: bytes::Bytes| vec![Op::Create { key: key(name), value }];
         objects.commit(create("old", "marker".into())).await.unwrap();

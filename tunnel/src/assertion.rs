@@ -523,7 +523,8 @@ mod tests {
 
     #[test]
     fn shared_assertion_is_accepted_after_the_clock_was_set_back() {
-        let ((_, signer, verifier), good) = (setup(), claims());
+        let (_, signer, verifier) = setup();
+        let good = claims();
         let sign = |now| signer.sign_shared(good.principal.clone(), "eu", &good.target, now);
         sign(NOW.plus(Duration::from_secs(300))).unwrap();
         verifier.verify(&sign(NOW).unwrap(), expected(&good), NOW).unwrap();

@@ -33,7 +33,9 @@ impl ClientHello {
     ///
     /// Returns an error if `stream` fails.
     pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
-        let (mut acceptor, mut hello, mut buffer) = (Acceptor::default(), Self::default(), vec![0; READ_BYTES]);
+        let mut acceptor = Acceptor::default();
+        let mut hello = Self::default();
+        let mut buffer = vec![0; READ_BYTES];
         while hello.accepted.is_none() && hello.bytes.len() < MAX_BYTES {
             let length = stream.read(&mut buffer).await?;
             if length == 0 {

@@ -393,7 +393,8 @@ mod tests {
             }
             put(Kind::Trailers, &[], &mut wire).unwrap();
             let mut decoder = Decoder::new(Grammar::Exchange);
-            let (mut buffer, mut items) = (BytesMut::new(), Vec::new());
+            let mut buffer = BytesMut::new();
+            let mut items = Vec::new();
             for chunk in wire.chunks(step) {
                 buffer.extend_from_slice(chunk);
                 items.extend(drain(&mut decoder, &mut buffer).unwrap());

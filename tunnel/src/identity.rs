@@ -68,7 +68,8 @@ impl Identity {
             for part in [project, tenant] {
                 check_label(part).map_err(|reason| invalid(&reason.to_string()))?;
             }
-            let (project, tenant) = (project.to_owned(), tenant.to_owned());
+            let project = project.to_owned();
+            let tenant = tenant.to_owned();
             return Ok(Self::Operator { project, tenant });
         }
         check_subdomain(name).map_err(|reason| invalid(&reason.to_string()))?;

@@ -52,7 +52,8 @@ impl PacketStream {
 
     /// Queues datagrams. It never waits, because one slow peer must not delay the others on the same endpoint.
     pub(crate) fn send<'a>(&self, datagrams: impl Iterator<Item = &'a [u8]>) {
-        let (mut queue, limit) = (self.queue.lock(), self.queue_max.load(Ordering::Relaxed));
+        let mut queue = self.queue.lock();
+        let limit = self.queue_max.load(Ordering::Relaxed);
         for datagram in datagrams {
             if let Ok(length) = u16::try_from(datagram.len())
                 && queue.len() + 2 + datagram.len() <= limit
@@ -120,7 +121,8 @@ mod tests {
 
     #[tokio::test]
     async fn oversized_datagram_ends_the_stream() {
-        let (stream, (mut far, near)) = (PacketStream::new(CancellationToken::new()), tokio::io::duplex(64));
+        let stream = PacketStream::new(CancellationToken::new());
+        let (mut far, near) = tokio::io::duplex(64);
         far.write_all(b"\x00\x02hi\xff\xff").await.unwrap();
         let (inbox, mut received) = mpsc::channel(4);
         stream.run(near, "127.0.0.1:1".parse().unwrap(), &inbox).await;

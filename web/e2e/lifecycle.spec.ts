@@ -9,7 +9,9 @@ const PASSWORD = 'a long enough password';
 /** Time in which a control plane starts, on a busy machine. */
 const START = { timeout: 120_000 };
 
-const [project, template, user] = [uniqueName('shop'), uniqueName('workshop'), uniqueName('maya')];
+const project = uniqueName('shop');
+const template = uniqueName('workshop');
+const user = uniqueName('maya');
 const TENANT = `${LOFT}/namespaces/p-${project}/virtualclusterinstances/dev`;
 
 test.afterEach(async ({ api }) => {

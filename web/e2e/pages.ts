@@ -127,6 +127,7 @@ export const PAGES: Record<string, string> = {
 
 /** Returns the pages of a space and of an installed app. The demo data has neither, so their journey checks these. */
 export function spaceAndAppPages(project: string, name: string): string[] {
-  const [space, app] = [`/spaces/${project}/${name}`, `/apps/${project}/${name}`];
+  const space = `/spaces/${project}/${name}`;
+  const app = `/apps/${project}/${name}`;
   return [space, `${space}/apps?install=${name}`, `${space}/configuration`, app, `${app}/upgrade`];
 }

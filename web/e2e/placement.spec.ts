@@ -16,7 +16,8 @@ async function choose(page: Page, name: string, option: string) {
 test('an administrator creates, edits and deletes a placement policy', async ({ page, api }) => {
   const name = uniqueName('policy');
   const path = `${HANSE}/placementpolicies/${name}`;
-  const [row, wait] = [page.getByRole('row', { name }), page.getByLabel('Wait in seconds')];
+  const row = page.getByRole('row', { name });
+  const wait = page.getByLabel('Wait in seconds');
   await page.goto('/ui/failover/policies');
   await button(page, 'Create policy').click();
   await page.getByRole('textbox', { name: /^Name/ }).fill(name);

@@ -111,7 +111,8 @@ test('the value of a secret is hidden until the user asks for it', async ({ page
   await createProject(api);
   const dialog = page.getByRole('dialog');
   const value = dialog.getByRole('textbox', { name: 'password' });
-  const [text, base64] = ['first line\nzweite Zeile ü', btoa('replaced')];
+  const text = 'first line\nzweite Zeile ü';
+  const base64 = btoa('replaced');
   const stored = async () => (await api('GET', `${LOFT}/namespaces/p-${name}/projectsecrets/mail`)).spec.data;
   await page.goto(`/ui/projects/${name}/secrets?create=true`);
   await dialog.getByRole('textbox', { name: /^Name/ }).fill('mail');

@@ -28,7 +28,8 @@ const imagePath = (name: string) => join(import.meta.dirname, '../../docs/images
 
 /** Creates a tenant cluster whose pool gets nodes until it reaches its limit, and opens its Nodes tab. */
 async function startTraining(page: Page, api: Api): Promise<void> {
-  const [project, name] = ['ml-research', 'training'];
+  const project = 'ml-research';
+  const name = 'training';
   const spec = { owner: { user: 'bob' }, templateRef: { name: 'gpu' }, parameters: 'gpus: 32' };
   await api('POST', `${LOFT}/namespaces/p-${project}/virtualclusterinstances`, { metadata: { name }, spec });
   const start = (pod: string, gpus: number, model: string) => createGpuPod(page, { project, name }, pod, gpus, model);

@@ -61,7 +61,8 @@ test('a member deploys, finds out why the pods are rejected, and corrects that',
     if (request.headers()['x-hanse-no-activity'] === 'false') activity.push(request.method());
   });
   await tab(page, 'Overview').click();
-  const [problems, figures] = [page.getByRole('region', { name: 'Problems' }), page.getByLabel('Key figures')];
+  const problems = page.getByRole('region', { name: 'Problems' });
+  const figures = page.getByLabel('Key figures');
   await expect(problems).toContainText(/Deployment shop cannot create pods.*exceeded quota: project/i);
   await expect(problems).not.toContainText('rpc error');
   await expect(figures).toContainText(/Workloads 1 0 ready.*Cost \$\d/);

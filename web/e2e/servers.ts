@@ -34,7 +34,9 @@ export async function startSite(address: string, html: string) {
 export async function startProvider(redirect: string, accounts: Record<string, object>) {
   const modules = join(process.env.XDG_CACHE_HOME || join(homedir(), '.cache'), 'hanse/oidc-provider/current');
   if (!existsSync(modules)) throw new Error('the OpenID provider is not installed; run `cargo xtask test-tools`');
-  const [tls, secret, file] = [certificate('127.0.0.1'), crypto.randomUUID(), test.info().outputPath('provider.json')];
+  const tls = certificate('127.0.0.1');
+  const secret = crypto.randomUUID();
+  const file = test.info().outputPath('provider.json');
   writeFileSync(file, JSON.stringify({ ...tls, secret, accounts, redirects: [redirect], conform: true }));
   // The provider ends when its input closes, so it never outlives this process.
   const child = spawn(process.execPath, [PROVIDER, file], {

@@ -182,7 +182,8 @@ test.describe('with the session of a user', () => {
   });
 
   test('a link asks before it replaces the session, and other tabs follow', async ({ page, context, account }) => {
-    const [link, tab] = [(await hanse('ui', '--no-browser')).trim(), await context.newPage()];
+    const link = (await hanse('ui', '--no-browser')).trim();
+    const tab = await context.newPage();
     await tab.goto(link);
     await button(tab, `Stay signed in as ${account.name}`).click();
     await expectSignedIn(tab, account.name);

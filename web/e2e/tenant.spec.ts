@@ -4,7 +4,9 @@ import { parse } from 'yaml';
 import { expect, hanse, LOFT, signIn, test, uniqueName, type Api } from './fixtures';
 
 const project = uniqueName('detail');
-const [owner, viewer, guest] = [`${project}-owner`, `${project}-viewer`, `${project}-guest`];
+const owner = `${project}-owner`;
+const viewer = `${project}-viewer`;
+const guest = `${project}-guest`;
 const keys = new Map<string, string>();
 const TENANTS = `${LOFT}/namespaces/p-${project}/virtualclusterinstances`;
 const TEMPLATE = { templateRef: { name: 'standard', version: '1.0.0' } };
@@ -60,7 +62,8 @@ const showView = (page: Page, view: string) => page.getByLabel('View as').getByT
 test('a form shows server errors at their field, and keeps an edit that conflicts', async ({ context, page, api }) => {
   const read = await createTenant(api, 'edited', { description: 'first', template: {} });
   await openAs(context, page, owner, 'edited/configuration');
-  const [description, nodes] = [page.getByLabel('Description'), page.getByLabel('Simulated nodes')];
+  const description = page.getByLabel('Description');
+  const nodes = page.getByLabel('Simulated nodes');
   await description.fill('mine');
   await nodes.fill('many');
   await button(page, 'Save').click();

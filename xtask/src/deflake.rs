@@ -29,7 +29,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     );
     let mut runners = test::commands(&options.selection)?;
     let threads = thread::available_parallelism().map_or(1, usize::from) * usize::from(options.load);
-    let (runs, done) = (usize::from(options.runs), AtomicBool::new(false));
+    let runs = usize::from(options.runs);
+    let done = AtomicBool::new(false);
     thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| while !std::hint::black_box(done.load(Ordering::Relaxed)) {});

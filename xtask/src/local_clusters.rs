@@ -73,7 +73,8 @@ impl LocalClusters {
     /// created with `layout`, which are arguments of `hanse up`. The caller runs `hanse up` afterwards.
     pub(crate) fn start(&self, hanse: &Path, layout: &[String], names: &[String]) -> Result<()> {
         packages::install_chaos_packages()?;
-        let (node_tools, vcluster) = (local_node::ensure()?, vcluster_images::ensure()?);
+        let node_tools = local_node::ensure()?;
+        let vcluster = vcluster_images::ensure()?;
         let kubectl = kubernetes::ensure_default()?
             .context("unset HANSE_KUBE_TOOLS")?
             .join("bin/kubectl");

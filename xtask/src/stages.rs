@@ -23,8 +23,10 @@ impl<'a> Stage<'a> {
 
 /// Runs all `stages` in order. The error names those that have failed.
 pub(crate) fn run(stages: Vec<Stage<'_>>) -> Result<()> {
-    let (total, began) = (stages.len(), Instant::now());
-    let (mut summary, mut failed) = (String::new(), Vec::new());
+    let total = stages.len();
+    let began = Instant::now();
+    let mut summary = String::new();
+    let mut failed = Vec::new();
     for (number, Stage { name, action }) in (1..).zip(stages) {
         step::begin_stage(number, total, &name);
         let started = Instant::now();

@@ -21,7 +21,8 @@ pub(crate) fn dir() -> PathBuf {
 
 /// Builds `web/dist`, unless it is up to date. Rewriting it would make Cargo link the binary again.
 pub(crate) fn build() -> Result<()> {
-    let (web, target) = (dir(), cargo::target_dir()?);
+    let web = dir();
+    let target = cargo::target_dir()?;
     let stamp = target.join("web.stamp");
     let sources = digest(&web, &build_inputs(&web)?)?;
     // The output is part of the stamp, because it may have been deleted or built from other sources by hand.
@@ -152,7 +153,8 @@ mod tests {
             ("dist/index.html", "1", false),
             ("node_modules/a/index.js", "1", false),
         ] {
-            let (before, path) = (sources(), web.join(file));
+            let before = sources();
+            let path = web.join(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, content).unwrap();
             assert_eq!(sources() != before, rebuilds, "{file} {content}");

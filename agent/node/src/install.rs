@@ -130,7 +130,8 @@ impl Installer<'_> {
             version: self.node.kubernetes_version.clone(),
         })?;
         let clock = &self.deps.clock;
-        let (began, mut backoff) = (clock.mono(), Backoff::new(BACKOFF.0, BACKOFF.1));
+        let began = clock.mono();
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         while let Err(error) = download(artifact, target, clock, |_| ()).await {
             if !error.retryable() || clock.mono().saturating_sub(began) >= RETRY_PERIOD {
                 return Err(error.into());
@@ -154,7 +155,8 @@ impl Installer<'_> {
 
     /// Configures containerd and restarts it, which leaves its containers running.
     async fn start_containerd(&self) -> Result<(), NodeError> {
-        let (settings, clock) = (&self.node.setup.containerd, &*self.deps.clock);
+        let settings = &self.node.setup.containerd;
+        let clock = &*self.deps.clock;
         let program = find_program(CONTAINERD)?;
         let checked = run_command(&program.to_string_lossy(), &["--version"], clock).await;
         checked.map_err(|error| NodeError::Containerd(error.to_string()))?;

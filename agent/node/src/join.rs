@@ -77,7 +77,8 @@ pub async fn join(options: &JoinOptions, token: &str, deps: &TunnelDeps) -> Resu
             kubelet
         }
         chosen => {
-            let (dir, node) = (&dir, &node);
+            let dir = &dir;
+            let node = &node;
             Box::pin(Installer { dir, node, deps }.run(chosen)).await?
         }
     };
@@ -140,7 +141,8 @@ async fn enrol(
     key: &str,
     deps: &TunnelDeps,
 ) -> Result<EnrolledNode, NodeError> {
-    let (settings, began) = (Settings::default(), deps.clock.mono());
+    let settings = Settings::default();
+    let began = deps.clock.mono();
     let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     let mut last_error = TunnelError::NotConnected {
         peer: "any server".into(),

@@ -80,7 +80,8 @@ pub async fn run(options: &RunOptions, deps: &TunnelDeps) -> Result<(), NodeErro
     let listener = listen(options.listen).await?;
     let dialer = Dialer::start(config, deps.clone(), events)?;
     tracing::info!(node = state.name, address = %options.listen, "forwarding to the API server");
-    let (shutdown, mut revoked) = (deps.supervisor.shutdown_token(), dialer.revoked());
+    let shutdown = deps.supervisor.shutdown_token();
+    let mut revoked = dialer.revoked();
     tokio::select! {
         () = shutdown.cancelled() => Ok(()),
         true = async { revoked.wait_for(|revoked| *revoked).await.is_ok() } => {
@@ -196,7 +197,8 @@ async fn forward(listener: TcpListener, dialer: &Dialer, deps: &TunnelDeps) -> I
             tracing::warn!(limit = MAX_CONNECTIONS, "too many connections to the API server");
             continue;
         };
-        let (dialer, clock) = (dialer.clone(), Arc::clone(&deps.clock));
+        let dialer = dialer.clone();
+        let clock = Arc::clone(&deps.clock);
         deps.supervisor.spawn(TaskKind::Session, "API connection", async move {
             let _permit = permit;
             stream.set_nodelay(true)?;

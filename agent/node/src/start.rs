@@ -63,7 +63,8 @@ pub async fn start(data_dir: &Path, hanse: &Path, clock: &dyn Clock) -> Result<S
 /// Returns an error if the kubelet keeps exiting under systemd, or if a command fails.
 pub async fn finish(options: &JoinOptions, clock: &dyn Clock) -> Result<(), NodeError> {
     let dir = DataDir::new(&options.data_dir)?;
-    let (state, began) = (dir.state()?, clock.mono());
+    let state = dir.state()?;
+    let began = clock.mono();
     while (state.systemd || !state.post_join_commands.is_empty()) && !dir.path(CLIENT_CERT).exists() {
         if clock.mono().saturating_sub(began) >= options.timeout {
             tracing::warn!("the kubelet has no certificate yet, and keeps trying; see `kubectl describe csr`");

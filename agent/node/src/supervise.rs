@@ -49,7 +49,9 @@ pub(crate) async fn run_user_commands(
     commands: &[String],
     clock: &dyn Clock,
 ) -> Result<(), NodeError> {
-    let (script, pending, done) = (commands.join("\n"), format!("{field}.sh"), format!("{field}.done"));
+    let script = commands.join("\n");
+    let pending = format!("{field}.sh");
+    let done = format!("{field}.done");
     if commands.is_empty() || dir.read_optional(&done)?.as_ref() == Some(&script) {
         return Ok(());
     }

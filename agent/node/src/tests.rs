@@ -199,7 +199,8 @@ async fn join_retries_an_unavailable_server_and_is_idempotent() {
     assert_eq!(fixture.server.enrolments.load(Ordering::SeqCst), 3);
 
     let read = |name: &str| serde_json::from_str::<Value>(&fixture.dir.read(name).unwrap()).unwrap();
-    let (config, kubeconfig) = (read("kubelet.json"), read("bootstrap.kubeconfig"));
+    let config = read("kubelet.json");
+    let kubeconfig = read("bootstrap.kubeconfig");
     let taint = json!({ "key": "gpu", "value": "", "effect": "NoSchedule" });
     assert_eq!(config["registerWithTaints"], json!([taint]));
     assert_eq!(config["kubeReserved"], json!({ "cpu": "1", "memory": "1Gi" }));
@@ -235,7 +236,9 @@ async fn missing_kubelet_or_a_rejected_token_leaves_the_machine_free_to_join() {
 async fn node_relays_renews_and_restarts_its_kubelet_until_it_is_revoked() {
     let fixture = Fixture::new();
     fixture.join("uid-1").await.unwrap();
-    let (dir, hub, deps) = (&fixture.dir, &fixture.hub, &fixture.server.deps);
+    let dir = &fixture.dir;
+    let hub = &fixture.hub;
+    let deps = &fixture.server.deps;
     let first_cert = dir.read(CERT).unwrap();
     let listen = ([127, 0, 0, 1], lease_port()).into();
     let options = RunOptions {

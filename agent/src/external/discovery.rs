@@ -40,7 +40,8 @@ pub(super) async fn run(host: Arc<Host>, inventory: watch::Sender<Inventory>) {
     let services = host.watch(&client, Selection::of(None).labels(SERVICE_SELECTOR));
     let mut token_watch = snapshots::of(secrets, read_token);
     let mut service_watch = snapshots::of(services, read_service);
-    let (mut tokens, mut services) = (None, None);
+    let mut tokens = None;
+    let mut services = None;
     loop {
         tokio::select! {
             Some(all) = token_watch.next() => tokens = Some(all),
@@ -67,7 +68,8 @@ fn read_token(secret: &Secret) -> Option<TokenSecret> {
 
 /// Returns the release and the address of a control plane's Service, which is named after its release.
 fn read_service(service: &Service) -> Option<(ExternalRelease, SocketAddr)> {
-    let (name, spec) = (service.name_any(), service.spec.as_ref()?);
+    let name = service.name_any();
+    let spec = service.spec.as_ref()?;
     if service.labels().get("release") != Some(&name) {
         return None;
     }

@@ -32,7 +32,8 @@ impl ExternalTenants {
             false => "the agent may not read Secrets; install its chart with rbac.workloads=true",
         }));
         if has_rights {
-            let (shutdown, work) = (host.supervisor.shutdown_token(), discovery::run(host.clone(), sender));
+            let shutdown = host.supervisor.shutdown_token();
+            let work = discovery::run(host.clone(), sender);
             let work = Box::pin(work);
             host.supervisor
                 .spawn(TaskKind::BestEffort, "external tenants", async move {

@@ -46,7 +46,8 @@ pub(super) async fn run(
         let secret = Selection::of(Some(&release.namespace)).named(&credentials_secret(&release));
         snapshots::of(host.watch(&client, secret), read_credentials)
     });
-    let (mut observed, mut tasks) = (Observed::default(), None);
+    let mut observed = Observed::default();
+    let mut tasks = None;
     loop {
         let Some(mut intent) = desired.borrow_and_update().clone() else {
             return;

@@ -81,10 +81,12 @@ impl Server {
             address: listener.local_addr().unwrap().to_string(),
             requests: Arc::default(),
         };
-        let (address, requests) = (server.address.clone(), server.requests.clone());
+        let address = server.address.clone();
+        let requests = server.requests.clone();
         tokio::spawn(async move {
             loop {
-                let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+                let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+                let mut head = String::new();
                 let is_http = stream.fill_buf().await.unwrap().starts_with(b"G");
                 while is_http && stream.read_line(&mut head).await.unwrap() > 2 {}
                 requests.lock().push_str(&head);
@@ -129,7 +131,8 @@ fn ok(body: impl Into<Vec<u8>>) -> (String, Vec<u8>) {
 
 #[tokio::test]
 async fn chart_from_a_repository_is_verified_and_its_schema_is_checked() {
-    let ((helm, dir), server) = (client(), Server::repository(chart(SCHEMA), "web.tgz".into()).await);
+    let (helm, dir) = client();
+    let server = Server::repository(chart(SCHEMA), "web.tgz".into()).await;
     let chart = helm.fetch(&server.source("http", ""), &Reach::Any).await.unwrap();
     assert_eq!(helm.metadata(&chart).await.unwrap().version, "1.10.0");
     let manifests = helm.template(&release("a"), &chart, &["'n': 1", r#"{"n": 2}"#]).await;
@@ -180,7 +183,8 @@ async fn registry_is_read_with_the_token_that_it_issues() {
 
 #[tokio::test]
 async fn repository_cannot_lead_to_private_addresses_or_files() {
-    let ((helm, _dir), private) = (client(), Server::start(|_, _| ok(chart(SCHEMA))).await);
+    let (helm, _dir) = client();
+    let private = Server::start(|_, _| ok(chart(SCHEMA))).await;
     let port = private.address.rsplit(':').next().unwrap();
     let hosts = ["127.0.0.1", "localhost", "2130706433", "[::ffff:127.0.0.1]", "0.0.0.0"];
     let mut urls = Vec::from(hosts.map(|host| (format!("http://{host}:{port}/web.tgz"), "egress.allow")));
@@ -207,7 +211,8 @@ async fn repository_cannot_lead_to_private_addresses_or_files() {
 
 #[tokio::test]
 async fn schema_of_a_dependency_cannot_read_files_or_make_requests() {
-    let ((helm, dir), private) = (client(), Server::start(|_, _| ok(r#"{"required": ["canary"]}"#)).await);
+    let (helm, dir) = client();
+    let private = Server::start(|_, _| ok(r#"{"required": ["canary"]}"#)).await;
     std::fs::write(dir.path().join("key.json"), r#"{"required": ["canary"]}"#).unwrap();
     for url in [
         format!("file://{}/key.json", dir.path().display()),
@@ -223,7 +228,8 @@ async fn schema_of_a_dependency_cannot_read_files_or_make_requests() {
                 chart(&json!({ "allOf": [{ "$ref": url }] }).to_string()),
             ),
         ]);
-        let (hostile, path) = (hostile.unwrap(), dir.path().join("top.tgz"));
+        let hostile = hostile.unwrap();
+        let path = dir.path().join("top.tgz");
         std::fs::write(&path, &hostile).unwrap();
         let server = Server::repository(hostile, "web.tgz".into()).await;
         let sanitized = helm.fetch(&server.source("http", ""), &Reach::Any).await.unwrap();

@@ -59,7 +59,8 @@ impl NamespaceLimits<'_> {
     }
 
     async fn sample(&self, desired: &Desired) -> Result<HostRequests, ApiError> {
-        let (api, mut total) = (self.api().await, HostRequests::default());
+        let api = self.api().await;
+        let mut total = HostRequests::default();
         let namespace: Option<Namespace> = optional(api.get(&path(desired)).await)?;
         if namespace.is_some_and(|found| self.owner.owns(&found)) {
             let pods = self.workloads(&desired.namespace, &format!("{ACTIVE_PODS},spec.nodeName!%3D"));

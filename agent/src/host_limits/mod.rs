@@ -238,10 +238,12 @@ impl<'a> NamespaceLimits<'a> {
         mut intent: watch::Receiver<T>,
         select: fn(&T) -> Option<Desired>,
     ) -> Infallible {
-        let (clock, mut backoff) = (&self.host.clock, Backoff::new(RESYNC_MIN, RESYNC_MAX));
+        let clock = &self.host.clock;
+        let mut backoff = Backoff::new(RESYNC_MIN, RESYNC_MAX);
         loop {
             let desired = select(&intent.borrow_and_update());
-            let (mut response, before) = (None, self.enforced.lock().await.clone());
+            let mut response = None;
+            let before = self.enforced.lock().await.clone();
             if let Some(desired) = desired {
                 response = Box::pin(self.pass(&desired)).await.unwrap_or_else(|error| {
                     self.host.limit_failures.inc();
@@ -270,7 +272,8 @@ impl<'a> NamespaceLimits<'a> {
 
     /// Applies the limits if the owner has its namespace. Returns the response that ends when the grant may change.
     async fn pass(&self, desired: &Desired) -> Result<Option<Lines<Body>>, LimitsError> {
-        let (api, mut enforced) = (self.api().await, self.enforced.lock().await);
+        let api = self.api().await;
+        let mut enforced = self.enforced.lock().await;
         let namespace: Option<Namespace> = optional(api.get(&path(desired)).await)?;
         let is_usable = |found: &Namespace| self.owner.owns(found) && found.metadata.deletion_timestamp.is_none();
         let Some(namespace) = namespace.filter(is_usable) else {
@@ -283,7 +286,8 @@ impl<'a> NamespaceLimits<'a> {
             let start = || self.start_storage_meter(&api);
             self.host.storage_meter.get_or_try_init(start).await?;
         }
-        let (mut grant, mut response) = (Grant::default(), None);
+        let mut grant = Grant::default();
+        let mut response = None;
         if desired.has_quota {
             // This also repairs the quotas while no server is reachable.
             if let Some(enforced) = enforced.as_mut() {
@@ -345,7 +349,8 @@ impl<'a> NamespaceLimits<'a> {
 
     async fn call(&self, desired: &Desired, usage: HostUsage) -> Result<(Grant, Lines<Body>), String> {
         let response = self.send(desired, GRANT_PATH, json!(usage)).await?;
-        let (status, mut lines) = (response.status(), Lines::new(response.into_body(), MAX_CALL_BYTES));
+        let status = response.status();
+        let mut lines = Lines::new(response.into_body(), MAX_CALL_BYTES);
         let line = lines.next().await.ok().flatten().filter(|_| status.is_success());
         let grant = line.and_then(|line| serde_json::from_slice(&line).ok());
         Ok((grant.ok_or_else(|| format!("the server sent none ({status})"))?, lines))
@@ -363,7 +368,8 @@ impl<'a> NamespaceLimits<'a> {
             OwnerKind::Space => &["hanse-space-quota"],
             OwnerKind::Tenant | OwnerKind::ControlPlane => &["hanse-objects", "hanse-pods"],
         };
-        let (mut quotas, mut used) = (Vec::new(), Amounts::new());
+        let mut quotas = Vec::new();
+        let mut used = Amounts::new();
         for name in names {
             let quota = ResourceQuota::get(api, &namespace.name_any(), name).await?;
             used.extend(quota.amounts("status", "used"));
@@ -440,10 +446,8 @@ pub(crate) struct ResourceQuota {
 
 impl ResourceQuota {
     pub(crate) async fn get(api: &ApiClient, namespace: &str, name: &str) -> Result<Self, ApiError> {
-        let (collection, name) = (
-            format!("/api/v1/namespaces/{namespace}/resourcequotas"),
-            name.to_owned(),
-        );
+        let collection = format!("/api/v1/namespaces/{namespace}/resourcequotas");
+        let name = name.to_owned();
         let object = optional(api.get(&format!("{collection}/{name}")).await)?.unwrap_or_default();
         Ok(Self {
             collection,
@@ -466,10 +470,8 @@ impl ResourceQuota {
         hard: &Amounts,
         scope: Value,
     ) -> Result<Amounts, LimitsError> {
-        let (path, current) = (
-            format!("{}/{}", self.collection, self.name),
-            self.amounts("spec", "hard"),
-        );
+        let path = format!("{}/{}", self.collection, self.name);
+        let current = self.amounts("spec", "hard");
         let mut spec = json!({"hard": hard, "scopeSelector": scope});
         if self.object.is_null() {
             api.create(

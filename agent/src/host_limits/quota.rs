@@ -54,7 +54,8 @@ pub(super) fn hard(limits: &Amounts, used: &Amounts, counts: Amounts) -> Amounts
         let mut parts = Vec::from_iter(parts);
         parts.sort_by_key(|(name, _)| base_name(name) == whole);
         for (name, limit) in parts {
-            let (current, size) = (amount(used, name), gpus(name, Quantity::ONE).as_millis().max(1));
+            let current = amount(used, name);
+            let size = gpus(name, Quantity::ONE).as_millis().max(1);
             let fitting = current.plus(Quantity::whole(free.as_millis() / size)).min(*limit);
             *limit = Quantity::whole(fitting.as_millis() / 1000);
             free = free.minus(gpus(name, limit.minus(current)));
@@ -66,7 +67,8 @@ pub(super) fn hard(limits: &Amounts, used: &Amounts, counts: Amounts) -> Amounts
 /// Adds an unfinished pod to the names in `overdue` if Kubernetes no longer counts it, because its grace period has
 /// passed twice. It may still run: a kubelet does not stop a pod while it pulls one of its images, for example.
 pub(super) fn add_overdue(overdue: &mut Amounts, pod: &Value, now: Timestamp) {
-    let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
+    let metadata = &pod["metadata"];
+    let spec = &pod["spec"];
     let grace = Duration::from_secs(metadata["deletionGracePeriodSeconds"].as_u64().unwrap_or(0));
     let deadline = serde_json::from_value::<Timestamp>(metadata["deletionTimestamp"].clone());
     if !deadline.is_ok_and(|deadline| now.since(deadline) > grace) {
@@ -140,7 +142,8 @@ mod tests {
 
     #[test]
     fn pod_counts_after_its_grace_period() {
-        let (deadline, mut overdue) = (Timestamp::default(), amounts(["0", "0"]));
+        let deadline = Timestamp::default();
+        let mut overdue = amounts(["0", "0"]);
         let pod = serde_json::json!({
             "metadata": {"deletionTimestamp": deadline, "deletionGracePeriodSeconds": 30},
             "spec": {"containers": [{"resources": {"requests": {"nvidia.com/gpu": "2"}}}]},

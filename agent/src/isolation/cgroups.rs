@@ -59,8 +59,10 @@ impl Cgroup {
             })?;
             mounts.lines().find_map(|line| {
                 let (mount, source) = line.split_once(" - ")?;
-                let (mut mount, mut source) = (mount.split(' '), source.split(' '));
-                let (root, mount_point) = (mount.nth(3)?, mount.next()?);
+                let mut mount = mount.split(' ');
+                let mut source = source.split(' ');
+                let root = mount.nth(3)?;
+                let mount_point = mount.next()?;
                 let matches = source.next()? == file_system && (controller.is_empty() || has(source.nth(1)?));
                 let relative = path.strip_prefix(root).ok()?;
                 let is_inside = relative.components().all(|part| matches!(part, Component::Normal(_)));

@@ -122,7 +122,8 @@ mod tests {
     #[test]
     fn private_program_is_copied_and_follows_its_original() {
         let dir = tempfile::tempdir().unwrap();
-        let (source, target) = (dir.path().join("a"), dir.path().join("b"));
+        let source = dir.path().join("a");
+        let target = dir.path().join("b");
         let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o7777;
         for content in ["one", "another"] {
             fs::write(&source, content).unwrap();

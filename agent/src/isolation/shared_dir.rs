@@ -123,7 +123,8 @@ pub(super) fn release(data_dir: &Path) -> Result<(), AgentError> {
 
 /// Creates the directory that the tenant's user can read, unless it exists. Returns that user.
 pub(super) fn prepare(dir: &TenantDir, range: UidRange) -> Result<u32, AgentError> {
-    let (claims, readable) = (Path::new(CLAIMS_DIR), dir.readable());
+    let claims = Path::new(CLAIMS_DIR);
+    let readable = dir.readable();
     let current = files::tenant_group(readable)
         .filter(|uid| (range.first..=range.last).contains(uid) && users::is_claimed_by(claims, *uid, readable));
     let uid = match current {

@@ -152,7 +152,8 @@ mod tests {
         let in_use = BTreeSet::from([RANGE.first + 3]);
         let dir = |n: usize| claims.join(format!("agent-{}/tenant-{n}", n % 2));
         let uids: BTreeSet<u32> = std::thread::scope(|scope| {
-            let (dir, in_use) = (&dir, &in_use);
+            let dir = &dir;
+            let in_use = &in_use;
             let threads = Vec::from_iter((0..8).map(|n| scope.spawn(move || claim(claims, &dir(n), RANGE, in_use))));
             threads.into_iter().map(|t| t.join().unwrap().unwrap()).collect()
         });

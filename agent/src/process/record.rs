@@ -80,7 +80,9 @@ impl ProcessRecord {
     }
 
     pub(super) fn identity(&self) -> Option<ProcessIdentity> {
-        let (pid, start, boot) = (self.pid?, self.start_ticks?, self.boot_id.clone());
+        let pid = self.pid?;
+        let start = self.start_ticks?;
+        let boot = self.boot_id.clone();
         Some(ProcessIdentity { pid, start, boot })
     }
 

@@ -36,7 +36,9 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 pub fn start(config: &KubernetesConfig, cluster: &str, host: &Arc<Host>) -> Arc<DeferredTarget> {
     let owner = format!("connected cluster {cluster:?}");
     let target = Arc::new(DeferredTarget::new(&owner, "its kubeconfig is being read"));
-    let (deferred, config, host) = (Arc::clone(&target), config.clone(), Arc::clone(host));
+    let deferred = Arc::clone(&target);
+    let config = config.clone();
+    let host = Arc::clone(host);
     let supervisor = host.supervisor.clone();
     supervisor.spawn(TaskKind::BestEffort, "API of the connected cluster", async move {
         let stop = host.supervisor.shutdown_token();
@@ -252,7 +254,8 @@ mod tests {
     #[test]
     fn proxy_of_the_kubeconfig_overrides_the_environment() {
         let choose = |proxy_url: &str, no_proxy: &str| {
-            let (url, no_proxy) = ("env:1".to_owned(), no_proxy.to_owned());
+            let url = "env:1".to_owned();
+            let no_proxy = no_proxy.to_owned();
             let server = Uri::from_static("https://10.1.2.3:6443");
             let chosen = choose_proxy(&server, Some(proxy_url.to_owned()), Proxy { url, no_proxy });
             chosen.map(|proxy| proxy.unwrap_or_default().url)

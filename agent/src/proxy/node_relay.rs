@@ -70,7 +70,8 @@ mod tests {
 
     #[tokio::test]
     async fn node_reaches_an_api_server_only_while_it_serves() {
-        let (clock, targets) = (SystemClock::shared(), Targets::default());
+        let clock = SystemClock::shared();
+        let targets = Targets::default();
         let pair = Ca::generate("t1", 1, clock.wall()).unwrap().key_pair();
         let pki = TenantPki {
             encryption: Default::default(),

@@ -79,7 +79,8 @@ mod tests {
             (Exposed, "0xx-", Exposed),
             (Exposed, "0ooooxx0", Enforced),
         ] {
-            let (mut canary, mut now) = (Canary::default(), Duration::ZERO);
+            let mut canary = Canary::default();
+            let mut now = Duration::ZERO;
             for event in events.chars() {
                 match event {
                     'o' | 'x' => canary.probed(canary.run, event == 'o', now, now),

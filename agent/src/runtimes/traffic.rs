@@ -98,7 +98,8 @@ impl<'a, P> Traffic<'a, P> {
     /// Renews the agent's client certificate if it is due, or if the tenant has new keys.
     pub(super) fn renew(&mut self, intent: &TenantIntent) -> Result<(), AgentError> {
         let pki = keys(intent)?;
-        let (now, lifetime) = (self.host.clock.mono(), self.host.certificate_lifetime);
+        let now = self.host.clock.mono();
+        let lifetime = self.host.certificate_lifetime;
         if self
             .admin
             .as_ref()
@@ -268,13 +269,15 @@ impl Traffic<'_, String> {
     }
 
     fn connect(&self, intent: &TenantIntent, pod: &Replica) -> Result<Connection<String>, AgentError> {
-        let (host, address) = (self.host, SocketAddr::new(pod.ip, API_PORT));
+        let host = self.host;
+        let address = SocketAddr::new(pod.ip, API_PORT);
         let origin = if self.health().ready {
             Origin::Candidate
         } else {
             Origin::Started
         };
-        let (clock, supervisor) = (host.clock.clone(), host.supervisor.clone());
+        let clock = host.clock.clone();
+        let supervisor = host.supervisor.clone();
         let target = ApiTarget::replica(self.tenant, address, keys(intent)?, clock, supervisor, &self.replicas)?;
         target.set_readiness(false, pod.is_ready);
         let admin = self.admin.as_ref().map(|(admin, _)| admin);
@@ -316,7 +319,8 @@ impl Traffic<'_, String> {
 /// all that stops the connections that bypass the egress selector (docs/design/0031-tenant-egress.md).
 async fn check_policy(ip: IpAddr, canary: Arc<Mutex<Canary>>, replicas: Arc<Replicas>, clock: SharedClock) {
     let (shortest, longest) = CANARY_INTERVAL;
-    let (mut interval, started) = (shortest, clock.mono());
+    let mut interval = shortest;
+    let started = clock.mono();
     loop {
         let before = *canary.lock();
         let connect = timeout(&*clock, shortest, TcpStream::connect((ip, CANARY_PORT)));

@@ -62,10 +62,13 @@ struct WorkerHandle {
 
 /// Spawns the task that maintains spaces. It stays idle unless the agent may create namespaces in a cluster.
 pub(crate) fn start(cluster: &str, host: &Arc<Host>) {
-    let (supervisor, cluster, host) = (host.supervisor.clone(), cluster.to_owned(), Arc::clone(host));
+    let supervisor = host.supervisor.clone();
+    let cluster = cluster.to_owned();
+    let host = Arc::clone(host);
     let shutdown = supervisor.shutdown_token().phase(TaskKind::BestEffort.phase());
     let work = async move {
-        let (client, passes) = (host.cluster_client().await, Semaphore::new(MAX_CONCURRENT_PASSES));
+        let client = host.cluster_client().await;
+        let passes = Semaphore::new(MAX_CONCURRENT_PASSES);
         let shared = Arc::new(Shared {
             cluster,
             host,
@@ -143,7 +146,8 @@ impl Shared {
         let bindings = changes(&self, SPACE_LABEL, space_of_binding);
         let mut changed = futures::stream::select(namespaces, bindings);
         let mut policies = changes(&self, "", namespace_of_policy);
-        let (mut intents, mut workers) = (self.host.spaces.subscribe(), BTreeMap::new());
+        let mut intents = self.host.spaces.subscribe();
+        let mut workers = BTreeMap::new();
         intents.mark_changed();
         loop {
             tokio::select! {
@@ -179,8 +183,10 @@ impl Shared {
 
     fn spawn(self: &Arc<Self>, intent: &SpaceIntent) -> WorkerHandle {
         let (desired, receiver) = watch::channel(intent.clone());
-        let (stop, drifted) = (CancellationToken::new(), Arc::new(Notify::new()));
-        let (stopped, work) = (stop.clone(), Arc::clone(self).maintain(receiver, Arc::clone(&drifted)));
+        let stop = CancellationToken::new();
+        let drifted = Arc::new(Notify::new());
+        let stopped = stop.clone();
+        let work = Arc::clone(self).maintain(receiver, Arc::clone(&drifted));
         self.host
             .supervisor
             .spawn(TaskKind::BestEffort, format!("space {}", intent.space), async move {
@@ -211,8 +217,10 @@ impl Shared {
     }
 
     async fn follow(&self, limits: &NamespaceLimits<'_>, mut desired: watch::Receiver<SpaceIntent>, drifted: &Notify) {
-        let (clock, mut backoff) = (&self.host.clock, Backoff::new(RETRY_MIN, RETRY_MAX));
-        let (contents, mut syncers) = (watch::Sender::new(None), None);
+        let clock = &self.host.clock;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+        let contents = watch::Sender::new(None);
+        let mut syncers = None;
         loop {
             let intent = desired.borrow_and_update().clone();
             if intent.deleting {
@@ -315,7 +323,8 @@ impl Shared {
 
     /// Starts to sync the objects and the secrets of a space, until the result is dropped.
     fn start_syncers(&self, intent: &SpaceIntent, desired: &watch::Receiver<Option<TenantIntent>>) -> DropGuard {
-        let (host, client) = (&self.host, &self.client);
+        let host = &self.host;
+        let client = &self.client;
         // The agent does not manage this API server, so failed requests reveal an outage.
         let (health_sender, health) = watch::channel(Health {
             ready: true,

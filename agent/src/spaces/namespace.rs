@@ -110,7 +110,8 @@ pub(super) async fn reconcile(
         uid: &intent.space,
         cluster,
     };
-    let (api, name) = (ApiClient::new(client.clone(), clock.clone()), &intent.namespace);
+    let api = ApiClient::new(client.clone(), clock.clone());
+    let name = &intent.namespace;
     let space = Space {
         api,
         clock,

@@ -206,7 +206,8 @@ async fn accept(
         };
         let Some(connection) = forwarder.admit() else { continue };
         let name = format!("store connection of {}", forwarder.tenant);
-        let (stop, shutdown) = (stop.clone(), shutdown.clone());
+        let stop = stop.clone();
+        let shutdown = shutdown.clone();
         forwarder.supervisor.spawn(TaskKind::Session, name, async move {
             tokio::select! {
                 () = stop.cancelled() => {}

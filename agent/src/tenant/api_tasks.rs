@@ -53,7 +53,8 @@ impl ApiTasks {
         address: SocketAddr,
         origin: Origin,
     ) -> Result<Self, AgentError> {
-        let (clock, supervisor) = (host.clock.clone(), host.supervisor.clone());
+        let clock = host.clock.clone();
+        let supervisor = host.supervisor.clone();
         let target = ApiTarget::new(&intent.tenant, address, keys(intent)?, clock, supervisor)?;
         Self::start_with(host, intent, renewed, address, origin, Arc::new(target))
     }
@@ -213,7 +214,8 @@ impl ApiTasks {
     }
 
     fn reconcile(&self, host: &Host, what: &str, work: impl Future<Output = Result<(), AgentError>> + Send + 'static) {
-        let (leadership, work) = (host.leadership.clone(), Box::pin(work));
+        let leadership = host.leadership.clone();
+        let work = Box::pin(work);
         self.while_serving(host, what, async move { leadership.lead(work).await });
     }
 
@@ -223,7 +225,8 @@ impl ApiTasks {
         what: &str,
         work: impl Future<Output = Result<(), AgentError>> + Send + 'static,
     ) {
-        let (stop, work) = (self.stop_reconcilers.clone(), Box::pin(work));
+        let stop = self.stop_reconcilers.clone();
+        let work = Box::pin(work);
         let work = async move { stop.run_until_cancelled(work).await.unwrap_or(Ok(())) };
         self.spawn(host, what, work);
     }
@@ -235,7 +238,8 @@ impl ApiTasks {
         what: &str,
         work: impl Future<Output = Result<(), AgentError>> + Send + 'static,
     ) {
-        let (stopped, shutdown) = (self.stop.clone(), host.supervisor.shutdown_token());
+        let stopped = self.stop.clone();
+        let shutdown = host.supervisor.shutdown_token();
         let name = format!("{what} of {}", self.target.tenant());
         host.supervisor.spawn(TaskKind::BestEffort, name, async move {
             tokio::select! {

@@ -82,7 +82,8 @@ pub(crate) fn previous(log: &Path) -> PathBuf {
 
 /// Appends the events in `output` to `log`, until the API server exits. `lost` counts those that cannot be written.
 pub(crate) async fn collect(output: impl AsyncRead + Unpin, log: &Path, lost: &IntCounter) -> io::Result<()> {
-    let (mut lines, mut is_failing) = (std::pin::pin!(lines(output)), false);
+    let mut lines = std::pin::pin!(lines(output));
+    let mut is_failing = false;
     while let Some(line) = lines.try_next().await? {
         let path = log.to_owned();
         let write = move || redact(&line).map_or(Ok(()), |event| append(&path, &event));
@@ -270,7 +271,8 @@ mod tests {
     #[test]
     fn only_logs_of_absent_tenants_expire() {
         let dir = tempfile::tempdir().unwrap();
-        let (layout, now) = (Layout::new(dir.path()), SystemClock::shared().wall());
+        let layout = Layout::new(dir.path());
+        let now = SystemClock::shared().wall();
         fs::create_dir_all(layout.tenant("running").root()).unwrap();
         fs::create_dir(layout.audit_logs()).unwrap();
         for (tenant, bytes) in [("running", 1), ("asleep", 1), ("large", MAX_RETAINED_BYTES + 1)]

@@ -68,8 +68,10 @@ pub(crate) fn ensure(
     address: IpAddr,
     now: Timestamp,
 ) -> Result<(), AgentError> {
-    let (tenant, config) = (&intent.tenant, &intent.control_plane);
-    let (service_ip, domain) = (super::settings::kubernetes_service_ip(config), config.cluster_domain());
+    let tenant = &intent.tenant;
+    let config = &intent.control_plane;
+    let service_ip = super::settings::kubernetes_service_ip(config);
+    let domain = config.cluster_domain();
     let exists = |name: &str| matches!(dir.read(name), Ok(Some(_)));
     let authority = sha256_hex(pki.ca.cert.as_bytes());
     let from_intent = [
@@ -227,7 +229,8 @@ mod tests {
         };
         let cert = || std::fs::read_to_string(dir.pki().join("apiserver.crt")).unwrap();
         let one = pki("one");
-        let (here, there) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
+        let here = IpAddr::from([127, 0, 0, 1]);
+        let there = IpAddr::from([127, 0, 0, 2]);
         ensure(&TenantIntent::default(), &dir, &one, here, NOW).unwrap();
         let first = cert();
         ensure(

@@ -303,7 +303,8 @@ fn renewing(
     build: impl Fn(&str, &TenantPki) -> Result<Client, AgentError> + Send + 'static,
 ) -> Result<Client, AgentError> {
     let mut current = build(target.tenant(), pki)?;
-    let (target, mut pki) = (Arc::clone(target), pki.clone());
+    let target = Arc::clone(target);
+    let mut pki = pki.clone();
     let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
         if let Some(admin) = target.renewed_identity().filter(|admin| *admin != pki.admin) {
             pki.admin = admin;
@@ -491,7 +492,8 @@ mod tests {
             ..TenantPki::default()
         };
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, clock) = (silent.local_addr().unwrap(), Arc::new(ManualClock::new(now)));
+        let address = silent.local_addr().unwrap();
+        let clock = Arc::new(ManualClock::new(now));
         let client = client("t", address, &pki, None).unwrap();
         let desired = simulated_nodes::DesiredNodes { count: 0, gpus: 0 };
         let target = ApiTarget::new("t", address, &pki, clock.clone(), Default::default()).unwrap();

@@ -139,7 +139,8 @@ impl Host {
         name: &str,
         work: impl Future<Output = Result<(), BoxError>> + Send + 'static,
     ) {
-        let (shutdown, work) = (self.supervisor.shutdown_token(), self.leadership.lead(work));
+        let shutdown = self.supervisor.shutdown_token();
+        let work = self.leadership.lead(work);
         self.supervisor.spawn(TaskKind::BestEffort, name, async move {
             tokio::select! {
                 () = shutdown.cancelled() => Ok(()),

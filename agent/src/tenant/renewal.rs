@@ -104,7 +104,8 @@ mod tests {
             kubelet_client: leaf(),
             ..TenantPki::default()
         };
-        let (mut now, mut first_keys) = (NOW, None);
+        let mut now = NOW;
+        let mut first_keys = None;
         // The steps of the last rounds are those of an agent that was down.
         for downtime in [0, 0, 0, 0, 400, 400] {
             now = now.plus(DAY * downtime);

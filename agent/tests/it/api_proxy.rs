@@ -75,7 +75,8 @@ async fn api_server(pki: &TenantPki, ca: &Ca) -> (SocketAddr, Arc<Recorded>) {
     let shared = recorded.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (acceptor, recorded) = (acceptor.clone(), shared.clone());
+            let acceptor = acceptor.clone();
+            let recorded = shared.clone();
             recorded.connections.fetch_add(1, Ordering::SeqCst);
             tokio::spawn(async move {
                 let Ok(stream) = acceptor.accept(stream).await else {
@@ -621,7 +622,8 @@ async fn connection_is_spliced_only_after_a_valid_101() {
 /// Registers a replica that refuses connections, and starts two more. Returns all three, and the servers of those two.
 async fn replicas(setup: &Fixture, all: &Arc<Replicas>) -> ([Arc<ApiTarget>; 3], [Arc<Recorded>; 2]) {
     let (ca, pki) = tenant_keys(setup.now);
-    let (a, b) = (api_server(&pki, &ca).await, api_server(&pki, &ca).await);
+    let a = api_server(&pki, &ca).await;
+    let b = api_server(&pki, &ca).await;
     let targets = [(Ipv4Addr::LOCALHOST, lease_port()).into(), a.0, b.0]
         .map(|at| ApiTarget::replica(TENANT, at, &pki, SystemClock::shared(), Supervisor::default(), all).unwrap());
     setup.targets.switch(targets[0].clone());
@@ -662,7 +664,8 @@ async fn requests_are_spread_over_ready_replicas_and_retried_if_unsent() {
 
 #[tokio::test]
 async fn wait_for_a_tenant_ends_when_a_replica_opens_or_at_the_limit() {
-    let (setup, clock) = (setup().await, SystemClock::shared());
+    let setup = setup().await;
+    let clock = SystemClock::shared();
     let ([_, a, _], _) = replicas(&setup, &Arc::default()).await;
     let wait = |millis| {
         setup
@@ -679,7 +682,8 @@ async fn wait_for_a_tenant_ends_when_a_replica_opens_or_at_the_limit() {
 
 #[tokio::test]
 async fn heartbeats_eject_any_replica_but_the_last() {
-    let (setup, all) = (setup().await, Arc::default());
+    let setup = setup().await;
+    let all = Arc::default();
     let ([dead, a, b], servers) = replicas(&setup, &all).await;
     for target in [&dead, &a, &b] {
         target.open();

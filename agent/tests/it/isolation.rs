@@ -182,7 +182,8 @@ mod as_root {
             None,
             "a tenant must not fall back to the agent's user"
         );
-        let (old_files, cgroups) = (layout(&fixture).tenant("a"), cgroup_dirs(&fixture, "a"));
+        let old_files = layout(&fixture).tenant("a");
+        let cgroups = cgroup_dirs(&fixture, "a");
         running.agent.intent("eu-1", fixture.intent(3, &["b"]));
         assert_eq!(real_uid(fixture.wait_for_pid("b", None).await), Some(uid));
         assert!(escaped.try_wait().unwrap().is_some());
@@ -196,7 +197,8 @@ mod as_root {
     async fn tenant_is_restarted_as_the_user_that_the_settings_call_for() {
         let mut fixture = Fixture::new();
         let (running, [mut pid]) = start_with_users(&fixture, ["a"]).await;
-        let (uid, shared) = (real_uid(pid).unwrap(), layout(&fixture).tenant("a"));
+        let uid = real_uid(pid).unwrap();
+        let shared = layout(&fixture).tenant("a");
         running.shut_down().await;
         // Without separate users, the files and processes belong to the agent itself.
         for separate_users in [false, true] {
@@ -215,9 +217,11 @@ mod as_root {
 
     #[tokio::test]
     async fn files_of_a_deleted_data_directory_are_removed_by_the_next_agent() {
-        let (abandoned, other) = (Fixture::new(), Fixture::new());
+        let abandoned = Fixture::new();
+        let other = Fixture::new();
         let (running, [pid]) = start_with_users(&abandoned, ["a"]).await;
-        let (uid, dir) = (real_uid(pid).unwrap(), layout(&abandoned).tenant("a"));
+        let uid = real_uid(pid).unwrap();
+        let dir = layout(&abandoned).tenant("a");
         running.shut_down().await;
         // Stop the tenant as after a crash, which leaves its shared directory.
         fs::remove_file(layout(&abandoned).shared_link()).unwrap();

@@ -104,7 +104,8 @@ async fn api_server(ca: &Ca, state: SharedState) -> SocketAddr {
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (acceptor, state) = (acceptor.clone(), state.clone());
+            let acceptor = acceptor.clone();
+            let state = state.clone();
             tokio::spawn(async move {
                 // The probe's first connection only checks that the port is open.
                 let Ok(stream) = acceptor.accept(stream).await else {

@@ -53,8 +53,10 @@ async fn start(ca: &KeyPair) -> StoreService {
 
 async fn start_with_metrics(ca: &KeyPair, registry: &Registry) -> StoreService {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, ca) = (listener.local_addr().unwrap(), Ca::load(&ca.cert, &ca.key).unwrap());
-    let (uplink, clock) = (Arc::new(EchoCaller), SystemClock::shared());
+    let address = listener.local_addr().unwrap();
+    let ca = Ca::load(&ca.cert, &ca.key).unwrap();
+    let uplink = Arc::new(EchoCaller);
+    let clock = SystemClock::shared();
     let metrics = hanse_agent::metrics::StoreServiceMetrics::new(registry);
     StoreService::start(listener, address, ca, uplink, clock, &Supervisor::default(), metrics).unwrap()
 }
@@ -64,7 +66,8 @@ async fn dial(grant: &StoreGrant, client: Option<&KeyPair>) -> Result<TlsStream<
     let identity = client.map(|pair| (load_certs(&pair.cert).unwrap(), load_key(&pair.key).unwrap()));
     let mut tls = client_tls("store", load_certs(grant.ca_certificate())?, identity)?;
     tls.alpn_protocols = vec![b"h2".to_vec()];
-    let (stream, name) = (TcpStream::connect(grant.address()).await?, grant.address().ip().into());
+    let stream = TcpStream::connect(grant.address()).await?;
+    let name = grant.address().ip().into();
     Ok(TlsConnector::from(Arc::new(tls)).connect(name, stream).await?)
 }
 
@@ -87,7 +90,8 @@ async fn caller(grant: &StoreGrant, client: Option<&KeyPair>) -> Result<Bytes, B
 #[tokio::test]
 async fn certificate_pins_key_space_and_epoch() {
     let service = start(&new_ca()).await;
-    let (one, two) = (service.grant("t1", 3), service.grant("t2", 1));
+    let one = service.grant("t1", 3);
+    let two = service.grant("t2", 1);
     assert_eq!(caller(&one, one.issue(now()).ok().as_ref()).await.unwrap(), "t1@3");
     assert_eq!(caller(&two, two.issue(now()).ok().as_ref()).await.unwrap(), "t2@1");
 
@@ -101,7 +105,8 @@ async fn certificate_pins_key_space_and_epoch() {
 #[tokio::test]
 async fn dropping_the_last_grant_closes_its_connections() {
     let service = start(&new_ca()).await;
-    let (grant, second) = (service.grant("t1", 1), service.grant("t1", 1));
+    let grant = service.grant("t1", 1);
+    let second = service.grant("t1", 1);
     let mut connection = connect(&grant, grant.issue(now()).ok().as_ref()).await.unwrap();
     drop(grant);
     call(&mut connection).await.unwrap();
@@ -112,7 +117,8 @@ async fn dropping_the_last_grant_closes_its_connections() {
 #[tokio::test]
 async fn connection_waits_for_a_grant_that_another_replica_got_first() {
     let service = start(&new_ca()).await;
-    let (other, client) = (service.grant("t2", 1), service.grant("t1", 1).issue(now()).unwrap());
+    let other = service.grant("t2", 1);
+    let client = service.grant("t1", 1).issue(now()).unwrap();
     let mut early = connect(&other, Some(&client)).await.unwrap();
     // A later connection is served meanwhile.
     caller(&other, other.issue(now()).ok().as_ref()).await.unwrap();
@@ -174,10 +180,8 @@ async fn egress_certificate_reaches_only_allowed_servers_while_it_is_granted() {
     }));
     caller(&grant, Some(&client)).await.unwrap_err();
     let request = async |target: &str, status: &str| {
-        let (mut stream, mut line) = (
-            BufReader::new(dial(&grant, Some(&client)).await.unwrap()),
-            String::new(),
-        );
+        let mut stream = BufReader::new(dial(&grant, Some(&client)).await.unwrap());
+        let mut line = String::new();
         let head = format!("CONNECT {target} HTTP/1.1\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();
         stream.read_line(&mut line).await.unwrap();

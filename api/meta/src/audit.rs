@@ -133,7 +133,8 @@ impl Link {
             revision,
             sequence,
         } = self;
-        let (name, created) = (self.name(), Timestamp::from_millis(*at));
+        let name = self.name();
+        let created = Timestamp::from_millis(*at);
         format!(
             r#"{{"apiVersion":"management.loft.sh/v1","kind":"Event","metadata":{{"creationTimestamp":"{created}","name":"{name}"}},"spec":{{"at":{at},"group":{group},"hash":"{hash}","previous":"{previous}","revision":{revision},"sequence":{sequence}}},"status":{event}}}"#
         )
@@ -298,7 +299,8 @@ impl Verifier {
             None => (0, GENESIS),
         };
         if sequence < head.sequence {
-            let (from, to) = (sequence + 1, head.sequence);
+            let from = sequence + 1;
+            let to = head.sequence;
             return Err(ChainError::Missing { from, to });
         }
         if sequence > head.sequence {

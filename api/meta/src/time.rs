@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn since_saturates_at_zero() {
-        let (a, b) = (Timestamp::from_millis(1000), Timestamp::from_millis(4000));
+        let a = Timestamp::from_millis(1000);
+        let b = Timestamp::from_millis(4000);
         assert_eq!(b.since(a), Duration::from_secs(3));
         assert_eq!(a.since(b), Duration::ZERO);
     }

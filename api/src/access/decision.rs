@@ -365,23 +365,21 @@ mod tests {
             namespace: Some("p-x"),
             name: Some("t"),
         };
-        let (named, dev, ops, other) = (
-            user(&[]),
-            Principal {
-                user: "v".into(),
-                groups: vec!["loft:team:devs".into()],
-                ..Principal::default()
-            },
-            Principal {
-                user: "w".into(),
-                groups: vec!["loft:team:ops".into()],
-                ..Principal::default()
-            },
-            Principal {
-                user: "x".into(),
-                ..Principal::default()
-            },
-        );
+        let named = user(&[]);
+        let dev = Principal {
+            user: "v".into(),
+            groups: vec!["loft:team:devs".into()],
+            ..Principal::default()
+        };
+        let ops = Principal {
+            user: "w".into(),
+            groups: vec!["loft:team:ops".into()],
+            ..Principal::default()
+        };
+        let other = Principal {
+            user: "x".into(),
+            ..Principal::default()
+        };
         for (principal, verb, target, want) in [
             (&named, "update", &one, true),
             (&named, "delete", &one, false),

@@ -71,7 +71,8 @@ impl Tokens {
     }
 
     fn overlaps(&self, other: &Self) -> bool {
-        let ((prefix, name, issued), (other_prefix, other_name, other_issued)) = (self.parts(), other.parts());
+        let (prefix, name, issued) = self.parts();
+        let (other_prefix, other_name, other_issued) = other.parts();
         prefix == other_prefix
             && (name == other_name || name == "*" || other_name == "*")
             && issued.zip(other_issued).is_none_or(|(a, b)| a.0 <= b.1 && b.0 <= a.1)
@@ -287,10 +288,12 @@ impl Grantors {
 
     /// Records that every holder of `presented` also holds `obtained`, including one whose record arrives later.
     pub fn add_exchange(&mut self, presented: &Tokens, obtained: &Tokens) {
-        let ((from_prefix, from_name, from_issued), (prefix, name, issued)) = (presented.parts(), obtained.parts());
+        let (from_prefix, from_name, from_issued) = presented.parts();
+        let (prefix, name, issued) = obtained.parts();
         let has_space = self.0.iter().filter(|record| record.via.is_some()).count() < MAX_EXCHANGES;
         for (from_name, name, fits) in [(from_name, name, has_space), ("*", "*", true)] {
-            let (from, grant) = (format!("{from_prefix}{from_name}"), format!("{EXCHANGE}{prefix}{name}"));
+            let from = format!("{from_prefix}{from_name}");
+            let grant = format!("{EXCHANGE}{prefix}{name}");
             for record in self.0.iter_mut().filter(|record| record.grant == grant) {
                 if let Some(via) = record.via.as_mut().filter(|via| via.grant == from) {
                     widen(&mut via.issued, from_issued);
@@ -320,7 +323,8 @@ impl Grantors {
     /// Returns the grantors who may have obtained any of `tokens`.
     pub fn of_tokens(&self, tokens: &Tokens) -> Vec<Grantor> {
         let mut exchanges = Vec::from_iter(self.0.iter().filter_map(Record::exchange));
-        let (mut pending, mut sources) = (vec![tokens.clone()], Vec::new());
+        let mut pending = vec![tokens.clone()];
+        let mut sources = Vec::new();
         while let Some(next) = pending.pop() {
             let found = exchanges.extract_if(.., |(_, obtained)| obtained.overlaps(&next));
             pending.extend(found.map(|(presented, _)| presented));
@@ -356,7 +360,9 @@ mod tests {
             account: format!("ci/{n}"),
             issued: (n, n),
         };
-        let (mut holders, mut exchanges, ann) = (Grantors::default(), Grantors::default(), Grantor::default());
+        let mut holders = Grantors::default();
+        let mut exchanges = Grantors::default();
+        let ann = Grantor::default();
         holders.add_tokens(&token(0), &ann);
         for n in 0..100 {
             exchanges.add_exchange(&token(n), &token(n + 1));
@@ -382,7 +388,8 @@ mod tests {
             account: format!("ci/{account}"),
             issued: (time, time),
         };
-        let (mut grantors, ann) = (Grantors::default(), Grantor::default());
+        let mut grantors = Grantors::default();
+        let ann = Grantor::default();
         for n in 0..100 {
             grantors.add_tokens(&token(n, n), &ann);
         }

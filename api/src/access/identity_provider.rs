@@ -65,7 +65,8 @@ pub struct IdentityProviderSpec {
 
 /// Validates the name and field sizes of a provider. The meaning of the values is checked where they are used.
 pub fn validate(provider: &IdentityProvider) -> Vec<Cause> {
-    let (spec, mut errors) = (&provider.spec, Vec::new());
+    let spec = &provider.spec;
+    let mut errors = Vec::new();
     if let Err(reason) = name::check_label(&provider.metadata.name) {
         let text = format!("Invalid value: {:?}: {reason}", provider.metadata.name);
         errors.push(Cause::invalid("metadata.name", text));

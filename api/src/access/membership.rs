@@ -171,7 +171,8 @@ impl Membership {
         custom: &dyn Fn(&str) -> Option<Role>,
     ) -> Self {
         let spec = spec.into();
-        let (mut roles, mut teams) = (Vec::new(), Vec::new());
+        let mut roles = Vec::new();
+        let mut teams = Vec::new();
         let owner = spec.owner.cloned().unwrap_or_default();
         if owner.is(principal) {
             roles.push(ProjectRole::Admin);

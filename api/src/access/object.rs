@@ -249,7 +249,8 @@ impl ObjectAccess {
 
     /// Returns the users and teams in the access list and rules, without the owner.
     fn users_and_teams(&self) -> (impl Iterator<Item = &str>, impl Iterator<Item = &str>) {
-        let (entries, rules) = (self.entries.iter(), self.rules.iter());
+        let entries = self.entries.iter();
+        let rules = self.rules.iter();
         let users = entries
             .clone()
             .flat_map(|e| &e.users)

@@ -46,7 +46,8 @@ pub struct OidcClientSpec {
 
 /// Validates a client, except for the syntax of its redirect URIs, and returns all errors.
 pub fn validate_client(client: &OidcClient) -> Vec<Cause> {
-    let (spec, mut errors) = (&client.spec, Vec::new());
+    let spec = &client.spec;
+    let mut errors = Vec::new();
     if spec.client_id != client.metadata.name {
         let text = format!(
             "Invalid value: {:?}: must be omitted or equal the object's name, {:?}",

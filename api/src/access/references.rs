@@ -150,7 +150,8 @@ mod tests {
 
     #[test]
     fn only_the_subjects_references_are_removed() {
-        let (user, team) = (Subject::User("x".into()), Subject::Team("x".into()));
+        let user = Subject::User("x".into());
+        let team = Subject::Team("x".into());
         let member = |kind: &str| json!({ "kind": kind, "name": "x" });
         let local = |spec: Value| json!({ "localClusterAccessTemplate": { "spec": spec } });
         let both = json!({ "users": [{ "user": "x" }, { "team": "x" }], "teams": ["x"] });

@@ -8,7 +8,8 @@ const MAX_VISITED: usize = 64;
 /// Returns true if the app `name` depends on itself, directly or through others. `depends_on` returns the direct
 /// dependencies of an app.
 pub fn is_in_cycle<'a>(name: &'a str, depends_on: impl Fn(&str) -> &'a [String]) -> bool {
-    let (mut found, mut next) = (vec![name], 0);
+    let mut found = vec![name];
+    let mut next = 0;
     while let Some(&current) = found.get(next) {
         for dependency in depends_on(current) {
             if dependency == name {

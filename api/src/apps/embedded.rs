@@ -52,7 +52,9 @@ impl Entries {
 ///
 /// Returns the invalid fields, relative to the definition.
 pub fn parse(definition: &Definition, kind: DestinationKind) -> Result<Entries, Vec<Cause>> {
-    let (mut instances, mut causes, mut nodes) = (BTreeMap::new(), Vec::new(), yaml::MAX_NODES);
+    let mut instances = BTreeMap::new();
+    let mut causes = Vec::new();
+    let mut nodes = yaml::MAX_NODES;
     let mut order = Vec::new();
     for (list, namespace_field, count) in [
         ("charts", "releaseNamespace", definition.charts.len()),

@@ -115,7 +115,8 @@ impl Checker<'_> {
 }
 
 fn check_definition(path: &str, definition: &AppDefinition, causes: &mut Vec<Cause>) {
-    let (mut check, config) = (Checker { path, causes }, &definition.config);
+    let mut check = Checker { path, causes };
+    let config = &definition.config;
     let has_chart = config.chart != AppChart::default();
     let message = "must have either a chart or manifests; bash scripts are not supported";
     check.require(has_chart == config.manifests.is_empty(), "config", message);
@@ -166,7 +167,8 @@ pub fn validate_app(spec: &AppSpec) -> Vec<Cause> {
 
 /// Returns the errors of an instance. `old` is `None` if it is new.
 pub fn validate_instance(old: Option<&AppInstance>, instance: &AppInstance) -> Vec<Cause> {
-    let (mut causes, spec) = (Vec::new(), &instance.spec);
+    let mut causes = Vec::new();
+    let spec = &instance.spec;
     if old.is_none() && instance.metadata.name.contains('.') {
         causes.push(Cause::invalid(
             "metadata.name",

@@ -70,7 +70,8 @@ impl Rules {
     /// region of the tenant cluster's regional store group, if that is among them.
     #[must_use]
     pub fn confined(mut self, project: &Project, tenant: &VirtualClusterInstance) -> Self {
-        let (bound, store_region) = (&project.spec.residency.regions, &tenant.status.store.region);
+        let bound = &project.spec.residency.regions;
+        let store_region = &tenant.status.store.region;
         if !bound.is_empty() {
             let shared = Vec::from_iter(bound.iter().filter(|region| self.allows_region(region)).cloned());
             self.allowed_regions = Some(if shared.is_empty() { bound.clone() } else { shared });
@@ -107,8 +108,10 @@ pub fn rules(
     lookup: impl Fn(&str) -> Option<PlacementPolicySpec>,
 ) -> Result<Rules, PlacementError> {
     let mut rules = Rules::default();
-    let (mut is_enabled, mut seconds) = (true, DEFAULT_FAILOVER_AFTER_SECONDS);
-    let (mut fails_back, mut failback_seconds) = (true, DEFAULT_FAILBACK_AFTER_SECONDS);
+    let mut is_enabled = true;
+    let mut seconds = DEFAULT_FAILOVER_AFTER_SECONDS;
+    let mut fails_back = true;
+    let mut failback_seconds = DEFAULT_FAILBACK_AFTER_SECONDS;
     for (owner, selected) in [
         ("project", &project.placement_policy),
         ("tenant cluster", &tenant.placement_policy),

@@ -75,7 +75,8 @@ pub struct FailbackPolicy {
 
 /// Validates a placement policy and returns all errors. It does not check that the regions exist.
 pub fn validate(policy: &PlacementPolicy) -> Vec<Cause> {
-    let (name, spec) = (&policy.metadata.name, &policy.spec);
+    let name = &policy.metadata.name;
+    let spec = &policy.spec;
     let mut errors = Vec::new();
     if let Err(reason) = name::check_label(name) {
         errors.push(Cause::invalid(
@@ -83,10 +84,12 @@ pub fn validate(policy: &PlacementPolicy) -> Vec<Cause> {
             format!("Invalid value: {name:?}: {reason}"),
         ));
     }
-    let (allowed, preferred) = (&spec.allowed_regions, &spec.preferred_regions);
+    let allowed = &spec.allowed_regions;
+    let preferred = &spec.preferred_regions;
     errors.extend(validate_regions("spec.allowedRegions", allowed, &[]));
     errors.extend(validate_regions("spec.preferredRegions", preferred, allowed));
-    let (min, max) = (MIN_FAILOVER_AFTER_SECONDS, MAX_FAILOVER_AFTER_SECONDS);
+    let min = MIN_FAILOVER_AFTER_SECONDS;
+    let max = MAX_FAILOVER_AFTER_SECONDS;
     for (field, seconds) in [
         ("spec.failover.afterSeconds", spec.failover.after_seconds),
         ("spec.failback.afterSeconds", spec.failback.after_seconds),

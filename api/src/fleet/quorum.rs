@@ -19,7 +19,8 @@ pub fn check_region_loss(region: &str, servers: &[Server], also_lost: &[String])
     let voters = || servers.iter().filter(|server| server.status.role == MemberRole::Voter);
     let total = voters().count();
     let needed = total / 2 + 1;
-    let (mut remaining, mut remedies) = (0, Vec::new());
+    let mut remaining = 0;
+    let mut remedies = Vec::new();
     for server in voters().filter(|server| server.spec.region != region) {
         let remedy = if also_lost.contains(&server.spec.region) {
             format!("end the drain or drill of region {}", server.spec.region)

@@ -57,7 +57,8 @@ mod tests {
     #[test]
     fn every_replica_and_snapshot_must_be_in_the_regions() {
         let regions = vec!["eu".to_owned(), "uk".to_owned()];
-        let (bound, free) = (Residency { regions }, Residency::default());
+        let bound = Residency { regions };
+        let free = Residency::default();
         let region_of = |server: &str| ["eu", "uk", "us"].into_iter().find(|region| server.starts_with(region));
         for (spec, expected) in [
             (json!({ "region": "eu", "voters": ["eu-1", "gone"] }), true),

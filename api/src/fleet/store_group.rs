@@ -206,7 +206,8 @@ pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
     let view = best.as_ref().and_then(|(server, _)| server.status.replica(status.id));
     let view = view.cloned().unwrap_or_default();
     let member = |server: &Server| {
-        let (name, progress) = (&server.metadata.name, progress(server));
+        let name = &server.metadata.name;
+        let progress = progress(server);
         let role = match (view.voters.contains(name), view.learners.contains(name)) {
             (true, _) => MemberRole::Voter,
             (_, true) => MemberRole::Learner,
@@ -254,7 +255,8 @@ pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
 
 /// Validates a store group and returns all errors.
 pub fn validate(old: Option<&StoreGroup>, new: &StoreGroup) -> Vec<Cause> {
-    let (spec, before) = (&new.spec, old.unwrap_or(new));
+    let spec = &new.spec;
+    let before = old.unwrap_or(new);
     let is_reserved = old.is_none() && [BUILT_IN_NAME, "management"].contains(&new.name());
     let repeats = BTreeSet::from_iter(&spec.voters).len() < spec.voters.len();
     let names_servers = !spec.voters.is_empty() || !spec.learner.is_empty();

@@ -51,7 +51,8 @@ mod tests {
 
     #[test]
     fn log_keeps_the_latest_lines_without_control_characters() {
-        let (mut log, time) = (NodeLogSpec::default(), Timestamp::from_millis(0));
+        let mut log = NodeLogSpec::default();
+        let time = Timestamp::from_millis(0);
         for _ in 0..100 {
             log.append(time, &"x".repeat(5000));
         }

@@ -73,7 +73,8 @@ fn listed<'a>(provider: &'a NodeProvider, key: &str) -> Option<&'a [String]> {
 
 /// Returns the properties that are `*` for every node type of `provider`, and that nothing else restricts.
 pub(super) fn open_keys(provider: &NodeProvider) -> Vec<String> {
-    let (shared, types) = (&provider.spec.properties, provider.spec.node_types());
+    let shared = &provider.spec.properties;
+    let types = provider.spec.node_types();
     let Some(first) = types.first().filter(|_| provider.spec.terraform.is_some()) else {
         return Vec::new();
     };
@@ -154,7 +155,8 @@ pub fn permitted(provider: &NodeProvider, properties: &Labels) -> Labels {
 
 /// Returns the permitted properties of a claim, and the values that were chosen for the open ones.
 pub fn chosen(provider: &NodeProvider, claim: &NodeClaim) -> Labels {
-    let (open, machine) = (open_keys(provider), claim.status.allocation.as_ref());
+    let open = open_keys(provider);
+    let machine = claim.status.allocation.as_ref();
     let mut chosen = machine.map(|held| held.properties.clone()).unwrap_or_default();
     chosen.retain(|key, _| open.contains(key));
     chosen.extend(permitted(provider, &claim.spec.properties));

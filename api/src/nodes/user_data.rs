@@ -30,7 +30,8 @@ fn key_lines(text: &str) -> impl Iterator<Item = &str> {
 pub fn are_public_keys(text: &str) -> bool {
     let is_key = |line: &str| {
         let mut words = line.split_whitespace();
-        let (kind, data) = (words.next()?, STANDARD.decode(words.next()?).ok()?);
+        let kind = words.next()?;
+        let data = STANDARD.decode(words.next()?).ok()?;
         Some(data.get(4..)?.starts_with(kind.as_bytes()))
     };
     key_lines(text).next().is_some() && key_lines(text).all(|line| is_key(line) == Some(true))
@@ -69,7 +70,8 @@ pub(super) fn check(findings: &mut Findings, spec: &NodeClaimSpec) {
 /// `boundary` a text that does not occur in it.
 pub fn render(spec: &NodeClaimSpec, secret: Option<&str>, boundary: &str) -> String {
     let property = |key: &str| spec.properties.get(key).map_or("", String::as_str);
-    let (own, keys) = (secret.unwrap_or(property(USER_DATA)), property(SSH_KEYS));
+    let own = secret.unwrap_or(property(USER_DATA));
+    let keys = property(SSH_KEYS);
     if keys.is_empty() {
         return own.to_owned();
     }

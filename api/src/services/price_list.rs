@@ -66,7 +66,9 @@ pub fn parse_price(text: &str) -> Option<u64> {
 
 /// Validates a price list and returns all errors.
 pub fn validate(list: &PriceList) -> Vec<Cause> {
-    let (name, spec, mut errors) = (&list.metadata.name, &list.spec, Vec::new());
+    let name = &list.metadata.name;
+    let spec = &list.spec;
+    let mut errors = Vec::new();
     if name != PRICE_LIST_NAME {
         let message = format!("Invalid value: {name:?}: must be {PRICE_LIST_NAME:?}, because there is one price list");
         errors.push(Cause::invalid("metadata.name", message));

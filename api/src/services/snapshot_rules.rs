@@ -112,7 +112,8 @@ pub fn name_prefix(tenant: &str, now: Timestamp) -> String {
 /// Records what a restore needs to know about the tenant cluster that a snapshot is taken of. `written` is its
 /// stored document.
 pub fn record_source(status: &mut SnapshotStatus, tenant: &VirtualClusterInstance, written: &Value) {
-    let (spec, source) = (&tenant.spec, &tenant.status);
+    let spec = &tenant.spec;
+    let source = &tenant.status;
     // The target of an upgrade that is pending or was rolled back would make the snapshot too new to restore.
     let is_upgrading = source.conditions.iter().any(|c| c.reason == "Upgrading");
     status.kubernetes_version = match source.target_kubernetes_version.as_str() {
@@ -193,7 +194,8 @@ pub fn is_used_by(tenant: &VirtualClusterInstance, name: &str) -> bool {
 
 /// Validates a snapshot, or its change from `old`, and returns all errors.
 pub fn validate(old: Option<&Snapshot>, new: &Snapshot) -> Vec<Cause> {
-    let (spec, mut errors) = (&new.spec, Vec::new());
+    let spec = &new.spec;
+    let mut errors = Vec::new();
     for (field, name) in [("metadata.name", &new.metadata.name), ("spec.tenant", &spec.tenant)] {
         if let Err(reason) = check_label(name) {
             errors.push(Cause::invalid(field, format!("Invalid value: {name:?}: {reason}")));

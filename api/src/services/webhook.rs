@@ -185,7 +185,8 @@ pub struct WebhookAttempt {
 
 /// Validates a webhook and returns all errors. Admission checks the URL's destination and the CA certificates.
 pub fn validate(webhook: &Webhook) -> Vec<Cause> {
-    let (spec, mut errors) = (&webhook.spec, Vec::new());
+    let spec = &webhook.spec;
+    let mut errors = Vec::new();
     if spec.url.is_empty() {
         errors.push(Cause::invalid(
             "spec.url",

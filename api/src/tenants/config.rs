@@ -165,7 +165,8 @@ impl TenantConfig {
     /// Returns the settings that the control plane of `vci` runs with. It keeps the address ranges and the domain that
     /// its Services and nodes use.
     pub fn control_plane_of(&self, vci: &VirtualClusterInstance) -> ControlPlaneConfig {
-        let (mut config, status) = (self.control_plane.clone(), &vci.status);
+        let mut config = self.control_plane.clone();
+        let status = &vci.status;
         network::set(
             &mut config,
             [&status.service_cidr, &status.pod_cidr, &status.cluster_domain],

@@ -124,7 +124,8 @@ fn configures(value: &Value, pointer: &str) -> bool {
 /// Returns an error for each change of what ties a tenant cluster to a vCluster. The `vcluster` CLI writes the token of
 /// any instance that has the Service's UID, so that field is protected on all tenant clusters.
 pub fn validate_change(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Vec<Cause> {
-    let (before, after) = (&old.status, &new.status);
+    let before = &old.status;
+    let after = &new.status;
     let [old_version, new_version] = [old, new].map(|vci| &definition(vci).helm_release.chart.version);
     let read_only = "only the server writes it";
     let checks = [

@@ -26,7 +26,8 @@ pub struct HostNameSettings {
 impl HostNameSettings {
     /// Returns true if `client` may connect.
     pub fn allows(&self, client: IpAddr) -> bool {
-        let (sources, client) = (&self.allowed_sources, client.to_canonical());
+        let sources = &self.allowed_sources;
+        let client = client.to_canonical();
         sources.is_empty() || sources.iter().any(|network| network.contains(&client))
     }
 }

@@ -28,10 +28,8 @@ pub struct DefinitionChange<'a> {
 
 /// Returns the labels and annotations that a definition sets. `instanceTemplate` takes precedence.
 pub fn of(definition: &Definition) -> Metadata {
-    let (mut all, preferred) = (
-        definition.metadata.clone(),
-        definition.instance_template.metadata.clone(),
-    );
+    let mut all = definition.metadata.clone();
+    let preferred = definition.instance_template.metadata.clone();
     all.labels.extend(preferred.labels);
     all.annotations.extend(preferred.annotations);
     all
@@ -230,7 +228,8 @@ mod tests {
                 false,
             ),
         ] {
-            let (old, new) = (&definition(key, old), &definition(key, new));
+            let old = &definition(key, old);
+            let new = &definition(key, new);
             let mut result = instance(key, requested);
             let overridden = merge(
                 &instance(key, before),

@@ -71,7 +71,8 @@ impl Selector {
     pub fn parse(text: &str) -> Option<Self> {
         let number = |part: &str| part.parse::<u16>().ok().filter(|number| number.to_string() == part);
         let mut parts = text.strip_prefix('v').unwrap_or(text).splitn(3, '.');
-        let (major, minor) = (number(parts.next()?)?, number(parts.next()?)?);
+        let major = number(parts.next()?)?;
+        let minor = number(parts.next()?)?;
         let patch = match parts.next() {
             Some(part) => Some(number(part)?),
             None => None,
@@ -303,7 +304,8 @@ mod tests {
             running in "1\\.[1-4]\\.[0-2]",
             available in prop::collection::vec("1\\.[1-4]\\.[0-2]", 1..8),
         ) {
-            let (running, available) = (version(&running), Version::parse_all(&available));
+            let running = version(&running);
+            let available = Version::parse_all(&available);
             if let Ok(chosen) = choose(&requested, Some(running), &available) {
                 prop_assert!(chosen >= running && chosen.minor <= running.minor + 1);
                 prop_assert!(chosen == running || available.contains(&chosen));

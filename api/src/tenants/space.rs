@@ -134,7 +134,9 @@ fn is_empty(value: &Value) -> bool {
 
 /// Validates a space and returns all errors. `old` is the stored space, if this is an update.
 pub fn validate(old: Option<&VirtualClusterInstance>, space: &VirtualClusterInstance) -> Vec<Cause> {
-    let (spec, host, mut errors) = (&space.spec, &space.spec.cluster_ref, Vec::new());
+    let spec = &space.spec;
+    let host = &space.spec.cluster_ref;
+    let mut errors = Vec::new();
     let before = old.map(|old| old.spec.cluster_ref.clone()).unwrap_or_default();
     for (field, before, after) in [
         ("metadata.name", "", &space.metadata.name),

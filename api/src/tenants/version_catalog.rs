@@ -223,7 +223,8 @@ pub fn end_of_life<'a>(
 
 /// Validates an entry of the catalog and returns all errors.
 pub fn validate(entry: &KubernetesVersion) -> Vec<Cause> {
-    let (spec, mut errors) = (&entry.spec, Vec::new());
+    let spec = &entry.spec;
+    let mut errors = Vec::new();
     for (field, text) in [
         ("metadata.name", &entry.metadata.name),
         ("spec.containerd", &spec.containerd),

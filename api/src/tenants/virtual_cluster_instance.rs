@@ -135,7 +135,8 @@ fn named_roles(vci: &VirtualClusterInstance) -> BTreeSet<String> {
 
 /// Returns the settings that authorize a request for a tenant cluster or a space.
 pub fn access(vci: &VirtualClusterInstance) -> ObjectAccess {
-    let (spec, roles) = (&vci.spec, &definition(vci).access);
+    let spec = &vci.spec;
+    let roles = &definition(vci).access;
     let mut access = ObjectAccess::new(spec.owner.as_ref(), &spec.access).with_roles(&spec.extra_access_rules, roles);
     access.grantors.clone_from(&vci.status.grantors);
     access.template_rules = template_name(vci).map_or(0, |_| roles.rules.len());
@@ -465,7 +466,8 @@ pub fn validate_update(old: &VirtualClusterInstance, new: &VirtualClusterInstanc
     let mut existing_errors = validate_roles(old);
     existing_errors.extend(delete_after(&old.metadata).err());
     errors.retain(|error| !existing_errors.contains(error));
-    let (before, after) = (&old.spec.cluster_ref, &new.spec.cluster_ref);
+    let before = &old.spec.cluster_ref;
+    let after = &new.spec.cluster_ref;
     for (field, before, after) in [
         ("spec.clusterRef.cluster", &before.cluster, &after.cluster),
         ("spec.clusterRef.namespace", &before.namespace, &after.namespace),

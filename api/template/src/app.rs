@@ -70,7 +70,8 @@ pub fn values(
             vec![Cause::invalid("spec.templateRef", message)],
         ));
     }
-    let (source, given) = (templated_values(definition), json!(parameters).to_string());
+    let source = templated_values(definition);
+    let given = json!(parameters).to_string();
     let rendered = render_values(source.unwrap_or_default(), &definition.parameters, &given, built_ins);
     let (rendered, arguments) = rendered.map_err(about_app)?;
     let mut documents = vec![

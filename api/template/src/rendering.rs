@@ -261,10 +261,8 @@ impl Renderer<'_> {
             of_chart.flatten().or_else(|| rendered.switches_beyond(other))
         };
         let mut field = beyond(&TenantConfig::default())?;
-        let (given, built_ins) = (
-            Vec::from_iter(self.arguments.iter().map(|a| a.value.clone())),
-            self.built_ins,
-        );
+        let given = Vec::from_iter(self.arguments.iter().map(|a| a.value.clone()));
+        let built_ins = self.built_ins;
         for placeholder in PLACEHOLDERS {
             for argument in self.arguments.iter_mut().filter(|argument| is_free_text(argument)) {
                 let default = argument.parameter.default_value.as_str();

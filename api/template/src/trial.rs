@@ -53,7 +53,8 @@ pub struct Audience {
 /// Renders each version of `spec` that `old` does not have, with its defaults. Returns its errors and its fields
 /// without effect. `spec` must have passed [`crate::validate`].
 pub fn check(old: Option<&TemplateSpec>, spec: &TemplateSpec, audience: Audience) -> Vec<Finding> {
-    let (known, mut added) = (old.map(versions).unwrap_or_default(), versions(spec));
+    let known = old.map(versions).unwrap_or_default();
+    let mut added = versions(spec);
     added.retain(|(_, selected)| known.iter().all(|(_, other)| other != selected));
     added.sort_by_key(|(_, selected)| std::cmp::Reverse(parse_version(selected.version)));
     let of_version = |(path, selected): (String, Selected<'_>)| {
@@ -89,7 +90,8 @@ fn check_version(selected: Selected<'_>, audience: Audience) -> Vec<Finding> {
     let reads_unknown = text.contains("clusterAnnotations") || text.contains("clusterRegion");
     let lacks_values = selected.parameters.iter().any(is_unknown) || reads_unknown;
     let is_constant = !lacks_values && !text.contains("loft");
-    let (mut instances, mut failure) = (Vec::new(), None);
+    let mut instances = Vec::new();
+    let mut failure = None;
     for round in usize::from(is_constant) * (STAND_INS.len() - 1)..STAND_INS.len() {
         match render_stand_in(selected, &text, round) {
             Ok(rendered) => instances.push(instance(rendered, audience)),
@@ -100,12 +102,14 @@ fn check_version(selected: Selected<'_>, audience: Audience) -> Vec<Finding> {
         let findings = failure.into_iter().flat_map(|error| error.causes);
         return findings.map(|cause| render_failure(&cause, is_constant)).collect();
     };
-    let (mut definite, document) = (errors(last), expand(definition(last)));
+    let mut definite = errors(last);
+    let document = expand(definition(last));
     if lacks_values && instances.len() == 1 {
         definite.clear();
     }
     for other in &instances[..instances.len() - 1] {
-        let (own, expanded) = (errors(other), expand(definition(other)));
+        let own = errors(other);
+        let expanded = expand(definition(other));
         definite.retain(|error| {
             let is_same = !lacks_values || find(&expanded, &error.field) == find(&document, &error.field);
             is_same && own.iter().any(|same| same.field == error.field)
@@ -185,7 +189,8 @@ fn argument<'a>(cx: &mut Context, parameter: &'a Parameter, round: usize) -> Arg
 }
 
 fn render_stand_in(selected: Selected<'_>, actions: &str, round: usize) -> Result<Definition, TemplateError> {
-    let (mut cx, stand_in) = (Context::new(), STAND_INS[round]);
+    let mut cx = Context::new();
+    let stand_in = STAND_INS[round];
     let arguments = selected
         .parameters
         .iter()
@@ -238,7 +243,8 @@ fn relative(instance: &VirtualClusterInstance, field: &str) -> String {
 
 /// Returns the errors that the definition of `instance` causes, relative to it.
 fn errors(instance: &VirtualClusterInstance) -> Vec<Cause> {
-    let (defined, config) = (definition(instance), TenantConfig::of(instance));
+    let defined = definition(instance);
+    let config = TenantConfig::of(instance);
     let mut errors = match InstanceKind::of(instance) {
         InstanceKind::Space => {
             // An object may name the namespace that a space is given later.

@@ -103,7 +103,8 @@ impl<'a> Target<'a> {
 
     /// Returns the digests of everything that rendering this content for `tenant` on `cluster` depends on.
     pub fn inputs(&self, tenant: &VirtualClusterInstance, cluster: Option<&Cluster>) -> RenderInputs {
-        let (spec, annotations) = (&tenant.spec, cluster.map(|cluster| &cluster.metadata.annotations));
+        let spec = &tenant.spec;
+        let annotations = cluster.map(|cluster| &cluster.metadata.annotations);
         let region = cluster.map(|cluster| &cluster.spec.region);
         RenderInputs {
             template: self.digest.clone(),
@@ -267,7 +268,8 @@ mod tests {
 
     #[test]
     fn unversioned_changes_need_the_lowercase_pattern_or_a_request() {
-        let (before, after) = (unversioned(json!({ "a": "1" })), unversioned(json!({ "a": "2" })));
+        let before = unversioned(json!({ "a": "1" }));
+        let after = unversioned(json!({ "a": "2" }));
         for (written, stored, expected) in [
             ("", "", Action::AwaitSync),
             ("X.X.X", "", Action::AwaitSync),
@@ -292,7 +294,8 @@ mod tests {
 
     #[test]
     fn new_parameters_skip_the_rollout_but_a_new_owner_does_not() {
-        let (before, after) = (unversioned(json!({ "a": "1" })), unversioned(json!({ "a": "2" })));
+        let before = unversioned(json!({ "a": "1" }));
+        let after = unversioned(json!({ "a": "2" }));
         let mut tenant = apply(&before, &tenant("x.x.x"));
         tenant.spec.owner = Some(hanse_api::access::Owner::user("kim"));
         assert_eq!(action(&before, &tenant), Action::Apply);

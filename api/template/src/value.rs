@@ -230,7 +230,8 @@ impl Context {
             (Value::Float(a), Value::Float(b)) => Ok(a == b),
             (Value::Text(a), Value::Text(b)) => self.budget.charge(a.real().len()).map(|()| a == b),
             (Value::List(_), Value::List(_)) => {
-                let (left, right) = (self.items(left)?, self.items(right)?);
+                let left = self.items(left)?;
+                let right = self.items(right)?;
                 for (a, b) in left.iter().zip(right.iter()) {
                     if !self.equal(a, b, descend(depth)?)? {
                         return Ok(false);
@@ -239,7 +240,8 @@ impl Context {
                 Ok(true)
             }
             (Value::Map(_), Value::Map(_)) => {
-                let (left, right) = (self.entries(left)?, self.entries(right)?);
+                let left = self.entries(left)?;
+                let right = self.entries(right)?;
                 for (a, b) in left.iter().zip(right.iter()) {
                     if a.0 != b.0 || !self.equal(&a.1, &b.1, descend(depth)?)? {
                         return Ok(false);

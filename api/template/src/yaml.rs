@@ -137,7 +137,8 @@ fn compose(cx: &mut Context, first: &Item, rest: &mut dyn Iterator<Item = &Item>
                 if cx.get(&map, &key.text)?.is_some() {
                     return Err("a YAML key appears twice".into());
                 }
-                let (key, value) = (cx.new_text(&key.text)?, compose(cx, item, rest, scalars)?);
+                let key = cx.new_text(&key.text)?;
+                let value = compose(cx, item, rest, scalars)?;
                 cx.set(&map, key, value)?;
             }
             Ok(map)

@@ -22,10 +22,8 @@ const STAMP_PREFIX: &str = r#""displayName":"@"#;
 
 /// Runs the workload.
 pub(super) async fn run(deployment: &Deployment, plan: &Plan, window: Window) -> Result<RunStats> {
-    let (watching, writing) = (
-        connections(deployment, plan.watchers).await?,
-        connections(deployment, WRITERS).await?,
-    );
+    let watching = connections(deployment, plan.watchers).await?;
+    let writing = connections(deployment, WRITERS).await?;
     let mut first = writing.first().context("no writer connection is open")?.clone();
     let list = first.send(ApiRequest::get(format!("{PROJECTS}?limit=1"))).await?;
     let from = revision(&list)?;
@@ -118,7 +116,8 @@ mod tests {
         let other = "{\"type\":\"BOOKMARK\",\"object\":{}}\n";
         let text = [event(7).as_str(), other, &event(12_345)].concat();
         for cut in 0..text.len() {
-            let (mut decoder, mut seen) = (EventDecoder::default(), Vec::new());
+            let mut decoder = EventDecoder::default();
+            let mut seen = Vec::new();
             for part in [&text[..cut], &text[cut..]] {
                 decoder.feed(part.as_bytes(), |stamp| seen.push(stamp)).unwrap();
             }

@@ -82,11 +82,9 @@ fn with_separators(number: usize) -> String {
 /// Returns all workloads of a plan. The create workload runs last, so that the others see the same number of objects in
 /// both systems.
 pub fn works(plan: &Plan) -> Vec<Workload> {
-    let (clients, listers, objects) = (
-        plan.clients,
-        plan.clients.min(MAX_LIST_CLIENTS),
-        with_separators(plan.objects),
-    );
+    let clients = plan.clients;
+    let listers = plan.clients.min(MAX_LIST_CLIENTS);
+    let objects = with_separators(plan.objects);
     let workload = |what: String, operation, clients: usize| {
         let client = if clients == 1 { "client" } else { "clients" };
         Workload {
@@ -285,7 +283,8 @@ impl RequestGenerator {
     }
 
     async fn paginated_list(&self, client: &mut Client) -> Result<()> {
-        let (mut found, mut token) = (0, String::new());
+        let mut found = 0;
+        let mut token = String::new();
         loop {
             let mut path = format!("{PROJECTS}?limit={PAGE_SIZE}");
             if !token.is_empty() {
@@ -313,7 +312,8 @@ impl RequestGenerator {
 
     async fn update(&self, client: &mut Client) -> Result<()> {
         let number = self.owned_object(client);
-        let (name, display) = (name(number), format!("update {}", client.sent));
+        let name = name(number);
+        let display = format!("update {}", client.sent);
         let cached = match client.revisions.remove(&number) {
             Some(cached) => cached,
             None => {

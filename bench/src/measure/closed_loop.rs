@@ -65,7 +65,10 @@ where
     shared.phase.store(FINISHED, Ordering::Relaxed);
     let finished = Instant::now();
     let elapsed = finished - started - pauses.lost_time(started, finished);
-    let (mut latencies, mut completions, mut errors, mut first_error) = (Vec::new(), Vec::new(), 0, None);
+    let mut latencies = Vec::new();
+    let mut completions = Vec::new();
+    let mut errors = 0;
+    let mut first_error = None;
     for worker in workers {
         let (samples, failed, last_error) = worker.await.context("a load generator task failed")?;
         completions.extend(samples.iter().map(|(started, elapsed)| *started + *elapsed));
@@ -110,7 +113,9 @@ type ClientResult = (Vec<(Instant, Duration)>, u64, Option<String>);
 async fn run_client<C, A: ClientOperation<C>>(mut client: C, shared: Arc<Shared<A>>) -> ClientResult {
     /// Keeps a server that fails requests immediately from consuming all CPU time.
     const ERROR_BACKOFF: Duration = Duration::from_millis(5);
-    let (mut latencies, mut errors, mut last_error) = (Vec::new(), 0, None);
+    let mut latencies = Vec::new();
+    let mut errors = 0;
+    let mut last_error = None;
     loop {
         let started = Instant::now();
         let result = shared.operation.execute(&mut client).await;

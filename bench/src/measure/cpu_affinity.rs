@@ -26,7 +26,8 @@ impl CpuPartition {
         let all = sched_getaffinity(None).context("get the CPU affinity")?;
         ensure!(all.count() > 1, "there is only one processor");
         let last = (0..CpuSet::MAX_CPU).rfind(|cpu| all.is_set(*cpu)).unwrap_or_default();
-        let (mut one, mut rest) = (CpuSet::new(), all);
+        let mut one = CpuSet::new();
+        let mut rest = all;
         one.set(last);
         rest.unset(last);
         let mut partition = Self {

@@ -44,7 +44,8 @@ impl Curves {
 
     /// Writes `NAME.md`, which begins with `preface`, and `NAME.svg` to `dir`.
     pub(crate) fn write(&self, dir: &Path, name: &str, preface: &str) -> Result<()> {
-        let (page, plot) = (format!("{name}.md"), format!("{name}.svg"));
+        let page = format!("{name}.md");
+        let plot = format!("{name}.svg");
         let text = format!("{preface}\n![The tables below as charts]({plot})\n{}", self.markdown());
         table::write(dir, &[(&page, text), (&plot, self.svg())])
     }
@@ -107,7 +108,8 @@ fn draw(chart: &Chart) -> String {
         svg += &format!("<text x='{left:.0}' y='{height}' dy='16' text-anchor='middle'>{x}</text>\n");
     }
     for (index, (name, points)) in chart.iter().enumerate() {
-        let (colour, row) = (COLOURS[index % COLOURS.len()], 10 + index * 18);
+        let colour = COLOURS[index % COLOURS.len()];
+        let row = 10 + index * 18;
         let points = Vec::from_iter(points.iter().map(|(x, y)| format!("{:.0},{:.0}", left(*x), top(*y))));
         for point in &points {
             svg += &format!("<circle transform='translate({point})' r='3' fill='{colour}'/>");
@@ -130,7 +132,8 @@ mod tests {
             curves.add("Wake", series, x, y);
         }
         curves.add("Failover", "a", 100, 9.0);
-        let (text, svg) = (curves.markdown(), curves.svg());
+        let text = curves.markdown();
+        let svg = curves.svg();
         assert!(text.ends_with("| 0 | 0.00 | - |\n| 50 | - | 32.00 |\n| 100 | 20.00 | - |\n"));
         assert!(svg.contains("'0,150 520,75'") && svg.contains("'260,30'"), "{svg}");
         assert!(text.contains("Failover") && !svg.contains("Failover"));

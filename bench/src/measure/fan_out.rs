@@ -84,7 +84,8 @@ impl FanOut {
         P: Future<Output = Result<()>> + Send + 'static,
     {
         let Self { watchers, rate, window } = *self;
-        let (origin, established) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
+        let origin = Instant::now();
+        let established = Arc::new(AtomicUsize::new(0));
         let seconds = (window.warm_up + window.measured).as_secs_f64();
         let expected = ((seconds * f64::from(rate)) as usize).max(1);
         let mut tasks = JoinSet::new();

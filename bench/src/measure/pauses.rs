@@ -73,7 +73,8 @@ impl PauseDetector {
     /// Subtracts pauses from the latency `elapsed` of an operation that began at `started`. A pause that outlasted the
     /// operation did not delay it, and is not subtracted.
     pub fn subtract_pauses(&self, started: Instant, elapsed: Duration) -> Duration {
-        let (log, done) = (lock(&self.log), started + elapsed);
+        let log = lock(&self.log);
+        let done = started + elapsed;
         let first = log.merged.partition_point(|(_, end)| *end <= started);
         let waited_for = log.merged[first..].iter().take_while(|(_, end)| *end <= done);
         elapsed.saturating_sub(waited_for.map(|pause| overlap(*pause, started, done)).sum())
@@ -92,7 +93,8 @@ fn spawn_detector(cpu: usize, log: std::sync::Weak<Mutex<PauseLog>>) {
         let mut last = Instant::now();
         while let Some(log) = log.upgrade() {
             std::thread::sleep(SLEEP_INTERVAL);
-            let (due, now) = (last + SLEEP_INTERVAL, Instant::now());
+            let due = last + SLEEP_INTERVAL;
+            let now = Instant::now();
             if now > due + PAUSE_THRESHOLD {
                 lock(&log).add((due, now));
             }
@@ -116,7 +118,8 @@ mod tests {
     #[test]
     fn pauses_are_subtracted_only_from_operations_that_waited_for_them() {
         let started = Instant::now();
-        let (at, millis) = (|millis| started + Duration::from_millis(millis), Duration::from_millis);
+        let at = |millis| started + Duration::from_millis(millis);
+        let millis = Duration::from_millis;
         let mut log = PauseLog::default();
         // Two CPUs: the second overlaps a pause of the first, and later pauses alone.
         for (from, until) in [(10, 20), (14, 24), (110, 118)] {

@@ -71,7 +71,9 @@ pub(crate) async fn wait_for_status(
     is_done: impl Fn(&Value) -> bool,
 ) -> Result<()> {
     let path = format!("{API}/{resource}?watch=true&labelSelector={selector}");
-    let (mut done, mut pending, mut printed) = (BTreeSet::new(), Value::Null, Instant::now());
+    let mut done = BTreeSet::new();
+    let mut pending = Value::Null;
+    let mut printed = Instant::now();
     let watched = poll(async || {
         let stream = client.request_stream(Request::get(&path).body(Vec::new())?).await?;
         let mut lines = std::pin::pin!(stream.lines());

@@ -121,7 +121,8 @@ fn memory(stats: &RunStats) -> f64 {
 impl Comparison {
     /// Returns the median of `metric` for Hanse, its median for the baseline, and their ratio.
     pub fn compare(&self, metric: impl Fn(&RunStats) -> f64 + Copy) -> (f64, f64, f64) {
-        let (hanse_median, baseline_median) = (median(&self.hanse, metric), median(&self.peer, metric));
+        let hanse_median = median(&self.hanse, metric);
+        let baseline_median = median(&self.peer, metric);
         (hanse_median, baseline_median, hanse_median / baseline_median)
     }
 

@@ -120,7 +120,8 @@ pub fn svg(bars: &[Bar], ours: &str, baseline: &str) -> String {
     ));
     // Workloads that were not measured get no bar.
     for (n, bar) in bars.iter().enumerate().filter(|(_, bar)| bar.ratio.is_finite()) {
-        let (y, ratio) = (TOP + n * ROW, bar.ratio);
+        let y = TOP + n * ROW;
+        let ratio = bar.ratio;
         let colour = if ratio >= 1.0 { "#2f7d4f" } else { "#b4552d" };
         svg.push_str(&format!(
             "<text x=\"{}\" y=\"{}\" text-anchor=\"end\">{}</text>\n\

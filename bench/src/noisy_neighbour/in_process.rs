@@ -114,7 +114,8 @@ pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Te
         flow_control: limits,
         ..Settings::default()
     };
-    let (dir, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::default());
+    let dir = tempfile::tempdir().unwrap();
+    let supervisor = Supervisor::default();
     let mut nodes = start_servers(options, dir.path(), settings, &supervisor).await;
     nodes.sort_by_key(|node| !node.leadership(GroupId::TENANTS).unwrap().borrow().is_local);
     let tenant = |name, index: usize| Tenant {

@@ -47,10 +47,8 @@ async fn tenant(installation: &Installation, name: String, region: &str, runtime
 pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Tenant>)) -> Result<()> {
     let installation = Installation::up()?;
     installation.hanse(&["server", "leader-preference", REGIONS[0]])?;
-    let (quiet_runtime, noisy_runtime) = (
-        client_runtime(SchedPriority::RealTime)?,
-        client_runtime(SchedPriority::Idle)?,
-    );
+    let quiet_runtime = client_runtime(SchedPriority::RealTime)?;
+    let noisy_runtime = client_runtime(SchedPriority::Idle)?;
     let quiet = tenant(&installation, "quiet".to_owned(), REGIONS[0], &quiet_runtime).await?;
     let mut noisy = Vec::new();
     for n in 0..options.noisy {

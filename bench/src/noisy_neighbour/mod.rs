@@ -148,17 +148,17 @@ impl RoundStats {
 
     fn show(&self, name: &str) {
         let [p50, p99] = [50, 99].map(|percent| {
-            let (alone, contended) = (
-                percentile_ms(&self.alone, percent),
-                percentile_ms(&self.contended, percent),
-            );
+            let alone = percentile_ms(&self.alone, percent);
+            let contended = percentile_ms(&self.contended, percent);
             format!(
                 "p{percent} {contended:.2} ms, {:.2} times {alone:.2}",
                 contended / alone
             )
         });
         let rate = self.rates.iter().sum::<f64>() / self.rates.len() as f64;
-        let (count, rejected, paused) = (self.contended.len(), self.rejected, self.paused);
+        let count = self.contended.len();
+        let rejected = self.rejected;
+        let paused = self.paused;
         let noisy = format!("{rate:.1} noisy writes/s, {rejected} rejected");
         println!("{name:8} {count:5} writes alongside {noisy}: {p50}; {p99}; excluding {paused:.1?} of pauses");
     }
@@ -177,7 +177,9 @@ impl NoisyTenants<'_> {
     /// Runs `future` while the tenants write. Returns its output, their writes per second, and the number of rejected
     /// writes.
     async fn run_during<T>(&self, future: impl Future<Output = T>) -> (T, f64, u64) {
-        let (stop, written, rejected) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+        let stop = AtomicBool::new(false);
+        let written = AtomicU64::new(0);
+        let rejected = AtomicU64::new(0);
         let write = async |tenant: &Tenant, writer: usize| {
             while !stop.load(Ordering::Relaxed) {
                 let n = written.load(Ordering::Relaxed);
@@ -239,7 +241,8 @@ async fn measure(options: &Options, quiet_tenant: &Tenant, tenants: &[Tenant], t
         writers: options.writers,
         value: Some(Bytes::from(large)).filter(|large| !large.is_empty()),
     };
-    let (pauses, mut all) = (PauseDetector::start(), RoundStats::default());
+    let pauses = PauseDetector::start();
+    let mut all = RoundStats::default();
     let quiet = async |length| run_quiet_tenant(quiet_tenant, &pauses, length).await;
     for round in 1..=options.rounds {
         quiet(COOL_DOWN).await;

@@ -171,7 +171,8 @@ async fn run(store: StoreKind, programs: &StorePrograms, case: &Case, window: Wi
         Degradation::LeadershipTransfers | Degradation::WanLeadershipTransfers => {}
         Degradation::PausedFollower => cluster.pause(follower)?,
         Degradation::SlowLink => {
-            let (ends, one_way) = ([leader, follower], SLOW_LINK_DELAY);
+            let ends = [leader, follower];
+            let one_way = SLOW_LINK_DELAY;
             let connections = cluster.set_slow_link(SlowLink { members: ends, one_way })?;
             ensure!(
                 connections > 0,

@@ -32,7 +32,8 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Operation {
     fn args(self) -> Vec<String> {
-        let (keys, value) = (format!("--key-space-size={KEYS}"), format!("--val-size={VALUE_BYTES}"));
+        let keys = format!("--key-space-size={KEYS}");
+        let value = format!("--val-size={VALUE_BYTES}");
         let key_size = "--key-size=32".to_owned();
         match self {
             Self::Put => vec!["put".to_owned(), key_size, keys, value],

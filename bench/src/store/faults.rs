@@ -77,7 +77,8 @@ async fn leader_kills(
 }
 
 async fn wait_for_write(cluster: &StoreCluster, member: usize) -> Result<()> {
-    let (channel, started) = (cluster.channel(member)?, Instant::now());
+    let channel = cluster.channel(member)?;
+    let started = Instant::now();
     let probes = futures::stream::FuturesUnordered::new();
     // Send a probe every 10 ms, as many clients would, so that a hung probe does not delay the next.
     let mut ticks = tokio::time::interval(PROBE_INTERVAL);

@@ -185,7 +185,8 @@ async fn run_workloads(
     options: &Options,
 ) -> Result<()> {
     let window = Window::from_seconds(options.seconds);
-    let (store, nodes) = (cluster.kind, cluster.nodes());
+    let store = cluster.kind;
+    let nodes = cluster.nodes();
     for (line, workload) in lines
         .iter_mut()
         .zip(workloads)

@@ -121,7 +121,8 @@ fn measure(dir: &Path, group: Option<&Path>) -> Result<Duration> {
 
 fn mean_sync_latency(mut file: &File) -> Result<Duration> {
     let mut sync_for = |time: Duration| {
-        let (started, mut count) = (Instant::now(), 0_u32);
+        let started = Instant::now();
+        let mut count = 0_u32;
         while count == 0 || started.elapsed() < time {
             file.write_all(&ENTRY).context("write the probe file")?;
             file.sync_data().context("sync the probe file")?;

@@ -20,7 +20,8 @@ const WRITERS: usize = 4;
 /// Runs the workload.
 pub(super) async fn run(cluster: &StoreCluster, watchers: usize, rate: u32, window: Window) -> Result<RunStats> {
     let channels = |count: usize| (0..count).map(|n| cluster.any_channel(n)).collect::<Result<Vec<_>>>();
-    let (channels, writers) = (channels(watchers.min(MAX_CONNECTIONS))?, channels(WRITERS)?);
+    let writers = channels(WRITERS)?;
+    let channels = channels(watchers.min(MAX_CONNECTIONS))?;
     let fan_out = FanOut { watchers, rate, window };
     let follow = |n: usize, watcher| follow(channels[n % channels.len()].clone(), watcher);
     let write = |n: usize, stamp: u64| {

@@ -53,7 +53,8 @@ pub(super) async fn measure(options: &AgentOptions) -> Result<Targets> {
     settings.suspect_after *= options.slowdown;
     settings.watchdog_step *= options.slowdown;
     println!("agents send a keep-alive every {:?}", settings.store.keep_alive);
-    let (count, window) = (options.agents.get(), Duration::from_secs(options.idle_seconds.get()));
+    let count = options.agents.get();
+    let window = Duration::from_secs(options.idle_seconds.get());
     let installation = Installation::up_with_regions(&[REGION])?;
     let client = installation.client(MANAGEMENT).await?;
     let server = installation.process("server", REGION)?;
@@ -68,8 +69,10 @@ pub(super) async fn measure(options: &AgentOptions) -> Result<Targets> {
     let credentials: Vec<Credentials> = enrolments.try_collect().await?;
     settle(&installation, (baseline, window)).await?;
     let before = memory_mib(&pids);
-    let (started, clock) = (Instant::now(), SystemClock::shared());
-    let (mut servers, name) = (Servers::default(), format!("{REGION}-1"));
+    let started = Instant::now();
+    let clock = SystemClock::shared();
+    let mut servers = Servers::default();
+    let name = format!("{REGION}-1");
     servers.all.push(ServerAddress { name, address });
     let mut dialers = Vec::new();
     for credentials in credentials {
@@ -90,17 +93,21 @@ pub(super) async fn measure(options: &AgentOptions) -> Result<Targets> {
     println!("{connections} connections after {:.1?}", started.elapsed());
 
     settle(&installation, (baseline, window)).await?;
-    let (idle_since, started, cpu) = (clock.wall(), Instant::now(), cpu_time(&pids));
+    let idle_since = clock.wall();
+    let started = Instant::now();
+    let cpu = cpu_time(&pids);
     let writes = count_writes(&installation, window).await?;
     let cpu = cpu_time(&pids).saturating_sub(cpu).div_duration_f64(started.elapsed()) * 100.0;
-    let (after, redialled) = (memory_mib(&pids), connected_since(&dialers, idle_since));
+    let after = memory_mib(&pids);
+    let redialled = connected_since(&dialers, idle_since);
     let each = after.saturating_sub(before) * 1024 / count as u64;
     println!("server memory: from {before} to {after} MiB, {each} KiB per agent");
     println!("Raft entries in {window:?}: {baseline} without the agents, {writes} with them");
     println!("while idle: server CPU {cpu:.0} % of a core, {redialled} connections were made again");
 
     server.kill()?;
-    let (killed_at, started) = (clock.wall(), Instant::now());
+    let killed_at = clock.wall();
+    let started = Instant::now();
     installation.hanse(&["start", REGION])?;
     wait_for_connections(&dialers, killed_at).await?;
     let reconnection = started.elapsed();
@@ -124,7 +131,8 @@ fn connected_since(dialers: &[Dialer], since: Timestamp) -> usize {
 }
 
 async fn wait_for_connections(dialers: &[Dialer], since: Timestamp) -> Result<()> {
-    let (started, wanted) = (Instant::now(), dialers.len() * CONNECTIONS_PER_AGENT);
+    let started = Instant::now();
+    let wanted = dialers.len() * CONNECTIONS_PER_AGENT;
     loop {
         let open = connected_since(dialers, since);
         if open == wanted {

@@ -132,7 +132,9 @@ fn start() -> Result<(Hub, Dialer)> {
 /// Returns an error if the setup or a measurement fails.
 #[tokio::main]
 pub(super) async fn run(options: Options) -> Result<()> {
-    let (count, parallel, bytes) = (options.exchanges.get(), options.parallel.get(), options.bytes);
+    let count = options.exchanges.get();
+    let parallel = options.parallel.get();
+    let bytes = options.bytes;
     let (hub, _dialer) = start()?;
     let mut changes = hub.changes();
     while hub.sessions().is_empty() {
@@ -144,7 +146,8 @@ pub(super) async fn run(options: Options) -> Result<()> {
     }
     let began = Instant::now();
     let workers = (0..parallel).map(|worker| {
-        let (hub, payload) = (hub.clone(), payload.clone());
+        let hub = hub.clone();
+        let payload = payload.clone();
         tokio::spawn(async move {
             let mut times = Vec::new();
             for n in (worker..count).step_by(parallel) {

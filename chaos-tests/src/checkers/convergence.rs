@@ -15,10 +15,8 @@ pub(super) fn check(history: &History) -> Findings {
     let mut first_listings = BTreeMap::new();
     for listing in &history.listings {
         let first = *first_listings.entry(&listing.target).or_insert(listing);
-        let (ours, theirs) = (
-            BTreeSet::from_iter(&listing.objects),
-            BTreeSet::from_iter(&first.objects),
-        );
+        let ours = BTreeSet::from_iter(&listing.objects);
+        let theirs = BTreeSet::from_iter(&first.objects);
         if let Some((name, _)) = ours.symmetric_difference(&theirs).next() {
             violations.push(format!(
                 "{} and {} disagree about {name} of {}",

@@ -46,7 +46,8 @@ pub(super) fn check(history: &History) -> Findings {
 
 /// Translates the requests for one register into operations of the model.
 fn operations(requests: &[&Request], regions: &[&str]) -> Vec<Operation> {
-    let (mut revisions, mut values) = (BTreeSet::new(), BTreeSet::new());
+    let mut revisions = BTreeSet::new();
+    let mut values = BTreeSet::new();
     for request in requests {
         if let Outcome::Ok { revision, value } = request.outcome {
             revisions.insert(revision);

@@ -26,7 +26,8 @@ pub(super) fn check(history: &History) -> Findings {
         let has_evidence = !stored.is_empty() || !deletions.is_empty();
         findings.checked += usize::from(has_evidence && request.acknowledged().is_some());
         if let Some(problem) = problem(request, deletions, &stored) {
-            let (region, at) = (&request.sample.region, request.sample.end);
+            let region = &request.sample.region;
+            let at = request.sample.end;
             findings.violations.push(format!(
                 "{name} of {target}, written through {region} at {at:.3?}: {problem}"
             ));

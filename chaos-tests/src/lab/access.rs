@@ -150,10 +150,8 @@ impl Access {
     pub(super) async fn wait_until_ready(&self) -> Result<()> {
         for region in REGIONS {
             eventually(&format!("the server of {region}"), async || {
-                let (client, request) = (
-                    self.gateway_client(region, "")?,
-                    Request::get("/readyz").body(Vec::new())?,
-                );
+                let client = self.gateway_client(region, "")?;
+                let request = Request::get("/readyz").body(Vec::new())?;
                 anyhow::Ok(tokio::time::timeout(ATTEMPT_TIMEOUT, client.request_text(request)).await??)
             })
             .await?;

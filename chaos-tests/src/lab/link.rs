@@ -157,7 +157,8 @@ mod tests {
 
     #[test]
     fn partitions_cut_only_their_directions() {
-        let (eu, us) = (|| "eu".to_owned(), || "us".to_owned());
+        let eu = || "eu".to_owned();
+        let us = || "us".to_owned();
         let flapping = Fault::FlappingPartition {
             region: us(),
             period_ms: 1000,

@@ -202,7 +202,8 @@ impl Lab {
         self.services.apply(&self.active)?;
         if let Some(key) = changed_server(fault)? {
             let (index, role) = key;
-            let (access, services) = (self.access(), self.services.clone());
+            let access = self.access();
+            let services = self.services.clone();
             let previous = self.changes.remove(&key);
             let replacement = (role == Role::Server).then(|| self.new_server(key));
             self.spawn_change(key, async move {

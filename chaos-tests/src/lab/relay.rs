@@ -59,7 +59,8 @@ impl Relay {
             state: Mutex::default(),
             earlier_arrival: Condvar::new(),
         }));
-        let (receiver, sender) = (Arc::clone(&relay.0), Arc::clone(&relay.0));
+        let receiver = Arc::clone(&relay.0);
+        let sender = Arc::clone(&relay.0);
         let thread = || std::thread::Builder::new().name("relay".to_owned());
         thread()
             .spawn(move || receiver.receive(&SeededRng::new(seed)))

@@ -413,10 +413,8 @@ mod tests {
     #[test]
     fn strongest_fault_decides_the_state_of_a_process() {
         let region = || "eu".to_owned();
-        let (pause, kill_server) = (
-            Fault::PauseRegion { region: region() },
-            Fault::KillServer { region: region() },
-        );
+        let pause = Fault::PauseRegion { region: region() };
+        let kill_server = Fault::KillServer { region: region() };
         for (faults, expected) in [
             (vec![], [Running; 4]),
             (vec![Fault::KillRegion { region: "us".into() }], [Running; 4]),

@@ -84,7 +84,8 @@ impl EventList {
     fn lift(&mut self, operation: usize) {
         let (begin, end) = self.positions[operation];
         for index in [begin, end] {
-            let (before, after) = (self.previous[index], self.next[index]);
+            let before = self.previous[index];
+            let after = self.next[index];
             self.next[before] = after;
             if after != NIL {
                 self.previous[after] = before;
@@ -95,7 +96,8 @@ impl EventList {
     fn unlift(&mut self, operation: usize) {
         let (begin, end) = self.positions[operation];
         for index in [end, begin] {
-            let (before, after) = (self.previous[index], self.next[index]);
+            let before = self.previous[index];
+            let after = self.next[index];
             self.next[before] = index;
             if after != NIL {
                 self.previous[after] = index;

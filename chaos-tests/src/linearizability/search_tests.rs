@@ -142,7 +142,8 @@ fn indeterminate_write_may_apply_late_or_never_but_not_twice() {
     let unknown = indeterminate(0, 0, OpInput::Put(1, 7));
     let other = completed(1, [10, 20], OpInput::Put(1, 8), changed(1));
     let reads = |output: OpOutput, times| completed(2, times, OpInput::Get(1), output);
-    let (never, late) = (read(1, [(1, 8, 1)]), read(2, [(1, 7, 2)]));
+    let never = read(1, [(1, 8, 1)]);
+    let late = read(2, [(1, 7, 2)]);
     for outputs in [[never.clone(), never.clone()], [never.clone(), late.clone()]] {
         let [first, second] = outputs;
         let all = vec![
@@ -185,7 +186,8 @@ fn long_histories_are_decided() {
             _ => OpInput::Delete(key),
         };
         // Six operations overlap at any time.
-        let (call_time, return_time) = (10 * n, 10 * n + 60);
+        let call_time = 10 * n;
+        let return_time = 10 * n + 60;
         if n % 37 == 4 {
             // Some indeterminate operations take effect anyway.
             if n % 2 == 0 {

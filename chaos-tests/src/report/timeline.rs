@@ -158,7 +158,8 @@ impl Canvas {
 
     /// Draws the time span of `event` as a rectangle at the current position.
     fn span(&mut self, event: &Event, height: f64, opacity: f64) {
-        let (start, end) = (event.start.as_secs_f64(), event.end.as_secs_f64());
+        let start = event.start.as_secs_f64();
+        let end = event.end.as_secs_f64();
         self.elements.push(format!(
             "<rect x='{:.1}' y='{}' width='{:.1}' height='{height}' fill='{AMBER}' opacity='{opacity}'>\
              <title>{}, from {start:.1} s to {end:.1} s</title></rect>",
@@ -197,10 +198,12 @@ impl Canvas {
             self.rule(y(10_f64.powi(power)));
             self.label(y(10_f64.powi(power)), label);
         }
-        let (mut medians, mut ranges) = (String::new(), String::new());
+        let mut medians = String::new();
+        let mut ranges = String::new();
         for (x, width, bucket) in self.columns(series) {
             if let Some(latency) = bucket.latency_seconds {
-                let (median, max) = (y(latency.p50), y(latency.max));
+                let median = y(latency.p50);
+                let max = y(latency.max);
                 medians += &format!("M{x:.1} {median:.1}h{width:.1}");
                 ranges += &format!("M{x:.1} {median:.1}h{width:.1}V{max:.1}H{x:.1}z");
             }
@@ -235,7 +238,8 @@ impl Canvas {
 
     fn time_axis(&mut self) {
         // A label at the very left would touch the name of the axis.
-        let (seconds, first) = (self.seconds as usize, (self.start + self.seconds / 50.0) as usize);
+        let seconds = self.seconds as usize;
+        let first = (self.start + self.seconds / 50.0) as usize;
         let mut steps = [5, 10, 30, 60, 120, 300, 600, 1800].into_iter();
         let step = steps.find(|step| seconds / step <= 12).unwrap_or(3600);
         self.label(self.top + 14.0, "time (min:s)");

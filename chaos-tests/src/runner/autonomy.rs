@@ -103,7 +103,8 @@ fn check_bills(name: &str, bills: &[Bill]) -> CheckResult {
 
 /// Checks that all work went on during `partition`, and that both sides showed its beginning and its end.
 fn stalls(history: &AutonomyHistory, partition: &Event) -> Vec<String> {
-    let (mut violations, during) = (Vec::new(), partition.active..partition.end);
+    let mut violations = Vec::new();
+    let during = partition.active..partition.end;
     for work in [Work::RegionalJob, Work::RivalJob, Work::Wake] {
         let spans = history
             .work
@@ -151,7 +152,9 @@ fn audit(history: &History, faults: &[Event]) -> Vec<String> {
 
 /// Checks that the provider's machines reached the quota, and never exceeded it.
 fn gpu_quota(history: &AutonomyHistory) -> Vec<String> {
-    let (mut running, mut peak, mut violations) = (BTreeSet::new(), 0, Vec::new());
+    let mut running = BTreeSet::new();
+    let mut peak = 0;
+    let mut violations = Vec::new();
     for (at, change) in &history.machines {
         if change.released {
             running.remove(&change.claim);
@@ -181,7 +184,8 @@ mod tests {
 
     fn correct_history() -> History {
         let machine = |(claim, released): (&str, bool)| {
-            let (claim, revision) = (claim.to_owned(), 1);
+            let claim = claim.to_owned();
+            let revision = 1;
             (
                 at(1),
                 MachineChange {
@@ -207,12 +211,11 @@ mod tests {
             }],
             ..AutonomyHistory::default()
         };
-        let (anchor, event) = (
-            Head::start(0),
-            r#"{"objectRef":{"name":"a"},"responseStatus":{"code":201}}"#,
-        );
+        let anchor = Head::start(0);
+        let event = r#"{"objectRef":{"name":"a"},"responseStatus":{"code":201}}"#;
         let link = anchor.chain(1, 0, event, sha256_hex);
-        let (head, events) = (link.head(), vec![(link, event.to_owned())]);
+        let head = link.head();
+        let events = vec![(link, event.to_owned())];
         History {
             autonomy,
             audit_log: Some(AuditLog { anchor, head, events }),

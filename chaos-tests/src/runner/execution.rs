@@ -172,7 +172,8 @@ impl<'a> Execution<'a> {
 
     async fn end(&mut self, step: &Step, event: &mut Event) -> Result<()> {
         if step.awaits_failover {
-            let (access, marker) = (self.lab.access(), event.start.as_millis().to_string());
+            let access = self.lab.access();
+            let marker = event.start.as_millis().to_string();
             let moved = eventually_within("the tenant in another region", LIVENESS_TIMEOUT, || {
                 tenants::serving_elsewhere(&access, &self.host, &marker)
             })

@@ -26,7 +26,8 @@ pub(super) async fn migrate(lab: &mut Lab, victim: Victim, step: &str) -> Result
         anyhow::Ok((source.with_context(|| format!("{store:?}"))?, tenant))
     })
     .await?;
-    let (source, target) = (REGIONS[source], REGIONS[(source + 1) % REGIONS.len()]);
+    let target = REGIONS[(source + 1) % REGIONS.len()];
+    let source = REGIONS[source];
     let mut logs = Vec::new();
     for region in REGIONS {
         eventually("each group to be led from its region", || check_leader(&access, region)).await?;

@@ -111,7 +111,8 @@ pub(super) async fn serving_elsewhere(access: &Access, previous: &str, marker: &
     let name = "failover-probe";
     let object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"marker": marker}});
-    let (params, patch) = (PatchParams::apply(name), Patch::Apply(object));
+    let params = PatchParams::apply(name);
+    let patch = Patch::Apply(object);
     let written = tokio::time::timeout(REQUEST_TIMEOUT, api.patch(name, &params, &patch)).await;
     written
         .with_context(|| format!("write in {region}"))?

@@ -86,7 +86,8 @@ fn partitions() -> Vec<Vec<Step>> {
 
 fn one_way_and_flapping() -> Vec<Vec<Step>> {
     let one_way = |from: &str, to: &str| {
-        let (from, to) = (from.into(), to.into());
+        let from = from.into();
+        let to = to.into();
         Step::fault(1, 15, Fault::OneWayPartition { from, to })
     };
     let flapping = Fault::FlappingPartition {

@@ -344,7 +344,8 @@ mod tests {
 
     #[test]
     fn late_creation_is_allowed_only_after_an_indeterminate_create() {
-        let (mut history, mut log) = (history(), log());
+        let mut history = history();
+        let mut log = log();
         log.events.push(event(Added, "a", "9", 9));
         assert!(!watch_violations(&history, &log).is_empty());
         history.get_mut("a").unwrap().indeterminate_create = true;

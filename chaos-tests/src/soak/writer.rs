@@ -152,7 +152,8 @@ impl Writer {
             created_at: Some(started),
             ..ObjectHistory::default()
         };
-        let (api, params) = (self.api.clone(), PostParams::default());
+        let api = self.api.clone();
+        let params = PostParams::default();
         let created = loop {
             ensure!(started.elapsed() < RESOLVE_TIMEOUT, "timed out creating {name}");
             match self.send("create", api.create(&params, &object)).await? {
@@ -184,8 +185,10 @@ impl Writer {
         let before = object_history.revisions.last().copied().unwrap_or_default();
         let mut object = self.kind.object(name, &self.name, self.sequence);
         object.metadata.resource_version = Some(before.to_string());
-        let (started, mut indeterminate) = (Instant::now(), false);
-        let (api, params) = (self.api.clone(), PostParams::default());
+        let started = Instant::now();
+        let mut indeterminate = false;
+        let api = self.api.clone();
+        let params = PostParams::default();
         let updated = loop {
             ensure!(started.elapsed() < RESOLVE_TIMEOUT, "timed out updating {name}");
             match self.send("update", api.replace(name, &params, &object)).await? {
@@ -228,7 +231,8 @@ impl Writer {
             }),
             ..DeleteParams::default()
         };
-        let (started, mut indeterminate) = (Instant::now(), false);
+        let started = Instant::now();
+        let mut indeterminate = false;
         let api = self.api.clone();
         loop {
             ensure!(started.elapsed() < RESOLVE_TIMEOUT, "timed out deleting {name}");

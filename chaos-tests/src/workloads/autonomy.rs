@@ -115,7 +115,8 @@ impl Autonomy {
         // A release build keeps no journal, so its machines are not checked.
         let journal = self.access.home().join("journal");
         if journal.try_exists()? {
-            let (this, journal) = (self.clone(), File::open(journal)?);
+            let this = self.clone();
+            let journal = File::open(journal)?;
             self.with(|history| history.gpu_quota = GPU_QUOTA);
             watchers.spawn(async move {
                 let followed = this.follow_machines(journal).await;
@@ -154,7 +155,9 @@ impl Autonomy {
 
     /// Asks for the whole quota, runs on what it gets, and waits for the release. Returns `None` if it must stop.
     async fn run_job(&self, tenant: &Endpoint, work: Work) -> Option<()> {
-        let (start, mut end, mut before) = (self.now(), Duration::MAX, 0);
+        let start = self.now();
+        let mut end = Duration::MAX;
+        let mut before = 0;
         // The first jobs last into the partition, so that neither side has the whole quota in it.
         let is_first = self.with(|history| history.work.iter().all(|(kind, _)| *kind != work));
         while self.now() < end || (is_first && !self.is_cut_off().await) {
@@ -215,7 +218,8 @@ impl Autonomy {
     }
 
     async fn run_wakes(self) {
-        let (mut start, mut pause) = (None, POLL_INTERVAL);
+        let mut start = None;
+        let mut pause = POLL_INTERVAL;
         while self.context.pause(pause).await {
             pause = POLL_INTERVAL;
             let Some(since) = start else {
@@ -278,7 +282,8 @@ impl Autonomy {
 
     /// Returns the time at which a server's `log` next shows a request for a machine.
     async fn next_provider_call(&self, mut log: File) -> Result<Duration> {
-        let (mut text, deadline) = (Vec::new(), self.now() + TIMEOUT);
+        let mut text = Vec::new();
+        let deadline = self.now() + TIMEOUT;
         let is_call = |line: &str| line.contains("calling a node provider") && line.contains("\"create\"");
         while !String::from_utf8_lossy(&text).lines().any(is_call) {
             ensure!(self.now() < deadline, "the server has logged no call to the provider");
@@ -345,7 +350,9 @@ pub fn quantity(usage: &Usage, resource: MeteredResource) -> u64 {
 
 /// Returns the number of released machines, and the seconds for which the provider had them.
 fn machine_seconds(history: &AutonomyHistory) -> (u64, u64) {
-    let (mut running, mut count, mut total) = (BTreeMap::new(), 0, Duration::ZERO);
+    let mut running = BTreeMap::new();
+    let mut count = 0;
+    let mut total = Duration::ZERO;
     for (at, change) in &history.machines {
         if !change.released {
             running.insert(&change.claim, *at);

@@ -189,7 +189,8 @@ impl Endpoint {
     pub(super) async fn probe(&self) -> Result<()> {
         let name = format!("probe-{}", self.region);
         let value = u64::try_from(self.recorder.now().as_micros())?;
-        let (path, object) = (self.config_maps(), config_map(&name, value));
+        let path = self.config_maps();
+        let object = config_map(&name, value);
         let update = Call::with_body(Method::PUT, format!("{path}/{name}"), object.clone());
         let response = self.send(&update).await;
         let response = response.with_context(|| format!("write to {} through {}", self.target, self.region))?;

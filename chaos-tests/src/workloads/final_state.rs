@@ -39,7 +39,8 @@ pub(super) async fn wait_for_convergence(context: &Context, has_node_pool: bool)
         if has_node_pool {
             probes.push(probe("the node pool scales to zero", &scale_to_zero(context).await));
         }
-        let (mut writes, mut lists) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
+        let mut lists = Vec::new();
         for endpoint in context.management.iter().chain(&context.tenant).chain(&context.sleeper) {
             writes.push(probe_write(endpoint));
             lists.push(list_config_maps(endpoint));
@@ -94,7 +95,8 @@ async fn list_config_maps(endpoint: &Endpoint) -> Result<Listing> {
 async fn check_status(management: &Endpoint, kind: &KindName, field: &str, expected: &Value) -> Result<()> {
     let list = management.fetch(Call::get(collection(kind, PROJECT))).await?;
     for object in items(&list) {
-        let (actual, message) = (&object["status"][field], object["status"]["message"].as_str());
+        let actual = &object["status"][field];
+        let message = object["status"]["message"].as_str();
         ensure!(
             actual == expected,
             "status.{field} of {} is {actual}. {}",
@@ -192,7 +194,8 @@ mod tests {
         let mut history = History::default();
         let journal = "write t 7 2\nrecord-deleted chaos.machine.uid 9\nrecord-created other.state 3\nwrite t 8";
         add_journal(&mut history, journal).unwrap();
-        let (tenant, claim) = ("t".to_owned(), "uid".to_owned());
+        let tenant = "t".to_owned();
+        let claim = "uid".to_owned();
         assert_eq!(
             history.store_writes,
             [StoreWrite {

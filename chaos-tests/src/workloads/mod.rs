@@ -117,7 +117,8 @@ impl fmt::Debug for Workloads {
 impl Workloads {
     /// Makes the tenant clusters of the workloads fail over after `seconds`.
     pub(crate) async fn set_failover_wait(access: &Access, seconds: u32) -> Result<()> {
-        let (policy, wait) = ("chaos", format!("--failover-after={seconds}s"));
+        let policy = "chaos";
+        let wait = format!("--failover-after={seconds}s");
         access.hanse(&["placement-policy", "create", policy, &wait]).await?;
         let select = ["project", "update", PROJECT, "--placement-policy", policy];
         access.hanse(&select).await.map(drop)

@@ -18,7 +18,8 @@ const WORKLOAD: &str = "sleep";
 pub(super) async fn run(context: Arc<Context>) {
     let path = format!("{}/{SLEEPER}", collection(&VIRTUAL_CLUSTER_INSTANCES, PROJECT));
     let force_sleep = json!({ "metadata": { "annotations": { "sleepmode.loft.sh/force": "true" } } });
-    let (mut has_written, mut pause) = (false, POLL_INTERVAL);
+    let mut has_written = false;
+    let mut pause = POLL_INTERVAL;
     while context.pause(pause).await {
         pause = POLL_INTERVAL;
         if !has_written {

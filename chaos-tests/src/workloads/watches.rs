@@ -54,7 +54,8 @@ async fn follow_until_expired(endpoint: &Endpoint, index: usize) -> Result<()> {
     let mut lines = Box::pin(stream.lines());
     while let Some(line) = timeout(IDLE_TIMEOUT, lines.next()).await? {
         let line: Value = serde_json::from_str(&line?)?;
-        let (object, revision) = (&line["object"], revision(&line["object"]));
+        let object = &line["object"];
+        let revision = revision(&line["object"]);
         let name = match line["type"].as_str() {
             Some("ADDED" | "MODIFIED" | "DELETED") => Some(name(object).to_owned()),
             Some("BOOKMARK") if revision > position => None,

@@ -53,7 +53,8 @@ pub(super) async fn unique_objects(
     workload: &'static str,
     offset: Duration,
 ) {
-    let (mut in_flight, mut objects) = (JoinSet::new(), VecDeque::new());
+    let mut in_flight = JoinSet::new();
+    let mut objects = VecDeque::new();
     let mut permanent = 0;
     let mut pause = offset;
     while context.pause(pause).await {
@@ -101,7 +102,8 @@ pub(super) async fn register(context: Arc<Context>, endpoints: Vec<Endpoint>) {
 }
 
 async fn write_register(endpoint: &Endpoint, name: String, value: u64, expected: Option<i64>) {
-    let (path, mut object) = (endpoint.config_maps(), config_map(&name, value));
+    let path = endpoint.config_maps();
+    let mut object = config_map(&name, value);
     if let Some(revision @ 1..) = expected {
         object["metadata"]["resourceVersion"] = revision.to_string().into();
     }

@@ -28,7 +28,8 @@ fn processes() -> Result<Vec<(PathBuf, PathBuf)>> {
     let processes = entries.filter_map(|entry| {
         let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
         let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-        let (state, parent) = (fields.next()?, fields.next()?);
+        let state = fields.next()?;
+        let parent = fields.next()?;
         (state != "Z").then(|| (entry.path(), Path::new("/proc").join(parent)))
     });
     Ok(processes.collect())

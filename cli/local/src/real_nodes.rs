@@ -24,7 +24,8 @@ pub enum Action {
 /// Returns an error if it fails for any node. The others are still handled.
 pub async fn apply(layout: &Layout, action: Action) -> Result<usize> {
     let dir = layout.home().join("nodes");
-    let (script, state) = (dir.join("local-node.sh"), dir.join("state"));
+    let script = dir.join("local-node.sh");
+    let state = dir.join("state");
     let verb = match action {
         Action::Boot => "boot",
         Action::Halt => "halt",
@@ -37,7 +38,8 @@ pub async fn apply(layout: &Layout, action: Action) -> Result<usize> {
         command.env("LOCAL_NODE_STATE", &state);
         let output = command.output().await.map_err(|e| Error::io("run", &script, &e))?;
         if !output.status.success() {
-            let (node, cause) = (state.join(id), String::from_utf8_lossy(&output.stderr));
+            let node = state.join(id);
+            let cause = String::from_utf8_lossy(&output.stderr);
             let message = format!("cannot {verb} the node in {}: {}", node.display(), cause.trim());
             result = Err(Error::failed(message));
         }

@@ -219,7 +219,8 @@ impl Service {
         let Some(identity) = self.running() else {
             return Ok(false);
         };
-        let (name, pid) = (self.display_name(), identity.pid);
+        let name = self.display_name();
+        let pid = identity.pid;
         let stopped = identity.stop(Scope::Process, grace, clock).await;
         stopped.map_err(|error| match error.kind() {
             std::io::ErrorKind::TimedOut => Error::new(

@@ -209,7 +209,8 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
 
     /// Builds a not-found error. Its hint suggests similar names that the caller can see, and how to create the object.
     pub(crate) async fn not_found(&self, name: &str) -> Error {
-        let (noun, all) = (self.noun(), self.untyped().list().await.unwrap_or_default());
+        let noun = self.noun();
+        let all = self.untyped().list().await.unwrap_or_default();
         let names = Vec::from_iter(all.iter().map(|object| object.name()));
         let mut hints = Vec::from_iter(suggest::did_you_mean(name, &names));
         if !names.is_empty() && hints.is_empty() {
@@ -253,7 +254,8 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
         mut visit: impl FnMut(Value) -> Result<()>,
     ) -> Result<()> {
         let exact = revision.map(|revision| format!("&resourceVersion={revision}&resourceVersionMatch=Exact"));
-        let (base, mut position) = (self.collection(), exact.unwrap_or_default());
+        let base = self.collection();
+        let mut position = exact.unwrap_or_default();
         for _page in 0..MAX_PAGES {
             let page: Page = self
                 .client

@@ -223,7 +223,8 @@ impl HttpClient {
         // its sender stops when this call returns.
         let chunks = Arc::new(Mutex::new(body));
         let progress = Arc::new(AtomicBool::new(false));
-        let (weak_chunks, sent_chunk) = (Arc::downgrade(&chunks), Arc::clone(&progress));
+        let weak_chunks = Arc::downgrade(&chunks);
+        let sent_chunk = Arc::clone(&progress);
         let stream = futures::stream::poll_fn(move |cx| {
             let Some(chunks) = weak_chunks.upgrade() else {
                 return Poll::Ready(Some(Err(io::Error::other("the upload was cancelled"))));

@@ -18,7 +18,8 @@ impl<T: DeserializeOwned> Served<T> {
     pub(crate) fn listed(document: Value) -> Result<Self, json::Error> {
         let value = json::decode(&document).or_else(|error| {
             let metadata = &document["metadata"];
-            let (name, reason) = (&metadata["name"], error.to_string());
+            let name = &metadata["name"];
+            let reason = error.to_string();
             eprintln!(
                 "warning: cannot decode {name}: {}; -o yaml shows it",
                 reason.escape_debug()

@@ -44,7 +44,8 @@ impl Changes {
 
     /// Waits, for at most `limit`, until the objects may have changed since the previous call.
     pub(crate) async fn next(&mut self, http: &HttpClient, limit: Duration) {
-        let (clock, limit) = (&**http.clock(), limit.min(RESYNC_INTERVAL));
+        let clock = &**http.clock();
+        let limit = limit.min(RESYNC_INTERVAL);
         let earliest = clock.mono() + self.min_interval.min(limit);
         if self.streams.is_empty() {
             // The owner reads once the watches run, so it misses nothing in between.

@@ -22,7 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `hanse completion`.
 pub(super) fn print_script(app: &App, shell: &str) -> Result<()> {
-    let (shells, mut script) = (Shells::builtins(), Vec::new());
+    let shells = Shells::builtins();
+    let mut script = Vec::new();
     let shell = shells.completer(shell).ok_or_else(|| Error::usage("unknown shell"))?;
     let written = shell.write_registration(ENV_VAR, "hanse", "hanse", "hanse", &mut script);
     written.map_err(|error| Error::failed(format!("cannot write the script: {error}")))?;
@@ -112,7 +113,8 @@ fn candidates(kind: &KindName, is_qualified: bool) -> Vec<CompletionCandidate> {
 
 /// Returns the names in the current project. If `is_qualified`, adds the tenant clusters and spaces of other projects.
 async fn names(app: &App, kind: &KindName, is_qualified: bool) -> Result<Vec<String>> {
-    let (management, is_template) = (app.management()?, *kind == kinds::VIRTUAL_CLUSTER_TEMPLATES);
+    let management = app.management()?;
+    let is_template = *kind == kinds::VIRTUAL_CLUSTER_TEMPLATES;
     let is_host = [kinds::CLUSTERS, kinds::REGIONS].contains(kind);
     let named = flag_value(&["-p", "--project"]);
     let project = match &named {

@@ -49,7 +49,8 @@ const MAX_SUGGESTIONS: usize = 3;
 /// Returns the tree of commands, with its help.
 pub(super) fn tree() -> Command {
     let root = Cli::command().mut_subcommands(|command| complete(command, "hanse"));
-    let (heading, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let heading = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     let mut text = String::from("{about}\n\n{usage-heading} {usage}\n");
     for (title, names) in GROUPS {
         let commands = Vec::from_iter(names.split(' ').filter_map(|name| root.find_subcommand(name)));
@@ -57,7 +58,8 @@ pub(super) fn tree() -> Command {
             text.push_str(&format!("\n{heading}{title}:{heading:#}\n"));
         }
         for command in commands {
-            let (name, about) = (command.get_name(), command.get_about().cloned().unwrap_or_default());
+            let name = command.get_name();
+            let about = command.get_about().cloned().unwrap_or_default();
             text.push_str(&format!("  {literal}{name:<17}{literal:#} {about}\n"));
         }
     }
@@ -112,7 +114,8 @@ pub(super) fn with_suggestions(mut error: clap::Error, root: &Command) -> clap::
     let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidSubcommand) else {
         return error;
     };
-    let (mut parent, mut path) = (root, "hanse".to_owned());
+    let mut parent = root;
+    let mut path = "hanse".to_owned();
     for word in std::env::args_os().skip(1).take_while(|word| word != unknown.as_str()) {
         if let Some(inner) = parent.find_subcommand(word) {
             (parent, path) = (inner, format!("{path} {}", inner.get_name()));

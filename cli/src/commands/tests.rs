@@ -42,10 +42,12 @@ fn every_top_level_command_is_in_one_group() {
 
 #[test]
 fn every_command_follows_the_conventions() {
-    let (root, mut problems) = (built(), Vec::new());
+    let root = built();
+    let mut problems = Vec::new();
     for (path, command) in walk(&root, "hanse").into_iter().skip(1) {
         let mut check = |holds: bool, rule: &str| problems.extend((!holds).then(|| format!("{path}: {rule}")));
-        let (name, has) = (command.get_name(), |long: &str| has_flag(command, long));
+        let name = command.get_name();
+        let has = |long: &str| has_flag(command, long);
         let has_verb = |verb: &str| command.find_subcommand(verb).is_some();
         check(command.get_about().is_some(), "has no description");
         let synonyms = ["show", "describe", "install", "uninstall", "release", "rm", "edit"];
@@ -193,7 +195,8 @@ fn unknown_word<'a>(mut command: &Command, line: &'a str) -> Option<&'a str> {
 
 fn check_directory(root: &Command, dir: &Path, problems: &mut Vec<String>) {
     for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
-        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        let path = entry.path();
+        let name = entry.file_name().to_string_lossy().into_owned();
         let extension = name.rsplit('.').next().unwrap();
         if entry.file_type().unwrap().is_dir() {
             if !name.starts_with('.') && !matches!(&*name, "target" | "node_modules" | "dist") {
@@ -210,7 +213,8 @@ fn check_directory(root: &Command, dir: &Path, problems: &mut Vec<String>) {
 
 #[test]
 fn every_quoted_command_exists() {
-    let (root, mut problems) = (built(), Vec::new());
+    let root = built();
+    let mut problems = Vec::new();
     let wrong =
         quoted_commands("`hanse nodes a`, `hanse delete a \\\n --wait`, command('hanse', 'key', 'revoke', name)");
     let words = Vec::from_iter(wrong.iter().map(|line| unknown_word(&root, line)));

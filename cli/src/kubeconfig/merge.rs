@@ -59,7 +59,8 @@ mod tests {
 
     #[test]
     fn managed_fields_are_replaced_and_others_are_kept() {
-        let (own, foreign) = (json!({ "name": "hanse.dev/old" }), json!({ "name": "lens" }));
+        let own = json!({ "name": "hanse.dev/old" });
+        let foreign = json!({ "name": "lens" });
         let config = json!({
             "clusters": [{ "name": "a", "cluster": { "insecure-skip-tls-verify": true, "proxy-url": "http://p" } }],
             "users": [{ "name": "a", "user": { "token": "old", "as": "ci" } }],

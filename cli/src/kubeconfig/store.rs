@@ -266,7 +266,8 @@ mod tests {
     #[tokio::test]
     async fn entry_is_replaced_in_the_file_that_has_it() {
         let dir = tempfile::tempdir().unwrap();
-        let (a, b) = (dir.path().join("a"), dir.path().join("b"));
+        let a = dir.path().join("a");
+        let b = dir.path().join("b");
         std::fs::write(&a, "apiVersion: v1\nkind: Config\n").unwrap();
         std::fs::write(
             &b,
@@ -346,7 +347,8 @@ mod tests {
     #[tokio::test]
     async fn file_that_is_listed_twice_is_locked_once() {
         let dir = tempfile::tempdir().unwrap();
-        let (a, b) = (dir.path().join("a"), dir.path().join("b"));
+        let a = dir.path().join("a");
+        let b = dir.path().join("b");
         let list = std::env::join_paths([&a, &b, &a, &dir.path().join("./b")]).unwrap();
         let paths = distinct_paths(&list);
         assert_eq!(paths, [a, b]);

@@ -50,7 +50,8 @@ impl Output {
         // The classic console of Windows prints escape sequences as text.
         let is_classic_console = cfg!(windows) && !set("WT_SESSION") && !set("TERM");
         let plain = is_classic_console || set("NO_COLOR") || std::env::var_os("TERM").is_some_and(|t| t == "dumb");
-        let (out, err) = (std::io::stdout().is_terminal(), std::io::stderr().is_terminal());
+        let out = std::io::stdout().is_terminal();
+        let err = std::io::stderr().is_terminal();
         Self {
             out: Painter::new(out && !plain),
             err: Painter::new(err && !plain),

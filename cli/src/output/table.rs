@@ -101,7 +101,8 @@ pub(crate) fn sanitize(cell: String) -> String {
 
 /// Formats `number / unit`, rounded to the nearest.
 pub(crate) fn decimal(number: u64, unit: u64, decimals: u32) -> String {
-    let (scale, unit) = (10_u128.pow(decimals), u128::from(unit));
+    let scale = 10_u128.pow(decimals);
+    let unit = u128::from(unit);
     let scaled = (u128::from(number) * scale + unit / 2) / unit;
     format!(
         "{}.{:0width$}",

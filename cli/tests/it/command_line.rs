@@ -287,7 +287,8 @@ fn results_go_to_stdout_without_colours_in_a_pipe() {
 
 #[test]
 fn ui_prints_only_the_link_on_standard_output() {
-    let (user, server) = (User::new(), server());
+    let user = User::new();
+    let server = server();
     user.log_in(&server);
     let link = format!("{}/ui/sign-in#code=id.once\n", server.url);
     let run = user.run(&["ui", "--no-browser"]);
@@ -432,7 +433,8 @@ fn connect_and_disconnect_change_only_their_own_entries() {
 
 #[test]
 fn tenant_context_has_its_own_token_and_never_the_access_key() {
-    let (user, server) = (User::new(), server());
+    let user = User::new();
+    let server = server();
     user.log_in(&server);
     assert_eq!(user.run(&["connect", "demo"]).code, 0);
     for config in [user.read(".kube/config"), user.run(&["connect", "demo", "--print"]).out] {
@@ -447,7 +449,8 @@ fn tenant_context_has_its_own_token_and_never_the_access_key() {
 
 #[test]
 fn administrator_creates_a_key_for_another_team() {
-    let (user, server) = (User::new(), server());
+    let user = User::new();
+    let server = server();
     user.log_in(&server);
     let run = user.run(&["key", "create", "--team", "other-team"]);
     assert_eq!((run.code, run.out.trim()), (0, "hak1.team.secret"), "{run:?}");
@@ -526,7 +529,8 @@ fn failed_preflight_is_reported_and_leaves_no_files() {
 
 #[test]
 fn deleting_a_project_with_tenant_clusters_needs_confirmation() {
-    let (server, user) = (server(), User::new());
+    let server = server();
+    let user = User::new();
     user.log_in(&server);
     let rejected = user.run(&["project", "delete", "default"]);
     assert_eq!(rejected.code, 2, "{rejected:?}");

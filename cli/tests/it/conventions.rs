@@ -27,7 +27,8 @@ fn connect(user: &User, files: &str) {
 
 #[test]
 fn connecting_again_keeps_the_namespace_and_the_proxy() {
-    let (user, server) = (User::new(), server());
+    let user = User::new();
+    let server = server();
     user.log_in(&server);
     let file = user.path("kubeconfig").display().to_string();
     connect(&user, &file);
@@ -86,7 +87,8 @@ fn start_proxy(target: String) -> (String, mpsc::Receiver<String>) {
             let server = TcpStream::connect(&target).unwrap();
             client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
             for (from, to) in [(&client, &server), (&server, &client)] {
-                let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+                let mut from = from.try_clone().unwrap();
+                let mut to = to.try_clone().unwrap();
                 thread::spawn(move || std::io::copy(&mut from, &mut to));
             }
         }
@@ -96,7 +98,8 @@ fn start_proxy(target: String) -> (String, mpsc::Receiver<String>) {
 
 #[test]
 fn login_goes_through_the_proxy() {
-    let (user, server) = (User::new(), server());
+    let user = User::new();
+    let server = server();
     let (proxy, requests) = start_proxy(server.url.trim_start_matches("https://").to_owned());
     let key = user.write("key", GOOD_KEY);
     let mut login = user.command(&["login", "https://hanse.invalid", "--insecure", "--access-key-file"]);

@@ -35,7 +35,8 @@ impl Installation {
         let redirects = [format!("{url}/auth/corp/callback")];
         let accounts = json!({ "ann-1": { "preferred_username": "ann", "groups": ["devs"] } });
         let provider = RealProvider::start(&redirects, accounts, true).await;
-        let (dir, ca) = (tempfile::tempdir().unwrap(), authority());
+        let dir = tempfile::tempdir().unwrap();
+        let ca = authority();
         let spec = LeafSpec {
             common_name: "eu-1".into(),
             ips: vec!["127.0.0.1".parse().unwrap()],
@@ -268,7 +269,8 @@ async fn all_identity_provider_flows_log_in() {
         let text = [output.stdout, output.stderr].concat();
         (output.status.success(), String::from_utf8_lossy(&text).into_owned())
     };
-    let (ca, key) = (installation.home("ca.pem"), key.display().to_string());
+    let ca = installation.home("ca.pem");
+    let key = key.display().to_string();
     let login = [
         "login",
         &installation.url,

@@ -56,7 +56,8 @@ fn watch_ends_when_the_tenants_last_node_is_released() {
 
 #[test]
 fn watch_of_an_idle_tenant_lasts_until_its_timeout() {
-    let (user, server) = (User::new(), server(vec![json!([])]));
+    let user = User::new();
+    let server = server(vec![json!([])]);
     user.log_in(&server);
     let run = user.run(&["node", "list", "train", "--watch", "--timeout", "1s"]);
     assert_eq!(run.code, 124, "{run:?}");
@@ -66,7 +67,8 @@ fn watch_of_an_idle_tenant_lasts_until_its_timeout() {
 #[test]
 fn values_that_replace_a_template_are_pointed_out() {
     let tenant = json!({ "metadata": { "name": "train" }, "spec": { "templateRef": { "name": "gpu" } } });
-    let (user, server) = (User::new(), Server::start(move |_, _, _| (200, tenant.to_string())));
+    let user = User::new();
+    let server = Server::start(move |_, _, _| (200, tenant.to_string()));
     user.log_in(&server);
     let values = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(values.path(), "privateNodes: {enabled: true}").unwrap();
@@ -84,7 +86,8 @@ fn values_that_replace_a_template_are_pointed_out() {
 
 #[test]
 fn join_command_is_all_of_the_standard_output() {
-    let (user, server) = (User::new(), server(vec![json!([])]));
+    let user = User::new();
+    let server = server(vec![json!([])]);
     user.log_in(&server);
     let run = user.run(&["node", "token", "train", "--ttl", "10m"]);
     assert_eq!((run.code, run.out.as_str()), (0, "join secret\n"), "{run:?}");

@@ -314,7 +314,8 @@ struct Etcd {
 impl Etcd {
     fn start(program: &PathBuf, data: &std::path::Path) -> Self {
         let ports = lease_addresses(2);
-        let (client, peer) = (format!("http://{}", ports[0]), format!("http://{}", ports[1]));
+        let client = format!("http://{}", ports[0]);
+        let peer = format!("http://{}", ports[1]);
         let mut child = Command::new(program)
             .arg("--data-dir")
             .arg(data)
@@ -344,7 +345,8 @@ fn query_fields(endpoint: &str, args: &[&str]) -> String {
 
 #[test]
 fn etcd_restores_from_our_snapshot() {
-    let (etcd, etcdutl) = (tool("etcd"), tool("etcdutl"));
+    let etcd = tool("etcd");
+    let etcdutl = tool("etcdutl");
     let cluster = Cluster::start(1);
     let put = |n: usize| format!("put key-{:03} {:?}\n", n % 40, n.to_string().repeat(n % 50));
     for first in (0..300).step_by(10) {
@@ -360,10 +362,8 @@ fn etcd_restores_from_our_snapshot() {
     cluster.ok(&["compaction", "15"]);
     cluster.with_input(&["txn"], "\nput z 1\nput y 2\ndel key-020\n\n\n");
     cluster.ok(&["put", "key-007", "back"]);
-    let (file, data) = (
-        cluster.dir.path().join("snapshot.db"),
-        cluster.dir.path().join("restored"),
-    );
+    let file = cluster.dir.path().join("snapshot.db");
+    let data = cluster.dir.path().join("restored");
     cluster.ok(&["snapshot", "save", file.to_str().unwrap()]);
     let run = |args: &[&str]| Command::new(&etcdutl).args(args).arg(&file).run().unwrap();
     let status = run(&["--write-out=fields", "snapshot", "status"]);
@@ -469,7 +469,8 @@ fn etcd_dashboard_metrics_match_etcd() {
         query_fields(endpoint, &["get", "l"]);
         query_fields(endpoint, &["lease", "grant", "600"]);
     }
-    let (theirs, ours) = (metric_types(&etcd.endpoint), metric_types(&cluster.endpoints[0]));
+    let theirs = metric_types(&etcd.endpoint);
+    let ours = metric_types(&cluster.endpoints[0]);
     for name in METRICS {
         assert!(theirs.contains_key(*name), "etcd does not export {name}");
         assert_eq!(ours.get(*name), theirs.get(*name), "{name}");
@@ -479,10 +480,8 @@ fn etcd_dashboard_metrics_match_etcd() {
         .keys()
         .filter(|name| !theirs.contains_key(*name) && !name.starts_with("hanse_"));
     assert_eq!(unexpected.collect::<Vec<_>>(), Vec::<&String>::new());
-    let (theirs, ours) = (
-        http_get(&etcd.endpoint, "/metrics"),
-        http_get(&cluster.endpoints[0], "/metrics"),
-    );
+    let theirs = http_get(&etcd.endpoint, "/metrics");
+    let ours = http_get(&cluster.endpoints[0], "/metrics");
     for sample in [
         "etcd_mvcc_put_total ",
         "etcd_mvcc_delete_total ",

@@ -23,7 +23,8 @@ fn container(dir: &Path, addresses: &[String]) -> Value {
 
 #[test]
 fn store_runs_the_manifest_that_kubeadm_generates() {
-    let (dir, addresses) = (tempfile::tempdir().unwrap(), lease_addresses(4));
+    let dir = tempfile::tempdir().unwrap();
+    let addresses = lease_addresses(4);
     let ca = Ca::generate("etcd-ca", 1, now()).unwrap();
     fs::write(dir.path().join("ca.crt"), ca.cert_pem()).unwrap();
     for name in ["server", "peer", "client"] {

@@ -111,10 +111,8 @@ fn observe_unix_sockets(command: &mut Command, dir: &Path) -> Vec<String> {
     let ca = Ca::generate("sockets", 1, now()).unwrap();
     certificate(&ca, dir, "server");
     let path_of = |name: &str| dir.join(name).display().to_string();
-    let (plain, secure) = (
-        format!("unix://{}", path_of("plain")),
-        format!("unixs://{}", path_of("secure")),
-    );
+    let plain = format!("unix://{}", path_of("plain"));
+    let secure = format!("unixs://{}", path_of("secure"));
     let peer = format!("http://{}", lease_addresses(1)[0]);
     command
         .args(["--listen-client-urls", &format!("{plain},{secure}")])
@@ -256,7 +254,8 @@ impl MtlsMember {
     }
 
     fn start(&self, command: &mut Command) -> Process {
-        let (client, peer) = (self.client(), format!("http://{}", self.ports[1]));
+        let client = self.client();
+        let peer = format!("http://{}", self.ports[1]);
         command
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
@@ -291,7 +290,8 @@ impl MtlsMember {
 
     /// Returns the etcdctl flags for the client certificate `who`.
     fn flags(&self, who: &str) -> Vec<String> {
-        let (cert, key) = (self.path_of(&format!("{who}.crt")), self.path_of(&format!("{who}.key")));
+        let cert = self.path_of(&format!("{who}.crt"));
+        let key = self.path_of(&format!("{who}.key"));
         let flags = ["--cacert", &self.path_of("ca.crt"), "--cert", &cert, "--key", &key];
         flags.map(str::to_owned).into()
     }
@@ -372,7 +372,8 @@ impl Members {
         let peer = |n: usize| format!("https://{}", self.ports[2 * n + 1]);
         let all: Vec<String> = (0..3).map(|n| format!("m{n}={}", peer(n))).collect();
         let path_of = |name: &str| self.dir.path().join(name).display().to_string();
-        let (name, client) = (format!("m{n}"), self.client(n));
+        let name = format!("m{n}");
+        let client = self.client(n);
         let log = File::options().create(true).append(true).open(self.log(n)).unwrap();
         let child = hanse()
             .args([

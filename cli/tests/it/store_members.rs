@@ -89,9 +89,12 @@ struct Load {
 
 impl Load {
     fn start(endpoint: &str) -> Self {
-        let (stop, done) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
+        let stop = Arc::<AtomicBool>::default();
+        let done = Arc::<AtomicUsize>::default();
         let writer = |writer: usize| {
-            let (stop, done, endpoint) = (Arc::clone(&stop), Arc::clone(&done), endpoint.to_owned());
+            let stop = Arc::clone(&stop);
+            let done = Arc::clone(&done);
+            let endpoint = endpoint.to_owned();
             std::thread::spawn(move || {
                 for n in 0.. {
                     if stop.load(Ordering::Relaxed) {
@@ -132,7 +135,9 @@ fn is_voter(member: &MemberSpec) -> bool {
 fn scaling_from_one_to_three_members_and_back_fails_no_put() {
     let dir = TempDir::new().unwrap();
     let all = member_specs(dir.path(), 3);
-    let [first, second, third] = [&all[0], &all[1], &all[2]];
+    let first = &all[0];
+    let second = &all[1];
+    let third = &all[2];
     let mut one = hanse(first, &[first], "new");
     wait_until_ready(&mut one.0);
     let big = "x".repeat(100_000);
@@ -258,7 +263,8 @@ fn member_errors_match_etcd_exactly() {
         ]);
         output
     };
-    let (etcd_errors, hanse_errors) = (collect_errors(&all[0]), collect_errors(&all[1]));
+    let etcd_errors = collect_errors(&all[0]);
+    let hanse_errors = collect_errors(&all[1]);
     assert_eq!(hanse_errors, etcd_errors);
     let rejected = hanse_errors.iter().filter(|line| !line.is_empty()).count();
     assert_eq!((rejected, hanse_errors.len()), (16, 20), "{hanse_errors:?}");
@@ -292,7 +298,8 @@ fn watch_that_requires_a_leader_ends_without_one() {
         let mut running: Vec<Process> = all.iter().map(start).collect();
         running.iter_mut().for_each(|member| wait_until_ready(&mut member.0));
         let endpoint = &all[0].client;
-        let (open, late_file) = (dir.path().join("open"), dir.path().join("late"));
+        let open = dir.path().join("open");
+        let late_file = dir.path().join("late");
         let mut watch = watch_into(endpoint, &open);
         blocking::eventually("first event", || {
             ok(endpoint, &["put", "k", "v"]);

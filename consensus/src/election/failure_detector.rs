@@ -79,7 +79,8 @@ async fn replace_dead_leader(group: &Group, pre_votes: &PreVoteTracker, rng: &Sh
         .voter_ids()
         .filter(|id| *id != leader)
         .fold(group.settings().election_min, extend);
-    let (stagger, round) = (unit / 3, unit / 2);
+    let stagger = unit / 3;
+    let round = unit / 2;
     let wait = stagger * candidates_ahead(members.voter_ids(), leader, group.me);
     for _ in 0..MAX_PROBES {
         let term = group.leadership.borrow().term;

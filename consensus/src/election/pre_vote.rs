@@ -35,7 +35,8 @@ mod tests {
 
     #[test]
     fn candidate_gets_one_round_after_its_last_pre_vote() {
-        let (tracker, ms) = (PreVoteTracker::default(), Duration::from_millis);
+        let tracker = PreVoteTracker::default();
+        let ms = Duration::from_millis;
         let remaining = |now| tracker.remaining(4, ms(now), ms(175));
         assert_eq!(remaining(0), Duration::ZERO, "no pre-vote was granted");
         tracker.grant(4, ms(900));

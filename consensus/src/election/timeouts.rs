@@ -27,11 +27,15 @@ pub(crate) async fn run_timeouts(
     rng: SharedRng,
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
-    let (clock, settings) = (group.clock(), group.settings());
+    let clock = group.clock();
+    let settings = group.settings();
     let mut leadership = group.leadership.subscribe();
-    let (mut term, mut contact, mut jitter) = (None, Duration::ZERO, 1.0);
+    let mut term = None;
+    let mut contact = Duration::ZERO;
+    let mut jitter = 1.0;
     while !stop.is_cancelled() {
-        let (current, now) = (leadership.borrow_and_update().clone(), clock.mono());
+        let current = leadership.borrow_and_update().clone();
+        let now = clock.mono();
         if term.replace(current.term) != Some(current.term) {
             (contact, jitter) = (now, 1.0 + rng.unit() / 2.0);
         }

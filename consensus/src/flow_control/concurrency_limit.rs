@@ -245,7 +245,8 @@ mod tests {
         /// the baseline.
         fn simulate(self, limiter: &mut AimdLimit, noisy: usize, rounds: usize) -> Vec<f64> {
             let round = |_| {
-                let (own, concurrency) = (limiter.limit(), limiter.limit() * noisy + 1);
+                let own = limiter.limit();
+                let concurrency = limiter.limit() * noisy + 1;
                 (0..concurrency).for_each(|_| limiter.record(self.time(concurrency), concurrency, own));
                 self.time(concurrency).div_duration_f64(self.time(1))
             };
@@ -348,7 +349,8 @@ mod tests {
 
     #[test]
     fn lossy_long_link_does_not_starve_writers() {
-        let (lossy, mut limiter) = (Log { alone: 160.0, ..FAR }, FAR.calibrated(64));
+        let lossy = Log { alone: 160.0, ..FAR };
+        let mut limiter = FAR.calibrated(64);
         for _ in 0..100 {
             lossy.simulate(&mut limiter, 1, 1);
             FAR.simulate(&mut limiter, 1, 9);
@@ -372,7 +374,8 @@ mod tests {
             log.simulate(&mut limiter, 1, 600);
             let mut ratios = log.simulate(&mut limiter, 1, 200);
             ratios.sort_by(f64::total_cmp);
-            let (middle, high) = (ratios[100], ratios[199]);
+            let middle = ratios[100];
+            let high = ratios[199];
             // The latency at low concurrency may become the baseline.
             let allowed = TARGET_LATENCY_RATIO * log.time(UNCONTENDED_CONCURRENCY).div_duration_f64(log.time(1));
             let late = ratios.iter().filter(|ratio| **ratio > allowed).count();

@@ -209,7 +209,8 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
         bytes: usize,
         max_wait: Duration,
     ) -> Option<Result<Duration, RateLimited>> {
-        let (cost, max_backlog) = (bytes.saturating_add(ENTRY_OVERHEAD), self.limits.max_queue_bytes);
+        let cost = bytes.saturating_add(ENTRY_OVERHEAD);
+        let max_backlog = self.limits.max_queue_bytes;
         self.recent_tenants
             .has_other(now, key)
             .then(|| self.rate_limiter.charge(now, key, cost, max_wait, max_backlog))
@@ -232,11 +233,10 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
     /// Enqueues a write and returns the writes that may now proceed. Returns the ticket as an error if the queue is
     /// full.
     pub(crate) fn enqueue(&mut self, now: Duration, key: &K, bytes: usize, ticket: T) -> Result<Vec<(K, T)>, T> {
-        let (limits, total_bytes) = (self.limits, self.bytes);
-        let (cost, over_threshold) = (
-            bytes.saturating_add(ENTRY_OVERHEAD),
-            self.rate_limiter.is_throttled(key),
-        );
+        let limits = self.limits;
+        let total_bytes = self.bytes;
+        let cost = bytes.saturating_add(ENTRY_OVERHEAD);
+        let over_threshold = self.rate_limiter.is_throttled(key);
         let flow = self.touch_flow(now, key);
         let full = flow.queue.len() >= limits.max_queue_len
             || flow.bytes.saturating_add(cost) > limits.max_queue_bytes
@@ -245,7 +245,8 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
             return Err(ticket);
         }
         // A key space stays throttled while it has a backlog. Its debt may be low only because its queue moves slowly.
-        let (first, own) = (flow.queue.is_empty(), flow.in_flight);
+        let first = flow.queue.is_empty();
+        let own = flow.in_flight;
         let throttled = over_threshold || (flow.throttled && !first);
         let was_throttled = std::mem::replace(&mut flow.throttled, throttled);
         flow.queue.push_back((cost, ticket));
@@ -263,10 +264,8 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
     pub(crate) fn complete(&mut self, now: Duration, key: &K, dispatch: Dispatch) -> Vec<(K, T)> {
         if self.limits.adaptive {
             // The first writes of a burst are dispatched alone, but take as long as the rest of it.
-            let (latency, concurrency) = (
-                now.saturating_sub(dispatch.at),
-                dispatch.concurrency.max(self.in_flight),
-            );
+            let latency = now.saturating_sub(dispatch.at);
+            let concurrency = dispatch.concurrency.max(self.in_flight);
             if self.is_contended(now, key) {
                 let own = self
                     .flows
@@ -445,7 +444,8 @@ pub(super) mod tests {
 
     #[test]
     fn first_writes_of_a_burst_do_not_set_the_baseline() {
-        let (mut queues, mut now) = (FairQueue::new(Limits::default()), NOW);
+        let mut queues = FairQueue::new(Limits::default());
+        let mut now = NOW;
         let mut at_once = |key: char, writes: usize, millis: u64| {
             let enqueue = |n| {
                 queues.enqueue(now, &key, 10, n).unwrap();
@@ -619,8 +619,10 @@ pub(super) mod tests {
         fn every_write_is_admitted_exactly_once(steps in prop::collection::vec(step(), 1..300)) {
             let bounds = limits(6, 3, 8);
             let mut queues = FairQueue::new(bounds);
-            let (mut now, mut number) = (NOW, 0);
-            let (mut in_flight, mut waiting): (Vec<u8>, Vec<VecDeque<usize>>) = (Vec::new(), vec![VecDeque::new(); 4]);
+            let mut now = NOW;
+            let mut number = 0;
+            let mut in_flight: Vec<u8> = Vec::new();
+            let mut waiting: Vec<VecDeque<usize>> = vec![VecDeque::new(); 4];
             let drain = (0..2_000).map(|_| Step::Release(0));
             for step in steps.into_iter().chain(drain) {
                 let admitted = match step {
@@ -694,7 +696,8 @@ pub(super) mod tests {
                     in_flight.push_back((key, bytes));
                 }
             }
-            let (s, l): (usize, usize) = (got[&'s'], got[&'l']);
+            let s: usize = got[&'s'];
+            let l: usize = got[&'l'];
             let slack = 2 * (large + ENTRY_OVERHEAD).max(QUANTUM) + QUANTUM;
             prop_assert!(s.abs_diff(l) <= slack, "unfair shares: {} and {} bytes, allowed difference {}", s, l, slack);
         }

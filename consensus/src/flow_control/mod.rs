@@ -169,7 +169,8 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
         if writes.is_empty() {
             return;
         }
-        let (mut queue, now) = (self.inner.queue.lock(), self.inner.clock.mono());
+        let mut queue = self.inner.queue.lock();
+        let now = self.inner.clock.mono();
         for (key, bytes) in writes {
             queue.record_remote_write(now, key, *bytes);
         }
@@ -210,7 +211,8 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
         } = self.inner.as_ref();
         let (sender, permit) = oneshot::channel();
         let (admitted, dispatch) = {
-            let (mut queue, now) = (queue.lock(), clock.mono());
+            let mut queue = queue.lock();
+            let now = clock.mono();
             (queue.enqueue(now, key, bytes, sender), queue.dispatch(now))
         };
         self.inner

@@ -98,10 +98,8 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
             .values()
             .filter(|debt| debt.bytes > THROTTLE_THRESHOLD)
             .count();
-        let (guaranteed, per_space) = (
-            GUARANTEED_RATE * since.as_secs_f64(),
-            self.rate_per_space() * since.as_secs_f64(),
-        );
+        let guaranteed = GUARANTEED_RATE * since.as_secs_f64();
+        let per_space = self.rate_per_space() * since.as_secs_f64();
         self.debts.retain(|_, debt| {
             // The shared rate drains only the debt above the threshold. The rest drains at the guaranteed rate.
             debt.bytes = (debt.bytes - per_space).max((debt.bytes - guaranteed).min(THROTTLE_THRESHOLD));
@@ -127,7 +125,8 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
         max_backlog: usize,
     ) -> Result<Duration, RateLimited> {
         self.drain(now);
-        let (cost, per_space) = (cost as f64, self.rate_per_space());
+        let cost = cost as f64;
+        let per_space = self.rate_per_space();
         let debt = self.debts.entry(key.clone()).or_default();
         let backlog = (debt.bytes - BURST_BYTES).max(0.0);
         let mut wait = Duration::from_secs_f64(backlog / per_space).saturating_sub(now.saturating_sub(self.last_drain));
@@ -220,7 +219,10 @@ mod tests {
         /// Runs for `seconds`. After every `stall_every` bytes the log stalls for `stall` steps. Returns each key
         /// space's bytes per second, and the fraction of time spent stalled.
         fn run(&mut self, seconds: u32, (stall_every, stall): (usize, u32)) -> (Vec<f64>, f64) {
-            let (mut written, mut unflushed, mut left, mut stalled) = (vec![0; self.writers.len()], 0, 0, 0);
+            let mut written = vec![0; self.writers.len()];
+            let mut unflushed = 0;
+            let mut left = 0;
+            let mut stalled = 0;
             for _ in 0..seconds * 1000 {
                 self.now += STEP;
                 for (key, (size, next)) in self.writers.iter_mut().enumerate() {
@@ -344,7 +346,8 @@ mod tests {
 
     #[test]
     fn rate_limited_space_can_still_renew_its_leases() {
-        let (mut limiter, mut now) = (RateLimiter::new(MIN_RATE), Duration::ZERO);
+        let mut limiter = RateLimiter::new(MIN_RATE);
+        let mut now = Duration::ZERO;
         for _ in 0..100 {
             now += DRAIN_INTERVAL;
             let taken = (0..100)
@@ -358,7 +361,8 @@ mod tests {
 
     #[test]
     fn remote_writer_counts_toward_the_shared_rate() {
-        let (mut simulation, mut rate) = (Simulation::new(&[4096]), 0.0);
+        let mut simulation = Simulation::new(&[4096]);
+        let mut rate = 0.0;
         for _ in 0..10 {
             simulation.limiter.record_remote_write(simulation.now, &1, 100 * MIB);
             rate = simulation.run(1, ALWAYS).0[0];
@@ -378,7 +382,8 @@ mod tests {
             steps in prop::collection::vec((0..4_usize, 0..2 * MIB, 0..200_u64, 0..300_u64), 1..500),
             min_rate in prop_oneof![Just(0), Just(MIN_RATE), any::<u64>()],
         ) {
-            let (mut limiter, mut now) = (RateLimiter::new(min_rate), Duration::ZERO);
+            let mut limiter = RateLimiter::new(min_rate);
+            let mut now = Duration::ZERO;
             for (key, cost, later, latency) in steps {
                 now += Duration::from_millis(later);
                 prop_assert!(limiter.charge(now, &key, cost, MAX_WAIT, MAX_BACKLOG).unwrap_or_default() <= MAX_WAIT);

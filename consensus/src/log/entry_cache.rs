@@ -44,7 +44,8 @@ impl EntryCache {
 
     /// Returns the half-open range of cached indexes.
     fn span(&self) -> Option<(u64, u64)> {
-        let (first, last) = (self.entries.front()?, self.entries.back()?);
+        let first = self.entries.front()?;
+        let last = self.entries.back()?;
         Some((first.index(), last.index() + 1))
     }
 
@@ -96,7 +97,8 @@ impl EntryCache {
     /// `start` is not cached.
     pub(crate) fn read(&self, start: u64, end: u64, max_bytes: usize) -> Option<Vec<Entry>> {
         let (first, next) = self.span().filter(|(first, next)| (*first..*next).contains(&start))?;
-        let (from, to) = (start - first, end.clamp(start, next) - first);
+        let from = start - first;
+        let to = end.clamp(start, next) - first;
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
             let is_first = bytes == 0;
@@ -199,7 +201,9 @@ mod tests {
         /// Every cache hit equals a read from the complete log.
         #[test]
         fn cache_hits_match_the_full_log(steps in prop::collection::vec(step(), 1..40), start in 0..60_u64, length in 0..60_u64) {
-            let (mut cache, mut log, mut next) = (EntryCache::new(2_000), Vec::<u64>::new(), 1);
+            let mut cache = EntryCache::new(2_000);
+            let mut log = Vec::<u64>::new();
+            let mut next = 1;
             for step in steps {
                 match step {
                     Step::Append(count, length) => {

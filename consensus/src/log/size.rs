@@ -97,7 +97,8 @@ mod tests {
         /// A log that is purged as advised stays within the limit, and not far below it.
         #[test]
         fn retained_size_is_bounded(steps in prop::collection::vec(step(), 1..200), keep in 0..40 * SEGMENT_BYTES) {
-            let (mut size, mut log) = (LogSize::default(), Vec::<(u64, u64)>::new());
+            let mut size = LogSize::default();
+            let mut log = Vec::<(u64, u64)>::new();
             let mut next = 1;
             let mut lost = 0;
             for step in steps {

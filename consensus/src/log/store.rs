@@ -194,7 +194,8 @@ impl LogStore {
         applied: Option<LogId>,
         reported: DurablePosition,
     ) -> Result<(), ConsensusError> {
-        let (last, term) = (self.last_entry()?.max(self.purged()?).max(applied), self.vote_term()?);
+        let last = self.last_entry()?.max(self.purged()?).max(applied);
+        let term = self.vote_term()?;
         if reported.term < term {
             // The leader of a later term may have truncated the log since then.
             return Ok(());
@@ -273,13 +274,15 @@ impl LogStore {
         if let Some(entries) = self.inner.cache.lock().read(start, end, max_bytes) {
             return Ok(entries);
         }
-        let (from, to) = (log_key(group, start), log_key(group, end));
+        let from = log_key(group, start);
+        let to = log_key(group, end);
         let mut cursor = self
             .inner
             .engine
             .cursor(Cf::Log, &from, &to)
             .map_err(StoreError::from)?;
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         while let Some((_, value)) = cursor.current() {
             bytes += value.len();
             if bytes > max_bytes && !entries.is_empty() {
@@ -393,7 +396,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             callback.io_completed(Ok(()));
             return Ok(());
         };
-        let (first, last) = (first.index(), last.index());
+        let first = first.index();
+        let last = last.index();
         debug_assert!(
             entries
                 .is_sorted_by(|a, b| a.index() + 1 == b.index() && a.log_id.leader_id.term <= b.log_id.leader_id.term),

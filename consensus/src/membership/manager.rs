@@ -154,7 +154,8 @@ async fn apply_step(group: &Group, step: MembershipStep, at: Option<LogId>) -> R
             old,
             was_voter,
         } => {
-            let (new, old) = (BTreeMap::from([(id, info)]), BTreeSet::from([old]));
+            let new = BTreeMap::from([(id, info)]);
+            let old = BTreeSet::from([old]);
             let removal = if was_voter {
                 ChangeMembers::RemoveVoters(old)
             } else {
@@ -556,8 +557,8 @@ impl MembershipManager {
         group: Arc<Group>,
         stop: CancellationToken,
     ) -> Result<(), BoxError> {
-        let (mut leadership, mut applied_membership) =
-            (group.leadership.subscribe(), self.management.applied_membership.clone());
+        let mut leadership = group.leadership.subscribe();
+        let mut applied_membership = self.management.applied_membership.clone();
         loop {
             let round = async {
                 if leadership.wait_for(|current| current.is_local).await.is_err() {

@@ -53,7 +53,8 @@ pub fn replace(
     desired.members.remove(&id);
     if desired.voters.remove(&id) {
         // The change also needs a quorum of the current voters, and the lost vote does not count toward it.
-        let (voters, needed) = (desired.voters.len(), quorum(current.voters.len()));
+        let voters = desired.voters.len();
+        let needed = quorum(current.voters.len());
         let present = count_reachable(observed, &desired.voters);
         if present < needed {
             return Err(MembershipRejection::TooFewReachable {

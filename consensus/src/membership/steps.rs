@@ -107,7 +107,8 @@ mod tests {
 
     #[test]
     fn unfinished_promotion_allows_only_the_removal_of_that_member() {
-        let (learner, voter) = (membership(&[1, 2], &[3], &[]), membership(&[1, 2, 3], &[], &[]));
+        let learner = membership(&[1, 2], &[3], &[]);
+        let voter = membership(&[1, 2, 3], &[], &[]);
         for (leaving, expected) in [(None, false), (Some(2), false), (Some(3), true)] {
             assert_eq!(has_converged(learner.clone(), &voter, leaving), expected, "{leaving:?}");
             assert!(has_converged(voter.clone(), &voter, leaving));
@@ -135,7 +136,8 @@ mod tests {
                 let leader = from.voters.intersection(&to.voters).next();
                 let Some(me) = leader else { continue };
                 let ready: BTreeSet<NodeId> = ready.iter().chain(&to.voters).copied().collect();
-                let (mut current, mut steps) = (from.clone(), 0);
+                let mut current = from.clone();
+                let mut steps = 0;
                 while let Some(step) = next_step(&current, to, *me, &ready) {
                     steps += 1;
                     assert!(steps < 6, "{from:?} to {to:?}: {step:?}");
@@ -159,7 +161,8 @@ mod tests {
 
     #[test]
     fn steps_cover_leadership_transfer_catch_up_and_rejoin() {
-        let (current, without) = (membership(&[1, 2], &[], &[]), membership(&[2], &[], &[]));
+        let current = membership(&[1, 2], &[], &[]);
+        let without = membership(&[2], &[], &[]);
         let none = BTreeSet::new();
         assert_eq!(
             next_step(&current, &without, 1, &none),
@@ -169,7 +172,8 @@ mod tests {
             next_step(&current, &without, 2, &none),
             Some(MembershipStep::RemoveVoters(BTreeSet::from([1])))
         );
-        let (learner, voter) = (membership(&[1], &[2], &[]), membership(&[1, 2], &[], &[]));
+        let learner = membership(&[1], &[2], &[]);
+        let voter = membership(&[1, 2], &[], &[]);
         assert_eq!(
             next_step(&learner, &voter, 1, &none),
             Some(MembershipStep::AwaitCatchUp(2))
@@ -181,7 +185,9 @@ mod tests {
             ..MemberInfo::new(member(1))
         };
         successor.members.insert(9, info.clone());
-        let (id, old, was_voter) = (9, 1, true);
+        let id = 9;
+        let old = 1;
+        let was_voter = true;
         let step = next_step(&current, &successor, 2, &none);
         assert_eq!(
             step,

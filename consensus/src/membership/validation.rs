@@ -134,7 +134,8 @@ fn promote(
             .filter(|_| observed.live.contains(&id));
         return Err(MembershipRejection::NotCaughtUp { id, behind });
     }
-    let (voters, present) = (voting.len() + 1, count_started(current, observed, &voting) + 1);
+    let voters = voting.len() + 1;
+    let present = count_started(current, observed, &voting) + 1;
     let needed = quorum(voters);
     if present < needed {
         return Err(MembershipRejection::TooFewStarted {
@@ -164,12 +165,14 @@ fn remove(
     let mut desired = current.clone();
     desired.members.remove(&id);
     desired.voters.remove(&id);
-    let (before, after) = (current.voters_and_promoting(), desired.voters_and_promoting());
+    let before = current.voters_and_promoting();
+    let after = desired.voters_and_promoting();
     let learner = current.members.contains_key(&id) && !before.contains(&id);
     if learner {
         return Ok(desired);
     }
-    let (voters, needed) = (after.len(), quorum(after.len()));
+    let voters = after.len();
+    let needed = quorum(after.len());
     let present = count_started(current, observed, &after);
     if present < needed {
         return Err(MembershipRejection::TooFewStarted {
@@ -379,7 +382,8 @@ pub(super) mod tests {
 
     #[test]
     fn additions_that_would_lose_the_quorum_are_rejected() {
-        let (alone, three) = (membership(&[1], &[], &[]), membership(&[1, 2, 3], &[], &[]));
+        let alone = membership(&[1], &[], &[]);
+        let three = membership(&[1, 2, 3], &[], &[]);
         let one_is_new = membership(&[1], &[], &[2]);
         let unstarted = "a quorum needs 2 of the 3 voters after the change, but only 1 were ever started: 1 too few";
         let silent = "a quorum needs 3 of the 4 voters after the change, but only 2 are reachable: 1 too few";

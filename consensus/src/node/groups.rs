@@ -167,7 +167,9 @@ impl Node {
             .ok_or_else(|| failed("it was removed"))?;
         let inner = inner.clone();
         let promote = move || -> Result<(), BoxError> {
-            let (_lifecycle, engine, me) = (lifecycle, inner.writer.engine(), inner.config.id);
+            let _lifecycle = lifecycle;
+            let engine = inner.writer.engine();
+            let me = inner.config.id;
             let end = survivor::read_log_end(engine, &inner.config.data_dir, id)?;
             survivor::force_single_voter(engine, &inner.config.data_dir, id, me, member.clone())?;
             prepare(engine)?;
@@ -236,7 +238,8 @@ impl Node {
         spec: &GroupSpec,
         replies: &[pb::StatusReply],
     ) -> Result<bool, BoxError> {
-        let (inner, id) = (&self.inner, spec.id);
+        let inner = &self.inner;
+        let id = spec.id;
         let term = stored_term(inner.writer.engine(), id)?;
         let duty = Duty::of(spec, &inner.config.name, term);
         let unwanted = term.filter(|_| duty != Duty::Member);
@@ -274,7 +277,9 @@ impl Node {
 
     /// Creates the store of a started replica, and the tasks that need the whole node.
     pub(super) fn attach(&self, replica: &Arc<Replica>) {
-        let (inner, group, tasks) = (&self.inner, Arc::clone(&replica.group), &replica.tasks);
+        let inner = &self.inner;
+        let group = Arc::clone(&replica.group);
+        let tasks = &replica.tasks;
         let store = ReplicatedStore::new(
             Arc::clone(replica),
             inner.writer.clone(),
@@ -286,13 +291,16 @@ impl Node {
         tasks.spawn("leader change counter", counter);
         let reconciler = Arc::clone(&inner.membership_manager).run_reconciler(Arc::clone(&group), tasks.stop());
         tasks.spawn("membership reconciler", reconciler);
-        let (id, me, mut applied) = (group.id, group.me, group.applied_membership.clone());
+        let id = group.id;
+        let me = group.me;
+        let mut applied = group.applied_membership.clone();
         let is_member = move |applied: &Arc<AppliedMembership>| applied.membership.get_node(&me).is_some();
         let publish = move |node: &Self| node.inner.stores.send_modify(|stores| stores.extend([(id, store)]));
         if GROUPS.contains(&id) || is_member(&applied.borrow()) {
             return publish(self);
         }
-        let (node, stop) = (self.clone(), tasks.stop());
+        let node = self.clone();
+        let stop = tasks.stop();
         let join = async move {
             node.found(&group).await?;
             if applied.wait_for(is_member).await.is_ok() {
@@ -366,7 +374,8 @@ impl Node {
         id: GroupId,
         departure: Option<Departure>,
     ) -> Result<(), BoxError> {
-        let (inner, machine) = (self.inner.clone(), lifecycle.retired.remove(&id));
+        let inner = self.inner.clone();
+        let machine = lifecycle.retired.remove(&id);
         let work = move || {
             let mut erase = || {
                 let erased = erase_replica(inner.writer.engine(), &inner.config.data_dir, id, departure);

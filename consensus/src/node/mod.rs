@@ -134,13 +134,17 @@ impl Node {
         // Open all logs first: a server that lost entries in one group must not vote in any other.
         let mut logs = open_logs(&config, &deps.writer, &specs)?;
         let tls = Tls::from_settings(&config.settings, &config.tls, &config.name)?;
-        let (writer, supervisor, clock, rng) = (deps.writer, deps.supervisor, deps.clock, deps.rng);
+        let writer = deps.writer;
+        let supervisor = deps.supervisor;
+        let clock = deps.clock;
+        let rng = deps.rng;
         let listener = match deps.listener {
             Some(listener) => Listener::Tcp(listener),
             None => listen(&config.listen).await?,
         };
         let peers = Peers::new(&config, tls.clone(), Arc::clone(&clock));
-        let (replicas, mut lifecycle) = (Arc::new(Replicas::default()), Lifecycle::default());
+        let replicas = Arc::new(Replicas::default());
+        let mut lifecycle = Lifecycle::default();
         lifecycle.saved.extend(specs.iter().map(|spec| (spec.id, spec.clone())));
         let context = StartupContext {
             config: &config,
@@ -192,7 +196,8 @@ impl Node {
     /// Ties the node to the supervisor's shutdown, which first closes watches and then stops Raft.
     fn register_shutdown(&self, supervisor: &Supervisor) {
         let shutdown = supervisor.shutdown_token();
-        let (node, drain) = (self.clone(), shutdown.phase(Phase::Drain));
+        let node = self.clone();
+        let drain = shutdown.phase(Phase::Drain);
         supervisor.spawn(TaskKind::Request, "close watches", async move {
             drain.cancelled().await;
             for replica in node.inner.replicas.all() {
@@ -200,7 +205,8 @@ impl Node {
             }
             Ok(())
         });
-        let (node, stop) = (self.clone(), shutdown.phase(Phase::Consensus));
+        let node = self.clone();
+        let stop = shutdown.phase(Phase::Consensus);
         supervisor.spawn(TaskKind::Consensus, "raft", async move {
             stop.cancelled().await;
             Ok(node.shutdown().await?)
@@ -352,7 +358,8 @@ impl Node {
     /// stops through `supervisor`. Only the first call sets the disk and the limit.
     pub fn watch_disk(&self, disk: impl Disk, limit: u64, supervisor: &Supervisor) {
         self.inner.local_status.disk_monitor.watch(Box::new(disk), limit);
-        let (node, stop) = (self.clone(), supervisor.shutdown_token().phase(Phase::Consensus));
+        let node = self.clone();
+        let stop = supervisor.shutdown_token().phase(Phase::Consensus);
         supervisor.spawn(TaskKind::Consensus, "disk monitor", async move {
             let Inner {
                 local_status, peers, ..
@@ -371,7 +378,8 @@ impl Node {
         let mut families = Vec::new();
         let stores = self.inner.stores.borrow().clone();
         for (id, store) in &stores {
-            let (group, unlabelled) = (self.group_name(*id), store.group_families().into_iter());
+            let group = self.group_name(*id);
+            let unlabelled = store.group_families().into_iter();
             families.extend(unlabelled.map(|family| with_label(family, "group", &group)));
         }
         families.extend(self.inner.writer.metrics().metric_families());

@@ -203,8 +203,11 @@ impl StartupContext<'_> {
 
     /// Starts the write path, the read path and the background tasks of a group.
     fn spawn_tasks(&self, group: Arc<Group>, log: LogStore, paused: Arc<AtomicBool>) -> Replica {
-        let (id, tasks) = (group.id, ReplicaTasks::new(group.id, self.supervisor));
-        let (group, stop, rng) = (|| Arc::clone(&group), || tasks.stop(), || Arc::clone(self.rng));
+        let id = group.id;
+        let tasks = ReplicaTasks::new(group.id, self.supervisor);
+        let group = || Arc::clone(&group);
+        let stop = || tasks.stop();
+        let rng = || Arc::clone(self.rng);
         tasks.spawn(
             "election timeouts",
             timeouts::run_timeouts(group(), paused, rng(), stop()),
@@ -217,7 +220,8 @@ impl StartupContext<'_> {
             "leadership confirmation",
             confirmer.run_confirmations(confirmations, stop()),
         );
-        let (proposer, pre_votes) = (Arc::new(Proposer::new(group(), forwarder)), Arc::default());
+        let proposer = Arc::new(Proposer::new(group(), forwarder));
+        let pre_votes = Arc::default();
         let detector = failure_detector::run_failure_detector(group(), Arc::clone(&pre_votes), rng(), stop());
         tasks.spawn("leader failure detector", detector);
         tasks.spawn("leases", leases::expire_leases(group(), Arc::clone(&proposer), stop()));

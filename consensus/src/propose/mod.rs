@@ -144,14 +144,16 @@ impl Proposer {
                     }
                 }
                 AttemptResult::Rejected(reason) => {
-                    let (group, term) = (self.group.id, target.term);
+                    let group = self.group.id;
+                    let term = target.term;
                     tracing::debug!(%group, term, reason, "write rejected; waiting for a leader");
                     if !self.group.wait_before_retry(&mut leadership, deadline).await {
                         return Err(StoreError::NoLeader);
                     }
                 }
                 AttemptResult::OutcomeUnknown(reason) => {
-                    let (group, term) = (self.group.id, target.term);
+                    let group = self.group.id;
+                    let term = target.term;
                     tracing::debug!(%group, term, reason, "write was lost in transit; waiting for its outcome");
                     let final_outcome = async {
                         tokio::select! {

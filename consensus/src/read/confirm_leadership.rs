@@ -76,7 +76,8 @@ impl LeadershipConfirmer {
     async fn confirm_by_terms(&self) -> Option<u64> {
         let group = self.group.as_ref();
         let read_state = |state: &RaftState<TypeConfig>| {
-            let (term, members) = (state.vote_ref().leader_id.term, state.membership_state.effective());
+            let term = state.vote_ref().leader_id.term;
+            let members = state.membership_state.effective();
             Some((term, unconfirmed_index(state, term)?, Arc::clone(members)))
         };
         let (term, index, members) = group.raft.with_raft_state(read_state).await.ok()??;
@@ -129,7 +130,8 @@ impl LeadershipConfirmer {
     }
 
     async fn run_round(&self) -> Option<u64> {
-        let (clock, limit) = (self.group.clock(), self.group.settings().request_timeout);
+        let clock = self.group.clock();
+        let limit = self.group.settings().request_timeout;
         timeout(clock.as_ref(), limit, self.confirm_leadership()).await.ok()?
     }
 }

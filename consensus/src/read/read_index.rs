@@ -210,7 +210,8 @@ impl Reader {
         if leadership.is_local {
             return self.confirmer.read_index_as_leader().await;
         }
-        let (leader, member) = (leadership.leader?, leadership.member.as_ref()?);
+        let leader = leadership.leader?;
+        let member = leadership.member.as_ref()?;
         let request = pb::ReadIndexRequest {
             group: self.group.id.0,
             member: self.group.me,

@@ -43,7 +43,9 @@ pub(super) async fn run_rounds<T: Clone, F: Future<Output = T>>(
     start_round: impl Fn(usize) -> F,
 ) {
     let mut in_flight = FuturesUnordered::new();
-    let (mut next, mut interval, mut served) = (Duration::ZERO, MIN_INTERVAL, 0_usize);
+    let mut next = Duration::ZERO;
+    let mut interval = MIN_INTERVAL;
+    let mut served = 0_usize;
     loop {
         let now = clock.mono();
         let has_capacity = in_flight.len() < MAX_ROUNDS && served < queue.max_capacity();
@@ -61,7 +63,8 @@ pub(super) async fn run_rounds<T: Clone, F: Future<Output = T>>(
         };
         let Some(first) = first else { return };
         let waiting = collect_batch(first, &mut queue).await;
-        let (started, requests) = (clock.mono(), waiting.len());
+        let started = clock.mono();
+        let requests = waiting.len();
         next = started + interval;
         served += requests;
         let round = start_round(requests);

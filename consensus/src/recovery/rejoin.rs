@@ -78,7 +78,8 @@ fn find_leader(old: NodeId, contacted: usize, replies: &[(usize, pb::StatusReply
     };
     let votes = |id: &NodeId| *id != old && known.voters.contains(id);
     let present = replies.iter().filter(|(_, reply)| votes(&reply.id)).count();
-    let (voters, needed) = (known.voters.len(), quorum(known.voters.len()));
+    let voters = known.voters.len();
+    let needed = quorum(known.voters.len());
     // A leader may not have noticed yet that it has lost its quorum.
     match (needed.saturating_sub(present), leader) {
         (0, Some((n, _))) => LeaderSearch::Leader(n),

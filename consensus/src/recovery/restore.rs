@@ -38,10 +38,8 @@ pub fn initial_records(
     let marker = Some(marker).filter(|marker| !marker.is_empty());
     let before = AppliedState::decode(marker)?;
     let (term, index) = before.last.map_or((0, 0), |last| (last.leader_id.term, last.index));
-    let (term, index) = (
-        term.saturating_add(POSITION_OFFSET),
-        index.saturating_add(POSITION_OFFSET),
-    );
+    let term = term.saturating_add(POSITION_OFFSET);
+    let index = index.saturating_add(POSITION_OFFSET);
     let last = LogId::new(CommittedLeaderIdOf::<TypeConfig>::new(term), index);
     let voters: BTreeSet<NodeId> = members.keys().copied().collect();
     let infos: BTreeMap<NodeId, MemberInfo> = members

@@ -285,7 +285,8 @@ mod tests {
 
     #[test]
     fn empty_server_participates_only_if_it_never_had_data() {
-        let (management, tenants) = (GroupId::MANAGEMENT, GroupId::TENANTS);
+        let management = GroupId::MANAGEMENT;
+        let tenants = GroupId::TENANTS;
         let leader = || status(management, Role::Leader, 9);
         let follower = || status(management, Role::Follower, 9);
         let uninitialized = uninitialized_status(management);
@@ -368,10 +369,8 @@ mod tests {
             term,
             ..status(group, Role::Leader, 9)
         };
-        let (management_status, tenants) = (
-            leader_status(GroupId::MANAGEMENT, 7),
-            leader_status(GroupId::TENANTS, 7),
-        );
+        let management_status = leader_status(GroupId::MANAGEMENT, 7);
+        let tenants = leader_status(GroupId::TENANTS, 7);
         let mut other = reply(vec![management_status.clone(), tenants]);
         assert!(!is_removed(&[other.clone()]), "no peer reports the removal");
         assert!(!is_removed(&[]), "no peer responds");

@@ -161,7 +161,8 @@ mod tests {
 
     #[test]
     fn unapplied_entries_are_applied_once_and_the_other_members_are_removed() {
-        let (group, dir) = (GroupId::MANAGEMENT, tempfile::tempdir().unwrap());
+        let group = GroupId::MANAGEMENT;
+        let dir = tempfile::tempdir().unwrap();
         let engine: SharedEngine = Arc::new(MemoryEngine::new());
         let put = Request::RequestPut(pb::PutRequest {
             key: "key".into(),

@@ -231,7 +231,8 @@ impl NetTransferLeader<TypeConfig> for PeerNetwork {
         if reply.rejection.is_empty() {
             return Ok(Ok(()));
         }
-        let (group, reason) = (self.group, reply.rejection);
+        let group = self.group;
+        let reason = reply.rejection;
         tracing::info!(%group, target = self.target, reason, "the target rejected the leadership transfer");
         let expected = *req.from_leader();
         Ok(Err(TransferLeaderError::VoteChanged {
@@ -255,7 +256,8 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         let transfer = SnapshotTransfer::new(self.group, transfer_id, &vote, &snapshot.meta, snapshot.snapshot);
         let no_data = || StreamingError::from(unreachable(&StoreError::Stopped));
         let transfer = transfer.ok_or_else(no_data)?;
-        let (clock, limit) = (Arc::clone(self.peers.clock()), option.soft_ttl());
+        let clock = Arc::clone(self.peers.clock());
+        let limit = option.soft_ttl();
         let progress = watch::Sender::new(());
         let stalled = wait_for_stall(Arc::clone(&clock), limit, progress.subscribe());
         let sender = SnapshotSender {
@@ -310,7 +312,8 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
             let input = futures::stream::iter([first]).chain(input);
             let mut client = network.client(network.class)?;
             let in_flight = InFlightRequests::default();
-            let (sent, sender) = (in_flight.clone(), network.clone());
+            let sent = in_flight.clone();
+            let sender = network.clone();
             let requests = input.map(move |request| {
                 sent.record_sent(sender.peers.clock().mono());
                 sender.append_message(&request)

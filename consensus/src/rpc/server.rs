@@ -201,7 +201,8 @@ impl Service {
         let first = first?;
         let group_id = first.group;
         let replica = self.replica(group_id)?;
-        let (proposer, retired) = (Arc::clone(&replica.proposer), replica.tasks.retired.clone());
+        let proposer = Arc::clone(&replica.proposer);
+        let retired = replica.tasks.retired.clone();
         let requests = futures::stream::once(async { Ok(first) }).chain(requests);
         // End the stream if it breaks or changes its group. The sender opens a new one.
         let requests = requests.scan((), move |(), request: Result<pb::ForwardRequest, Status>| {
@@ -362,9 +363,11 @@ impl Consensus for Service {
         &self,
         request: Request<Streaming<pb::ReadIndexRequest>>,
     ) -> Result<Response<ReadIndexResponses>, Status> {
-        let (service, caller) = (self.clone(), self.check_target(&request)?);
+        let service = self.clone();
+        let caller = self.check_target(&request)?;
         let responses = request.into_inner().map_ok(move |request| {
-            let (service, authorized) = (service.clone(), caller.check());
+            let service = service.clone();
+            let authorized = caller.check();
             async move {
                 authorized?;
                 service.serve_read_index(request).await
@@ -476,7 +479,9 @@ impl Server {
                     continue;
                 }
             };
-            let (acceptor, clock, connections) = (acceptor.clone(), Arc::clone(&self.clock), connections.clone());
+            let acceptor = acceptor.clone();
+            let clock = Arc::clone(&self.clock);
+            let connections = connections.clone();
             let peers = self.peers.clone();
             self.supervisor.spawn(TaskKind::Request, "raft handshake", async move {
                 stream.set_nodelay(true)?;

@@ -207,7 +207,8 @@ impl SnapshotReceiver {
         let Ok(mut state) = Arc::clone(&self.state).try_lock_owned() else {
             return;
         };
-        let (spool, now) = (self.spool.clone(), clock.wall());
+        let spool = self.spool.clone();
+        let now = clock.wall();
         let sweep = move || {
             let abandoned = spool.is_abandoned(now, idle_timeout)?;
             if abandoned {

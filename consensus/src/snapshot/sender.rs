@@ -55,7 +55,8 @@ pub(crate) struct SnapshotSender {
 
 impl SnapshotSender {
     pub(crate) async fn send(mut self) -> Result<tonic::Response<pb::SnapshotReply>, Status> {
-        let (mut from, mut failed_attempts) = (0, 0);
+        let mut from = 0;
+        let mut failed_attempts = 0;
         loop {
             let frames = self.transfer.frames(from, self.pacer.clone());
             let error = match self.client.snapshot(frames).await {

@@ -86,7 +86,8 @@ impl Spool {
 
     /// Lists the files whose suffix starts with `suffix`.
     fn files(&self, suffix: &str) -> Result<Vec<PathBuf>, ConsensusError> {
-        let (prefix, mut found) = (self.name(suffix), Vec::new());
+        let prefix = self.name(suffix);
+        let mut found = Vec::new();
         for entry in fs::read_dir(&self.dir).map_err(file_error("list", &self.dir))? {
             let path = entry.map_err(file_error("list", &self.dir))?.path();
             let name = path.file_name().and_then(|name| name.to_str());
@@ -373,7 +374,9 @@ impl SpooledSnapshot {
     /// corrupt.
     fn for_each(&self, mut each: impl FnMut(Bytes) -> Result<(), ConsensusError>) -> Result<(), ConsensusError> {
         let file = File::open(&self.path).map_err(file_error("open", &self.path))?;
-        let (mut file, mut checksum, mut end) = (BufReader::new(file), SnapshotChecksum::new(), Vec::new());
+        let mut file = BufReader::new(file);
+        let mut checksum = SnapshotChecksum::new();
+        let mut end = Vec::new();
         while let Some(chunk) = next_chunk(&mut file, &self.path)? {
             checksum.add(&chunk);
             each(chunk.into())?;
@@ -451,7 +454,8 @@ mod tests {
 
     #[test]
     fn transfer_resumes_from_the_last_complete_chunk_after_a_restart() {
-        let (group, dir) = (GroupId(5), tempfile::tempdir().unwrap());
+        let group = GroupId(5);
+        let dir = tempfile::tempdir().unwrap();
         let spool = Spool::new(dir.path(), group);
         let path = interrupted_transfer(&spool, 7);
         // The third chunk was partly written.
@@ -484,7 +488,8 @@ mod tests {
 
     #[test]
     fn corrupt_partial_file_is_deleted_on_finish() {
-        let (group, dir) = (GroupId(5), tempfile::tempdir().unwrap());
+        let group = GroupId(5);
+        let dir = tempfile::tempdir().unwrap();
         let spool = Spool::new(dir.path(), group);
         let path = interrupted_transfer(&spool, 7);
         let mut bytes = fs::read(&path).unwrap();
@@ -510,7 +515,8 @@ mod tests {
 
     #[test]
     fn obsolete_files_are_removed() {
-        let (group, dir) = (GroupId(5), tempfile::tempdir().unwrap());
+        let group = GroupId(5);
+        let dir = tempfile::tempdir().unwrap();
         let spool = Spool::new(dir.path(), group);
         interrupted_transfer(&Spool::new(dir.path(), GroupId(6)), 7);
         let other = files(dir.path());
@@ -547,7 +553,8 @@ mod tests {
     /// The file may be corrupted between a crash and the next start.
     #[test]
     fn corrupt_file_fails_to_install() {
-        let (group, dir) = (GroupId(5), tempfile::tempdir().unwrap());
+        let group = GroupId(5);
+        let dir = tempfile::tempdir().unwrap();
         let spool = Spool::new(dir.path(), group);
         let mut incoming = spool.receive(1).unwrap();
         for number in 0..3_u8 {
@@ -585,7 +592,8 @@ mod tests {
 
     #[test]
     fn interrupted_installation_is_found_at_startup() {
-        let (group, dir) = (GroupId(5), tempfile::tempdir().unwrap());
+        let group = GroupId(5);
+        let dir = tempfile::tempdir().unwrap();
         let spool = Spool::new(dir.path(), group);
         let incoming = spool.receive(1).unwrap();
         let spooled = incoming.finish(&SnapshotChecksum::new().tail()).unwrap();

@@ -172,7 +172,8 @@ impl ViewReader<'_> {
         let unknown = || StoreError::Corrupt(format!("chunk {from} of a snapshot was never read"));
         let mut number = usize::try_from(from).map_err(|_| unknown())?;
         let mut at = self.starts.get(number).cloned().ok_or_else(unknown)?;
-        let (mut chunk, mut bytes) = (pb::SnapshotChunk::default(), 0);
+        let mut chunk = pb::SnapshotChunk::default();
+        let mut bytes = 0;
         while let Some((cf, first, end)) = self.ranges.get(at.range).cloned() {
             let first = if at.key.is_empty() { first } else { at.key.clone() };
             let mut cursor = self.view.bulk_cursor(cf, &first, &end)?;
@@ -439,7 +440,8 @@ mod tests {
 
     #[tokio::test]
     async fn snapshot_replaces_only_its_own_group() {
-        let (group, dir) = (GroupId(5), tempfile::tempdir().unwrap());
+        let group = GroupId(5);
+        let dir = tempfile::tempdir().unwrap();
         let from = filled_engine(group);
         let frames = frames(&transfer(&from, group).await, 0).await;
         assert!(frames.len() > 5, "expected several chunks");
@@ -470,7 +472,8 @@ mod tests {
 
     #[tokio::test]
     async fn transfer_resumes_only_after_the_last_complete_chunk() {
-        let (group, dir) = (GroupId(5), tempfile::tempdir().unwrap());
+        let group = GroupId(5);
+        let dir = tempfile::tempdir().unwrap();
         let from = filled_engine(group);
         let transfer = transfer(&from, group).await;
         let spool = Spool::new(dir.path(), group);
@@ -528,7 +531,8 @@ mod tests {
 
     #[tokio::test]
     async fn damaged_or_truncated_snapshot_is_rejected() {
-        let (group, dir) = (GroupId(5), tempfile::tempdir().unwrap());
+        let group = GroupId(5);
+        let dir = tempfile::tempdir().unwrap();
         let all = frames(&transfer(&filled_engine(group), group).await, 0).await;
         let spool = Spool::new(dir.path(), group);
         let mut incoming = spool.receive(77).unwrap();

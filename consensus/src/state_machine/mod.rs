@@ -131,7 +131,8 @@ impl StateMachine {
         let mut commands: Vec<Command> = Vec::with_capacity(batch.len());
         let mut responders: Vec<(Option<ProposalId>, Option<ApplyResponder<TypeConfig>>)> =
             Vec::with_capacity(batch.len());
-        let (mut applied, mut changed) = (self.applied.clone(), false);
+        let mut applied = self.applied.clone();
+        let mut changed = false;
         let mut remote_writes = Vec::new();
         let mut read_bytes = 0;
         while read_bytes < MAX_BATCH_READ_BYTES
@@ -301,7 +302,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             SnapshotData::Spooled(spooled) => spooled,
             SnapshotData::SnapshotView(view) => view.collect(&self.spool).await.map_err(io_error)?,
         };
-        let (machine, spool, engine) = (Arc::clone(&self.machine), self.spool.clone(), Arc::clone(&self.engine));
+        let machine = Arc::clone(&self.machine);
+        let spool = self.spool.clone();
+        let engine = Arc::clone(&self.engine);
         let work = move || replace_state(&machine, &spool, spooled, &engine);
         run_blocking(work).await.map_err(io_error)?.map_err(io_error)?;
         self.record_snapshot().map_err(io_error)?;

@@ -183,7 +183,8 @@ mod tests {
 
     #[tokio::test]
     async fn outcome_is_delivered_only_on_the_proposer() {
-        let (local, remote) = (pending(), PendingWrites::new(&SeededRng::new(2)));
+        let local = pending();
+        let remote = PendingWrites::new(&SeededRng::new(2));
         let mut waiter = local.register();
         assert!(
             remote.resolve(waiter.id, Outcome::default()).is_some(),

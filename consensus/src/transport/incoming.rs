@@ -96,7 +96,8 @@ impl PeerStream {
 
     /// Wraps a plaintext connection.
     pub(crate) fn from_plaintext(stream: Box<dyn Connection>, peers: Peers) -> Self {
-        let (transport, caller) = (Transport::Plaintext(stream), Caller::anonymous());
+        let transport = Transport::Plaintext(stream);
+        let caller = Caller::anonymous();
         Self {
             transport,
             caller,

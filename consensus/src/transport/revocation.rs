@@ -146,7 +146,8 @@ impl Caller {
 
     /// Returns true if the peer is a member, and neither its key nor its certificate is revoked.
     pub(crate) fn is_authorized(&self) -> bool {
-        let (name, key) = (self.name().unwrap_or_default(), self.key.as_deref().unwrap_or_default());
+        let name = self.name().unwrap_or_default();
+        let key = self.key.as_deref().unwrap_or_default();
         self.revoked.peer_keys().is_none_or(PeerKeys::accepts_callers)
             && self.revoked.accepts(name, key)
             && self.revoked_chain().is_none()

@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn timeout_follows_repeated_slow_round_trips_of_its_link() {
-        let (round_trips, ms) = (RoundTrips::default(), Duration::from_millis);
+        let round_trips = RoundTrips::default();
+        let ms = Duration::from_millis;
         for (case, time, count, expected) in [
             ("near", Some(1), 9, 700),
             ("far", Some(300), 3, 1800),
@@ -95,7 +96,8 @@ mod tests {
 
     #[test]
     fn shortest_recent_time_is_reported_until_a_request_fails() {
-        let (round_trips, ms) = (RoundTrips::default(), Duration::from_millis);
+        let round_trips = RoundTrips::default();
+        let ms = Duration::from_millis;
         round_trips.record(2, Some(ms(10)));
         for _ in 1..WINDOW {
             round_trips.record(2, Some(ms(80)));

@@ -20,7 +20,8 @@ struct Builder {
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
-        let (group, dir) = (GroupId::TENANTS, tempfile::tempdir().unwrap());
+        let group = GroupId::TENANTS;
+        let dir = tempfile::tempdir().unwrap();
         let small = RocksOptions {
             block_cache: 1 << 20,
             memtable: 1 << 20,

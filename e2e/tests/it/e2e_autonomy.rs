@@ -118,7 +118,8 @@ fn example_runs_in_a_region_that_is_cut_off_and_everything_catches_up() -> Resul
     let site = Installation::new()?;
     site.start("--exec-on-host")?;
     std::os::unix::fs::symlink(repo_path("deploy"), site.scratch_path("deploy"))?;
-    let ([enable], [prepare, drill, job, afterwards]) = (scripts("Enable it")?, scripts("Try it")?);
+    let [enable] = scripts("Enable it")?;
+    let [prepare, drill, job, afterwards] = scripts("Try it")?;
     run(&site, &enable)?;
     step(&site, "quota set pods=10 services.nodeports=2")?;
     run(&site, &prepare)?;
@@ -211,7 +212,8 @@ fn tenant_survives_its_coordinator_and_its_host_in_a_region_that_is_cut_off() ->
             .map(|server| (server.dir.clone(), format!("{}:8443", server.host))),
     );
     voters.sort_by_cached_key(|(dir, _)| fencing_token(dir));
-    let (survivor, coordinator) = (&voters[0].1, &voters[2].0);
+    let survivor = &voters[0].1;
+    let coordinator = &voters[2].0;
     ensure!(fencing_token(coordinator).is_some(), "no voter has the lease");
     kill(&coordinator.join("server.toml"))?;
     drop(agent);

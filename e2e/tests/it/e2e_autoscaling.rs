@@ -400,10 +400,8 @@ fn gpu_template(name: &str, count: u32) -> Value {
 fn resource_claims_scale_from_zero_within_quotas_and_are_billed() -> Result<()> {
     const NVIDIA: &str = "gpu.nvidia.com";
     let installation = Installation::up_with_regions(&["eu"])?;
-    let (hanse, kubectl) = (
-        |line: &str| installation.hanse(line),
-        |line: &str| installation.kubectl(TRAIN, line),
-    );
+    let hanse = |line: &str| installation.hanse(line);
+    let kubectl = |line: &str| installation.kubectl(TRAIN, line);
     let types = [("a10", "24Gi", 1000), ("b200", "180Gi", 9000)].map(|(name, memory, cost)| {
         let attributes = json!({ "type": { "string": "gpu" } });
         json!({

@@ -91,7 +91,8 @@ fn run_round(site: &Installation, round: usize) -> Result<()> {
         site.hanse(&format!("snapshot delete {name} {MARKER}{round} --yes"))?;
     }
     // One node is released because it is empty, and the other with its tenant cluster.
-    let (emptied, busy) = (&names[round % 2], &names[1 - round % 2]);
+    let emptied = &names[round % 2];
+    let busy = &names[1 - round % 2];
     site.kubectl(&context(emptied), "delete pod work")?;
     site.hanse(&["delete", busy, "--purge", "--yes"])?;
     wait_for_output("0", || {
@@ -108,7 +109,9 @@ fn count_keys(site: &Installation, registry: &str, flags: &str, levels: &mut Lev
     let file = File::open(site.scratch_path("keys.backup"))?;
     fs::remove_file(site.scratch_path("keys.backup"))?;
     let mut reader = BackupReader::new(file)?;
-    let (mut keys, mut leftovers, mut is_registry) = (Vec::new(), Vec::new(), false);
+    let mut keys = Vec::new();
+    let mut leftovers = Vec::new();
+    let mut is_registry = false;
     while let Some(entry) = reader.next_entry()? {
         match entry {
             BackupEntry::Space(space, _) => is_registry = space == KeySpace::Registry,
@@ -183,7 +186,8 @@ fn sample_memory(site: &Installation) -> Result<BTreeMap<String, u64>> {
 
 /// Returns the current levels. Fails while a key, key space, metric series or process of a round remains.
 fn measure(site: &Installation) -> Result<Levels> {
-    let (mut levels, mut leftovers) = (Levels::new(), Vec::new());
+    let mut levels = Levels::new();
+    let mut leftovers = Vec::new();
     count_descriptors(site, "load-balancer", "", &mut levels)?;
     for (region, subnet) in REGIONS.into_iter().zip(1..) {
         for (role, port) in ROLES {
@@ -227,7 +231,8 @@ fn expected_growth(ends: &[Instant], measurements: u64) -> Levels {
 
 /// Returns a table of the processes and of the prefixes that grew. It is an error if a level exceeds its limit.
 fn compare(baseline: &Levels, current: &Levels, expected: &Levels) -> Result<String> {
-    let (mut lines, mut has_leak) = (Vec::new(), false);
+    let mut lines = Vec::new();
+    let mut has_leak = false;
     for (key @ (owner, what), &after) in current {
         let [before, growth] = [baseline, expected].map(|levels| levels.get(key).copied().unwrap_or(0));
         let tolerance = match what.as_str() {

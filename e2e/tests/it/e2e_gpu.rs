@@ -19,10 +19,12 @@ struct GpuCloud {
 impl GpuCloud {
     fn start(regions: &str) -> Result<Self> {
         require_root();
-        let (installation, tools) = (Installation::new()?, local_node_dir().with_file_name("gpu"));
+        let installation = Installation::new()?;
+        let tools = local_node_dir().with_file_name("gpu");
         installation.add_tools(&["helm", "tofu"])?;
         std::os::unix::fs::symlink(repo_path("deploy"), installation.scratch_path("deploy"))?;
-        let (block, dir) = (installation.block(), installation.scratch_path("charts"));
+        let block = installation.block();
+        let dir = installation.scratch_path("charts");
         std::fs::create_dir(&dir)?;
         let address = format!("127.{block}.0.1:8879");
         let mut server = Command::new(tools.join("busybox"));

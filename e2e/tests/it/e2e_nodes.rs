@@ -147,7 +147,8 @@ impl Journey {
         let mut command = self.0.kubectl_command(TENANT, "port-forward pod/web :8080");
         let mut child = Background(command.stdout(Stdio::piped()).spawn()?);
         let mut output = BufReader::new(child.0.stdout.take().context("open a pipe")?);
-        let (mut line, mut response) = (String::new(), String::new());
+        let mut line = String::new();
+        let mut response = String::new();
         output.read_line(&mut line)?;
         let address = line
             .split(' ')
@@ -278,7 +279,8 @@ fn token_joins_one_machine_until_its_claim_is_deleted() -> Result<()> {
     let tokens = "get secrets -n kube-system --field-selector=type=bootstrap.kubernetes.io/token -o=name";
     journey.wait_for(TENANT, tokens, "bootstrap-token-")?;
 
-    let (first, second) = (format!("{}-a", std::process::id()), format!("{}-b", std::process::id()));
+    let first = format!("{}-a", std::process::id());
+    let second = format!("{}-b", std::process::id());
     machine.run("start", &first, command)?;
     journey.wait_for(TENANT, &format!("get node {node} {READY}"), "True")?;
     journey.wait_for(TENANT, tokens, "")?;

@@ -388,7 +388,8 @@ async fn check_revocation(installation: &Installation, key: &str) -> Result<()> 
 async fn vcluster_cli_works_unmodified() -> Result<()> {
     let installation = Installation::up()?;
     let host = load_balancer_url(&installation)?;
-    let (admin, bob) = (CliUser::new()?, CliUser::new()?);
+    let admin = CliUser::new()?;
+    let bob = CliUser::new()?;
     check_as_administrator(&installation, &host, &admin)?;
     let key = create_bob(&installation)?;
     check_as_member(&installation, &host, &admin, &bob, &key)?;

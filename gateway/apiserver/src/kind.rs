@@ -295,7 +295,9 @@ pub(crate) fn age(object: &Value, now: Timestamp) -> String {
 
 fn format_age(age: Duration) -> String {
     let s = age.as_secs();
-    let (m, h, d) = (s / 60, s / 3600, s / 86_400);
+    let m = s / 60;
+    let h = s / 3600;
+    let d = s / 86_400;
     let pair = |big: u64, unit: char, small: u64, small_unit: char| match small {
         0 => format!("{big}{unit}"),
         small => format!("{big}{unit}{small}{small_unit}"),

@@ -58,7 +58,9 @@ fn parse_range(range: &str, discovery: bool) -> Option<ResponseFormat> {
     ) {
         return None;
     }
-    let (mut kind, mut group, mut version) = ("", "", "");
+    let mut kind = "";
+    let mut group = "";
+    let mut version = "";
     for part in parts {
         match part.split_once('=') {
             Some(("as", v)) => kind = v,
@@ -252,7 +254,8 @@ mod tests {
         assert_eq!(with("application/yaml", "a: [").unwrap_err().code, 400);
         let deep = |n: usize| format!("{}{}", "{a: ".repeat(n), "}".repeat(n));
         assert!(with("application/yaml", &deep(50)).is_ok());
-        let (json, nested) = ("{\"a\":".repeat(100_000), deep(100_000));
+        let json = "{\"a\":".repeat(100_000);
+        let nested = deep(100_000);
         assert!(with("application/yaml", &nested).is_err());
         assert_eq!(with("application/yaml", &deep(120)).unwrap_err().code, 422);
         assert_eq!(with("application/json", &json).unwrap_err().code, 422);

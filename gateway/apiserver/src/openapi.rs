@@ -111,7 +111,8 @@ fn build_v3(registry: &KindRegistry, key: &str) -> Value {
         .strip_prefix("apis/")
         .and_then(|k| k.split('/').next())
         .unwrap_or_default();
-    let (mut paths, mut schemas) = (Map::new(), Map::new());
+    let mut paths = Map::new();
+    let mut schemas = Map::new();
     schemas.insert(OBJECT_META.to_owned(), schema::object_meta());
     for kind in registry.kinds_of(group) {
         schemas.insert(schema_name(kind), kind_schema(kind, "#/components/schemas/"));

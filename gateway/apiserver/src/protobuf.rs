@@ -319,7 +319,8 @@ mod tests {
                 prop::collection::vec(any::<u8>(), 0..200), any::<u64>())), 0..6),
             field_number in 1..6_u64,
         ) {
-            let (mut bytes, mut ends) = (Vec::new(), vec![0]);
+            let mut bytes = Vec::new();
+            let mut ends = vec![0];
             for (number, value) in &fields {
                 match value {
                     Ok(value) => put_bytes(&mut bytes, *number, value),

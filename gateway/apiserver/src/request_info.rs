@@ -183,7 +183,8 @@ fn canonicalize(raw: &str) -> Result<(Vec<String>, String), InvalidPath> {
             Err(InvalidPath("the path has no leading /".into()))
         };
     };
-    let (mut segments, mut path) = (Vec::new(), String::with_capacity(raw.len()));
+    let mut segments = Vec::new();
+    let mut path = String::with_capacity(raw.len());
     while !rest.is_empty() {
         let (segment, after) = rest.split_once('/').map_or((rest, None), |(s, a)| (s, Some(a)));
         let decoded = decode(segment, false).map_err(|status| InvalidPath(status.message))?;

@@ -207,7 +207,9 @@ fn parse_labels(text: &str) -> Result<Vec<Requirement>, String> {
 
 /// Splits at commas that are not inside parentheses.
 fn split_terms(text: &str) -> Vec<&str> {
-    let (mut terms, mut depth, mut start) = (Vec::new(), 0_usize, 0);
+    let mut terms = Vec::new();
+    let mut depth = 0_usize;
+    let mut start = 0;
     for (at, c) in text.char_indices() {
         match c {
             '(' => depth += 1,

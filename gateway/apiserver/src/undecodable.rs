@@ -80,7 +80,9 @@ impl Default for DecodableCache {
 impl DecodableCache {
     /// Returns `stored`, with its placeholder as the value if it cannot be decoded.
     pub(crate) fn screen(&self, kind: &KindName, stored: StoredObject) -> StoredObject {
-        let (namespace, name, revision) = (&stored.namespace, &stored.name, stored.revision);
+        let namespace = &stored.namespace;
+        let name = &stored.name;
+        let revision = stored.revision;
         let key = format!("{revision}/{}/{}/{namespace}/{name}", kind.group, kind.plural).into_bytes();
         if self.0.lock().get(&key).is_some() {
             return stored;

@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn budget_allows_a_burst_and_then_the_rate_and_remembers_debt() {
-        let (budget, at) = (EventBudget::default(), Duration::from_secs);
+        let budget = EventBudget::default();
+        let at = Duration::from_secs;
         for _ in 0..30 {
             assert_eq!(budget.delay(6, Priority::Normal, at(0)), None);
             budget.spend();

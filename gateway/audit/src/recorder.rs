@@ -270,7 +270,8 @@ impl RecorderTask {
         {
             entries.push(entry);
         }
-        let (mut events, mut waiting) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut waiting = Vec::new();
         for QueuedEvent { event, written } in entries {
             events.push(event);
             waiting.push(written);

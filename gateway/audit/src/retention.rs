@@ -286,7 +286,8 @@ mod tests {
             events: 10,
             ..AuditRetention::default()
         };
-        let (now, hour) = (SystemClock::new().wall(), Duration::from_secs(3600));
+        let now = SystemClock::new().wall();
+        let hour = Duration::from_secs(3600);
         let mut index = Index::default();
         for sinks in [vec![], vec!["slow".to_owned()]] {
             assert_eq!(
@@ -321,7 +322,8 @@ mod tests {
             let stored = objects.get(&ObjectKey::new(&AUDIT_CHAINS, "", name)).await.unwrap();
             Head::from_object(&stored.unwrap().value).unwrap()
         };
-        let (anchor, head) = (position(ANCHOR).await, position(HEAD).await);
+        let anchor = position(ANCHOR).await;
+        let head = position(HEAD).await;
         assert_eq!((anchor.sequence, head.sequence), (220, 250));
         let mut verifier = Verifier::new(Some(anchor), sha256_hex);
         for stored in objects.list(&AUDIT_EVENTS, None, Page::default()).await.unwrap().items {

@@ -205,7 +205,8 @@ impl AuditSettings {
             "proxied_events_per_minute",
             "must be from 1 to 60000",
         );
-        let (events, days) = (&self.keep_events, &self.keep_days);
+        let events = &self.keep_events;
+        let days = &self.keep_days;
         require(
             KEEP_EVENTS_RANGE.contains(events),
             "keep_events",

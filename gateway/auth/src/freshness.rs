@@ -143,7 +143,8 @@ impl Freshness {
 
     /// Awaits one linearizable read, which yields true if it succeeded, and records the result.
     async fn probe(&self, read: impl Future<Output = bool>) {
-        let (clock, started) = (self.clock.as_ref(), self.clock.mono());
+        let clock = self.clock.as_ref();
+        let started = self.clock.mono();
         let mut read = std::pin::pin!(read);
         let mut result = timeout(clock, STALE_AFTER, &mut read).await;
         if result.is_err() {

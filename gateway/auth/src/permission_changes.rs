@@ -59,7 +59,8 @@ pub fn watch_permissions(
     rng: &SharedRng,
     supervisor: &Supervisor,
 ) -> (PermissionChanges, Generation) {
-    let (sender, generation) = (Arc::new(watch::Sender::new(0)), Generation::default());
+    let sender = Arc::new(watch::Sender::new(0));
+    let generation = Generation::default();
     let changes = PermissionChanges(sender.subscribe());
     for &kind in kinds::ALL {
         let generation = CACHED_KINDS.contains(&kind).then(|| generation.clone());

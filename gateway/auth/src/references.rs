@@ -73,7 +73,8 @@ impl Removal<'_> {
                 let Some(op) = stored.and_then(|stored| self.operation(kind, &stored)) else {
                     return Ok(true);
                 };
-                let (key, revision) = (self.key.clone(), self.revision);
+                let key = self.key.clone();
+                let revision = self.revision;
                 match self.objects.commit(vec![Op::Require { key, revision }, op]).await {
                     Err(ObjectError::PreconditionFailed { index: 0, .. }) => Ok(false),
                     result => result.map(|_| true),
@@ -84,7 +85,8 @@ impl Removal<'_> {
     }
 
     fn operation(&self, kind: &KindName, stored: &StoredObject) -> Option<Op> {
-        let (key, expected) = (ObjectKey::new(kind, &stored.namespace, &stored.name), stored.revision);
+        let key = ObjectKey::new(kind, &stored.namespace, &stored.name);
+        let expected = stored.revision;
         if key == self.key {
             return None;
         }

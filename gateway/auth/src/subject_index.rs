@@ -198,7 +198,8 @@ impl KindIndex {
             return Ok(());
         }
         let mut pages = objects.pager(&self.kind, None).local();
-        let (mut index, mut revision) = (Index::default(), 0);
+        let mut index = Index::default();
+        let mut revision = 0;
         while let Some(list) = pages.next().await? {
             revision = list.revision;
             for stored in &list.items {
@@ -322,7 +323,8 @@ mod tests {
         fn index_reflects_the_latest_subjects_of_each_object(
             steps in prop::collection::vec((0..5_u8, prop::collection::btree_set(0..4_u8, 0..3)), 0..40),
         ) {
-            let (mut index, mut last) = (Index::default(), HashMap::new());
+            let mut index = Index::default();
+            let mut last = HashMap::new();
             for (object, names) in steps {
                 let names: Vec<Subject> = names.iter().map(|n| user(&n.to_string())).collect();
                 let object = (String::new(), object.to_string());

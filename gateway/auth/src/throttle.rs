@@ -207,10 +207,8 @@ impl PasswordThrottle {
     /// Returns the limit per account and address. It stays below this server's share of the account's limit, so that
     /// one address alone can never lock the account for the others.
     fn address_rate(&self) -> Rate {
-        let (own, shared) = (
-            self.limits.passwords,
-            self.limits.account_passwords.per_server(self.servers),
-        );
+        let own = self.limits.passwords;
+        let shared = self.limits.account_passwords.per_server(self.servers);
         Rate {
             per_minute: own.per_minute.min(shared.per_minute),
             burst: own.burst.min(shared.burst - 1),
@@ -219,7 +217,8 @@ impl PasswordThrottle {
 
     /// Charges an attempt before its password is verified, and fails if a limit is exceeded.
     pub(crate) fn begin_attempt(&mut self, address: IpAddr, account: &str, now: Duration) -> Result<(), Throttled> {
-        let (address, limits) = (network(address), self.limits);
+        let address = network(address);
+        let limits = self.limits;
         let key = (account.to_owned(), address);
         let throttled = |limit| move |retry_after| Throttled { limit, retry_after };
         let trusted_until = self.trusted.get(&trust_key(account, address));
@@ -288,7 +287,8 @@ mod tests {
 
     #[test]
     fn address_gets_a_burst_and_then_the_sustained_rate() {
-        let (mut throttle, client) = (throttle(), address("192.0.2.1"));
+        let mut throttle = throttle();
+        let client = address("192.0.2.1");
         for _ in 0..5 {
             assert_eq!(throttle.record_failure(client, None, SECOND), Ok(1));
         }
@@ -345,7 +345,8 @@ mod tests {
 
     #[test]
     fn password_attempts_are_limited_and_successes_are_refunded() {
-        let (mut throttle, client) = (PasswordThrottle::new(LoginLimits::default()), address("192.0.2.1"));
+        let mut throttle = PasswordThrottle::new(LoginLimits::default());
+        let client = address("192.0.2.1");
         for _ in 0..100 {
             assert_eq!(throttle.begin_attempt(client, "ann", SECOND), Ok(()));
             throttle.record_success(client, "ann", SECOND);
@@ -368,7 +369,8 @@ mod tests {
 
     #[test]
     fn distributed_guesses_lock_an_account_except_at_trusted_addresses() {
-        let (mut throttle, home) = (PasswordThrottle::new(LoginLimits::default()), address("198.51.100.7"));
+        let mut throttle = PasswordThrottle::new(LoginLimits::default());
+        let home = address("198.51.100.7");
         assert_eq!(throttle.begin_attempt(home, "ann", SECOND), Ok(()));
         throttle.record_success(home, "ann", SECOND);
         let from = |n: u32| IpAddr::from((0x0a00_0000 + n).to_be_bytes());
@@ -417,7 +419,8 @@ mod tests {
 
     #[test]
     fn login_requests_have_their_own_limit() {
-        let (mut throttle, client) = (throttle(), address("192.0.2.1"));
+        let mut throttle = throttle();
+        let client = address("192.0.2.1");
         assert_eq!(throttle.record_request(client, SECOND), Ok(()));
         assert_eq!(throttle.record_request(client, SECOND), Ok(()));
         assert_eq!(

@@ -170,7 +170,8 @@ impl IdTokenVerifier for Oidc {
 /// Spawns the background watch on IdentityProvider objects.
 pub fn watch_providers(oidc: &Arc<Oidc>, backend: &Backend, supervisor: &Supervisor) {
     let shutdown = supervisor.shutdown_token().phase(Phase::Drain);
-    let (oidc, backend) = (Arc::clone(oidc), backend.clone());
+    let oidc = Arc::clone(oidc);
+    let backend = backend.clone();
     supervisor.spawn(TaskKind::BestEffort, "identity providers", async move {
         tokio::select! {
             () = shutdown.cancelled() => {}

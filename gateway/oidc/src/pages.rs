@@ -139,7 +139,8 @@ pub(crate) fn login_page(buttons: &[(String, String)], form: Option<&str>, purpo
         ),
     };
     for (title, href) in buttons {
-        let (title, href) = (escape(title), escape(href));
+        let title = escape(title);
+        let href = escape(href);
         write!(content, "<a class=\"button\" href=\"{href}\">Log in with {title}</a>").ok();
     }
     if let Some(action) = form {
@@ -197,7 +198,9 @@ pub(crate) fn device_code_page() -> Response {
 
 /// Asks a logged-in user to approve a device.
 pub(crate) fn confirm_device_page(user: &str, code: &str, sealed: &str) -> Response {
-    let (user, code, sealed) = (escape(user), escape(code), escape(sealed));
+    let user = escape(user);
+    let code = escape(code);
+    let sealed = escape(sealed);
     let content = format!(
         "<p>You are <b>{user}</b>. A device wants to log in as you. It must show this code:</p><code \
          class=\"code\">{code}</code><p>If you did not start this login yourself, on a device in front of you, \
@@ -210,7 +213,8 @@ pub(crate) fn confirm_device_page(user: &str, code: &str, sealed: &str) -> Respo
 
 /// Shows a code to paste into the CLI.
 pub(crate) fn paste_code_page(user: &str, code: &str) -> Response {
-    let (user, code) = (escape(user), escape(code));
+    let user = escape(user);
+    let code = escape(code);
     let content = format!(
         "<p>You are <b>{user}</b>. Paste this code into the program that is waiting for \
          it:</p><code>{code}</code><p class=\"soft\">Do this only if you started that program yourself. The code \

@@ -304,7 +304,8 @@ mod tests {
     fn sealed_value_opens_only_unexpired_unmodified_and_as_its_own_type() {
         let rng = SeededRng::new(7);
         let sealer = Sealer::from_key(&Sealer::generate(&rng)).unwrap();
-        let (now, end) = (Timestamp::from_millis(1_000), Timestamp::from_millis(2_000));
+        let now = Timestamp::from_millis(1_000);
+        let end = Timestamp::from_millis(2_000);
         let attempt = LoginAttempt {
             id: "1".into(),
             provider: "corp".into(),

@@ -138,8 +138,10 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
 /// Authorizes a request before its body is read. Most subresources of a tenant cluster need a permission on the tenant
 /// cluster itself.
 async fn authorize(context: &Context, principal: &Principal, info: &RequestInfo) -> ApiResult<()> {
-    let (authz, tenants) = (AuthzContext::new(context, principal), &VIRTUAL_CLUSTER_INSTANCES);
-    let (authorizer, namespace) = (&context.authorizer, info.namespace.as_str());
+    let authz = AuthzContext::new(context, principal);
+    let tenants = &VIRTUAL_CLUSTER_INSTANCES;
+    let authorizer = &context.authorizer;
+    let namespace = info.namespace.as_str();
     let (verb, kind) = match (info.resource.as_str(), info.subresource.as_str()) {
         ("virtualclusterinstances", "move" | "restore" | "unblock") => ("update", tenants),
         ("virtualclusterinstances", "deletionplan") => ("delete", tenants),

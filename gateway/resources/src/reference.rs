@@ -58,7 +58,8 @@ fn index() -> String {
                 .special_resources(group)
                 .map(|s| (s.kind, s.plural, s.description)),
         ) {
-            let (version, file) = (group_version(group), file_name(group));
+            let version = group_version(group);
+            let file = file_name(group);
             text += &format!(
                 "| [`{version}` {kind}]({file}#{plural}) | {} |\n",
                 table_cell(description)
@@ -141,7 +142,8 @@ fn subresources(kind: &dyn Kind, base: &str) -> String {
     }
     let mut text = "\n| subresource | kind | verbs | description |\n|---|---|---|---|\n".to_owned();
     for sub in all {
-        let (verbs, description) = (code_list(sub.verbs), table_cell(sub.description));
+        let verbs = code_list(sub.verbs);
+        let description = table_cell(sub.description);
         text += &format!(
             "| `{base}/{{name}}/{}` | {} | {verbs} | {description} |\n",
             sub.name, sub.kind

@@ -110,7 +110,8 @@ impl SpecialRequest<'_> {
         kind: &str,
         items: impl IntoIterator<Item = (String, T)>,
     ) -> ApiResult<Value> {
-        let (info, mut items) = (self.info, items.into_iter());
+        let info = self.info;
+        let mut items = items.into_iter();
         let present = |(name, item)| merged(self.flat_response(kind, item), json!({ "metadata": { "name": name } }));
         if info.verb == "list" {
             let list = json!({ "metadata": {}, "items": Vec::from_iter(items.map(present)) });

@@ -21,7 +21,8 @@ pub(crate) async fn read_header(stream: &mut (impl AsyncRead + Unpin)) -> io::Re
     let mut header = vec![0; V2_SIGNATURE.len()];
     stream.read_exact(&mut header).await?;
     if header == V2_SIGNATURE {
-        let (command, family) = (stream.read_u8().await?, stream.read_u8().await?);
+        let command = stream.read_u8().await?;
+        let family = stream.read_u8().await?;
         let len = usize::from(stream.read_u16().await?);
         if len > MAX_V2_LEN {
             return Err(malformed());

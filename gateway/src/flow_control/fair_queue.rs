@@ -237,7 +237,8 @@ mod tests {
     #[test]
     fn limit_shrinks_only_on_a_shared_overloaded_server() {
         let mut limit = ConcurrencyLimit::new(1000);
-        let (late, soon) = (MAX_SCHEDULING_DELAY * 2, MAX_SCHEDULING_DELAY / 2);
+        let late = MAX_SCHEDULING_DELAY * 2;
+        let soon = MAX_SCHEDULING_DELAY / 2;
         assert_eq!(
             limit.observe(late, 128, false),
             1000,
@@ -273,8 +274,11 @@ mod tests {
     proptest! {
         #[test]
         fn no_flow_waits_while_idle_and_every_request_is_dispatched(steps in prop::collection::vec(step(), 0..200)) {
-            let (mut queue, mut busy, mut last) = (FairQueue::new(4, 20), Vec::new(), HashMap::new());
-            let (mut waiting, mut number) = (0_usize, 0_u32);
+            let mut queue = FairQueue::new(4, 20);
+            let mut busy = Vec::new();
+            let mut last = HashMap::new();
+            let mut waiting = 0_usize;
+            let mut number = 0_u32;
             let run = |dispatched: Vec<(String, usize, u32)>, busy: &mut Vec<(String, usize)>, last: &mut HashMap<String, u32>| {
                 let count = dispatched.len();
                 for (name, cost, item) in dispatched {

@@ -108,11 +108,9 @@ async fn requested_scope(state: &GatewayState, query: &Query) -> ApiResult<Backu
 
 /// Returns the ID of a tenant cluster's key space. Fails if its state is elsewhere, because a backup would be empty.
 pub(crate) async fn tenant_key_space_id(state: &GatewayState, project: &str, name: &str) -> ApiResult<String> {
-    let (objects, namespace, kind) = (
-        &state.deps.objects,
-        &project_namespace(project),
-        VIRTUAL_CLUSTER_INSTANCES,
-    );
+    let objects = &state.deps.objects;
+    let namespace = &project_namespace(project);
+    let kind = VIRTUAL_CLUSTER_INSTANCES;
     let store = objects.api::<TenantStore>().within(namespace).get_opt(name).await?;
     let store = store.ok_or_else(|| Status::not_found(kind.group, kind.plural, name))?;
     let instance: Option<Stored<VirtualClusterInstance>> = objects.api().within(namespace).get_readable(name).await?;

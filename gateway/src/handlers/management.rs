@@ -105,7 +105,8 @@ async fn serve_api(
     };
     let is_read = matches!(head.method, Method::GET | Method::HEAD) && !issues_credentials(&info);
     let audited = (!is_read).then(|| state.audited_context(Arc::clone(&audit), quota));
-    let (is_sensitive, head) = (is_sensitive(&info), Arc::new(head));
+    let is_sensitive = is_sensitive(&info);
+    let head = Arc::new(head);
     let call = Box::new(Call {
         state: Arc::clone(&state),
         audit: Arc::clone(&audit),
@@ -246,7 +247,8 @@ impl Call {
     /// A request with a body is authorized for the caller's current principal: a client could otherwise hold back a
     /// write that restores its access until that access has been revoked.
     async fn serve(mut self: Box<Self>, bytes: Option<bytes::Bytes>) -> ApiResult<Response> {
-        let (state, head) = (&self.state, &self.head);
+        let state = &self.state;
+        let head = &self.head;
         if let Some(bytes) = &bytes {
             let max_bytes = self.audit.body_limit(&state.deps.audit_policy);
             if let Some(max_bytes) = max_bytes.filter(|_| !bytes.is_empty()) {
@@ -294,7 +296,8 @@ fn watch_terminator(
         name: info.name.clone(),
     };
     let grant = Grant::new(identity.clone(), principal.clone(), &info.verb, target);
-    let (permit, state) = (state.acquire_stream_permit(account)?, Arc::clone(state));
+    let permit = state.acquire_stream_permit(account)?;
+    let state = Arc::clone(state);
     let eviction = account.eviction.clone();
     let end = move |filtered: bool| {
         let end = async move {

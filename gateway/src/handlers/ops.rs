@@ -61,8 +61,10 @@ fn lenient_query(uri: &Uri) -> Query {
 }
 
 fn checks(probe: Probe, state: &GatewayState, draining: bool) -> Vec<Check> {
-    let (deps, freshness) = (&state.deps, state.context.authenticator.freshness());
-    let (store, status) = (deps.objects.store(), &deps.cluster_status);
+    let deps = &state.deps;
+    let freshness = state.context.authenticator.freshness();
+    let store = deps.objects.store();
+    let status = &deps.cluster_status;
     let mut checks = Vec::new();
     let mut fail_if = |name, failed: bool, reason| {
         let failure = failed.then_some(reason);

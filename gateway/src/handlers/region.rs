@@ -58,7 +58,8 @@ async fn tenants(state: &GatewayState, registry: &Objects, principal: &Principal
         .local()
         .select(|_| true)
         .await?;
-    let (authorizer, mut visible) = (&state.context.authorizer, Vec::new());
+    let authorizer = &state.context.authorizer;
+    let mut visible = Vec::new();
     for Stored { key, object, .. } in all {
         let project = project_of_namespace(&key.namespace).unwrap_or_default();
         let target = Target::Resource {

@@ -140,7 +140,8 @@ impl SessionRequest {
 
     async fn with_access_key(self, key: &str) -> ApiResult<Response> {
         count_login_request(&self.state, &self.audit)?;
-        let (state, ttl) = (Arc::clone(&self.state), self.session_ttl());
+        let state = Arc::clone(&self.state);
+        let ttl = self.session_ttl();
         state.context.authenticator.freshness().check().await?;
         let identity = state.context.authenticator.authenticate_key_text(key).await;
         let identity = identity.map_err(|status| explain(status, "the access key is invalid, expired or revoked"))?;
@@ -153,7 +154,8 @@ impl SessionRequest {
 
     async fn with_link(self, code: &str) -> ApiResult<Response> {
         count_login_request(&self.state, &self.audit)?;
-        let (state, ttl) = (Arc::clone(&self.state), self.session_ttl());
+        let state = Arc::clone(&self.state);
+        let ttl = self.session_ttl();
         let link = state.context.authenticator.authenticate_link(code).await;
         let link = link.map_err(|status| explain(status, INVALID_LINK))?;
         let account = self.admit(&link.identity).await?;
@@ -174,7 +176,8 @@ impl SessionRequest {
     /// Attributes the request to `identity`, and applies its limits. The limits of logins do not apply, so that a
     /// stolen key can neither end its user's other sessions nor keep the user from logging in.
     async fn admit(&self, identity: &Identity) -> ApiResult<Account> {
-        let (state, principal) = (&self.state, &identity.principal);
+        let state = &self.state;
+        let principal = &identity.principal;
         self.audit.set_user(principal, &identity.key, principal);
         let account = state
             .limiter

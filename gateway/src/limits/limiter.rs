@@ -318,7 +318,8 @@ impl Limiter {
         let Some((limits, usage)) = &account.limited else {
             return Ok(());
         };
-        let (used, max) = (usage.response_bytes.used(), limits.get(&RESPONSE_BYTES));
+        let used = usage.response_bytes.used();
+        let max = limits.get(&RESPONSE_BYTES);
         if used < max {
             return Ok(());
         }
@@ -361,7 +362,8 @@ impl Limiter {
         let Some((limits, usage)) = &account.limited else {
             return Ok(());
         };
-        let (rate, now) = (limits.get(&AUDIT_EVENTS_PER_MINUTE), self.clock.mono());
+        let rate = limits.get(&AUDIT_EVENTS_PER_MINUTE);
+        let now = self.clock.mono();
         let is_exhausted = usage.events.delay(rate, Priority::Normal, now).is_some();
         audit.set_budget(&usage.events, is_exhausted);
         let priority = is_exhausted.then(|| audit.priority(policy)).flatten();

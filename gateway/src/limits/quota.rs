@@ -326,7 +326,8 @@ fn scopes(account: &str, growths: &[Growth]) -> Vec<Scope> {
 /// Measures all objects that have the kind and namespace of `key`.
 async fn namespace_usage(objects: &Objects, key: &ObjectKey) -> Result<Usage, ObjectError> {
     let pages = objects.pager(&key.kind, Some(&key.namespace));
-    let (mut pages, mut usage) = (pages.local().page_size(PAGE_SIZE), Usage::default());
+    let mut pages = pages.local().page_size(PAGE_SIZE);
+    let mut usage = Usage::default();
     while let Some(list) = pages.next().await? {
         usage.objects += list.items.len() as u64;
         usage.bytes += list.items.iter().map(|stored| stored.value.len() as u64).sum::<u64>();

@@ -36,7 +36,8 @@ pub(super) async fn record(
     exchange: impl Future<Output = ApiResult<Response>> + Send + 'static,
 ) -> ApiResult<Response> {
     let is_protected = event.class() == EventClass::Protected;
-    let (needs_name, clock) = (is_named_by_response(info), state.deps.clock.clone());
+    let needs_name = is_named_by_response(info);
+    let clock = state.deps.clock.clone();
     let recorded = async move {
         let mut response = exchange.await.inspect_err(|status| event.set_code(status.code))?;
         event.set_code(response.status().as_u16());
@@ -71,7 +72,8 @@ pub(super) async fn record(
 
 /// Returns the beginning of `body`, about `limit` bytes at most, and leaves its contents unchanged.
 async fn peek(body: &mut Body, limit: usize, clock: &SharedClock) -> Bytes {
-    let (mut data, mut next) = (Vec::new(), None);
+    let mut data = Vec::new();
+    let mut next = None;
     let read = async {
         while data.len() < limit && next.is_none() {
             match body.frame().await.map(|frame| frame.map(Frame::into_data)) {

@@ -217,15 +217,14 @@ pub(super) fn check_response(outgoing: &UpstreamRequest, status: StatusCode, hea
 /// Loss of authorization aborts the stream. A drain ends watches cleanly at once, and aborts other streams after a
 /// grace period. Sleep and a change of host do the same without one.
 pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) -> BoxFuture<'static, StreamEnd> {
-    let (state, credential, upstream) = (
-        Arc::clone(state),
-        outgoing.credential.clone(),
-        outgoing.upstream.clone(),
-    );
+    let state = Arc::clone(state);
+    let credential = outgoing.credential.clone();
+    let upstream = outgoing.upstream.clone();
     let watch = outgoing.info.verb == "watch";
     let eviction = outgoing.account.eviction.clone();
     let stream = outgoing.tracked.as_ref().map(TrackedRequest::open_stream);
-    let (tracked, host) = (outgoing.tracked.clone(), outgoing.cluster.clone());
+    let tracked = outgoing.tracked.clone();
+    let host = outgoing.cluster.clone();
     async move {
         let moved = async {
             match &tracked {

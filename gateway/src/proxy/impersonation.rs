@@ -136,7 +136,10 @@ fn unavailable() -> Box<Status> {
 
 /// Returns the 403 for a denied attribute, with Kubernetes' wording.
 fn forbidden(caller: &Principal, attributes: &Attributes<'_>) -> Box<Status> {
-    let (user, group, resource, name) = (&caller.user, attributes.group, attributes.resource, attributes.name);
+    let user = &caller.user;
+    let group = attributes.group;
+    let resource = attributes.resource;
+    let name = attributes.name;
     let qualified = format!("{resource}.{group}");
     let full = format!("{resource}/{}", attributes.subresource);
     let scope = match attributes.namespace {

@@ -188,7 +188,8 @@ pub(crate) async fn forward(
         .authorize_proxied(identity, &verbs(&info, &upstream), authz_target(&upstream))
         .await?;
     let (mut cluster, mut target) = locate(&state, &upstream, &info, &mut authorized.upstream_identity).await?;
-    let (identity, headers) = (authorized.grant.identity(), request.headers());
+    let identity = authorized.grant.identity();
+    let headers = request.headers();
     let (tracked, hold) = wake::check(&state, &upstream, &cluster, identity, &info, headers).await?;
     let mut _resume_permit = None;
     if let Some(hold) = hold {
@@ -238,7 +239,8 @@ async fn authorize_again(
     let is_regional = audit.group.get().is_some();
     let mut identity = state.context.authenticator.authenticate(headers, is_regional).await?;
     identity.impersonation = parse_headers(headers)?;
-    let (authorizer, verbs) = (&state.context.authorizer, verbs(info, upstream));
+    let authorizer = &state.context.authorizer;
+    let verbs = verbs(info, upstream);
     authorizer
         .authorize_proxied(identity, &verbs, authz_target(upstream))
         .await
@@ -307,7 +309,9 @@ async fn send_audited(
 }
 
 async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: Request<Body>) -> ApiResult<Response> {
-    let (audit, info, protocol) = (admitted.audit, admitted.info, admitted.protocol);
+    let audit = admitted.audit;
+    let info = admitted.info;
+    let protocol = admitted.protocol;
     if is_sensitive(&info) {
         state.audit_request_start(&audit).boxed().await?;
     }
@@ -490,7 +494,8 @@ async fn find_host(state: &GatewayState, project: &str, name: &str) -> ApiResult
         return Ok((home.cluster, home.tenant));
     }
     let cache_key = format!("{project}/{name}").into_bytes();
-    let (backend, hosts) = (&state.context.backend, &state.hosts);
+    let backend = &state.context.backend;
+    let hosts = &state.hosts;
     let version = state.context.authorizer.rbac().version();
     if let Some(host) = hosts.get(&cache_key, version) {
         return Ok(host);

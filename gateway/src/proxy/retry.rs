@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn retries_only_when_safe_and_within_budget() {
-        let (soon, late) = (Duration::from_millis(10), Duration::from_secs(3));
+        let soon = Duration::from_millis(10);
+        let late = Duration::from_secs(3);
         let table = [
             (Failure::NotSent, false, true, 1, soon, RetryDecision::Retry),
             (Failure::NotSent, false, true, 3, soon, RetryDecision::Unavailable),

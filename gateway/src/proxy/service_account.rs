@@ -92,8 +92,10 @@ async fn serve(
         .authorizer
         .authorize_tenant_token(&project, &name, &caller.token)
         .await?;
-    let (info, headers) = (parse_request(&rest, &request)?, request.headers());
-    let (host, principal) = (&caller.cluster, &caller.principal);
+    let info = parse_request(&rest, &request)?;
+    let headers = request.headers();
+    let host = &caller.cluster;
+    let principal = &caller.principal;
     let (tracked, hold) = wake::check_token(&state, &project, &name, host, principal, &info, headers).await?;
     let mut _resume_permit = None;
     if let Some(hold) = hold {

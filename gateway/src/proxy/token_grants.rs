@@ -67,7 +67,8 @@ impl TokenRequest {
         if response.status().as_u16() >= 300 {
             return Ok(response);
         }
-        let (tokens, ObjectKey { namespace, name, .. }) = (self.tokens(response.headers()), &self.tenant);
+        let tokens = self.tokens(response.headers());
+        let ObjectKey { namespace, name, .. } = &self.tenant;
         let project = project_of_namespace(namespace).unwrap_or_default();
         let objects = &self.state.delegations().registry_of(project, name).await;
         let tenants = || objects.api().within(namespace);
@@ -146,10 +147,8 @@ impl TokenRequest {
             return self.tokens.clone();
         };
         let now = self.state.deps.clock.wall().as_millis();
-        let (end, elapsed) = (
-            date(headers).unwrap_or(now / 1000),
-            (now - self.started.as_millis()).abs() / 1000,
-        );
+        let end = date(headers).unwrap_or(now / 1000);
+        let elapsed = (now - self.started.as_millis()).abs() / 1000;
         Tokens::Requested {
             account: account.clone(),
             issued: (end - elapsed - 1, end),

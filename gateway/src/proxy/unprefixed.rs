@@ -13,7 +13,8 @@ use std::net::IpAddr;
 
 /// Adds the path of the only cluster that the request's credential is valid for, if the request needs it.
 pub(crate) async fn add_prefix<B>(state: &GatewayState, client: IpAddr, request: &mut Request<B>) {
-    let (uri, headers) = (request.uri(), request.headers());
+    let uri = request.uri();
+    let headers = request.headers();
     if matches!(
         uri.path().split('/').nth(1),
         Some("api" | "apis" | "openapi" | "version")

@@ -215,8 +215,10 @@ impl Hold {
     ) -> ApiResult<(Seat, Option<OwnedSemaphorePermit>)> {
         let _stream_permit = state.acquire_stream_permit(account)?;
         drop(seat);
-        let (clock, metrics) = (&state.deps.clock, &state.sleep.metrics);
-        let (started, _gauge_guard) = (clock.mono(), GaugeGuard::new(&metrics.held));
+        let clock = &state.deps.clock;
+        let metrics = &state.sleep.metrics;
+        let started = clock.mono();
+        let _gauge_guard = GaugeGuard::new(&metrics.held);
         let result = tokio::select! {
             result = timeout(clock.as_ref(), state.deps.limits.wake, self.wake(state)) => result.ok(),
             () = state.drain() => None,
@@ -256,7 +258,8 @@ impl Hold {
 
     /// Returns 503 with `Retry-After`. The request was not forwarded.
     fn not_ready(&self, state: &GatewayState) -> Box<Status> {
-        let (name, current) = (&self.tenant.key.name, self.tenant.state());
+        let name = &self.tenant.key.name;
+        let current = self.tenant.state();
         let (reason, activity) = match current.is_moving {
             true => ("moving", "moving to another host"),
             false => ("not-ready", "waking"),

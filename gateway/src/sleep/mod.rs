@@ -181,12 +181,14 @@ impl SleepTracker {
 
     /// Updates an entry from this server's replica of the registry that has it now.
     async fn reload(&self, tenant: &TrackedTenant) -> Result<(), ObjectError> {
-        let (_lock, key) = (tenant.reload_lock.lock().await, &tenant.key);
+        let _lock = tenant.reload_lock.lock().await;
+        let key = &tenant.key;
         let home = match self.may_be_regional(tenant) {
             true => Box::pin(self.delegations.read(&key.namespace, &key.name)).await?,
             false => None,
         };
-        let (from, to) = (tenant.state().group, home.map(|home| home.group));
+        let from = tenant.state().group;
+        let to = home.map(|home| home.group);
         let objects = self.delegations.registry(to);
         let revision = objects.store().revision();
         match objects.get_local(key).await? {

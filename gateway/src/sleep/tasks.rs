@@ -98,7 +98,8 @@ impl SleepTracker {
 
     /// Removes the unused entries, and returns the others.
     fn entries(&self) -> Vec<Arc<TrackedTenant>> {
-        let (mut tenants, now) = (self.tenants.lock(), self.clock.mono());
+        let mut tenants = self.tenants.lock();
+        let now = self.clock.mono();
         tenants.retain(|_, tenant| !tenant.is_idle(now) || Arc::strong_count(tenant) > 1);
         tenants.values().cloned().collect()
     }
@@ -123,9 +124,11 @@ impl SleepTracker {
     }
 
     async fn record_all(&self, is_last: bool) {
-        let (now, mut writes) = (self.clock.wall(), FuturesUnordered::new());
+        let now = self.clock.wall();
+        let mut writes = FuturesUnordered::new();
         for tenant in self.entries() {
-            let (activity, watchers) = (tenant.due_activity(now, is_last), tenant.unrecorded_watchers());
+            let activity = tenant.due_activity(now, is_last);
+            let watchers = tenant.unrecorded_watchers();
             let has_leader = || self.delegations.registry(tenant.state().group).store().has_leader();
             if (activity.is_none() && watchers.is_empty()) || !has_leader() {
                 continue;

@@ -210,7 +210,8 @@ impl TrackedTenant {
     /// Returns the watchers that the status lacks and has space for.
     pub(super) fn unrecorded_watchers(&self) -> Vec<String> {
         let state = self.state();
-        let (recorded, usage) = (&state.sleep.watchers, self.usage.lock());
+        let recorded = &state.sleep.watchers;
+        let usage = self.usage.lock();
         let missing = usage.watchers.iter().filter(|client| !recorded.contains(client));
         let missing = missing.take(MAX_WATCHERS.saturating_sub(recorded.len()));
         Vec::from_iter(missing.cloned())

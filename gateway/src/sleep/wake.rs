@@ -36,7 +36,8 @@ impl AuditAuthor for WakeAuthor {
 impl SleepTracker {
     /// Returns the reason for the metric and the message, if the client with this digest may not wake `tenant` now.
     pub(crate) fn wake_denial(&self, tenant: &TrackedTenant, client: &String) -> Option<(&'static str, String)> {
-        let (state, now) = (tenant.state(), self.clock.wall());
+        let state = tenant.state();
+        let now = self.clock.wall();
         if state.sleep.is_locked(now) {
             return Some(("fixed-duration", state.message.clone()));
         }
@@ -106,7 +107,8 @@ impl SleepTracker {
         let info = Some(Box::new(request.activity.clone()));
         home::submit(&mut vci, group, TenantRequest::Activity { time: now, info });
 
-        let (op, value) = (vci.update()?, serde_json::json!(vci.object).to_string());
+        let op = vci.update()?;
+        let value = serde_json::json!(vci.object).to_string();
         let event = sleep::audit_event(&vci, &request.user, &self.rng.uuid(), now);
         let objects = objects.with_author(Arc::new(WakeAuthor(event)));
         let revision = hanse_quota::commit(&objects, self.clock.as_ref(), vec![op]).await?;

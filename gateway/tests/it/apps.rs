@@ -109,7 +109,8 @@ async fn invalid_and_escalating_instances_are_rejected() {
             response.text
         );
     }
-    let (bob, mut forged) = (fixture.bob(), instance("a", json!({})));
+    let bob = fixture.bob();
+    let mut forged = instance("a", json!({}));
     let status = json!({ "status": { "fromTemplate": true } });
     forged["status"] = status["status"].clone();
     assert!(bob.post(&path(""), &forged).await.ok()["status"]["fromTemplate"].is_null());
@@ -150,7 +151,8 @@ async fn only_the_chosen_agent_gets_the_job_with_the_current_permissions_of_the_
     let (fixture, gateway) = Fixture::with_gateway().await;
     set_up(&fixture, "user").await;
     let secret = json!({ "metadata": { "name": "registry" }, "spec": { "data": { "k": "YQ==" } } });
-    let (admin, secrets) = (fixture.admin(), format!("{API}/namespaces/p-default/projectsecrets"));
+    let admin = fixture.admin();
+    let secrets = format!("{API}/namespaces/p-default/projectsecrets");
     admin.post(&secrets, &secret).await.ok();
     fixture
         .bob()
@@ -217,7 +219,8 @@ async fn chart_gets_nothing_outside_its_project_even_if_an_administrator_owns_it
     let (fixture, gateway) = Fixture::with_gateway().await;
     set_up(&fixture, "admin").await;
     fixture.put(&PROJECTS, "", "victim", json!({})).await;
-    let (admin, mut spec) = (fixture.admin(), instance("a", password_from("victim"))["spec"].take());
+    let admin = fixture.admin();
+    let mut spec = instance("a", password_from("victim"))["spec"].take();
     let secret = json!({ "metadata": { "name": "registry" }, "spec": { "data": { "k": "YQ==" } } });
     admin
         .post(&format!("{API}/namespaces/p-victim/projectsecrets"), &secret)

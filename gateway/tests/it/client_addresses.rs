@@ -27,7 +27,8 @@ async fn start() -> Fixture {
 /// Returns a client whose connections reach the gateway from `source`, and begin with `header`.
 pub async fn relayed(client: Client, source: &'static str, header: &'static [u8]) -> Client {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (addr, gateway) = (listener.local_addr().unwrap(), client.addr);
+    let addr = listener.local_addr().unwrap();
+    let gateway = client.addr;
     tokio::spawn(async move {
         while let Ok((mut incoming, _)) = listener.accept().await {
             let socket = TcpSocket::new_v4().unwrap();
@@ -66,7 +67,8 @@ async fn only_trusted_proxies_can_state_the_address() {
 async fn failures_of_one_client_do_not_throttle_another_behind_the_same_load_balancer() {
     let fixture = start().await;
     let wrong = fixture.client(Some(access_key("admin", "wrong")));
-    let (first, path) = (relayed(wrong.clone(), BALANCER, V1).await, format!("{API}/projects"));
+    let first = relayed(wrong.clone(), BALANCER, V1).await;
+    let path = format!("{API}/projects");
     for code in [401, 401, 429] {
         first.get(&path).await.fails(code);
     }

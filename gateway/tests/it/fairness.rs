@@ -24,13 +24,15 @@ async fn flooding_caller_is_throttled_and_others_are_served() {
     fixture
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     // Fill the caller's concurrency limit with requests that never complete.
     fixture.agent.stalls.store(true, Ordering::SeqCst);
     let path = format!("{DEMO}/version");
     let flood: Vec<_> = (0..4)
         .map(|_| {
-            let (admin, path) = (admin.clone(), path.clone());
+            let admin = admin.clone();
+            let path = path.clone();
             tokio::spawn(async move { admin.open(admin.request("GET", &path, &[], "")).await.status() })
         })
         .collect();

@@ -230,7 +230,9 @@ impl Fixture {
         adapt: impl FnOnce(&mut GatewayDeps),
         prepare: impl AsyncFnOnce(&Objects),
     ) -> Self {
-        let (supervisor, clock, rng) = (Supervisor::default(), PauseFreeClock::shared(), SystemRng::shared());
+        let supervisor = Supervisor::default();
+        let clock = PauseFreeClock::shared();
+        let rng = SystemRng::shared();
         let writer = LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap();
         let deps = || LocalStoreDeps {
             writer: writer.clone(),

@@ -91,7 +91,8 @@ async fn set_status(fixture: &Fixture, kind: &KindName, namespace: &str, name: &
     let stored = fixture.objects.get(&key).await.unwrap().unwrap();
     let mut object: Value = serde_json::from_slice(&stored.value).unwrap();
     object["status"] = status;
-    let (value, expected) = (object.to_string().into(), stored.revision);
+    let value = object.to_string().into();
+    let expected = stored.revision;
     fixture
         .objects
         .commit(vec![Op::Update { key, value, expected }])
@@ -132,7 +133,9 @@ fn assert_invalid(response: &TestResponse, field: &str) {
 #[tokio::test]
 async fn only_those_who_may_update_a_tenant_cluster_change_its_nodes() {
     let fixture = start().await;
-    let (bob, eve, pat) = (fixture.bob(), user(&fixture, "eve").await, user(&fixture, "pat").await);
+    let bob = fixture.bob();
+    let eve = user(&fixture, "eve").await;
+    let pat = user(&fixture, "pat").await;
     let created = bob.post(CLAIMS, &claim("a", &json!({}))).await.ok();
     let tenant = bob.get(&format!("{TENANTS}/train")).await.ok();
     assert_eq!(created["status"]["tenantUID"], tenant["metadata"]["uid"]);
@@ -162,7 +165,8 @@ async fn only_those_who_may_update_a_tenant_cluster_change_its_nodes() {
 #[tokio::test]
 async fn claims_stay_within_what_the_project_and_the_provider_allow() {
     let fixture = start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     bob.post(TENANTS, &named("plain", &json!({}))).await.ok();
     for (changes, field) in [
         (json!({ "vClusterRef": "plain" }), "spec.vClusterRef"),
@@ -209,7 +213,8 @@ async fn claims_stay_within_what_the_project_and_the_provider_allow() {
 #[tokio::test]
 async fn member_who_must_follow_a_template_claims_no_machine_beside_its_pools() {
     let fixture = start().await;
-    let (bob, dry_run) = (fixture.bob(), format!("{CLAIMS}?dryRun=All"));
+    let bob = fixture.bob();
+    let dry_run = format!("{CLAIMS}?dryRun=All");
     bob.post(CLAIMS, &claim("a", &json!({}))).await.ok();
     let required = json!({ "spec": { "requireTemplate": { "disabled": false } } });
     fixture.admin().merge(PROJECT, &required).await.ok();
@@ -228,7 +233,8 @@ async fn member_who_must_follow_a_template_claims_no_machine_beside_its_pools() 
 #[tokio::test]
 async fn project_administrator_cannot_forge_or_drop_an_allocation() {
     let fixture = start().await;
-    let (pat, path) = (user(&fixture, "pat").await, format!("{CLAIMS}/a"));
+    let pat = user(&fixture, "pat").await;
+    let path = format!("{CLAIMS}/a");
     let mut forged = claim("a", &json!({}));
     forged["status"] = json!({ "allocation": { "gpus": 0 }, "pool": "free" });
     let status = pat.post(CLAIMS, &forged).await.ok()["status"].take();
@@ -283,7 +289,8 @@ async fn member_cannot_keep_a_deleted_claim_changing() {
 #[tokio::test]
 async fn members_read_their_projects_machines_but_no_provider() {
     let fixture = start().await;
-    let (vic, outsider) = (user(&fixture, "vic").await, user(&fixture, "out").await);
+    let vic = user(&fixture, "vic").await;
+    let outsider = user(&fixture, "out").await;
     put_allocated(&fixture, "p-default", "theirs").await;
     let mut watch = vic.watch(&format!("{API}/nodeclaims?watch=true")).await;
     put_allocated(&fixture, "p-lab", "ours").await;
@@ -368,7 +375,8 @@ async fn permission_to_write_providers_is_not_enough_to_run_modules() {
 #[tokio::test]
 async fn provider_profile_and_project_outlive_their_claims() {
     let fixture = start().await;
-    let (admin, profile) = (fixture.admin(), format!("{API}/nodeprofiles/gpu"));
+    let admin = fixture.admin();
+    let profile = format!("{API}/nodeprofiles/gpu");
     admin
         .post(&format!("{API}/nodeprofiles"), &named("gpu", &json!({})))
         .await
@@ -399,7 +407,8 @@ async fn provider_profile_and_project_outlive_their_claims() {
 #[tokio::test]
 async fn concurrent_reservations_never_exceed_the_capacity() {
     let fixture = start().await;
-    let (admin, path) = (fixture.admin(), format!("{HANSE}/gpureservations"));
+    let admin = fixture.admin();
+    let path = format!("{HANSE}/gpureservations");
     let spec = |project: &str| json!({ "project": project, "model": "h100", "gpus": 8, "end": "2090-01-01T00:00:00Z" });
     user(&fixture, "pat")
         .await
@@ -462,7 +471,9 @@ async fn reservation_is_stored_with_machines_that_its_project_may_claim() {
 #[tokio::test]
 async fn gpu_report_and_quota_status_show_only_the_callers_projects() {
     let fixture = start().await;
-    let (admin, bob, path) = (fixture.admin(), fixture.bob(), format!("{HANSE}/gpucapacities"));
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let path = format!("{HANSE}/gpucapacities");
     let limits = json!({ "gpu.hanse.dev/h100": "24", "nodeclaims": "5" });
     admin
         .merge(PROJECT, &json!({ "spec": { "quotas": { "project": limits } } }))
@@ -508,7 +519,8 @@ async fn gpu_report_and_quota_status_show_only_the_callers_projects() {
 #[tokio::test]
 async fn node_token_creates_one_claim_for_the_owner_only() {
     let fixture = start().await;
-    let (bob, path) = (fixture.bob(), format!("{TENANTS}/train/nodetoken"));
+    let bob = fixture.bob();
+    let path = format!("{TENANTS}/train/nodetoken");
     fixture
         .put(&SERVERS, "", "eu-1", json!({ "tunnel": "hanse.example:4433" }))
         .await;
@@ -543,8 +555,11 @@ async fn node_token_creates_one_claim_for_the_owner_only() {
 async fn machine_of_a_previous_owner_is_suspended_until_it_is_taken_over() {
     let (fixture, gateway) = Fixture::with_gateway().await;
     let fixture = with_lab(fixture).await;
-    let (admin, bob, pat) = (fixture.admin(), fixture.bob(), user(&fixture, "pat").await);
-    let (desk, train) = (format!("{CLAIMS}/desk"), format!("{TENANTS}/train"));
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let pat = user(&fixture, "pat").await;
+    let desk = format!("{CLAIMS}/desk");
+    let train = format!("{TENANTS}/train");
     fixture
         .put(&SERVERS, "", "eu-1", json!({ "tunnel": "hanse.example:4433" }))
         .await;

@@ -25,7 +25,8 @@ async fn get_with(client: &Client, path: &str, headers: &[(&str, &str)]) -> Test
 #[tokio::test]
 async fn files_and_pages_are_served_without_credentials() {
     let (fixture, client) = start().await;
-    let (html, immutable) = ("text/html; charset=utf-8", "public, max-age=31536000, immutable");
+    let html = "text/html; charset=utf-8";
+    let immutable = "public, max-age=31536000, immutable";
     for (path, text, media_type, cache_control) in [
         ("/ui/", "the page", html, "no-cache"),
         ("/ui/tenants/default/v1.2?tab=logs", "the page", html, "no-cache"),
@@ -79,7 +80,8 @@ async fn missing_asset_is_not_found_and_not_cached() {
 async fn each_encoding_is_revalidated_by_its_own_etag() {
     let (_fixture, client) = start().await;
     let gzip = ("accept-encoding", "gzip, br");
-    let (plain, compressed) = (client.get(SCRIPT).await, get_with(&client, SCRIPT, &[gzip]).await);
+    let plain = client.get(SCRIPT).await;
+    let compressed = get_with(&client, SCRIPT, &[gzip]).await;
     assert!(!plain.headers.contains_key("content-encoding"));
     assert_eq!(compressed.text, "the compressed script");
     assert_eq!(compressed.headers["content-encoding"], "gzip");

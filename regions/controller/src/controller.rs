@@ -266,7 +266,8 @@ impl<K: QueueKey + Display + Send + Sync + 'static> Controller<K> {
 
     fn fail(&mut self, key: &K, error: StepError, now: Duration, runs: &mut FuturesUnordered<Run<K>>) {
         let next = now + self.backoff(key);
-        let (conflict, permanent) = (error.is_conflict(), !error.retryable());
+        let conflict = error.is_conflict();
+        let permanent = !error.retryable();
         let text = chain(error);
         self.queue.finish_failed(key, next, now);
         let failures = self.queue.failures(key);
@@ -508,10 +509,8 @@ mod tests {
     }
 
     fn start(keys: &[&str]) -> (Harness, impl Future<Output = ExitReason> + use<>) {
-        let (clock, log) = (
-            ManualClock::new(Timestamp::from_millis(1_700_000_000_000)),
-            Arc::new(Mutex::new(Log::default())),
-        );
+        let clock = ManualClock::new(Timestamp::from_millis(1_700_000_000_000));
+        let log = Arc::new(Mutex::new(Log::default()));
         let rng = Arc::new(SeededRng::new(9));
         let deps = LocalStoreDeps {
             writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),

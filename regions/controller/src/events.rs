@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn repeated_event_is_counted_and_recreated_object_starts_over() {
-        let (notice, at) = (Notice::warning("AgentOffline", ""), Timestamp::from_millis);
+        let notice = Notice::warning("AgentOffline", "");
+        let at = Timestamp::from_millis;
         let record = |uid: &str, now: i64, previous| {
             let mut event = Event::new("", InvolvedObject::default(), &notice, at(now));
             (event.metadata.uid, event.involved_object.uid) = (now.to_string(), uid.to_owned());

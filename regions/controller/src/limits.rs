@@ -44,10 +44,8 @@ pub async fn project_limits(ctx: &StepCtx, namespace: &str) -> Result<ProjectLim
         if let Some(found) = sources(&PROJECTS).get_opt(name).await? {
             project = found.object;
         } else if let Some(deleted) = ctx.objects.api::<DeletedProject>().local().get_opt(name).await? {
-            let (object, copy) = (
-                deleted.key.to_string(),
-                json::decode::<LimitSource>(&deleted.spec.project),
-            );
+            let object = deleted.key.to_string();
+            let copy = json::decode::<LimitSource>(&deleted.spec.project);
             project = copy.map_err(|source| ObjectError::Json { object, source })?;
         }
     }

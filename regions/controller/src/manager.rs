@@ -134,7 +134,9 @@ impl Tenure {
 
     /// Runs a controller until the tenure ends.
     pub fn run<R: Reconciler>(&mut self, cache: &Arc<SharedCache<R::Cache>>, reconciler: R) {
-        let (stats, cancel, lost) = (SharedStats::default(), self.cancel.clone(), self.lost.clone());
+        let stats = SharedStats::default();
+        let cancel = self.cancel.clone();
+        let lost = self.lost.clone();
         self.stats.push((R::NAME, Arc::clone(&stats)));
         let controller = Controller::new(reconciler, Arc::clone(cache), self.ctx.clone(), stats);
         self.spawn(R::NAME, async move {

@@ -225,7 +225,8 @@ impl StepCtx {
     pub async fn commit_each(&self, ops: Vec<Op>) -> Result<StepOutcome, StepError> {
         let commits = futures::stream::iter(ops).map(|op| self.commit(vec![op]));
         let mut results = commits.buffer_unordered(CONCURRENT_COMMITS);
-        let (mut done, mut failure) = (Vec::new(), None::<StepError>);
+        let mut done = Vec::new();
+        let mut failure = None::<StepError>;
         while let Some(result) = results.next().await {
             match result {
                 Ok(StepOutcome::Committed(commit)) => done.push(commit),
@@ -322,7 +323,8 @@ pub fn update_or_remove(
 /// Returns `new` with the managed fields of `old` and its spelling of the `spec`, or `None` if it already has both, or
 /// if either cannot be decoded.
 fn as_written(key: &ObjectKey, old: &[u8], new: &[u8]) -> Option<Value> {
-    let (old, mut new) = (json::parse_stored(old).ok()?, json::parse_stored(new).ok()?);
+    let old = json::parse_stored(old).ok()?;
+    let mut new = json::parse_stored(new).ok()?;
     let is_respelled = respell_spec(key, &old, &mut new).is_some();
     if let Some(managed) = old["metadata"].get(MANAGED_FIELDS)
         && let Some(Value::Object(meta)) = new.get_mut("metadata")

@@ -221,7 +221,8 @@ impl Reflector {
     /// Lists and watches, and starts again or splits whenever that fails. It never completes.
     fn run(mut self, rng: SharedRng) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (mut backoff, mut delay) = (Backoff::new(BACKOFF.0, BACKOFF.1), None);
+            let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+            let mut delay = None;
             loop {
                 let Err(reason) = async {
                     self.send_to_all(Message::Interrupted).await?;
@@ -292,7 +293,8 @@ impl Reflector {
     /// Returns the current revision. Calls to regional store groups are routed by the management group's caches, so
     /// where there is such a group, these start from the local replica if no quorum responds.
     async fn list_revision(&self) -> Result<i64, ObjectError> {
-        let (store, groups) = (self.objects.store(), self.objects.api::<StoreGroup>().local());
+        let store = self.objects.store();
+        let groups = self.objects.api::<StoreGroup>().local();
         let is_management = store.machine().group() == GroupId::MANAGEMENT;
         if !is_management || groups.select(|group| group.spec.is_regional()).await?.is_empty() {
             return self.objects.revision().await;
@@ -475,7 +477,8 @@ mod tests {
     #[tokio::test]
     async fn caches_share_objects_and_a_panic_makes_only_its_object_unreadable() {
         let messages = [Message::Listed(1), project("panic"), project("a")];
-        let (first, second) = (cache_after(&messages).await, cache_after(&messages).await);
+        let first = cache_after(&messages).await;
+        let second = cache_after(&messages).await;
         let object = |cache: &Projects| Arc::clone(&cache.0.get_by_name("a").unwrap().object);
         assert!(Arc::ptr_eq(&first.read(object), &second.read(object)));
         assert!(first.read(|cache| cache.0.is_unreadable(&ObjectRef::cluster_scoped("panic"))));
@@ -492,7 +495,8 @@ mod tests {
     }
 
     async fn create(objects: &Objects, kind: KindName, name: &str) {
-        let (key, value) = (ObjectKey::new(&kind, "", name), "{}".into());
+        let key = ObjectKey::new(&kind, "", name);
+        let value = "{}".into();
         objects.commit(vec![Op::Create { key, value }]).await.unwrap();
     }
 
@@ -505,9 +509,12 @@ mod tests {
 
     #[tokio::test]
     async fn stuck_cache_holds_up_no_other_and_catches_up() {
-        let (supervisor, mut caches) = (Supervisor::default(), Caches::default());
-        let (stuck, healthy) = (caches.add(Projects::default()), caches.add(Projects::default()));
-        let (objects, (_, resume)) = (open_store(&supervisor), caches.tasks.remove(0));
+        let supervisor = Supervisor::default();
+        let mut caches = Caches::default();
+        let stuck = caches.add(Projects::default());
+        let healthy = caches.add(Projects::default());
+        let objects = open_store(&supervisor);
+        let (_, resume) = caches.tasks.remove(0);
         caches.start(&objects, &SystemClock::shared(), &SystemRng::shared(), &supervisor);
         for number in 0..QUEUE_SIZE {
             create(&objects, PROJECTS, &number.to_string()).await;
@@ -520,10 +527,13 @@ mod tests {
 
     #[tokio::test]
     async fn missing_seal_key_stops_only_the_caches_that_need_it_until_it_arrives() {
-        let (supervisor, mut caches) = (Supervisor::default(), Caches::default());
-        let (failing, healthy) = (caches.add(Projects::default()), caches.add(Projects::default()));
+        let supervisor = Supervisor::default();
+        let mut caches = Caches::default();
+        let failing = caches.add(Projects::default());
+        let healthy = caches.add(Projects::default());
         caches.subscribers[0].kinds.push(USERS);
-        let (raw, keys) = (open_store(&supervisor), [[1; 32], [2; 32]]);
+        let raw = open_store(&supervisor);
+        let keys = [[1; 32], [2; 32]];
         let sealers = keys.map(|key| Sealer::from_key(&key).unwrap());
         let [ours, theirs] = sealers.clone().map(|sealer| {
             let store = SealedStore::new(Arc::clone(raw.store()), &[USERS], sealer, SystemRng::shared());

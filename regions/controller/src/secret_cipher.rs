@@ -173,14 +173,13 @@ mod tests {
 
     #[test]
     fn file_is_decrypted_only_as_that_of_its_own_tenant() {
-        let (rng, mut keys) = (SeededRng::new(1), EncryptionKeys::default());
+        let rng = SeededRng::new(1);
+        let mut keys = EncryptionKeys::default();
         let sealer = Sealer::from_key(&Sealer::generate(&rng)).unwrap();
         keys.add("hanse-a", &Sealer::generate(&rng));
         keys.activate("hanse-a");
-        let (cipher, secret) = (
-            SecretCipher::new(&keys).unwrap(),
-            row("/registry/secrets/a/b", "marker"),
-        );
+        let cipher = SecretCipher::new(&keys).unwrap();
+        let secret = row("/registry/secrets/a/b", "marker");
         let encrypted = cipher.encrypt(&rng, secret.clone()).unwrap();
         assert!(cipher.is_outdated(&secret.value) && !cipher.is_outdated(&encrypted.value));
         let copy = key_copies(&sealer, &rng, "t1", &keys).unwrap().remove(0);

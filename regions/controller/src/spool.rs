@@ -130,7 +130,8 @@ impl<S: Spool> Forwarder<S> {
     }
 
     async fn run(&mut self) {
-        let (mut trim_at, mut is_failing) = (Duration::ZERO, false);
+        let mut trim_at = Duration::ZERO;
+        let mut is_failing = false;
         loop {
             if self.ctx.clock.mono() >= trim_at {
                 if let Err(error) = self.trim().await.map_err(chain) {
@@ -184,7 +185,8 @@ impl<S: Spool> Forwarder<S> {
         let Some(stored) = self.in_time(self.management.get(&self.key)).await? else {
             return Ok((Receipt::default(), None));
         };
-        let (receipt, mut sent) = (Stored::<Receipt>::decode(&SPOOL_RECEIPTS, stored)?, Vec::new());
+        let receipt = Stored::<Receipt>::decode(&SPOOL_RECEIPTS, stored)?;
+        let mut sent = Vec::new();
         let revision = self.ctx.objects.revision().await?;
         for id in &receipt.object.records {
             let key = ObjectKey::new(&S::KIND, &id[0], &id[1]);

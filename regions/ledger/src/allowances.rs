@@ -284,7 +284,8 @@ impl Allowances {
         let mut gives = false;
         let mut ops = Vec::from_iter(self.update_report(|own| {
             if self.registry.is_some() {
-                let (held, charged) = (own.held(), own.charged());
+                let held = own.held();
+                let charged = own.charged();
                 own.report = own.settle(&demand, now);
                 gives = own.held() != held || !growth(&own.charged(), &charged).is_empty();
             } else {
@@ -322,7 +323,8 @@ impl Allowances {
             let Allowance { grant: old, report } = entry.allowance.clone();
             ops.extend(write(self.key(&ALLOWANCE_GRANTS, name), &old, &grant, entry.grant)?);
             if grant != old {
-                let (used, wanted) = (&report.used, &report.wanted);
+                let used = &report.used;
+                let wanted = &report.wanted;
                 tracing::debug!(namespace = self.namespace, %name, ?used, ?wanted, ?grant, "changing an allowance");
             }
             gives |= Allowance { grant, report }.held() != entry.allowance.held();
@@ -436,7 +438,8 @@ mod tests {
 
     impl Fleet {
         fn demand(&self, side: usize) -> Demand {
-            let (id, used) = (String::new(), self.used[side].map(gpus).unwrap_or_default());
+            let id = String::new();
+            let used = self.used[side].map(gpus).unwrap_or_default();
             Demand {
                 limits: gpus(self.limit),
                 consumers: vec![Consumer { id, used }],
@@ -498,11 +501,13 @@ mod tests {
     #[test]
     fn allowances_never_exceed_the_limit_and_follow_demand() {
         for seed in 0..40 {
-            let (rng, mut fleet) = (SeededRng::new(seed), Fleet::default());
+            let rng = SeededRng::new(seed);
+            let mut fleet = Fleet::default();
             let pick = |count: u64| (rng.unit() * count as f64) as u64;
             fleet.limit = 1 + pick(20);
             for _ in 0..600 {
-                let (side, count) = (pick(3) as usize, pick(fleet.limit + 1));
+                let side = pick(3) as usize;
+                let count = pick(fleet.limit + 1);
                 match pick(16) {
                     0 | 1 => fleet.used[side] = Some(count.min(fleet.most(side))),
                     2 => fleet.used[side] = None,

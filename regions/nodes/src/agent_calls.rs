@@ -51,7 +51,8 @@ impl Caller {
 
     /// Returns the revision of the `TenantStore`, if the caller hosts this tenant cluster and it has private nodes.
     fn host_revision(&self, cache: &NodesCache) -> Option<i64> {
-        let (tenant, host) = (cache.tenant(&self.key())?, cache.host(&self.key())?);
+        let tenant = cache.tenant(&self.key())?;
+        let host = cache.host(&self.key())?;
         if !cache.reconciles(&self.key()) {
             return None;
         }
@@ -163,9 +164,8 @@ impl AgentCalls {
                 Vec::new()
             });
         }
-        let (streams, wake) = (self.streams.lock(), |sender: &watch::Sender<()>| {
-            sender.send_replace(())
-        });
+        let streams = self.streams.lock();
+        let wake = |sender: &watch::Sender<()>| sender.send_replace(());
         match tenant {
             Some(key) => streams.get(key).into_iter().for_each(wake),
             None => streams.values().for_each(wake),
@@ -221,7 +221,8 @@ impl AgentCalls {
         }];
         let mut dropped = None;
         if let Some(token) = token.filter(|_| can_resend && is_coordinator && !self.stop.is_cancelled()) {
-            let (summary, call) = (summary(&report, token), self.stop.child_token());
+            let summary = summary(&report, token);
+            let call = self.stop.child_token();
             dropped = Some(call.clone());
             let kept = KeptReport {
                 report: std::mem::replace(&mut report, summary),
@@ -300,7 +301,8 @@ struct Subscription {
 impl Subscription {
     /// Returns the next line, or `None` if the stream ends.
     async fn next(&mut self) -> Option<Bytes> {
-        let (calls, key) = (Arc::clone(&self.calls), self.caller.key());
+        let calls = Arc::clone(&self.calls);
+        let key = self.caller.key();
         // The agent cannot tell that an intent is from before a handover, so the cache must not lag behind one.
         if self.sent.is_none() && calls.cache.read(|cache| cache.handover_guard(&key).is_some()) {
             let catching_up = async {

@@ -198,7 +198,8 @@ pub(crate) fn all<T>(cache: &KindCache<T>) -> Vec<&T> {
 
 /// Returns the tenant cluster that a claim names, or `None` for a standalone machine.
 pub(crate) fn tenant_of(claim: &NodeClaim) -> Option<ObjectRef> {
-    let (namespace, name) = (claim.metadata.namespace.as_ref()?, &claim.spec.v_cluster_ref);
+    let namespace = claim.metadata.namespace.as_ref()?;
+    let name = &claim.spec.v_cluster_ref;
     (!name.is_empty()).then(|| ObjectRef::new(namespace, name))
 }
 
@@ -257,9 +258,12 @@ impl NodesCache {
     }
 
     fn apply_claim(&mut self, delta: &Delta) -> Vec<Change> {
-        let (before, namespace) = (self.claims.apply(delta), &delta.key.namespace);
-        let (before, after) = (before.as_deref(), self.claims.object(&delta.key));
-        let (old, new) = (before.and_then(occupancy_entry), after.and_then(occupancy_entry));
+        let before = self.claims.apply(delta);
+        let namespace = &delta.key.namespace;
+        let before = before.as_deref();
+        let after = self.claims.object(&delta.key);
+        let old = before.and_then(occupancy_entry);
+        let new = after.and_then(occupancy_entry);
         let mut changes = vec![Change::Claim(delta.key.clone())];
         if old != new {
             // The occupancy shares the totals. It is dropped first, so that they are not copied.
@@ -295,7 +299,8 @@ impl NodesCache {
 
     fn apply_project(&mut self, delta: &Delta) -> Vec<Change> {
         let relevant = |project: &Project| (project.spec.clone(), project.metadata.deletion_timestamp);
-        let (namespace, mut changes) = (project_namespace(&delta.key.name), Vec::new());
+        let namespace = project_namespace(&delta.key.name);
+        let mut changes = Vec::new();
         if self.projects.apply_and_compare(delta, relevant) {
             changes.extend(self.tenants.refs_in(&namespace).cloned().map(Change::Tenant));
             changes.extend(self.claims.refs_in(&namespace).cloned().map(Change::Claim));
@@ -393,7 +398,8 @@ impl NodesCache {
     /// Returns the host of an environment's tenant cluster, if that is running.
     pub(crate) fn running_tenant(&self, environment: &NodeEnvironment) -> Option<TenantHost> {
         let key = ObjectRef::new(environment.namespace(), &environment.spec.v_cluster_ref);
-        let (tenant, host) = (self.tenant(&key)?, self.host(&key)?);
+        let tenant = self.tenant(&key)?;
+        let host = self.host(&key)?;
         let is_running = tenant.is_online && !tenant.is_asleep && !tenant.is_deleted;
         (is_running && tenant.uid == environment.status.tenant_uid).then(|| TenantHost {
             uid: tenant.uid.clone(),
@@ -474,7 +480,8 @@ impl NodesCache {
         if let Some(occupancy) = latest.as_ref().filter(|occupancy| occupancy.is_current(now)) {
             return Arc::clone(occupancy);
         }
-        let (claims, reservations) = (|| all(&self.claims), all(&self.reservations));
+        let claims = || all(&self.claims);
+        let reservations = all(&self.reservations);
         let of_types =
             |types: &[&NodeType]| Occupancy::with_usage(now, types, Arc::clone(&self.usage), claims, &reservations);
         let mut occupancy = of_types(&all(&self.types));
@@ -621,7 +628,8 @@ mod tests {
             (machine.node_type, machine.gpu_model, machine.gpus) = (node_type.into(), "l4".into(), gpus);
             json!(claim)
         };
-        let (pending, unreadable) = (json!({}), json!({ "spec": 1 }));
+        let pending = json!({});
+        let unreadable = json!({ "spec": 1 });
         let states = [
             holding("x", "gpu", 8),
             holding("y", "gpu", 8),
@@ -638,7 +646,8 @@ mod tests {
             }
             deltas.push(Delta::delete(NODE_CLAIMS, key, "{}", 1));
         }
-        let (mut cache, n) = (NodesCache::default(), deltas.len());
+        let mut cache = NodesCache::default();
+        let n = deltas.len();
         for index in (0..n.pow(3)).flat_map(|triple| [triple % n, triple / n % n, triple / n / n]) {
             cache.apply_claim(&deltas[index]);
             let mut recount = Usage::default();
@@ -653,7 +662,8 @@ mod tests {
     #[test]
     fn only_the_release_of_a_capped_machine_concerns_other_projects() {
         for capacity in [None, Some(1)] {
-            let (mut cache, key) = (NodesCache::default(), ObjectRef::new("p-a", "node"));
+            let mut cache = NodesCache::default();
+            let key = ObjectRef::new("p-a", "node");
             let node_type = json!({ "spec": { "maxCapacity": capacity } }).to_string();
             cache.apply(&Delta::put(NODE_TYPES, ObjectRef::cluster_scoped("t"), node_type, 1));
             let claim = json!({ "status": { "allocation": { "nodeType": "t" } } }).to_string();
@@ -669,7 +679,8 @@ mod tests {
 
     #[test]
     fn reservation_takes_no_machine_to_make_up_for_quarantined_ones() {
-        let (mut cache, now) = (NodesCache::default(), Timestamp::from_millis(1000));
+        let mut cache = NodesCache::default();
+        let now = Timestamp::from_millis(1000);
         let gpu = json!({
             "name": "gpu", "maxCapacity": 2,
             "properties": { "hanse.dev/gpu-model": "l4" }, "resources": { "nvidia.com/gpu": "1" },

@@ -120,7 +120,8 @@ fn update_status(node_type: &mut NodeType, occupancy: &Occupancy, now: Timestamp
     let NodeType {
         metadata, spec, status, ..
     } = node_type;
-    let (total, claimed) = (spec.max_capacity, occupancy.claimed(&metadata.name));
+    let total = spec.max_capacity;
+    let claimed = occupancy.claimed(&metadata.name);
     status.capacity = NodeTypeCapacity { total, claimed };
     status.unavailable_until = status.unavailable_until.filter(|until| *until > now);
     status.unavailable_for_projects.retain(|_, until| *until > now);
@@ -179,7 +180,8 @@ mod tests {
 
     #[test]
     fn only_an_available_provider_is_ready() {
-        let (mut provider, now) = (NodeProvider::default(), Timestamp::default());
+        let mut provider = NodeProvider::default();
+        let now = Timestamp::default();
         for (reason, shown) in [
             ("ListFailed", "Degraded"),
             (INVALID_CONFIGURATION, "Failed"),

@@ -64,7 +64,8 @@ impl Reconciler for Tester {
             return Ok(StepOutcome::Converged);
         };
         // The provider may have changed, or been replaced, during the test.
-        let (tested, providers) = (&step.provider.metadata, ctx.objects.api::<NodeProvider>());
+        let tested = &step.provider.metadata;
+        let providers = ctx.objects.api::<NodeProvider>();
         let stored = timeout(ctx.clock.as_ref(), COMMIT_TIMEOUT, providers.get_opt(&tested.name)).await;
         let stored = stored.map_err(|_| StepError::Timeout("reading a node provider"))??;
         let Some(mut stored) = stored.filter(|stored| stored.metadata.uid == tested.uid) else {

@@ -117,7 +117,8 @@ fn create(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) -> Option<Call
         Ok(Err(error)) => error,
         Err(call) => return call,
     };
-    let (text, failures) = (error.to_string(), count_failure(environment, inputs));
+    let text = error.to_string();
+    let failures = count_failure(environment, inputs);
     if failures < MAX_ATTEMPTS && !matches!(error, ProviderError::Invalid(_)) {
         let message = format!(
             "attempt {failures} of {MAX_ATTEMPTS} failed: {}; see its log",
@@ -189,7 +190,8 @@ fn count_failure(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) -> u32 
 }
 
 fn show(environment: &mut NodeEnvironment, inputs: &Inputs<'_>, phase: &str, reason: &str, message: &str) {
-    let (generation, status) = (environment.metadata.generation, &mut environment.status);
+    let generation = environment.metadata.generation;
+    let status = &mut environment.status;
     let condition = Condition::new(PROVISIONED, phase == "Available", reason, message);
     status.conditions.set(condition, generation, inputs.now);
     (status.phase, status.message) = (phase.to_owned(), clip(message));
@@ -411,7 +413,8 @@ mod tests {
 
     #[test]
     fn creation_waits_for_the_tenant_but_release_does_not() {
-        let (mut environment, mut asleep) = (bound(), inputs(0));
+        let mut environment = bound();
+        let mut asleep = inputs(0);
         asleep.lacks_tenant = true;
         assert_eq!(advance(&mut environment, &asleep), None);
         assert_eq!(complete(&mut environment, 0, Ok(Machine::default())), Verb::Create);

@@ -185,7 +185,8 @@ pub(crate) mod tests {
                 rng: SystemRng::shared(),
                 supervisor: Supervisor::default(),
             };
-            let (store, scope) = (LocalStore::open(GroupId::MANAGEMENT, deps).unwrap(), Scope::Fleet);
+            let store = LocalStore::open(GroupId::MANAGEMENT, deps).unwrap();
+            let scope = Scope::Fleet;
             let ctx = StepCtx {
                 objects: Objects::new(store.clone()),
                 tenants: hanse_state::LocalKeySpaces::shared(store),
@@ -207,7 +208,8 @@ pub(crate) mod tests {
         pub(crate) async fn put(&mut self, kind: KindName, name: &str, mut object: Value) {
             let (namespace, name) = name.split_once('/').unwrap_or(("", name));
             object["metadata"]["name"] = name.into();
-            let (key, objects) = (ObjectRef::new(namespace, name), &self.ctx.objects);
+            let key = ObjectRef::new(namespace, name);
+            let objects = &self.ctx.objects;
             let expected = objects.get(&key.key(kind)).await.unwrap().map(|old| old.revision);
             let put = Op::put(key.key(kind), &object, expected).unwrap();
             let revision = objects.commit(vec![put]).await.unwrap();

@@ -209,7 +209,8 @@ impl Inspector {
         claims: &[NodeClaim],
         into: &mut Workloads,
     ) -> Result<(), BoxError> {
-        let (reports, status) = (self.objects.api::<NodeObservation>().local(), &instance.status);
+        let reports = self.objects.api::<NodeObservation>().local();
+        let status = &instance.status;
         let mut missing = Vec::new();
         if let Some(report) = reports.within(instance.namespace()).get_opt(instance.name()).await? {
             missing = missing_nodes(claims, &report.object.spec.nodes);
@@ -294,10 +295,12 @@ impl Inspector {
         into: &mut Contents<'_>,
     ) -> Result<(), BoxError> {
         let clusters = self.clusters.as_ref().ok_or("there is no tunnel")?;
-        let ((recipient, scope), (group, plural)) = (recipient(instance), resource.names());
+        let (recipient, scope) = recipient(instance);
+        let (group, plural) = resource.names();
         let mut api = recipient.client(clusters.clone(), self.clock.clone());
         (api.bounds.page_objects, api.bounds.pages) = (PAGE_SIZE as usize, MAX_PAGES);
-        let (mut left, mut result) = (PAGE_SIZE as usize * MAX_PAGES, Ok(()));
+        let mut left = PAGE_SIZE as usize * MAX_PAGES;
+        let mut result = Ok(());
         let mut add = |object: serde_json::Value| {
             left = left.checked_sub(1).ok_or("there are too many objects")?;
             let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();

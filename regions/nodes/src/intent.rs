@@ -236,7 +236,8 @@ mod tests {
 
     #[test]
     fn pool_that_chooses_an_open_property_offers_its_devices() {
-        let (mut gpu, mut pools) = (node_type("gpu", 1, 1, 0, 1), [pool("auto")]);
+        let mut gpu = node_type("gpu", 1, 1, 0, 1);
+        let mut pools = [pool("auto")];
         gpu.spec.devices.push(devices::Devices::default());
         pools[0].node_type_selector.push(Requirement {
             key: "region".into(),

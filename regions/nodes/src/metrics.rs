@@ -115,7 +115,8 @@ fn quarantine_families(cache: &NodesCache) -> Vec<MetricFamily> {
         &["provider"],
     );
     for provider in all(&cache.providers) {
-        let (labels, status) = ([provider.name()], &provider.status);
+        let labels = [provider.name()];
+        let status = &provider.status;
         quarantined
             .with_label_values(&labels)
             .set(i64::try_from(status.quarantined.len()).unwrap_or(i64::MAX));
@@ -133,7 +134,8 @@ fn oldest_unready(cache: &NodesCache) -> Option<Timestamp> {
 /// Returns the numbers that `hanse gpus --by tenant` shows. An unknown one has no series.
 fn tenant_gpu_families(cache: &NodesCache, samples: &GpuSamples) -> Vec<MetricFamily> {
     let prices = cache.prices.objects().next().map(|list| list.spec.clone());
-    let (prices, mut families) = (prices.unwrap_or_default(), Vec::new());
+    let prices = prices.unwrap_or_default();
+    let mut families = Vec::new();
     for (model, project, gpus) in Measurements::new(&all(&cache.claims), samples, Some(&prices)).tenants() {
         let mut add = |name, help, value: u64, divisor| {
             let family = with_label(metrics::fraction_value(name, help, value, divisor), "model", model);

@@ -190,12 +190,14 @@ impl Operations {
 
 /// Waits for a free slot, and makes the call while its log is stored.
 async fn run(tenure: &Tenure, key: &ObjectRef, job: &Job, cancel: &CancellationToken) -> Outcome {
-    let (ctx, shared) = (&tenure.ctx, &tenure.shared);
+    let ctx = &tenure.ctx;
+    let shared = &tenure.shared;
     let slot = shared.slot(&job.provider, job.call.verb, &key.namespace);
     let Some(_slot) = cancel.run_until_cancelled(slot).await else {
         return Err(ProviderError::Cancelled);
     };
-    let (log, started) = (Arc::new(Log::new(Arc::clone(&ctx.clock))), ctx.clock.mono());
+    let log = Arc::new(Log::new(Arc::clone(&ctx.clock)));
+    let started = ctx.clock.mono();
     let operation = Operation {
         cancel: cancel.clone(),
         log: Arc::clone(&log) as Arc<dyn OperationLog>,
@@ -268,7 +270,8 @@ async fn call(tenure: &Tenure, key: &ObjectRef, job: &Job, operation: &Operation
 }
 
 async fn standalone_user_data(tenure: &Tenure, claim: &NodeClaim) -> Result<String, ProviderError> {
-    let (name, mut secret) = (&claim.spec.user_data_secret, None);
+    let name = &claim.spec.user_data_secret;
+    let mut secret = None;
     if !name.is_empty() {
         let data = tenure
             .shared
@@ -289,7 +292,8 @@ async fn standalone_user_data(tenure: &Tenure, claim: &NodeClaim) -> Result<Stri
 
 /// Returns the user data of a claim's machine. For a real node, it stores a credential, and returns the join script.
 async fn user_data(tenure: &Tenure, claim: &NodeClaim) -> Result<String, ProviderError> {
-    let (ctx, shared) = (&tenure.ctx, &tenure.shared);
+    let ctx = &tenure.ctx;
+    let shared = &tenure.shared;
     let is_simulated = shared.cache.read(|cache| cache.simulation_of(claim).is_some());
     if claim.spec.v_cluster_ref.is_empty() {
         return standalone_user_data(tenure, claim).await;

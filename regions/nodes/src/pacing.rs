@@ -84,14 +84,17 @@ mod tests {
 
     #[test]
     fn tenant_waits_for_its_own_rate() {
-        let (mut rates, tenant) = (ReportRates::default(), ObjectRef::new("p-a", "t"));
+        let mut rates = ReportRates::default();
+        let tenant = ObjectRef::new("p-a", "t");
         let waits = [256 << 10, 0, 0].map(|bytes| rates.admit(&tenant, bytes, Duration::ZERO));
         assert_eq!(waits, [0, 1000, 1200].map(|ms| Some(Duration::from_millis(ms))));
     }
 
     #[test]
     fn more_tenants_get_a_project_no_more_reports() {
-        let (mut rates, hostile, mut stored) = (ReportRates::default(), tenants(200), 0);
+        let mut rates = ReportRates::default();
+        let hostile = tenants(200);
+        let mut stored = 0;
         for now in (0..60).map(Duration::from_secs) {
             let admitted = hostile.iter().filter_map(|tenant| rates.admit(tenant, 1 << 20, now));
             stored += admitted.count();
@@ -104,8 +107,10 @@ mod tests {
     #[test]
     fn slow_plans_of_one_project_leave_most_time_to_others() {
         for count in [1, 50] {
-            let (mut pauses, hostile) = (PlanPauses::default(), tenants(count));
-            let (mut now, mut plans) = (Duration::ZERO, vec![0_u32; count]);
+            let mut pauses = PlanPauses::default();
+            let hostile = tenants(count);
+            let mut now = Duration::ZERO;
+            let mut plans = vec![0_u32; count];
             while now < 3000 * SECOND {
                 for (tenant, plans) in hostile.iter().zip(&mut plans) {
                     if pauses.remaining(tenant, now).is_none() {
@@ -124,7 +129,8 @@ mod tests {
 
     #[test]
     fn quick_plan_causes_no_pause() {
-        let (mut pauses, tenant) = (PlanPauses::default(), ObjectRef::new("p-a", "t"));
+        let mut pauses = PlanPauses::default();
+        let tenant = ObjectRef::new("p-a", "t");
         pauses.record(&tenant, Duration::ZERO, SLOW_PLAN / 2);
         assert_eq!(pauses.remaining(&tenant, SLOW_PLAN / 2), None);
     }

@@ -81,7 +81,8 @@ fn ledger(cache: &NodesCache, planned: &ObjectRef, limits: &Limits) -> Ledger {
 }
 
 fn booked(cache: &NodesCache, key: &ObjectRef, names: &BTreeSet<String>) -> Option<Holding> {
-    let (report, waiting) = (cache.stored_report(key)?, &cache.pool_sets.object(key)?.status.waiting);
+    let report = cache.stored_report(key)?;
+    let waiting = &cache.pool_sets.object(key)?.status.waiting;
     let pods = waiting.iter().filter(|pods| pods.reason == CAPACITY_BOOKED);
     let pods = pods.filter_map(|pods| Some((report.shapes.get(&pods.shape)?, pods.count)));
     Some(Holding {

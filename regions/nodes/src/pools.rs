@@ -41,7 +41,8 @@ impl Pools {
 
     /// Plans the pools of a tenant cluster, unless it is pausing after a slow plan.
     fn plan_paced(&self, cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
-        let (started, mut pauses) = (self.clock.mono(), self.pauses.lock());
+        let started = self.clock.mono();
+        let mut pauses = self.pauses.lock();
         if let Some(remaining) = pauses.remaining(key, started) {
             // A timestamp has whole milliseconds.
             return Plan::requeue(now.plus(remaining + Duration::from_millis(1)));

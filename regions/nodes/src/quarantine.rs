@@ -22,14 +22,16 @@ pub(crate) fn update(
     after: &NodeClaim,
     now: Timestamp,
 ) -> Option<Notice> {
-    let (project, id) = (project_of_namespace(after.namespace())?, &before.status.provider_id);
+    let project = project_of_namespace(after.namespace())?;
+    let id = &before.status.provider_id;
     let listed = provider
         .status
         .quarantined
         .iter()
         .position(|machine| machine.provider_id == *id);
     let is_excess = exceeds_quarantine_limit(provider, project, listed.unwrap_or(usize::MAX));
-    let (is_simulated, status) = (provider.spec.simulated.is_some(), &mut provider.status);
+    let is_simulated = provider.spec.simulated.is_some();
+    let status = &mut provider.status;
     let Some(held) = &after.status.allocation else {
         status.quarantined[listed?].is_claimed = is_excess;
         return None;
@@ -88,21 +90,18 @@ mod tests {
         let spec =
             json!({ "maxQuarantinedPerProject": 1, "metal3": { "nodeTypes": [{ "name": "a", "maxCapacity": 9 }] } });
         let mut provider: NodeProvider = from_value(json!({ "metadata": { "name": "dc" }, "spec": spec })).unwrap();
-        let (capacity, now) = (
-            |provider: &NodeProvider| node_types(provider)[0].spec.max_capacity,
-            Timestamp::default(),
-        );
+        let capacity = |provider: &NodeProvider| node_types(provider)[0].spec.max_capacity;
+        let now = Timestamp::default();
         for (uid, namespace, reason, left) in [
             ("1", "p-a", "Quarantined", 8),
             ("2", "p-a", "KeptForProject", 8),
             ("3", "p-b", "Quarantined", 7),
         ] {
-            let (meta, status) = (
-                json!({ "uid": uid, "namespace": namespace }),
-                json!({ "providerID": uid, "allocation": { "nodeType": "dc.a" } }),
-            );
+            let meta = json!({ "uid": uid, "namespace": namespace });
+            let status = json!({ "providerID": uid, "allocation": { "nodeType": "dc.a" } });
             let mut claim: NodeClaim = from_value(json!({ "metadata": meta, "status": status })).unwrap();
-            let (mut releasing, before) = (claim.clone(), capacity(&provider));
+            let mut releasing = claim.clone();
+            let before = capacity(&provider);
             releasing
                 .status
                 .conditions

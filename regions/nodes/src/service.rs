@@ -36,12 +36,11 @@ impl Nodes {
         let cache = NodesCache::of_registry(manager.registry().map(|registry| registry.group));
         let shared = Arc::new(Shared::new(deps, manager.cache(cache)));
         let NodesDeps { supervisor, issuer, .. } = &shared.deps;
-        let (cache, stop) = (
-            Arc::clone(&shared.cache),
-            supervisor.shutdown_token().phase(Phase::Drain),
-        );
+        let cache = Arc::clone(&shared.cache);
+        let stop = supervisor.shutdown_token().phase(Phase::Drain);
         let calls = Arc::new(AgentCalls::new(cache, objects, issuer.sealer.clone(), clock, stop));
-        let (dispatcher, changes) = (Arc::clone(&calls), shared.cache.subscribe());
+        let dispatcher = Arc::clone(&calls);
+        let changes = shared.cache.subscribe();
         supervisor.spawn(TaskKind::Controller, "node calls", async move {
             dispatcher.run(changes).await;
             Ok(())

@@ -297,7 +297,8 @@ fn inventory_condition(
         ),
     };
     let mut provider = NodeProvider::clone(&cached.object);
-    let (generation, all) = (provider.metadata.generation, &mut provider.status.conditions);
+    let generation = provider.metadata.generation;
+    let all = &mut provider.status.conditions;
     let is_outdated = all
         .find(INVENTORY_READ)
         .is_some_and(|old| old.observed_generation != generation);

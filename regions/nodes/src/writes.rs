@@ -93,7 +93,8 @@ impl From<Op> for Write {
 
 /// Returns the store operations of `writes`.
 pub(crate) async fn to_ops(ctx: &StepCtx, writes: &[Write]) -> Result<Vec<Op>, StepError> {
-    let (mut ops, events) = (Vec::new(), ctx.events().reporting_as("hanse.dev/nodes"));
+    let mut ops = Vec::new();
+    let events = ctx.events().reporting_as("hanse.dev/nodes");
     for write in writes {
         match write.0.clone() {
             Content::Op(op) => ops.push(op),

@@ -29,7 +29,8 @@ enum End {
 
 /// Completes when a tenant should be counted again. `readers` limits how many key spaces are read at once.
 pub(crate) async fn outdated(tenants: &dyn KeySpaces, clock: &dyn Clock, readers: &Semaphore, account: &Account) {
-    let (access, started) = (Access::tenant(account.tenant.clone()), clock.mono());
+    let access = Access::tenant(account.tenant.clone());
+    let started = clock.mono();
     let mut after = account.fence;
     // This loop repeats only while the watches fail.
     while !matches!(watch(tenants, clock, &access, account, after).await, Ok(End::Changed)) {

@@ -64,10 +64,8 @@ struct QuotaCache {
 impl QuotaCache {
     fn apply_project(&mut self, delta: &Delta) -> Vec<ObjectRef> {
         let names = |project: &Project| project.spec.quotas.compute_limits().names();
-        let (is_changed, namespace) = (
-            self.projects.summarize(delta, names),
-            project_namespace(&delta.key.name),
-        );
+        let is_changed = self.projects.summarize(delta, names);
+        let namespace = project_namespace(&delta.key.name);
         let tenants = self.stores.refs_in(&namespace).filter(|_| is_changed).cloned();
         tenants.chain([ObjectRef::new(namespace.clone(), "")]).collect()
     }
@@ -105,7 +103,8 @@ impl QuotaCache {
     }
 
     fn apply_account(&mut self, delta: &Delta) -> Option<ObjectRef> {
-        let (key, spec) = (&delta.key, |account: &QuotaAccount| account.spec.clone());
+        let key = &delta.key;
+        let spec = |account: &QuotaAccount| account.spec.clone();
         let is_changed = self.accounts.summarize(delta, spec);
         if self.outdated.get(key) != self.accounts.object(key).map(|account| &account.fence) {
             self.outdated.remove(key);
@@ -178,7 +177,9 @@ pub fn register(manager: &mut Manager) {
         tenure.run(&cache, QuotaController(Table::default(), registry));
         tenure.run(&cache, allowances::AllowanceController(registry));
         tenure.run(&no_cache, GuardSweep);
-        let (cache, ctx, cancel) = (Arc::clone(&cache), tenure.ctx.clone(), tenure.cancel.clone());
+        let cache = Arc::clone(&cache);
+        let ctx = tenure.ctx.clone();
+        let cancel = tenure.cancel.clone();
         tenure.spawn("quota watches", async move {
             let watches = watch_key_spaces(&cache, registry, ctx.tenants.as_ref(), ctx.clock.as_ref());
             cancel.run_until_cancelled(watches).await;
@@ -209,7 +210,8 @@ async fn watch_key_spaces(
                 watch.abort();
             }
             let Some(account) = account else { continue };
-            let (tenant, fence) = (key.clone(), account.fence);
+            let tenant = key.clone();
+            let fence = account.fence;
             let (watch, handle) = abortable(async move {
                 outdated(tenants, clock, readers, &account).await;
                 (tenant, fence)
@@ -297,7 +299,8 @@ impl Reconciler for QuotaController {
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Self::Step) -> Result<StepOutcome, StepError> {
-        let (tenant, turns) = (&step.0, self.0.get(&step.1.to_string()));
+        let tenant = &step.0;
+        let turns = self.0.get(&step.1.to_string());
         let _turn = turns.0.acquire().await;
         let counting = count(&ctx.objects, ctx.tenants.as_ref(), &tenant.namespace, &tenant.name);
         let count = match timeout(ctx.clock.as_ref(), COUNT_TIMEOUT, counting).await {

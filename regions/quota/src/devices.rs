@@ -58,7 +58,8 @@ fn nested<T: Message + Default>(message: Bytes, depth: usize) -> Vec<T> {
 /// can give a class any name, but not the driver.
 pub(crate) fn gpus(claim: ResourceClaim) -> Amounts {
     // These are `spec.devices.requests` and `status.allocation.devices.results`.
-    let (requests, results) = (nested::<Request>(claim.spec, 2), nested::<Allocated>(claim.status, 3));
+    let requests = nested::<Request>(claim.spec, 2);
+    let results = nested::<Allocated>(claim.status, 3);
     let mut amounts = Amounts::new();
     for resource in GPU_RESOURCES {
         let [driver, mig] = ["gpu", "mig"].map(|kind| format!("{kind}.{}", resource.trim_end_matches("/gpu")));

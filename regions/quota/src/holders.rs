@@ -134,8 +134,10 @@ impl Instance {
     /// Decodes a stored tenant cluster. One that cannot be decoded counts as active and without an owner.
     pub(crate) fn decode(value: &[u8]) -> Self {
         let InstanceFields { kind, spec, status } = json::from_slice(value).unwrap_or_default();
-        let (resource, mut amounts) = (InstanceKind::named(&kind).instances().plural, status.reserved_quota);
-        let (held, delegation) = (status.host_quota.held, status.store.delegation);
+        let resource = InstanceKind::named(&kind).instances().plural;
+        let mut amounts = status.reserved_quota;
+        let held = status.host_quota.held;
+        let delegation = status.store.delegation;
         let is_cut_off = status.store.cut_off_since.is_some();
         raise(&mut amounts, &held);
         let placed = Some(status.placement.cluster).filter(|cluster| !cluster.is_empty());
@@ -182,7 +184,8 @@ impl Instance {
         namespace: &str,
     ) -> Result<BTreeMap<String, Self>, ObjectError> {
         let pages = objects.pager(kind, Some(namespace));
-        let (mut pages, mut instances) = (pages.local().page_size(INSTANCE_PAGE), BTreeMap::new());
+        let mut pages = pages.local().page_size(INSTANCE_PAGE);
+        let mut instances = BTreeMap::new();
         while let Some(list) = pages.next().await? {
             for stored in list.items {
                 instances.insert(stored.name, Self::decode(&stored.value));
@@ -300,7 +303,8 @@ impl Accounts {
             serializable: true,
             ..Default::default()
         };
-        let (mut accounts, mut delegations) = (BTreeMap::new(), BTreeMap::new());
+        let mut accounts = BTreeMap::new();
+        let mut delegations = BTreeMap::new();
         if !allowances.is_undivided() {
             let stores = objects.api::<TenantStore>().within(namespace).local();
             let scan = stores.scan(|store| {

@@ -105,7 +105,8 @@ impl Hosted {
         let (quotas, same_quotas) = load_quotas(objects, &self.namespace).await?;
         let stored = objects.get_local(&self.key()).await?;
         let stored = stored.ok_or_else(|| busy("it does not exist"))?;
-        let (limits, mut own) = (quotas.compute_limits(), Amounts::new());
+        let limits = quotas.compute_limits();
+        let mut own = Amounts::new();
         if self.kind == InstanceKind::Tenant {
             own = TenantPolicy::decode(&stored.value).limits;
             own.retain(|name, _| is_enforced(name));
@@ -185,7 +186,8 @@ impl Hosted {
         }
 
         let grows = !growth(&account.holding().amounts, &granted).is_empty();
-        let (share, mut ops) = (account.host.next(usage, granted, *revision), Vec::new());
+        let share = account.host.next(usage, granted, *revision);
+        let mut ops = Vec::new();
         if share != account.host {
             account.host = share;
             ops.push(put_account(self.account_key(), &account, Some(written))?);
@@ -214,10 +216,8 @@ impl Hosted {
                 amount(&space.status.reserved_quota, &name).min(ledger.available(&self.holder(), &owner, &name));
             (name, limit)
         });
-        let (share, mut ops) = (
-            space.status.host_quota.next(usage, granted.collect(), *revision),
-            Vec::new(),
-        );
+        let share = space.status.host_quota.next(usage, granted.collect(), *revision);
+        let mut ops = Vec::new();
         if share != space.status.host_quota {
             space.status.host_quota = share.clone();
             ops.push(space.update()?);

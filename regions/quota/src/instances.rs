@@ -147,7 +147,8 @@ impl Attempt<'_> {
         // The audit event of the caller belongs to its own commit.
         let objects = Objects::new(Arc::clone(self.objects.store()));
         let stores = objects.api::<TenantStore>().within(&change.key.namespace).local();
-        let (deadline, until) = (self.clock.mono() + MAX_WAIT, self.now.plus(TAKE_BACK_FOR));
+        let deadline = self.clock.mono() + MAX_WAIT;
+        let until = self.now.plus(TAKE_BACK_FOR);
         while self.clock.mono() < deadline {
             let store = stores.get_opt(&change.key.name).await?;
             let Some(mut store) = store.filter(|store| store.spec.delegation.is_some()) else {

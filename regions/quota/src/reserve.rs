@@ -232,16 +232,17 @@ impl Reserver {
         tenant: Tenant<'_>,
         growths: &[Amounts],
     ) -> Result<Attempt, ObjectError> {
-        let (id, namespace, name) = (tenant.id, tenant.namespace, tenant.name);
-        let (access, key) = (Access::tenant(id), Bytes::from_static(FENCE_KEY));
+        let id = tenant.id;
+        let namespace = tenant.namespace;
+        let name = tenant.name;
+        let access = Access::tenant(id);
+        let key = Bytes::from_static(FENCE_KEY);
         let fence = read(self.tenants.as_ref(), &access, key, false).await?.mod_revision;
         let _turn = self.turns.wait(objects, &[Scope::new(Class::Compute, namespace)]).await;
         let revision = objects.revision().await?;
         let (quotas, same_quotas) = load_quotas(objects, namespace).await?;
-        let (limits, own_limits) = (
-            quotas.compute_limits(),
-            TenantPolicy::load(objects, namespace, name).await?.0.limits,
-        );
+        let limits = quotas.compute_limits();
+        let own_limits = TenantPolicy::load(objects, namespace, name).await?.0.limits;
         let mut names = limits.names();
         let shared: BTreeSet<String> = growths
             .iter()

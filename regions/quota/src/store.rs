@@ -134,7 +134,8 @@ impl QuotaStore {
     fn deny(&self, write: &Write, reason: &str, message: &str) -> StoreError {
         self.rejections.with_label_values(&[reason]).inc();
         let name = write.key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
-        let (resource, name) = (write.resource.name, String::from_utf8_lossy(name));
+        let resource = write.resource.name;
+        let name = String::from_utf8_lossy(name);
         StoreError::QuotaDenied(format!("{resource} {name:?} is forbidden: {message}"))
     }
 

@@ -277,7 +277,8 @@ pub(crate) fn is_scheduled(value: &Bytes) -> bool {
 
 fn add_pod(amounts: &mut Amounts, value: &Bytes) -> Result<(), Undecodable> {
     let pod: Pod = decode(value)?;
-    let (spec, status) = (pod.spec.unwrap_or_default(), pod.status.unwrap_or_default());
+    let spec = pod.spec.unwrap_or_default();
+    let status = pod.status.unwrap_or_default();
     let has_ended = status.phase == "Succeeded" || status.phase == "Failed";
     if has_ended && is_synced(value) {
         amounts.remove(CountedResource::PODS.name);
@@ -314,7 +315,8 @@ fn pod_total(spec: &PodSpec, status: &PodStatus, side: Side) -> Result<Amounts, 
         }
         Ok(amounts)
     };
-    let (mut total, mut during_init) = (Amounts::new(), Amounts::new());
+    let mut total = Amounts::new();
+    let mut during_init = Amounts::new();
     for container in &spec.init_containers {
         let own = of_container(container)?;
         if container.restart_policy == "Always" {
@@ -332,7 +334,8 @@ fn pod_total(spec: &PodSpec, status: &PodStatus, side: Side) -> Result<Amounts, 
     for (name, amount) in during_init {
         raise_one(&mut total, &name, amount);
     }
-    let (mut pod_level, mut overhead) = (Amounts::new(), Amounts::new());
+    let mut pod_level = Amounts::new();
+    let mut overhead = Amounts::new();
     raise(&mut pod_level, side.of(spec.resources.as_ref()))?;
     total.extend(pod_level);
     raise(&mut overhead, &spec.overhead)?;

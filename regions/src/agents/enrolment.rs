@@ -142,7 +142,8 @@ pub async fn issue(
     lifetime: Duration,
     now: Timestamp,
 ) -> Result<String, EnrolError> {
-    let (id, secret) = (rng.uuid(), rng.token());
+    let id = rng.uuid();
+    let secret = rng.token();
     let spec = EnrolmentTokenSpec {
         cluster: cluster.to_owned(),
         secret_sha256: sha256_hex(secret.as_bytes()),
@@ -206,8 +207,10 @@ async fn record_kubernetes_uid(
     let Some(mut cluster) = clusters.get_opt(name).await? else {
         return Ok(Vec::new());
     };
-    let (before, generation) = (cluster.status.clone(), cluster.metadata.generation);
-    let (mut ops, mut rejection) = (Vec::new(), None);
+    let before = cluster.status.clone();
+    let generation = cluster.metadata.generation;
+    let mut ops = Vec::new();
+    let mut rejection = None;
     if let Some(uid) = uid {
         let revision = objects.revision().await?;
         let same = clusters.select(|other| other.status.kubernetes_uid == uid).await?;
@@ -324,7 +327,8 @@ mod tests {
 
     #[tokio::test]
     async fn certificate_names_the_tokens_cluster_regardless_of_the_csr() {
-        let (objects, rng) = (objects(), SeededRng::new(5));
+        let objects = objects();
+        let rng = SeededRng::new(5);
         let ca = Ca::generate("system", 10, START).unwrap();
         let token = issue(&objects, &rng, "eu", HOUR, START).await.unwrap();
         let (key, csr) = generate_csr("hanse://agent/us").unwrap();
@@ -353,7 +357,8 @@ mod tests {
 
     #[tokio::test]
     async fn latest_key_is_registered_and_revoked_key_cannot_enrol() {
-        let (objects, rng) = (objects(), SeededRng::new(8));
+        let objects = objects();
+        let rng = SeededRng::new(8);
         let ca = Ca::generate("system", 10, START).unwrap();
         let read_agent_key = async || {
             let key = ObjectRef::cluster_scoped("eu").key(AGENT_KEYS);
@@ -395,7 +400,8 @@ mod tests {
 
     #[tokio::test]
     async fn rejected_requests_do_not_consume_the_token() {
-        let (objects, rng) = (objects(), SeededRng::new(6));
+        let objects = objects();
+        let rng = SeededRng::new(6);
         let ca = Ca::generate("system", 10, START).unwrap();
         let token = issue(&objects, &rng, "eu", HOUR, START).await.unwrap();
         let (_, csr) = generate_csr("eu").unwrap();
@@ -420,7 +426,8 @@ mod tests {
 
     #[tokio::test]
     async fn kubernetes_cluster_is_connected_at_most_once() {
-        let (objects, rng) = (objects(), SeededRng::new(9));
+        let objects = objects();
+        let rng = SeededRng::new(9);
         let ca = Ca::generate("system", 10, START).unwrap();
         let key = |name: &str| ObjectRef::cluster_scoped(name).key(CLUSTERS);
         for name in ["a", "b"] {
@@ -455,10 +462,12 @@ mod tests {
 
     #[tokio::test]
     async fn only_one_of_two_concurrent_keys_gets_a_certificate() {
-        let (objects, rng) = (objects(), SeededRng::new(7));
+        let objects = objects();
+        let rng = SeededRng::new(7);
         let ca = Ca::generate("system", 10, START).unwrap();
         let token = issue(&objects, &rng, "eu", HOUR, START).await.unwrap();
-        let ((_, a), (_, b)) = (generate_csr("a").unwrap(), generate_csr("b").unwrap());
+        let (_, a) = generate_csr("a").unwrap();
+        let (_, b) = generate_csr("b").unwrap();
         let (a, b) = tokio::join!(
             enrol(&objects, &ca, &token, &a, START),
             enrol(&objects, &ca, &token, &b, START)

@@ -254,7 +254,8 @@ impl AgentHealth {
             (_, false) => {
                 // A count would make every agent that returns cause a write.
                 let (named, others) = offline.split_at(offline.len().min(MAX_NAMED_AGENTS));
-                let (named, others) = (named.join(", "), if others.is_empty() { "" } else { " and others" });
+                let named = named.join(", ");
+                let others = if others.is_empty() { "" } else { " and others" };
                 let message = format!("not connected: {named}{others}; start them or restore their network");
                 Condition::no(AGENTS_CONNECTED, "AgentsOffline", message)
             }
@@ -557,7 +558,8 @@ mod tests {
             let plan = health.plan(&fixture.cache, &HealthKey::Cluster("eu".into()), START);
             matches!(&plan.steps[..], [planned] if matches!(planned.step, Step::DeleteObservation(..)))
         };
-        let (mut fixture, name) = (Fixture::new(), ObjectRef::cluster_scoped("eu"));
+        let mut fixture = Fixture::new();
+        let name = ObjectRef::cluster_scoped("eu");
         let first = agent_key(None, 0, "eu", Some("a".into()), START);
         let revision = fixture.put(AGENT_KEYS, &name, &first);
         assert!(!clears(fixture.observed("eu", 1, &[])));

@@ -124,7 +124,8 @@ impl IntentCache {
     /// Returns the stored intent of `cluster`, even if it is incomplete. It must not be sent to an agent.
     pub(crate) fn assemble(&self, cluster: &str) -> Option<Assembly> {
         let stored = self.indexes.get_by_name(cluster)?;
-        let (mut object, mut missing) = (stored.object.as_ref().clone(), BTreeSet::new());
+        let mut object = stored.object.as_ref().clone();
+        let mut missing = BTreeSet::new();
         let spec = &mut object.spec;
         let index = std::mem::take(&mut spec.records);
         for name in index.names() {
@@ -160,7 +161,8 @@ fn split(intent: &mut IntentObject) -> Result<BTreeMap<String, Bytes>, StepError
         records.insert(name.clone(), value);
         Ok::<_, StepError>(name)
     };
-    let (spec, mut index) = (&mut intent.spec, IntentIndex::default());
+    let spec = &mut intent.spec;
+    let mut index = IntentIndex::default();
     for tenant in spec.tenants.drain(..) {
         index
             .tenants

@@ -96,7 +96,8 @@ pub struct IntentSender {
 impl IntentSender {
     /// Runs until `cancel` is cancelled.
     pub async fn run(self, cancel: CancellationToken) {
-        let (mut changes, mut connected) = (self.cache.subscribe(), self.hub.changes());
+        let mut changes = self.cache.subscribe();
+        let mut connected = self.hub.changes();
         let mut recipients = Recipients::default();
         loop {
             // Reading all sessions for each new one would leave no time for handshakes when a fleet reconnects.
@@ -286,7 +287,8 @@ fn lists_only_tenants_of(cache: &ManagementCache, cluster: &str, group: u32) -> 
 /// Returns the host and the keys of a tenant cluster that the next intent of its host should add.
 fn arriving(cache: &ManagementCache, key: &ObjectRef) -> Option<TenantStoreSpec> {
     let (tenant, store) = cache.placed(key)?;
-    let (status, spec) = (&tenant.object.status, &store.spec);
+    let status = &tenant.object.status;
+    let spec = &store.spec;
     let listed = &cache.intents.get_by_name(&spec.cluster)?.object.spec.tenants;
     let is_arriving = !status.online
         && status.placement.epoch == spec.epochs.current()
@@ -323,7 +325,8 @@ fn sealed_intent(cache: &ManagementCache, cluster: &str) -> Option<SealedIntent>
 /// Returns the tenants with their keys, and the IDs of those whose keys cannot be unsealed. It removes such keys from
 /// `sealed`, so that the audit log does not list them as delivered.
 fn unseal_tenants(sealer: &Sealer, sealed: &mut SealedIntent) -> (Vec<TenantIntent>, Vec<String>) {
-    let (mut tenants, mut without_keys) = (sealed.intent.object.spec.tenants.clone(), Vec::new());
+    let mut tenants = sealed.intent.object.spec.tenants.clone();
+    let mut without_keys = Vec::new();
     for (tenant, keys) in tenants
         .iter_mut()
         .zip(&mut sealed.keys)
@@ -368,7 +371,8 @@ mod tests {
         fixture.tenant(&new).store("c", "eu").intent("eu", &["a", "b", "c"]);
         let next = serde_json::to_vec(&*fixture.cache.intents.get_by_name("eu").unwrap().object).unwrap();
         let revision = fixture.intent("eu", &["a", "b"]);
-        let (hub, agent) = (Arc::new(LoopbackHub::new()), Agent::new("eu"));
+        let hub = Arc::new(LoopbackHub::new());
+        let agent = Agent::new("eu");
         let connect = || hub.connect("eu", Arc::clone(&agent) as Arc<dyn AgentEvents>);
         connect();
         let sender = IntentSender {
@@ -428,7 +432,9 @@ mod tests {
 
     #[tokio::test]
     async fn region_without_the_quorum_audits_only_its_own_keys() {
-        let (mut fixture, key, rng) = (Fixture::new(), tenant_ref("a"), SeededRng::new(4));
+        let mut fixture = Fixture::new();
+        let key = tenant_ref("a");
+        let rng = SeededRng::new(4);
         let sealer = Sealer::from_key(&Sealer::generate(&rng)).unwrap();
         fixture.tenant(&vci("a")).store("a", "eu").intent("eu", &["a"]);
         let mut store = fixture.cache.stores.object(&key).unwrap().clone();
@@ -436,10 +442,8 @@ mod tests {
         store.spec.sealed_pki = tenant_pki::seal(&sealer, &rng, "uid-a", &pki).unwrap();
         store.spec.delegation.get_or_insert_default().group = 2;
         fixture.put(TENANT_STORES, &key, &store);
-        let (hub, link) = (
-            Arc::new(LoopbackHub::new()),
-            FaultyStore::new(Arc::clone(objects().store()), Arc::default()),
-        );
+        let hub = Arc::new(LoopbackHub::new());
+        let link = FaultyStore::new(Arc::clone(objects().store()), Arc::default());
         let agent = Agent::new("eu");
         hub.connect("eu", Arc::clone(&agent) as Arc<dyn AgentEvents>);
         link.set(LinkState::Partitioned);

@@ -22,7 +22,8 @@ struct Host {
 
 impl Host {
     async fn new() -> Self {
-        let (clock, rng) = (PauseFreeClock::shared(), SystemRng::shared());
+        let clock = PauseFreeClock::shared();
+        let rng = SystemRng::shared();
         let (management, tenants) = stores(&clock, &rng);
         let ctx = StepCtx {
             objects: Objects::new(management),
@@ -159,7 +160,8 @@ async fn lost_or_damaged_record_removes_no_tenant_and_is_written_again() {
         let mut host = Host::new().await;
         host.add(&vci("a"));
         let record = host.settle().await.remove(0);
-        let (key, expected) = (ObjectKey::new(&INTENT_RECORDS, "eu", record.name), record.revision);
+        let key = ObjectKey::new(&INTENT_RECORDS, "eu", record.name);
+        let expected = record.revision;
         let op = match damage {
             Some(text) => Op::Update {
                 key,

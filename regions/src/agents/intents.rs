@@ -694,7 +694,8 @@ mod tests {
 
     #[test]
     fn replaced_key_causes_one_new_intent() {
-        let (mut fixture, key) = (Fixture::new(), "eu".to_owned());
+        let mut fixture = Fixture::new();
+        let key = "eu".to_owned();
         let compiler = IntentCompiler {
             scope: Scope::Region(key.clone()),
         };

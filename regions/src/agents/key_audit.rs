@@ -101,7 +101,8 @@ impl KeyAudit {
         if tenants.is_empty() {
             return true;
         }
-        let (mut clusters, now) = (self.clusters.lock(), self.clock.mono());
+        let mut clusters = self.clusters.lock();
+        let now = self.clock.mono();
         let deliveries = clusters.entry(first.cluster.clone()).or_default();
         if !deliveries.admit(sessions, now) {
             return false;
@@ -129,7 +130,8 @@ impl KeyAudit {
     /// which their next intent will list. Returns true if that commit is needed.
     pub(crate) fn record_early(&self, sessions: &[SessionInfo], name: String, keys: &str) -> bool {
         let Some(first) = sessions.first() else { return false };
-        let (mut clusters, digest) = (self.clusters.lock(), sha256_hex(keys.as_bytes()));
+        let mut clusters = self.clusters.lock();
+        let digest = sha256_hex(keys.as_bytes());
         let deliveries = clusters.entry(first.cluster.clone()).or_default();
         if !deliveries.admit(sessions, self.clock.mono()) || deliveries.recorded.contains(&digest) {
             return false;
@@ -154,7 +156,8 @@ impl KeyAudit {
 
     /// Is like [`Self::commit`], but writes to `objects`, and only for the clusters that `covers` accepts.
     pub(crate) async fn commit_to(&self, objects: &Objects, covers: impl Fn(&str) -> bool) -> bool {
-        let (mut events, mut digests) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut digests = Vec::new();
         for (cluster, deliveries) in &mut *self.clusters.lock() {
             if deliveries.waiting.is_empty() || !covers(cluster) {
                 continue;
@@ -216,7 +219,8 @@ mod tests {
     use std::sync::Arc;
 
     fn start() -> (KeyAudit, Arc<FaultyStore>) {
-        let (clock, rng): (SharedClock, _) = (Arc::new(ManualClock::new(START)), SystemRng::shared());
+        let clock: SharedClock = Arc::new(ManualClock::new(START));
+        let rng = SystemRng::shared();
         let store = FaultyStore::new(stores(&clock, &rng).0, Arc::default());
         let objects = Objects::new(Arc::clone(&store) as Arc<dyn hanse_state::Store>);
         (KeyAudit::new("eu-1", objects, clock, rng), store)

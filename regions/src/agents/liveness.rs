@@ -59,9 +59,11 @@ impl Detector {
             follows_gap: previous.is_some_and(|at| now.since(at).max(at.since(now)) > MAX_GAP),
             ..Verdict::default()
         };
-        let (mut before, mut is_changed) = (std::mem::take(&mut self.agents), false);
+        let mut before = std::mem::take(&mut self.agents);
+        let mut is_changed = false;
         for cluster in sessions {
-            let (datagrams, old) = (activity.get(&cluster).copied(), before.remove(&cluster));
+            let datagrams = activity.get(&cluster).copied();
+            let old = before.remove(&cluster);
             let was_connected = old.as_ref().is_some_and(|old| !old.is_silent);
             let quiet = old.filter(|old| datagrams.is_none() || datagrams == old.datagrams);
             let (at, is_silent) = match quiet {
@@ -101,7 +103,8 @@ pub(crate) async fn track_sessions(
     clock: &SharedClock,
     cancel: CancellationToken,
 ) {
-    let (mut changes, mut detector) = (hub.changes(), Detector::default());
+    let mut changes = hub.changes();
+    let mut detector = Detector::default();
     loop {
         changes.mark_unchanged();
         let sessions = hub.reachable();
@@ -137,7 +140,8 @@ mod tests {
     /// connection, `x` no session, and `_` a skipped sample. Returns `+` for each connect, and for each loss the second
     /// at which the agent was last heard.
     fn verdicts(samples: &str) -> String {
-        let (mut detector, mut seen) = (Detector::default(), String::new());
+        let mut detector = Detector::default();
+        let mut seen = String::new();
         for (second, sample) in (0..).zip(samples.chars()).filter(|(_, sample)| *sample != '_') {
             let sessions = BTreeSet::from_iter((sample != 'x').then(|| "eu".to_owned()));
             let activity = BTreeMap::from_iter(sample.to_digit(10).map(|n| ("eu".to_owned(), u64::from(n))));

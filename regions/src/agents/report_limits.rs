@@ -321,7 +321,8 @@ mod tests {
 
     #[test]
     fn long_messages_cost_only_their_own_tenant() {
-        let (assignment, text) = (assignment(MAX_TENANTS), "\"".repeat(2000));
+        let assignment = assignment(MAX_TENANTS);
+        let text = "\"".repeat(2000);
         let mut report = report(assignment.tenants.clone(), &text);
         let failure = |digits| ApplyResult {
             digest: "0".repeat(digits),

@@ -367,7 +367,8 @@ mod tests {
 
     #[test]
     fn second_lost_agent_pauses_the_rollout_until_one_is_ignored() {
-        let (mut fixture, mut now) = (fleet(), START);
+        let mut fixture = fleet();
+        let mut now = START;
         for name in ["a", "b"] {
             reconcile(&mut fixture, now);
             edit(&mut fixture, name, |cluster| cluster.status.online = false);

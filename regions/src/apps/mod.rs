@@ -244,9 +244,11 @@ fn keys_of(cache: &ManagementCache, destination: DestinationKey) -> Vec<Key> {
 
 fn plan_instance(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Option<Plan<Step>> {
     let cached = cache.apps.instances.get(key)?;
-    let (old, to) = (cached.object.as_ref(), destination_key(&cached.object)?);
+    let old = cached.object.as_ref();
+    let to = destination_key(&cached.object)?;
     let found = Destination::find(cache, &to);
-    let (bound, deleted) = (&old.status.destination_uid, old.metadata.deletion_timestamp);
+    let bound = &old.status.destination_uid;
+    let deleted = old.metadata.deletion_timestamp;
     let destination = found
         .as_ref()
         .filter(|found| bound.is_empty() || found.metadata.uid == *bound);
@@ -265,7 +267,8 @@ fn plan_instance(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Op
         None if destination.is_none() && !bound.is_empty() => Next::Finish(None),
         None => progress::deploy(old, app.map(|app| app.object.as_ref()), destination, &find, now),
     };
-    let (mut instance, revision) = (Box::new(old.clone()), cached.revision);
+    let mut instance = Box::new(old.clone());
+    let revision = cached.revision;
     match next {
         Next::Finish(problem) => {
             instance.metadata.deletion_timestamp.get_or_insert(now);
@@ -308,7 +311,8 @@ fn plan_instance(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Op
 }
 
 fn left_behind(instance: &AppInstance, problem: &str) -> Notice {
-    let (status, destination) = (&instance.status, instance.spec.destination.label());
+    let status = &instance.status;
+    let destination = instance.spec.destination.label();
     let command = format!(
         "helm uninstall {} --namespace {}",
         status.release_name, status.release_namespace
@@ -353,7 +357,8 @@ fn plan_definition(cache: &ManagementCache, key: &DestinationKey, now: Timestamp
         .installed_in(key)
         .filter_map(|key| cache.apps.instances.get(key))
     {
-        let (old, spec) = (cached.object.as_ref(), wanted.remove(&cached.object.metadata.name));
+        let old = cached.object.as_ref();
+        let spec = wanted.remove(&cached.object.metadata.name);
         let is_own = old.status.from_template && old.status.destination_uid == parent.metadata.uid;
         let may_change = spec.is_some() || destination.availability == Availability::Ready;
         if is_own && old.metadata.deletion_timestamp.is_none() && may_change {
@@ -385,7 +390,8 @@ fn follow_entry(
     parent: &VirtualClusterInstance,
     now: Timestamp,
 ) -> (AppInstance, Option<Notice>) {
-    let (mut instance, mut warning) = (old.clone(), None);
+    let mut instance = old.clone();
+    let mut warning = None;
     let may_prune = parent.spec.settings.prune_apps == Some(true);
     if let Some(spec) = entry {
         instance.spec = spec;

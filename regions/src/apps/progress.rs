@@ -255,14 +255,16 @@ impl Progress {
 
     /// Returns the time of the next attempt after a failure, if there is to be one.
     fn retry_time(&self) -> Option<Timestamp> {
-        let (attempts, ended) = (self.status.deploy_attempts, self.status.last_deploy_time?);
+        let attempts = self.status.deploy_attempts;
+        let ended = self.status.last_deploy_time?;
         let may_retry = self.status.result.as_ref()?.retryable && attempts < MAX_ATTEMPTS;
         may_retry.then(|| ended.plus(RETRY.delay(attempts.saturating_sub(1))))
     }
 
     /// Asks the destination's agent for an attempt, unless it was asked already. Returns the message for the user.
     fn request(&mut self, destination: &Destination<'_>, uninstall: bool) -> String {
-        let (status, cluster) = (&mut self.status, destination.cluster);
+        let status = &mut self.status;
+        let cluster = destination.cluster;
         if status
             .operation
             .as_ref()

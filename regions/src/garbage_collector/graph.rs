@@ -195,7 +195,8 @@ impl Graph {
         };
         self.identities.insert(key.clone(), meta.identity());
         let before = self.take(&key);
-        let (state, is_tracked) = (meta.state(), meta.is_tracked());
+        let state = meta.state();
+        let is_tracked = meta.is_tracked();
         let awaits_contents = [PROJECTS, DELETED_PROJECTS].contains(&key.kind) && meta.is_terminating_project();
         let PartialMeta {
             uid,

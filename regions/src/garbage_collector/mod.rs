@@ -206,7 +206,8 @@ mod tests {
     fn project_that_cannot_be_emptied_gets_an_event_with_the_cause() {
         let mut graph = Graph::new(vec![PROJECTS]);
         let metadata = json!({ "uid": "u", "deletionTimestamp": "now", "finalizers": [FINALIZER_CONTENTS] });
-        let (name, value) = (ObjectRef::cluster_scoped("a"), json!({ "metadata": metadata }));
+        let name = ObjectRef::cluster_scoped("a");
+        let value = json!({ "metadata": metadata });
         let key = graph.apply(&Delta::put(PROJECTS, name, value.to_string(), 7)).remove(0);
         let plan = GarbageCollector::new(Arc::new(NoApiServer)).on_give_up(&graph, &key, START, "cause");
         assert!(matches!(&plan.steps[0].step.action, Action::Report(notice) if notice.message == "cause"));

@@ -30,7 +30,8 @@ pub(super) async fn delete_contents(
     project: &str,
 ) -> Result<bool, StepError> {
     let namespace = project_namespace(project);
-    let (mut is_empty, mut first_error) = (true, None);
+    let mut is_empty = true;
+    let mut first_error = None;
     let mut visited = Vec::new();
     for kind in kinds {
         if !kind.names.namespaced || !kind.is_deletable || visited.contains(&kind.stored_as) {
@@ -72,7 +73,8 @@ async fn delete_kind(
     kind: &KindName,
     namespace: &str,
 ) -> Result<bool, StepError> {
-    let (mut is_empty, mut first_error) = (true, None);
+    let mut is_empty = true;
+    let mut first_error = None;
     let mut pages = ctx.objects.pager(kind, Some(namespace)).page_size(PAGE_SIZE);
     while let Some(list) = pages.next().await? {
         let delete = |stored: StoredObject| async move { delete_object(ctx, api_server, kind, &stored).await };

@@ -138,7 +138,8 @@ async fn empty_project(
     kinds: &[ServedKind],
     step: &Step,
 ) -> Result<StepOutcome, StepError> {
-    let (name, namespace) = (&step.key.name, project_namespace(&step.key.name));
+    let name = &step.key.name;
+    let namespace = project_namespace(&step.key.name);
     // A purge reads no limits, so that it also works for a record that cannot be decoded.
     let period = match step.key.kind == DELETED_PROJECTS {
         true => Duration::ZERO,
@@ -166,7 +167,8 @@ async fn empty_project(
     let uptime_seconds = hanse_controller::uptime::read(&ctx.objects).await?;
     record.spec.expires_uptime_seconds = uptime_seconds.saturating_add(period.as_secs());
 
-    let (mut ops, key) = (vec![object.into_op()], ObjectKey::new(&DELETED_PROJECTS, "", name));
+    let mut ops = vec![object.into_op()];
+    let key = ObjectKey::new(&DELETED_PROJECTS, "", name);
     // The record exists if another finalizer has held the project, and it was deleted again.
     if is_kept && JsonObject::read(ctx, &key).await?.is_none() {
         ops.push(Op::put(key, &record, None)?);
@@ -186,7 +188,8 @@ async fn collect(
         GcAction::RemoveOwners(uids) => return object.update(ctx, |o| remove_owner_references(o, &uids)).await,
         GcAction::Keep | GcAction::Orphan | GcAction::RemoveFinalizer => return Ok(StepOutcome::Converged),
     };
-    let (key, mut revision) = (object.key.clone(), object.revision);
+    let key = object.key.clone();
+    let mut revision = object.revision;
     if unblock && let StepOutcome::Committed(commit) = object.update(ctx, unblock_owners).await? {
         revision = commit.revision;
     }
@@ -298,7 +301,8 @@ impl JsonObject {
     }
 
     fn into_op(self) -> Op {
-        let (key, expected) = (self.key, self.revision);
+        let key = self.key;
+        let expected = self.revision;
         if is_terminating(&self.value) && finalizers(&self.value).is_empty() {
             Op::Delete { key, expected }
         } else {

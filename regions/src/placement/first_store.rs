@@ -64,7 +64,8 @@ pub(super) async fn assign_store(
     group: Option<u32>,
     external_url: &str,
 ) -> Result<Op, StepError> {
-    let (id, key) = (&tenant.metadata.uid, object_ref.key(TENANT_STORES));
+    let id = &tenant.metadata.uid;
+    let key = object_ref.key(TENANT_STORES);
     if tenant.status.deletion.restores == 0 {
         let version = read_key_version(ctx).await?;
         let mut store = tenant_store(ctx, object_ref, id, cluster)?;

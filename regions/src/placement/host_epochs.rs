@@ -111,7 +111,8 @@ mod tests {
         })
         .await;
         sim.run_until_quiet().await;
-        let (store, hosts) = (sim.store("demo").await.unwrap().spec, sim.nodes["eu-1"].regions.hosts());
+        let store = sim.store("demo").await.unwrap().spec;
+        let hosts = sim.nodes["eu-1"].regions.hosts();
         assert_eq!(
             sim.agents["us"].last_intent().unwrap().tenants[0].epoch,
             store.epochs.current()

@@ -144,7 +144,8 @@ impl Hosts {
         let (namespace, name) = self.namespaced_name(tenant)?;
         let object_ref = ObjectRef { namespace, name };
         let find = |cache: &ManagementCache| {
-            let (vci, config) = (&cache.tenants.get(&object_ref)?.object, cache.config(&object_ref));
+            let vci = &cache.tenants.get(&object_ref)?.object;
+            let config = cache.config(&object_ref);
             // A newer tenant cluster of the same name may have another host.
             (vci.metadata.uid == tenant && config.objects_digest == digest).then(|| config.bundle(definition(vci)))
         };
@@ -217,7 +218,8 @@ mod tests {
 
     #[test]
     fn only_a_voter_is_in_charge_of_a_delegated_tenant() {
-        let (mut fixture, key) = (Fixture::new(), tenant_ref("a"));
+        let mut fixture = Fixture::new();
+        let key = tenant_ref("a");
         fixture.store("a", "eu").store("b", "eu");
         let mut store = fixture.cache.stores.object(&key).unwrap().clone();
         store.spec.delegation = Some(Default::default());

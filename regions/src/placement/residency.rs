@@ -168,7 +168,8 @@ mod tests {
     #[test]
     fn condition_names_whatever_is_outside_the_regions() {
         let regions = vec!["eu".to_owned()];
-        let (residency, stores) = (Residency { regions }, kinds::TENANT_STORES);
+        let residency = Residency { regions };
+        let stores = kinds::TENANT_STORES;
         let group = json!({ "spec": { "region": "eu" }, "status": { "id": 2 } }).to_string();
         for (kind, fields, expected) in [
             (stores, json!({ "group": 2 }), "its data is in eu"),
@@ -179,7 +180,8 @@ mod tests {
             (kinds::SNAPSHOTS, json!({ "file": {} }), "snapshots"),
             (kinds::SNAPSHOTS, json!({ "file": {}, "region": "eu" }), "its data"),
         ] {
-            let (mut cache, key) = (Locations::default(), ObjectRef::cluster_scoped("local"));
+            let mut cache = Locations::default();
+            let key = ObjectRef::cluster_scoped("local");
             let part = if kind == kinds::SNAPSHOTS { "status" } else { "spec" };
             let object = json!({ part: fields }).to_string();
             cache.apply(&Delta::put(kinds::STORE_GROUPS, key, group.clone(), 1));
@@ -193,7 +195,8 @@ mod tests {
     #[test]
     fn space_counts_only_once_it_is_placed() {
         let regions = vec!["eu".to_owned()];
-        let (residency, mut cache) = (Residency { regions }, Locations::default());
+        let residency = Residency { regions };
+        let mut cache = Locations::default();
         for (revision, scheduled, is_satisfied) in [(1, "False", true), (2, "True", false)] {
             let status = json!({ "conditions": [{ "type": "Scheduled", "status": scheduled }] });
             let space = json!({ "spec": { "clusterRef": { "cluster": "us" } }, "status": status }).to_string();

@@ -279,7 +279,8 @@ fn find_host<'a>(
     let region = cache.region_of_cluster(&tenant.spec.cluster_ref.cluster);
     groups.choose(region.or(request.region.as_deref())).map_err(no_group)?;
     groups.narrow(&mut candidates);
-    let (suspect, mut sound) = (suspect_hosts(cache, tenant, now), candidates.clone());
+    let suspect = suspect_hosts(cache, tenant, now);
+    let mut sound = candidates.clone();
     for candidate in &mut sound {
         candidate.unusable |= suspect.contains(&candidate.cluster.as_str());
     }
@@ -627,7 +628,8 @@ mod tests {
             ("sent store", true),
             ("sent status store", true),
         ] {
-            let (mut fixture, placement) = (Fixture::new(), Placement::default());
+            let mut fixture = Fixture::new();
+            let placement = Placement::default();
             let plan = |fixture: &Fixture, name| {
                 placement
                     .plan(&fixture.cache, &tenant_ref(name), START)
@@ -673,9 +675,11 @@ mod tests {
             ("ann a failing 9, ann b left 9, team c left 9", "eu"),
             ("ann a failing 9, bob a left 9", "eu"),
         ] {
-            let (mut fixture, mut new) = (Fixture::new(), vci("new"));
+            let mut fixture = Fixture::new();
+            let mut new = vci("new");
             for words in tenants.split(", ").map(|text| Vec::from_iter(text.split(' '))) {
-                let (mut tenant, at) = (vci(words[0]), before(words[3].parse().unwrap()));
+                let mut tenant = vci(words[0]);
+                let at = before(words[3].parse().unwrap());
                 let placement = match words[2] {
                     "left" => json!({"history": [{"from": "eu", "movedAt": at, "failure": "no image"}]}),
                     state => json!({"cluster": "eu", "failingSince": (state == "failing").then_some(at)}),

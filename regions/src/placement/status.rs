@@ -162,7 +162,8 @@ pub(crate) fn observe(
     status.placement.failing_since = (!stays && is_failing(cache, store, report)).then_some(since);
     set_host(cache, status, &store.cluster, store.epochs.current());
     cache.groups.observe(store, &mut status.store);
-    let (is_ready, is_asleep) = (status.phase == Phase::Ready, status.is_asleep());
+    let is_ready = status.phase == Phase::Ready;
+    let is_asleep = status.is_asleep();
     let latest = status.placement.history.last_mut();
     if let Some(change) = latest.filter(|change| change.ready_at.is_none() && !change.asleep) {
         change.ready_at = is_ready.then_some(now);

@@ -299,9 +299,13 @@ mod tests {
 
     #[tokio::test]
     async fn second_run_writes_only_changed_addresses() {
-        let (objects, clock, rng) = (objects(), ManualClock::new(START), SeededRng::new(1));
+        let objects = objects();
+        let clock = ManualClock::new(START);
+        let rng = SeededRng::new(1);
         let run = |seed: Seed| {
-            let (objects, clock, rng) = (&objects, &clock, &rng);
+            let objects = &objects;
+            let clock = &clock;
+            let rng = &rng;
             async move { bootstrap(objects, clock, rng, &seed).await.unwrap() }
         };
         run(seed()).await;
@@ -333,9 +337,12 @@ mod tests {
 
     #[tokio::test]
     async fn default_project_is_not_recreated_while_it_can_be_restored() {
-        let (objects, clock, rng) = (objects(), ManualClock::new(START), SeededRng::new(1));
+        let objects = objects();
+        let clock = ManualClock::new(START);
+        let rng = SeededRng::new(1);
         let name = ObjectRef::cluster_scoped(DEFAULT_PROJECT);
-        let (key, value) = (name.key(DELETED_PROJECTS), "{}".into());
+        let key = name.key(DELETED_PROJECTS);
+        let value = "{}".into();
         objects.commit(vec![Op::Create { key, value }]).await.unwrap();
         bootstrap(&objects, &clock, &rng, &seed()).await.unwrap();
         assert!(objects.get(&name.key(PROJECTS)).await.unwrap().is_none());
@@ -343,7 +350,9 @@ mod tests {
 
     #[tokio::test]
     async fn user_changes_are_preserved() {
-        let (objects, clock, rng) = (objects(), ManualClock::new(START), SeededRng::new(1));
+        let objects = objects();
+        let clock = ManualClock::new(START);
+        let rng = SeededRng::new(1);
         bootstrap(&objects, &clock, &rng, &seed()).await.unwrap();
         let key = ObjectRef::cluster_scoped(DEFAULT_PROJECT).key(PROJECTS);
         let stored = objects.get(&key).await.unwrap().unwrap();
@@ -370,7 +379,9 @@ mod tests {
 
     #[tokio::test]
     async fn revoked_admin_key_is_not_recreated_but_a_new_one_is_created() {
-        let (objects, clock, rng) = (objects(), ManualClock::new(START), SeededRng::new(1));
+        let objects = objects();
+        let clock = ManualClock::new(START);
+        let rng = SeededRng::new(1);
         bootstrap(&objects, &clock, &rng, &seed()).await.unwrap();
         let key = ObjectRef::cluster_scoped("k1").key(ACCESS_KEYS);
         let expected = objects.get(&key).await.unwrap().unwrap().revision;
@@ -394,7 +405,8 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_bootstraps_succeed() {
-        let (objects, clock) = (objects(), ManualClock::new(START));
+        let objects = objects();
+        let clock = ManualClock::new(START);
         let rngs: Vec<SeededRng> = (0..3).map(SeededRng::new).collect();
         let seed = seed();
         let all = rngs.iter().map(|rng| bootstrap(&objects, &clock, rng, &seed));

@@ -192,7 +192,8 @@ pub async fn reserve(
         if is_revoked(objects, &key_sha256).await? {
             return Err(JoinError::KeyRevoked);
         }
-        let (name, servers) = (request.name.to_owned(), objects.api::<Server>().list().await?);
+        let name = request.name.to_owned();
+        let servers = objects.api::<Server>().list().await?;
         let id = assign_id(&token, &name, members, &servers)?;
         let is_repeated = servers
             .iter()
@@ -321,7 +322,8 @@ async fn delete_server(objects: &Objects, name: &str, id: u64, revocation_uid: O
         let Some(server) = server.filter(|server| server.spec.id == id) else {
             return Ok(());
         };
-        let (mut ops, hash) = (vec![server.delete()], &server.spec.key_sha256);
+        let mut ops = vec![server.delete()];
+        let hash = &server.spec.key_sha256;
         if let Some(uid) = revocation_uid
             && !hash.is_empty()
             && !is_revoked(objects, hash).await?
@@ -349,7 +351,8 @@ async fn delete_server(objects: &Objects, name: &str, id: u64, revocation_uid: O
 ///
 /// Returns an error if the CSR is invalid or cannot be signed.
 pub fn certificate(ca: &Ca, csr_pem: &str, name: &str, hosts: &[String], now: Timestamp) -> Result<String, PkiError> {
-    let (mut ips, mut dns) = (Vec::new(), Vec::new());
+    let mut ips = Vec::new();
+    let mut dns = Vec::new();
     for host in hosts {
         match host.parse::<IpAddr>() {
             Ok(ip) => ips.push(ip),
@@ -514,11 +517,14 @@ mod tests {
 
     #[tokio::test]
     async fn name_of_a_removed_voter_is_free_only_in_its_region() {
-        let (objects, members, (_, csr)) = (objects(), initial_members(), generate_csr("x").unwrap());
+        let objects = objects();
+        let members = initial_members();
+        let (_, csr) = generate_csr("x").unwrap();
         let group = serde_json::json!({ "spec": { "region": "eu", "voters": ["eu-1", "old"] } });
         let put = Op::put(ObjectRef::cluster_scoped("local").key(STORE_GROUPS), &group, None).unwrap();
         objects.commit(vec![put]).await.unwrap();
-        let (us, eu) = (issue(&objects, "t1", "us").await, issue(&objects, "t2", "eu").await);
+        let us = issue(&objects, "t1", "us").await;
+        let eu = issue(&objects, "t2", "eu").await;
         let rejected = join(&objects, (&us, &csr, "old"), &members, START).await;
         assert!(matches!(rejected, Err(JoinError::VoterElsewhere(_))), "{rejected:?}");
         join(&objects, (&eu, &csr, "old"), &members, START).await.unwrap();
@@ -547,22 +553,26 @@ mod tests {
 
     #[tokio::test]
     async fn name_of_a_removed_learner_is_rejected() {
-        let (objects, members) = (objects(), initial_members());
-        let (token, (_, csr)) = (issue(&objects, "a", "us").await, generate_csr("x").unwrap());
+        let objects = objects();
+        let members = initial_members();
+        let token = issue(&objects, "a", "us").await;
+        let (_, csr) = generate_csr("x").unwrap();
         let first = join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
         let group = serde_json::json!({ "metadata": { "name": "g" }, "spec": { "region": "eu", "learner": "us-1" } });
         let key = ObjectRef::cluster_scoped("g").key(hanse_api::kinds::STORE_GROUPS);
         objects.commit(vec![Op::put(key, &group, None).unwrap()]).await.unwrap();
         join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
         retire(&objects, &SeededRng::new(2), "us-1", first.id).await.unwrap();
-        let (token, (_, csr)) = (issue(&objects, "b", "ap").await, generate_csr("x").unwrap());
+        let token = issue(&objects, "b", "ap").await;
+        let (_, csr) = generate_csr("x").unwrap();
         let rejected = join(&objects, (&token, &csr, "us-1"), &members, START).await;
         assert!(matches!(rejected, Err(JoinError::FormerLearner(_))), "{rejected:?}");
     }
 
     #[tokio::test]
     async fn enrolment_and_join_tokens_are_not_interchangeable() {
-        let (objects, rng) = (objects(), SeededRng::new(3));
+        let objects = objects();
+        let rng = SeededRng::new(3);
         let ca = Ca::generate("system", 10, START).unwrap();
         let (_, csr) = generate_csr("x").unwrap();
         let agents = enrolment::issue(&objects, &rng, "us", HOUR, START).await.unwrap();
@@ -579,8 +589,10 @@ mod tests {
     #[tokio::test]
     async fn concurrent_joins_get_distinct_ids_and_names() {
         let objects = objects();
-        let (a, b) = (issue(&objects, "a", "us").await, issue(&objects, "b", "ap").await);
-        let ((_, csr_a), (_, csr_b)) = (generate_csr("x").unwrap(), generate_csr("x").unwrap());
+        let a = issue(&objects, "a", "us").await;
+        let b = issue(&objects, "b", "ap").await;
+        let (_, csr_a) = generate_csr("x").unwrap();
+        let (_, csr_b) = generate_csr("x").unwrap();
         let members = initial_members();
         let (first, second) = tokio::join!(
             join(&objects, (&a, &csr_a, "n"), &members, START),

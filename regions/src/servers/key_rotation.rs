@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn key_is_replaced_once_per_request_and_not_by_a_removal_alone() {
-        let (mut fixture, key) = (Fixture::new(), tenant_ref("a"));
+        let mut fixture = Fixture::new();
+        let key = tenant_ref("a");
         fixture.tenant(&vci("a")).store("a", "eu");
         assert!(KeyRotation.plan(&fixture.cache, &key, START).steps.is_empty());
         for (name, version) in [("first", 1), ("second", 2)] {

@@ -112,7 +112,8 @@ impl Reconciler for Spaces {
             Work::RunTimers => "a sleep timer is due",
             Work::Release => "it has no namespace any more",
         };
-        let (key, stored) = (key.clone(), stored.clone());
+        let key = key.clone();
+        let stored = stored.clone();
         Plan::one(
             reason,
             Step {
@@ -243,7 +244,9 @@ impl Step {
             key: ObjectRef::cluster_scoped(name).key(SPACE_TEMPLATES),
             revision: template.revision,
         };
-        let (mut space, template, now) = (self.space.clone(), template.clone(), ctx.clock.wall());
+        let mut space = self.space.clone();
+        let template = template.clone();
+        let now = ctx.clock.wall();
         let rendered = crate::tenants::templates::render_for(&self.key, move || {
             apply_template(&mut space, &template, cluster.as_deref(), now);
             space
@@ -257,7 +260,8 @@ impl Step {
         if definition(&space) == definition(&self.stored.object) {
             return ctx.commit(ops).await;
         }
-        let (key, reason) = (self.key.key(SPACE_INSTANCES), format!("applied template {name}"));
+        let key = self.key.key(SPACE_INSTANCES);
+        let reason = format!("applied template {name}");
         with_change_reason(ctx, server, "update", &key, &reason)
             .commit(ops)
             .await
@@ -295,7 +299,8 @@ impl Step {
                 return ctx.commit(ops).await;
             }
         };
-        let (key, warning) = (self.key.key(SPACE_INSTANCES), [Notice::warning(reason, message)]);
+        let key = self.key.key(SPACE_INSTANCES);
+        let warning = [Notice::warning(reason, message)];
         let (space, _) = run(false);
         let ops = ctx.update_ops(key, &space, self.stored.revision, &warning).await?;
         ctx.commit(ops).await

@@ -66,7 +66,9 @@ fn choose_host(cache: &ManagementCache, space: &VirtualClusterInstance) -> Resul
         .ok_or_else(|| ("ProjectNotFound", "its project does not exist".to_owned()))?
         .object;
     let rules = status::rules(cache, project, space).map_err(|problem| (INVALID_POLICY, problem.0))?;
-    let (requested, mut fitting, mut obstacles) = (&space.spec.cluster_ref.cluster, Vec::new(), Vec::new());
+    let requested = &space.spec.cluster_ref.cluster;
+    let mut fitting = Vec::new();
+    let mut obstacles = Vec::new();
     for (ObjectRef { name, .. }, cluster) in cache.clusters.iter() {
         if !project.spec.allows_cluster(name) || !(requested.is_empty() || requested == name) {
             continue;
@@ -174,10 +176,8 @@ pub(super) fn observe(cache: &ManagementCache, space: &mut VirtualClusterInstanc
         return;
     }
     let intent = cache.spaces.intent(&cache.projects, space);
-    let (synced, objects) = (
-        synced(cache, space, &intent),
-        objects_applied(space, &intent, report(cache, space)),
-    );
+    let synced = synced(cache, space, &intent);
+    let objects = objects_applied(space, &intent, report(cache, space));
     if synced.is_true() {
         space.status.sleep.transition = None;
     }

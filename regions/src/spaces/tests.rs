@@ -135,7 +135,8 @@ fn intent_limits_what_the_project_limits_to_the_reservation() {
 fn idle_space_is_sleeping_once_its_agent_confirms_it() {
     let mut scenario = Scenario::new(json!({}));
     assert_eq!(scenario.report(SpaceState::Synced, ""), Phase::Ready);
-    let (cache, space) = (&scenario.fixture.cache, &mut scenario.space);
+    let cache = &scenario.fixture.cache;
+    let space = &mut scenario.space;
     space.metadata.annotations.insert(SLEEP_AFTER.into(), "60".into());
     let due = plan_work(cache, space, START).1.unwrap();
     assert!(matches!(plan_work(cache, space, due).0, Work::RunTimers));

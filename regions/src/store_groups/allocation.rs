@@ -108,7 +108,8 @@ fn missing_groups(cache: &ManagementCache) -> Vec<StoreGroup> {
         .filter(has_default)
         .map(|region| (region, region));
     let group = |(name, region): (&str, &str)| {
-        let (class, region) = (StoreClass::MultiRegion, region.to_owned());
+        let class = StoreClass::MultiRegion;
+        let region = region.to_owned();
         StoreGroup::new(
             &STORE_GROUPS,
             "",
@@ -128,7 +129,8 @@ fn missing_groups(cache: &ManagementCache) -> Vec<StoreGroup> {
 
 /// Returns `group` with its founder, if it needs an ID. A founder that has left may have used the previous ID.
 fn with_founder(cache: &ManagementCache, group: &StoreGroup) -> Option<StoreGroup> {
-    let (spec, status) = (&group.spec, &group.status);
+    let spec = &group.spec;
+    let status = &group.status;
     let mut voters = Vec::from_iter(cache.servers.objects());
     voters.retain(|server| !spec.is_regional() || spec.voters.contains(&server.metadata.name));
     let has_founder = status.id != 0 && voters.iter().any(|server| server.spec.id == status.founder);

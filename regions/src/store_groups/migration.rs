@@ -235,7 +235,8 @@ async fn advance(ctx: &StepCtx, step: &Step) -> Result<Advance, StoreError> {
 
 /// Writes `advance` to the current objects, which may have changed since the plan.
 async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOutcome, StepError> {
-    let (namespace, name) = (&step.key.namespace, &step.key.name);
+    let namespace = &step.key.namespace;
+    let name = &step.key.name;
     let store = ctx
         .objects
         .api::<TenantStore>()
@@ -260,7 +261,8 @@ async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOut
         .as_ref()
         .map(|tenant| tenant.status.store.clone())
         .unwrap_or_default();
-    let (before, mut ops) = (store.spec.clone(), Vec::new());
+    let before = store.spec.clone();
+    let mut ops = Vec::new();
     let mut abandoned_copy = None;
     if matches!(advance, Advance::Made(Progress::Aborted { .. })) {
         fence_source(ctx, step, before.epochs.current()).await?;

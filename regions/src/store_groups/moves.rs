@@ -93,8 +93,11 @@ impl Reconciler for StoreMoves {
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
-        let (mut tenant, mut store) = (step.tenant.object.as_ref().clone(), step.store.object.as_ref().clone());
-        let (status, now, mut ops) = (&mut tenant.status.store, ctx.clock.wall(), Vec::new());
+        let mut tenant = step.tenant.object.as_ref().clone();
+        let mut store = step.store.object.as_ref().clone();
+        let status = &mut tenant.status.store;
+        let now = ctx.clock.wall();
+        let mut ops = Vec::new();
         let notice = match &step.target {
             Ok(CachedObject {
                 object: target,
@@ -140,8 +143,11 @@ impl Reconciler for StoreMoves {
 
 impl StoreMoves {
     fn plan_move(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Option<Plan<Step>> {
-        let ((tenant, _), store, project) = (cache.placed(key)?, cache.stores.get(key)?, project_of(cache, key)?);
-        let (spec, status) = (&store.object.spec, &tenant.object.status);
+        let (tenant, _) = cache.placed(key)?;
+        let store = cache.stores.get(key)?;
+        let project = project_of(cache, key)?;
+        let spec = &store.object.spec;
+        let status = &tenant.object.status;
         let current = cache.groups.by_id(spec.group_id())?.object.as_ref();
         if spec.migration.is_some() || spec.cluster.is_empty() {
             return None;
@@ -245,7 +251,8 @@ fn automatic_target(
     tenant: &VirtualClusterInstance,
     current: &StoreGroup,
 ) -> Option<u32> {
-    let (status, placement) = (&tenant.status, &tenant.status.placement);
+    let status = &tenant.status;
+    let placement = &tenant.status.placement;
     let is_pinned = status.store.pinned || StoreRequest::of(&tenant.spec.settings).group == BUILT_IN_NAME;
     // A control plane that is starting or moving is not disturbed without need.
     let stays = current.status.id != BUILT_IN_ID || is_pinned || status.phase == Phase::Pending;
@@ -256,7 +263,8 @@ fn automatic_target(
         .filter(|region| !region.is_empty())
         .unwrap_or(&placement.region);
     let class = current.spec.is_regional().then_some(StoreClass::Regional);
-    let (choice, request) = (available(cache, project), StoreRequest { class, group: "" });
+    let choice = available(cache, project);
+    let request = StoreRequest { class, group: "" };
     let chosen = match choice.choose(request, Some(home)) {
         Err(_) if project.spec.residency.is_bound() => choice.choose(request, None).ok()?,
         chosen => chosen.ok()?,

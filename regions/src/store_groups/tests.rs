@@ -399,7 +399,8 @@ async fn stranded(is_released: bool) -> Simulation {
         .into_iter()
         .flatten()
     {
-        let (number, action) = (store.migration.unwrap().number, Some(action));
+        let number = store.migration.unwrap().number;
+        let action = Some(action);
         source
             .change_space(&store.tenant, ChangeSpace { number, action })
             .await
@@ -460,8 +461,10 @@ async fn region_sleeps_wakes_and_fails_over_without_the_management_group() {
     request(&sim, "target", "eu-local").await;
     sim.advance(Duration::from_secs(20)).await;
     let running = |sim: &Simulation, host: &str| sim.agents[host].last_intent().unwrap().tenants;
-    let (before, registry) = (running(&sim, "eu"), sim.start_registry("eu", LOCAL));
-    let (hosts, id) = (sim.nodes["eu-1"].regions.hosts().clone(), &before[0].tenant);
+    let before = running(&sim, "eu");
+    let registry = sim.start_registry("eu", LOCAL);
+    let hosts = sim.nodes["eu-1"].regions.hosts().clone();
+    let id = &before[0].tenant;
     let tenants = registry.api::<VirtualClusterInstance>().within("p-default");
     let conditions = sim.vci("shop").await.unwrap().status.conditions;
     sim.until("the handover", |_| hosts.registry_of(id).is_some()).await;
@@ -563,7 +566,8 @@ async fn interrupted_placement_keeps_its_group_under_another_lease_holder() {
 
 #[tokio::test]
 async fn group_that_is_down_delays_only_its_own_purges() {
-    let (sim, key) = (upgraded().await, |name: &str| tenant_ref(name).key(RETAINED_STORES));
+    let sim = upgraded().await;
+    let key = |name: &str| tenant_ref(name).key(RETAINED_STORES);
     set_local(&sim, LinkState::Partitioned, 10).await;
     for (name, id) in [("a", LOCAL), ("b", EU)] {
         let store = json!({ "metadata": { "name": name }, "spec": { "tenant": name, "group": id } });

@@ -37,7 +37,8 @@ fn belongs_in_region(cache: &ManagementCache, key: &ObjectRef, group: &StoreGrou
     let Some((cached, TenantStore { spec: store, .. })) = cache.placed(key) else {
         return false;
     };
-    let (status, host) = (&cached.object.status, cache.clusters.get_by_name(&store.cluster));
+    let status = &cached.object.status;
+    let host = cache.clusters.get_by_name(&store.cluster);
     !is_external(&cached.object)
         && host.is_some_and(|host| host.object.status.has_report())
         && cache.region_of_cluster(&store.cluster) == Some(group.spec.region.as_str())
@@ -50,7 +51,8 @@ fn belongs_in_region(cache: &ManagementCache, key: &ObjectRef, group: &StoreGrou
 }
 
 fn plan_change(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Option<Plan<Step>> {
-    let (store, tenant) = (cache.stores.get(key)?, cache.tenants.get(key));
+    let store = cache.stores.get(key)?;
+    let tenant = cache.tenants.get(key);
     let current = store.object.spec.delegation;
     let id = current.map_or(store.object.spec.group_id(), |current| current.group);
     let record = cache.registries.get_by_name(&id.to_string());
@@ -94,7 +96,9 @@ fn plan_change(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Opti
         key: ObjectRef::cluster_scoped(id.to_string()).key(REGIONAL_REGISTRIES),
         revision: record.map_or(0, |record| record.revision),
     };
-    let (key, tenant, store) = (key.clone(), tenant.cloned(), store.clone());
+    let key = key.clone();
+    let tenant = tenant.cloned();
+    let store = store.clone();
     Some(Plan::one(
         reason,
         Step {
@@ -148,7 +152,8 @@ impl Reconciler for Delegations {
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
-        let (mut store, mut notices) = (step.store.object.as_ref().clone(), Vec::new());
+        let mut store = step.store.object.as_ref().clone();
+        let mut notices = Vec::new();
         let previous = std::mem::replace(&mut store.spec.delegation, step.delegation);
         let is_void = previous.is_some() && step.delegation.is_none();
         if is_void {

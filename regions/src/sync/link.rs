@@ -76,7 +76,8 @@ impl<'a> Link<'a> {
             applied: watch::Sender::new([0; 2]),
             mirrored: watch::Sender::new(0),
         };
-        let (name, [region, management]) = (regional.group.to_string(), link.stores.clone());
+        let name = regional.group.to_string();
+        let [region, management] = link.stores.clone();
         let record = link
             .bounded(management.api::<RegionalRegistry>().get_opt(&name))
             .await?;
@@ -147,7 +148,8 @@ impl<'a> Link<'a> {
             key: key_of(&self.record),
             revision: self.fences[side],
         }];
-        let (key, revision) = (self.ctx.fence.scope.lease_key(), self.ctx.fence.token);
+        let key = self.ctx.fence.scope.lease_key();
+        let revision = self.ctx.fence.token;
         fenced.extend((side == REGION).then_some(Op::Require { key, revision }));
         let fences = fenced.len();
         fenced.extend(ops);
@@ -161,7 +163,8 @@ impl<'a> Link<'a> {
 
     /// Like [`Self::commit`], and waits until the view has the commit, so that no job starts from an older state.
     pub(super) async fn write(&self, side: usize, ops: Vec<Op>) -> Result<i64, SyncError> {
-        let (revision, mut applied) = (self.commit(side, ops).await?, self.applied.subscribe());
+        let revision = self.commit(side, ops).await?;
+        let mut applied = self.applied.subscribe();
         self.bounded(async { Ok(applied.wait_for(|applied| applied[side] >= revision).await.is_ok()) })
             .await?;
         Ok(revision)

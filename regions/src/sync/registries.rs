@@ -66,10 +66,12 @@ impl Reconciler for RegistryRecords {
     async fn step(&self, ctx: &StepCtx, now: &Timestamp) -> Result<StepOutcome, StepError> {
         let objects = &ctx.objects;
         let mut records = objects.api::<RegionalRegistry>().local().list().await?;
-        let (mut groups, mut ops) = (objects.api::<StoreGroup>().local().list().await?, Vec::new());
+        let mut groups = objects.api::<StoreGroup>().local().list().await?;
+        let mut ops = Vec::new();
         groups.retain(|group| has_registry(group));
         for group in &mut groups {
-            let (id, region) = (group.status.id, group.spec.region.clone());
+            let id = group.status.id;
+            let region = group.spec.region.clone();
             let record = records.extract_if(.., |record| record.spec.group == id).next();
             // A group changes its region when its learner is promoted, which may lack the latest writes.
             if record.as_ref().is_none_or(|record| record.spec.region != region) {

@@ -83,14 +83,18 @@ pub(crate) fn register(
 ) {
     let help = "Failed attempts to copy objects between a regional registry and the management group.";
     let errors = metrics::register(registry, metrics::counter("hanse_registry_sync_errors_total", help));
-    let (regional, cache) = (manager.registry().cloned(), Arc::clone(cache));
+    let regional = manager.registry().cloned();
+    let cache = Arc::clone(cache);
     if regional.is_none() {
         cache.export_gauges(registry, "cut_off", registries::gauges);
     }
     manager.on_fleet_lease(move |tenure| {
-        let (ctx, cancel, errors) = (tenure.ctx.clone(), tenure.cancel.clone(), errors.clone());
+        let ctx = tenure.ctx.clone();
+        let cancel = tenure.cancel.clone();
+        let errors = errors.clone();
         if let Some(regional) = regional.clone() {
-            let (has_calls, inspector) = (Arc::clone(&has_calls), inspector.clone());
+            let has_calls = Arc::clone(&has_calls);
+            let inspector = inspector.clone();
             tenure.spawn("sync", async move {
                 cancel
                     .run_until_cancelled(Box::pin(run(&ctx, &regional, has_calls, &inspector, &errors)))
@@ -109,7 +113,8 @@ pub(crate) fn register(
 }
 
 async fn run(ctx: &StepCtx, regional: &Regional, has_calls: HasCalls, inspector: &Inspector, errors: &IntCounter) {
-    let (group, mut last_error) = (regional.group, String::new());
+    let group = regional.group;
+    let mut last_error = String::new();
     loop {
         let session = async {
             let link = Link::open(ctx, regional, Arc::clone(&has_calls), inspector).await?;
@@ -139,7 +144,8 @@ async fn run(ctx: &StepCtx, regional: &Regional, has_calls: HasCalls, inspector:
 
 /// Records that a new registry is filled, or else writes heartbeats. A complete one follows all earlier changes.
 async fn announce(link: &Link<'_>, backlog: &watch::Sender<Backlog>) -> Result<(), SyncError> {
-    let (record, clock) = (&link.record, &link.ctx.clock);
+    let record = &link.record;
+    let clock = &link.ctx.clock;
     let mut progress = backlog.subscribe();
     // The sender outlives these waits, so they cannot fail.
     progress.wait_for(|backlog| backlog.round > 0).await.ok();
@@ -214,7 +220,8 @@ fn observe(link: &Link<'_>, view: &mut View, side: usize, item: Option<WatchItem
     };
     let mut units = Vec::new();
     for event in events {
-        let (is_put, row) = (event.r#type == i32::from(EventType::Put), event.kv.unwrap_or_default());
+        let is_put = event.r#type == i32::from(EventType::Put);
+        let row = event.kv.unwrap_or_default();
         units.extend(view.apply(side, &row.key, is_put.then_some(&row.value[..]), revision));
     }
     link.applied
@@ -223,14 +230,17 @@ fn observe(link: &Link<'_>, view: &mut View, side: usize, item: Option<WatchItem
 }
 
 async fn follow(link: &Link<'_>, backlog: &watch::Sender<Backlog>, errors: &IntCounter) -> Result<(), SyncError> {
-    let (spec, clock) = (&link.record.spec, &link.ctx.clock);
-    let (mut view, mut behind) = (View::new(spec.group, spec.generation), BTreeSet::from([Unit::Shared]));
+    let spec = &link.record.spec;
+    let clock = &link.ctx.clock;
+    let mut view = View::new(spec.group, spec.generation);
+    let mut behind = BTreeSet::from([Unit::Shared]);
     let mut region = load(link, REGION, &mut view, &mut behind).await?;
     let mut management = load(link, MANAGEMENT, &mut view, &mut behind).await?;
     // Tenant clusters wait for the shared objects, so they must not take all slots.
     let mut queues = [FairQueue::<Unit>::new(KINDS.len()), FairQueue::new(CONCURRENCY)];
     let lane = |unit: &Unit| usize::from(matches!(unit, Unit::Tenant(_)));
-    let (mut woken, mut runs) = (Vec::from_iter(behind), FuturesUnordered::new());
+    let mut woken = Vec::from_iter(behind);
+    let mut runs = FuturesUnordered::new();
     let mut settled = BTreeMap::<Unit, Settled>::new();
     loop {
         let now = clock.mono();
@@ -305,7 +315,8 @@ mod tests {
 
     #[tokio::test]
     async fn heartbeat_does_not_wait_for_a_slow_tenant() {
-        let (mut backlog, clock) = (Backlog::default(), SystemClock::shared());
+        let mut backlog = Backlog::default();
+        let clock = SystemClock::shared();
         backlog.add(&[Unit::Tenant(ObjectRef::new("p-default", "a"))]);
         backlog.round += 1;
         let (_sender, mut progress) = watch::channel(backlog);

@@ -82,7 +82,8 @@ async fn start(objects: &Objects, mut manager: Manager, supervisor: &Supervisor)
 }
 
 async fn lease(objects: &Objects) -> StepCtx {
-    let (rng, scope) = (SystemRng::shared(), Scope::Fleet);
+    let rng = SystemRng::shared();
+    let scope = Scope::Fleet;
     let token = patch(objects, &kinds::REGION_LEASES, scope.lease_name(), json!({})).await;
     StepCtx {
         objects: objects.clone(),
@@ -103,7 +104,8 @@ async fn add_machine(objects: &Objects, name: &str) {
 
 /// Delegates a tenant cluster that has the machine `old`, and cuts off its region, which replaces that with `new`.
 async fn diverged(supervisor: &Supervisor) -> (Objects, Objects, Arc<FaultyStore>) {
-    let (management, region) = (objects(), objects());
+    let management = objects();
+    let region = objects();
     let group = json!({ "spec": { "region": "eu" }, "status": { "id": 2, "established": true } });
     let host = json!({ "spec": { "region": "eu" }, "status": { "agentVersion": "test" } });
     let record = json!({ "spec": { "group": 2, "region": "eu", "generation": 1 } });
@@ -131,7 +133,8 @@ async fn diverged(supervisor: &Supervisor) -> (Objects, Objects, Arc<FaultyStore
     until(&region, &TENANT_STORES, &["a"]).await;
     link.set(LinkState::Partitioned);
     for (kind, name) in [(NODE_CLAIMS, "old"), (PROVIDER_RECORDS, "p.state.old")] {
-        let (key, expected) = (key(&kind, name), get(&region, &kind, name).await.1.unwrap());
+        let key = key(&kind, name);
+        let expected = get(&region, &kind, name).await.1.unwrap();
         region.commit(vec![Op::Delete { key, expected }]).await.unwrap();
     }
     add_machine(&region, "new").await;
@@ -508,7 +511,8 @@ async fn grant_that_is_on_its_way_at_a_take_back_is_returned_too() {
         let record = json!({ "spec": { "group": 2, "region": "eu", "generation": 1 } });
         patch(side, &kinds::REGIONAL_REGISTRIES, "2", record).await;
     }
-    let (name, pods) = ("compute.2.1", json!({ "pods": "3000000000" }));
+    let name = "compute.2.1";
+    let pods = json!({ "pods": "3000000000" });
     patch(
         &region,
         &kinds::ALLOWANCE_REPORTS,
@@ -530,14 +534,16 @@ async fn grant_that_is_on_its_way_at_a_take_back_is_returned_too() {
             new_receipt: None,
         }],
     };
-    let (ctx, inspector) = (lease(&region).await, inspector(&region));
+    let ctx = lease(&region).await;
+    let inspector = inspector(&region);
     let regional = Regional {
         group: 2,
         region: "eu".into(),
         management,
     };
     let link = super::link::Link::open(&ctx, &regional, Arc::new(|_: &ObjectRef| false), &inspector);
-    let (link, mut settled) = (link.await.unwrap(), Default::default());
+    let link = link.await.unwrap();
+    let mut settled = Default::default();
     link.applied.send_replace([i64::MAX; 2]);
     let arrives_late = async {
         for _ in (0..6000).take_while(|_| link.mirrored.receiver_count() == 0) {

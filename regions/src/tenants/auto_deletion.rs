@@ -140,7 +140,8 @@ impl Reconciler for AutoDeletion {
                     .await;
             }
         }
-        let (tenant, warning) = (&step.tenant, step.warning.as_slice());
+        let tenant = &step.tenant;
+        let warning = step.warning.as_slice();
         let ops = ctx.update_ops(key.clone(), tenant, step.revision, warning).await?;
         if step.tenant.metadata.deletion_timestamp.is_none() {
             return ctx.commit(ops).await;

@@ -142,7 +142,8 @@ async fn assert_no_orphans(sim: &Simulation, uids: &[String]) -> Vec<String> {
 
 /// Restores a tenant cluster as the gateway would.
 async fn restore(sim: &Simulation, (name, uid): (&str, &str), new_name: &str) {
-    let (source, target) = (tenant_ref(&record_name(name, uid)), tenant_ref(new_name));
+    let source = tenant_ref(&record_name(name, uid));
+    let target = tenant_ref(new_name);
     let (record, record_revision): (DeletedVirtualCluster, i64) =
         sim.get(DELETED_VIRTUAL_CLUSTERS, &source).await.unwrap();
     let (store, store_revision): (TenantStore, i64) = sim.get(RETAINED_STORES, &source).await.unwrap();
@@ -309,10 +310,8 @@ async fn restore_keeps_data_and_keys_under_a_higher_epoch_and_prefers_the_old_ho
         }
         restore(&sim, (name, &uid), new_name).await;
         sim.run_until_quiet().await;
-        let (vci, store) = (
-            sim.vci(new_name).await.unwrap(),
-            sim.store(new_name).await.unwrap().spec,
-        );
+        let vci = sim.vci(new_name).await.unwrap();
+        let store = sim.store(new_name).await.unwrap().spec;
         assert_eq!(vci.status.phase, Phase::Ready, "{:#?}", vci.status);
         assert_eq!(
             (

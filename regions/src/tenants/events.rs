@@ -45,12 +45,14 @@ pub(crate) async fn update_tenant(
     }
     // If the stored revision differs, the commit fails anyway.
     if let Some(before) = before.filter(|before| before.revision == expected) {
-        let (before, after) = (&before.status, &tenant.status);
+        let before = &before.status;
+        let after = &tenant.status;
         let mut notices = super::settings::events(before, after);
         notices.extend(super::sleep_status::woken_message(before, after).map(|text| Notice::normal("Woken", text)));
         notices.extend(status_event(before, tenant));
         notices.extend(super::upgrades::event(before, after));
-        let (events, about) = (ctx.events(), &tenant.metadata);
+        let events = ctx.events();
+        let about = &tenant.metadata;
         ops.extend(events.record(VIRTUAL_CLUSTER_INSTANCES, about, &notices).await?);
     }
     ctx.commit(ops).await

@@ -130,10 +130,12 @@ mod tests {
         let (tenant, genuine) = registered("shop", "secret");
         let mut fixture = Fixture::new();
         fixture.tenant(&tenant);
-        let (mut from_status, mut malformed) = (genuine.clone(), genuine.clone());
+        let mut from_status = genuine.clone();
+        let mut malformed = genuine.clone();
         from_status.proof.digest = tenant.status.registration_hash;
         malformed.release.namespace = "../other".into();
-        let (guessed, unknown) = (registered("shop", "guess").1, registered("gone", "secret").1);
+        let guessed = registered("shop", "guess").1;
+        let unknown = registered("gone", "secret").1;
         let mut reported = vec![
             from_status,
             malformed,

@@ -229,7 +229,8 @@ pub(crate) fn observe(
 
 fn condition(status: &HelmStatus, desired: &HelmConfig, report: Option<&TenantReport>, how: &str) -> Option<Condition> {
     let no = |reason, message: String| Some(Condition::no(CONFIGURATION_APPLIED, reason, message));
-    let (running, target) = (&status.chart_version, &desired.chart.version);
+    let running = &status.chart_version;
+    let target = &desired.chart.version;
     let is_applied = status.applied.as_ref().map(|applied| applied == desired);
     let failed = report.and_then(|report| report.failed_config.as_ref());
     let error = failed

@@ -143,7 +143,8 @@ fn progress(fixture: &Fixture) -> String {
 }
 
 pub(super) fn check_move(fixture: &Fixture, to: &str) -> Result<(), String> {
-    let (cache, project) = (&fixture.cache, fixture.cache.projects.get_by_name("default").unwrap());
+    let cache = &fixture.cache;
+    let project = fixture.cache.projects.get_by_name("default").unwrap();
     let tenant = (&tenant_ref("demo"), &demo(fixture));
     let candidates =
         crate::placement::status::candidates(cache, tenant.0, tenant.1, &project.object, &Rules::default());
@@ -171,7 +172,8 @@ fn sleeping_release_stays_listed_until_it_is_reassigned() {
 fn deleted_release_is_kept_wherever_its_region_has_run_it() {
     let mut fixture = fixture();
     place(&mut fixture, |_| {}).unwrap();
-    let (key, delegation) = (tenant_ref("demo"), Some(hanse_api::fleet::Delegation::default()));
+    let key = tenant_ref("demo");
+    let delegation = Some(hanse_api::fleet::Delegation::default());
     edit(&mut fixture, |tenant| {
         (tenant.status.store.delegation, tenant.metadata.deletion_timestamp) = (delegation, Some(START));
     });
@@ -258,7 +260,8 @@ fn state_in_the_cluster_excludes_quotas_and_moves() {
 
 #[test]
 fn concurrent_placements_never_share_a_host_namespace() {
-    let (mut fixture, placement) = (fixture(), scheduler::Placement::default());
+    let mut fixture = fixture();
+    let placement = scheduler::Placement::default();
     let plans = [("x-v-y", "z"), ("x", "y-v-z")].map(|(project, name)| {
         let mut tenant = vci(name);
         tenant.spec.cluster_ref.cluster = "a".into();

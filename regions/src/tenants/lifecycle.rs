@@ -328,7 +328,8 @@ fn compute_status(
         deployed(&host, report),
         ready(&host, report),
     ];
-    let (config, current) = (cache.config(object_ref), report.filter(|_| host.online));
+    let config = cache.config(object_ref);
+    let current = report.filter(|_| host.online);
     tenant.status.nodes = Some(cache.node_kinds.of(object_ref, tenant, config));
     observed.extend(replicas::observe(cache, config, tenant, spec, current));
     let direct_url = cache.domain_of(object_ref).map(|domain| domain.url(&spec.tenant));
@@ -552,7 +553,8 @@ mod tests {
 
     #[test]
     fn status_of_a_new_tenant_waits_for_its_template_but_not_for_ever() {
-        let (mut fixture, mut demo) = (Fixture::new(), vci("demo"));
+        let mut fixture = Fixture::new();
+        let mut demo = vci("demo");
         demo.spec.template_ref = serde_json::from_str(r#"{"name": "small"}"#).unwrap();
         demo.status.conditions.set(Condition::yes(SCHEDULED, "", ""), 1, START);
         fixture.tenant(&demo).store("demo", "eu");

@@ -102,7 +102,8 @@ mod tests {
             (pool, None, None, NodeKind::Simulated),
             (pool, None, Some("cloud"), NodeKind::PartlySimulated),
         ] {
-            let (mut fixture, mut tenant) = (Fixture::new(), vci("a"));
+            let mut fixture = Fixture::new();
+            let mut tenant = vci("a");
             let lab = json!({ "metadata": { "name": "lab" }, "spec": { "simulated": {} } });
             fixture.put(NODE_PROVIDERS, &ObjectRef::cluster_scoped("lab"), &lab);
             if let Some(provider) = claim {

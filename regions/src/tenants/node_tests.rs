@@ -68,7 +68,8 @@ struct Tenant {
 impl Tenant {
     /// Applies `intent`, schedules the pods, and returns the report.
     fn report(&mut self, intent: &NodesIntent, sim: &Simulation) -> Value {
-        let (now, cloud) = (sim.clock.mono(), sim.cloud.0.lock());
+        let now = sim.clock.mono();
+        let cloud = sim.cloud.0.lock();
         let mut nodes = Vec::new();
         self.running = 0;
         for node in &intent.nodes {
@@ -76,7 +77,8 @@ impl Tenant {
                 continue;
             }
             let age = now - *self.nodes.entry(node.name.clone()).or_insert(now);
-            let (is_ready, has_gpu) = (age >= self.delays.0, age >= self.delays.1);
+            let is_ready = age >= self.delays.0;
+            let has_gpu = age >= self.delays.1;
             let has_pod = has_gpu && !node.is_cordoned() && self.running < self.pods;
             self.running += usize::from(has_pod);
             let gpus = u8::from(has_gpu).to_string();
@@ -138,7 +140,8 @@ impl World {
 
     /// Changes an object, or creates it.
     async fn edit(&self, kind: KindName, object_ref: &ObjectRef, change: impl FnOnce(&mut Value)) {
-        let (key, name) = (object_ref.key(kind), &object_ref.name);
+        let key = object_ref.key(kind);
+        let name = &object_ref.name;
         let stored = self.sim.objects.get(&key).await.unwrap();
         let mut object = match &stored {
             Some(stored) => serde_json::from_slice(&stored.value).unwrap(),
@@ -196,10 +199,8 @@ impl World {
     async fn report_pending(&self, server: &str, count: u32, can_resend: bool) -> Receipt {
         let shapes = json!({ "job": { "requests": { "cpu": "999" } } });
         let report = json!({ "shapes": shapes, "pending": { "job": { "count": count } } }).to_string();
-        let (calls, caller) = (
-            self.sim.nodes[server].regions.nodes().calls(),
-            self.caller("eu").await.unwrap(),
-        );
+        let calls = self.sim.nodes[server].regions.nodes().calls();
+        let caller = self.caller("eu").await.unwrap();
         let receipt = calls.report(&caller, report.as_bytes(), can_resend).await.unwrap();
         self.sim.advance(Duration::from_secs(5)).await;
         assert_eq!(
@@ -233,7 +234,8 @@ impl World {
             }
             self.tick().await;
         }
-        let (claims, pools) = (self.claims().await, self.list(NODE_POOL_SETS).await);
+        let claims = self.claims().await;
+        let pools = self.list(NODE_POOL_SETS).await;
         panic!(
             "timed out waiting for: {what}; {claims:#?} {pools:#?} {:#?}",
             self.sim.status()
@@ -520,7 +522,8 @@ async fn calls_of_an_earlier_host_and_oversized_reports_are_rejected() {
 #[tokio::test]
 async fn changing_report_is_not_written_and_yields_to_one_that_another_server_stores() {
     let world = World::new(in_cloud(), &["eu", "us"]).await;
-    let (key, mut revisions) = (tenant_ref("eu").key(NODE_OBSERVATIONS), Vec::new());
+    let key = tenant_ref("eu").key(NODE_OBSERVATIONS);
+    let mut revisions = Vec::new();
     world.sim.advance(TICK).await;
     for count in [1, 2] {
         world.report_pending("eu-1", count, true).await;
@@ -585,7 +588,8 @@ async fn sleep_loses_a_machine_that_is_still_being_drained() {
     world.tenant("eu").pods = 1;
     world.until_running(1).await;
     world.tenants.clear();
-    let (name, now) = (world.claims().await.remove(0).metadata.name, world.sim.clock.wall());
+    let name = world.claims().await.remove(0).metadata.name;
+    let now = world.sim.clock.wall();
     let delete = |claim: &mut Value| claim["metadata"]["deletionTimestamp"] = json!(now);
     world.edit(NODE_CLAIMS, &tenant_ref(&name), delete).await;
     let is_draining = |_: &World, claims: &[NodeClaim]| claims.iter().any(|claim| claim.status.phase == "Draining");
@@ -603,7 +607,8 @@ async fn sleep_loses_a_machine_that_is_still_being_drained() {
 
 #[tokio::test]
 async fn connection_test_outlasts_its_coordinator_and_decides_whether_the_provider_is_ready() {
-    let (mut world, dc) = (World::new(in_cloud(), &["eu"]).await, ObjectRef::cluster_scoped("dc"));
+    let mut world = World::new(in_cloud(), &["eu"]).await;
+    let dc = ObjectRef::cluster_scoped("dc");
     for (request, is_broken, started, shown) in [(1, true, 1, "Degraded"), (2, false, 3, "Available")] {
         world.sim.cloud.0.lock().is_broken = is_broken;
         let ask = |object: &mut Value| object["status"]["requestedTest"] = json!(request);

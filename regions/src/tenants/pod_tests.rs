@@ -68,7 +68,8 @@ fn replicas_prefer_pod_and_the_runtime_follows_the_host() {
 #[test]
 fn placement_counts_the_size_of_awake_control_planes() {
     for (count, sleeping_since, host) in [(2, None, "a"), (3, Some(START), "b"), (4, Some(START), "a")] {
-        let (mut fixture, mut other) = (fixture(), vci("other"));
+        let mut fixture = fixture();
+        let mut other = vci("other");
         replicas(2)(&mut other);
         other.status.sleep.sleeping_since = sleeping_since;
         fixture.tenant(&other).store("other", "b");
@@ -106,7 +107,8 @@ fn control_plane_grows_and_wakes_only_within_the_capacity() {
 #[test]
 fn shrinking_control_plane_keeps_its_capacity_until_the_agent_reports_the_new_size() {
     for (reported, host, running) in [(3, "a", 1), (1, "b", 2)] {
-        let (mut fixture, mut shrunk) = (fixture(), vci("shrunk"));
+        let mut fixture = fixture();
+        let mut shrunk = vci("shrunk");
         replicas(1)(&mut shrunk);
         shrunk.status.placement.cluster = "b".into();
         fixture.tenant(&shrunk).store("shrunk", "b").intent("b", &["shrunk"]);

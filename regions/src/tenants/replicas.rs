@@ -46,7 +46,8 @@ pub(crate) fn observe(
     store: &TenantStoreSpec,
     report: Option<&TenantReport>,
 ) -> Option<Condition> {
-    let (size, cluster) = (config.size_of(tenant), &store.cluster);
+    let size = config.size_of(tenant);
+    let cluster = &store.cluster;
     let status = &mut tenant.status;
     let is_running = status.runtime == Some(Runtime::Pod) && !status.is_asleep();
     let ready = report.and_then(|report| report.ready_replicas).unwrap_or(0);

@@ -253,10 +253,8 @@ impl Reconciler for Retention {
                 .await
             }
             Step::ExpireProject(project, revision) => {
-                let (mut project, key) = (
-                    project.clone(),
-                    ObjectRef::cluster_scoped(&project.metadata.name).key(DELETED_PROJECTS),
-                );
+                let key = ObjectRef::cluster_scoped(&project.metadata.name).key(DELETED_PROJECTS);
+                let mut project = project.clone();
                 project.metadata.deletion_timestamp = Some(ctx.clock.wall());
                 project.metadata.finalizers = vec![FINALIZER_CONTENTS.to_owned()];
                 with_deletion_reason(ctx, &self.server, &key, "expired")

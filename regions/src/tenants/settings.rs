@@ -63,7 +63,9 @@ pub(crate) fn observe(
 fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Option<Condition> {
     // Only a definition that was stored before this version can be invalid.
     if let Some(error) = config.errors.first() {
-        let (path, field, reason) = (definition_path(tenant), &error.field, &error.message);
+        let path = definition_path(tenant);
+        let field = &error.field;
+        let reason = &error.message;
         let message = format!("correct {path}.{field}, which has no effect: {reason}");
         return Some(Condition::no(SPEC_SUPPORTED, "InvalidFields", message));
     }
@@ -218,7 +220,8 @@ mod tests {
 
     #[test]
     fn host_name_without_a_domain_is_reported() {
-        let (mut config, mut tenant) = (TenantConfig::default(), VirtualClusterInstance::default());
+        let mut config = TenantConfig::default();
+        let mut tenant = VirtualClusterInstance::default();
         config.host_name.get_or_insert_default();
         assert_eq!(observe(&config, &mut tenant, None)[0].reason, "NoTenantDomain");
         tenant.status.direct_url = "https://a.example.com".into();
@@ -227,7 +230,8 @@ mod tests {
 
     #[test]
     fn service_range_is_recorded_once() {
-        let (mut config, mut tenant) = (TenantConfig::default(), VirtualClusterInstance::default());
+        let mut config = TenantConfig::default();
+        let mut tenant = VirtualClusterInstance::default();
         observe(&config, &mut tenant, None);
         assert_eq!(tenant.status.service_cidr, "");
         for cidr in ["10.128.0.0/20", "10.129.0.0/20"] {

@@ -178,7 +178,8 @@ impl Step {
     }
 
     async fn warning(&self, ctx: &StepCtx, reason: &str, message: &str) -> Result<Vec<Op>, StepError> {
-        let (about, warning) = (&self.tenant.metadata, [Notice::warning(reason, message)]);
+        let about = &self.tenant.metadata;
+        let warning = [Notice::warning(reason, message)];
         Ok(ctx.events().record(VIRTUAL_CLUSTER_INSTANCES, about, &warning).await?)
     }
 }

@@ -70,7 +70,8 @@ pub(crate) fn failed(tenant: &VirtualClusterInstance, error: &TemplateError) -> 
 
 /// Returns the conditions of a tenant cluster whose template resolves to `target`.
 pub(crate) fn resolved(template: &CachedTemplate, target: &Target<'_>, action: Action) -> [Condition; 2] {
-    let (name, version) = (&template.object.metadata.name, target.selected.version);
+    let name = &template.object.metadata.name;
+    let version = target.selected.version;
     let content = describe(name, version);
     let latest = template.target("").map_or(version, |latest| latest.selected.version);
     let synced = match action {

@@ -266,7 +266,8 @@ fn has_confirmed_change(before: &VirtualClusterInstance, after: &VirtualClusterI
 impl Render {
     async fn run(&self, ctx: &StepCtx, server: &str, inspector: &Inspector) -> Result<StepOutcome, StepError> {
         self.require_current_template(ctx).await?;
-        let (inputs, now) = (self.clone(), ctx.clock.wall());
+        let inputs = self.clone();
+        let now = ctx.clock.wall();
         let rendered = render_for(&self.object_ref, move || inputs.render(now)).await?;
         let Some((mut tenant, mut event)) = rendered else {
             return Err(StepError::Timeout("rendering the template"));
@@ -360,7 +361,8 @@ impl Render {
 
     /// Returns the tenant cluster after the attempt, and the event that describes the outcome.
     fn render(&self, now: Timestamp) -> Option<(Box<VirtualClusterInstance>, Notice)> {
-        let (before, cluster) = (self.tenant.object.as_ref(), self.cluster.as_deref());
+        let before = self.tenant.object.as_ref();
+        let cluster = self.cluster.as_deref();
         let target = self.template.target(pattern(before)).ok()?;
         let (mut tenant, observed, event) = match target.apply(before, cluster) {
             Ok(tenant) => {

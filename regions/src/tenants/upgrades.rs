@@ -330,7 +330,8 @@ mod tests {
 
     /// Returns a tenant on a host that has three versions. Empty arguments are absent.
     fn hosted(running: &str, requested: &str) -> (Fixture, VirtualClusterInstance, TenantStore) {
-        let (mut fixture, mut tenant) = (Fixture::new(), vci("a"));
+        let mut fixture = Fixture::new();
+        let mut tenant = vci("a");
         fixture.cluster_with("eu", "eu", |_, status| {
             status.kubernetes_versions = ["1.35.0", "1.34.3", "1.33.4"].map(String::from).to_vec();
             status.default_kubernetes_version = "1.34.3".into();
@@ -463,7 +464,8 @@ mod tests {
 
     #[test]
     fn requested_issuer_is_not_shown_while_the_previous_api_server_serves() {
-        let (mut status, mut desired) = (VciStatus::default(), TenantIntent::default());
+        let mut status = VciStatus::default();
+        let mut desired = TenantIntent::default();
         desired.control_plane.public_issuer = Some(true);
         for (running, config_digest, expected) in [
             ("", String::new(), Some(true)),

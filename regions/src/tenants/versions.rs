@@ -36,10 +36,8 @@ pub(crate) fn observe(
     now: Timestamp,
 ) -> Vec<Condition> {
     let desired = desired_version(cache, key, tenant, store);
-    let (running, target) = (
-        Version::parse(&tenant.status.kubernetes_version),
-        Version::parse(&desired.version),
-    );
+    let running = Version::parse(&tenant.status.kubernetes_version);
+    let target = Version::parse(&desired.version);
     let host = cache.clusters.get_by_name(&store.spec.cluster);
     let host = host.filter(|_| !tenant.status.is_asleep() && !tenant.spec.external);
     let download = running.into_iter().chain(target).find_map(|version| {
@@ -86,10 +84,8 @@ fn dated_entry(cache: &ManagementCache, version: Version) -> Option<&KubernetesV
 
 fn expiry_warning(cache: &ManagementCache, version: Version, now: Timestamp) -> Option<String> {
     let entry = dated_entry(cache, version)?;
-    let (date, remedy) = (
-        &entry.end_of_life,
-        "choose a newer version with `hanse upgrade --kubernetes`",
-    );
+    let date = &entry.end_of_life;
+    let remedy = "choose a newer version with `hanse upgrade --kubernetes`";
     (entry.end_of_life_time()? <= now)
         .then(|| format!("Kubernetes {version} reached its end of life on {date}; {remedy}"))
 }
@@ -144,7 +140,8 @@ mod tests {
             ("v1.34.3", "1.35", "ChecksumMismatch", 1),
             ("", "1.35.9", "ChecksumMismatch PatchNotOffered", 0),
         ] {
-            let (mut fixture, mut tenant) = (Fixture::new(), vci("a"));
+            let mut fixture = Fixture::new();
+            let mut tenant = vci("a");
             for (name, date) in [("1.33.4", "2001-01-01"), ("1.34.3", "2999-01-01"), ("1.35.0", "")] {
                 let entry = json!({ "metadata": { "name": name }, "spec": { "endOfLife": date } });
                 fixture.put(KUBERNETES_VERSIONS, &ObjectRef::cluster_scoped(name), &entry);
@@ -160,7 +157,8 @@ mod tests {
             tenant.status.kubernetes_version = running.into();
             tenant.spec.settings.kubernetes_version = Some(requested.into());
             fixture.tenant(&tenant).store("a", "eu");
-            let (cache, key) = (&fixture.cache, tenant_ref("a"));
+            let cache = &fixture.cache;
+            let key = tenant_ref("a");
             let observed = observe(cache, &key, &mut tenant, cache.stores.object(&key).unwrap(), START);
             let observed = Vec::from_iter(observed.into_iter().map(|condition| condition.reason));
             assert_eq!(observed.join(" "), reasons, "{running} to {requested}");

@@ -219,10 +219,8 @@ impl Fixture {
     /// Adds the intent of `cluster` with `tenants`, as the `intents` controller would compile it.
     pub(crate) fn intent(&mut self, cluster: &str, tenants: &[&str]) -> i64 {
         let compiled = tenants.iter().map(|name| {
-            let (vci, store) = (
-                self.cache.tenants.get(&tenant_ref(name)).unwrap(),
-                self.cache.stores.get(&tenant_ref(name)).unwrap(),
-            );
+            let vci = self.cache.tenants.get(&tenant_ref(name)).unwrap();
+            let store = self.cache.stores.get(&tenant_ref(name)).unwrap();
             crate::agents::intents::tenant_intent(&self.cache, &tenant_ref(name), &vci.object, &store.object)
         });
         let spec = IntentSpec {

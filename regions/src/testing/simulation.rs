@@ -303,7 +303,8 @@ impl Simulation {
         bootstrap(&objects, &self.clock, self.rng.as_ref(), &seed)
             .await
             .unwrap();
-        let (hub, supervisor) = (Arc::new(LoopbackHub::new()), Supervisor::default());
+        let hub = Arc::new(LoopbackHub::new());
+        let supervisor = Supervisor::default();
         let regions = self.start_regions(&server, Manager::default(), &objects, &tenants, &hub, &supervisor);
         for (cluster, agent) in &self.agents {
             hub.connect(cluster, Arc::clone(agent) as Arc<dyn AgentEvents>);
@@ -645,7 +646,8 @@ impl Simulation {
         let stored = self.objects.get(&key).await.unwrap().unwrap();
         let mut object: Value = serde_json::from_slice(&stored.value).unwrap();
         change(&mut object);
-        let (value, expected) = (object.to_string().into(), stored.revision);
+        let value = object.to_string().into();
+        let expected = stored.revision;
         let op = Op::Update { key, value, expected };
         self.objects.commit(vec![op]).await.unwrap();
     }

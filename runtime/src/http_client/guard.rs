@@ -247,7 +247,8 @@ pub(super) struct GuardedResolver(pub(super) Guard, pub(super) Route);
 
 impl Resolve for GuardedResolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let (guard, route) = (self.0.clone(), self.1);
+        let guard = self.0.clone();
+        let route = self.1;
         Box::pin(async move {
             let found = guard.lookup(name.as_str().to_owned()).await?;
             let name = name.as_str().trim_end_matches('.');
@@ -315,7 +316,8 @@ mod tests {
 
     #[tokio::test]
     async fn names_of_servers_are_resolved_before_a_public_address_is_allowed() {
-        let (guard, name) = (guard(""), Host::Name("localhost".into()));
+        let guard = guard("");
+        let name = Host::Name("localhost".into());
         guard.set_servers(std::slice::from_ref(&name));
         let public = vec![IpAddr::from([203, 0, 113, 2])];
         assert_eq!(guard.filter(None, public.clone(), Route::HTTPS).await, public);

@@ -101,7 +101,8 @@ impl Server {
 /// Starts a proxy that connects every tunnel to `target`. Returns its address and the heads of the requests to it.
 async fn start_proxy(target: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, requests) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(Vec::new())));
+    let address = listener.local_addr().unwrap();
+    let requests = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&requests);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -184,7 +185,8 @@ async fn request_without_a_complete_response_may_have_been_applied_and_is_not_re
 
 #[tokio::test]
 async fn failures_before_the_request_report_their_stage() {
-    let (server, other) = (Server::start().await, Server::start().await);
+    let server = Server::start().await;
+    let other = Server::start().await;
     let closing = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let closing_address = closing.local_addr().unwrap();
     tokio::spawn(async move { while closing.accept().await.is_ok() {} });
@@ -238,7 +240,8 @@ async fn remote_hosts_go_through_the_proxy_and_are_still_verified() {
 async fn loopback_and_no_proxy_hosts_bypass_the_proxy() {
     let server = Server::start().await;
     let (proxy, requests) = start_proxy(server.address).await;
-    let (proxy, port) = (proxy.to_string(), server.address.port());
+    let proxy = proxy.to_string();
+    let port = server.address.port();
     let client = client(&server.trust, &[("HTTPS_PROXY", &proxy), ("NO_PROXY", "a, .invalid")]);
     for host in ["127.0.0.1", "localhost"] {
         post(&client, &format!("https://{host}:{port}/")).await.unwrap();
@@ -268,7 +271,8 @@ async fn proxy_errors_name_the_proxy_but_not_its_password() {
 
 #[tokio::test]
 async fn guarded_client_checks_the_resolved_address_and_the_port() {
-    let (allowed, other) = (Server::start().await, Server::start().await);
+    let allowed = Server::start().await;
+    let other = Server::start().await;
     // The second rule lets the name pass the checks that come before its lookup.
     let rules = [
         allowed.address.to_string(),

@@ -37,7 +37,8 @@ impl ProcessIdentity {
     /// Returns the identity of the process that has `pid` now, if `/proc` shows one.
     pub fn of(pid: u32) -> Option<Self> {
         let pid = i32::try_from(pid).ok()?;
-        let (start, boot) = (procfs::stat(pid).ok()??.start_ticks, procfs::boot_id().ok()?);
+        let start = procfs::stat(pid).ok()??.start_ticks;
+        let boot = procfs::boot_id().ok()?;
         Some(Self { pid, start, boot })
     }
 

@@ -57,7 +57,8 @@ impl JobAccess {
 
     /// Restricts the calling thread. Landlock also keeps it from tracing or inspecting any process outside the job.
     fn confine(&self, program: &Path) -> io::Result<()> {
-        let (read, all) = (AccessFs::from_read(LANDLOCK_ABI), AccessFs::from_all(LANDLOCK_ABI));
+        let read = AccessFs::from_read(LANDLOCK_ABI);
+        let all = AccessFs::from_all(LANDLOCK_ABI);
         let writable = self.write.iter().map(PathBuf::as_path).chain([Path::new("/dev/null")]);
         let rules = Ruleset::default()
             .handle_access(all)
@@ -159,8 +160,10 @@ mod tests {
 
     #[tokio::test]
     async fn job_reaches_only_its_own_files() {
-        let (sandbox, root) = (JobSandbox::detect(), tempfile::tempdir().unwrap());
-        let (dir, key) = (root.path().join("job"), root.path().join("key"));
+        let sandbox = JobSandbox::detect();
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("job");
+        let key = root.path().join("key");
         std::fs::create_dir(&dir).unwrap();
         std::fs::write(&key, "secret").unwrap();
         let inherited = rustix::io::dup(std::fs::File::open(&key).unwrap()).unwrap();

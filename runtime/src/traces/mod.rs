@@ -166,7 +166,8 @@ impl Recorder {
     }
 
     fn has_budget(&self) -> bool {
-        let (second, mut window) = (self.clock.mono().as_secs(), self.window.lock());
+        let second = self.clock.mono().as_secs();
+        let mut window = self.window.lock();
         if window.0 < second {
             *window = (second, 0);
         }

@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn unexpected_exit_status_is_an_error() -> Result<()> {
-        let (mut sh, failing) = (Command::new("sh"), "echo out; echo err >&2; exit 3");
+        let mut sh = Command::new("sh");
+        let failing = "echo out; echo err >&2; exit 3";
         assert_eq!(sh.input("echo out; echo err >&2")?.run()?, "out\n");
         assert_eq!(sh.input(failing)?.run_failing()?, "out\nerr\n");
         let error = sh.input(failing)?.run().unwrap_err();

@@ -70,10 +70,13 @@ impl Fuzzer {
         fs::create_dir_all(&directory)?;
         let file = directory.join(thread::current().name().context("name the test")?.replace("::", "-"));
         eprintln!("a failing input stays in {}", file.display());
-        let ((inputs, received), (finished, results)) = (mpsc::channel::<Vec<u8>>(), mpsc::channel());
+        let (inputs, received) = mpsc::channel::<Vec<u8>>();
+        let (finished, results) = mpsc::channel();
         let worker = move || received.iter().try_for_each(|input| finished.send(parse(&input)));
         thread::Builder::new().stack_size(STACK_BYTES).spawn(worker)?;
-        let (baseline, mut count, mut slowest) = (peak_mib()?, 0, Duration::ZERO);
+        let baseline = peak_mib()?;
+        let mut count = 0;
+        let mut slowest = Duration::ZERO;
         let mut attempt = |input: Vec<u8>| {
             fs::write(&file, &input)?;
             let start = cpu_time();
@@ -108,7 +111,8 @@ impl Fuzzer {
     fn supervise(self, results: &Receiver<bool>, start: Duration, baseline: u64) -> Result<bool> {
         loop {
             let result = results.recv_timeout(CHECK_INTERVAL);
-            let (time, memory) = (cpu_time() - start, peak_mib()?.saturating_sub(baseline));
+            let time = cpu_time() - start;
+            let memory = peak_mib()?.saturating_sub(baseline);
             let is_within = time <= Duration::from_millis(self.cpu_millis) && memory <= self.memory_mib;
             ensure!(
                 is_within,
@@ -154,7 +158,8 @@ impl<'a> Mutator<'a> {
 
     /// Returns a few bytes, words or lines of `input`.
     fn range(&mut self, input: &[u8]) -> Range<usize> {
-        let (at, unit) = (self.below(input.len() + 1), self.below(4));
+        let at = self.below(input.len() + 1);
+        let unit = self.below(4);
         let is_boundary = |at: &usize| match unit {
             0 => true,
             1 => input[at - 1] == b'\n',

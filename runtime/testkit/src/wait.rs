@@ -169,7 +169,8 @@ mod tests {
 
     #[tokio::test]
     async fn timeout_names_the_condition_and_its_failure() {
-        let (limit, check) = (Duration::from_millis(10), || Err::<(), _>("no quorum"));
+        let limit = Duration::from_millis(10);
+        let check = || Err::<(), _>("no quorum");
         for result in [
             eventually_within("a leader", limit, async || check()).await,
             blocking::eventually_within("a leader", limit, check),

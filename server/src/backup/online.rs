@@ -77,9 +77,11 @@ impl LiveBackups {
 
     /// Takes backups for the servers that have no replica of a group.
     pub(crate) fn serve_members(self: &Arc<Self>) {
-        let (backups, permits) = (Arc::downgrade(self), Arc::new(Semaphore::new(MAX_FORWARDED_BACKUPS)));
+        let backups = Arc::downgrade(self);
+        let permits = Arc::new(Semaphore::new(MAX_FORWARDED_BACKUPS));
         forward::serve(&self.node, move |group, scope| {
-            let (backups, permit) = (backups.upgrade(), acquire(&permits));
+            let backups = backups.upgrade();
+            let permit = acquire(&permits);
             async move {
                 let started = backups
                     .ok_or(StoreError::Stopped)?
@@ -96,7 +98,8 @@ impl LiveBackups {
         scope: BackupScope,
         permits: &Arc<Semaphore>,
     ) -> Result<BackupStream, StoreError> {
-        let (permit, mut attempts) = (acquire(permits)?, 0);
+        let permit = acquire(permits)?;
+        let mut attempts = 0;
         loop {
             self.node.management().linearize().await?;
             let group = match &scope {

@@ -82,13 +82,16 @@ pub(crate) fn settle(
     me: NodeId,
     members: &BTreeMap<NodeId, Member>,
 ) -> Result<Vec<String>, BoxError> {
-    let (groups, stored) = (store_groups(engine.as_ref())?, stored_groups(engine)?);
-    let (mut local, mut warnings) = (vec![GroupId::TENANTS], Vec::new());
+    let groups = store_groups(engine.as_ref())?;
+    let stored = stored_groups(engine)?;
+    let mut local = vec![GroupId::TENANTS];
+    let mut warnings = Vec::new();
     if groups.is_empty() {
         return Ok(warnings);
     }
     for group in &groups {
-        let (id, mut voters) = (GroupId(group.status.id), members.clone());
+        let id = GroupId(group.status.id);
+        let mut voters = members.clone();
         // A group whose own servers are all lost waits for them on the others.
         if members.values().any(|member| group.spec.voters.contains(&member.name)) {
             voters.retain(|_, member| group.spec.voters.contains(&member.name));
@@ -122,7 +125,8 @@ pub(crate) fn settle(
             let regional = groups
                 .iter()
                 .find(|group| group.status.id == owner.0 && group.spec.is_regional());
-            let (namespace, name) = (store.metadata.namespace.as_deref().unwrap_or_default(), store.name());
+            let namespace = store.metadata.namespace.as_deref().unwrap_or_default();
+            let name = store.name();
             let flag = regional.map_or(format!("--tenant {name}"), |group| {
                 format!("--store-group {}", group.name())
             });
@@ -176,7 +180,8 @@ mod tests {
     }
 
     fn put(key: String, value: String) -> Op {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         let request = Some(Request::RequestPut(PutRequest {
             key,
             value,
@@ -214,7 +219,8 @@ mod tests {
         step(2, Action::Pin(Step {}));
         step(3, Action::Prepare(open(&old, 2).describe("shop").unwrap()));
         step(2, Action::Seal(Step {}));
-        let (groups, mut file) = ([0, 1, 2, 3].map(GroupId), Vec::new());
+        let groups = [0, 1, 2, 3].map(GroupId);
+        let mut file = Vec::new();
         let mut emit = |chunk: bytes::Bytes| {
             file.extend(chunk);
             Ok(())

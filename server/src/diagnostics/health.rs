@@ -66,11 +66,13 @@ pub(crate) fn sampler(
     registry: Registry,
     clock: SharedClock,
 ) -> (watch::Receiver<Health>, impl Future<Output = ()> + Send + use<>) {
-    let ((sender, receiver), data_dir) = (watch::channel(from_config(config)), config.data_dir.clone());
+    let (sender, receiver) = watch::channel(from_config(config));
+    let data_dir = config.data_dir.clone();
     let task = async move {
         let mut history = VecDeque::new();
         for sample in 0.. {
-            let (families, disk) = (registry.gather(), disk_space(&data_dir));
+            let families = registry.gather();
+            let disk = disk_space(&data_dir);
             let buckets = sync_buckets(&families);
             let oldest = (history.len() >= WINDOW).then(|| history.pop_front()).flatten();
             let fsync = p99_ms(&buckets, &oldest.unwrap_or_default());
@@ -128,7 +130,8 @@ fn certificates(mut families: Vec<MetricFamily>) -> BTreeMap<String, Certificate
             let found = metric.get_label().iter().find(|label| label.name() == name);
             found.map(|label| label.value().to_owned()).unwrap_or_default()
         };
-        let (role, name) = (label("role"), label("name"));
+        let role = label("role");
+        let name = label("name");
         let expires = Timestamp::from_millis((metric.get_gauge().get_value() * 1000.0) as i64);
         if first.get(&role).is_none_or(|other| expires < other.expires) {
             first.insert(role, Certificate { name, expires });

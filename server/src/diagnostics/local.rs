@@ -31,7 +31,8 @@ pub(crate) fn peer_access(
     config: &ServerConfig,
     clock: &SharedClock,
 ) -> Result<(Prober, BTreeMap<NodeId, Member>), ServerError> {
-    let (keyring, members) = (Keyring::load(&config.tls)?, MemberKeySync::open(config)?);
+    let keyring = Keyring::load(&config.tls)?;
+    let members = MemberKeySync::open(config)?;
     let own = keyring.server_pair(&config.tls, clock.wall())?;
     let pem = TlsPem {
         ca: keyring.ca_pem(),
@@ -95,10 +96,8 @@ async fn probe_members(
         .flatten()
         .any(|response| response.removed.contains(&config.id))
     {
-        let (error, remedy) = (
-            ConsensusError::Removed { id: config.id },
-            "Empty its directory, and run `hanse server join`.",
-        );
+        let error = ConsensusError::Removed { id: config.id };
+        let remedy = "Empty its directory, and run `hanse server join`.";
         facts.problems.push(Problem::new(Check::Quorum, &error, remedy));
         return Ok(());
     }
@@ -179,7 +178,8 @@ fn measure_fsync(dir: &Path, clock: &SharedClock) -> io::Result<Duration> {
     let path = dir.join(format!("fsync-test-{}", std::process::id()));
     let mut file = File::create_new(&path)?;
     fs::remove_file(&path)?;
-    let (mut times, deadline) = (Vec::new(), clock.mono() + SYNC_TEST.1);
+    let mut times = Vec::new();
+    let deadline = clock.mono() + SYNC_TEST.1;
     while times.len() < SYNC_TEST.0 && clock.mono() < deadline {
         let start = clock.mono();
         file.write_all(&[1; 4096])?;

@@ -35,7 +35,8 @@ pub(super) async fn run(drills: &Drills, report: impl Fn(bool)) {
 }
 
 async fn isolate(drills: &Drills, drill: &Drill, window: Window, report: &impl Fn(bool)) {
-    let (name, region) = (&drill.metadata.name, &drill.spec.region);
+    let name = &drill.metadata.name;
+    let region = &drill.spec.region;
     drills.clock.sleep(window.delay).await;
     tracing::warn!(drill = name, region, duration = ?window.length, "isolating a region for a drill");
     report(true);

@@ -59,7 +59,9 @@ async fn step(drills: &Drills, unchanged: &mut (i64, Duration)) -> Result<Option
     let Some(stored) = drills.unfinished().await? else {
         return prune(drills).await.map(|()| None);
     };
-    let (drill, revision, now) = (stored.object, stored.revision, drills.clock.mono());
+    let drill = stored.object;
+    let revision = stored.revision;
+    let now = drills.clock.mono();
     if unchanged.0 != revision {
         *unchanged = (revision, now);
     }
@@ -108,7 +110,8 @@ async fn prune(drills: &Drills) -> Result<(), BoxError> {
         .min_by_key(|stored| stored.created)
         .filter(|_| all.len() > MAX_RETAINED)
     {
-        let (key, expected) = (ObjectKey::new(&DRILLS, "", &oldest.name), oldest.revision);
+        let key = ObjectKey::new(&DRILLS, "", &oldest.name);
+        let expected = oldest.revision;
         let deleting = drills.objects.commit(vec![Op::Delete { key, expected }]);
         timeout(drills.clock.as_ref(), WRITE_TIMEOUT, deleting).await??;
     }
@@ -176,7 +179,8 @@ async fn start(drills: &Drills, mut drill: Drill, revision: i64) -> Result<Optio
         return fail(drills, &drill, revision, format!("the drill was not started: {reason}")).await;
     }
     let baseline = Baseline::new(drills, &drill.spec.region, live);
-    let (wall, mono) = (drills.clock.wall(), drills.clock.mono());
+    let wall = drills.clock.wall();
+    let mono = drills.clock.mono();
     let started_at = rules::start_time(wall);
     let end = mono + started_at.since(wall) + Duration::from_secs(drill.spec.duration_seconds.into());
     let (phase, message) = rules::progress(&drill.spec.region, &[], None, &[]);

@@ -108,7 +108,8 @@ fn awake_host(drills: &Drills, tenant: &Tenant) -> Option<String> {
 }
 
 async fn request(drills: &Drills, cluster: &str, id: &str) -> Result<(), BoxError> {
-    let (target, request_id) = (Target::Tenant { id: id.to_owned() }, drills.rng.uuid());
+    let target = Target::Tenant { id: id.to_owned() };
+    let request_id = drills.rng.uuid();
     let assertion = drills.signer.sign(&Claims {
         principal: Principal {
             user: PROBE_USER.to_owned(),

@@ -200,13 +200,16 @@ mod tests {
     #[test]
     fn drill_succeeds_only_when_the_region_has_rejoined_and_every_probe_has_recovered() {
         use DrillPhase::{Failed, Restoring, Running, Succeeded};
-        let (up, down) = (probe("a/b", &[(0, 5, true)]), probe("a/b", &[(0, 5, false)]));
+        let up = probe("a/b", &[(0, 5, true)]);
+        let down = probe("a/b", &[(0, 5, false)]);
         let asleep = Probe {
             is_retired: true,
             ..down.clone()
         };
-        let (none, server): (&[String], &[String]) = (&[], &["server us-1".to_owned()]);
-        let (over, late) = (Some(Duration::ZERO), Some(RESTORE_TIMEOUT));
+        let none: &[String] = &[];
+        let server: &[String] = &["server us-1".to_owned()];
+        let over = Some(Duration::ZERO);
+        let late = Some(RESTORE_TIMEOUT);
         for (outage, tenant, restoring_for, missing, phase, text) in [
             (5, &up, None, none, Running, "is isolated"),
             (9999, &down, None, none, Running, "is isolated"),

@@ -14,7 +14,8 @@ pub(crate) fn export_expiry(
     secrets: &Secrets,
     hub: Arc<Hub>,
 ) {
-    let (certificate, public) = (secrets.certificate.clone(), secrets.public.clone());
+    let certificate = secrets.certificate.clone();
+    let public = secrets.public.clone();
     metrics::register_callback(registry, "certificates", move || {
         let gauge = metrics::gauge_vec(
             "hanse_certificate_expiry_timestamp_seconds",

@@ -231,7 +231,8 @@ impl Keyring {
     pub fn server_pair(&self, tls: &TlsConfig, now: Timestamp) -> Result<KeyPair, ServerError> {
         let mut cert = files::read_public("the server's certificate", &tls.cert)?;
         if self.ca_generation > 0 {
-            let (ca, lifetime) = (self.ca()?, Duration::from_secs(DEFAULT_LIFETIME_SECONDS));
+            let ca = self.ca()?;
+            let lifetime = Duration::from_secs(DEFAULT_LIFETIME_SECONDS);
             let renewed = load_certs(&cert).and_then(|chain| ca.renew(&chain[0], lifetime, now));
             cert = renewed.map_err(|error| ServerError::component("loading the server's certificate", error))?;
         }
@@ -405,7 +406,9 @@ mod tests {
 
     #[test]
     fn ca_steps_have_one_order_and_consecutive_keyrings_trust_each_other() {
-        let (rng, first, steps) = (SeededRng::new(1), first(), [AddCa, Reissue, RetireCa]);
+        let rng = SeededRng::new(1);
+        let first = first();
+        let steps = [AddCa, Reissue, RetireCa];
         let mut keyring = first.clone();
         for step in steps {
             for wrong in steps.into_iter().filter(|other| *other != step) {
@@ -422,7 +425,8 @@ mod tests {
 
     #[test]
     fn servers_one_generation_apart_open_what_the_other_seals() {
-        let (rng, first) = (SeededRng::new(1), first());
+        let rng = SeededRng::new(1);
+        let first = first();
         let added = first.after(AddEncryptionKey, &rng, NOW).unwrap();
         assert!(added.after(AddEncryptionKey, &rng, NOW).is_err());
         let active = added.with_next_key_active().unwrap();
@@ -437,7 +441,9 @@ mod tests {
 
     #[test]
     fn keyring_is_adopted_only_if_it_is_newer_loses_no_key_and_was_stored() {
-        let (dir, rng, first) = (tempfile::tempdir().unwrap(), SeededRng::new(1), first());
+        let dir = tempfile::tempdir().unwrap();
+        let rng = SeededRng::new(1);
+        let first = first();
         let paths =
             ["ca", "ca_key", "cert", "key", "seal_key"].map(|name| format!("{name} = {:?}\n", dir.path().join(name)));
         let tls: TlsConfig = toml::from_str(&paths.concat()).unwrap();

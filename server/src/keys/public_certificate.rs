@@ -155,7 +155,8 @@ mod tests {
     #[test]
     fn bad_pair_never_replaces_a_good_one() {
         let now = Timestamp::from_millis(1_790_000_000_000);
-        let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::generate("public", 9, now).unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let ca = Ca::generate("public", 9, now).unwrap();
         let issue = |name: &str, at| {
             ca.issue(
                 &LeafSpec {
@@ -167,12 +168,14 @@ mod tests {
             )
             .unwrap()
         };
-        let (cert, key) = (dir.path().join("tls.crt"), dir.path().join("tls.key"));
+        let cert = dir.path().join("tls.crt");
+        let key = dir.path().join("tls.key");
         let write = |cert_pem: &str, key_pem: &str, mode| {
             std::fs::write(&cert, cert_pem).unwrap();
             write_atomic(&key, key_pem.as_bytes(), FileMode::Exact(mode)).unwrap();
         };
-        let (old, new) = (issue("*.example.com", now), issue("example.org", now));
+        let old = issue("*.example.com", now);
+        let new = issue("example.org", now);
         let expired = issue("example.org", Timestamp::from_millis(1_700_000_000_000));
         write(&old.cert, &old.key, 0o600);
         let public = PublicCertificate::open(&cert, &key).unwrap();

@@ -51,7 +51,8 @@ pub(crate) fn read_secrets(config: &ServerConfig, clock: &SharedClock) -> Result
     let own = keyring.server_pair(tls, clock.wall())?;
     let lifetime = Duration::from_secs(config.certificates.lifetime_seconds);
     let ca = Arc::new(keyring.ca()?.with_max_leaf_lifetime(lifetime));
-    let (ca_pem, keyring) = (keyring.ca_pem(), SharedKeyring::new(keyring)?);
+    let ca_pem = keyring.ca_pem();
+    let keyring = SharedKeyring::new(keyring)?;
     let public = tls.public_cert.as_ref().zip(tls.public_key.as_ref());
     let public = public.map(|(cert, key)| PublicCertificate::open(cert, key).map(Arc::new));
     Ok(Secrets {

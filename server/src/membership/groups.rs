@@ -142,7 +142,8 @@ impl StoreGroups {
             tracing::warn!(name = group.key.name, %id, "this learner becomes the only voter of a store group");
         } else if group.status.promoted == self.node.id() {
             // This server may have handed the group back since, and erased its replica.
-            let (generation, live) = (ownership::generation(&group), self.node.group_statuses().await);
+            let generation = ownership::generation(&group);
+            let live = self.node.group_statuses().await;
             if live.get(&id).is_some_and(|status| status.generation >= generation) {
                 return Ok(());
             }
@@ -154,7 +155,8 @@ impl StoreGroups {
 
     /// Returns true if this server leads `group`, and every server that should vote in it does.
     fn leads_all_voters(&self, group: &StoreGroup) -> bool {
-        let (id, all) = (GroupId(group.status.id), self.node.membership());
+        let id = GroupId(group.status.id);
+        let all = self.node.membership();
         let mut expected = all.members.iter().filter(|(id, info)| match group.spec.is_regional() {
             true => group.spec.voters.contains(&info.member.name),
             false => all.voters.contains(id),

@@ -116,7 +116,8 @@ impl Survivor {
     /// Returns an error if the server is running, or its data is missing, damaged or owned by another user.
     pub fn open(path: &Path) -> Result<Self, ServerError> {
         let config: ServerConfig = hanse_runtime::config::load(path)?;
-        let (store_dir, raft_dir) = (files::store_dir(&config.data_dir), config.data_dir.join("raft"));
+        let store_dir = files::store_dir(&config.data_dir);
+        let raft_dir = config.data_dir.join("raft");
         check_owner(&store_dir)?;
         let lock = files::lock_data_dir(&config.data_dir)?;
         files::check_free_space(&config.data_dir)?;
@@ -192,7 +193,8 @@ impl Survivor {
             members.entry(*id).or_insert_with(|| info.member.clone());
         }
         members.retain(|_, member| member.name != self.config.name);
-        let (mut states, mut responses) = (BTreeMap::new(), BTreeMap::new());
+        let mut states = BTreeMap::new();
+        let mut responses = BTreeMap::new();
         for (member, outcome) in members.values().zip(prober.probe(&members).await.into_values()) {
             let state = outcome.as_ref().err().map_or("running".to_owned(), ToString::to_string);
             states.insert(member.name.clone(), format!("{}: {state}", member.address));

@@ -30,7 +30,8 @@ fn desired(servers: &[Server]) -> BTreeSet<NodeId> {
     let is_learner = |server: &Server| server.status.role == MemberRole::Learner;
     let mut candidates = Vec::from_iter(servers.iter().filter(|s| s.status.online || !is_learner(s)));
     candidates.sort_by_key(|server| (is_learner(server), server.spec.id));
-    let (mut regions, mut ranked) = (BTreeMap::<&str, usize>::new(), Vec::new());
+    let mut regions = BTreeMap::<&str, usize>::new();
+    let mut ranked = Vec::new();
     for server in candidates {
         let turn = regions.entry(&server.spec.region).or_default();
         *turn += 1;

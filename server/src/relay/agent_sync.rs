@@ -70,10 +70,8 @@ impl RegistrySync {
     async fn sync(&self, objects: &Objects) -> Result<(), ObjectError> {
         match self {
             Self::Servers(node, hub) => {
-                let (servers, revoked) = (
-                    list_local(objects, &SERVERS).await?,
-                    list_local(objects, &REVOKED_KEYS).await?,
-                );
+                let servers = list_local(objects, &SERVERS).await?;
+                let revoked = list_local(objects, &REVOKED_KEYS).await?;
                 node.revoke(revoked.items.iter().map(|stored| stored.name.clone()).collect());
                 match serde_json::to_vec(&server_list(&servers, &revoked)) {
                     Ok(members) => hub.set_members(members.into()),

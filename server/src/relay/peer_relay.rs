@@ -36,7 +36,8 @@ struct Links {
 
 /// Relays until consensus shuts down, which is after the hub has drained.
 pub(crate) fn start(node: &Node, relay: PeerRelay, deps: TunnelDeps, registry: &Registry) {
-    let (node, supervisor) = (node.clone(), deps.supervisor.clone());
+    let node = node.clone();
+    let supervisor = deps.supervisor.clone();
     let links = Arc::new(Links { node, relay, deps });
     let exported = Arc::clone(&links);
     metrics::register_callback(registry, "relay", move || exported.relay.metric_families());
@@ -55,7 +56,8 @@ impl Links {
     }
 
     async fn follow_members(&self) {
-        let (mut followed, mut links) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut followed = BTreeSet::new();
+        let mut links = FuturesUnordered::new();
         loop {
             for server in self.other_members() {
                 if followed.insert(server.clone()) {
@@ -73,7 +75,8 @@ impl Links {
 
     /// Reconnects to `server` for as long as it is a member, and then returns its name.
     async fn follow_until_removed(&self, server: String) -> String {
-        let (clock, mut backoff) = (&self.deps.clock, Backoff::new(BACKOFF.0, BACKOFF.1));
+        let clock = &self.deps.clock;
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         while self.other_members().contains(&server) {
             let began = clock.mono();
             let Err(error) = self.follow(&server).await;

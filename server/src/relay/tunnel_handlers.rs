@@ -129,7 +129,8 @@ impl TunnelHandlers {
         let Some((namespace, name)) = space.or_else(|| hosts.namespaced_name(&head.tenant)) else {
             return empty_response(http::StatusCode::NOT_FOUND);
         };
-        let (host, instance) = (cluster.to_owned(), ObjectKey::new(kind.instances(), namespace, name));
+        let host = cluster.to_owned();
+        let instance = ObjectKey::new(kind.instances(), namespace, name);
         let is_hosted = move || match kind {
             InstanceKind::Tenant => hosts.check(&host, &head.tenant, head.epoch).is_ok(),
             InstanceKind::Space => hosts.space_on(&host, &head.tenant).is_some(),
@@ -338,7 +339,8 @@ impl ServerEvents for TunnelHandlers {
     async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<EnrolledServer, BoxError> {
         let token = EnrolmentToken::parse(token)?;
         let gateway = self.gateway.get().ok_or("the server is starting; try again")?;
-        let (handler, ca) = (&self.join_handler, &self.authority.ca);
+        let handler = &self.join_handler;
+        let ca = &self.authority.ca;
         let admitted = handler.admit(ca, gateway, &token, csr_pem, &newcomer).await;
         admitted.map_err(|error| {
             let reason = error_chain(&*error);

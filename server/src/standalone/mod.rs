@@ -122,7 +122,8 @@ pub async fn run_store(config: StoreConfig) -> Result<(), ServerError> {
     } = BoundListeners::bind_all(&config, &clock).await?;
     let started = match start_consensus(&config, &supervisor, &clock).await {
         Err(loss) if recovery::is_data_loss(&loss) => {
-            let (node_config, stop) = (config.node_config(&clock)?, supervisor.shutdown_token());
+            let node_config = config.node_config(&clock)?;
+            let stop = supervisor.shutdown_token();
             if !recover_from_data_loss(node_config, &config.data_dir, config.rejoin, &clock, &stop, loss).await? {
                 return Ok(());
             }
@@ -252,7 +253,8 @@ impl RunningMember<'_> {
 
 /// Raises the `NOSPACE` alarm before the disk is full, while reads and deletions still have enough space to work.
 async fn run_disk_alarm(path: &Path, node: &Node, clock: &SharedClock) {
-    let (store, access) = (node.management(), Access::registry());
+    let store = node.management();
+    let access = Access::registry();
     let mut low = false;
     loop {
         let free = match files::free_space(path) {

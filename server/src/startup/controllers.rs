@@ -176,7 +176,8 @@ fn register_webhooks(manager: &mut Manager, context: &ProcessContext, gateway: G
             gateway.unseal(&WEBHOOKS, &stored)
         })
     });
-    let (guard, clock) = (context.outbound.clone(), Arc::clone(&context.clock));
+    let guard = context.outbound.clone();
+    let clock = Arc::clone(&context.clock);
     Dispatcher::register(manager, guard, unseal, clock, &context.metrics);
     QuotaAlerts::register(manager);
 }

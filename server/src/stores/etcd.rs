@@ -41,7 +41,8 @@ struct Lanes(Mutex<Vec<Weak<str>>>);
 impl Lanes {
     /// Returns the lane of `agent`, and the claim that reserves it.
     fn claim(&self, agent: &str) -> (usize, Arc<str>) {
-        let (mut lanes, mut free) = (self.0.lock(), None);
+        let mut lanes = self.0.lock();
+        let mut free = None;
         for (lane, user) in lanes.iter().enumerate() {
             match user.upgrade() {
                 Some(claim) if *claim == *agent => return (lane, claim),
@@ -49,7 +50,8 @@ impl Lanes {
                 None => free = free.or(Some(lane)),
             }
         }
-        let (lane, claim) = (free.unwrap_or(lanes.len()), Arc::<str>::from(agent));
+        let lane = free.unwrap_or(lanes.len());
+        let claim = Arc::<str>::from(agent);
         match lanes.get_mut(lane) {
             Some(user) => *user = Arc::downgrade(&claim),
             None => lanes.push(Arc::downgrade(&claim)),
@@ -77,7 +79,8 @@ pub(crate) struct TenantEtcd {
 impl TenantEtcd {
     /// Starts serving the calls that other members relay. `build` returns the service for one local replica.
     pub(crate) fn start(router: &Arc<Router>, build: Build) -> Arc<Self> {
-        let (router, local) = (Arc::clone(router), Mutex::default());
+        let router = Arc::clone(router);
+        let local = Mutex::default();
         let etcd = Arc::new(Self {
             router,
             build,
@@ -101,7 +104,8 @@ impl TenantEtcd {
         if call.path.len() > MAX_PATH_BYTES {
             return Ok(Status::unimplemented("").into_http());
         }
-        let (class, headers) = (classify_call(&call.path), &call.headers);
+        let class = classify_call(&call.path);
+        let headers = &call.headers;
         let mode = if call.needs_leader {
             Mode::OwnerWithLeader
         } else {

@@ -43,7 +43,8 @@ impl RoutedKeySpaces {
             SERVICE,
             |_, store, head, body| serve(store, head, body),
         );
-        let (router, mode) = (Arc::clone(router), Mode::Owner);
+        let router = Arc::clone(router);
+        let mode = Mode::Owner;
         Arc::new(Self { router, mode })
     }
 
@@ -146,7 +147,8 @@ impl KeySpaces for RoutedKeySpaces {
     }
 
     fn in_group(&self, group: GroupId) -> Arc<dyn KeySpaces> {
-        let (router, mode) = (Arc::clone(&self.router), Mode::Group(group));
+        let router = Arc::clone(&self.router);
+        let mode = Mode::Group(group);
         Arc::new(Self { router, mode })
     }
 }
@@ -167,7 +169,9 @@ async fn collect(body: Body) -> Result<Bytes, StoreError> {
 
 /// Executes a unary call on a local replica.
 async fn execute(store: Arc<dyn Store>, head: &Head, request: Bytes, is_relayed: bool) -> Result<Bytes, StoreError> {
-    let (spaces, access, tenant) = (LocalKeySpaces::shared(store), &head.access(), &head.tenant);
+    let spaces = LocalKeySpaces::shared(store);
+    let access = &head.access();
+    let tenant = &head.tenant;
     let response = match head.method.as_str() {
         "range" => {
             let mut range: pb::RangeRequest = decode(request)?;
@@ -190,7 +194,8 @@ async fn execute(store: Arc<dyn Store>, head: &Head, request: Bytes, is_relayed:
         "drop" => spaces.drop_space(tenant).await?.encode_to_vec(),
         "change" => spaces.change_space(tenant, decode(request)?).await?.encode_to_vec(),
         "describe" => {
-            let (needs_data, state) = (decode::<bool>(request)?, spaces.describe(tenant).await?);
+            let needs_data = decode::<bool>(request)?;
+            let state = spaces.describe(tenant).await?;
             if needs_data && matches!(state.ownership(), Ownership::Moved | Ownership::Importing) {
                 return Err(StoreError::NotOwner(tenant.clone()));
             }
@@ -297,7 +302,8 @@ async fn receive_watch(mut body: Body) -> Result<Watch, StoreError> {
         let Some(item) = next_item(&mut body, &mut buffer).await else {
             return Some((WatchItem::Lagged, None));
         };
-        let (revision, events) = (item.revision, item.events);
+        let revision = item.revision;
+        let events = item.events;
         Some(match events.is_empty() {
             _ if item.compacted => (WatchItem::Compacted { revision }, None),
             true => (WatchItem::Progress { revision }, Some((body, buffer))),

@@ -98,7 +98,8 @@ pub(super) fn serve<S, F>(
 {
     let weak = Arc::downgrade(state);
     let begin = move |mut request: Request<Body>| {
-        let (state, head) = (weak.upgrade()?, take_header::<Head>(request.headers_mut())?);
+        let state = weak.upgrade()?;
+        let head = take_header::<Head>(request.headers_mut())?;
         // A replica without a leader may be cut off, so the caller should try the others.
         let store = node(&state)
             .store(GroupId(head.group))

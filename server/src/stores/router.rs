@@ -76,7 +76,8 @@ impl Router {
         if let Some(store) = local.filter(|_| belongs) {
             return Vec::from_iter((mode != Mode::OwnerWithLeader).then_some(Replica::Local(store)));
         }
-        let (mut ids, round_trips) = (Vec::from_iter(members.into_keys()), self.node.round_trips().current());
+        let mut ids = Vec::from_iter(members.into_keys());
+        let round_trips = self.node.round_trips().current();
         ids.sort_by_key(|id| round_trips.get(id).copied().unwrap_or(Duration::MAX));
         ids.into_iter().map(Replica::Remote).collect()
     }
@@ -89,7 +90,8 @@ impl Router {
         mode: Mode,
         attempt: impl Fn(Replica, Head) -> F,
     ) -> Result<T, StoreError> {
-        let (deadline, mut round) = (self.clock.mono() + MAX_HOLD, 0);
+        let deadline = self.clock.mono() + MAX_HOLD;
+        let mut round = 0;
         loop {
             let groups = match mode {
                 Mode::Group(group) => vec![group.0],

@@ -45,11 +45,16 @@ fn directory_finds_live_staging_and_retained_key_spaces() {
 }
 
 async fn start_nodes(dir: &std::path::Path) -> Vec<Node> {
-    let (mut members, mut listeners, mut groups) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut members = BTreeMap::new();
+    let mut listeners = Vec::new();
+    let mut groups = Vec::new();
     for group in [2_u32, 3] {
-        let (id, listener) = (u64::from(group), TcpListener::bind("127.0.0.1:0").await.unwrap());
-        let (name, address) = (format!("s{id}"), listener.local_addr().unwrap().to_string());
-        let (voters, learner) = ([name.clone()].into(), None);
+        let id = u64::from(group);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let name = format!("s{id}");
+        let address = listener.local_addr().unwrap().to_string();
+        let voters = [name.clone()].into();
+        let learner = None;
         groups.push(GroupSpec {
             id: GroupId(group),
             name: name.clone(),
@@ -99,10 +104,8 @@ async fn start_nodes(dir: &std::path::Path) -> Vec<Node> {
 
 #[tokio::test]
 async fn calls_and_watches_follow_a_key_space_to_another_server() {
-    let (dir, directory) = (
-        tempfile::tempdir().unwrap(),
-        Arc::new(SharedCache::new(Directory::default())),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Arc::new(SharedCache::new(Directory::default()));
     let record = |spec: Value| directory.update(|cache| cache.apply(&put(TENANT_STORES, json!({"spec": spec}))));
     let servers = Vec::from_iter(start_nodes(dir.path()).await.iter().map(|node| {
         let router = Router::new(
@@ -164,7 +167,8 @@ async fn calls_and_watches_follow_a_key_space_to_another_server() {
         record(json!({"tenant": "t", "group": 2, "migration": {"target": 3}}));
     };
     let (after, mut resumed, ()) = tokio::join!(write(), watch(before + 1), catch_up);
-    let (after, events) = (after.unwrap(), resumed.message().await.unwrap().unwrap().events);
+    let after = after.unwrap();
+    let events = resumed.message().await.unwrap().unwrap().events;
     assert_eq!(events[0].kv.as_ref().unwrap().mod_revision, after);
 
     assert_eq!(spaces.describe("t").await.unwrap().live_keys, 1);

@@ -49,7 +49,8 @@ impl Access<'_> {
             namespace: Some(&namespace),
             name: None,
         };
-        let (tenants, sharing) = (all(None), all(Some("access")));
+        let tenants = all(None);
+        let sharing = all(Some("access"));
         Ok(self.allows(subject, "use", &tenants).await? && self.allows(subject, "update", &sharing).await?)
     }
 
@@ -110,7 +111,8 @@ impl Access<'_> {
         name: &str,
         tenant: &Tenant,
     ) -> Result<AccessKeySpec, SyncError> {
-        let (project, holder) = (self.project, &registration.enabled_by);
+        let project = self.project;
+        let holder = &registration.enabled_by;
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, project_namespace(project), name);
         let stored = self.ctx.objects.get_local(&key).await?;
         let uid = stored.as_ref().and_then(|stored| scope_uid(&stored.value));

@@ -35,7 +35,8 @@ pub(crate) type Tenants = BTreeMap<String, Arc<Tenant>>;
 
 impl Tenant {
     fn new(vci: &VirtualClusterInstance) -> Self {
-        let (meta, status) = (&vci.metadata, &vci.status);
+        let meta = &vci.metadata;
+        let status = &vci.status;
         let ready = status.sleep.last_wake.as_ref().and(status.conditions.met("Ready"));
         Self {
             name: meta.name.clone(),

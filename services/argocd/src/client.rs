@@ -107,7 +107,8 @@ impl<'a> Client<'a> {
     }
 
     async fn send<T>(&self, method: &str, request: impl Future<Output = Result<T, ApiError>>) -> Result<T, Problem> {
-        let (clock, namespace) = (self.access.ctx.clock.as_ref(), self.destination.spec.namespace());
+        let clock = self.access.ctx.clock.as_ref();
+        let namespace = self.destination.spec.namespace();
         let left = self.deadline.checked_sub(clock.mono()).ok_or_else(unavailable)?;
         let code = match timeout(clock, left, request).await.map_err(|_| unavailable())? {
             Ok(response) => return Ok(response),

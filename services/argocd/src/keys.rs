@@ -108,7 +108,8 @@ mod tests {
 
     #[test]
     fn failed_delivery_neither_ends_nor_extends_the_grace_period() {
-        let (mut key, now) = (issued(), START.plus(ROTATE_AFTER));
+        let mut key = issued();
+        let now = START.plus(ROTATE_AFTER);
         rotate(&mut key, "b".into(), Some("a"), now);
         rotate(&mut key, "c".into(), Some("a"), now.plus(MIN_AGE));
         let previous = key.previous_secret.unwrap();
@@ -120,7 +121,8 @@ mod tests {
 
     #[test]
     fn forged_or_expired_secret_does_not_become_valid() {
-        let (mut forged, mut expired) = (issued(), issued());
+        let mut forged = issued();
+        let mut expired = issued();
         rotate(&mut forged, "b".into(), Some("forged"), START);
         assert_eq!(forged.previous_secret, None);
         rotate(&mut expired, "b".into(), Some("a"), START.plus(LIFETIME * 2));

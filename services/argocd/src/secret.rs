@@ -51,7 +51,8 @@ pub(crate) fn name(project: &str, tenant: &str) -> String {
 
 /// Returns the Secret of `tenant`.
 pub(crate) fn render(registration: &RegistrationSpec, tenant: &str, token: &str, ca_pem: Option<&str>) -> Secret {
-    let (project, url) = (&registration.destination.project, &registration.url);
+    let project = &registration.destination.project;
+    let url = &registration.url;
     let tls = match ca_pem {
         Some(ca_pem) => json!({ "insecure": false, "caData": STANDARD.encode(ca_pem) }),
         None => json!({ "insecure": false }),

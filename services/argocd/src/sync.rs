@@ -57,7 +57,8 @@ pub(crate) struct DestinationSync<'a> {
 
 impl<'a> DestinationSync<'a> {
     pub(crate) async fn start(access: Access<'a>, destination: &Destination) -> Result<Self, StepError> {
-        let (ctx, id) = (access.ctx, destination.id());
+        let ctx = access.ctx;
+        let id = destination.id();
         let stored = ctx.objects.api_of(&ARGOCD_REGISTRATIONS).local().get_opt(&id).await?;
         let (record, revision) = stored.map(|stored| (stored.object, stored.revision)).unzip();
         let spec = RegistrationSpec {
@@ -135,7 +136,8 @@ impl<'a> DestinationSync<'a> {
                 self.failures.insert(name.clone(), undecodable("it"));
             }
         }
-        let (mut wanted, mut ordered) = (WantedKeys::new(), Vec::from_iter(&desired.tenants));
+        let mut wanted = WantedKeys::new();
+        let mut ordered = Vec::from_iter(&desired.tenants);
         // New tenant clusters must not displace registered ones at the limit.
         ordered.sort_by_key(|(name, _)| !self.record.spec.keys.contains_key(*name));
         for (name, tenant) in ordered {
@@ -180,7 +182,8 @@ impl<'a> DestinationSync<'a> {
 
     async fn write_secrets(&mut self, wanted: &WantedKeys, tenants: &Tenants) -> Result<(), SyncError> {
         let client = Client::new(self.access, &self.record.spec).await?;
-        let (listed, mut kept) = (client.list().await?, BTreeSet::new());
+        let listed = client.list().await?;
+        let mut kept = BTreeSet::new();
         kept.extend(self.untouched.iter().map(|one| secret::name(self.access.project, one)));
         for (tenant, key) in wanted {
             let name = secret::name(self.access.project, tenant);
@@ -207,14 +210,16 @@ impl<'a> DestinationSync<'a> {
         resumed: Option<Timestamp>,
         listed: Option<&Secret>,
     ) -> Result<(), SyncError> {
-        let (ctx, now) = (self.access.ctx, self.access.ctx.clock.wall());
+        let ctx = self.access.ctx;
+        let now = self.access.ctx.clock.wall();
         let stored = self.stored_key(tenant).await?;
         let (key, revision) = stored.map(|key| (key.object, key.revision)).unzip();
         let mut key = key.unwrap_or_else(|| {
             let suffix: String = ctx.rng.uuid().replace('-', "").chars().take(12).collect();
             AccessKey::new(&ACCESS_KEYS, "", format!("argocd-{suffix}"), wanted.clone()).created(ctx.rng.uuid(), now)
         });
-        let (name, uid) = (key.metadata.name.clone(), key.metadata.uid.clone());
+        let name = key.metadata.name.clone();
+        let uid = key.metadata.uid.clone();
         if key.spec.disabled || key.metadata.deletion_timestamp.is_some() {
             let message = format!("its access key {name} is disabled; enable it, or revoke it to get a new one");
             return Err(problem("KeyDisabled", message).into());

@@ -118,8 +118,10 @@ impl Dispatcher {
         due: &[StoredObject],
         ops: &mut Vec<Op>,
     ) -> Result<Vec<WebhookAttempt>, StepError> {
-        let (receiver, metrics) = (self.sender.receiver(webhook).await, self.metrics.of(&webhook.namespace));
-        let (deadline, mut attempts) = (ctx.clock.mono() + BATCH_TIME, Vec::new());
+        let receiver = self.sender.receiver(webhook).await;
+        let metrics = self.metrics.of(&webhook.namespace);
+        let deadline = ctx.clock.mono() + BATCH_TIME;
+        let mut attempts = Vec::new();
         for stored in due {
             let mut delivery = Stored::<Delivery>::decode(&WEBHOOK_DELIVERIES, stored.clone())?;
             let spec = &mut delivery.spec;
@@ -143,7 +145,8 @@ impl Dispatcher {
     }
 
     fn report_drops(&self, step: &Step) {
-        let (expired, overflowed) = (step.batch.expired.len() as u64, step.batch.overflowed.len() as u64);
+        let expired = step.batch.expired.len() as u64;
+        let overflowed = step.batch.overflowed.len() as u64;
         if expired + overflowed > 0 {
             let metrics = self.metrics.of(&step.webhook.namespace);
             metrics.expired.inc_by(expired);
@@ -179,7 +182,8 @@ impl Reconciler for Dispatcher {
         match decide(cached.map(|cached| cached.object.as_ref()), cache.backlog(key), now) {
             Decision::Wait(until) => Plan::converged().with_requeue(until),
             Decision::Run(batch) => {
-                let (webhook, revision) = (key.clone(), cached.map(|cached| cached.revision));
+                let webhook = key.clone();
+                let revision = cached.map(|cached| cached.revision);
                 Plan::one(
                     "deliveries are due",
                     Step {

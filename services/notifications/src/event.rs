@@ -51,7 +51,8 @@ fn of_snapshot(old: &Snapshot, new: &Snapshot) -> Option<Event> {
 
 /// Returns at most three events.
 fn of_tenant(before: &VciStatus, tenant: &VirtualClusterInstance) -> Vec<Event> {
-    let (after, mut events) = (&tenant.status, Vec::new());
+    let after = &tenant.status;
+    let mut events = Vec::new();
     let mut add = |kind, mut data: Value| {
         data["tenant"] = json!(tenant.metadata.name);
         data["tenantUID"] = json!(tenant.metadata.uid);
@@ -145,7 +146,8 @@ mod tests {
         let phase = |phase| json!({ "phase": phase });
         let moved = |reason, epoch| json!({ "placement": { "history": [{ "reason": reason, "epoch": epoch }] } });
         let warned = |reason: &str| {
-            let (kind, reason) = (AUTO_DELETION_SCHEDULED.into(), reason.into());
+            let kind = AUTO_DELETION_SCHEDULED.into();
+            let reason = reason.into();
             json!({ "conditions": [Condition { kind, reason, ..Condition::default() }] })
         };
         for (before, after, expected) in [

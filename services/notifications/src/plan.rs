@@ -221,7 +221,9 @@ mod tests {
 
     #[test]
     fn retries_back_off_until_the_event_expires() {
-        let (mut webhook, mut now, mut delays) = (Webhook::default(), Timestamp::default(), Vec::new());
+        let mut webhook = Webhook::default();
+        let mut now = Timestamp::default();
+        let mut delays = Vec::new();
         let backlog = [pending(1)];
         while now.since(backlog[0].since) < MAX_AGE {
             let due = batch(&webhook, &backlog, now).unwrap();
@@ -242,7 +244,8 @@ mod tests {
 
     #[test]
     fn new_events_and_new_settings_do_not_wait_for_the_backoff() {
-        let (mut webhook, now) = (Webhook::default(), Timestamp::default());
+        let mut webhook = Webhook::default();
+        let now = Timestamp::default();
         webhook.status.next_retry_time = Some(now.plus(MAX_BACKOFF));
         let due = |webhook: &Webhook| {
             let batch = batch(webhook, &[9, 0, 1].map(pending), now).unwrap();

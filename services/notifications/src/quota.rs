@@ -250,7 +250,8 @@ impl Reconciler for QuotaAlerts {
 
     fn plan(&self, cache: &QuotaAlertCache, key: &String, _now: Timestamp) -> Plan<Measurement> {
         let parts = |project: &Project| (project.metadata.uid.clone(), project.spec.quotas.clone());
-        let (project, (uid, quotas)) = (key.clone(), cache.limited(key).map(parts).unwrap_or_default());
+        let project = key.clone();
+        let (uid, quotas) = cache.limited(key).map(parts).unwrap_or_default();
         Plan::one("usage has crossed a threshold", Measurement { project, uid, quotas })
     }
 

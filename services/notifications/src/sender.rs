@@ -96,7 +96,8 @@ impl Sender {
 
     /// Returns the status of the response. Its body is never read, so a webhook cannot be used to fetch data.
     async fn post(&self, receiver: &Receiver, payload: &Payload) -> Result<StatusCode, BoxError> {
-        let (body, seconds) = (serde_json::to_string(payload)?, self.clock.wall().as_millis() / 1000);
+        let body = serde_json::to_string(payload)?;
+        let seconds = self.clock.wall().as_millis() / 1000;
         let signed = format!("{}.{seconds}.{body}", payload.id);
         let signatures: Vec<String> = receiver.keys.iter().map(|key| sign(key, &signed)).collect();
         let request = Request::post(receiver.url.as_str())

@@ -31,7 +31,9 @@ struct Fixture {
 impl Fixture {
     /// Starts a receiver that never responds to the webhook `slow`, and rejects events of the tenant `rejected`.
     async fn new() -> Self {
-        let (supervisor, clock, rng) = (Supervisor::default(), PauseFreeClock::shared(), SystemRng::shared());
+        let supervisor = Supervisor::default();
+        let clock = PauseFreeClock::shared();
+        let rng = SystemRng::shared();
         let deps = LocalStoreDeps {
             writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
             clock: Arc::clone(&clock),
@@ -173,10 +175,8 @@ async fn slow_receiver_and_rejected_event_delay_nothing_else() {
 
     // The backlog of a deleted webhook is removed.
     eventually("the deletion", async || {
-        let (key, expected) = (
-            ObjectKey::new(&WEBHOOKS, "p-a", "working"),
-            fixture.stored("working").await.revision,
-        );
+        let key = ObjectKey::new(&WEBHOOKS, "p-a", "working");
+        let expected = fixture.stored("working").await.revision;
         fixture.ctx.commit(vec![Op::Delete { key, expected }]).await.is_ok()
     })
     .await
@@ -188,7 +188,8 @@ async fn slow_receiver_and_rejected_event_delay_nothing_else() {
 
 #[tokio::test]
 async fn events_of_a_region_arrive_once_and_with_a_rising_sequence() {
-    let (management, region) = (Fixture::new().await, Fixture::new().await);
+    let management = Fixture::new().await;
+    let region = Fixture::new().await;
     management.add_webhook("p-a", "hook", &[]).await;
     region.add_webhook("p-a", "hook", &[]).await;
     // They have the same UID, so these are changes of one tenant cluster.

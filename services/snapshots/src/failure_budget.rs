@@ -31,7 +31,8 @@ mod tests {
 
     #[test]
     fn failures_beyond_the_burst_delay_only_their_tenant() {
-        let (budget, now) = (FailureBudget::default(), Duration::from_secs(7));
+        let budget = FailureBudget::default();
+        let now = Duration::from_secs(7);
         for _ in 0..=BURST {
             assert!(budget.delay("a", now).is_zero());
             budget.charge("a", now);

@@ -72,7 +72,8 @@ impl Files {
 
     /// Deletes the file of a snapshot, and whatever its other attempts have left.
     pub(crate) async fn delete(&self, snapshot: &Snapshot) -> Result<(), SnapshotError> {
-        let (status, storage) = (&snapshot.status, self.storage(snapshot).await?);
+        let status = &snapshot.status;
+        let storage = self.storage(snapshot).await?;
         if let Some(file) = &status.file {
             storage.delete(file).await?;
         }

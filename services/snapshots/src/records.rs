@@ -13,10 +13,8 @@ pub(crate) async fn require_no_tenant(
     namespace: &str,
     matches: impl Fn(&VirtualClusterInstance) -> bool,
 ) -> Result<(), StepError> {
-    let (tenants, mut found) = (
-        ctx.objects.api::<VirtualClusterInstance>().within(namespace),
-        Vec::new(),
-    );
+    let tenants = ctx.objects.api::<VirtualClusterInstance>().within(namespace);
+    let mut found = Vec::new();
     let scan = tenants.scan(|tenant| tenant.map(|tenant| found.extend(matches(&tenant).then_some(tenant.key.name))));
     scan.await?;
     match found.first() {
@@ -32,7 +30,8 @@ pub(crate) async fn reserve(
     size: u64,
     max: u64,
 ) -> Result<Option<Op>, ObjectError> {
-    let (snapshots, mut total) = (objects.api::<Snapshot>().within(namespace), size);
+    let snapshots = objects.api::<Snapshot>().within(namespace);
+    let mut total = size;
     let scan = snapshots.scan(|snapshot| {
         // As in the cache, one that is undecodable does not count.
         total += snapshot.map_or(0, |snapshot| stored_bytes(&snapshot.object));

@@ -100,7 +100,8 @@ impl Reconciler for SnapshotRetention {
         match step {
             Step::Update(snapshot, revision) => ctx.update(key_of(snapshot), &**snapshot, *revision).await,
             Step::SetExpiry(cached) => {
-                let (mut snapshot, key) = (cached.object.as_ref().clone(), key_of(&cached.object));
+                let mut snapshot = cached.object.as_ref().clone();
+                let key = key_of(&cached.object);
                 let limits = project_limits(ctx, &key.namespace).await?.limits;
                 let seconds = limits
                     .get(&ORPHANED_SNAPSHOT_SECONDS)
@@ -110,7 +111,8 @@ impl Reconciler for SnapshotRetention {
                 ctx.update(key, &snapshot, cached.revision).await
             }
             Step::Delete(cached, newest) => {
-                let (mut snapshot, key) = (cached.object.as_ref().clone(), key_of(&cached.object));
+                let mut snapshot = cached.object.as_ref().clone();
+                let key = key_of(&cached.object);
                 let needs_it = |tenant: &VirtualClusterInstance| {
                     is_used_by(tenant, &key.name) || newest.is_none() && tenant.metadata.uid == snapshot.spec.tenant_uid
                 };
@@ -174,7 +176,9 @@ pub(crate) fn as_copy(snapshot: &Snapshot) -> StoredCopy<'static> {
 }
 
 fn follow_tenant(tenant: &VirtualClusterInstance, snapshots: &[&CachedObject<Snapshot>]) -> Plan<Step> {
-    let (mut plan, name, owner) = (Plan::converged(), &tenant.metadata.name, owner_of(tenant));
+    let mut plan = Plan::converged();
+    let name = &tenant.metadata.name;
+    let owner = owner_of(tenant);
     for cached in snapshots {
         let old = cached.object.as_ref();
         if (&old.spec.tenant, &old.spec.owner, old.status.expires) != (name, &owner, None) {

@@ -64,7 +64,8 @@ impl Reconciler for Schedules {
         if is_unused || cached.object.metadata.deletion_timestamp.is_some() {
             return Plan::converged();
         }
-        let (mut tenant, mut is_due) = (cached.object.as_ref().clone(), false);
+        let mut tenant = cached.object.as_ref().clone();
+        let mut is_due = false;
         match (&settings.schedule, unsupported_reason(&tenant)) {
             (None, _) => {
                 tenant.status.snapshots = None;
@@ -109,7 +110,9 @@ impl Reconciler for Schedules {
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
-        let (mut tenant, now, mut ops) = (step.tenant.clone(), ctx.clock.wall(), Vec::new());
+        let mut tenant = step.tenant.clone();
+        let now = ctx.clock.wall();
+        let mut ops = Vec::new();
         let namespace = step.tenant.metadata.namespace.as_deref().unwrap_or_default();
         if step.is_due {
             let max = project_limits(ctx, namespace)
@@ -186,7 +189,8 @@ fn observe(tenant: &mut VirtualClusterInstance, snapshots: &[&CachedObject<Snaps
         state.active.clear();
     }
     if let Some(snapshot) = finished.or(recovery) {
-        let (name, status) = (&snapshot.metadata.name, &snapshot.status);
+        let name = &snapshot.metadata.name;
+        let status = &snapshot.status;
         match status.phase == SnapshotPhase::Completed {
             true => report(
                 tenant,
@@ -221,7 +225,8 @@ fn series_age_seconds(snapshots: &[&CachedObject<Snapshot>], schedule: &Schedule
 
 /// Sets the next time. Returns true if a snapshot is to be requested now.
 fn advance(tenant: &mut VirtualClusterInstance, schedule: &Schedule, now: Timestamp) -> bool {
-    let (is_blocked, text) = (blocker(tenant).is_some(), schedule.to_string());
+    let is_blocked = blocker(tenant).is_some();
+    let text = schedule.to_string();
     let state = tenant.status.snapshots.get_or_insert_default();
     if state.schedule != text {
         (state.schedule, state.next_time) = (text, schedule.next_after(now));

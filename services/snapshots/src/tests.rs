@@ -179,7 +179,8 @@ fn schedule_fails_if_the_state_is_not_in_the_store() {
     let mut fixture = Fixture::new();
     fixture.tenant["status"]["helm"] = json!({ "backingStore": "Cluster" });
     assert_eq!(fixture.schedule(0), Some((false, "Unsupported".into())));
-    let (cache, registry) = (std::sync::Arc::new(SharedCache::new(fixture.cache)), Registry::new());
+    let cache = std::sync::Arc::new(SharedCache::new(fixture.cache));
+    let registry = Registry::new();
     cache.export_gauges(&registry, "snapshots", SnapshotCache::gauges);
     let scrape = || hanse_runtime::metrics::encode(&registry.gather());
     let controller = cache.subscribe();

@@ -232,7 +232,9 @@ impl Transfers {
         snapshot: &Snapshot,
         refusal: Option<SnapshotError>,
     ) -> Result<StepOutcome, StepError> {
-        let (namespace, started, attempt) = (snapshot.namespace(), ctx.clock.mono(), AtomicU32::new(0));
+        let namespace = snapshot.namespace();
+        let started = ctx.clock.mono();
+        let attempt = AtomicU32::new(0);
         let uptime_seconds = hanse_controller::uptime::read(&ctx.objects).await?;
         let start = update_status(ctx, snapshot, |status| {
             status.attempts += 1;
@@ -311,7 +313,8 @@ impl Transfers {
         uploaded: &Result<StoredFile, String>,
         describe: &(dyn Fn(&mut SnapshotStatus) + Sync),
     ) -> Result<(StepOutcome, Result<StoredFile, String>), StepError> {
-        let (mut result, mut guard) = (uploaded.clone(), None);
+        let mut result = uploaded.clone();
+        let mut guard = None;
         if let (Ok(file), None) = (uploaded, &snapshot.status.bucket) {
             let (_, max) = self.quota(ctx, snapshot.namespace(), snapshot).await?;
             guard = reserve(&ctx.objects, snapshot.namespace(), file.size_bytes, max).await?;
@@ -359,7 +362,8 @@ impl Transfers {
     ) -> Result<StoredFile, SnapshotError> {
         let storage = self.files.storage(snapshot).await?;
         let backup = self.files.sources.backup(&snapshot.spec.tenant_uid).await;
-        let (written, available) = (Arc::new(AtomicU64::new(0)), max.saturating_sub(used));
+        let written = Arc::new(AtomicU64::new(0));
+        let available = max.saturating_sub(used);
         let counter = Arc::clone(&written);
         let content = backup.map_err(SnapshotError::Store)?.map(move |chunk| {
             let size = chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
@@ -368,7 +372,8 @@ impl Transfers {
                 false => chunk,
             }
         });
-        let (path, content) = (format!("{}/{}.age", folder(snapshot), ctx.rng.uuid()), content.boxed());
+        let path = format!("{}/{}.age", folder(snapshot), ctx.rng.uuid());
+        let content = content.boxed();
         let stored = tokio::select! {
             stored = storage.put(&path, content) => stored,
             never = report_progress(ctx, snapshot, &written) => match never {},
@@ -391,14 +396,16 @@ impl Transfers {
         key: ObjectKey,
         cached: &CachedObject<Snapshot>,
     ) -> Result<StepOutcome, StepError> {
-        let (mut snapshot, expected) = (cached.object.as_ref().clone(), cached.revision);
+        let mut snapshot = cached.object.as_ref().clone();
+        let expected = cached.revision;
         require_no_tenant(ctx, &key.namespace, |tenant| is_used_by(tenant, &key.name)).await?;
         if let Err(error) = within(ctx, DELETE_MINUTES, Box::pin(self.files.delete(&snapshot))).await {
             let waited = ctx
                 .clock
                 .wall()
                 .since(snapshot.metadata.deletion_timestamp.unwrap_or_default());
-            let (has_file, text) = (snapshot.status.file.is_some(), message(&error));
+            let has_file = snapshot.status.file.is_some();
+            let text = message(&error);
             if has_file && waited < ABANDON_AFTER && !matches!(error, SnapshotError::SecretMissing(_)) {
                 // Writing a message that differs each time would bypass the backoff.
                 if !snapshot.status.deletion_error.is_empty() {
@@ -407,7 +414,8 @@ impl Transfers {
                 snapshot.status.deletion_error = format!("cannot delete its file: {text}");
                 return ctx.update(key, &snapshot, expected).await;
             }
-            let (namespace, folder) = (&key.namespace, folder(&snapshot));
+            let namespace = &key.namespace;
+            let folder = folder(&snapshot);
             tracing::warn!(
                 namespace,
                 folder,

@@ -52,7 +52,8 @@ impl Default for UsageMetrics {
 
 /// Registers the controller and its metrics.
 pub fn register(manager: &mut Manager, registry: &Registry) {
-    let (cache, all) = (manager.cache(NoCache), UsageMetrics::default());
+    let cache = manager.cache(NoCache);
+    let all = UsageMetrics::default();
     metrics::register(registry, all.metered_until.clone());
     metrics::register(registry, all.gaps.clone());
     metrics::register(registry, all.sample_failures.clone());

@@ -130,7 +130,8 @@ pub(crate) async fn relist(writer: &mut Writer, ctx: &StepCtx) -> Result<(), Ste
         let mut scan = view.scan(kind, "");
         while let Some(page) = scan.next().await? {
             for stored in page {
-                let (namespace, name) = (stored.namespace.as_str(), stored.name.as_str());
+                let namespace = stored.namespace.as_str();
+                let name = stored.name.as_str();
                 gone.remove(&meter_key(kind, namespace, name));
                 let changes = observe(&mut writer.ledger, kind, namespace, name, Some(&stored.value[..])).await;
                 writer.apply(ctx, changes).await?;

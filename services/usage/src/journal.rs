@@ -52,7 +52,8 @@ pub(crate) async fn add_progress(writer: &mut Writer, objects: &Objects, group: 
 
 /// Applies and deletes the entries that have arrived up to the cursor, so after the handovers that they refer to.
 pub(crate) async fn consume(writer: &mut Writer, ctx: &StepCtx) -> Result<(), StepError> {
-    let (objects, revision) = (&ctx.objects, writer.ledger.cursor.revision);
+    let objects = &ctx.objects;
+    let revision = writer.ledger.cursor.revision;
     let registries = objects.api::<RegionalRegistry>().local().list().await?;
     let current = BTreeSet::from_iter(registries.iter().map(|r| registry_id(r.spec.group, r.spec.generation)));
     let mut scan = View { objects, revision }.scan(USAGE_ENTRIES, "");

@@ -142,7 +142,8 @@ impl Ledger {
     }
 
     fn change(&self, key: &ObjectRef, at: Option<i64>, state: Option<State>) -> Change {
-        let (key, at) = (key.clone(), at.unwrap_or(self.cursor.revision_time));
+        let key = key.clone();
+        let at = at.unwrap_or(self.cursor.revision_time);
         Change { key, at, state }
     }
 
@@ -173,7 +174,8 @@ impl Ledger {
     }
 
     fn observe_tenant(&self, key: &ObjectRef, vci: &VirtualClusterInstance, is_space: bool) -> Vec<Change> {
-        let (meta, (activity, since)) = (&vci.metadata, observe::activity(vci));
+        let meta = &vci.metadata;
+        let (activity, since) = observe::activity(vci);
         let old = self.state(key, &meta.uid);
         let before = old.and_then(State::tenant);
         // A region stops at the recall. Its last state lasts until the management group has the tenant cluster back.
@@ -232,9 +234,12 @@ impl Ledger {
     }
 
     fn observe_claim(&self, key: &ObjectRef, claim: &NodeClaim) -> Vec<Change> {
-        let (uid, tenant_name, tenant_uid) = (&claim.metadata.uid, &claim.spec.v_cluster_ref, &claim.status.tenant_uid);
+        let uid = &claim.metadata.uid;
+        let tenant_name = &claim.spec.v_cluster_ref;
+        let tenant_uid = &claim.status.tenant_uid;
         let tenant_key = meter_key(VIRTUAL_CLUSTER_INSTANCES, &key.namespace, tenant_name);
-        let (old, parent) = (self.state(key, uid), self.state(&tenant_key, tenant_uid));
+        let old = self.state(key, uid);
+        let parent = self.state(&tenant_key, tenant_uid);
         let (machine, at) = observe::machine(claim);
         if let Some(machine) = machine {
             let known = parent.or(old).map(|state| state.labels.account.clone());

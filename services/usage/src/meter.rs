@@ -234,11 +234,10 @@ impl Meter {
         while from < until
             && let Some(resolution) = Resolution::at(from, now)
         {
-            let (bucket, to) = (resolution.floor(from), resolution.end(from).min(until));
-            let (record, seconds) = (
-                records.entry(resolution.partition(from), &state.labels),
-                to.abs_diff(from),
-            );
+            let bucket = resolution.floor(from);
+            let to = resolution.end(from).min(until);
+            let record = records.entry(resolution.partition(from), &state.labels);
+            let seconds = to.abs_diff(from);
             if let Some(price) = saving {
                 record.sleep.entry(bucket).or_default().add(Amount::new(seconds, price));
             } else {

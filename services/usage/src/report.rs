@@ -77,7 +77,8 @@ pub async fn report(
             let mut unrecorded = Records::default();
             for stored in &page {
                 let meter: Meter = decode(stored)?;
-                let (account, mut until) = (&meter.state.labels.account, cursor.until);
+                let account = &meter.state.labels.account;
+                let mut until = cursor.until;
                 if project.is_none_or(|(_, uid)| *uid == account.project_uid) && query.matches(account) {
                     if let Some(delegation) = meter.regional.and(meter.state.delegation) {
                         until = until.min(cursor.regional_watermark(&meter));
@@ -122,7 +123,8 @@ fn warnings(cursor: &Cursor, period: &Range<i64>, now: i64) -> Vec<String> {
         .iter()
         .filter(|(start, end)| *start < period.end && period.start < *end);
     let mut warnings = Vec::from_iter(gaps.map(|(start, end)| {
-        let (start, end) = (timestamp(*start), timestamp(*end));
+        let start = timestamp(*start);
+        let end = timestamp(*end);
         format!("usage from {start} to {end} is estimated, because the history of that time was no longer available")
     }));
     if cursor.until == 0 {

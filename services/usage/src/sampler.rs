@@ -51,7 +51,8 @@ impl Sampler {
                 .into_iter()
                 .map(|(group, due)| sample_group(ctx, group, due, failures)),
         );
-        let (mut changes, sampled) = (Vec::new(), futures::future::join_all(passes).await);
+        let mut changes = Vec::new();
+        let sampled = futures::future::join_all(passes).await;
         let due = ctx.clock.mono() + INTERVAL;
         for ((key, uid, pods), is_read) in sampled.into_iter().flatten() {
             self.0.insert(uid.to_owned(), Sample { due, pods });
@@ -64,7 +65,8 @@ impl Sampler {
 
     /// Returns the tenant clusters to sample, and forgets those that are not awake.
     fn due<'a>(&mut self, ledger: &'a Ledger, now: Duration) -> Vec<(Duration, &'a ObjectRef, &'a str)> {
-        let (mut before, mut due) = (std::mem::take(&mut self.0), Vec::new());
+        let mut before = std::mem::take(&mut self.0);
+        let mut due = Vec::new();
         for (key, meter) in &ledger.meters {
             if meter
                 .state
@@ -105,7 +107,8 @@ pub(crate) async fn sample_group<'a>(
             return due.into_iter().map(|tenant| (tenant, false)).collect();
         }
     }
-    let (deadline, mut sampled) = (ctx.clock.mono() + PASS_BUDGET, Vec::new());
+    let deadline = ctx.clock.mono() + PASS_BUDGET;
+    let mut sampled = Vec::new();
     for (key, uid, mut pods) in due {
         if ctx.clock.mono() >= deadline {
             break;

@@ -94,7 +94,8 @@ impl<'a> View<'a> {
 
     /// Returns the partitions that have records. It reads one record of each.
     pub(crate) async fn partitions(self) -> Result<Vec<Partition>, ObjectError> {
-        let (mut scan, mut partitions) = (self.scan(USAGE_RECORDS, "").page_size(1), Vec::new());
+        let mut scan = self.scan(USAGE_RECORDS, "").page_size(1);
+        let mut partitions = Vec::new();
         while let Some(first) = scan.next().await?.and_then(|mut page| page.pop()) {
             partitions.extend(Partition::from_namespace(&first.namespace));
             let prefix = keys::namespace_prefix(&USAGE_RECORDS, &first.namespace);

@@ -35,7 +35,8 @@ pub(crate) struct Writer {
 impl Writer {
     /// Reads the cursor and the meters.
     pub(crate) async fn load(objects: &Objects) -> Result<Self, ObjectError> {
-        let (view, mut writer) = (View::latest(objects).await?, Self::default());
+        let view = View::latest(objects).await?;
+        let mut writer = Self::default();
         if let Some(stored) = view.get(&cursor_key()).await? {
             (writer.ledger.cursor, writer.stored) = (decode(&stored)?, Some(stored.revision));
         }
@@ -95,7 +96,8 @@ impl Writer {
         let mut ops = std::mem::take(&mut self.deletions);
         for entry in std::mem::take(&mut self.ledger.journal) {
             self.ledger.cursor.entries += 1;
-            let (group, number) = (self.ledger.group.unwrap_or_default(), self.ledger.cursor.entries);
+            let group = self.ledger.group.unwrap_or_default();
+            let number = self.ledger.cursor.entries;
             let key = ObjectKey::new(&USAGE_ENTRIES, group.to_string(), format!("{number:020}"));
             ops.push(put(key, &entry, None)?);
         }

@@ -298,18 +298,21 @@ mod tests {
     fn read(file: &[u8], page: u64, out: &mut Vec<(Vec<u8>, Vec<u8>)>) -> usize {
         let start = usize::try_from(page).unwrap() * PAGE_SIZE;
         assert_eq!(read_uint(file, start, 8), page);
-        let (flags, count) = (read_uint(file, start + 8, 2), read_uint(file, start + 10, 2));
+        let flags = read_uint(file, start + 8, 2);
+        let count = read_uint(file, start + 10, 2);
         let mut depth = 1;
         for n in 0..usize::try_from(count).unwrap() {
             let at = start + PAGE_HEADER_SIZE + n * ELEMENT_SIZE;
             let field = |offset, bytes| usize::try_from(read_uint(file, at + offset, bytes)).unwrap();
             if flags == u64::from(LEAF_PAGE) {
-                let (key, value) = (at + field(4, 4), field(8, 4));
+                let key = at + field(4, 4);
+                let value = field(8, 4);
                 let end = key + value + field(12, 4);
                 out.push((file[key..key + value].to_vec(), file[key + value..end].to_vec()));
             } else {
                 assert_eq!(flags, u64::from(BRANCH_PAGE));
-                let (key, len) = (at + field(0, 4), field(4, 4));
+                let key = at + field(0, 4);
+                let len = field(4, 4);
                 let first = out.len();
                 depth = depth.max(1 + read(file, read_uint(file, at + 8, 8), out));
                 assert_eq!(

@@ -122,9 +122,11 @@ pub fn assign(
     part: Part,
     (fence, limits): (u64, StoreLimits),
 ) -> Result<bool, BackupError> {
-    let (name, view) = (KeySpace::from_tenant(tenant)?, engine.as_ref());
+    let name = KeySpace::from_tenant(tenant)?;
+    let view = engine.as_ref();
     let mut record = space_record(view, group, &name)?;
-    let (before, number) = (record.owner.ownership(), record.owner.number);
+    let before = record.owner.ownership();
+    let number = record.owner.number;
     let keeps_data = part != Part::None && is_complete(view, group, &record)?;
     let revision = group_head(view, group)?.revision;
     record.owner = match (part, before) {
@@ -161,7 +163,8 @@ pub fn assign(
 pub fn recreate_group(engine: &SharedEngine, group: GroupId) -> Result<(), BackupError> {
     let clock_millis = group_head(engine.as_ref(), GroupId::MANAGEMENT)?.clock_millis;
     let revision = clock_millis.saturating_mul(after_restore::REVISIONS_PER_MILLISECOND);
-    let (head, mut batch) = (group_head(engine.as_ref(), group)?, WriteBatch::new());
+    let head = group_head(engine.as_ref(), group)?;
+    let mut batch = WriteBatch::new();
     write_group(&head, revision.max(head.revision), &mut batch);
     Ok(engine.write(batch, false)?)
 }
@@ -172,7 +175,8 @@ pub fn recreate_group(engine: &SharedEngine, group: GroupId) -> Result<(), Backu
 ///
 /// Returns an error if the engine cannot be read.
 pub fn registry_rows(view: &dyn Reader, prefix: &str) -> Result<Vec<KeyValue>, BackupError> {
-    let (registry, mut rows) = (KeySpace::Registry.engine_prefix(GroupId::MANAGEMENT), Vec::new());
+    let registry = KeySpace::Registry.engine_prefix(GroupId::MANAGEMENT);
+    let mut rows = Vec::new();
     visit_latest(view, &registry, prefix.as_bytes(), &mut |row| {
         rows.push(row);
         Ok(())
@@ -186,7 +190,8 @@ pub fn registry_rows(view: &dyn Reader, prefix: &str) -> Result<Vec<KeyValue>, B
 ///
 /// Returns an error if the engine cannot be written.
 pub fn replace_registry_row(engine: &SharedEngine, row: &KeyValue) -> Result<(), BackupError> {
-    let (registry, mut batch) = (KeySpace::Registry.engine_prefix(GroupId::MANAGEMENT), WriteBatch::new());
+    let registry = KeySpace::Registry.engine_prefix(GroupId::MANAGEMENT);
+    let mut batch = WriteBatch::new();
     let key = keys::version_key(&registry, &row.key, row.mod_revision);
     batch.put(Cf::Key, key, record::encode_version(&version_of(row), &row.value));
     Ok(engine.write(batch, false)?)

@@ -21,7 +21,9 @@ pub fn extract(input: impl Read, space: &KeySpace, emit: &mut Emit<'_>) -> Resul
         ..reader.header().clone()
     };
     emit(encoder.frame(Frame::Header(header)))?;
-    let (mut inside, mut found, mut available) = (false, false, Vec::new());
+    let mut inside = false;
+    let mut found = false;
+    let mut available = Vec::new();
     let mut head = None;
     while let Some(entry) = reader.next_entry()? {
         let frame = match entry {

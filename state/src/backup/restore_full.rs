@@ -69,7 +69,8 @@ pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<Restore
         },
         markers: BTreeMap::new(),
     };
-    let (mut compact_revision, mut current) = (0, Group::default());
+    let mut compact_revision = 0;
+    let mut current = Group::default();
     let mut prefix = Vec::new();
     while let Some(entry) = reader.next_entry()? {
         let mut batch = WriteBatch::new();

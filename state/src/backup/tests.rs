@@ -81,7 +81,9 @@ fn populated_engine() -> SharedEngine {
         );
     }
     let tenants = Machine::open(GroupId::TENANTS, Arc::clone(&engine)).unwrap();
-    let (a, b, gone) = (tenant("a"), tenant("b"), tenant("gone"));
+    let a = tenant("a");
+    let b = tenant("b");
+    let gone = tenant("gone");
     run(&tenants, 1, &a, Op::LeaseGrant(LeaseGrant { id: 7, ttl_seconds: 60 }));
     for n in 0..300 {
         // Spans several chunks, and includes overwritten, leased and deleted keys.
@@ -167,10 +169,8 @@ async fn restored_store_has_same_contents_at_higher_revision_without_history() {
     let after = Machine::open(GroupId::TENANTS, Arc::clone(&fresh)).unwrap();
     let gap = restore_full::revision_gap(GroupId::TENANTS);
     assert_eq!(after.revision(), before.revision() + gap);
-    let (old, new) = (
-        read(&before, &tenant("a"), 0).await.unwrap(),
-        read(&after, &tenant("a"), 0).await.unwrap(),
-    );
+    let old = read(&before, &tenant("a"), 0).await.unwrap();
+    let new = read(&after, &tenant("a"), 0).await.unwrap();
     assert_eq!(old.kvs, new.kvs, "key revisions and versions must be preserved");
     let stale = read(&after, &tenant("a"), before.revision()).await.unwrap_err();
     assert!(matches!(stale, StoreError::Compacted { .. }), "{stale}");
@@ -212,7 +212,8 @@ async fn second_restore_of_a_backup_reuses_no_revision() {
         let item = watch.next().await;
         assert!(matches!(item, Some(crate::WatchItem::Compacted { .. })), "{item:?}");
         // The revision is raised only once, also after a restart.
-        let (before, machine) = (machine.revision(), Machine::open(GroupId::TENANTS, engine).unwrap());
+        let before = machine.revision();
+        let machine = Machine::open(GroupId::TENANTS, engine).unwrap();
         run(&machine, now + 500, &tenant("a"), change(vec![put("k", b"newer", 0)]));
         seen = machine.revision();
         assert_eq!(seen, before + 1);
@@ -246,10 +247,8 @@ fn recreated_group_exceeds_the_revisions_of_recent_recoveries() {
 fn single_space_backup_cannot_restore_an_installation() {
     let engine = populated_engine();
     let file = backup(&engine, &Scope::Space(GroupId::TENANTS, tenant("a")));
-    let (part, whole) = (
-        verify(file.as_slice()).unwrap(),
-        verify(full_backup(&engine).as_slice()).unwrap(),
-    );
+    let part = verify(file.as_slice()).unwrap();
+    let whole = verify(full_backup(&engine).as_slice()).unwrap();
     assert_eq!(part.spaces[0], whole.spaces[1]);
     assert_eq!((part.spaces.len(), part.header.tenant.as_str()), (1, "a"));
     let rejected = restore_engine(&(Arc::new(MemoryEngine::new()) as SharedEngine), file.as_slice()).unwrap_err();

@@ -121,7 +121,8 @@ pub(super) fn format_event(event: &pb::Event) -> String {
 }
 
 pub(super) fn watch_from(key: &str, start_revision: i64) -> WatchRequest {
-    let (key, range_end) = (bytes(key), bytes("\0"));
+    let key = bytes(key);
+    let range_end = bytes("\0");
     WatchRequest {
         key,
         range_end,

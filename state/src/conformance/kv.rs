@@ -262,7 +262,9 @@ pub(super) async fn transactions(t: &Tenant) {
 async fn compares(t: &Tenant, revision: i64) {
     let compare =
         |target: compare::CompareTarget, result: compare::CompareResult, union: compare::TargetUnion, key: &str| {
-            let (target, result, key) = (target.into(), result.into(), bytes(key));
+            let target = target.into();
+            let result = result.into();
+            let key = bytes(key);
             pb::Compare {
                 result,
                 target,

@@ -57,6 +57,7 @@ pub async fn store_suite(store: Arc<dyn Store>, prefix: &str) {
         spaces::alarms(&tenant("alarm-a"), &tenant("alarm-b")).await;
     };
     // These cases wait for timers, so they run concurrently with the others.
-    let (lease, watch) = (tenant("lease-expiry"), tenant("watch-progress"));
+    let lease = tenant("lease-expiry");
+    let watch = tenant("watch-progress");
     futures::join!(lease::expiry(&lease), watch::progress(&watch), quick);
 }

@@ -34,7 +34,8 @@ async fn audit_log(store: &Arc<dyn Store>) -> Vec<pb::KeyValue> {
 
 /// Returns the revisions of the audit events with this ID.
 async fn event_revisions(store: &Arc<dyn Store>, id: &str) -> Vec<i64> {
-    let (all, expected) = (audit_log(store).await, event(id));
+    let all = audit_log(store).await;
+    let expected = event(id);
     let has_id = |kv: &&pb::KeyValue| String::from_utf8_lossy(&kv.value).contains(&expected[1..expected.len() - 1]);
     all.iter().filter(has_id).map(|kv| kv.mod_revision).collect()
 }
@@ -47,7 +48,9 @@ async fn head(store: &Arc<dyn Store>) -> Option<(u64, i64)> {
 }
 
 pub(super) async fn change_and_events_are_atomic(store: &Arc<dyn Store>, prefix: &str) {
-    let (key, one, two) = (format!("{prefix}-a"), format!("{prefix}-1"), format!("{prefix}-2"));
+    let key = format!("{prefix}-a");
+    let one = format!("{prefix}-1");
+    let two = format!("{prefix}-2");
     let before = head(store).await.map_or(0, |(sequence, _)| sequence);
     let mut watch = store.watch(&Access::registry(), watch_from("\0", 0)).await.unwrap();
     let done = create(store, &key, &[&one, &two]).await.unwrap();

@@ -61,7 +61,8 @@ fn read_mark(dir: &Path) -> io::Result<ManifestMark> {
 
 /// Returns the number of bytes before the first invalid record. Records are those of the WAL, without a log number.
 fn valid_length(mut file: impl Read) -> io::Result<u64> {
-    let (mut block, mut end) = (Vec::with_capacity(BLOCK_SIZE), 0);
+    let mut block = Vec::with_capacity(BLOCK_SIZE);
+    let mut end = 0;
     loop {
         block.clear();
         end += file.by_ref().take(BLOCK_SIZE as u64).read_to_end(&mut block)? as u64;

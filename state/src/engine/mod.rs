@@ -147,7 +147,8 @@ impl WriteBatch {
 
     /// Sets a key.
     pub fn put(&mut self, cf: Cf, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         self.bytes += key.len() + value.len();
         self.ops.push(BatchOp::Put(cf, key, value));
     }
@@ -162,7 +163,8 @@ impl WriteBatch {
     /// Deletes all keys in `[from, to)`. Use it sparingly and for large ranges, because each range tombstone slows
     /// nearby reads.
     pub fn delete_range(&mut self, cf: Cf, from: impl Into<Bytes>, to: impl Into<Bytes>) {
-        let (from, to) = (from.into(), to.into());
+        let from = from.into();
+        let to = to.into();
         self.bytes += from.len() + to.len();
         self.ops.push(BatchOp::DeleteRange(cf, from, to));
     }

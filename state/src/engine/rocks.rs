@@ -218,7 +218,8 @@ fn check_wal(dir: &Path) -> Result<(), EngineError> {
 }
 
 fn open_error(path: &Path, error: &rocksdb::Error) -> EngineError {
-    let (path, detail) = (path.display().to_string(), error.to_string());
+    let path = path.display().to_string();
+    let detail = error.to_string();
     match error.kind() {
         ErrorKind::Corruption => EngineError::Damaged { path, detail },
         _ => EngineError::Open { path, detail },

@@ -125,7 +125,10 @@ impl Estimator<'_> {
         let Ok(at) = self.view.read_revision(req) else {
             return Some(0);
         };
-        let (mut keys, mut values, mut largest_key, mut largest_value) = (0, 0, 0, 0);
+        let mut keys = 0;
+        let mut values = 0;
+        let mut largest_key = 0;
+        let mut largest_value = 0;
         self.scan(&KeyRange::new(&req.key, &req.range_end), at, |key, size| {
             keys += read_cost(key, 0);
             values += size;
@@ -188,7 +191,8 @@ pub(crate) fn check_leases(view: &View<'_>, puts: &[&pb::PutRequest]) -> Result<
             change_cost(&put.key, new)
         };
     }
-    let (leases, limit) = (view.space.leases.lock(), limit(&view.space.name));
+    let leases = view.space.leases.lock();
+    let limit = limit(&view.space.name);
     let exceeds = |(id, more): (&i64, &u64)| *more > 0 && leases.get(id).is_some_and(|lease| lease.cost + more > limit);
     if growth.iter().any(exceeds) {
         return Err(StoreError::OverBudget);

@@ -110,7 +110,8 @@ fn export_base_versions(
         cursor.advance()?;
     }
     live.sort();
-    let (mut last, mut sub) = (0, 0);
+    let mut last = 0;
+    let mut sub = 0;
     for (revision, key) in live {
         sub = if revision == last { sub + 1 } else { 0 };
         last = revision;

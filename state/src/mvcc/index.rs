@@ -224,7 +224,8 @@ impl Index {
             let version = version.filter(|version| !version.is_tombstone())?;
             Some(version.stored_bytes(key))
         };
-        let (before, now) = (size(before), size(now));
+        let before = size(before);
+        let now = size(now);
         let live = self.live.of_key(key);
         live.bytes = live.bytes.saturating_sub(before.unwrap_or(0)) + now.unwrap_or(0);
         live.keys = live.keys.saturating_sub(u64::from(before.is_some())) + u64::from(now.is_some());

@@ -105,9 +105,12 @@ impl<V> KeyMap<V> {
         mut keep: impl FnMut(&[u8], &mut V) -> bool,
     ) -> Option<Vec<u8>> {
         let first = self.leaf(start).map_or(start, |(bound, _)| bound).to_vec();
-        let (mut left, mut next, mut shrunk_leaves) = (budget, None, Vec::new());
+        let mut left = budget;
+        let mut next = None;
+        let mut shrunk_leaves = Vec::new();
         for (bound, leaf) in self.leaves.range_mut::<[u8], _>((Included(&*first), Unbounded)) {
-            let (mut at, before) = (leaf.lower_bound(start), leaf.len());
+            let mut at = leaf.lower_bound(start);
+            let before = leaf.len();
             while at < leaf.len() && left > 0 {
                 left -= 1;
                 if keep(&leaf.keys[leaf.span(at)], &mut leaf.values[at]) {
@@ -204,7 +207,8 @@ impl<V> Leaf<V> {
 
     /// Searches for `key`. Returns its index, or the index at which it would be inserted.
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low.midpoint(high);
             match self.key(middle).cmp(key) {
@@ -316,7 +320,8 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_like_btree_map(steps in vec((step(), key()), 1..12)) {
-            let (mut map, mut model) = (KeyMap::default(), BTreeMap::new());
+            let mut map = KeyMap::default();
+            let mut model = BTreeMap::new();
             let mut values = 1_u32..;
             for (step, probe) in steps {
                 match step {
@@ -355,7 +360,8 @@ mod tests {
         const KEYS: u64 = 20_000;
         let check = |map: &KeyMap<u64>, what: &str| {
             let capacity: usize = map.leaves.values().map(|leaf| leaf.values.capacity()).sum();
-            let (keys, leaves) = (map.len(), map.leaves.len());
+            let keys = map.len();
+            let leaves = map.leaves.len();
             assert!(
                 capacity <= keys + keys / GROWTH_DIVISOR,
                 "{what}: capacity {capacity}, {keys} keys"

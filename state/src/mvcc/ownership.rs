@@ -108,7 +108,8 @@ impl Shared {
         if owner.ownership() == Ownership::Absent {
             owner.set_ownership(self.ownership(space));
         }
-        let (record, usage) = (space.record(), space.usage());
+        let record = space.record();
+        let usage = space.usage();
         let raise = |Alarm { member, kind }| SetAlarm {
             member,
             kind,
@@ -289,7 +290,8 @@ impl Stage {
 
     fn migrate(&mut self, shared: &Shared, space: &Arc<Space>, number: u64, action: Action) -> Result<(), StoreError> {
         use Ownership::{Active, Importing, Moved, Sealed};
-        let (ownership, owner) = (shared.ownership(space), space.record().owner);
+        let ownership = shared.ownership(space);
+        let owner = space.record().owner;
         let is_new = number > owner.number;
         let in_progress = number == owner.number && owner.floor.is_some();
         // The source of a new migration has the real data. An empty key space here was created by a deposed leader.

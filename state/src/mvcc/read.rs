@@ -66,7 +66,9 @@ impl Machine {
             } else {
                 share.into()
             };
-            let (shared, read_space, req) = (self.shared.clone(), space.clone(), req.clone());
+            let shared = self.shared.clone();
+            let read_space = space.clone();
+            let req = req.clone();
             let read = move || try_range(&shared, &read_space, &req, reserved);
             attempt = run_large_read(&space, share, read).await?;
         }
@@ -91,7 +93,8 @@ impl Machine {
         read: impl FnOnce(&Self, &Access) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let space = self.resolve_space(access)?;
-        let (machine, access) = (Arc::clone(self), access.clone());
+        let machine = Arc::clone(self);
+        let access = access.clone();
         run_large_read(&space, LARGE_READ_BYTES, move || read(&machine, &access)).await
     }
 

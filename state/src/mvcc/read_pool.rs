@@ -81,13 +81,12 @@ mod tests {
 
     #[tokio::test]
     async fn all_reads_complete_within_the_concurrency_limit() {
-        let (pool, active, peak) = (
-            Arc::<ReadPool>::default(),
-            Arc::<AtomicUsize>::default(),
-            Arc::<AtomicUsize>::default(),
-        );
+        let pool = Arc::<ReadPool>::default();
+        let active = Arc::<AtomicUsize>::default();
+        let peak = Arc::<AtomicUsize>::default();
         let read = |number: usize| {
-            let (active, peak) = (Arc::clone(&active), Arc::clone(&peak));
+            let active = Arc::clone(&active);
+            let peak = Arc::clone(&peak);
             pool.run(move || {
                 peak.fetch_max(active.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                 std::thread::yield_now();

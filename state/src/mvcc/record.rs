@@ -79,7 +79,9 @@ pub(crate) fn encode_version(version: &Version, value: &[u8]) -> Vec<u8> {
 pub(crate) fn decode_version(raw: &[u8], modified: i64) -> Result<Version, StoreError> {
     let mut fields = FieldReader::new("version", raw)?;
     let tombstone = fields.read_u8()? == DELETE;
-    let (created, version, lease) = (fields.read_i64()?, fields.read_i64()?, fields.read_i64()?);
+    let created = fields.read_i64()?;
+    let version = fields.read_i64()?;
+    let lease = fields.read_i64()?;
     if tombstone != (version == 0) {
         return Err(StoreError::Corrupt(format!(
             "version record at revision {modified} is inconsistent"
@@ -141,7 +143,9 @@ impl EventRecord {
     pub(crate) fn decode(raw: &[u8], modified: i64) -> Result<Self, StoreError> {
         let mut fields = FieldReader::new("event", raw)?;
         fields.read_u8()?;
-        let (created, version, lease) = (fields.read_i64()?, fields.read_i64()?, fields.read_i64()?);
+        let created = fields.read_i64()?;
+        let version = fields.read_i64()?;
+        let lease = fields.read_i64()?;
         let previous = fields.read_i64()?;
         let key = Bytes::copy_from_slice(&raw[EVENT_HEADER_SIZE..]);
         Ok(Self {
@@ -291,7 +295,8 @@ impl SpaceRecord {
 
         let mut alarms = BTreeSet::new();
         while !fields.rest.is_empty() {
-            let (member, kind) = (fields.read_i64()?.cast_unsigned(), fields.read_i64()?);
+            let member = fields.read_i64()?.cast_unsigned();
+            let kind = fields.read_i64()?;
             let kind = i32::try_from(kind).map_err(|_| fields.truncated())?;
             alarms.insert(Alarm { member, kind });
         }

@@ -70,14 +70,13 @@ fn read_events(
     from: i64,
     up_to: i64,
 ) -> Result<ReplayedEvents, StoreError> {
-    let (start, end) = (
-        keys::event_key(&space.prefix, from, 0),
-        keys::event_key(&space.prefix, up_to + 1, 0),
-    );
+    let start = keys::event_key(&space.prefix, from, 0);
+    let end = keys::event_key(&space.prefix, up_to + 1, 0);
     let mut cursor = shared.engine.cursor(Cf::Rev, &start, &end)?;
     let mut items = Vec::new();
     let mut events: (i64, Vec<pb::Event>) = (0, Vec::new());
-    let (mut examined, mut bytes) = (0, 0);
+    let mut examined = 0;
+    let mut bytes = 0;
     while let Some((key, value)) = cursor.current() {
         let split = key.get(space.prefix.len()..).and_then(keys::split_event_key);
         let (revision, _) = split.ok_or_else(|| StoreError::Corrupt("an event has a malformed key".to_owned()))?;

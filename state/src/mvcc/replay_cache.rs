@@ -168,7 +168,8 @@ mod tests {
         let put = |revision: i64, bytes| {
             Arc::clone(&cache).insert_with_limit(vec![item(revision), item(revision + 1)], bytes, 3000)
         };
-        let (first, second) = (put(1, 1000), put(11, 1000));
+        let first = put(1, 1000);
+        let second = put(11, 1000);
         assert_eq!(first.take(), TakeResult::Item(item(1)));
         let third = put(21, 1000);
         assert_eq!(first.take(), TakeResult::Evicted);

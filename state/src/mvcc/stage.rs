@@ -154,7 +154,8 @@ impl Stage {
 
     fn raise_level(&mut self, shared: &Shared, level: u32) -> Result<CommandResult, ApplyError> {
         if level > supported_level() {
-            let (found, supported) = (level, supported_level());
+            let found = level;
+            let supported = supported_level();
             return Err(ApplyError::Fatal(StoreError::UnsupportedLevel { found, supported }));
         }
         if level > self.level {
@@ -340,7 +341,8 @@ impl Stage {
     }
 
     fn expire_leases(&mut self, shared: &Shared, limit: u32) -> Result<CommandResult, ApplyError> {
-        let (mut leases, mut cost) = (0, 0);
+        let mut leases = 0;
+        let mut cost = 0;
         while leases < limit.min(MAX_EXPIRED_LEASES) && cost < budget::TENANT_BUDGET {
             let due = self
                 .deadlines

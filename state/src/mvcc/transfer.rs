@@ -133,7 +133,8 @@ impl PageReader<'_> {
                 (self.next.revision, self.next.sub) = (revision, sub);
                 return Ok(false);
             }
-            let (key, event) = (EventRecord::decode(event, revision)?.key, Bytes::copy_from_slice(event));
+            let key = EventRecord::decode(event, revision)?.key;
+            let event = Bytes::copy_from_slice(event);
             let version = load_record(self.engine, self.space, &key, revision)?;
             self.remaining = self.remaining.saturating_sub(stored_bytes(key.len(), version.len()));
             self.page.rows.push(ExportRow {

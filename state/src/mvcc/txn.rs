@@ -76,7 +76,8 @@ impl TxnPath {
 
     /// Returns the puts on this path.
     fn puts<'a>(&self, req: &'a pb::TxnRequest) -> Vec<&'a pb::PutRequest> {
-        let (mut nested, mut puts) = (self.nested.iter(), Vec::new());
+        let mut nested = self.nested.iter();
+        let mut puts = Vec::new();
         for op in branch_ops(req, self.succeeded) {
             match &op.request {
                 Some(Request::RequestPut(put)) => puts.push(put),
@@ -307,7 +308,8 @@ impl<'a> WriteTxn<'a> {
             ignore_lease,
         } = req;
         // Watchers' queues account only for the key and value, so they must not keep the whole log entry alive.
-        let (key, mut value) = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value));
+        let key = Bytes::copy_from_slice(&key);
+        let mut value = Bytes::copy_from_slice(&value);
         let previous = self.latest(&key);
         let mut before = None;
         if let Some(previous) = previous.filter(|_| prev_kv || ignore_value) {

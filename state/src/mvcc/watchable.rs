@@ -478,7 +478,9 @@ impl Subscription {
         } else {
             created + 1
         };
-        let (ready, replay, ended) = (VecDeque::new(), None, false);
+        let ready = VecDeque::new();
+        let replay = None;
+        let ended = false;
         let mut this = Self {
             shared,
             space,
@@ -503,8 +505,11 @@ impl Subscription {
             });
         }
         if self.next <= up_to {
-            let (shared, space) = (self.shared.clone(), self.space.clone());
-            let (range, request, from) = (self.range.clone(), self.request.clone(), self.next);
+            let shared = self.shared.clone();
+            let space = self.space.clone();
+            let range = self.range.clone();
+            let request = self.request.clone();
+            let from = self.next;
             let share = Arc::clone(&self.share);
             let read = move || {
                 let _share = share;

@@ -120,13 +120,15 @@ impl<K: Serialize + DeserializeOwned> Stored<K> {
 
     /// Returns the operation that deletes this revision of the object.
     pub fn delete(&self) -> Op {
-        let (key, expected) = (self.key.clone(), self.revision);
+        let key = self.key.clone();
+        let expected = self.revision;
         Op::Delete { key, expected }
     }
 
     /// Returns the precondition that the object is unchanged.
     pub fn require(&self) -> Op {
-        let (key, revision) = (self.key.clone(), self.revision);
+        let key = self.key.clone();
+        let revision = self.revision;
         Op::Require { key, revision }
     }
 }

@@ -94,7 +94,8 @@ impl Backend for Directory {
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, StorageError> {
-        let (root, folder) = (self.root.clone(), folder.to_owned());
+        let root = self.root.clone();
+        let folder = folder.to_owned();
         blocking(move || {
             let entries = match fs::read_dir(root.join(&folder)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -116,7 +117,8 @@ impl Backend for Directory {
     }
 
     async fn directory_id(&self) -> Result<String, StorageError> {
-        let (path, candidate) = (self.root.join(ID_FILE), self.rng.uuid());
+        let path = self.root.join(ID_FILE);
+        let candidate = self.rng.uuid();
         blocking(move || {
             if !path.try_exists()? {
                 create_id(&path, &candidate)?;

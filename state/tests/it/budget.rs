@@ -276,7 +276,8 @@ fn largest_commit_of_management_objects_fits_the_budget() {
 #[test]
 fn reads_count_for_batching_and_flow_control() {
     let member = Member::tenant().fill(16, MIB);
-    let (light, heavy) = (txn(vec![put("a", 1, 0)]), txn(reads(1, |_| ())));
+    let light = txn(vec![put("a", 1, 0)]);
+    let heavy = txn(reads(1, |_| ()));
     assert_eq!(member.machine.read_weight(&member.access, &light), 0);
     assert!(member.machine.read_weight(&member.access, &heavy) >= MIB);
     let bound = |txn| budget::max_bytes_read(&Machine::command(0, &member.access.space, None, Op::Txn(txn)));

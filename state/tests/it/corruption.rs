@@ -169,7 +169,8 @@ fn bit_flip_in_last_write_is_reported_and_can_be_truncated() {
     let engine = open().unwrap();
     engine.write(batch(0), true).unwrap();
     let log = files(dir.path()).into_iter().rfind(|file| is_log(file)).unwrap();
-    let (before, at) = (rows(&engine).unwrap(), fs::read(&log).unwrap().len());
+    let before = rows(&engine).unwrap();
+    let at = fs::read(&log).unwrap().len();
     engine.write(batch(1), true).unwrap();
     drop(engine);
     let mut content = fs::read(&log).unwrap();

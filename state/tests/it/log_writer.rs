@@ -98,7 +98,8 @@ fn dropping_last_handle_joins_thread_and_releases_engine() {
     for round in 0..20_usize {
         let engine: SharedEngine = Arc::new(MemoryEngine::new());
         let writer = LogWriter::start(Arc::clone(&engine), WriterOptions::default()).unwrap();
-        let (second_handle, completed) = (writer.clone(), Arc::<AtomicUsize>::default());
+        let second_handle = writer.clone();
+        let completed = Arc::<AtomicUsize>::default();
         let counter = Arc::clone(&completed);
         writer.submit_blocking(
             batch(round),

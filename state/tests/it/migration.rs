@@ -43,7 +43,8 @@ async fn group(id: u32, owns: bool) -> Fixture {
 }
 
 async fn reopen(group: Fixture) -> Fixture {
-    let (id, engine) = (group.store.machine().group(), group.writer.engine().clone());
+    let id = group.store.machine().group();
+    let engine = group.writer.engine().clone();
     group.stop().await;
     Fixture::for_group(id, engine)
 }
@@ -52,7 +53,8 @@ type Driver = BoxFuture<'static, Result<Progress, StoreError>>;
 
 /// Completes or aborts a migration.
 fn drive(source: &Fixture, target: &Fixture, number: u64, abort: bool) -> Driver {
-    let (source, target) = (spaces(source), spaces(target));
+    let source = spaces(source);
+    let target = spaces(target);
     Box::pin(async move {
         let migration = Migration::new(&*source, &*target, "t", number).with_page_bytes(250);
         loop {
@@ -128,7 +130,9 @@ fn any_event() -> impl Strategy<Value = Event> {
 
 /// Runs one migration per round, back and forth. A round ends with an abort if its flag is set.
 async fn compare_with_oracle(rounds: Vec<(Vec<Event>, bool)>) {
-    let (mut source, mut target, oracle) = (group(2, true).await, group(3, false).await, group(4, true).await);
+    let mut source = group(2, true).await;
+    let mut target = group(3, false).await;
+    let oracle = group(4, true).await;
     let deadline = source.store.machine().next_deadline();
     let mut revisions = BTreeMap::from([(-1, -1), (0, 0)]);
     let mut drivers = Vec::new();
@@ -241,7 +245,8 @@ async fn group_adopts_used_key_spaces_and_serves_no_others() {
 
 #[tokio::test]
 async fn watch_ends_at_the_seal_and_resumes_in_a_target_that_had_an_orphan() {
-    let (source, target) = (group(2, true).await, group(3, false).await);
+    let source = group(2, true).await;
+    let target = group(3, false).await;
     spaces(&target).create("t", 1, StoreLimits::default()).await.unwrap();
     let from = |start_revision| WatchRequest {
         key: "k".into(),
@@ -317,11 +322,13 @@ async fn source_aborts_alone_and_the_leftover_harms_no_later_migration() {
 
 #[tokio::test]
 async fn damaged_copy_is_not_activated() {
-    let (source, target) = (group(2, true).await, group(3, false).await);
+    let source = group(2, true).await;
+    let target = group(3, false).await;
     for key in 0..20 {
         put(&source.store, &tenant(), &key.to_string(), "v").await;
     }
-    let (from, to) = (spaces(&source), spaces(&target));
+    let from = spaces(&source);
+    let to = spaces(&target);
     Migration::new(&*from, &*to, "t", 1)
         .with_page_bytes(1)
         .step()

@@ -37,7 +37,8 @@ proptest! {
         // Expected state, indexed by the number of applied commands.
         let mut expected = vec![None; commands.len() + 1];
         expected[0] = Some(fingerprint(&reference));
-        let (mut outcomes, mut done) = (Vec::new(), 0);
+        let mut outcomes = Vec::new();
+        let mut done = 0;
         for size in cuts {
             let next = commands.len().min(done + size);
             let marker = next.to_string();
@@ -131,7 +132,8 @@ async fn acknowledged_writes_survive_power_failure_at_any_point() {
             let machine = machine(&engine, survived);
             let case = format!("power failed at call {call}, {survived} batches survived: {progress:?}");
             for (client, progress) in progress.iter().enumerate() {
-                let (a, b) = (stored(&machine, client, "a"), stored(&machine, client, "b"));
+                let a = stored(&machine, client, "a");
+                let b = stored(&machine, client, "b");
                 assert_eq!(a, b, "a transaction of client {client} was applied partially; {case}");
                 assert!(
                     (progress.acknowledged..=progress.sent).contains(&a),

@@ -158,7 +158,9 @@ async fn fill(env: &TestEnv, access: &Access) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restored_space_gets_new_revisions_and_its_watches_end() {
     let env = TestEnv::new();
-    let (store, a, b) = (env.store(), Access::tenant("a"), Access::tenant("b"));
+    let store = env.store();
+    let a = Access::tenant("a");
+    let b = Access::tenant("b");
     fill(&env, &a).await;
     put(store, &b, "k", "kept").await;
     let mut before = env.all(&a).await;

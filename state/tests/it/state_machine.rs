@@ -93,7 +93,8 @@ impl Model {
 
     /// Returns the events that a watch must receive for a revision.
     fn events_at(&self, revision: i64) -> EventsByKey {
-        let (before, after) = (self.at(revision - 1), self.at(revision));
+        let before = self.at(revision - 1);
+        let after = self.at(revision);
         let changed = after.iter().filter(|(key, kv)| before.get(*key) != Some(*kv));
         let changed = changed.map(|(key, kv)| (kv.key.clone(), (false, kv.clone(), before.get(key).cloned())));
         let deleted = before
@@ -202,7 +203,8 @@ fn command_of(step: &Step, revision: i64) -> Command {
             return other(Op::Compact(command::Compact { revision }));
         }
         Step::Grant => {
-            let (id, ttl_seconds) = (LEASE, 600);
+            let id = LEASE;
+            let ttl_seconds = 600;
             return other(Op::LeaseGrant(command::LeaseGrant { id, ttl_seconds }));
         }
         Step::Revoke => return other(Op::LeaseRevoke(command::LeaseRevoke { id: LEASE })),
@@ -388,8 +390,10 @@ proptest! {
 
 #[test]
 fn installing_a_snapshot_replaces_the_state() {
-    let (from, to) = (memory(), memory());
-    let (source, target) = (machine(&from), machine(&to));
+    let from = memory();
+    let to = memory();
+    let source = machine(&from);
+    let target = machine(&to);
     for value in 0..20 {
         let txn = pb::TxnRequest {
             success: vec![put_op(value % 3, value, 0)],

@@ -119,7 +119,9 @@ fn whole(bytes: Vec<u8>) -> BoundedBody {
 
 /// Returns the whole body, or `None` as soon as it exceeds `limits`.
 async fn read(body: Body, limits: Limits) -> Result<Option<Vec<u8>>, kube::Error> {
-    let (mut chunks, mut bytes, mut scanner) = (body.into_data_stream(), Vec::new(), Scanner::default());
+    let mut chunks = body.into_data_stream();
+    let mut bytes = Vec::new();
+    let mut scanner = Scanner::default();
     while let Some(chunk) = chunks.next().await.transpose()? {
         if !scanner.add(&chunk, limits, &mut bytes) {
             return Ok(None);
@@ -156,7 +158,8 @@ fn smaller_page(head: &Parts) -> Option<Uri> {
         return None;
     }
     let others = head.uri.query()?.split('&').filter(|pair| !pair.starts_with("limit="));
-    let (others, limit) = (others.collect::<Vec<_>>().join("&"), limit.div_ceil(PAGE_REDUCTION));
+    let others = others.collect::<Vec<_>>().join("&");
+    let limit = limit.div_ceil(PAGE_REDUCTION);
     format!("{}?{others}&limit={limit}", head.uri.path()).parse().ok()
 }
 
@@ -253,7 +256,8 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn list_is_paged_or_fails_and_deletion_drops_its_objects() {
-        let (api, all) = (Api::<Pod>::all(large_objects(500)), ListParams::default());
+        let api = Api::<Pod>::all(large_objects(500));
+        let all = ListParams::default();
         assert!(is_too_large(api.list(&all).await));
         let page = api.list(&all.clone().limit(500)).await.unwrap();
         assert_eq!(page.metadata.continue_.as_deref(), Some("2"));

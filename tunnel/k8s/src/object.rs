@@ -188,7 +188,8 @@ impl<T> Selection<T> {
 
     /// Adds a parameter to the query.
     pub fn with(&self, name: &str, value: impl ToString) -> Self {
-        let (value, separator) = (value.to_string(), if self.path.contains('?') { '&' } else { '?' });
+        let value = value.to_string();
+        let separator = if self.path.contains('?') { '&' } else { '?' };
         let path = format!(
             "{}{separator}{name}={}",
             self.path,

@@ -67,9 +67,12 @@ pub struct Recipient {
 impl Recipient {
     /// Returns a client of this API server.
     pub fn client(self, clusters: Arc<dyn ClusterApi>, clock: SharedClock) -> ApiClient {
-        let (limits, to) = (Limits::of_size(self.max_response_bytes), Arc::new(self));
+        let limits = Limits::of_size(self.max_response_bytes);
+        let to = Arc::new(self);
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-            let (clusters, to, (head, body)) = (clusters.clone(), to.clone(), request.into_parts());
+            let clusters = clusters.clone();
+            let to = to.clone();
+            let (head, body) = request.into_parts();
             async move {
                 let body = body.collect_bytes().await.map_err(|_| ApiError::Malformed)?;
                 let response = clusters.send(&to, Request::from_parts(head, body)).await;
@@ -86,7 +89,8 @@ impl Recipient {
 #[async_trait]
 impl ClusterApi for TunnelClusterApi {
     async fn send(&self, to: &Recipient, request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
-        let ((mut request, body), request_id) = (request.into_parts(), self.rng.uuid());
+        let (mut request, body) = request.into_parts();
+        let request_id = self.rng.uuid();
         let assertion = self.signer.sign(&Claims {
             principal: to.principal.clone(),
             cluster: to.cluster.clone(),

@@ -206,7 +206,8 @@ mod tests {
     #[tokio::test]
     async fn undecodable_object_is_skipped() {
         let line = json!({ "type": "ADDED", "object": { "metadata": { "resourceVersion": "2" } } });
-        let (body, mut version) = (Body::from(format!("{line}\n").into_bytes()), String::new());
+        let body = Body::from(format!("{line}\n").into_bytes());
+        let mut version = String::new();
         let event = read::<bool>(&mut Lines::new(body, 1000), &mut version).await;
         assert_eq!((event, version.as_str()), (Ok(Event::Skipped), "2"));
     }
@@ -224,10 +225,8 @@ mod tests {
             };
             format!("{}\n", json!({ "type": kind, "object": object }))
         });
-        let (api, pods) = (
-            ApiClient::new(client, SystemClock::shared()),
-            Selection::<Value>::at("/pods"),
-        );
+        let api = ApiClient::new(client, SystemClock::shared());
+        let pods = Selection::<Value>::at("/pods");
         let backoff = Backoff::new(Duration::ZERO, Duration::ZERO);
         let mut watcher = Watcher::new(api, pods, backoff, Arc::new(SeededRng::new(1)));
         for expected in [

@@ -54,9 +54,12 @@ impl Waiters {
 
 /// Dials the URL whenever a server lacks a connection of `protocol`.
 pub(super) async fn run(dialer: &Arc<Inner>, protocol: Protocol) -> Infallible {
-    let (clock, settings) = (&*dialer.deps.clock, &dialer.settings);
+    let clock = &*dialer.deps.clock;
+    let settings = &dialer.settings;
     let (min, max) = settings.backoff;
-    let (mut backoff, mut due, mut before) = (Backoff::new(min, max), Duration::ZERO, None);
+    let mut backoff = Backoff::new(min, max);
+    let mut due = Duration::ZERO;
+    let mut before = None;
     let mut changed = dialer.changed.subscribe();
     loop {
         let Some(address) = dialer.servers.read().balancer() else {
@@ -65,7 +68,8 @@ pub(super) async fn run(dialer: &Arc<Inner>, protocol: Protocol) -> Infallible {
             continue;
         };
         clock.sleep(settings.watchdog_step).await;
-        let (now, known) = (clock.mono(), dialer.servers.read().all.len());
+        let now = clock.mono();
+        let known = dialer.servers.read().all.len();
         let links = dialer.links_of(protocol).into_iter();
         let healthy = links
             .filter(|link| {
@@ -108,7 +112,8 @@ async fn dial(dialer: &Arc<Inner>, address: &str, protocol: Protocol) -> Result<
         // removed server can issue itself a certificate for any new name.
         let is_new = !is_listed && servers.keys.is_empty() && servers.all.len() < super::MAX_SERVERS;
         if is_new {
-            let (name, address) = (path.server.clone(), String::new());
+            let name = path.server.clone();
+            let address = String::new();
             servers.all.push(ServerAddress { name, address });
             is_listed = true;
         }

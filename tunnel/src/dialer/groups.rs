@@ -46,7 +46,8 @@ impl Groups {
             if groups.len() >= MAX_TENANTS {
                 groups.clear();
             }
-            let (slot, header) = (1 + id % (SLOTS - 1), header.into());
+            let slot = 1 + id % (SLOTS - 1);
+            let header = header.into();
             groups.insert(tenant, Group { slot, header });
         }
     }

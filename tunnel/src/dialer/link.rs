@@ -197,7 +197,8 @@ fn closed_with(conn: &Conn, code: Code) -> bool {
 
 /// Closes the connection if the server's key was revoked or is not the one that the agent knows for its name.
 fn check_server_key(dialer: &Inner, server: &str, conn: &Conn) -> Result<(), TunnelError> {
-    let (key, servers) = (conn.peer_key().unwrap_or_default(), dialer.servers.read());
+    let key = conn.peer_key().unwrap_or_default();
+    let servers = dialer.servers.read();
     let problem = if servers.revoked_keys.contains(&key) {
         "was permanently removed"
     } else if servers.has_other_key(server, &key) {
@@ -387,7 +388,8 @@ async fn accept(dialer: &Arc<Inner>, link: &Arc<Link>) -> Result<(), TunnelError
             server::reject(streams, Code::Draining);
             continue;
         }
-        let (dialer, link) = (Arc::clone(dialer), Arc::clone(link));
+        let dialer = Arc::clone(dialer);
+        let link = Arc::clone(link);
         let supervisor = dialer.deps.supervisor.clone();
         let in_flight = dialer.exchanges.token();
         supervisor.spawn(TaskKind::Session, "tunnel exchange", async move {

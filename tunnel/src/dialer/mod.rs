@@ -89,7 +89,8 @@ impl Servers {
             .filter(|endpoint| !endpoint.tunnel.is_empty())
             .take(MAX_SERVERS)
         {
-            let (name, address) = (endpoint.name.clone(), endpoint.tunnel.clone());
+            let name = endpoint.name.clone();
+            let address = endpoint.tunnel.clone();
             if !endpoint.gateway.is_empty() {
                 servers.gateways.insert(name.clone(), endpoint.gateway.clone());
             }
@@ -535,7 +536,9 @@ impl Inner {
 
     fn connect_to(self: &Arc<Self>, server: &str, removed: &CancellationToken) {
         for protocol in self.protocols() {
-            let (dialer, server, removed) = (Arc::clone(self), server.to_owned(), removed.clone());
+            let dialer = Arc::clone(self);
+            let server = server.to_owned();
+            let removed = removed.clone();
             let name = format!("tunnel {} {server}", protocol.name());
             self.deps.supervisor.spawn(TaskKind::Session, name, async move {
                 dialer.maintain_connection(&server, protocol, &removed).await;

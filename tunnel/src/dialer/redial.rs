@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn refusal_slows_attempts_until_a_connection_has_lasted() {
-        let (rng, limits) = (SeededRng::new(1), crate::Settings::default().backoff);
+        let rng = SeededRng::new(1);
+        let limits = crate::Settings::default().backoff;
         let [silence, refusal] = ["no response", TunnelError::OVERLOADED].map(|why| TunnelError::connect("s1", why));
         let mean = |redial: &mut Redial| (0..100).map(|_| redial.next(Some(&silence), &rng)).sum::<Duration>() / 100;
         let mut redial = Redial::new(limits);

@@ -33,7 +33,8 @@ impl Dialer {
     /// Asks the servers to use other replicas, and waits for up to `grace` for the requests in flight. Requests that
     /// still arrive are served, and store calls keep working.
     pub async fn drain(&self, grace: Duration) {
-        let (inner, clock) = (&self.inner, &*self.inner.deps.clock);
+        let inner = &self.inner;
+        let clock = &*self.inner.deps.clock;
         inner.state.send_modify(|state| state.is_draining = true);
         inner.exchanges.close();
         let is_acknowledged = || {

@@ -163,7 +163,8 @@ fn encode_head(head: &StoreHead) -> Result<BytesMut, TunnelError> {
 
 impl Inner {
     pub(super) async fn store_call(&self, head: StoreHead, body: Body) -> Outcome {
-        let (tenant, group) = (head.tenant.clone(), self.groups.of(&head.tenant));
+        let tenant = head.tenant.clone();
+        let group = self.groups.of(&head.tenant);
         let call = Call {
             dialer: self,
             tenant,
@@ -275,7 +276,8 @@ impl Call<'_> {
     /// Returns true if the best server is believed to know of a leader. If no server is known to be serving, probes
     /// them first, on behalf of `call`'s tenant.
     async fn find_leader(&self, call: &StoreHead) -> Result<bool, TunnelError> {
-        let (clock, best) = (&*self.dialer.deps.clock, || self.pick(&BTreeSet::new()));
+        let clock = &*self.dialer.deps.clock;
+        let best = || self.pick(&BTreeSet::new());
         let now = clock.mono();
         if best().is_none_or(|link| {
             !link.stores[self.group.slot].is_avoided(now) && !link.stores[self.group.slot].needs_probe(now)
@@ -430,7 +432,8 @@ impl Call<'_> {
     }
 
     async fn exchange(&self, link: &Link, frame: BytesMut, message: Bytes) -> Outcome {
-        let (streams, body) = (self.open(link).await?, full_body(message));
+        let streams = self.open(link).await?;
+        let body = full_body(message);
         client::call(streams, link.conn.peer(), frame, body, &self.dialer.deps.supervisor).await
     }
 

@@ -24,7 +24,9 @@ const CONCURRENT_ATTEMPTS: usize = 3;
 
 /// Opens a connection to `server`. UDP starts first, and TCP is used if its TLS handshake still finishes earlier.
 pub(super) async fn open(dialer: &Inner, server: &str, protocol: Protocol) -> Result<Conn, TunnelError> {
-    let (connector, clock, settings) = (dialer.connector(), &*dialer.deps.clock, &dialer.settings);
+    let connector = dialer.connector();
+    let clock = &*dialer.deps.clock;
+    let settings = &dialer.settings;
     let (address, gateway) = dialer.servers.read().addresses_of(server);
     let has_tcp = gateway.is_some() || dialer.servers.read().url.is_some();
     let mut tcp_error = if gateway.is_some() {
@@ -78,7 +80,8 @@ pub(super) async fn open(dialer: &Inner, server: &str, protocol: Protocol) -> Re
 
 /// Opens a connection over `path`.
 pub(super) async fn open_over(dialer: &Inner, path: VerifiedPath, protocol: Protocol) -> Result<Conn, TunnelError> {
-    let (connector, limit) = (dialer.connector(), dialer.settings.dial_timeout);
+    let connector = dialer.connector();
+    let limit = dialer.settings.dial_timeout;
     let connected = timeout(&*dialer.deps.clock, limit, connector.connect_over(path, protocol)).await;
     connected.map_err(TunnelError::deadline("a handshake over TCP"))?
 }
@@ -92,9 +95,13 @@ pub(super) async fn maintain(dialer: &Inner, link: &Link) -> Infallible {
 }
 
 async fn replace_failed_paths(dialer: &Inner, link: &Link) -> Infallible {
-    let (conn, clock, settings) = (&link.conn, &*dialer.deps.clock, &dialer.settings);
+    let conn = &link.conn;
+    let clock = &*dialer.deps.clock;
+    let settings = &dialer.settings;
     let keep_alive = crate::quic::liveness(settings, link.protocol).keep_alive;
-    let (mut received, mut silent, mut has_searched) = (conn.received(), Duration::ZERO, false);
+    let mut received = conn.received();
+    let mut silent = Duration::ZERO;
+    let mut has_searched = false;
     loop {
         // This is read before the pause, so that the last datagrams of an ended path are processed first.
         let has_ended = conn.path_has_ended();
@@ -162,7 +169,8 @@ async fn find_tcp_path(dialer: &Inner, link: &Link) -> Result<VerifiedPath, Tunn
 }
 
 async fn return_to_udp(dialer: &Inner, link: &Link) -> Infallible {
-    let (clock, (min, max)) = (&*dialer.deps.clock, dialer.settings.udp_probe);
+    let clock = &*dialer.deps.clock;
+    let (min, max) = dialer.settings.udp_probe;
     let mut interval = min;
     loop {
         clock.sleep(interval.mul_f64(0.5 + dialer.deps.rng.unit() / 2.0)).await;
@@ -191,7 +199,8 @@ async fn return_to_udp(dialer: &Inner, link: &Link) -> Infallible {
 
 fn migrate(dialer: &Inner, link: &Link, path: VerifiedPath) {
     link.conn.migrate(path);
-    let (protocol, transport) = (link.protocol.name(), link.conn.transport().name());
+    let protocol = link.protocol.name();
+    let transport = link.conn.transport().name();
     tracing::info!(server = link.server, protocol, transport, "changed the transport");
     dialer.notify_changed();
 }

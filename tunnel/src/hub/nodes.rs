@@ -262,7 +262,8 @@ async fn serve(inner: &Arc<Inner>, conn: &Conn, claim: String) -> Result<(), Tun
     });
     let _registration = Registration::new(inner, &session)?;
     conn.limit_backlogs(&inner.backlogs);
-    let (clock, limit) = (&*inner.deps.clock, inner.settings.handshake_timeout);
+    let clock = &*inner.deps.clock;
+    let limit = inner.settings.handshake_timeout;
     let (writer, reader) = timeout(clock, limit, exchange_hello(inner, conn))
         .await
         .map_err(TunnelError::deadline("a node's greeting"))??;
@@ -279,7 +280,8 @@ async fn authorize(
     decision: impl Future<Output = Result<Option<NodeGrant>, BoxError>>,
 ) -> Result<NodeGrant, TunnelError> {
     let peer = format!("server {}", inner.name);
-    let (clock, limit) = (&*inner.deps.clock, inner.settings.handshake_timeout);
+    let clock = &*inner.deps.clock;
+    let limit = inner.settings.handshake_timeout;
     let decided = timeout(clock, limit, decision).await;
     match decided.map_err(TunnelError::deadline("the node's credential"))? {
         Ok(Some(grant)) => Ok(grant),
@@ -432,7 +434,8 @@ async fn accept(inner: &Arc<Inner>, events: &Arc<dyn NodeEvents>, session: &Arc<
         let hub = Hub {
             inner: Opaque::new(Arc::clone(inner)),
         };
-        let (events, session) = (Arc::clone(events), Arc::clone(session));
+        let events = Arc::clone(events);
+        let session = Arc::clone(session);
         let supervisor = &inner.deps.supervisor;
         supervisor.spawn(TaskKind::Session, "node connection", async move {
             let _held = (guard, permit);
@@ -455,7 +458,8 @@ async fn serve_node_dial(
     recv.backlog()
         .charge_to(holder_of(&hub.inner.project_of(tenant), tenant));
 
-    let (peer, clock) = (session.conn.peer(), &*hub.inner.deps.clock);
+    let peer = session.conn.peer();
+    let clock = &*hub.inner.deps.clock;
     let mut reader = FrameReader::new(recv, Grammar::Dial, peer, Code::None);
     let writer = FrameWriter::new(send, peer);
     let head = relay::read_head(&mut reader, hub.inner.settings.handshake_timeout, clock).await?;

@@ -75,7 +75,8 @@ impl AgentCertificate {
         loop {
             let now = clock.wall();
             let mut wait = time_until_renewal(self.expires(), authority.lifetime, now);
-            let (bundle, reported) = (authority.ca.cert_pem(), *self.ca_generation.lock());
+            let bundle = authority.ca.cert_pem();
+            let reported = *self.ca_generation.lock();
             if reported.is_some_and(|reported| reported < ca_bundle::generation(bundle)) {
                 wait = wait.min(self.resend_at.lock().saturating_sub(clock.mono()));
             }

@@ -136,8 +136,11 @@ impl Inner {
     /// Marks a replica as silent while its `store` connection is. If that lasts while another replica is heard, the
     /// network is not the cause: this closes the replica's connections, which fails its requests, and returns.
     pub(super) async fn watch_replica(&self, store: &Session) {
-        let (settings, step) = (&self.settings, self.settings.watchdog_step);
-        let (mut received, mut silent, mut silent_alone) = (0, Duration::ZERO, Duration::ZERO);
+        let settings = &self.settings;
+        let step = self.settings.watchdog_step;
+        let mut received = 0;
+        let mut silent = Duration::ZERO;
+        let mut silent_alone = Duration::ZERO;
         let is_any_heard = |agent: &AgentSessions| {
             let mut stores = agent.of(Protocol::Store);
             stores.any(|other| !other.is_silent.load(Ordering::Relaxed))

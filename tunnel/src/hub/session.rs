@@ -326,7 +326,8 @@ async fn write_control(hub: &Inner, session: &Session, mut writer: FrameWriter<Q
     members.mark_changed();
     let wants_members = session.protocol == Protocol::Control;
     let mut drain_sent = false;
-    let (mut probe_timer, mut before) = (None, 0);
+    let mut probe_timer = None;
+    let mut before = 0;
     loop {
         tokio::select! {
             () = session.has_intents.notified() => {
@@ -420,7 +421,8 @@ async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelEr
             server::reject(streams, Code::Busy);
             continue;
         }
-        let (hub, session) = (Arc::clone(hub), Arc::clone(session));
+        let hub = Arc::clone(hub);
+        let session = Arc::clone(session);
         let tracker = hub.exchanges.clone();
         let supervisor = hub.deps.supervisor.clone();
         let task = async move {

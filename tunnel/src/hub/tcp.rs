@@ -30,7 +30,8 @@ impl Hub {
 impl Inner {
     /// Implements [`crate::AgentHub::accept_tcp`].
     pub(super) async fn accept_tcp(self: &Arc<Self>, handshake: TcpHandshake, client: IpAddr) -> io::Result<()> {
-        let (clock, limit) = (&*self.deps.clock, self.settings.handshake_timeout);
+        let clock = &*self.deps.clock;
+        let limit = self.settings.handshake_timeout;
         let accepting = handshake.into_stream(Arc::clone(&self.listener.tcp_tls));
         let stream = timeout(clock, limit, accepting).await.map_err(io::Error::other)??;
         let tcp = stream.get_ref().0;
@@ -40,7 +41,8 @@ impl Inner {
         let closes = closed.clone().drop_guard();
         // It is cancelled when the client has been accepted, or the connection has ended.
         let decided = closed.child_token();
-        let (hub, accepted) = (Arc::clone(self), decided.clone());
+        let hub = Arc::clone(self);
+        let accepted = decided.clone();
         self.deps
             .supervisor
             .spawn(TaskKind::Session, "tunnel over TCP", async move {

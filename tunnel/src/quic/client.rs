@@ -71,7 +71,8 @@ pub(super) struct Route {
 
 impl Route {
     fn new(path: Path, server: Option<quinn::ServerConfig>) -> Result<Self, TunnelError> {
-        let (path, config) = (Arc::new(path), quinn::EndpointConfig::default());
+        let path = Arc::new(path);
+        let config = quinn::EndpointConfig::default();
         let endpoint = quinn::Endpoint::new_with_abstract_socket(config, server, path.clone(), Arc::new(TokioRuntime));
         Ok(Self {
             endpoint: endpoint.map_err(TunnelError::Io)?,
@@ -86,7 +87,8 @@ impl Route {
 
     /// Closes the connection when its path ends. It is for connections that never migrate.
     fn close_with_path(&self) {
-        let (endpoint, ended) = (self.endpoint.clone(), self.path.lock().ended());
+        let endpoint = self.endpoint.clone();
+        let ended = self.path.lock().ended();
         TokioRuntime.spawn(Box::pin(async move {
             if ended.run_until_cancelled(endpoint.wait_idle()).await.is_none() {
                 sleep(LAST_DATAGRAMS).await;
@@ -229,7 +231,8 @@ impl Connector {
     }
 
     fn config(&self, tls: &rustls::ClientConfig, protocol: Protocol) -> Result<quinn::ClientConfig, TunnelError> {
-        let (liveness, keep_alive) = (liveness(&self.settings, protocol), protocol != Protocol::Enrol);
+        let liveness = liveness(&self.settings, protocol);
+        let keep_alive = protocol != Protocol::Enrol;
         client_config(
             tls,
             protocol,
@@ -369,10 +372,8 @@ pub(crate) async fn over_stream(
     liveness: Liveness,
     streams: u32,
 ) -> Result<Conn, TunnelError> {
-    let (path, transport) = (
-        Path::over_stream(io),
-        transport(settings, liveness, streams, side == Side::Client),
-    );
+    let path = Path::over_stream(io);
+    let transport = transport(settings, liveness, streams, side == Side::Client);
     let (route, connection) = if side == Side::Client {
         let tls = client_tls(ServerTrust::Authority(ChainVerifier::new(&credentials.ca)?))?.with_no_client_auth();
         handshake(path, client_config(&tls, Protocol::Control, transport)?, &peer).await?

@@ -50,7 +50,8 @@ fn receive(
     bufs: &mut [IoSliceMut<'_>],
     meta: &mut [RecvMeta],
 ) -> usize {
-    let (mut inbox, mut count) = (inbox.lock(), 0);
+    let mut inbox = inbox.lock();
+    let mut count = 0;
     for (buf, meta) in bufs.iter_mut().zip(meta) {
         let Poll::Ready(Some((addr, datagram))) = inbox.poll_recv(cx) else {
             break;
@@ -204,7 +205,8 @@ impl Path {
     pub(super) fn over_stream(io: impl AsyncRead + AsyncWrite + Send + 'static) -> Self {
         let stream = Arc::new(PacketStream::new(CancellationToken::new()));
         stream.set_authenticated();
-        let (running, (deliver, inbox)) = (Arc::clone(&stream), mpsc::channel(INBOX_MAX));
+        let running = Arc::clone(&stream);
+        let (deliver, inbox) = mpsc::channel(INBOX_MAX);
         // Like the library's own tasks, this one ends with the endpoint.
         TokioRuntime.spawn(Box::pin(async move { running.run(io, PEER, &deliver).await }));
         Self::Tcp(stream, Mutex::new(inbox))

@@ -80,7 +80,8 @@ async fn recently_expired_certificate_is_renewed_with_the_same_name_and_key(tran
 async fn forged_revoked_and_long_expired_agents_get_no_session_and_no_certificate(transport: Transport) {
     let fixture = Fixture::over(transport);
     let server = renewing_server(&fixture);
-    let (real, stale) = (fixture.pki.agent("eu").unwrap(), expired_agent(&fixture, "stale", 25));
+    let real = fixture.pki.agent("eu").unwrap();
+    let stale = expired_agent(&fixture, "stale", 25);
     let keys = [
         ("eu", key_of(&real)),
         ("stale", key_of(&stale)),
@@ -102,7 +103,8 @@ async fn forged_revoked_and_long_expired_agents_get_no_session_and_no_certificat
 
 async fn agent_disconnects_from_a_server_with_another_key_and_ignores_a_removed_one(transport: Transport) {
     let fixture = Fixture::over(transport);
-    let (impostor, removed) = (fixture.server("s1"), fixture.server("s2"));
+    let impostor = fixture.server("s1");
+    let removed = fixture.server("s2");
     let agent = fixture.agent("eu", &[("s1", impostor.address), ("s2", removed.address)], echo());
     agent.connected(4).await;
     removed.wait_for_agents(&["eu"]).await;

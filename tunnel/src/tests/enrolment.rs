@@ -140,7 +140,8 @@ async fn client_without_certificate_can_only_enrol(transport: Transport) {
 
 async fn server_enrols_and_accepts_only_its_own_name(transport: Transport) {
     let fixture = Fixture::over(transport);
-    let (clock, limit) = (clock(), fixture.settings.handshake_timeout);
+    let clock = clock();
+    let limit = fixture.settings.handshake_timeout;
     let (key, _) = pki::generate_csr("x").unwrap();
     let newcomer = JoiningServer {
         name: "us-1".into(),

@@ -79,7 +79,8 @@ impl TwoPaths {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_and_open_streams_survive_every_change_of_path() {
     let paths = TwoPaths::start(&fixture()).await;
-    let (hub, sessions) = (&paths.server.hub, paths.server.hub.sessions());
+    let hub = &paths.server.hub;
+    let sessions = paths.server.hub.sessions();
     let Ok(UpgradeOutcome::Switched { io: mut shell, .. }) = hub.upgrade("eu", request("/switch")).await else {
         panic!("the upgrade failed");
     };
@@ -112,7 +113,8 @@ async fn only_accepted_connections_keep_their_tcp_connection() {
     let mut fixture = fixture();
     fixture.settings.handshake_timeout = Duration::from_secs(3);
     let server = fixture.server("s1");
-    let (kept, unused) = (Balancer::start(&[&server]).await, Balancer::start(&[&server]).await);
+    let kept = Balancer::start(&[&server]).await;
+    let unused = Balancer::start(&[&server]).await;
     let agent = fixture.agent("eu", &[("s1", kept.address)], echo());
     agent.connected(2).await;
     let connector = Connector::new(&fixture.pki.agent("us").unwrap(), &fixture.settings, None).unwrap();
@@ -140,7 +142,8 @@ impl Balancer {
         let ended = Arc::clone(&balancer.ended);
         tokio::spawn(async move {
             for backend in backends.into_iter().cycle() {
-                let (mut client, ended) = (listener.accept().await.unwrap().0, Arc::clone(&ended));
+                let mut client = listener.accept().await.unwrap().0;
+                let ended = Arc::clone(&ended);
                 tokio::spawn(async move {
                     let copied = copy_bidirectional(&mut client, &mut TcpStream::connect(backend).await?).await;
                     ended.fetch_add(1, Ordering::Relaxed);
@@ -170,7 +173,8 @@ fn key_of(credentials: &Credentials) -> String {
 /// Returns `servers` with these names and keys, and without any address for them.
 fn registered(mut servers: Servers, members: &[(&str, &Credentials)]) -> Servers {
     for (name, credentials) in members {
-        let (name, address) = ((*name).to_owned(), String::new());
+        let name = (*name).to_owned();
+        let address = String::new();
         servers.keys.insert(name.clone(), key_of(credentials));
         servers.all.push(ServerAddress { name, address });
     }
@@ -211,10 +215,12 @@ async fn connections_find_their_servers_behind_the_url_when_udp_is_blocked() {
     let fixture = fixture();
     let names = ["s1", "s2", "s3"];
     let servers = names.map(|name| fixture.server(name));
-    let (mut list, mut relays) = (Balancer::start(&servers.each_ref()).await.servers(), Vec::new());
+    let mut list = Balancer::start(&servers.each_ref()).await.servers();
+    let mut relays = Vec::new();
     for (name, server) in names.into_iter().zip(&servers) {
         let relay = Relay::to(server.hub.local_addr().unwrap()).await;
-        let (name, address) = (name.to_owned(), relay.address.to_string());
+        let name = name.to_owned();
+        let address = relay.address.to_string();
         list.all.push(ServerAddress { name, address });
         relays.push(relay);
     }
@@ -261,7 +267,8 @@ async fn server_behind_the_url_needs_a_registered_name_and_key() {
 
 /// Serves CONNECT for `user:p@ss`, and for a destination that only this proxy can reach.
 async fn serve_proxy(client: TcpStream, gateway: SocketAddr) -> std::io::Result<()> {
-    let (mut client, mut head) = (BufReader::new(client), String::new());
+    let mut client = BufReader::new(client);
+    let mut head = String::new();
     while client.read_line(&mut head).await? > 2 {}
     assert!(head.starts_with("CONNECT localhost:1 HTTP/1.1"), "{head}");
     if !head.contains("Proxy-Authorization: Basic dXNlcjpwQHNz\r\n") {
@@ -279,7 +286,8 @@ async fn agent_connects_through_a_proxy_with_the_right_password() {
     let mut fixture = fixture();
     let server = fixture.server("s1");
     let listener = TcpListener::bind(any_port()).await.unwrap();
-    let (address, gateway) = (listener.local_addr().unwrap(), server.address);
+    let address = listener.local_addr().unwrap();
+    let gateway = server.address;
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             tokio::spawn(serve_proxy(client, gateway));

@@ -319,7 +319,8 @@ impl Fixture {
     fn servers(&self, addresses: &[(&str, SocketAddr)]) -> Servers {
         let mut servers = Servers::default();
         for (name, address) in addresses {
-            let (name, mut address) = ((*name).to_owned(), address.to_string());
+            let name = (*name).to_owned();
+            let mut address = address.to_string();
             if self.transport == Transport::Tcp {
                 servers.gateways.insert(name.clone(), std::mem::take(&mut address));
             }

@@ -88,7 +88,8 @@ struct RawPeer {
 impl Setup {
     fn new(transport: Transport) -> Self {
         let fixture = Fixture::over(transport);
-        let (server, nodes) = (fixture.server("s1"), Arc::new(Nodes::default()));
+        let server = fixture.server("s1");
+        let nodes = Arc::new(Nodes::default());
         let node = fixture.pki.node("eu").unwrap();
         let key = cert_key_sha256(&node.chain[0]).unwrap();
         nodes.keys.lock().insert("eu".into(), key);
@@ -146,7 +147,8 @@ async fn assert_echoes(io: &mut TunnelIo) {
 
 async fn each_protocol_accepts_only_its_own_identity_and_key(transport: Transport) {
     let setup = Setup::new(transport);
-    let (agent, forged) = (setup.fixture.pki.agent("eu"), setup.fixture.pki.node("eu"));
+    let agent = setup.fixture.pki.agent("eu");
+    let forged = setup.fixture.pki.node("eu");
     for (credentials, protocol, want) in [
         (&setup.node, Protocol::Control, Code::PolicyDenied),
         (&setup.node, Protocol::Store, Code::PolicyDenied),
@@ -201,7 +203,8 @@ async fn node_cannot_choose_its_destination(transport: Transport) {
 
 async fn connections_of_a_node_are_limited(transport: Transport) {
     let setup = Setup::new(transport);
-    let (node, head) = (setup.raw_node().await, DialHead::default());
+    let node = setup.raw_node().await;
+    let head = DialHead::default();
     let mut open = Vec::new();
     for _ in 0..NODE_STREAMS_MAX {
         open.push(node.dial(&head).await.unwrap());
@@ -229,7 +232,8 @@ async fn session_and_its_connections_end_with_the_credential(transport: Transpor
 
 async fn newest_session_of_a_node_wins(transport: Transport) {
     let setup = Setup::new(transport);
-    let (older, newer) = (setup.raw_node().await, setup.raw_node().await);
+    let older = setup.raw_node().await;
+    let newer = setup.raw_node().await;
     assert_eq!(soon("close", older.conn.closed()).await.code, Some(Code::Superseded));
     assert_echoes(&mut newer.dial(&DialHead::default()).await.unwrap()).await;
     assert_eq!(setup.server.hub.node_count(), 1);

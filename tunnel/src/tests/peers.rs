@@ -16,7 +16,8 @@ pub(super) fn link(fixture: &Fixture, from: (&str, &ServerHandle), to: (&str, &S
         hub: server.hub.clone(),
         credentials: fixture.pki.server(name).unwrap(),
     });
-    let (from, to) = (from.0.to_owned(), to.0.to_owned());
+    let from = from.0.to_owned();
+    let to = to.0.to_owned();
     let [first, second] = [(); 2].map(|()| tokio::io::duplex(1 << 20));
     tokio::spawn(async move {
         let ended = tokio::try_join!(
@@ -40,7 +41,8 @@ struct Setup {
 impl Setup {
     async fn new(handler: Handler) -> Self {
         let fixture = Fixture::new();
-        let (near, far) = (fixture.server("near"), fixture.server("far"));
+        let near = fixture.server("near");
+        let far = fixture.server("far");
         let link = link(&fixture, ("near", &near), ("far", &far));
         let _agent = fixture.agent("eu", &[("far", far.address)], handler);
         eventually("announcement", async || near.hub.reachable().contains("eu"))

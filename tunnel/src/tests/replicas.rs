@@ -38,7 +38,8 @@ fn tenant() -> Target {
 
 /// Sends four requests, which must succeed, and returns the sorted names of the replicas that responded.
 async fn responders(hub: &Hub, target: Target) -> String {
-    let (head, mut names) = (RequestHead { target, ..request("/") }, Vec::new());
+    let head = RequestHead { target, ..request("/") };
+    let mut names = Vec::new();
     for _ in 0..4 {
         let response = soon("response", hub.request("eu", head.clone(), empty_body()))
             .await
@@ -132,7 +133,8 @@ async fn drain_fails_no_request_and_waits_for_those_in_flight() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_leader_is_given_up_without_probes_or_idle_timeouts() {
     let mut fixture = Fixture::detecting_silence(Transport::Quic);
-    let (settings, never) = (&mut fixture.settings, 10 * TIMEOUT);
+    let settings = &mut fixture.settings;
+    let never = 10 * TIMEOUT;
     (settings.liveness_timeout, settings.store.idle, settings.control.idle) = (never, never, never);
     let server = fixture.server("s1");
     let relay = Relay::to(server.address).await;
@@ -159,7 +161,8 @@ async fn killed_leader_is_given_up_without_probes_or_idle_timeouts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_is_relayed_only_to_a_more_suitable_replica() {
     let fixture = Fixture::new();
-    let (near, far) = (fixture.server("near"), fixture.server("far"));
+    let near = fixture.server("near");
+    let far = fixture.server("far");
     let _link = peers::link(&fixture, ("near", &near), ("far", &far));
     let local = start(&fixture, "a", ("near", near.address));
     wait_for_responders(&near.hub, tenant(), "aaaa").await;
@@ -183,7 +186,8 @@ async fn replicas_are_limited_and_an_agent_without_replicas_replaces_them() {
         .connect("s1", &server.dial_address, Protocol::Control)
         .await
         .unwrap();
-    let ((mut send, _recv), mut frame) = (conn.open(0).await.unwrap(), bytes::BytesMut::new());
+    let (mut send, _recv) = conn.open(0).await.unwrap();
+    let mut frame = bytes::BytesMut::new();
     let hello = Hello {
         replica: "extra".into(),
         format: hanse_runtime::format::VERSION,

@@ -140,7 +140,8 @@ async fn intents_reach_the_agent_and_the_latest_wins(transport: Transport) {
 
 async fn reports_go_to_the_preferred_server_and_else_to_another(transport: Transport) {
     let mut fixture = Fixture::over(transport);
-    let (one, two) = (fixture.server("s1"), fixture.server("s2"));
+    let one = fixture.server("s1");
+    let two = fixture.server("s2");
     let agent = fixture.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
     agent.connected(4).await;
     use crate::interface::Uplink;
@@ -314,7 +315,8 @@ async fn unresponsive_server_is_redialed_after_the_dial_timeout() {
 
 async fn agent_follows_changes_to_the_server_list(transport: Transport) {
     let fixture = Fixture::over(transport);
-    let (one, two) = (fixture.server("s1"), fixture.server("s2"));
+    let one = fixture.server("s1");
+    let two = fixture.server("s2");
     let mut agent = fixture.agent("eu", &[("s1", one.address)], echo());
     one.hub.set_members(Bytes::from_static(b"first"));
     assert_eq!(soon("list", agent.members.recv()).await.unwrap(), "first");
@@ -328,7 +330,8 @@ async fn agent_follows_changes_to_the_server_list(transport: Transport) {
         };
         agent.dialer.set_servers(servers)
     };
-    let (first, second) = (("s1", one.address), ("s2", two.address));
+    let first = ("s1", one.address);
+    let second = ("s2", two.address);
     follow(vec![first, second], None).unwrap();
     two.wait_for_agents(&["eu"]).await;
     follow(vec![second], None).unwrap();
@@ -356,7 +359,8 @@ async fn agent_follows_changes_to_the_server_list(transport: Transport) {
 async fn revoked_agent_is_rejected_until_it_has_a_new_key(transport: Transport) {
     let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
-    let (old, new) = (fixture.pki.agent("eu").unwrap(), fixture.pki.agent("eu").unwrap());
+    let old = fixture.pki.agent("eu").unwrap();
+    let new = fixture.pki.agent("eu").unwrap();
     let hash = |credentials: &Credentials| hanse_runtime::pki::cert_key_sha256(&credentials.chain[0]).unwrap();
     let agent = fixture.agent_with(old.clone(), &[("s1", server.address)], echo());
     let bystander = fixture.agent("us", &[("s1", server.address)], echo());

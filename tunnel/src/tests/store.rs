@@ -185,7 +185,9 @@ async fn calls_fail_over_when_a_server_is_unresponsive(transport: Transport) {
     // New calls go to a live server at once.
     let began_again = Instant::now();
     assert_ne!(soon("write", call_store(&three.agent, WRITE)).await.unwrap(), "s1");
-    let (again, read, write) = (began_again.elapsed(), read.1, write.1);
+    let again = began_again.elapsed();
+    let read = read.1;
+    let write = write.1;
     println!("server silent: read answered after {read:?}, write failed after {write:?}, next write took {again:?}");
     // The server recovers and is preferred again.
     three.relays[0].redirect_to(three.servers[0].address);
@@ -282,7 +284,8 @@ async fn without_any_server_a_call_fails_as_undelivered(transport: Transport) {
 /// Returns a handler that rejects calls with `needs_leader` while `no_leader` is set. `waiting_calls` counts the calls
 /// without that flag.
 fn leaderless(name: &'static str, no_leader: &Arc<AtomicBool>, waiting_calls: &Arc<AtomicUsize>) -> StoreHandler {
-    let (no_leader, waiting_calls) = (Arc::clone(no_leader), Arc::clone(waiting_calls));
+    let no_leader = Arc::clone(no_leader);
+    let waiting_calls = Arc::clone(waiting_calls);
     let echo = echo_store(name);
     Box::new(move |head, body| {
         if no_leader.load(Ordering::SeqCst) && head.needs_leader {
@@ -296,7 +299,8 @@ fn leaderless(name: &'static str, no_leader: &Arc<AtomicBool>, waiting_calls: &A
 
 async fn leaderless_server_is_avoided_unless_all_are_leaderless(transport: Transport) {
     let fixture = Fixture::over(transport);
-    let (one_leaderless, two_leaderless) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicBool::new(false)));
+    let one_leaderless = Arc::new(AtomicBool::new(true));
+    let two_leaderless = Arc::new(AtomicBool::new(false));
     let waiting_calls = Arc::new(AtomicUsize::new(0));
     let one = fixture.server_at("s1", any_port(), leaderless("s1", &one_leaderless, &waiting_calls));
     let two = fixture.server_at("s2", any_port(), leaderless("s2", &two_leaderless, &waiting_calls));
@@ -358,7 +362,8 @@ async fn during_an_election_no_call_goes_to_the_dead_leader(transport: Transport
         }
         let refusals = if elected { 8 } else { usize::MAX };
         let electing = |name: &'static str| {
-            let (probes, echo) = (AtomicUsize::new(0), echo_store(name));
+            let probes = AtomicUsize::new(0);
+            let echo = echo_store(name);
             let handler: StoreHandler = Box::new(move |head, body| {
                 if head.needs_leader && probes.fetch_add(1, Ordering::SeqCst) < refusals {
                     return Box::pin(
@@ -369,7 +374,9 @@ async fn during_an_election_no_call_goes_to_the_dead_leader(transport: Transport
             });
             fixture.server_at(name, any_port(), handler)
         };
-        let (one, two, leader) = (electing("s1"), electing("s2"), fixture.server("s3"));
+        let one = electing("s1");
+        let two = electing("s2");
+        let leader = fixture.server("s3");
         let relay = Relay::over(transport, leader.address).await;
         let servers = [("s1", one.address), ("s2", two.address), ("s3", relay.address)];
         let agent = fixture.agent("eu", &servers, echo());

@@ -94,7 +94,9 @@ export async function saveEdit<T extends KubeObject>(
   edited: T,
   { overwrite, dryRun }: WriteOptions & { overwrite?: boolean } = {},
 ): Promise<T> {
-  const [path, from, to] = [objectPath(kind, base), toManifest(base), toManifest(edited)];
+  const path = objectPath(kind, base);
+  const from = toManifest(base);
+  const to = toManifest(edited);
   for (let attempt = 1; ; attempt++) {
     const latest = await request<T>(path);
     if (latest.metadata.uid !== base.metadata.uid) {

@@ -34,7 +34,8 @@ pub(super) fn check_settings() -> Result<()> {
             settings.push((name, value.to_string_lossy().into_owned()));
         }
     }
-    let (root, home) = (cargo::root(), std::env::var_os("CARGO_HOME").map(PathBuf::from));
+    let root = cargo::root();
+    let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     for dir in root.ancestors().map(|dir| dir.join(".cargo")).chain(home) {
         for file in ["config", "config.toml"].map(|name| dir.join(name)) {
             if file.is_file() {

@@ -59,7 +59,9 @@ pub(super) fn all_tools(helm: PathBuf, tofu: PathBuf) -> Result<Vec<Tool>> {
 
 /// Writes the image `localhost/hanse:VERSION` to `archive`. `scratch` is a directory for intermediate files.
 pub(super) fn write(binary: &Path, tools: &[Tool], version: &str, scratch: &Path, archive: &Path) -> Result<()> {
-    let (root, layout, blob) = (scratch.join("root"), scratch.join("layout"), scratch.join("blob"));
+    let root = scratch.join("root");
+    let layout = scratch.join("layout");
+    let blob = scratch.join("blob");
     fill_root(binary, tools, &root)?;
     fs::create_dir_all(layout.join("blobs/sha256"))?;
     let add_json = |kind: &str, content: Value| {
@@ -99,7 +101,8 @@ pub(super) fn write(binary: &Path, tools: &[Tool], version: &str, scratch: &Path
 
 /// Moves `file` into the layout, and returns its descriptor.
 fn add_blob(layout: &Path, kind: &str, file: &Path) -> Result<Value> {
-    let (digest, size) = (sha256(file)?, fs::metadata(file)?.len());
+    let digest = sha256(file)?;
+    let size = fs::metadata(file)?.len();
     fs::rename(file, layout.join("blobs/sha256").join(&digest))?;
     let media_type = format!("application/vnd.oci.image.{kind}");
     Ok(json!({ "mediaType": media_type, "digest": format!("sha256:{digest}"), "size": size }))

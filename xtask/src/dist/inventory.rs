@@ -74,7 +74,8 @@ pub(super) fn crates(selection: &[&str]) -> Result<Vec<Component>> {
             .map(|id| docs.join(format!("licenses/{id}.txt")));
         Vec::from_iter(files.filter(|file| file.is_file()))
     };
-    let (rust, license) = (rustc("--version")?, "(MIT OR Apache-2.0) AND Unicode-3.0");
+    let rust = rustc("--version")?;
+    let license = "(MIT OR Apache-2.0) AND Unicode-3.0";
     let rust = rust.split(' ').nth(1).context("rustc printed no version")?;
     let mut found = vec![Component::new(
         "generic",
@@ -85,7 +86,8 @@ pub(super) fn crates(selection: &[&str]) -> Result<Vec<Component>> {
     )];
     for package in metadata["packages"].as_array().into_iter().flatten() {
         let field = |name: &str| package[name].as_str().unwrap_or_default();
-        let (name, version) = (field("name"), field("version"));
+        let name = field("name");
+        let version = field("version");
         if package["source"].is_null() || !linked.contains(&(name, version)) {
             continue;
         }

@@ -107,7 +107,8 @@ pub(crate) fn image_tools() -> Result<Vec<image::Tool>> {
 
 /// Writes only an image of `binary` for agents, as `localhost/hanse:VERSION`.
 pub(crate) fn write_image(binary: &Path, archive: &Path) -> Result<()> {
-    let (helm, scratch) = (tools::programs::helm()?, archive.with_extension("part"));
+    let helm = tools::programs::helm()?;
+    let scratch = archive.with_extension("part");
     let step = Step::start("Hanse image", "writing");
     tools::cache::remove_dir(&scratch)?;
     image::write(binary, &image::agent_tools(helm), VERSION, &scratch, archive).context("write the image")?;
@@ -120,7 +121,9 @@ pub(crate) fn write_image(binary: &Path, archive: &Path) -> Result<()> {
 fn package(binary: &Path, client: &Path, dist: &Path) -> Result<()> {
     reject_planted_bugs(binary)?;
     let kube_tools = tools::kubernetes::ensure_default()?.context("HANSE_KUBE_TOOLS must name a directory")?;
-    let (root, kwok, mut programs) = (cargo::root(), kube_tools.join("bin/kwok"), image_tools()?);
+    let root = cargo::root();
+    let kwok = kube_tools.join("bin/kwok");
+    let mut programs = image_tools()?;
     baseline::check_program(&kwok)?;
     replace(dist, |out, scratch| {
         split_symbols(binary, &out.join("hanse"), &out.join("hanse.debug"))?;
@@ -187,7 +190,8 @@ fn write_image_and_charts(binary: &Path, programs: &[image::Tool], scratch: &Pat
 
 /// Splits `binary` into its symbols, and a stripped program that names their file.
 fn split_symbols(binary: &Path, stripped: &Path, symbols: &Path) -> Result<()> {
-    let (mut keep, mut strip) = (Command::new("objcopy"), Command::new("objcopy"));
+    let mut keep = Command::new("objcopy");
+    let mut strip = Command::new("objcopy");
     step::stdout(
         keep.args(["--only-keep-debug", "--compress-debug-sections"])
             .args([binary, symbols]),
@@ -279,7 +283,8 @@ fn llvm_profdata() -> Result<PathBuf> {
         ensure!(output.status.success(), "rustc --print {what} failed");
         Ok(String::from_utf8(output.stdout)?.trim().to_owned())
     };
-    let (sysroot, host) = (print("sysroot")?, print("host-tuple")?);
+    let sysroot = print("sysroot")?;
+    let host = print("host-tuple")?;
     let program = PathBuf::from(format!("{sysroot}/lib/rustlib/{host}/bin/llvm-profdata"));
     if !program.is_file() {
         let step = Step::start("llvm-profdata", "installing with rustup");
@@ -301,7 +306,8 @@ mod tests {
     #[test]
     fn binary_with_planted_bugs_is_not_packaged() {
         // This program contains the name too.
-        let (program, unused) = (std::env::current_exe().unwrap(), Path::new("/dev/null/unused"));
+        let program = std::env::current_exe().unwrap();
+        let unused = Path::new("/dev/null/unused");
         let error = package(&program, &program, unused).unwrap_err().to_string();
         assert!(error.contains("planted for tests"), "{error}");
     }

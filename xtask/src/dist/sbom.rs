@@ -85,7 +85,8 @@ fn document(artifacts: &[Artifact]) -> Value {
 
 /// Returns a list of the components, and then each distinct text with the components that it comes from.
 fn licenses<'a>(components: impl IntoIterator<Item = &'a Component>) -> Result<String> {
-    let (mut index, mut texts) = (BTreeSet::new(), BTreeMap::<String, BTreeSet<String>>::new());
+    let mut index = BTreeSet::new();
+    let mut texts = BTreeMap::<String, BTreeSet<String>>::new();
     for component in components {
         let license = component.license.as_ref().map(|license| format!(" ({license})"));
         let title = format!(

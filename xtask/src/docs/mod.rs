@@ -21,8 +21,10 @@ mod navigation;
 pub(crate) fn run() -> Result<()> {
     let mdbook = tools::programs::mdbook()?;
     let hanse = build::under_test(Profile::Dev)?;
-    let (root, book) = (cargo::root(), cargo::target_dir()?.join("docs"));
-    let (source, site) = (book.join("src"), book.join("site"));
+    let root = cargo::root();
+    let book = cargo::target_dir()?.join("docs");
+    let source = book.join("src");
+    let site = book.join("site");
     let step = Step::start("site", "building");
     tools::cache::remove_dir(&book)?;
     let mut pages = collect(&root, &source)?;

@@ -77,7 +77,9 @@ fn product_tokens(code: &str) -> Vec<(&str, usize)> {
 }
 
 fn parse<'a>(file: &'a Path, code: &'a str) -> Module<'a> {
-    let (mut is_group, mut uses, mut imports) = (true, Vec::new(), Vec::new());
+    let mut is_group = true;
+    let mut uses = Vec::new();
+    let mut imports = Vec::new();
     for statement in product_tokens(code).split_inclusive(|(token, _)| *token == ";") {
         let find = |word| statement.iter().position(|(token, _)| *token == word);
         let (code, import) = statement.split_at(find("use").unwrap_or(statement.len()));
@@ -96,7 +98,9 @@ fn parse<'a>(file: &'a Path, code: &'a str) -> Module<'a> {
 
 /// Returns the paths of two or more segments in `tokens`, with `a::{b, c}` expanded.
 fn paths<'a>(tokens: &[(&'a str, usize)]) -> Vec<(Segments<'a>, usize)> {
-    let (mut found, mut prefixes, mut path) = (Vec::new(), Vec::<Segments<'_>>::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut prefixes = Vec::<Segments<'_>>::new();
+    let mut path = Vec::new();
     for (at, &(token, line)) in tokens.iter().enumerate() {
         match token {
             "::" => {}
@@ -222,7 +226,8 @@ mod tests {
 
     #[test]
     fn members_of_a_group_count_on_their_own() {
-        let (x, y) = (("a/x.rs", "use super::Y;"), ("a/y.rs", "use crate::a::x::X;"));
+        let x = ("a/x.rs", "use super::Y;");
+        let y = ("a/y.rs", "use crate::a::x::X;");
         let found = |parent| cycles(&[("a/mod.rs", parent), x, y]);
         assert_eq!(
             found("mod x; mod y; pub use y::Y;"),

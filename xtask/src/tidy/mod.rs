@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+mod bindings;
 mod client;
 mod code;
 mod cycles;
@@ -36,11 +37,13 @@ pub(crate) fn check(root: &Path) -> Result<Vec<Finding>> {
         if file.extension().is_some_and(|extension| extension == "rs") {
             let code = source::code_only(&text);
             findings.extend(code::check(&file, &code));
+            findings.extend(bindings::check(&file, &code));
             findings.extend(code::check_paths(&file, &text));
             findings.extend(installations::check(&file, &code));
             rust_files.push((file, code));
         } else if source::is_typescript(&file) {
             findings.extend(code::check_length(&file, &text));
+            findings.extend(bindings::check(&file, &text));
         }
     }
     findings.extend(client::check(root, &rust_files)?);

@@ -58,7 +58,8 @@ fn literal_end(bytes: &[u8], at: usize) -> usize {
 }
 
 fn block_comment_end(bytes: &[u8], start: usize) -> usize {
-    let (mut at, mut depth) = (start, 0);
+    let mut at = start;
+    let mut depth = 0;
     while at < bytes.len() {
         match &bytes[at..] {
             [b'/', b'*', ..] => (at, depth) = (at + 2, depth + 1),
@@ -115,7 +116,8 @@ pub(crate) fn functions(code: &str) -> Vec<Function> {
     let mut found = Vec::new();
     let mut open: Vec<Option<(String, usize)>> = Vec::new();
     let mut signature: Option<(String, usize)> = None;
-    let (mut parens, mut line) = (0_i32, 1);
+    let mut parens = 0_i32;
+    let mut line = 1;
     let bytes = code.as_bytes();
     for (at, byte) in bytes.iter().enumerate() {
         match byte {

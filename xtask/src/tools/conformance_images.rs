@@ -19,10 +19,8 @@ pub(crate) fn ensure() -> Result<PathBuf> {
         programs::conformance_workload("sample-apiserver", "k8s.io/sample-apiserver")?,
         programs::etcd()?,
     ];
-    let (parent, key) = (
-        cache::root()?.join("conformance"),
-        local_node::cache_key(BUILDER, &inputs)?,
-    );
+    let parent = cache::root()?.join("conformance");
+    let key = local_node::cache_key(BUILDER, &inputs)?;
     let dir = cache::ensure("test images", &parent, &key, &["images/agnhost.tar"], |step, out| {
         let source = go::module_dir("conformance", "k8s.io/kubernetes")?;
         let mut build = Command::new(cargo::root().join(BUILDER));

@@ -24,7 +24,8 @@ pub(crate) fn ensure() -> Result<PathBuf> {
         return Ok("go".into());
     }
     let version = Versions::read()?.prebuilt.go;
-    let (parent, key) = (cache::root()?.join("tools"), format!("go-{version}"));
+    let parent = cache::root()?.join("tools");
+    let key = format!("go-{version}");
     let dir = cache::ensure("Go", &parent, &key, &["bin/go"], |step, out| {
         conda::install(step, out, &[format!("go-nocgo={version}")], &["go"])
     })?;

@@ -73,7 +73,8 @@ fn install_keycloak(step: &Step, out: &Path, versions: &Versions) -> Result<()> 
         command.env("JAVA_HOME", out.join("env/lib/jvm"));
         command
     };
-    let (plugin, version) = (&maven.dependency_plugin, &maven.keycloak);
+    let plugin = &maven.dependency_plugin;
+    let version = &maven.keycloak;
     step.report(&format!("downloading Keycloak {version} with Maven"));
     // The machine's own Maven knows its mirrors and certificate authorities.
     let mut download = packages::on_path("mvn").map_or_else(|| command("env/bin/mvn"), Command::new);

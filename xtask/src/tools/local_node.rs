@@ -27,11 +27,10 @@ pub(crate) fn ensure() -> Result<PathBuf> {
     )?;
     let older = kubernetes::ensure_older()?.into_iter().map(|dir| dir.join("env/bin"));
     let kubernetes = std::env::join_paths([kubernetes].into_iter().chain(older))?;
-    let (installer, probe) = (cargo::root().join(INSTALLER), programs::node_probe()?);
-    let (parent, key) = (
-        cache::root()?.join("local-node"),
-        cache_key(INSTALLER, &(&kubernetes, &probe))?,
-    );
+    let installer = cargo::root().join(INSTALLER);
+    let probe = programs::node_probe()?;
+    let parent = cache::root()?.join("local-node");
+    let key = cache_key(INSTALLER, &(&kubernetes, &probe))?;
     let dir = cache::ensure("local node", &parent, &key, &FILES, |step, out| {
         step.report("unpacking Debian packages and building images");
         let installed = step.run(Command::new(&installer).arg(out).arg(&kubernetes).arg(&probe));
@@ -44,7 +43,8 @@ pub(crate) fn ensure() -> Result<PathBuf> {
 /// Returns a directory like that of [`ensure`], which also has the default images of all add-ons. Points
 /// `local-node/addons` in the cache at it.
 pub(crate) fn ensure_with_addons() -> Result<PathBuf> {
-    let (tools, addons) = (ensure()?, programs::addons()?);
+    let tools = ensure()?;
+    let addons = programs::addons()?;
     let parent = cache::root()?.join("local-node");
     let key = cache_key(ADDONS, &(&tools, &addons))?;
     let dir = cache::ensure("add-on images", &parent, &key, &FILES, |step, out| {
@@ -63,7 +63,8 @@ pub(crate) fn ensure_with_addons() -> Result<PathBuf> {
 pub(crate) fn ensure_control_plane() -> Result<PathBuf> {
     let mut versions = kubernetes::ensure_older()?;
     versions.extend(kubernetes::ensure_default()?);
-    let (parent, key) = (cache::root()?.join("local-node"), cache_key(CONTROL_PLANE, &versions)?);
+    let parent = cache::root()?.join("local-node");
+    let key = cache_key(CONTROL_PLANE, &versions)?;
     let dir = cache::ensure("control plane images", &parent, &key, &["busybox"], |step, out| {
         let mut build = Command::new(cargo::root().join(CONTROL_PLANE));
         step.run(build.arg(out).args(versions.iter().map(|dir| dir.join("bin"))))
@@ -76,7 +77,8 @@ pub(crate) fn ensure_control_plane() -> Result<PathBuf> {
 pub(crate) fn ensure_stock_os() -> Result<()> {
     const RELEASE: &str = "bookworm";
     const PACKAGES: &str = "systemd,curl,ca-certificates,iptables";
-    let (parent, key) = (cache::root()?.join("local-node"), format!("{RELEASE}-{PACKAGES}"));
+    let parent = cache::root()?.join("local-node");
+    let key = format!("{RELEASE}-{PACKAGES}");
     packages::install_debootstrap()?;
     let dir = cache::ensure("stock OS", &parent, &key, &["root/usr/bin/curl"], |step, out| {
         // An interrupted debootstrap would leave its mounts behind.

@@ -42,7 +42,8 @@ fn is_supported(version: &str) -> bool {
 /// Installs Node.js and npm from conda-forge, or else from the npm registry, and returns their directory.
 fn install() -> Result<PathBuf> {
     let versions = Versions::read()?.node;
-    let (parent, key) = (cache::root()?.join("tools"), format!("node-{}", versions.node));
+    let parent = cache::root()?.join("tools");
+    let key = format!("node-{}", versions.node);
     cache::ensure("Node.js", &parent, &key, &["bin/node", "bin/npm"], |step, out| {
         if conda::client().is_some() {
             match conda::install(step, out, &[format!("nodejs={}", versions.node)], &["node", "npm"]) {

@@ -58,7 +58,8 @@ pub(crate) fn kubernetes_suite() -> Result<PathBuf> {
     let version = Versions::read()?.go.conformance;
     ensure("kubernetes-suite", &version, |step, out| {
         step.report("building");
-        let (flags, out) = (kubernetes::version_flags(&version)?, out.join("bin/kubernetes-suite"));
+        let flags = kubernetes::version_flags(&version)?;
+        let out = out.join("bin/kubernetes-suite");
         step.run(&mut go::build_tests(
             "conformance",
             "k8s.io/kubernetes/test/e2e",
@@ -114,7 +115,8 @@ fn flanneld(version: &str) -> Result<PathBuf> {
         let source = go::module_dir("addons", "github.com/flannel-io/flannel")?.join("main.go");
         let source = fs::read_to_string(source).context("read Flannel's main.go")?;
         let is_used = |line: &&str| !line.contains("/backend/tencentvpc") && !line.contains("/backend/udp");
-        let (main, program) = (out.join("main.go"), out.join("bin/flanneld"));
+        let main = out.join("main.go");
+        let program = out.join("bin/flanneld");
         fs::write(&main, Vec::from_iter(source.lines().filter(is_used)).join("\n")).context("write main.go")?;
         let main = main.to_string_lossy();
         step.run(&mut go::build("addons", &main, Optimization::Off, "", &program)?)

@@ -24,10 +24,8 @@ pub(crate) fn ensure() -> Result<PathBuf> {
     for version in &kubernetes_versions()? {
         inputs.push(kubernetes::ensure_version(version)?.join("bin"));
     }
-    let (parent, key) = (
-        cache::root()?.join("vcluster"),
-        local_node::cache_key(BUILDER, &inputs)?,
-    );
+    let parent = cache::root()?.join("vcluster");
+    let key = local_node::cache_key(BUILDER, &inputs)?;
     cache::ensure("vCluster images", &parent, &key, &FILES, |step, out| {
         let source = go::module_dir("vcluster", "github.com/loft-sh/vcluster")?;
         let mut build = Command::new(cargo::root().join(BUILDER));

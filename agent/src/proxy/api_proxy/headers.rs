@@ -268,7 +268,8 @@ pub fn upgrade_protocol(headers: &HeaderMap) -> Result<&'static str, ForwardErro
 /// Returns `location` as a relative reference, or `None` if it leads to another server than the one at `host`. The
 /// gateway decides which paths a redirect may lead to.
 pub(super) fn relative_location(location: &HeaderValue, host: &HeaderValue) -> Option<HeaderValue> {
-    let (text, origin) = (location.to_str().ok()?, format!("https://{}", host.to_str().ok()?));
+    let text = location.to_str().ok()?;
+    let origin = format!("https://{}", host.to_str().ok()?);
     let path = text.strip_prefix(&origin).filter(|path| path.starts_with('/'));
     let relative = path.unwrap_or(text);
     let has_scheme = relative.split(['/', '?', '#']).next()?.contains(':');

@@ -295,7 +295,8 @@ impl Egress {
         // redirects.
         if selector == Selector::Cluster {
             let hello = timeout(&*self.clock, SETUP_TIMEOUT, ClientHello::read(&mut client)).await??;
-            let (server_name, hello) = (hello.server_name(), hello.bytes);
+            let server_name = hello.server_name();
+            let hello = hello.bytes;
             if hello.first() != Some(&TLS_HANDSHAKE) {
                 return Ok(reject(&mut client, 403, ONLY_SERVICES).await?);
             }
@@ -370,7 +371,8 @@ mod tests {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = server.local_addr().unwrap();
         let [a, b] = ["a", "b"].map(|tenant| start(dir.path(), tenant, address, Selector::ControlPlane));
-        let (target, mut open) = (address.to_string(), Vec::new());
+        let target = address.to_string();
+        let mut open = Vec::new();
         for _ in 0..MAX_CONNECTIONS {
             let (stream, head) = connect(&a, &target).await;
             assert!(head.starts_with("HTTP/1.1 200"), "{head}");

@@ -160,7 +160,8 @@ impl NodeAccess {
             Ok(nodes) => nodes,
             Err(denial) => return Ok(reject(&mut client, 502, &denial.to_string()).await?),
         };
-        let (address, mut failure) = (route.address.to_string(), String::new());
+        let address = route.address.to_string();
+        let mut failure = String::new();
         for node in &nodes {
             match dial_from_node(&*self.uplink, tenant, self.epoch, node, &address).await {
                 Ok(server) => {

@@ -12,7 +12,8 @@ const LINGER: Duration = Duration::from_secs(5);
 
 /// Reads the head of an HTTP/1.1 request, including the empty line. Fails if it is longer than `limit` bytes.
 pub(super) async fn read_head(stream: &mut (impl AsyncBufRead + Unpin), limit: u64) -> io::Result<Vec<u8>> {
-    let (mut stream, mut head) = (stream.take(limit), Vec::new());
+    let mut stream = stream.take(limit);
+    let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         if stream.read_until(b'\n', &mut head).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());

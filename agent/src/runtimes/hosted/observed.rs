@@ -108,7 +108,8 @@ impl Workload {
 
 impl From<Deployment> for Workload {
     fn from(deployment: Deployment) -> Self {
-        let (meta, spec) = (deployment.metadata, deployment.spec.unwrap_or_default());
+        let meta = deployment.metadata;
+        let spec = deployment.spec.unwrap_or_default();
         Self {
             is_held: spec.min_ready_seconds.is_some_and(|seconds| seconds > 0),
             ..Self::new(&meta, spec.replicas, &spec.template)
@@ -186,7 +187,8 @@ pub(crate) enum Problem {
 
 impl From<core::Pod> for Pod {
     fn from(pod: core::Pod) -> Self {
-        let (meta, status) = (pod.metadata, pod.status.unwrap_or_default());
+        let meta = pod.metadata;
+        let status = pod.status.unwrap_or_default();
         let containers = status
             .init_container_statuses
             .iter()

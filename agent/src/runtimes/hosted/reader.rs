@@ -59,7 +59,8 @@ impl Reader<'_> {
 
     /// Returns a stream that yields whenever the result of [`Self::observe`] may have changed.
     pub(crate) fn watch(&self, with_synced_pods: bool) -> BoxStream<'static, ()> {
-        let (namespace, workloads) = (self.namespace.as_str(), &self.workloads);
+        let namespace = self.namespace.as_str();
+        let workloads = &self.workloads;
         let pods = if with_synced_pods { "" } else { &self.pods };
         let merged = stream::select_all([
             self.changes::<Namespace>(Selection::of(None).named(namespace)),
@@ -88,7 +89,9 @@ impl Reader<'_> {
             let workloads = select(&self.workloads);
             // An evicted pod stays until it is garbage collected.
             let live = select(&self.pods).fields("status.phase!=Failed,status.phase!=Succeeded");
-            let (deployments, sets, pods) = (self.api::<Deployment>(), self.api::<StatefulSet>(), self.api::<Pod>());
+            let deployments = self.api::<Deployment>();
+            let sets = self.api::<StatefulSet>();
+            let pods = self.api::<Pod>();
             let (deployments, sets, live) =
                 tokio::try_join!(deployments.list(&workloads), sets.list(&workloads), pods.list(&live))?;
             observed.workloads.extend(deployments.into_iter().map(Workload::from));

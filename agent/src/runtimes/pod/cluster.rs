@@ -140,10 +140,8 @@ impl<'a> Cluster<'a> {
     }
 
     pub(super) async fn has_running_pods(&self) -> Result<bool, Error> {
-        let (api, running) = (
-            self.0.api::<Pod>(),
-            ListParams::default().fields("status.phase=Running"),
-        );
+        let api = self.0.api::<Pod>();
+        let running = ListParams::default().fields("status.phase=Running");
         let pods = self
             .0
             .connected
@@ -206,8 +204,10 @@ impl<'a> Cluster<'a> {
         manifests: &Manifests,
         grant: &StoreGrant,
     ) -> Result<(), Error> {
-        let (connected, api) = (self.0.connected, self.0.api());
-        let (now, lifetime) = (connected.host.clock.wall(), connected.host.certificate_lifetime);
+        let connected = self.0.connected;
+        let api = self.0.api();
+        let now = connected.host.clock.wall();
+        let lifetime = connected.host.certificate_lifetime;
         let apply = async {
             let service = connected.store_service.as_deref().ok_or(Error::NoStoreService)?;
             let service = Api::<Service>::default_namespaced(self.0.client.clone())
@@ -233,7 +233,8 @@ impl<'a> Cluster<'a> {
     /// Deletes the files of all configurations except the one with `fingerprint`.
     pub(super) async fn prune(&self, fingerprint: &str) -> Result<(), Error> {
         let others = format!("{ANNOTATION_FINGERPRINT},{ANNOTATION_FINGERPRINT}!={fingerprint}");
-        let (params, others) = (DeleteParams::default(), ListParams::default().labels(&others));
+        let params = DeleteParams::default();
+        let others = ListParams::default().labels(&others);
         let api = self.0.api::<Secret>();
         let delete = api.delete_collection(&params, &others);
         self.0.connected.bounded("delete old Secrets", delete).await.map(drop)
@@ -242,11 +243,13 @@ impl<'a> Cluster<'a> {
     /// Opens the log of every pod whose container has started and whose node responds.
     pub(super) async fn open_logs(&self, options: LogOptions) -> Result<Vec<kube::client::Body>, Error> {
         let container = options.component.unwrap_or(Component::ApiServer).name();
-        let (pods, mut requests) = (self.0.observe(false).await?.pods, Vec::new());
+        let pods = self.0.observe(false).await?.pods;
+        let mut requests = Vec::new();
         for pod in &pods {
             requests.push(self.0.stream_log(&pod.instance.name, container, options));
         }
-        let (mut logs, mut failure) = (Vec::new(), Error::NoPod);
+        let mut logs = Vec::new();
+        let mut failure = Error::NoPod;
         for opened in join_all(requests).await {
             match opened {
                 Ok(log) => logs.push(log),

@@ -142,7 +142,8 @@ impl Manifests {
 }
 
 fn render(intent: &TenantIntent, version: Version, store: SocketAddr) -> Result<RenderedTenant, AgentError> {
-    let (root, credentials) = (Path::new(ROOT), Path::new(ROOT).join("store"));
+    let root = Path::new(ROOT);
+    let credentials = Path::new(ROOT).join("store");
     let container = HostInfo {
         layout: Layout::new(root),
         tools: KubeTools::default(),
@@ -232,7 +233,8 @@ fn container(intent: &TenantIntent, component: Component, spec: &ProcessSpec, se
     };
     let part = |amount: u64| (amount.saturating_mul(share) / 8).max(1);
     let amounts = |cpu, memory| json!({"cpu": format!("{}m", part(cpu)), "memory": part(memory).to_string()});
-    let (name, size) = (component.name(), intent.size);
+    let name = component.name();
+    let size = intent.size;
     let mount = |name| json!({"name": name, "mountPath": format!("{ROOT}/{name}"), "readOnly": true});
     let mut container = json!({
         "name": name,

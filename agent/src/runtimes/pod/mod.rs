@@ -89,7 +89,8 @@ impl Collector {
             connected,
             tenants: watch::Sender::default(),
         });
-        let (collector, shutdown) = (started.clone(), supervisor.shutdown_token());
+        let collector = started.clone();
+        let shutdown = supervisor.shutdown_token();
         supervisor.spawn(TaskKind::BestEffort, "orphaned control planes", async move {
             tokio::select! {
                 () = shutdown.cancelled() => Ok(()),

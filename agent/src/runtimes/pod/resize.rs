@@ -59,7 +59,8 @@ mod tests {
             ..Size::default()
         };
         assert_eq!(Resize::next(None, size(1, 200), size(3, 200)), None);
-        let (mut open, mut old) = (None, size(1, 800));
+        let mut open = None;
+        let mut old = size(1, 800);
         for (new, held, cpu_after_failure) in [(size(3, 200), 4, 800), (size(1, 1000), 5, 1000), (size(1, 50), 5, 800)]
         {
             let mut resize = Resize::next(open, old, new).unwrap();

@@ -34,7 +34,9 @@ pub(super) fn pki(
     lifetime: Duration,
     now: Timestamp,
 ) -> Result<Files, AgentError> {
-    let (tenant, pki, files) = (&intent.tenant, keys(intent)?, RefCell::new(current));
+    let tenant = &intent.tenant;
+    let pki = keys(intent)?;
+    let files = RefCell::new(current);
     let update = || {
         certificates::ensure(intent, &files, pki, Ipv4Addr::LOCALHOST.into(), now)?;
         renewal::renew(tenant, &files, pki, lifetime.max(MIN_LIFETIME), now)

@@ -135,7 +135,9 @@ impl Downloader {
 
     /// Tries to install `version` until that succeeds.
     async fn install(&self, version: Version, artifacts: Vec<Artifact>) {
-        let (mut transient, mut lasting, mut is_transient) = (TRANSIENT_BACKOFF, LASTING_BACKOFF, true);
+        let mut transient = TRANSIENT_BACKOFF;
+        let mut lasting = LASTING_BACKOFF;
+        let mut is_transient = true;
         self.publish(
             version,
             DownloadState::Downloading,
@@ -159,7 +161,8 @@ impl Downloader {
 
     async fn attempt(&self, version: Version, artifacts: &[Artifact], shows_progress: bool) -> Result<(), AgentError> {
         let _permit = self.permits.acquire().await;
-        let (clock, name) = (&self.host.clock, version.to_string());
+        let clock = &self.host.clock;
+        let name = version.to_string();
         let partial = self.dir(&format!("{name}{PARTIAL}"));
         files::private_dir(&partial)?;
         let next_report = Mutex::new(clock.mono());

@@ -108,7 +108,9 @@ fn tail_offset(file: &File, lines: u64) -> io::Result<(u64, u64)> {
     if lines == 0 {
         return Ok((end, 0));
     }
-    let (mut chunk, mut from, mut seen) = (vec![0; CHUNK_BYTES], end, 0);
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut from = end;
+    let mut seen = 0;
     while from > 0 {
         let size = usize::try_from(from).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
         from -= size as u64;
@@ -143,7 +145,9 @@ struct LogReader {
 impl LogReader {
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, TunnelError> {
         loop {
-            let (file, offset, successor) = (self.file, self.offset, self.successor.clone());
+            let file = self.file;
+            let offset = self.offset;
+            let successor = self.successor.clone();
             let read = spawn_blocking(move || {
                 let replacement = successor.and_then(|path| open_if_replaced(&path, &file));
                 let mut chunk = vec![0; CHUNK_BYTES];

@@ -50,7 +50,8 @@ impl Releases {
         isolation: &Isolation,
         clock: &dyn Clock,
     ) -> Result<Self, AgentError> {
-        let (mut expected, mut tools) = (vec![None; local.len()], local);
+        let mut expected = vec![None; local.len()];
+        let mut tools = local;
         for name in files::list_names(&host.layout.downloads())? {
             let downloaded = KubeTools::downloaded(&host.layout.downloads().join(&name));
             let is_complete = downloaded.programs().iter().all(|program| program.is_file());

@@ -84,7 +84,8 @@ impl<'a> Cluster<'a> {
             "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": CLUSTER_ADMIN},
             "subjects": [{"apiGroup": group, "kind": "User", "name": installer(self.reader.owner.uid)}],
         }));
-        let (api, params) = (self.api::<RoleBinding>(), PatchParams::apply("hanse-agent").force());
+        let api = self.api::<RoleBinding>();
+        let params = PatchParams::apply("hanse-agent").force();
         let apply = api.patch(INSTALLER_BINDING, &params, &binding);
         self.connected.bounded("authorize helm", apply).await.map(drop)
     }
@@ -104,14 +105,17 @@ impl<'a> Cluster<'a> {
     pub(super) async fn delete_unfinished_revisions(&self) -> Result<(), Error> {
         let unfinished = "status in (pending-install,pending-upgrade,pending-rollback,uninstalling)";
         let labels = format!("owner=helm,name={},{unfinished},!{LABEL_SYNCED}", self.release.name);
-        let (params, selected) = (DeleteParams::default(), ListParams::default().labels(&labels));
+        let params = DeleteParams::default();
+        let selected = ListParams::default().labels(&labels);
         let api = self.api::<Secret>();
         let delete = api.delete_collection(&params, &selected);
         self.connected.bounded("recover the release", delete).await.map(drop)
     }
 
     async fn patch(&self, workload: &Workload, patch: Value) -> Result<(), Error> {
-        let (name, params, patch) = (&workload.name, PatchParams::default(), Patch::Merge(patch));
+        let name = &workload.name;
+        let params = PatchParams::default();
+        let patch = Patch::Merge(patch);
         let request = async {
             match workload.is_stateful {
                 true => self.api::<StatefulSet>().patch(name, &params, &patch).await.map(drop),
@@ -167,7 +171,8 @@ impl<'a> Cluster<'a> {
     where
         K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned,
     {
-        let (params, synced) = (DeleteParams::default(), ListParams::default().labels(LABEL_SYNCED));
+        let params = DeleteParams::default();
+        let synced = ListParams::default().labels(LABEL_SYNCED);
         let api = self.api::<K>();
         let delete = api.delete_collection(&params, &synced);
         self.connected.bounded(action, delete).await.map(drop)

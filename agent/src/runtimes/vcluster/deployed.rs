@@ -37,7 +37,8 @@ struct ChartStatus {
 pub(super) async fn forget(api: &ApiClient, before: &Value, after: &Value, has_other_pod: bool) -> Result<(), Error> {
     let unavailable = |_| Error::WouldUninstall;
     let record = optional(api.get::<ConfigMap>(RECORD).await).map_err(unavailable)?;
-    let (before, after) = (releases(before), releases(after));
+    let before = releases(before);
+    let after = releases(after);
     if has_other_pod || record.is_some_and(|record| !has_installed(&record, &before)) {
         for (namespace, name) in before.difference(&after) {
             // Other names cannot have been installed, and do not belong in a path.

@@ -306,7 +306,8 @@ mod tests {
 
     #[test]
     fn upgrade_keeps_the_old_pod_until_it_is_drained() {
-        let (mut progress, before) = (steady("old"), cluster("old", false, &["old"]));
+        let mut progress = steady("old");
+        let before = cluster("old", false, &["old"]);
         assert_eq!(lead(&progress, &before), WAIT);
         assert_eq!(upgrade(&progress, &before), START);
         progress.candidate = Some("new");
@@ -331,7 +332,8 @@ mod tests {
 
     #[test]
     fn no_pod_is_left_when_the_certificate_of_another_epoch_is_written() {
-        let (mut progress, mut observed) = (steady("new"), cluster("old", false, &["old"]));
+        let mut progress = steady("new");
+        let mut observed = cluster("old", false, &["old"]);
         (progress.is_from_other_epoch, progress.is_prepared) = (true, false);
         assert!(matches!(change(&progress, &observed), Some(Change::ScaleDown(_))));
         observed.workloads[0].replicas = 0;
@@ -342,7 +344,8 @@ mod tests {
 
     #[test]
     fn follower_changes_nothing_and_switches_only_after_the_leader() {
-        let (mut progress, both) = (steady("old"), cluster("new", true, &["old", "new"]));
+        let mut progress = steady("old");
+        let both = cluster("new", true, &["old", "new"]);
         assert_eq!(follow(&progress, &both), WAIT);
         (progress.candidate, progress.applied) = (Some("new"), Some("new"));
         assert!(matches!(follow(&progress, &both), Step::Probe(..)));
@@ -360,7 +363,8 @@ mod tests {
 
     #[test]
     fn failed_candidate_is_replaced_and_never_serves() {
-        let (mut progress, mut observed) = (steady("old"), cluster("new", true, &["new"]));
+        let mut progress = steady("old");
+        let mut observed = cluster("new", true, &["new"]);
         (progress.candidate, progress.applied, progress.serving) = (Some("new"), Some("new"), None);
         assert!(matches!(lead(&progress, &observed), Step::Probe(..)));
         observed.pods[0].ready_address = None;
@@ -383,7 +387,8 @@ mod tests {
 
     #[test]
     fn interrupted_helm_run_is_repeated_after_requests_are_routed() {
-        let (mut progress, observed) = (steady("old"), cluster("old", false, &["old"]));
+        let mut progress = steady("old");
+        let observed = cluster("old", false, &["old"]);
         progress.applied = None;
         assert_eq!(lead(&progress, &observed), Step::Change(Change::Apply));
         progress.serving = None;

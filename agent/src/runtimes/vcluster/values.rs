@@ -184,7 +184,8 @@ impl Defaults {
         let directory = Path::new(&self.chart.repo);
         let file = format!("{name}-{}.tgz", chart.version);
         if chart.repo.is_empty() && directory.is_absolute() && !file.contains('/') && !file.starts_with('.') {
-            let (packaged, unpacked) = (directory.join(file), directory.join(name));
+            let packaged = directory.join(file);
+            let unpacked = directory.join(name);
             let is_unpacked = chart.version == self.chart.version && !packaged.exists() && unpacked.exists();
             return ChartSource::Path(if is_unpacked { unpacked } else { packaged });
         }

@@ -34,7 +34,8 @@ impl StoreService {
         };
         let listener = TcpListener::bind(address).await;
         let listener = listener.map_err(|source| AgentError::Bind { address, source })?;
-        let (uplink, clock) = (host.uplink.clone(), host.clock.clone());
+        let uplink = host.uplink.clone();
+        let clock = host.clock.clone();
         Self::start(
             listener,
             SocketAddr::new(ip, PORT),

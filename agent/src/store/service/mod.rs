@@ -381,7 +381,8 @@ async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr, permit:
 impl Shared {
     /// Spawns `work`, which is dropped when the Service stops.
     fn spawn(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-        let (stop, work) = (self.stop.clone(), Box::pin(work));
+        let stop = self.stop.clone();
+        let work = Box::pin(work);
         self.supervisor.spawn(TaskKind::Session, name, async move {
             stop.run_until_cancelled(work).await;
             Ok(())

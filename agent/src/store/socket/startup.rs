@@ -193,7 +193,8 @@ impl Startup {
 
     /// Sends a call, and records its revision and its latency if it succeeds.
     async fn send(&self, head: StoreHead, frame: Bytes) -> Result<(Response<Body>, Option<i64>), TunnelError> {
-        let (is_write, sent_at) = (head.path == TXN, self.keys.clock.mono());
+        let is_write = head.path == TXN;
+        let sent_at = self.keys.clock.mono();
         let response = self.keys.uplink.store_call(head, full_body(frame)).await?;
         let (response, revision) = peek_revision(response).await?;
         if let Some(revision) = revision {
@@ -214,7 +215,8 @@ impl Startup {
 async fn peek_revision(response: Response<Body>) -> Result<(Response<Body>, Option<i64>), TunnelError> {
     let (parts, body) = response.into_parts();
     let mut rest = futures::StreamExt::fuse(BodyStream::new(body));
-    let (mut frames, mut start) = (Vec::new(), Vec::<u8>::new());
+    let mut frames = Vec::new();
+    let mut start = Vec::<u8>::new();
     while start.len() < HEADER_BYTES {
         let Some(frame) = rest.next().await.transpose()? else {
             break;

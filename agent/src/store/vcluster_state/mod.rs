@@ -33,7 +33,8 @@ pub async fn apply(
     grant: Option<&StoreGrant>,
     now: Timestamp,
 ) -> Result<StateValues, AgentError> {
-    let (api, pki) = (Api::namespaced(client.clone(), namespace), keys(intent)?);
+    let api = Api::namespaced(client.clone(), namespace);
+    let pki = keys(intent)?;
     let owner = format!("tenant {}", intent.tenant);
     let certs = |current| secrets::pki_files(current, pki, namespace, release, now).map_err(AgentError::keys(&owner));
     Box::pin(host_secrets::ensure(&api, &format!("{release}-certs"), certs)).await?;

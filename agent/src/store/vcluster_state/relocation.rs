@@ -84,7 +84,9 @@ pub async fn prepare_wake(grant: &StoreGrant) -> Result<(), AgentError> {
 /// Returns a stored pod as it was before it was scheduled, or `None` if it must not start again or will be replaced.
 fn unschedule(stored: &[u8]) -> Option<Vec<u8>> {
     edit_object(stored, |pod| {
-        let (metadata, spec, status) = (pod.child(METADATA)?, pod.child(SPEC)?, pod.child(STATUS)?);
+        let metadata = pod.child(METADATA)?;
+        let spec = pod.child(SPEC)?;
+        let status = pod.child(STATUS)?;
         let mut owners = metadata.all(OWNER_REFERENCES).filter_map(RawMessage::parse);
         if owners.any(|owner| matches!(owner.get(OWNER_IS_CONTROLLER), Some([1])))
             || metadata.get(DELETION_TIMESTAMP).is_some()

@@ -44,13 +44,15 @@ type Version = (u64, i64);
 /// Applies each intent until the future is dropped. Nothing is changed before the first one. `deleted` gets the
 /// names of the nodes whose deletion was requested and whose machines are off, unless it is full.
 pub(super) async fn run(session: &Session, deleted: mpsc::Sender<String>) {
-    let (mut intents, mut nodes) = (session.intent.subscribe(), session.nodes.subscribe());
+    let mut intents = session.intent.subscribe();
+    let mut nodes = session.nodes.subscribe();
     let mut backoff = session::backoff();
     loop {
         let now = session.clock.wall();
         let intent = intents.borrow_and_update().clone();
         let (planned, pause) = session.measure(|| {
-            let (nodes, intent) = (nodes.borrow_and_update(), intent.as_deref()?);
+            let nodes = nodes.borrow_and_update();
+            let intent = intent.as_deref()?;
             nodes
                 .is_synced
                 .then(|| (intent.revision, changes(intent, session.epoch, &nodes, now)))
@@ -178,7 +180,8 @@ struct Desired {
 
 impl Desired {
     fn of(claim: &NodeIntent) -> Self {
-        let (mut labels, mut taints) = (claim.labels.clone(), claim.taints.clone());
+        let mut labels = claim.labels.clone();
+        let mut taints = claim.taints.clone();
         labels.insert(labels::CLAIM_UID.to_owned(), claim.claim_uid.clone());
         if claim.simulated.is_some() {
             labels.insert(SIMULATED_LABEL.to_owned(), "true".to_owned());

@@ -64,7 +64,8 @@ async fn call(session: &Session, path: &str, headers: HeaderMap, body: Vec<u8>) 
 }
 
 fn log_failure(session: &Session, path: &str, failures: u32, error: &CallError) {
-    let (tenant, error) = (session.tenant.as_str(), error_chain(error));
+    let tenant = session.tenant.as_str();
+    let error = error_chain(error);
     if failures < QUIET_FAILURES {
         tracing::debug!(tenant, path, error, "retrying a call for node pools");
     } else {
@@ -117,18 +118,25 @@ async fn receive_intents(session: &Session) -> Result<std::convert::Infallible, 
 /// Returns the report, and true if a node is being drained. Returns `None` while a part of the state is unknown.
 fn build(session: &Session, reporter: &mut Reporter) -> Option<(NodesReport, bool)> {
     let intent = session.intent.borrow().clone()?;
-    let (pods, nodes, refusals) = (session.pods.borrow(), session.nodes.borrow(), session.refusals.borrow());
-    let (daemon_sets, budgets) = (session.daemon_sets.borrow(), session.budgets.borrow());
-    let (volumes, attachments) = (session.volumes.borrow(), session.attachments.borrow());
+    let pods = session.pods.borrow();
+    let nodes = session.nodes.borrow();
+    let refusals = session.refusals.borrow();
+    let daemon_sets = session.daemon_sets.borrow();
+    let budgets = session.budgets.borrow();
+    let volumes = session.volumes.borrow();
+    let attachments = session.attachments.borrow();
     if !(pods.is_synced && nodes.is_synced && daemon_sets.is_synced && budgets.is_synced && volumes.is_synced) {
         return None;
     }
-    let (namespaces, claims) = (session.namespaces.borrow(), session.claims.borrow());
-    let (classes, attach_limits) = (session.classes.borrow(), session.attach_limits.borrow());
+    let namespaces = session.namespaces.borrow();
+    let claims = session.claims.borrow();
+    let classes = session.classes.borrow();
+    let attach_limits = session.attach_limits.borrow();
     if !(namespaces.is_synced && claims.is_synced && classes.is_synced && attach_limits.is_synced) {
         return None;
     }
-    let (requests, templates) = (session.requests.borrow(), session.templates.borrow());
+    let requests = session.requests.borrow();
+    let templates = session.templates.borrow();
     if !(requests.is_synced && templates.is_synced) {
         return None;
     }
@@ -195,15 +203,23 @@ impl Delivery {
 
 /// Reports each new state until the future is dropped. After a reconnect, the state is reported even if it is the same.
 pub(super) async fn send_reports(session: &Session) {
-    let (mut pods, mut nodes) = (session.pods.subscribe(), session.nodes.subscribe());
-    let (mut daemon_sets, mut budgets) = (session.daemon_sets.subscribe(), session.budgets.subscribe());
-    let (mut intent, mut connections) = (session.intent.subscribe(), session.connections.subscribe());
-    let (mut applied, mut refusals) = (session.applied_revision.subscribe(), session.refusals.subscribe());
+    let mut pods = session.pods.subscribe();
+    let mut nodes = session.nodes.subscribe();
+    let mut daemon_sets = session.daemon_sets.subscribe();
+    let mut budgets = session.budgets.subscribe();
+    let mut intent = session.intent.subscribe();
+    let mut connections = session.connections.subscribe();
+    let mut applied = session.applied_revision.subscribe();
+    let mut refusals = session.refusals.subscribe();
     let mut volumes = session.volumes.subscribe();
-    let (mut namespaces, mut claims) = (session.namespaces.subscribe(), session.claims.subscribe());
-    let (mut classes, mut attach_limits) = (session.classes.subscribe(), session.attach_limits.subscribe());
+    let mut namespaces = session.namespaces.subscribe();
+    let mut claims = session.claims.subscribe();
+    let mut classes = session.classes.subscribe();
+    let mut attach_limits = session.attach_limits.subscribe();
     let mut requests = session.requests.subscribe();
-    let (mut reporter, mut backoff, mut delivery) = (Reporter::default(), session::backoff(), Delivery::default());
+    let mut reporter = Reporter::default();
+    let mut backoff = session::backoff();
+    let mut delivery = Delivery::default();
     let mut sent: Option<(u64, NodesReport)> = None;
     loop {
         pods.mark_unchanged();

@@ -109,7 +109,8 @@ async fn create(api: ApiClient, event: Event) -> Option<(String, ApiError)> {
 
 /// Records events until the future is dropped.
 pub(super) async fn run(session: &Session) {
-    let (mut intents, mut ids) = (session.intent.subscribe(), session.pending_shapes.subscribe());
+    let mut intents = session.intent.subscribe();
+    let mut ids = session.pending_shapes.subscribe();
     let mut recorder = Recorder::default();
     loop {
         let intent = intents.borrow_and_update().clone();
@@ -169,7 +170,8 @@ mod tests {
 
     #[test]
     fn event_is_repeated_only_after_a_change_or_a_long_time() {
-        let (pods, mut recorder) = (table([pending("p"), running("r", "n")]), Recorder::default());
+        let pods = table([pending("p"), running("r", "n")]);
+        let mut recorder = Recorder::default();
         for (now, reason, message, expected) in [
             (0, "A", "one", 1),
             (1, "A", "one", 0),
@@ -188,7 +190,8 @@ mod tests {
 
     #[test]
     fn large_job_gets_a_bounded_number_of_events() {
-        let (pods, mut recorder) = (table((0..100).map(|n| pending(&format!("p{n}")))), Recorder::default());
+        let pods = table((0..100).map(|n| pending(&format!("p{n}"))));
+        let mut recorder = Recorder::default();
         let counts = [0, 1, 2].map(|now| recorder.round(&notice("A", ""), &pods, &ids(&pods), at(now)).len());
         assert_eq!(counts, [MAX_EVENTS, MAX_PODS_PER_SHAPE - MAX_EVENTS, 0]);
     }

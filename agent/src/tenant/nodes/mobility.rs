@@ -104,7 +104,8 @@ pub(super) fn holders(spec: &VolumeSpec) -> Box<[u64]> {
     if spec.claim_ref.is_none() && spec.persistent_volume_reclaim_policy == "Delete" {
         return Box::default();
     }
-    let (mut holders, is_local) = (Vec::new(), spec.local.is_some() || spec.host_path.is_some());
+    let mut holders = Vec::new();
+    let is_local = spec.local.is_some() || spec.host_path.is_some();
     for term in spec
         .node_affinity
         .required
@@ -196,10 +197,8 @@ mod tests {
     #[test]
     fn node_is_kept_by_jobs_only_if_it_is_free_once_they_end() {
         let annotated = |key: &str| json!({ "metadata": { "annotations": { key: "true" } } });
-        let (job, protected) = (
-            json!({ "spec": { "restartPolicy": "Never" } }),
-            annotated("karpenter.sh/do-not-disrupt"),
-        );
+        let job = json!({ "spec": { "restartPolicy": "Never" } });
+        let protected = annotated("karpenter.sh/do-not-disrupt");
         for (first, second, expected) in [
             (json!({}), json!({}), false),
             (with(job.clone(), protected.clone()), json!({}), true),

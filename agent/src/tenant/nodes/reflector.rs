@@ -9,7 +9,8 @@ use tokio::sync::watch;
 /// Maintains `table` until the future is dropped. It is empty and not synced while the watch is broken, so that no task
 /// acts on an outdated state.
 pub(super) async fn run<T: Summary>(session: &Session, table: &watch::Sender<Table<T>>) {
-    let (tenant, resource) = (session.tenant.as_str(), T::PATH);
+    let tenant = session.tenant.as_str();
+    let resource = T::PATH;
     let selection = Selection::at(resource).with("fieldSelector", T::FIELDS);
     let mut watcher = Watcher::new(session.api.clone(), selection, session::backoff(), session.rng.clone());
     loop {

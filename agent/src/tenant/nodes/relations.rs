@@ -123,7 +123,8 @@ impl Relations {
             let Some(term) = Term::of_affinity(required, metadata) else {
                 continue;
             };
-            let (id, key) = (group_id((&term, &required.topology_key)), &required.topology_key);
+            let id = group_id((&term, &required.topology_key));
+            let key = &required.topology_key;
             relations.rules.push(rule(Relation::AntiAffinity, id, key));
             let reverse = Some(rule(Relation::AntiAffinity, group_id(id), key));
             relations.selected.push(Group {
@@ -222,7 +223,8 @@ impl<'a> Groups<'a> {
         labels: &Fingerprints,
         is_terminating: bool,
     ) -> Option<Memberships<'a>> {
-        let (name, known) = (hash(namespace), self.namespaces.entries().get(namespace));
+        let name = hash(namespace);
+        let known = self.namespaces.entries().get(namespace);
         let mut found = Memberships::new();
         let keys = labels.hashes().iter().copied().map(Some).chain([None]);
         for &(group, cost) in keys.filter_map(|key| self.by_label.get(&key)).flatten() {

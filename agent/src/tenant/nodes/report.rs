@@ -166,11 +166,14 @@ impl Reporter {
                 usages.of(shape);
             }
         }
-        let (label_keys, volumes) = (usages.label_keys(), LocalVolumes::new(observed.volumes));
+        let label_keys = usages.label_keys();
+        let volumes = LocalVolumes::new(observed.volumes);
         let has_rules = usages.0.values().any(|usage| !usage.shape.spec.rules.is_empty());
         let unschedulable = observed.pods.entries().values().filter(|pod| pod.node.is_empty());
         let partial_jobs = BTreeSet::from_iter(unschedulable.map(|pod| pod.job));
-        let (mut nodes, mut others, mut comparisons) = (Vec::new(), Vec::new(), MAX_COMPARISONS);
+        let mut nodes = Vec::new();
+        let mut others = Vec::new();
+        let mut comparisons = MAX_COMPARISONS;
         for (name, node) in observed.nodes.entries() {
             let pods = by_node.remove(name.as_str()).unwrap_or_default();
             let Some(claim) = claims.get(name.as_str()) else {
@@ -286,7 +289,8 @@ fn node_report(
     pods: &Pods<'_>,
     label_keys: &BTreeSet<&str>,
 ) -> NodeReport {
-    let (mut requested, mut allocatable) = (Amounts::new(), format_amounts(&node.allocatable));
+    let mut requested = Amounts::new();
+    let mut allocatable = format_amounts(&node.allocatable);
     let limits = limits.into_iter().flat_map(|limits| &limits.0);
     allocatable.extend(limits.map(|(name, count)| (name.clone(), count.to_string())));
     for resolved in pods {
@@ -451,7 +455,8 @@ fn fit_nodes(nodes: &mut Vec<NodeReport>, limit: usize) -> (usize, bool) {
         return (total, true);
     }
     nodes.truncate(MAX_NODES);
-    let (share, mut total) = (limit / nodes.len(), 0);
+    let share = limit / nodes.len();
+    let mut total = 0;
     nodes.retain_mut(|node| {
         if node_bytes(node) > share {
             compact(node);
@@ -467,7 +472,8 @@ fn fit_nodes(nodes: &mut Vec<NodeReport>, limit: usize) -> (usize, bool) {
 
 /// Builds the report from the nodes with and without a claim, and from as many shapes as fit.
 fn assemble(mut nodes: Vec<NodeReport>, mut others: Vec<NodeReport>, mut usages: Usages<'_>) -> NodesReport {
-    let (mut free, mut is_complete) = (MAX_REPORT_BYTES - ENVELOPE_BYTES, true);
+    let mut free = MAX_REPORT_BYTES - ENVELOPE_BYTES;
+    let mut is_complete = true;
     for (nodes, limit) in [(&mut nodes, MAX_NODES_BYTES), (&mut others, MAX_OTHER_NODES_BYTES)] {
         let (bytes, fits) = fit_nodes(nodes, limit);
         free -= bytes;
@@ -544,10 +550,8 @@ mod tests {
     #[test]
     fn empty_node_waits_a_limited_time_for_its_volumes_to_be_detached() {
         let lost = with(cordoned("n"), json!({ "status": { "conditions": [] } }));
-        let (drain, cordon) = (
-            json!({ "name": "n", "drain": {} }),
-            json!({ "name": "n", "cordon": at(100) }),
-        );
+        let drain = json!({ "name": "n", "drain": {} });
+        let cordon = json!({ "name": "n", "cordon": at(100) });
         for (node, claim, attached_to, waits, is_blocked) in [
             (cordoned("n"), &drain, "n", true, true),
             (cordoned("n"), &cordon, "n", true, false),

@@ -69,12 +69,10 @@ impl<'a> Workloads<'a> {
             all.daemon_sets.push(shape.unwrap_or_else(|| Arc::clone(&set.shape)));
         }
         for (key, pod) in observed.pods.entries().iter().chain(templates) {
-            let (memberships, needs) = (
-                groups.of(namespace(key), &pod.labels, pod.deleted_at.is_some()),
-                storage
-                    .needs(pod)
-                    .with_devices(devices.demand(&pod.devices, &pod.shape, Some(pod))),
-            );
+            let memberships = groups.of(namespace(key), &pod.labels, pod.deleted_at.is_some());
+            let needs = storage
+                .needs(pod)
+                .with_devices(devices.demand(&pod.devices, &pod.shape, Some(pod)));
             let shape = memberships.and_then(|found| cache.complete(&pod.shape, &found, &needs));
             all.is_complete &= pod.node.is_empty() || (shape.is_some() && !pod.has_hidden_terms);
             let shape = shape.unwrap_or_else(|| Arc::clone(if pod.node.is_empty() { &unknown } else { &pod.shape }));
@@ -121,7 +119,8 @@ impl Cache {
 }
 
 fn complete(base: &Shape, groups: &Memberships<'_>, needs: &Needs<'_>) -> Shape {
-    let (mut requests, mut spec) = (base.requests.clone(), base.spec.clone());
+    let mut requests = base.requests.clone();
+    let mut spec = base.spec.clone();
     spec.groups.extend(groups.keys());
     spec.rules.extend(groups.values().filter_map(|rule| rule.cloned()));
     for places in needs.places.values() {

@@ -169,7 +169,8 @@ fn container_requests(resources: &Resources) -> Amounts {
 
 /// Returns the requests as the scheduler counts them (KEP-753 for sidecars, KEP-2837 for pod-level resources).
 fn effective_requests(spec: &PodSpec) -> Amounts {
-    let (mut total, mut peak) = (Amounts::new(), Amounts::new());
+    let mut total = Amounts::new();
+    let mut peak = Amounts::new();
     for container in &spec.init_containers {
         let requests = container_requests(&container.resources);
         if is_sidecar(container) {
@@ -465,7 +466,9 @@ mod tests {
     fn unsupported_pods_name_the_cause_and_stay_small() {
         let many = Labels::from_iter((0..5000).map(|n| (format!("example.com/k{n}"), "1".to_owned())));
         let affinity = |kind: &str, required: Value| json!({ "affinity": { kind: { REQUIRED: required } } });
-        let (name, size, topology) = (labels::GANG_NAME, labels::GANG_SIZE, labels::GANG_TOPOLOGY);
+        let name = labels::GANG_NAME;
+        let size = labels::GANG_SIZE;
+        let topology = labels::GANG_TOPOLOGY;
         let cases = [
             (json!({ name: "g" }), json!({}), size),
             (json!({ name: "g", size: "0" }), json!({}), size),

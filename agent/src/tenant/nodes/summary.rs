@@ -168,7 +168,8 @@ pub(super) enum Fault {
 fn fault(status: &wire::PodStatus) -> Option<Box<Fault>> {
     let mut containers = status.init_container_statuses.iter().chain(&status.container_statuses);
     containers.find_map(|container| {
-        let (waiting, ended) = (&container.state.waiting.reason, &container.state.terminated.reason);
+        let waiting = &container.state.waiting.reason;
+        let ended = &container.state.terminated.reason;
         if waiting.contains("Image") || waiting == "RegistryUnavailable" {
             return Some(Box::new(Fault::Image(container.image.clone())));
         }

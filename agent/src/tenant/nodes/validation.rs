@@ -52,7 +52,8 @@ struct Exit {
 
 /// Runs the validations of each intent until the future is dropped. It sends no requests while there are none.
 pub(super) async fn run(session: &Session) {
-    let (mut intents, mut jobs) = (session.intent.subscribe(), 1);
+    let mut intents = session.intent.subscribe();
+    let mut jobs = 1;
     loop {
         let is_due = |intent: &NodesIntent| jobs > 0 || intent.nodes.iter().any(|node| node.validation.is_some());
         let due = intents.wait_for(|intent| intent.as_deref().is_some_and(is_due));
@@ -72,7 +73,9 @@ pub(super) async fn run(session: &Session) {
 
 /// Creates the missing Jobs, and deletes those that are no longer needed. Returns the number of both kinds.
 async fn pass(session: &Session, intent: &NodesIntent) -> Result<usize, ApiError> {
-    let (api, mut jobs, mut count) = (&session.api, BTreeMap::new(), 0);
+    let api = &session.api;
+    let mut jobs = BTreeMap::new();
+    let mut count = 0;
     let keep = |job: Object<IgnoredAny, Status>| {
         jobs.insert(job.metadata.name, (job.metadata.uid, state(&job.status)));
         if jobs.len() < 2 * MAX_NODES {
@@ -92,7 +95,8 @@ async fn pass(session: &Session, intent: &NodesIntent) -> Result<usize, ApiError
             .get(&node.name)
             .and_then(|node| node.validation.clone());
         let (uid, state) = jobs.remove(&request.job).unzip();
-        let (job, uid) = (request.job.clone(), uid.unwrap_or_default());
+        let job = request.job.clone();
+        let uid = uid.unwrap_or_default();
         let message = match state {
             Some(state) if noted.as_ref().is_some_and(|old| old.job == job && old.state == state) => continue,
             Some(ValidationState::Failed) => {

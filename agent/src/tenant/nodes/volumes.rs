@@ -244,7 +244,8 @@ impl<'a> Storage<'a> {
         volumes: &'a Table<Volume>,
         classes: &'a Table<Class>,
     ) -> Self {
-        let (mut available, mut users) = (BTreeMap::<_, BTreeMap<_, _>>::new(), BTreeMap::<_, (&Pod, bool)>::new());
+        let mut available = BTreeMap::<_, BTreeMap<_, _>>::new();
+        let mut users = BTreeMap::<_, (&Pod, bool)>::new();
         for volume in volumes.entries().values() {
             let places = volume
                 .available_in

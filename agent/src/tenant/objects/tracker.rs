@@ -381,7 +381,8 @@ impl Tracker {
     async fn locate(&mut self, id: &ObjectId) -> Result<Location, String> {
         let resource = self.resource(id).await.map_err(|error| describe("apply", id, error))?;
         let Some(resource) = resource else {
-            let (kind, version) = (&id.kind, &id.api_version);
+            let kind = &id.kind;
+            let version = &id.api_version;
             return Err(format!(
                 "kind {kind} of {version} is missing; create its CustomResourceDefinition"
             ));

@@ -51,17 +51,15 @@ fn intent() -> TenantIntent {
 }
 
 fn rendered(change: impl FnOnce(&mut TenantIntent, &mut HostInfo, &mut TenantPorts)) -> RenderedTenant {
-    let (mut intent, mut host_info, mut ports) = (
-        intent(),
-        host_info(),
-        TenantPorts {
-            api: 20_001,
-            kubelet: 20_002,
-            pods: 20_000,
-            controller_manager: 20_003,
-            scheduler: 20_004,
-        },
-    );
+    let mut intent = intent();
+    let mut host_info = host_info();
+    let mut ports = TenantPorts {
+        api: 20_001,
+        kubelet: 20_002,
+        pods: 20_000,
+        controller_manager: 20_003,
+        scheduler: 20_004,
+    };
     change(&mut intent, &mut host_info, &mut ports);
     render(&intent, &host_info, ports).unwrap()
 }
@@ -109,7 +107,8 @@ fn setting_changes_only_the_processes_that_it_affects() {
     use Component::{ApiServer, ControllerManager, Scheduler};
     let with =
         |config: serde_json::Value| rendered(|i, _, _| i.control_plane = serde_json::from_value(config).unwrap());
-    let (base, baseline) = (with(json!({})), with(json!({ "podSecurity": "baseline" })));
+    let base = with(json!({}));
+    let baseline = with(json!({ "podSecurity": "baseline" }));
     for (config, component) in [
         (json!({ "apiServerArgs": ["--v=2"] }), ApiServer),
         (json!({ "controllerManagerArgs": ["--v=2"] }), ControllerManager),

@@ -216,8 +216,10 @@ impl<'a, H: Harness> Suite<'a, H> {
 
     /// Writes continuously until the returned future is awaited, which fails the test if any write has failed.
     fn write_continuously(&self) -> impl Future<Output = ()> + use<H> {
-        let (client, stop) = (self.client.clone(), CancellationToken::new());
-        let (stopped, series) = (stop.clone(), self.started.elapsed().as_micros());
+        let client = self.client.clone();
+        let stop = CancellationToken::new();
+        let stopped = stop.clone();
+        let series = self.started.elapsed().as_micros();
         let writer = tokio::spawn(async move {
             let mut count = 0;
             while !stopped.is_cancelled() {
@@ -267,7 +269,8 @@ impl<'a, H: Harness> Suite<'a, H> {
     }
 
     async fn failed_configuration_never_serves(mut self) -> Self {
-        let (before, working) = (self.harness.instances(), self.digest());
+        let before = self.harness.instances();
+        let working = self.digest();
         let writes = self.write_continuously();
         self.request(|tenant| {
             tenant.kubernetes_version = NEW_VERSION.into();

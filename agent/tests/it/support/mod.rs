@@ -35,7 +35,8 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     pub(crate) async fn start(program: &Path, dir: &Path) -> Self {
-        let (client, peer) = (lease_port(), lease_port());
+        let client = lease_port();
+        let peer = lease_port();
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let log = std::fs::File::create(dir.join("etcd.log")).unwrap();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, client));

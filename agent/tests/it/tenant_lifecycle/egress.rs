@@ -104,7 +104,8 @@ impl Admin<'_> {
                 "apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["resourcequotas"],
             }],
         });
-        let (version, kind) = ("admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration");
+        let version = "admissionregistration.k8s.io/v1";
+        let kind = "ValidatingWebhookConfiguration";
         self.apply(version, kind, "hook", json!({ "webhooks": [webhook] }))
             .await;
         self.expect(CREATE_QUOTA, &[&name, message]).await;
@@ -278,7 +279,8 @@ async fn extensions_on_the_host_are_denied(admin: &Admin<'_>, canary: u16) {
         "versions": [version("v1", true), version("v2", false)],
         "conversion": { "strategy": "Webhook", "webhook": { "conversionReviewVersions": ["v1"], "clientConfig": url } },
     });
-    let (api_version, kind) = ("apiextensions.k8s.io/v1", "CustomResourceDefinition");
+    let api_version = "apiextensions.k8s.io/v1";
+    let kind = "CustomResourceDefinition";
     let object = json!({ "spec": spec });
     admin.apply(api_version, kind, "things.crd.example.com", object).await;
     let path = admin.fixture.dir.path().join("thing.json");

@@ -48,7 +48,8 @@ pub type AllowanceReport = Object<Report, ()>;
 /// Returns the source, the store group and the generation in the name of a grant or a report.
 pub fn parse_name(name: &str) -> Option<(&str, u32, u64)> {
     let mut parts = name.rsplitn(3, '.');
-    let (generation, group) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+    let generation = parts.next()?.parse().ok()?;
+    let group = parts.next()?.parse().ok()?;
     Some((parts.next()?, group, generation))
 }
 
@@ -176,7 +177,8 @@ impl Allowance {
     /// Returns `next`, or an offer with the new `id` if `next` grants more to a region that may just have been cut off.
     /// A response to the offer shows that the region is connected, and so does a request that has not been refused.
     pub fn grant_or_offer(&self, next: Grant, id: i64) -> Grant {
-        let (old, missing) = (&self.grant, growth(&self.held(), &self.report.wanted));
+        let old = &self.grant;
+        let missing = growth(&self.held(), &self.report.wanted);
         let is_asking = missing.keys().any(|key| !old.ceiling.contains_key(key));
         let has_responded = old.offer.is_some() && old.offer == self.report.offer;
         let is_same = |(key, counter): (&String, &Counter)| old.granted.get(key) == Some(counter);
@@ -242,9 +244,12 @@ struct Party {
 /// Returns the next grant for each of `allowances`, given the `demand` in the management group.
 pub fn distribute(allowances: &[&Allowance], demand: &Demand) -> Vec<Grant> {
     let all = total(&demand.consumers);
-    let (mut own, mut grants, mut regions) = (all.clone(), Vec::new(), Vec::new());
+    let mut own = all.clone();
+    let mut grants = Vec::new();
+    let mut regions = Vec::new();
     for allowance in allowances {
-        let (report, mut granted) = (&allowance.report, allowance.grant.granted.clone());
+        let report = &allowance.report;
+        let mut granted = allowance.grant.granted.clone();
         granted.retain(|key, counter| report.used.contains_key(key) || report.returned.get(key) != Some(&*counter));
         grants.push(Grant {
             granted,
@@ -265,7 +270,8 @@ pub fn distribute(allowances: &[&Allowance], demand: &Demand) -> Vec<Grant> {
             has: amount(held, key).max(amount(used, key)),
             ..Party::default()
         }));
-        let (need, more) = (amount(&own, key), amount(&demand.wanted, key).minus(amount(&all, key)));
+        let need = amount(&own, key);
+        let more = amount(&demand.wanted, key).minus(amount(&all, key));
         parties.push(Party {
             is_active: true,
             need,
@@ -323,12 +329,15 @@ fn want_announced(key: &str, limit: Quantity, announced: &[&[Amounts]], parties:
 fn divide(limit: Quantity, unit: Quantity, parties: &mut [Party]) {
     let used = parties.iter().map(|p| p.need).fold(Quantity::ZERO, Quantity::plus);
     let taken = parties.iter().map(|p| p.has).fold(Quantity::ZERO, Quantity::plus);
-    let (mut free, mut unheld, mut is_short) = (limit.minus(used), limit.minus(taken), used > limit);
+    let mut free = limit.minus(used);
+    let mut unheld = limit.minus(taken);
+    let mut is_short = used > limit;
     // A request is met entirely or not at all, so that two registries never hold half a machine each.
     let mut waiting = Vec::from_iter(parties.iter_mut().rev().filter(|p| p.is_active && p.wanted > p.need));
     waiting.sort_by_key(|p| p.wanted.minus(p.has));
     for party in waiting {
-        let (more, missing) = (party.wanted.minus(party.need), party.wanted.minus(party.has));
+        let more = party.wanted.minus(party.need);
+        let missing = party.wanted.minus(party.has);
         if more > free {
             party.ceiling = Some(party.need.plus(free));
             continue;
@@ -345,10 +354,8 @@ fn divide(limit: Quantity, unit: Quantity, parties: &mut [Party]) {
     let mut regions = Vec::from_iter(regions.iter_mut().filter(|p| p.is_active));
     // Units that do not divide evenly stay where they are.
     regions.sort_by_key(|p| Reverse(p.has.minus(p.need)));
-    let (units, count) = (
-        if is_short { 0 } else { free.in_units_of(unit) },
-        regions.len() as u64 + 1,
-    );
+    let units = if is_short { 0 } else { free.in_units_of(unit) };
+    let count = regions.len() as u64 + 1;
     for (index, party) in (0_u64..).zip(&mut regions) {
         party.share = unit.times(units / count + u64::from(index < units % count));
     }

@@ -121,7 +121,8 @@ impl fmt::Display for Exceeded {
             Scope::Project | Scope::Owner(_) => "see `hanse quota`, and reduce usage or ask an administrator for more",
             Scope::Tenant => "reduce usage, or raise policies.resourceQuota in its vcluster.yaml",
         };
-        let (scope, name) = (&self.scope, &self.name);
+        let scope = &self.scope;
+        let name = &self.name;
         let [requested, used, limit] = [self.requested, self.used, self.limit].map(|n| format_amount(name, n));
         write!(
             f,

@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn version_of_a_grant_increases_across_registries() {
-        let (usage, limits) = (HostUsage::default(), Amounts::from([("pods".into(), Quantity::ONE)]));
+        let usage = HostUsage::default();
+        let limits = Amounts::from([("pods".into(), Quantity::ONE)]);
         let first = HostShare::default().next(&usage, limits, 7);
         assert_eq!(first.next(&usage, Amounts::new(), 7).grant.version, 8);
     }

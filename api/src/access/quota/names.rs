@@ -70,7 +70,8 @@ impl CountedResource {
             "services.nodeports" | "services.loadbalancers" => return Some(Self::SERVICES),
             _ => {}
         }
-        let (base, is_qualified) = (base_name(name), base_name(name) != name);
+        let base = base_name(name);
+        let is_qualified = base_name(name) != name;
         let is_standard = ["cpu", "memory", "ephemeral-storage"].contains(&base) || is_huge_pages(base);
         let is_extended = is_qualified && base.contains('/') && qualified_name_errors(base).is_empty();
         (is_standard || is_extended).then_some(Self::PODS)

@@ -147,7 +147,8 @@ fn total(names: &BTreeSet<String>, holdings: &[&Holding]) -> Texts {
 
 fn by_owner(names: &BTreeSet<String>, holdings: &[&Holding]) -> OwnerUsage {
     type Owned<'a> = BTreeMap<String, Vec<&'a Holding>>;
-    let (mut users, mut teams) = (Owned::new(), Owned::new());
+    let mut users = Owned::new();
+    let mut teams = Owned::new();
     for &holding in holdings {
         for holder in Holder::of(&holding.owner) {
             let owned = match holder {

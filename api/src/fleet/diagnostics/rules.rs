@@ -160,10 +160,8 @@ fn quorum(facts: &InstallationFacts) -> Option<Finding> {
     let servers = &facts.servers;
     servers.first()?;
     let voters = || servers.iter().filter(|server| server.voter);
-    let (total, up) = (
-        voters().count(),
-        voters().filter(|server| !server.groups.is_empty()).count(),
-    );
+    let total = voters().count();
+    let up = voters().filter(|server| !server.groups.is_empty()).count();
     let needed = total / 2 + 1;
     let groups = || servers.iter().flat_map(|server| &server.groups);
     let leaderless = groups()
@@ -201,7 +199,8 @@ fn regional_quorum(name: &str, voters: &[String], servers: &[ServerFacts]) -> Fi
     let named = servers.iter().filter(|server| voters.contains(&server.name));
     let running = named.clone().filter(|server| !server.groups.is_empty()).count();
     let replicas = Vec::from_iter(named.filter_map(|server| server.groups.get(name)));
-    let (up, total) = (replicas.len(), voters.len());
+    let up = replicas.len();
+    let total = voters.len();
     let is_stopped = up <= total / 2 || !replicas.iter().any(|replica| replica.leader);
     let state = match (is_stopped, total < 3) {
         (true, _) => "; it accepts no writes",
@@ -319,7 +318,8 @@ fn ports(server: &ServerFacts, observer: &str) -> Vec<Finding> {
                 (TCP) to the other servers.";
     let gateway = "Check the DNS name, and open the gateway's port (TCP) to clients, agents and the load balancer.";
     let tunnel = "Open the tunnel's port (UDP) to agents. Without it, they fall back to TCP, which is slower.";
-    let (mut findings, mut open) = (Vec::new(), Vec::new());
+    let mut findings = Vec::new();
+    let mut open = Vec::new();
     // Servers need only each other's Raft port. A firewall may close the others to them alone.
     for (name, port, severity, remedy) in [
         ("Raft", Some(&server.raft), Severity::Failed, raft),
@@ -361,7 +361,8 @@ fn certificates(server: &str, health: &Health, now: Timestamp) -> Vec<Finding> {
                 "Automatic renewal has stopped. Check the holder's log and clock.",
             ),
         };
-        let (left, expired) = (certificate.expires.since(now), certificate.expires <= now);
+        let left = certificate.expires.since(now);
+        let expired = certificate.expires <= now;
         let state = if expired {
             "has expired".to_owned()
         } else {

@@ -31,7 +31,8 @@ fn check_name(findings: &mut Findings, field: &str, key: &str) {
 }
 
 fn check_values(findings: &mut Findings, field: &str, devices: &Devices) {
-    let (attributes, capacity) = (format!("{field}.attributes"), format!("{field}.capacity"));
+    let attributes = format!("{field}.attributes");
+    let capacity = format!("{field}.capacity");
     if !findings.at_most(
         &attributes,
         devices.attributes.len() + devices.capacity.len(),
@@ -64,7 +65,8 @@ pub(super) fn check(findings: &mut Findings, field: &str, all: &[Devices], resou
         return;
     }
     for (index, devices) in all.iter().enumerate() {
-        let (field, resource) = (format!("{field}[{index}]"), devices.resource());
+        let field = format!("{field}[{index}]");
+        let resource = devices.resource();
         if !is_domain(&devices.driver) {
             let problem = "must be the name of a DRA driver, such as gpu.nvidia.com";
             findings.invalid(&format!("{field}.driver"), &devices.driver, problem);

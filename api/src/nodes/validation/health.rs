@@ -37,7 +37,8 @@ pub(super) fn check_profile(findings: &mut Findings, spec: &NodeProfileSpec) {
     }
     let Some(validation) = &spec.validation else { return };
     check_duration(findings, "spec.validation.timeout", &validation.timeout, 1);
-    let (field, pod) = ("spec.validation.template", &validation.template["spec"]);
+    let field = "spec.validation.template";
+    let pod = &validation.template["spec"];
     if validation.template.to_string().len() > MAX_TEMPLATE_BYTES {
         findings.forbidden(field, "it is larger than 8 KiB; move scripts into the image");
     }
@@ -62,10 +63,8 @@ pub(super) fn check_profile(findings: &mut Findings, spec: &NodeProfileSpec) {
 
 pub(super) fn check_power(findings: &mut Findings, old: Option<&NodeClaim>, new: &NodeClaim) {
     let asks = |claim: &NodeClaim| claim.metadata.annotations.contains_key(ANNOTATION_REBOOT);
-    let (reboots, is_off) = (
-        asks(new) && !old.is_some_and(asks),
-        new.spec.power.state == DesiredPower::Off,
-    );
+    let reboots = asks(new) && !old.is_some_and(asks);
+    let is_off = new.spec.power.state == DesiredPower::Off;
     let field = if reboots { "metadata.annotations" } else { "spec.power" };
     if (reboots || is_off) && !new.spec.v_cluster_ref.is_empty() {
         findings.forbidden(

@@ -16,7 +16,8 @@ use crate::status::Cause;
 
 /// Validates a node profile.
 pub fn validate_profile(profile: &NodeProfile) -> Vec<Cause> {
-    let (mut findings, spec) = (Findings::default(), &profile.spec);
+    let mut findings = Findings::default();
+    let spec = &profile.spec;
     // Nodes get the name as a label.
     findings.label_value("metadata.name", &profile.metadata.name);
     findings.text("spec.displayName", &spec.display_name);
@@ -97,7 +98,8 @@ fn check_request(findings: &mut Findings, spec: &NodeClaimSpec) {
 
 /// Validates a GPU reservation. An update may only shrink it, so that it always fits beside the others.
 pub fn validate_reservation(old: Option<&GpuReservation>, new: &GpuReservation) -> Vec<Cause> {
-    let (mut findings, spec) = (Findings::default(), &new.spec);
+    let mut findings = Findings::default();
+    let spec = &new.spec;
     findings.dns_label("spec.project", &spec.project);
     findings.label_value("spec.model", &spec.model);
     if spec.model.is_empty() {

@@ -29,7 +29,8 @@ const LABEL_PROPERTIES: [&str; 5] = [
 
 /// Validates a node provider.
 pub fn validate_provider(old: Option<&NodeProvider>, new: &NodeProvider) -> Vec<Cause> {
-    let (mut findings, spec) = (Findings::default(), &new.spec);
+    let mut findings = Findings::default();
+    let spec = &new.spec;
     // The name has no dot, so that the name of a node type identifies its provider.
     findings.dns_label("metadata.name", &new.metadata.name);
     findings.text("spec.displayName", &spec.display_name);
@@ -50,12 +51,14 @@ pub fn validate_provider(old: Option<&NodeProvider>, new: &NodeProvider) -> Vec<
         let problem = "this kind of provider destroys its machines, and quarantines none; remove the field";
         findings.forbidden("spec.maxQuarantinedPerProject", problem);
     }
-    let (field, types) = (format!("spec.{kind}.nodeTypes"), spec.node_types());
+    let field = format!("spec.{kind}.nodeTypes");
+    let types = spec.node_types();
     if !findings.at_most(&field, types.len(), MAX_NODE_TYPES) {
         return findings.0;
     }
     for (i, declared) in types.iter().enumerate() {
-        let (field, name) = (format!("{field}[{i}]"), &declared.name);
+        let field = format!("{field}[{i}]");
+        let name = &declared.name;
         check_type_name(&mut findings, &format!("{field}.name"), &new.metadata.name, name);
         if types[..i].iter().any(|other| other.name == *name) {
             findings.invalid(&format!("{field}.name"), name, "another node type has this name");
@@ -135,8 +138,10 @@ fn check_type_name(findings: &mut Findings, field: &str, provider: &str, name: &
 }
 
 fn check_type(findings: &mut Findings, field: &str, kind: &str, declared: &ProviderNodeType) {
-    let (resources, reserved) = (&declared.resources, &declared.overhead.kube_reserved);
-    let (resources_field, reserved_field) = (format!("{field}.resources"), format!("{field}.overhead.kubeReserved"));
+    let resources = &declared.resources;
+    let reserved = &declared.overhead.kube_reserved;
+    let resources_field = format!("{field}.resources");
+    let reserved_field = format!("{field}.overhead.kubeReserved");
     findings.text(&format!("{field}.displayName"), &declared.display_name);
     check_properties(findings, &format!("{field}.properties"), &declared.properties);
     findings.resources(&resources_field, resources);
@@ -156,10 +161,8 @@ fn check_type(findings: &mut Findings, field: &str, kind: &str, declared: &Provi
             );
         }
     }
-    let (replaced, merged) = (
-        &declared.virtual_machine_template,
-        &declared.merge_virtual_machine_template,
-    );
+    let replaced = &declared.virtual_machine_template;
+    let merged = &declared.merge_virtual_machine_template;
     for (name, owner, is_set) in [
         ("nodeTemplate", "terraform", declared.node_template.is_some()),
         ("virtualMachineTemplate", "kubeVirt", replaced.is_some()),
@@ -270,7 +273,8 @@ fn check_git(findings: &mut Findings, field: &str, git: &GitSource) {
 }
 
 fn check_kube_virt(findings: &mut Findings, provider: &KubeVirtProvider) {
-    let (shared, remedy) = (&provider.virtual_machine_template, "set the spec of a VirtualMachine");
+    let shared = &provider.virtual_machine_template;
+    let remedy = "set the spec of a VirtualMachine";
     let lacks_spec = |template: &Value| !template["spec"].is_object();
     if shared.as_ref().is_some_and(lacks_spec) {
         findings.required("spec.kubeVirt.virtualMachineTemplate.spec", remedy);

@@ -14,7 +14,8 @@ pub(super) const PUBLIC_ISSUER: &str = "controlPlane.publicIssuer.enabled";
 
 /// Reads the Kubernetes version. As in vCluster, `version` takes precedence over the tag of the image.
 pub(super) fn version(values: &mut Reader) -> Option<String> {
-    let (version, tag) = (read_version(values, VERSION), read_version(values, IMAGE_TAG));
+    let version = read_version(values, VERSION);
+    let tag = read_version(values, IMAGE_TAG);
     if version.is_some() && tag.is_some() && version != tag {
         let finding = Finding::new(field(IMAGE_TAG), Impact::Harmless, "version takes precedence");
         values.unsupported.push(finding);

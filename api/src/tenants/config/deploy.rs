@@ -83,7 +83,8 @@ pub(super) fn read(values: &mut Reader) -> Deploy {
             values.reject(HELM, &reason).unwrap_or_default()
         }
     };
-    let (mut charts, mut unread) = (Vec::new(), Vec::new());
+    let mut charts = Vec::new();
+    let mut unread = Vec::new();
     for (index, item) in items.into_iter().enumerate() {
         let is_set = |value: &Value| value.as_str().is_some_and(|text| !text.is_empty());
         if is_set(&item["bundle"]) || is_set(&item["chart"]["password"]) {

@@ -109,7 +109,8 @@ impl HelmSettings {
 
     /// Returns the field of a setting that only a template may have, and that `other` does not have with that value.
     pub fn privileged_beyond(&self, other: &Self) -> Option<String> {
-        let (own, others) = (&self.chart, &other.chart);
+        let own = &self.chart;
+        let others = &other.chart;
         for (path, own, others) in [
             (CHART_REPO, &own.repo, &others.repo),
             (CHART_NAME, &own.name, &others.name),
@@ -264,7 +265,8 @@ pub fn resolve(
         Ok(version) if errors.is_empty() => version.to_owned(),
         result => return Err(errors.into_iter().chain(result.err()).collect()),
     };
-    let (mut values, shared) = (settings.values.clone(), config.control_plane_of(vci));
+    let mut values = settings.values.clone();
+    let shared = config.control_plane_of(vci);
     if let Some(Value::Object(section)) = values
         .get_mut("controlPlane")
         .filter(|_| !vci.status.has_state_in_cluster())
@@ -334,7 +336,8 @@ fn set_default(values: &mut Map<String, Value>, path: &str, value: Value) {
 /// Returns the fields of the definition of `vci` that have no effect under the `helm` runtime.
 pub(super) fn unsupported_fields(vci: &VirtualClusterInstance, config: &TenantConfig) -> Vec<Finding> {
     let mut findings = config.helm.unsupported.clone();
-    let (section, mut values) = (config.helm.values.get("controlPlane"), Reader::new(Value::Null));
+    let section = config.helm.values.get("controlPlane");
+    let mut values = Reader::new(Value::Null);
     if !vci.status.has_state_in_cluster() {
         let store = section.map_or(&Value::Null, |section| &section["backingStore"]);
         unsupported::report(&mut values, "controlPlane.backingStore", store);

@@ -61,7 +61,8 @@ mod tests {
             ("{enabled: true, allowedSource: [192.0.2.2]}", false, 1),
             ("my.example.com", false, 1),
         ] {
-            let (config, client) = (parse(section), "::ffff:192.0.2.1".parse().unwrap());
+            let config = parse(section);
+            let client = "::ffff:192.0.2.1".parse().unwrap();
             let allows = config.host_name.is_some_and(|settings| settings.allows(client));
             assert_eq!((allows, config.errors.len()), (is_allowed, errors), "{section}");
             assert!(config.unsupported.is_empty(), "{section}");

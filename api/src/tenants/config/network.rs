@@ -41,7 +41,8 @@ pub(super) fn read(values: &mut Reader, config: &mut ControlPlaneConfig) {
     let services = cidr(values, SERVICE_CIDR, &SERVICE_PREFIXES).unwrap_or_default();
     let pods = cidr(values, POD_CIDR, &POD_PREFIXES).unwrap_or_default();
     set(config, [&services, &pods, &domain(values).unwrap_or_default()]);
-    let (services, pods) = (config.service_cidr(), config.pod_cidr());
+    let services = config.service_cidr();
+    let pods = config.pod_cidr();
     if parse_cidr(services)
         .zip(parse_cidr(pods))
         .is_some_and(|(a, b)| overlap(a.0, b.0))

@@ -228,7 +228,9 @@ pub fn parse_manifests(text: &str) -> Result<Vec<Manifest>, InvalidYaml> {
     if bodies.len() > MAX_OBJECTS {
         return Err(InvalidYaml(format!("must have at most {MAX_OBJECTS} objects")));
     }
-    let (mut manifests, mut names, mut kinds) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    let mut manifests = Vec::new();
+    let mut names = BTreeSet::new();
+    let mut kinds = BTreeSet::new();
     for (index, body) in bodies.into_iter().enumerate() {
         let manifest = Manifest::new(body).map_err(|reason| InvalidYaml(format!("object {}: {reason}", index + 1)))?;
         let id = &manifest.id;

@@ -52,7 +52,8 @@ impl Enabled {
 
 /// Reads the limits of the quota, and the JSON manifest of the LimitRange, which is empty if there is none.
 pub(super) fn quota_and_limit_range(values: &mut Reader) -> (StringMap, String) {
-    let (has_quota, has_range) = (Enabled::read(values, QUOTA), Enabled::read(values, LIMIT_RANGE));
+    let has_quota = Enabled::read(values, QUOTA);
+    let has_range = Enabled::read(values, LIMIT_RANGE);
     for (section, applies) in [
         (QUOTA, has_quota.applies(has_range)),
         (LIMIT_RANGE, has_range.applies(has_quota)),
@@ -61,7 +62,8 @@ pub(super) fn quota_and_limit_range(values: &mut Reader) -> (StringMap, String) 
             values.take(section);
         }
     }
-    let (quota, range) = (quota(values), limit_range(values));
+    let quota = quota(values);
+    let range = limit_range(values);
     // Without entries, these ask for the defaults of the chart.
     if has_quota == Enabled::Yes && quota.is_empty() {
         values.ignore(&format!("{QUOTA}.enabled"));

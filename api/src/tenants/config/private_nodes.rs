@@ -255,7 +255,8 @@ fn budget(item: &mut Reader) -> Option<Budget> {
     if !reasons.iter().all(|reason| BUDGET_REASONS.contains(&reason.as_str())) {
         item.reject::<()>("reasons", "must be Empty, Underutilized or Drifted");
     }
-    let (schedule, duration) = (item.string("schedule"), item.duration("duration"));
+    let schedule = item.string("schedule");
+    let duration = item.duration("duration");
     if schedule.is_some() != duration.is_some() {
         item.reject::<()>("duration", "set both schedule and duration, or neither");
     }

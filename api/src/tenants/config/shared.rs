@@ -69,7 +69,8 @@ mod tests {
     #[test]
     fn definition_is_shared_for_as_long_as_it_is_held() {
         let shared = |n: usize| TenantConfig::shared(&Definition::with_values(format!("n: {n}")));
-        let (held, dropped) = (shared(0), Arc::downgrade(&shared(1)));
+        let held = shared(0);
+        let dropped = Arc::downgrade(&shared(1));
         (2..100).for_each(|n| drop(shared(n)));
         assert!(Arc::ptr_eq(&held, &shared(0)) && LazyLock::get(&held).is_none());
         assert!(dropped.upgrade().is_none());

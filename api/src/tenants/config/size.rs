@@ -93,7 +93,8 @@ mod tests {
             let values = format!("privateNodes: {{enabled: true}}\ncontrolPlane: {{statefulSet: {{{settings}}}}}");
             let mut vci = VirtualClusterInstance::default();
             vci.spec.template = serde_json::from_value(Definition::with_values(values).to_value()).unwrap();
-            let (config, errors) = (TenantConfig::of(&vci), admission::validate(None, &vci));
+            let config = TenantConfig::of(&vci);
+            let errors = admission::validate(None, &vci);
             assert_eq!(errors.is_empty(), error.is_empty(), "{settings}: {errors:?}");
             assert!(errors.iter().all(|found| found.message.contains(error)), "{errors:?}");
             assert_eq!(config.size_of(&vci).slots(), slots, "{settings}");

@@ -171,10 +171,12 @@ fn only_a_template_switches_unlisted_gates_and_api_versions() {
             &format!("controlPlane.distro.k8s.{process}.extraArgs"),
             json!([argument]),
         );
-        let (config, definition) = (parse(&values), json!({ "helmRelease": { "values": values } }));
+        let config = parse(&values);
+        let definition = json!({ "helmRelease": { "values": values } });
         let templated =
             json!({ "spec": { "templateRef": { "name": "a" } }, "status": { "virtualCluster": definition } });
-        let (templated, inline) = (serde_json::from_value(templated).unwrap(), tenant(definition));
+        let templated = serde_json::from_value(templated).unwrap();
+        let inline = tenant(definition);
         assert!(!config.control_plane_of(&templated).is_default(), "{argument}");
         assert!(config.control_plane_of(&inline).is_default(), "{argument}");
         for old in [None, Some(&templated)] {

@@ -190,7 +190,8 @@ pub(super) fn report(values: &mut Reader, path: &str, value: &Value) {
     let Value::Object(fields) = value else {
         return values.ignore(path);
     };
-    let (section, count) = (values.general_path(path), values.unsupported.len());
+    let section = values.general_path(path);
+    let count = values.unsupported.len();
     let mut has_known_keys_only = true;
     for (key, child) in fields {
         if values.unsupported.len() >= MAX_EXAMINED {

@@ -209,8 +209,10 @@ mod tests {
 
     #[test]
     fn activity_cancels_a_scheduled_deletion() {
-        let (mut vci, config) = (tenant(&[TWO_DAYS]), TenantConfig::default());
-        let (deadline, until) = (at(48 * HOUR + 30), at(46 * HOUR + 30));
+        let mut vci = tenant(&[TWO_DAYS]);
+        let config = TenantConfig::default();
+        let deadline = at(48 * HOUR + 30);
+        let until = at(46 * HOUR + 30);
         assert_eq!(
             stage(&vci, &config, at(40 * HOUR)),
             Stage::Warning { at: deadline, until }
@@ -251,10 +253,8 @@ mod tests {
 
     #[test]
     fn only_changes_towards_deletion_hasten_it() {
-        let (protected, ignore) = (
-            (ANNOTATION_NON_DELETABLE, "true"),
-            ("sleepmode.loft.sh/ignore-all", "true"),
-        );
+        let protected = (ANNOTATION_NON_DELETABLE, "true");
+        let ignore = ("sleepmode.loft.sh/ignore-all", "true");
         let shorter = (ANNOTATION_DELETE_AFTER, "60");
         let hastens = |old: &[(&str, &str)], new: &[(&str, &str)]| {
             let config = TenantConfig::default();

@@ -69,7 +69,8 @@ pub fn record(
     now: Timestamp,
     period: Duration,
 ) -> DeletedVirtualCluster {
-    let (meta, status) = (&vci.metadata, &vci.status);
+    let meta = &vci.metadata;
+    let status = &vci.status;
     let mut spec = vci.spec.clone();
     // Only the owner is at the top level, so that users with whom it was shared have no access to the record.
     let owner = spec.owner.take();
@@ -205,7 +206,8 @@ impl Owners {
 /// A record displaces the oldest one with the same owners. In a full project it may instead displace one with the same
 /// first owner, or one of a first owner who has more than `per_owner`. If there is none, it is purged itself.
 pub fn excess(records: &[&Owners], per_owner: usize, per_project: usize) -> Vec<usize> {
-    let (mut kept, mut purged) = (Vec::<usize>::new(), Vec::new());
+    let mut kept = Vec::<usize>::new();
+    let mut purged = Vec::new();
     for (position, &new) in records.iter().enumerate() {
         let same_owners = kept.iter().filter(|&&old| records[old] == new).count();
         if same_owners < per_owner && kept.len() < per_project {

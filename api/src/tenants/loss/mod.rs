@@ -203,10 +203,8 @@ pub fn assess(
     if super::external::is_external(instance) {
         return Loss::default();
     }
-    let (nodes, is_awake) = (
-        affected_nodes(instance, operation, claims),
-        !instance.status.is_asleep(),
-    );
+    let nodes = affected_nodes(instance, operation, claims);
+    let is_awake = !instance.status.is_asleep();
     let is_update = matches!(operation, Update(_));
     let stops_all = shares_nodes(instance) && is_awake && !is_update;
     let stops_some = stops_all || !nodes.is_empty() || matches!(operation, AutoSleep | AutoDelete | Delete);
@@ -305,7 +303,8 @@ impl Loss {
             ("volume", &self.volumes),
         ];
         let line = |(noun, names): (&str, &Vec<String>)| {
-            let (count, listed) = (names.len(), names[..names.len().min(MAX_NAMES)].join(", "));
+            let count = names.len();
+            let listed = names[..names.len().min(MAX_NAMES)].join(", ");
             let plural = if count == 1 { "" } else { "s" };
             let more = if count > MAX_NAMES { ", ..." } else { "" };
             (count > 0).then(|| format!("{count} {noun}{plural}: {listed}{more}"))
@@ -337,7 +336,8 @@ impl Loss {
         if self.is_empty() {
             return Ok(());
         }
-        let (meta, status) = (&instance.metadata, &instance.status);
+        let meta = &instance.metadata;
+        let status = &instance.status;
         let (action, target) = match operation {
             Operation::Sleep | Operation::AutoSleep => ("a sleep", Vec::new()),
             Operation::Move => ("a move", Vec::new()),

@@ -44,7 +44,8 @@ fn lost(vci: &VirtualClusterInstance, operation: Operation<'_>, claims: &[NodeCl
 fn loss_depends_on_where_the_pods_run() {
     let process = VirtualClusterInstance::default();
     let helm = instance(json!({ "metadata": {}, "spec": {}, "status": { "helm": {} } }));
-    let (work, all) = ("job bare protected", "job bare protected data");
+    let work = "job bare protected";
+    let all = "job bare protected data";
     for (operation, simulated, private, shared) in [
         (Sleep, "", "m1 job web bare", work),
         (AutoSleep, "job protected", work, work),
@@ -94,7 +95,8 @@ fn code_confirms_one_operation_in_one_state() {
     loss.require_confirmation(&vci, Sleep, "", code).unwrap();
     loss.require_confirmation(&vci, Update(&vci), "", code).unwrap_err();
 
-    let (mut woken, mut larger) = (vci.clone(), loss.clone());
+    let mut woken = vci.clone();
+    let mut larger = loss.clone();
     woken.status.sleep.last_wake = Some(Box::default());
     loss.require_confirmation(&woken, Sleep, "", code).unwrap_err();
     larger.machines.push("m2".into());
@@ -129,7 +131,8 @@ fn code_of_an_idle_tenant_does_not_confirm_later_work() {
 
 #[test]
 fn timer_releases_an_idle_machine_unless_it_has_volumes() {
-    let (vci, mut workloads) = (VirtualClusterInstance::default(), Workloads::default());
+    let vci = VirtualClusterInstance::default();
+    let mut workloads = Workloads::default();
     assert!(assess(&vci, AutoSleep, &claims(), &workloads).is_empty());
     workloads.nodes_with_volumes = vec!["m1".into(), "own".into()];
     assert_eq!(

@@ -53,7 +53,8 @@ pub(super) const REPORTED: [&str; 9] = [
 
 /// Sets the annotations that copy the status, and removes the commands that no longer apply.
 pub fn mirror(vci: &mut VirtualClusterInstance) {
-    let (annotations, sleep) = (&mut vci.metadata.annotations, &vci.status.sleep);
+    let annotations = &mut vci.metadata.annotations;
+    let sleep = &vci.status.sleep;
     annotations.retain(|key, _| key != LAST_ACTIVITY && !REPORTED.contains(&key.as_str()));
     let unix = |time: Option<Timestamp>| time.map(|time| unix_seconds(time).to_string());
     let copies = [

@@ -44,10 +44,12 @@ pub(super) fn end_sleep(sleep: &mut SleepStatus, now: Timestamp) {
 /// Returns the percentage of the last `days` days, at most 30, for which a tenant cluster was asleep. For a younger
 /// one, it refers to the time since it was `created`. The period's first day counts proportionally.
 pub fn percent_asleep(sleep: &SleepStatus, created: Timestamp, days: u8, now: Timestamp) -> f64 {
-    let (created, now) = (unix_seconds(created), unix_seconds(now));
+    let created = unix_seconds(created);
+    let now = unix_seconds(now);
     let start = created.max(now - i64::from(days) * DAY_SECONDS);
     let in_period = |(day, slept): (i64, i64)| {
-        let (day_start, day_end) = (created.max(day * DAY_SECONDS), now.min((day + 1) * DAY_SECONDS));
+        let day_start = created.max(day * DAY_SECONDS);
+        let day_end = now.min((day + 1) * DAY_SECONDS);
         let covered = (day_end - day_start.max(start)).max(0);
         slept as f64 * covered as f64 / (day_end - day_start).max(1) as f64
     };

@@ -58,9 +58,8 @@ pub fn sleep_mode_config(
     delete_after: Option<Duration>,
     now: Timestamp,
 ) -> SleepModeConfig {
-    let (sleep, text) = (&vci.status.sleep, |key: &str| {
-        vci.metadata.annotations.get(key).cloned()
-    });
+    let sleep = &vci.status.sleep;
+    let text = |key: &str| vci.metadata.annotations.get(key).cloned();
     let flag = |key: &str| text(key).map(|value| value == "true");
     let forced = sleep.forced_until.zip(sleep.sleeping_since);
     let forced = forced.map_or(0, |(end, start)| end.since(start).as_secs());

@@ -184,7 +184,8 @@ fn short_limit_does_not_interrupt_a_start() {
 
 #[test]
 fn phase_is_sleeping_at_once_only_if_the_tenant_has_no_host() {
-    let (mut placed, mut new) = (tenant(&[]), VirtualClusterInstance::default());
+    let mut placed = tenant(&[]);
+    let mut new = VirtualClusterInstance::default();
     patch(&mut placed, &[(FORCE, "true")], today("01:00"));
     patch(&mut new, &[(FORCE, "true")], today("01:00"));
     assert_eq!(
@@ -340,7 +341,8 @@ proptest! {
     #[test]
     fn state_stays_consistent_and_bounded(steps in prop::collection::vec((0..6u8, 0..200_000u64), 0..60)) {
         let mut vci = tenant(&[(SLEEP_AFTER, "7200"), (SLEEP_SCHEDULE, "0 20 * * *"), (WAKEUP_SCHEDULE, "0 6 * * *")]);
-        let (mut now, long) = (today("00:00"), "ä\u{1b}".repeat(500));
+        let mut now = today("00:00");
+        let long = "ä\u{1b}".repeat(500);
         for (action, seconds) in steps {
             now = now.plus(Duration::from_secs(seconds));
             match action {
@@ -352,7 +354,8 @@ proptest! {
                 }
                 _ => drop(tick(&mut vci, now)),
             }
-            let (sleep, annotations) = (&vci.status.sleep, &vci.metadata.annotations);
+            let sleep = &vci.status.sleep;
+            let annotations = &vci.metadata.annotations;
             prop_assert!(action != 2 || !vci.status.is_asleep());
             prop_assert_eq!(vci.status.is_asleep(), sleep.sleep_type.is_some());
             prop_assert_eq!(vci.status.is_asleep(), annotations.contains_key(SLEEPING_SINCE));

@@ -143,7 +143,8 @@ fn advance_schedules(
         let due = stored.filter(|time| *time <= now);
         Ok(due.and_then(|due| schedule.last_until(now).max(Some(due))))
     };
-    let (on_sleep, on_wake) = (settings.schedule.as_deref(), settings.wakeup_schedule.as_deref());
+    let on_sleep = settings.schedule.as_deref();
+    let on_wake = settings.wakeup_schedule.as_deref();
     let sleep_at = advance(on_sleep, stored.0, &mut sleep.scheduled_sleep)?;
     Ok((sleep_at, advance(on_wake, stored.1, &mut sleep.scheduled_wakeup)?))
 }

@@ -159,7 +159,8 @@ fn parse_directive(text: &str) -> Result<(Directive<'_>, &str)> {
     let flags = &text[..text.len() - rest.len()];
     let width = take_number(&mut rest);
     check_size(width)?;
-    let (mut precision, mut position) = (None, None);
+    let mut precision = None;
+    let mut position = None;
     if let Some(after) = rest.strip_prefix('.') {
         rest = after;
         precision = Some(take_number(&mut rest));
@@ -185,8 +186,10 @@ fn parse_directive(text: &str) -> Result<(Directive<'_>, &str)> {
 
 fn printf(cx: &mut Context, arguments: &[Value]) -> Result<Value> {
     let format = cx.str(&arguments[0])?;
-    let (mut rest, mut out) = (&*format, String::new());
-    let (mut next, mut is_reordered) = (1, false);
+    let mut rest = &*format;
+    let mut out = String::new();
+    let mut next = 1;
+    let mut is_reordered = false;
     while let Some((literal, after)) = rest.split_once('%') {
         cx.budget.charge(STEP)?;
         push(&mut out, literal)?;

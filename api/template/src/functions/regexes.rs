@@ -62,7 +62,8 @@ fn for_each_match(
 
 /// Returns the second argument, and the matches of the first in it.
 fn find(cx: &mut Context, arguments: &[Value], limit: usize) -> Result<(Rc<str>, Vec<Span>)> {
-    let (source, text) = (cx.str(&arguments[0])?, cx.str(&arguments[1])?);
+    let source = cx.str(&arguments[0])?;
+    let text = cx.str(&arguments[1])?;
     let mut found = Vec::new();
     for_each_match(cx, (&*source, &*text), limit, &mut |span, _| {
         found.push(span);
@@ -98,11 +99,13 @@ fn split(cx: &mut Context, arguments: &[Value]) -> Result<Value> {
 }
 
 fn replace(cx: &mut Context, arguments: &[Value], expand: bool) -> Result<Value> {
-    let (source, text) = (cx.str(&arguments[0])?, cx.str(&arguments[1])?);
+    let source = cx.str(&arguments[0])?;
+    let text = cx.str(&arguments[1])?;
     let replacement = cx.str(&arguments[2])?;
     let references = if expand { replacement.matches('$').count() } else { 0 };
     let mut out = String::new();
-    let (mut position, mut work) = (0, 0);
+    let mut position = 0;
+    let mut work = 0;
     for_each_match(cx, (&*source, &*text), usize::MAX, &mut |(start, end), captures| {
         push(&mut out, &text[position..start])?;
         position = end;

@@ -19,15 +19,18 @@ pub(super) const FUNCTIONS: &[Function] = &[
         edit(cx, a, |text| title(&text.replace('_', " ")).replace([' ', '-'], ""))
     }),
     composing("trimPrefix", 2, 2, |cx, a| {
-        let (prefix, text) = (cx.str(&a[0])?, cx.str(&a[1])?);
+        let prefix = cx.str(&a[0])?;
+        let text = cx.str(&a[1])?;
         cx.new_string(text.strip_prefix(&*prefix).unwrap_or(&*text))
     }),
     composing("trimSuffix", 2, 2, |cx, a| {
-        let (suffix, text) = (cx.str(&a[0])?, cx.str(&a[1])?);
+        let suffix = cx.str(&a[0])?;
+        let text = cx.str(&a[1])?;
         cx.new_string(text.strip_suffix(&*suffix).unwrap_or(&*text))
     }),
     composing("trimAll", 2, 2, |cx, a| {
-        let (unwanted, text) = (cx.str(&a[0])?, cx.str(&a[1])?);
+        let unwanted = cx.str(&a[0])?;
+        let text = cx.str(&a[1])?;
         cx.budget.charge(unwanted.len().saturating_mul(text.len()))?;
         cx.new_string(text.trim_matches(|c: char| unwanted.contains(c)))
     }),
@@ -39,18 +42,22 @@ pub(super) const FUNCTIONS: &[Function] = &[
         holds(cx, a, |part, text| text.ends_with(part))
     }),
     composing("replace", 3, 3, |cx, a| {
-        let (old, new, text) = (cx.str(&a[0])?, cx.str(&a[1])?, cx.str(&a[2])?);
+        let old = cx.str(&a[0])?;
+        let new = cx.str(&a[1])?;
+        let text = cx.str(&a[2])?;
         replace(cx, &text, &old, &new).and_then(|replaced| cx.new_string(&replaced))
     }),
     composing("repeat", 2, 2, |cx, a| {
-        let (count, text) = (a[0].size()?, cx.str(&a[1])?);
+        let count = a[0].size()?;
+        let text = cx.str(&a[1])?;
         check_size(count.saturating_mul(text.len().max(1)))?;
         cx.new_string(&text.repeat(count))
     }),
     composing("indent", 2, 2, |cx, a| indent(cx, a, "")),
     composing("nindent", 2, 2, |cx, a| indent(cx, a, "\n")),
     function("trunc", 2, 2, |cx, a| {
-        let (count, text) = (a[0].int()?, cx.str(&a[1])?);
+        let count = a[0].int()?;
+        let text = cx.str(&a[1])?;
         let kept = text
             .len()
             .min(usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX));
@@ -58,7 +65,9 @@ pub(super) const FUNCTIONS: &[Function] = &[
         substring(cx, &text, start, start + kept)
     }),
     function("substr", 3, 3, |cx, a| {
-        let (start, end, text) = (a[0].int()?, a[1].int()?, cx.str(&a[2])?);
+        let start = a[0].int()?;
+        let end = a[1].int()?;
+        let text = cx.str(&a[2])?;
         let end = usize::try_from(end).unwrap_or(usize::MAX).min(text.len());
         substring(cx, &text, usize::try_from(start).unwrap_or(0), end)
     }),
@@ -78,7 +87,8 @@ fn edit(cx: &mut Context, arguments: &[Value], change: fn(&str) -> String) -> Re
 }
 
 fn holds(cx: &mut Context, arguments: &[Value], test: fn(&str, &str) -> bool) -> Result<Value> {
-    let (part, text) = (cx.str(&arguments[0])?, cx.str(&arguments[1])?);
+    let part = cx.str(&arguments[0])?;
+    let text = cx.str(&arguments[1])?;
     Ok(Value::Bool(test(&part, &text)))
 }
 
@@ -124,7 +134,8 @@ fn replace(cx: &mut Context, text: &str, old: &str, new: &str) -> Result<String>
 }
 
 fn indent(cx: &mut Context, arguments: &[Value], prefix: &str) -> Result<Value> {
-    let (width, text) = (arguments[0].size()?, cx.str(&arguments[1])?);
+    let width = arguments[0].size()?;
+    let text = cx.str(&arguments[1])?;
     check_size(width)?;
     let spaces = " ".repeat(width);
     let indented = replace(cx, &text, "\n", &format!("\n{spaces}"))?;
@@ -138,7 +149,8 @@ pub(super) fn substring(cx: &mut Context, text: &str, start: usize, end: usize) 
 }
 
 fn split(cx: &mut Context, arguments: &[Value]) -> Result<Vec<Value>> {
-    let (separator, text) = (cx.str(&arguments[0])?, cx.str(&arguments[1])?);
+    let separator = cx.str(&arguments[0])?;
+    let text = cx.str(&arguments[1])?;
     let mut parts = Vec::new();
     for part in text.split(&*separator) {
         if !(separator.is_empty() && part.is_empty()) {

@@ -176,7 +176,8 @@ fn invalid_template_is_rejected_with_its_field() {
         json!({ "versions": [{ "version": "1.x.0" }] }),
         "spec.versions[0].version",
     );
-    let (versions, parameters) = (vec![version; 101], vec![Value::Object(serde_json::Map::new()); 101]);
+    let versions = vec![version; 101];
+    let parameters = vec![Value::Object(serde_json::Map::new()); 101];
     assert_field(json!({ "versions": versions }), "spec.versions");
     assert_field(json!({ "parameters": parameters }), "spec.parameters");
     let unclosed = json!({ "version": "1.0.0", "template": { "objects": "{{ if 1 }}" } });

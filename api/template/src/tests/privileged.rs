@@ -50,7 +50,8 @@ fn free_text_cannot_change_a_privileged_setting() {
         ("{{ fromYaml .Values.free | toYaml }}", "free: 'rbac: {a: 1}'", false),
     ] {
         let template = spec(json!({ "parameters": definitions, "template": { "helmRelease": { "values": values } } }));
-        let (selected, mut tenant) = (select(&template, "").unwrap(), tenant(given));
+        let selected = select(&template, "").unwrap();
+        let mut tenant = tenant(given);
         render(selected, &tenant, None).expect(values);
         tenant.status.runtime = Some(Runtime::Helm);
         let result = render(selected, &tenant, None);

@@ -119,7 +119,8 @@ async fn copy(sides: &[Objects; 2], from: usize) -> Result<(), ObjectError> {
 
 /// Changes the usage of one side, or waits for more. After growth, returns a sum that both sides had at one instant.
 async fn consume(sides: &[Objects; 2], side: usize) -> Result<Option<Quantity>, ObjectError> {
-    let (own, other) = (&sides[side], &sides[1 - side]);
+    let own = &sides[side];
+    let other = &sides[1 - side];
     let Side {
         mut ledger,
         account: mut spec,

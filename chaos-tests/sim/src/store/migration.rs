@@ -90,7 +90,8 @@ pub(crate) async fn drive(node: &Node) -> Result<()> {
 }
 
 async fn step(node: &Node, Move { number, source, abort }: Move) -> Result<Progress, StoreError> {
-    let (source, target) = (key_spaces(node, source)?, key_spaces(node, 1 - source)?);
+    let target = key_spaces(node, 1 - source)?;
+    let source = key_spaces(node, source)?;
     let migration = Migration::new(source.as_ref(), target.as_ref(), TENANT, number);
     let migration = migration.with_page_bytes(4096 << rand::random_range(0..5_u32));
     let progress = match abort {
@@ -149,7 +150,8 @@ pub(crate) fn check_one_owner() -> Result<()> {
 /// Fails unless no migration runs, the key space is where the drivers have reported it, and no other copy is left.
 pub(crate) fn check_settled() -> Result<()> {
     world(|world| {
-        let (directory, (_, is_active)) = (&world.directory, world.ownership[world.directory.owner]);
+        let directory = &world.directory;
+        let (_, is_active) = world.ownership[world.directory.owner];
         ensure!(
             directory.running.is_none() && is_active,
             "the migration is stuck: {directory:?}, {:?}",

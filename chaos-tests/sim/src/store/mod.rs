@@ -229,7 +229,8 @@ impl Scenario {
         let mut members = members();
         let spare = hosts(|machine| machine.identity.is_none()).pop();
         let change = if let Some(spare) = spare.filter(|_| members.len() == 3 || rand::random_bool(0.3)) {
-            let (id, member) = (rand::random_range(100..1 << 32), member(spare));
+            let id = rand::random_range(100..1 << 32);
+            let member = member(spare);
             members.insert(id, member.clone());
             machine(spare, |machine| machine.identity = Some(JoinInfo { id, members }));
             self.cluster.reboot(spare, false);

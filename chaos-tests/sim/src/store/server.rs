@@ -40,7 +40,8 @@ fn settings() -> Settings {
 
 async fn serve(host: usize, mut identity: JoinInfo, supervisor: &Supervisor) -> Result<()> {
     let (role, engine) = machine(host, |machine| (machine.role, Arc::clone(&machine.engine)));
-    let (me, clock) = (member(host), SystemClock::shared());
+    let me = member(host);
+    let clock = SystemClock::shared();
     if role == Role::Rejoining {
         let rejoin = Rejoin {
             old: identity.id,

@@ -40,7 +40,8 @@ fn now() -> Result<Duration> {
 /// A client stays with a group until that rejects it, so its routing is as stale as possible.
 async fn send_requests(host: usize, client: usize, node: &Node) -> Result<()> {
     let generator = Generator(SeededRng::new(rand::random()));
-    let (mut group, access) = (0, Access::tenant(TENANT));
+    let mut group = 0;
+    let access = Access::tenant(TENANT);
     let mut previous = None;
     loop {
         sleep(random_millis(if client == 0 { 1..=300 } else { 1..=800 })).await;
@@ -156,7 +157,8 @@ async fn compete_for_lease(host: usize, node: &Node, supervisor: &Supervisor) ->
     let scope = Scope::Region(HOSTS[0].to_owned());
     let rank = u32::try_from(host)?.checked_sub(1);
     let preference = rank.map_or(LeasePreference::Local, LeasePreference::Fallback);
-    let (mut watcher, mut held) = (LeaseWatcher::new(writer.clock.mono()), None);
+    let mut watcher = LeaseWatcher::new(writer.clock.mono());
+    let mut held = None;
     loop {
         machine(host, |machine| machine.process.holds_lease = held.is_some());
         sleep(Duration::from_millis(500)).await;
@@ -200,7 +202,8 @@ fn hold(host: usize, writer: &LeaseWriter, scope: &Scope, lease: HeldLease) -> R
 /// Commits under a lease, like a controller that does not notice when its server steps down.
 async fn write_until_fenced(writer: LeaseWriter, scope: Scope, token: i64) {
     loop {
-        let (name, holder) = (writer.rng.uuid(), writer.server.clone());
+        let name = writer.rng.uuid();
+        let holder = writer.server.clone();
         let object = RegionLease::new(&REGION_LEASES, "", &name, RegionLeaseSpec { holder });
         let commit = async {
             let fence = Op::Require {

@@ -56,7 +56,8 @@ fn startup_on_a_full_disk_fails_cleanly() -> Result<()> {
     let region = installation.region_dir("eu");
     let mount_point = region.join("server");
     let path = |name: &str| region.join(name).display().to_string();
-    let (config, pid_file) = (path("server.toml"), path("run/server.pid"));
+    let config = path("server.toml");
+    let pid_file = path("run/server.pid");
     let server = ["server", "--config", &config, "--pid-file", &pid_file];
     for size_and_used in [[MIB, MIB], [MIB, MIB - 4096], [64 * MIB, 0], [512 * MIB, 300 * MIB]] {
         check_fails_cleanly(&installation, &mount_point, size_and_used, &server, &["lock"])?;

@@ -56,7 +56,8 @@ async fn check_read_your_writes(installation: &Installation) -> Result<()> {
 
 /// Starts a workload in which each attempt is a new kubectl process: a new connection, discovery, and a write.
 fn kubectl_writes(installation: &Arc<Installation>, context: &str) -> WriteLoad {
-    let (installation, context) = (installation.clone(), context.to_owned());
+    let installation = installation.clone();
+    let context = context.to_owned();
     let write = move |name: String| {
         let command = installation.kubectl_command(&context, &["create", "configmap", &name]);
         async move {
@@ -105,12 +106,11 @@ async fn clients_recover_when_a_server_is_killed() -> Result<()> {
     check_all_pairs(&installation, "first", &REGIONS).await?;
 
     let context = installation.create_tenant("work", "us")?;
-    let (tenant, management) = (
-        installation.client(&context).await?,
-        installation.client(MANAGEMENT).await?,
-    );
+    let tenant = installation.client(&context).await?;
+    let management = installation.client(MANAGEMENT).await?;
     let watcher = Watcher::start(tenant.clone()).await?;
-    let (mut w, mut m) = (tenant_writes(&tenant, "w"), management_writes(&management, "m"));
+    let mut w = tenant_writes(&tenant, "w");
+    let mut m = management_writes(&management, "m");
     let mut k = kubectl_writes(&installation, &context);
     let mut loads = [(&mut w, CLIENT_ACKS), (&mut m, CLIENT_ACKS), (&mut k, KUBECTL_ACKS)];
     kill_and_restart(&installation, "server eu killed", "eu", &mut loads).await?;
@@ -124,7 +124,9 @@ async fn clients_recover_when_a_server_is_killed() -> Result<()> {
         let what = format!("leader of the {name} ({leader}) killed");
         kill_and_restart(&installation, &what, &leader, &mut loads).await?;
     }
-    let (w, m, k) = (w.stop().await?, m.stop().await?, k.stop().await?);
+    let w = w.stop().await?;
+    let m = m.stop().await?;
+    let k = k.stop().await?;
     watcher.check_seen_once(&[w.clone(), k.clone()].concat()).await?;
     for region in REGIONS {
         let found = config_map_names(&installation.client(&format!("{context}_{region}")).await?).await?;

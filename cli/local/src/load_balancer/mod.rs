@@ -57,7 +57,9 @@ pub(crate) fn start(
     let (discovery, endpoints) = Discovery::load(config, ca, clock)?;
     let backends = Backends::new(&endpoints);
     let start_probe = {
-        let (ca, supervisor, clock) = (ca.to_owned(), supervisor.clone(), clock.clone());
+        let ca = ca.to_owned();
+        let supervisor = supervisor.clone();
+        let clock = clock.clone();
         move |backend: Backend| {
             let name = format!("health check of {}", backend.name);
             match health::Probe::new(backend, &ca, &clock) {

@@ -45,7 +45,9 @@ pub(super) async fn accept(
         };
         match accepted {
             Ok((client, _)) => {
-                let (backends, clock, shutdown) = (backends.clone(), clock.clone(), shutdown.clone());
+                let backends = backends.clone();
+                let clock = clock.clone();
+                let shutdown = shutdown.clone();
                 supervisor.spawn(TaskKind::Request, "connection", async move {
                     let _permit = permit;
                     tokio::select! {
@@ -183,7 +185,8 @@ mod tests {
         let (mut server, peer) = gateway.accept().await.unwrap();
         let mut received = String::new();
         server.read_to_string(&mut received).await.unwrap();
-        let (from, to) = (client.local_addr().unwrap().port(), address.port());
+        let from = client.local_addr().unwrap().port();
+        let to = address.port();
         assert_eq!(received, format!("PROXY TCP4 127.0.0.9 127.0.0.1 {from} {to}\r\nhello"));
         assert_eq!(Some(peer.ip()), options.source_address);
     }

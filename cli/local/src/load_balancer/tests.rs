@@ -173,10 +173,8 @@ impl TestBalancer {
 #[tokio::test]
 async fn fails_over_and_rebalances_when_gateway_returns() {
     let ca = ca();
-    let (a, b) = (
-        FakeGateway::start(&ca, "a", &format!("127.0.0.1:{}", lease_port())).await,
-        FakeGateway::start(&ca, "b", "127.0.0.1:0").await,
-    );
+    let a = FakeGateway::start(&ca, "a", &format!("127.0.0.1:{}", lease_port())).await;
+    let b = FakeGateway::start(&ca, "b", "127.0.0.1:0").await;
     let balancer = start_balancer(&ca, &[a.address, b.address]).await;
     balancer.wait_for_health(0, Health::Ready).await;
     balancer.wait_for_health(1, Health::Ready).await;
@@ -208,10 +206,8 @@ async fn fails_over_and_rebalances_when_gateway_returns() {
 #[tokio::test]
 async fn unready_gateway_keeps_connections_but_gets_no_new_ones() {
     let ca = ca();
-    let (a, b) = (
-        FakeGateway::start(&ca, "a", "127.0.0.1:0").await,
-        FakeGateway::start(&ca, "b", "127.0.0.1:0").await,
-    );
+    let a = FakeGateway::start(&ca, "a", "127.0.0.1:0").await;
+    let b = FakeGateway::start(&ca, "b", "127.0.0.1:0").await;
     let balancer = start_balancer(&ca, &[a.address, b.address]).await;
     b.ready.store(false, Ordering::SeqCst);
     balancer.wait_for_health(0, Health::Ready).await;
@@ -285,11 +281,10 @@ async fn connection_is_closed_when_no_backend_is_available() {
 
 #[tokio::test]
 async fn gateway_with_untrusted_certificate_is_not_used() {
-    let (ours, theirs) = (ca(), ca());
-    let (a, b) = (
-        FakeGateway::start(&theirs, "a", "127.0.0.1:0").await,
-        FakeGateway::start(&ours, "b", "127.0.0.1:0").await,
-    );
+    let ours = ca();
+    let theirs = ca();
+    let a = FakeGateway::start(&theirs, "a", "127.0.0.1:0").await;
+    let b = FakeGateway::start(&ours, "b", "127.0.0.1:0").await;
     let balancer = start_balancer(&ours, &[a.address, b.address]).await;
     balancer.wait_for_health(0, Health::Dead).await;
     balancer.wait_for_health(1, Health::Ready).await;

@@ -178,7 +178,9 @@ async fn search(
     let parameters = filter.parameters().into_iter().filter(|(_, value)| !value.is_empty());
     let query = String::from_iter(parameters.map(|(name, value)| format!("&{name}={}", percent_encode(&value))));
     let url = format!("{}?after={after}{query}", path(&AUDIT_EVENTS, None, None));
-    let (mut events, mut position, mut head) = (Vec::new(), String::new(), None);
+    let mut events = Vec::new();
+    let mut position = String::new();
+    let mut head = None;
     loop {
         let last = limit.saturating_sub(events.len()).min(MAX_RESULTS);
         let page: SearchPage = match management
@@ -210,7 +212,8 @@ fn joined(first: &str, second: &str) -> String {
 }
 
 async fn list(app: &App, args: &EventFilterArgs, limit: u32, format: Format) -> Result<()> {
-    let (management, filter) = (app.management()?, args.filter(app.clock.wall()));
+    let management = app.management()?;
+    let filter = args.filter(app.clock.wall());
     let (found, _) = search(&management, &filter, 0, usize::try_from(limit).unwrap_or(usize::MAX)).await?;
     let events = found.into_iter().map(|document| read(&management, document));
     let events = events.collect::<Result<Vec<_>>>()?;
@@ -231,7 +234,8 @@ const fn headers(wide: bool) -> &'static [&'static str] {
 }
 
 fn row(object: &Record, wide: bool) -> Vec<String> {
-    let (event, target) = (&object.status, object.status.object_ref.clone().unwrap_or_default());
+    let event = &object.status;
+    let target = object.status.object_ref.clone().unwrap_or_default();
     let annotation = |name: &str| objects::cell(event.annotations.get(name));
     let user = match &event.impersonated_user {
         Some(other) if !other.username.is_empty() => format!("{} as {}", event.user.username, other.username),
@@ -264,7 +268,8 @@ fn row(object: &Record, wide: bool) -> Vec<String> {
 }
 
 async fn follow(app: &App, args: &EventFilterArgs, format: Format) -> Result<()> {
-    let (management, filter) = (app.management()?, args.filter(app.clock.wall()));
+    let management = app.management()?;
+    let filter = args.filter(app.clock.wall());
     let print = |document: &Value| {
         let object = read(&management, document.clone())?;
         match format {

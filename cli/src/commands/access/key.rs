@@ -241,7 +241,8 @@ fn table(keys: &[Served<KeyView>], now: Timestamp) -> Table {
             "" => key.spec.user.clone(),
             team => format!("team {team}"),
         };
-        let (expires, used) = (key.spec.expires, key.status.last_activity);
+        let expires = key.spec.expires;
+        let used = key.status.last_activity;
         let state = match expires {
             _ if key.spec.disabled => "Disabled",
             Some(expiry) if expiry <= now => "Expired",

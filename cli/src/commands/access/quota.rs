@@ -57,7 +57,8 @@ fn parse_limit(text: &str) -> std::result::Result<(String, String), String> {
 
 /// Runs `quota` or one of its subcommands.
 pub(crate) async fn quota(app: &App, args: QuotaArgs) -> Result<()> {
-    let (management, project) = (app.management()?, args.project.as_str());
+    let management = app.management()?;
+    let project = args.project.as_str();
     if let Some(command) = &args.command {
         let change = |object: &mut Project| edit(&mut object.spec.quotas, command).map(|()| true);
         management.api().try_update_with(project, change).await?;
@@ -156,7 +157,8 @@ fn rows(status: &QuotaStatus) -> Vec<Vec<String>> {
         let rows = used.iter().map(|(name, used)| row(scope, name, used, limits.get(name)));
         rows.collect::<Vec<_>>()
     };
-    let (user, owners) = (&status.user, &status.user.used);
+    let user = &status.user;
+    let owners = &status.user.used;
     let mut rows = scope_rows("project", &status.project.used, &status.project.limit);
     rows.extend(
         user.limit

@@ -10,7 +10,8 @@ use serde_json::json;
 
 /// Runs `hanse whoami`.
 pub(crate) async fn whoami(app: &App, format: Format) -> Result<()> {
-    let (server, me) = (app.login()?.server, caller(&app.management()?).await?);
+    let server = app.login()?.server;
+    let me = caller(&app.management()?).await?;
     let project = match current_project::current(app).await {
         Err(error) if error.kind() == ErrorClass::Usage => {
             app.output

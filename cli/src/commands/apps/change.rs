@@ -283,7 +283,8 @@ enum Goal<'a> {
 impl Goal<'_> {
     /// Returns the summary or the error, once there is one.
     fn outcome(self, instance: &AppInstance) -> Option<Result<String>> {
-        let (status, destination) = (&instance.status, instance.spec.destination.label());
+        let status = &instance.status;
+        let destination = instance.spec.destination.label();
         let failed = || Err(Error::failed(format!("{}: {}", status.reason, status.message)));
         let Self::Deployed { replaces } = self else {
             let is_blocked = status.phase == AppPhase::Deleting && status.deploy_attempts > 1;

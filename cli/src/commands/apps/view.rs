@@ -57,7 +57,9 @@ pub(super) async fn list(
         "REASON",
     ]);
     for instance in &all {
-        let (meta, status, (source, version)) = (&instance.metadata, &instance.status, source(instance));
+        let meta = &instance.metadata;
+        let status = &instance.status;
+        let (source, version) = source(instance);
         table.row(vec![
             meta.name.clone(),
             objects::project(meta).to_owned(),
@@ -76,7 +78,8 @@ pub(super) fn status(app: &App, instance: &Served<AppInstance>, format: Format) 
     if app.output.print_document(format, instance)? {
         return Ok(());
     }
-    let (status, (source, version)) = (&instance.status, source(instance));
+    let status = &instance.status;
+    let (source, version) = source(instance);
     let count = |number: u32| if number == 0 { String::new() } else { number.to_string() };
     let fields = [
         ("Name:", instance.metadata.name.clone()),

@@ -111,7 +111,8 @@ fn run_subcommand(app: &App, command: &AgentCommand) -> Result<()> {
 async fn list(app: &App, format: Format) -> Result<()> {
     let management = app.management()?;
     let clusters = management.api().list().await?;
-    let (servers, tenants) = (management.api().list().await?, management.api().list().await?);
+    let servers = management.api().list().await?;
+    let tenants = management.api().list().await?;
     let table = status::agents(&clusters, &servers, &tenants, format == Format::Wide);
     let text = format!("{}{}", table.render(app.output.out), status::agent_messages(&clusters));
     app.output.show(format, &clusters, &text)

@@ -210,13 +210,15 @@ fn backup_request(args: &BackupArgs) -> Result<HttpRequest> {
 
 /// Downloads the backup into `sink`.
 async fn download(app: &App, args: &BackupArgs, mut sink: BackupWriter) -> Result<()> {
-    let (call, file) = (backup_request(args)?, args.file.as_path());
+    let call = backup_request(args)?;
+    let file = args.file.as_path();
     let limiter = args
         .rate
         .map(|mib| RateLimiter::new(u64::from(mib) << 20, app.clock.mono()));
     let http = app.http(&app.login()?)?;
     let mut step = Step::start(app.output, &app.clock, "backup");
-    let (mut bytes, mut reported) = (0u64, 0u64);
+    let mut bytes = 0u64;
+    let mut reported = 0u64;
     let interactive = app.output.interactive;
     let received = http
         .download(&call, limiter, &mut |chunk: &[u8]| {

@@ -84,7 +84,9 @@ pub(crate) async fn drill(app: &App, command: &DrillCommand) -> Result<()> {
 }
 
 async fn region_loss(app: &App, management: &ManagementClient, args: &RegionLossArgs) -> Result<()> {
-    let (region, seconds, format) = (&args.region, args.seconds, args.output.output);
+    let region = &args.region;
+    let seconds = args.seconds;
+    let format = args.output.output;
     let autonomy = management.api::<Region>().require(region).await?.spec.autonomy_seconds;
     let servers = management.api::<Server>().list().await?;
     // The warning is optional, and a server or a role may be older than store groups.
@@ -100,10 +102,8 @@ async fn region_loss(app: &App, management: &ManagementClient, args: &RegionLoss
         region: region.clone(),
         duration_seconds: seconds,
     };
-    let (drills, drill) = (
-        management.api().dry_run(args.dry_run),
-        Drill::new(&DRILLS, "", &name, spec),
-    );
+    let drills = management.api().dry_run(args.dry_run);
+    let drill = Drill::new(&DRILLS, "", &name, spec);
     let created = drills.create(&drill).await.map_err(|error| match error.kind() {
         ErrorClass::Unreachable => error.with_hint("check with `hanse drill list` whether the drill has started"),
         _ => error,
@@ -155,7 +155,8 @@ fn gateways_outside(servers: &[Served<Server>], region: &str) -> Vec<BaseUrl> {
 
 /// Describes a drill that has not finished.
 fn progress(drill: &Drill) -> String {
-    let (region, probes) = (&drill.spec.region, &drill.status.probes);
+    let region = &drill.spec.region;
+    let probes = &drill.status.probes;
     match drill.status.phase {
         DrillPhase::Running if probes.is_empty() => format!("{region} is isolated"),
         DrillPhase::Running => {

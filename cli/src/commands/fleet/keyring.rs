@@ -89,7 +89,8 @@ async fn fetch(app: &App) -> Result<KeyringStatus> {
 
 /// Takes a step, and waits until every server has stored its result.
 async fn take_step(app: &App, step: KeyringStep, force: bool, timeout: Duration) -> Result<()> {
-    let (management, generation) = (app.management()?, fetch(app).await?.generation);
+    let management = app.management()?;
+    let generation = fetch(app).await?.generation;
     let path = format!(
         "{KEYRING_PATH}?step={}&generation={generation}&force={force}",
         step.name()
@@ -136,7 +137,8 @@ async fn update_login(app: &App, status: &KeyringStatus) -> Result<()> {
     let mut login = app.login()?;
     let Some(pinned) = &login.ca else { return Ok(()) };
     let parse = |pem| load_certs(pem).map_err(|error| Error::failed(error.to_string()));
-    let (pinned, current) = (parse(pinned)?, parse(&status.ca_bundle)?);
+    let pinned = parse(pinned)?;
+    let current = parse(&status.ca_bundle)?;
     if pinned == current || !pinned.iter().any(|ca| current.contains(ca)) {
         return Ok(());
     }
@@ -160,10 +162,8 @@ fn print_status(app: &App, status: &KeyringStatus) -> Result<()> {
     let mut keys = Table::new(&["KEY", "ID", "ROLE", "EXPIRES"]);
     for (kind, all) in [("CA", &status.authorities), ("encryption", &status.encryption_keys)] {
         for key in all {
-            let (id, expires) = (
-                key.id.chars().take(SHORT_ID).collect(),
-                key.expires.map(|at| at.to_string()),
-            );
+            let id = key.id.chars().take(SHORT_ID).collect();
+            let expires = key.expires.map(|at| at.to_string());
             keys.row(vec![
                 kind.to_owned(),
                 id,

@@ -169,7 +169,8 @@ fn table(policies: &[Served<PlacementPolicy>]) -> Table {
         "FAILBACK",
     ]);
     for policy in policies {
-        let (spec, failover) = (&policy.spec, &policy.spec.failover);
+        let spec = &policy.spec;
+        let failover = &policy.spec.failover;
         let enabled = failover.enabled.map(|enabled| if enabled { "yes" } else { "no" });
         table.row(vec![
             policy.metadata.name.clone(),

@@ -26,10 +26,8 @@ pub(crate) async fn kill(app: &App, args: &RegionArgs) -> Result<()> {
     let installation = require_region(&layout, region)?;
     let _lock = InstallationLock::acquire(&layout, &*app.clock).await?;
     let step = Step::start(app.output, &app.clock, &format!("kill -9 of region {region}"));
-    let (server, agent) = (
-        Service::in_region(&layout, region, Role::Server),
-        Service::in_region(&layout, region, Role::Agent),
-    );
+    let server = Service::in_region(&layout, region, Role::Server);
+    let agent = Service::in_region(&layout, region, Role::Agent);
     let (server, agent) = futures::try_join!(server.kill(&*app.clock), agent.kill(&*app.clock))?;
     let processes = cleanup::stop(&layout, region, Duration::ZERO, &*app.clock).await?;
     let describe = |killed: bool, label: &str| {

@@ -164,9 +164,13 @@ async fn restore_group(app: &App, args: &RestoreArgs, group: &str, passphrase: O
     args.confirm.ask(app, &warning, "store group", group)?;
 
     let http = member_client(app, group).await?;
-    let (mut table, mut results, mut failures) = (Table::new(&COLUMNS), Vec::new(), Vec::new());
+    let mut table = Table::new(&COLUMNS);
+    let mut results = Vec::new();
+    let mut failures = Vec::new();
     for vci in &tenants {
-        let (project, name, id) = (crate::objects::project(&vci.metadata), vci.name(), &vci.metadata.uid);
+        let project = crate::objects::project(&vci.metadata);
+        let name = vci.name();
+        let id = &vci.metadata.uid;
         let Some(space) = summary.spaces.iter().find(|space| space.space.tenant() == id) else {
             failures.push(format!("{project}/{name}: it is not in this file"));
             continue;
@@ -191,7 +195,8 @@ async fn restore_group(app: &App, args: &RestoreArgs, group: &str, passphrase: O
 
 /// Returns a client for the leader of `group` if that is regional, so that the data goes straight to its region.
 async fn member_client(app: &App, group: &str) -> Result<HttpClient> {
-    let (mut login, management) = (app.login()?, app.management()?);
+    let mut login = app.login()?;
+    let management = app.management()?;
     if !group.is_empty() && app.server.is_none() {
         let groups = management.api::<StoreGroup>().list().await?;
         if let Some(regional) = groups.iter().find(|one| one.name() == group && one.spec.is_regional()) {
@@ -207,7 +212,8 @@ async fn member_client(app: &App, group: &str) -> Result<HttpClient> {
 /// Returns the tenant's key space in the backup, if it can be restored.
 fn find_key_space<'a>(args: &RestoreArgs, summary: &'a Summary, name: &str, id: &str) -> Result<&'a SpaceSummary> {
     let matching = summary.spaces.iter().find(|space| space.space.tenant() == id);
-    let (file, project) = (args.file.display(), &args.project.project);
+    let file = args.file.display();
+    let project = &args.project.project;
     match matching {
         Some(space) if space.dropped => Err(Error::failed(error_chain(&BackupError::TenantDropped(id.to_owned())))),
         Some(space) if space.closed => Err(Error::failed(error_chain(&BackupError::IncompleteSpace(id.to_owned())))),

@@ -150,7 +150,8 @@ fn servers(servers: &[Served<Server>], wide: bool) -> Table {
     }
     let mut table = Table::new(&headers);
     for server in servers {
-        let (spec, status) = (&server.spec, &server.status);
+        let spec = &server.spec;
+        let status = &server.status;
         for group in status
             .groups
             .iter()

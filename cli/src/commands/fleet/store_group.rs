@@ -194,7 +194,8 @@ async fn abort_promotion(app: &App, name: &str) -> Result<()> {
 }
 
 fn promotion_warning(group: &StoreGroup) -> String {
-    let (spec, status) = (&group.spec, &group.status);
+    let spec = &group.spec;
+    let status = &group.status;
     let learner = status.members.iter().find(|member| member.server == spec.learner);
     let revision = learner.map_or(0, |member| member.revision);
     let time = objects::cell(
@@ -264,7 +265,8 @@ fn servers(group: &StoreGroup, role: MemberRole) -> BTreeSet<&str> {
 
 /// Returns why a group is not yet ready with the servers that it should have.
 fn pending(group: &StoreGroup) -> Option<String> {
-    let (spec, status) = (&group.spec, &group.status);
+    let spec = &group.spec;
+    let status = &group.status;
     let voters = BTreeSet::from_iter(spec.voters.iter().map(String::as_str));
     let learners = BTreeSet::from_iter(Some(spec.learner.as_str()).filter(|name| !name.is_empty()));
     let differs = servers(group, MemberRole::Voter) != voters || servers(group, MemberRole::Learner) != learners;

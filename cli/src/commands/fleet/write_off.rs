@@ -62,7 +62,9 @@ async fn losses(management: &ManagementClient, region: &str) -> Result<Vec<Strin
     for project in management.api::<Project>().list().await? {
         let parts = project.status.quotas.iter().flat_map(|quotas| &quotas.allowances);
         for part in parts.filter(|part| part.region == region && part.cut_off_since.is_some()) {
-            let (amount, resource, scope) = (&part.amount, &part.resource, &part.scope);
+            let amount = &part.amount;
+            let resource = &part.resource;
+            let scope = &part.scope;
             losses.push(format!(
                 "its allowance of {amount} {resource} in {} ({scope})",
                 project.name()

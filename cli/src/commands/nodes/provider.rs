@@ -86,7 +86,8 @@ async fn list(app: &App, format: Format) -> Result<()> {
     let providers = app.management()?.api::<NodeProvider>().list().await?;
     let mut table = Table::new(&["NAME", "KIND", "TYPES", "PHASE", "AGE", "MESSAGE"]);
     for provider in &providers {
-        let (spec, status) = (&provider.spec, &provider.status);
+        let spec = &provider.spec;
+        let status = &provider.status;
         let kinds = [
             spec.simulated.as_ref().map(|_| "simulated"),
             spec.terraform.as_ref().map(|_| "terraform"),
@@ -116,7 +117,8 @@ async fn quarantined(app: &App, format: Format) -> Result<()> {
     let mut machines = Vec::new();
     for provider in &providers {
         for m in &provider.status.quarantined {
-            let (name, since) = (&provider.metadata.name, &m.since.to_string());
+            let name = &provider.metadata.name;
+            let since = &m.since.to_string();
             table.row(
                 [
                     name,

@@ -94,11 +94,15 @@ pub(crate) async fn reservation(app: &App, command: &ReservationCommand) -> Resu
     let management = app.management()?;
     match command {
         ReservationCommand::Create(args) => {
-            let (name, spec) = (&args.name, args.spec(app.clock.wall()));
+            let name = &args.name;
+            let spec = args.spec(app.clock.wall());
             check_subdomain(name).map_err(|problem| Error::usage(format!("invalid name {name:?}: {problem}")))?;
             let reservation = GpuReservation::new(&GPU_RESERVATIONS, "", name, spec.clone());
             objects::create(management.api(), &reservation).await?;
-            let (gpus, model, project, end) = (spec.gpus, &spec.model, &spec.project, objects::cell(spec.end));
+            let gpus = spec.gpus;
+            let model = &spec.model;
+            let project = &spec.project;
+            let end = objects::cell(spec.end);
             let summary = format!("{name} created: {gpus} {model} GPUs for project {project}, until {end}");
             if spec.start.is_none() {
                 app.output
@@ -138,7 +142,8 @@ fn table(reservations: &[Served<GpuReservation>]) -> Table {
         "MESSAGE",
     ]);
     for reservation in reservations {
-        let (spec, status) = (&reservation.spec, &reservation.status);
+        let spec = &reservation.spec;
+        let status = &reservation.status;
         let unmet = status.conditions.iter().find(|condition| condition.is_false());
         let phase = if unmet.is_some() { "Degraded" } else { &status.phase };
         table.row(vec![

@@ -58,10 +58,8 @@ pub(crate) async fn follow(app: &App, instance: Instance<'_>, timeout: Duration)
         "run `hanse node list {name} --project {}` to see the progress",
         instance.project
     );
-    let (mut step, mut active_at) = (
-        Step::start(app.output, &app.clock, &format!("nodes of {name}")),
-        Duration::ZERO,
-    );
+    let mut step = Step::start(app.output, &app.clock, &format!("nodes of {name}"));
+    let mut active_at = Duration::ZERO;
     let is_stale = |rollout: &Rollout| rollout.nodes > 0 && Version::parse(&rollout.kubernetes_version) < running;
     while step.elapsed() < timeout.min(active_at + PATIENCE) && (is_stale(&rollout) || !rollout.outdated.is_empty()) {
         let is_active = rollout

@@ -124,7 +124,9 @@ pub(crate) async fn snapshot(app: &App, command: &SnapshotCommand) -> Result<()>
 }
 
 async fn create(app: &App, args: &CreateArgs) -> Result<()> {
-    let (management, project, tenant) = (app.management()?, &args.project.project, &args.tenant);
+    let management = app.management()?;
+    let project = &args.project.project;
+    let tenant = &args.tenant;
     let instance = Instance::tenant(&management, project, tenant).require().await?;
     let spec = SnapshotSpec {
         tenant: tenant.clone(),
@@ -177,7 +179,8 @@ async fn wait<T>(
     limit: TimeoutArgs,
     check: impl Fn(Option<Served<Snapshot>>) -> Result<Progress<T>>,
 ) -> Result<T> {
-    let (name, last_phase) = (snapshot.name(), std::cell::Cell::new(phase(snapshot)));
+    let name = snapshot.name();
+    let last_phase = std::cell::Cell::new(phase(snapshot));
     let snapshots = management.api::<Snapshot>().within(Some(snapshot.namespace()));
     Wait::new(step, limit.timeout, |waited, _| {
         format!("snapshot {name} is still {} after {waited}", last_phase.take())
@@ -196,7 +199,8 @@ async fn get(app: &App, args: &GetArgs) -> Result<()> {
 }
 
 async fn list(app: &App, args: &ListArgs) -> Result<()> {
-    let (management, project) = (app.management()?, &args.project.project);
+    let management = app.management()?;
+    let project = &args.project.project;
     let scope = (!args.all_projects).then_some(project.as_str());
     let mut all = tenant::list_in(management.api::<Snapshot>(), scope).await?;
     all.sort_by_key(|snapshot| (!snapshot.status.phase.is_finished(), snapshot.status.sequence));
@@ -281,7 +285,8 @@ fn table(snapshots: &[Served<Snapshot>], now: Timestamp, is_wide: bool) -> Table
     headers.push("NOTE");
     let mut table = Table::new(&headers);
     for snapshot in snapshots {
-        let (meta, status) = (&snapshot.metadata, &snapshot.status);
+        let meta = &snapshot.metadata;
+        let status = &snapshot.status;
         let mut row = vec![
             meta.name.clone(),
             snapshot.spec.tenant.clone(),
@@ -313,9 +318,12 @@ fn table(snapshots: &[Served<Snapshot>], now: Timestamp, is_wide: bool) -> Table
 }
 
 async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
-    let (management, project, tenant) = (app.management()?, &args.project.project, &args.tenant);
+    let management = app.management()?;
+    let project = &args.project.project;
+    let tenant = &args.tenant;
     check_label(project).map_err(|problem| Error::usage(format!("invalid project {project:?}: {problem}")))?;
-    let (snapshots, mut selected) = (management.api::<Snapshot>().project(project), Vec::new());
+    let snapshots = management.api::<Snapshot>().project(project);
+    let mut selected = Vec::new();
     for name in &args.snapshots {
         let found = snapshots.get(name).await?;
         selected.push(found.filter(|found| found.spec.tenant == *tenant).ok_or_else(|| {

@@ -51,7 +51,8 @@ pub(crate) struct SnapshotRestoreArgs {
 pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()> {
     args.into.as_deref().map(check_name).transpose()?;
     let management = app.management()?;
-    let (name, project) = (args.into.as_ref().unwrap_or(&args.tenant), &args.project.project);
+    let name = args.into.as_ref().unwrap_or(&args.tenant);
+    let project = &args.project.project;
     let url = format!("{}/restore", source_path(&management, args).await?);
     let mut request = RestoreRequest {
         snapshot: args.snapshot.clone().unwrap_or_default(),
@@ -140,7 +141,8 @@ async fn wait(
     name: &str,
     id: &str,
 ) -> Result<RestoreStatus> {
-    let (project, timeout) = (&args.project.project, args.timeout.timeout);
+    let project = &args.project.project;
+    let timeout = args.timeout.timeout;
     let mut step = Step::start(app.output, &app.clock, &format!("restoring {name}"));
     let instance = Instance::tenant(management, project, name);
     let status = wait_for_data(instance, &mut step, timeout, id).await?;

@@ -203,7 +203,9 @@ fn print(app: &App, webhooks: &[Served<Webhook>], format: Format) -> Result<()> 
         "LAST RESULT",
     ]);
     for webhook in webhooks {
-        let (metadata, spec, status) = (&webhook.metadata, &webhook.spec, &webhook.status);
+        let metadata = &webhook.metadata;
+        let spec = &webhook.spec;
+        let status = &webhook.status;
         let project = metadata.namespace.as_deref().and_then(project_of_namespace);
         let events = Vec::from_iter(spec.events.iter().map(|kind| kind.as_str()));
         let result = status.conditions.first().map(|condition| condition.message.clone());

@@ -197,7 +197,8 @@ async fn name_taken(management: &ManagementClient, NewTenant { name, project, ..
 }
 
 fn body(new_tenant: &NewTenant) -> VirtualClusterInstance {
-    let (name, namespace) = (&new_tenant.name, project_namespace(&new_tenant.project));
+    let name = &new_tenant.name;
+    let namespace = project_namespace(&new_tenant.project);
     let mut vci = Object::new(&VIRTUAL_CLUSTER_INSTANCES, &namespace, name, VciSpec::default());
     *vci.spec.settings = Settings {
         region: new_tenant.region.clone(),

@@ -52,7 +52,9 @@ pub(crate) async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
 }
 
 async fn delete_one(app: &App, args: &DeleteArgs, instance: Instance<'_>) -> Result<()> {
-    let (management, project, name) = (instance.management, instance.project, instance.name);
+    let management = instance.management;
+    let project = instance.project;
+    let name = instance.name;
     let vci = match instance.require().await {
         Err(error) if args.purge && error.kind() == ErrorClass::NotFound => {
             let found = undelete::find(management, project, name).await;
@@ -97,7 +99,9 @@ async fn warning(instance: Instance<'_>, args: &DeleteArgs) -> Result<String> {
         losses: Vec<String>,
         notice: String,
     }
-    let (project, name, object) = (instance.project, instance.name, instance.path());
+    let project = instance.project;
+    let name = instance.name;
+    let object = instance.path();
     let plan: Plan = instance.management.fetch(&format!("{object}/deletionplan")).await?;
     let with = if plan.losses.is_empty() { "" } else { ", which has:" };
     let notice = if args.purge {
@@ -119,7 +123,9 @@ async fn delete_instance(
     args: &DeleteArgs,
     vci: &VirtualClusterInstance,
 ) -> Result<Vec<String>> {
-    let (management, project, name) = (instance.management, instance.project, instance.name);
+    let management = instance.management;
+    let project = instance.project;
+    let name = instance.name;
     let mut step = Step::start(app.output, &app.clock, &format!("deleting {name}"));
     let mut notes = Vec::new();
     if args.force {

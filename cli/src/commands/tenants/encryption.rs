@@ -64,7 +64,9 @@ pub(crate) async fn run(app: &App, command: &EncryptionCommand) -> Result<()> {
 }
 
 async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
-    let (management, name, project) = (app.management()?, &args.name, &args.project.project);
+    let management = app.management()?;
+    let name = &args.name;
+    let project = &args.project.project;
     let instance = Instance::tenant(&management, project, name);
     let vci = instance.require().await?;
     tenant::require_not_terminating(&vci)?;

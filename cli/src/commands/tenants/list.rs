@@ -66,7 +66,9 @@ pub(crate) async fn list(app: &App, args: &ListArgs) -> Result<()> {
 }
 
 async fn list_all(app: &App, args: &ListArgs) -> Result<()> {
-    let (management, project, format) = (app.management()?, args.project.project(), args.output.output);
+    let management = app.management()?;
+    let project = args.project.project();
+    let format = args.output.output;
     if args.deleted {
         return super::undelete::list(app, &management, project, format).await;
     }
@@ -100,7 +102,8 @@ async fn watch(
     tenants: Vec<Served<VirtualClusterInstance>>,
     format: Format,
 ) -> Result<()> {
-    let (start, wide) = (app.clock.wall(), format == Format::Wide);
+    let start = app.clock.wall();
+    let wide = format == Format::Wide;
     let id = |vci: &Served<VirtualClusterInstance>| format!("{}/{}", objects::project(&vci.metadata), vci.name());
     // At a fixed time, the age is no change.
     let row = |vci: &_| {
@@ -109,7 +112,8 @@ async fn watch(
             table(std::slice::from_ref(vci), start, wide).render(Painter::new(false)),
         )
     };
-    let (mut shown, mut is_down) = (BTreeMap::from_iter(tenants.iter().map(row)), false);
+    let mut shown = BTreeMap::from_iter(tenants.iter().map(row));
+    let mut is_down = false;
     let mut changes = Changes::new(vec![api.watch_path(None)], MIN_READ_INTERVAL);
     loop {
         changes.next(api.client.http(), Duration::MAX).await;
@@ -212,7 +216,9 @@ pub(crate) async fn project_of(app: &App, args: &GetArgs) -> Result<String> {
 
 /// Runs `hanse get`.
 pub(crate) async fn get(app: &App, args: &GetArgs) -> Result<()> {
-    let (name, project, format) = (&args.name, &args.project.project, args.output.output);
+    let name = &args.name;
+    let project = &args.project.project;
+    let format = args.output.output;
     let management = app.management()?;
     let show = async {
         let vci = Instance::tenant(&management, project, name).require().await?;

@@ -30,12 +30,15 @@ pub(crate) struct LogsArgs {
 
 /// Runs `hanse logs`.
 pub(crate) async fn logs(app: &App, args: &LogsArgs) -> Result<()> {
-    let (management, project) = (app.management()?, &args.project.project);
+    let management = app.management()?;
+    let project = &args.project.project;
     // If the tenant cluster does not exist, this error lists the ones that do.
     let instance = Instance::tenant(&management, project, &args.name);
     instance.require().await?;
     let object = instance.path();
-    let (container, lines, follow) = (&args.component, args.tail, args.follow);
+    let container = &args.component;
+    let lines = args.tail;
+    let follow = args.follow;
     let request = HttpRequest::get(format!(
         "{object}/log?container={container}&tailLines={lines}&follow={follow}"
     ));

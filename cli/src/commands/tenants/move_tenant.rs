@@ -66,7 +66,8 @@ enum MoveState {
 
 /// Runs `hanse move`.
 pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
-    let (name, project) = (&args.name, &args.project.project);
+    let name = &args.name;
+    let project = &args.project.project;
     let management = app.management()?;
     let before = Instance::tenant(&management, project, name).require().await?;
     tenant::require_not_terminating(&before)?;
@@ -87,7 +88,8 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
     }
     let object = Instance::tenant(&management, project, name).path();
     let query = if args.dry_run { "?dryRun=All" } else { "" };
-    let (client, url) = (&management, &format!("{object}/move{query}"));
+    let client = &management;
+    let url = &format!("{object}/move{query}");
     let request = |confirm_loss| async move {
         let request = MoveRequest {
             cluster: to.clone(),
@@ -103,7 +105,8 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
         .await?;
     let MoveRequest { from, .. } = management.parse(&response)?;
     if from == *to {
-        let (region, note) = (&placement.displaced_from, if args.dry_run { " (dry run)" } else { "" });
+        let region = &placement.displaced_from;
+        let note = if args.dry_run { " (dry run)" } else { "" };
         let outcome = format!("{name} stays on {to}, and does not return to region {region}{note}");
         return app.output.line(&outcome);
     }
@@ -131,7 +134,8 @@ async fn wait(
     epoch: u64,
     mut step: Step,
 ) -> Result<()> {
-    let (name, timeout) = (&args.name, args.timeout.timeout);
+    let name = &args.name;
+    let timeout = args.timeout.timeout;
     let instance = Instance::tenant(management, &args.project.project, name);
     let details = format!("run {} for details", instance.get_command());
     let wait = Wait::new(&mut step, timeout, |waited, status| {
@@ -196,7 +200,8 @@ async fn move_store(
     args: &MoveArgs,
     vci: &VirtualClusterInstance,
 ) -> Result<()> {
-    let (name, before) = (&args.name, &vci.status.store);
+    let name = &args.name;
+    let before = &vci.status.store;
     if before.migration.is_none() && args.store_group.as_ref() == Some(&before.group) {
         return app
             .output

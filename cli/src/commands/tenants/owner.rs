@@ -85,7 +85,8 @@ pub(crate) async fn owner(app: &App, command: OwnerCommand) -> Result<()> {
                 ..AccessEntry::default()
             };
             update(&management, &object, Some(offer), None).await?;
-            let (name, project) = (object.name, object.project.project);
+            let name = object.name;
+            let project = object.project.project;
             app.output.line(&format!(
                 "{user} can accept with `hanse owner take {name} --project {project}`"
             ))

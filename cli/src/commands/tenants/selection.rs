@@ -23,7 +23,9 @@ pub(crate) struct SelectionArgs {
 impl SelectionArgs {
     /// Runs `action` on one tenant cluster after the other, even if some fail. Returns the last error.
     pub(crate) async fn for_each(&self, app: &App, action: impl AsyncFn(Instance<'_>) -> Result<()>) -> Result<()> {
-        let (management, current, mut names) = (app.management()?, &self.project.project, self.names.clone());
+        let management = app.management()?;
+        let current = &self.project.project;
+        let mut names = self.names.clone();
         if let Some(selector) = &self.selector {
             let api = management.api::<VirtualClusterInstance>().selecting(Some(selector));
             let selected = tenant::list_in(api, Some(current)).await?;

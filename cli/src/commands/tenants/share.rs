@@ -47,7 +47,9 @@ struct Sharing {
 
 /// Runs `hanse share`.
 pub(crate) async fn share(app: &App, args: &ShareArgs) -> Result<()> {
-    let (management, project, name) = (app.management()?, &args.project.project, &args.name);
+    let management = app.management()?;
+    let project = &args.project.project;
+    let name = &args.name;
     Instance::tenant(&management, project, name).require().await?;
     let api: Api<Object<Sharing, Value>> = management.api_of(&VIRTUAL_CLUSTER_INSTANCES).project(project);
     if !args.user.is_empty() || !args.team.is_empty() {

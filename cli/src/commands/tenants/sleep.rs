@@ -233,13 +233,15 @@ fn is_overridden(off: bool, timezone: Option<&str>, defined: &AutoSleep, effecti
 
 /// Runs `hanse auto-sleep`.
 pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
-    let (management, name) = (app.management()?, &args.name);
+    let management = app.management()?;
+    let name = &args.name;
     let instance = Instance::tenant(&management, &args.project.project, name);
     if !setting_changes(args).is_empty() {
         annotate(instance, |_| setting_changes(args)).await?;
     }
     let mut vci = instance.require().await?.into_inner();
-    let (config, now) = (TenantConfig::of(&vci), app.clock.wall());
+    let config = TenantConfig::of(&vci);
+    let now = app.clock.wall();
     let policy = IdlePolicy::of(&vci, &config);
     let settings = policy.sleep;
     if is_overridden(args.off, args.timezone.as_deref(), &config.sleep, &settings) {
@@ -284,7 +286,8 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp) -> Vec<(&'s
 }
 
 fn details(vci: &VirtualClusterInstance, settings: &AutoSleep, now: Timestamp) -> Vec<(&'static str, String)> {
-    let (sleep, mut lines) = (&vci.status.sleep, Vec::new());
+    let sleep = &vci.status.sleep;
+    let mut lines = Vec::new();
     if let Some(limit) = settings.after_inactivity {
         lines.push(("Sleeps", format!("after {} without activity", age(limit))));
     }

@@ -270,10 +270,8 @@ async fn list(app: &App, management: &ManagementClient, project: Option<&str>, f
         headers.extend(["TEMPLATE", "MESSAGE"]);
     }
     let table = Table::of(&headers, &spaces, |space| {
-        let (age, template) = (
-            objects::age(&space.metadata, app.clock.wall()),
-            super::list::template(space),
-        );
+        let age = objects::age(&space.metadata, app.clock.wall());
+        let template = super::list::template(space);
         let cells = [
             space.name(),
             objects::project(&space.metadata),
@@ -312,7 +310,8 @@ async fn connect(app: &App, management: &ManagementClient, args: &ConnectArgs) -
     let space = args.space.instance(management).require().await?;
     tenant::require_not_terminating(&space)?;
     if tenant::phase(&space) != "Ready" {
-        let (phase, message) = (tenant::phase(&space), space.status.message.as_str());
+        let phase = tenant::phase(&space);
+        let message = space.status.message.as_str();
         app.output.note(&format!("{} is {phase}: {message}", args.space.name));
     }
     let options = ContextOptions {
@@ -325,7 +324,8 @@ async fn connect(app: &App, management: &ManagementClient, args: &ConnectArgs) -
 }
 
 async fn delete(app: &App, management: &ManagementClient, args: &DeleteArgs) -> Result<()> {
-    let (instance, name) = (args.space.instance(management), &args.space.name);
+    let instance = args.space.instance(management);
+    let name = &args.space.name;
     let space = instance.require().await?;
     let warning = format!("this deletes space {name} with all its objects, pods and volumes; it cannot be restored");
     args.confirm.ask(app, &warning, "space", name)?;

@@ -20,7 +20,8 @@ pub(super) async fn wait(
     step: &mut Step,
     timeout: Duration,
 ) -> Result<Option<String>> {
-    let (left, mut problem) = (timeout.saturating_sub(step.elapsed()), None);
+    let left = timeout.saturating_sub(step.elapsed());
+    let mut problem = None;
     let api = management.api::<AppInstance>().project(project);
     let wait = Wait::new(step, left, |_, _| String::new());
     let installed = Instance::tenant(management, project, name).wait_for(wait, async |tenant| {

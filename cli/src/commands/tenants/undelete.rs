@@ -40,7 +40,8 @@ pub(crate) struct UndeleteArgs {
 pub(crate) async fn undelete(app: &App, args: &UndeleteArgs) -> Result<()> {
     args.new_name.as_deref().map(check_name).transpose()?;
     let management = app.management()?;
-    let (name, project) = (&args.name, &args.project.project);
+    let name = &args.name;
+    let project = &args.project.project;
     tenant::require_project(&management, project).await?;
     let Some(record) = find(&management, project, name).await? else {
         let message =

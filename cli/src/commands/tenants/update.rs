@@ -59,10 +59,12 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
     }
     let management = app.management()?;
     args.placement.check_name(&management).await?;
-    let (name, confirm) = (&args.name, args.confirm.or(args.dry_run));
+    let name = &args.name;
+    let confirm = args.confirm.or(args.dry_run);
     let instance = Instance::tenant(&management, &args.project.project, name);
     let old = instance.require().await?;
-    let (template, mut shown) = (template_name(&old).unwrap_or_default(), String::new());
+    let template = template_name(&old).unwrap_or_default();
+    let mut shown = String::new();
     if definition.values.is_some() && !template.is_empty() {
         let warning = format!(
             "with this, {name} no longer uses the template {template}; the file replaces all settings and node pools"
@@ -142,7 +144,8 @@ async fn wait_resolved(
     step: &mut Step,
     timeout: Duration,
 ) -> Result<bool> {
-    let (name, hint) = (instance.name, format!("run {} for details", instance.get_command()));
+    let name = instance.name;
+    let hint = format!("run {} for details", instance.get_command());
     let wait = Wait::new(step, timeout, |waited, _| {
         format!("the template of {name} is not applied after {waited}")
     });

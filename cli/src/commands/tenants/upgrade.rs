@@ -80,11 +80,10 @@ fn parse_chart_version(text: &str) -> std::result::Result<String, &'static str> 
 /// Runs `hanse upgrade`.
 pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
     let values = args.values.as_deref().map(files::read_required).transpose()?;
-    let (management, name) = (app.management()?, &args.name);
-    let (instance, values) = (
-        Instance::tenant(&management, &args.project.project, name),
-        values.as_deref(),
-    );
+    let management = app.management()?;
+    let name = &args.name;
+    let instance = Instance::tenant(&management, &args.project.project, name);
+    let values = values.as_deref();
     let old_generation = instance.require().await?.metadata.generation;
     let send = |code: String| {
         instance.update(false, move |vci| {
@@ -117,7 +116,8 @@ pub(crate) async fn wait(
     mut step: Step,
     timeout: Duration,
 ) -> Result<()> {
-    let (name, details) = (instance.name, instance.get_command());
+    let name = instance.name;
+    let details = instance.get_command();
     let hint = format!("the upgrade continues in the background; check it with {details}");
     let wait = Wait::new(&mut step, timeout, |waited, status| {
         format!("tenant cluster {name} is not upgraded after {waited}: {status}")
@@ -255,7 +255,8 @@ fn progress(vci: &VirtualClusterInstance, old_generation: i64) -> State {
     let Some(condition) = vci.status.conditions.find("ConfigurationApplied") else {
         return State::Waiting(tenant::waiting_for(vci));
     };
-    let (reason, message) = (condition.reason.as_str(), condition.message.as_str());
+    let reason = condition.reason.as_str();
+    let message = condition.message.as_str();
     let is_for_spec = condition.observed_generation >= vci.metadata.generation;
     let resizing = vci.status.conditions.find("ReplicasReady");
     let resizing = resizing.filter(|replicas| replicas.reason == "Resizing");
@@ -287,7 +288,8 @@ struct Offer {
 
 /// Runs `hanse tenant versions`.
 pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
-    let (management, project) = (app.management()?, &args.project.project);
+    let management = app.management()?;
+    let project = &args.project.project;
     tenant::require_project(&management, project).await?;
     let allowed = super::hosts::allowed_in(&management, project).await?;
     let catalog = management.api::<KubernetesVersion>().list().await?;
@@ -348,7 +350,8 @@ mod tests {
     #[test]
     fn version_is_changed_where_the_tenant_cluster_has_it() {
         let yaml = |version: &str| format!("# v1.33\ncontrolPlane: {{distro: {{k8s: {{version: {version}}}}}}}\n");
-        let (old, new) = (yaml("v1.33"), yaml("v1.34"));
+        let old = yaml("v1.33");
+        let new = yaml("v1.34");
         for (current, version, values, expected) in [
             ("", Some("1.34"), None, ("", "1.34")),
             (old.as_str(), Some("1.34"), None, (new.as_str(), "")),

@@ -121,10 +121,13 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let seen = Arc::new(Mutex::new(Vec::new()));
-        let (log, handler): (_, Arc<Handler>) = (seen.clone(), Arc::new(handler));
+        let log = seen.clone();
+        let handler: Arc<Handler> = Arc::new(handler);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (config, log, handler) = (config.clone(), log.clone(), handler.clone());
+                let config = config.clone();
+                let log = log.clone();
+                let handler = handler.clone();
                 thread::spawn(move || serve(stream, config, &log, &*handler));
             }
         });
@@ -181,7 +184,8 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, log: &Mutex<Vec<String>>,
     }
     let body = String::from_utf8_lossy(&request[head.len() + 4..]).into_owned();
     let mut words = head.split_whitespace();
-    let (method, path) = (words.next().unwrap(), words.next().unwrap());
+    let method = words.next().unwrap();
+    let path = words.next().unwrap();
     log.lock().unwrap().push(format!("{method} {path}"));
     let authorized = head
         .lines()

@@ -87,11 +87,10 @@ async fn only_server_certificates_from_the_ca_are_accepted() {
 async fn revoked_key_is_rejected_on_new_and_existing_connections() {
     let cluster = Cluster::start(1, false, patient()).await;
     let client = |pem: &TlsPem| client(&Tls::new(pem, "x").unwrap(), &cluster.machines[&1].member);
-    let (removed, other) = (
-        leaf(&cluster.ca, "hanse://server/x"),
-        leaf(&cluster.ca, "hanse://server/x"),
-    );
-    let (mut removed_client, mut other_client) = (client(&removed), client(&other));
+    let removed = leaf(&cluster.ca, "hanse://server/x");
+    let other = leaf(&cluster.ca, "hanse://server/x");
+    let mut removed_client = client(&removed);
+    let mut other_client = client(&other);
     let request = pb::ReadIndexRequest::default;
     read_index(&mut removed_client, request()).await.unwrap();
     read_index(&mut other_client, request()).await.unwrap();
@@ -197,7 +196,8 @@ async fn relays_and_calls_fail_once_their_peer_is_blocked_or_not_a_member() {
     };
     accept_only(&["s1", "s2"]);
     let cluster = Cluster::start(2, false, pinned(&keys)).await;
-    let (first, second) = (&cluster.processes[&1].node, &cluster.processes[&2].node);
+    let first = &cluster.processes[&1].node;
+    let second = &cluster.processes[&2].node;
     let mut accepted = first.accept_relays();
     let mut outgoing = second.connect_relay("s1").await.unwrap();
     outgoing.write_all(b"abc").await.unwrap();

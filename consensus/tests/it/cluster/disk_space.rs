@@ -24,7 +24,8 @@ pub(crate) const LIMIT: u64 = 1000;
 
 pub(crate) async fn watch_disk(cluster: &Cluster, id: NodeId) -> FakeDisk {
     let fake_disk = FakeDisk(Arc::new(AtomicU64::new(10 * LIMIT)));
-    let (process, disk) = (&cluster.processes[&id], fake_disk.clone());
+    let process = &cluster.processes[&id];
+    let disk = fake_disk.clone();
     let supervisor = process.supervisor.clone();
     let watched = process.run(|node| async move { node.watch_disk(disk, LIMIT, &supervisor) });
     watched.await.unwrap();

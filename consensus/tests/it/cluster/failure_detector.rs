@@ -39,7 +39,8 @@ async fn second_candidate_waits_after_granting_a_pre_vote() {
     let mut cluster = Cluster::start_linked(3, without_election_timeouts()).await;
     wait_until_idle(&cluster).await;
     let leader = cluster.leader(TENANTS).await;
-    let (first, second) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let first = leader % 3 + 1;
+    let second = (leader + 1) % 3 + 1;
     // Open the connection first, because a muted link cannot complete a handshake.
     let statuses = cluster.processes[&first].run(|node| async move { node.cluster_status().await });
     assert!(statuses.await.unwrap().iter().all(|member| member.online));
@@ -49,7 +50,8 @@ async fn second_candidate_waits_after_granting_a_pre_vote() {
     assert_eq!(cluster.leader(TENANTS).await, second);
     // The second candidate would otherwise campaign after a third of the timeout. A slow machine only lengthens the
     // wait.
-    let (waited, round) = (killed.elapsed(), cluster.settings.election_min / 2);
+    let waited = killed.elapsed();
+    let round = cluster.settings.election_min / 2;
     assert!(
         waited >= round,
         "the server campaigned after {waited:?}, within the first candidate's {round:?}"

@@ -37,7 +37,8 @@ async fn single_write_overtakes_the_backlog_of_another_space() {
     };
     let cluster = Cluster::start(1, false, settings).await;
     let store = cluster.store(1, TENANTS);
-    let (noisy, quiet) = (Access::tenant("noisy"), Access::tenant("quiet"));
+    let noisy = Access::tenant("noisy");
+    let quiet = Access::tenant("quiet");
     let mut noise = FuturesUnordered::new();
     let mut sent = 0;
     // Keep submitting until a backlog forms, however fast the log is.
@@ -97,7 +98,8 @@ async fn full_queue_rejects_only_the_noisy_space() {
     };
     let cluster = Cluster::start(1, false, settings).await;
     let store = cluster.store(1, TENANTS);
-    let (noisy, quiet) = (Access::tenant("noisy"), Access::tenant("quiet"));
+    let noisy = Access::tenant("noisy");
+    let quiet = Access::tenant("quiet");
     let writes = (0..3_000).map(|n| store.txn(&noisy, put(&format!("k{n}"), "v")));
     let single = store.txn(&quiet, put("k", "v"));
     let (responses, single) = tokio::join!(futures::future::join_all(writes), single);
@@ -124,7 +126,8 @@ async fn space_is_throttled_when_another_writes_through_a_different_member() {
         ..patient()
     };
     let cluster = Cluster::start(3, false, settings).await;
-    let (tenant, value) = (Access::tenant("noisy"), "v".repeat(1 << 20));
+    let tenant = Access::tenant("noisy");
+    let value = "v".repeat(1 << 20);
     let throttled_after_a_write = async || {
         cluster.store(2, TENANTS).txn(&tenant, put("k", &value)).await.unwrap();
         cluster.get(3, "k").await.unwrap();

@@ -22,7 +22,8 @@ async fn many_forwarded_writes_keep_their_connection() {
     let before = connections();
     let next = Arc::new(AtomicUsize::new(0));
     let writers = (0..WRITERS).map(|_| {
-        let (store, next) = (cluster.store(follower, TENANTS), Arc::clone(&next));
+        let store = cluster.store(follower, TENANTS);
+        let next = Arc::clone(&next);
         cluster.processes[&follower].spawn(async move {
             loop {
                 let n = next.fetch_add(1, Ordering::Relaxed);

@@ -55,7 +55,8 @@ pub(super) async fn create(cluster: &Cluster, spec: &GroupSpec) {
 }
 
 pub(super) async fn write(cluster: &Cluster, id: NodeId, value: &str) -> Result<(), StoreError> {
-    let (process, request) = (&cluster.processes[&id], put("k", value));
+    let process = &cluster.processes[&id];
+    let request = put("k", value);
     let store = process.node.store(GROUP).ok_or(StoreError::Stopped)?;
     let response = process.spawn(async move { store.txn(&access(), request).await });
     response.await.unwrap().map(|_| ())
@@ -108,7 +109,8 @@ async fn mirrored_group_follows_learners_and_demotions_despite_a_group_without_i
     let mut settings = short_elections();
     settings.max_learners = 2;
     let mut cluster = Cluster::start(2, false, settings).await;
-    let (mirror, mut orphan) = (spec(GroupMembers::Mirror, 2), spec(GroupMembers::Mirror, 9));
+    let mirror = spec(GroupMembers::Mirror, 2);
+    let mut orphan = spec(GroupMembers::Mirror, 9);
     orphan.id = GroupId(3);
     declare(&cluster, &orphan);
     create(&cluster, &mirror).await;

@@ -374,7 +374,8 @@ impl Cluster {
     /// Writes a key through one server.
     pub async fn put(&self, id: NodeId, key: &str, value: &str) -> Result<i64, StoreError> {
         let process = self.processes.get(&id).ok_or(StoreError::Stopped)?;
-        let (store, request) = (process.node.tenants(), put(key, value));
+        let store = process.node.tenants();
+        let request = put(key, value);
         let response = process
             .run(|_| async move { store.txn(&access(), request).await })
             .await;
@@ -385,7 +386,8 @@ impl Cluster {
 
     /// Reads a key linearizably through one server.
     pub async fn get(&self, id: NodeId, key: &str) -> Result<Option<String>, StoreError> {
-        let (store, request) = (self.store(id, GroupId::TENANTS), get(key));
+        let store = self.store(id, GroupId::TENANTS);
+        let request = get(key);
         let response = self.processes[&id]
             .run(|_| async move { store.range(&access(), request).await })
             .await;

@@ -50,7 +50,8 @@ async fn followers_open_both_connections_before_an_election() {
 async fn start_stalled_election(cluster: &Cluster) -> (NodeId, NodeId) {
     wait_until_idle(cluster).await;
     let leader = cluster.leader(TENANTS).await;
-    let (candidate, third) = (others(cluster, leader)[0], others(cluster, leader)[1]);
+    let candidate = others(cluster, leader)[0];
+    let third = others(cluster, leader)[1];
     // Open the connections first, because a muted link cannot complete a handshake.
     let statuses = cluster.processes[&candidate].run(|node| async move { node.cluster_status().await });
     assert!(statuses.await.unwrap().iter().all(|member| member.online));
@@ -70,11 +71,9 @@ async fn start_stalled_election(cluster: &Cluster) -> (NodeId, NodeId) {
 /// Writes on `from`, and calls `then` once the write has reached `to`. Asserts that it is applied exactly once.
 async fn write_and_then(cluster: &Cluster, (from, to): (NodeId, NodeId), then: impl FnOnce()) {
     let sent = || cluster.links[&(from, to)].bytes.load(Ordering::SeqCst);
-    let (before, revision, value) = (
-        sent(),
-        cluster.store(from, TENANTS).revision(),
-        "v".repeat(LARGE_VALUE_BYTES),
-    );
+    let before = sent();
+    let revision = cluster.store(from, TENANTS).revision();
+    let value = "v".repeat(LARGE_VALUE_BYTES);
     let on_arrival = async {
         eventually("the write at the candidate", async || {
             sent() - before >= LARGE_VALUE_BYTES as u64

@@ -36,12 +36,17 @@ pub struct Link {
 impl Link {
     pub async fn start(target: SocketAddr) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let (address, cut) = (listener.local_addr().unwrap(), watch::Sender::new(false));
-        let (state, connections) = (cut.subscribe(), Arc::<AtomicUsize>::default());
-        let (count, broken) = (Arc::clone(&connections), watch::Sender::new(0));
+        let address = listener.local_addr().unwrap();
+        let cut = watch::Sender::new(false);
+        let state = cut.subscribe();
+        let connections = Arc::<AtomicUsize>::default();
+        let count = Arc::clone(&connections);
+        let broken = watch::Sender::new(0);
         let breaks = broken.clone();
-        let (bytes, breaks_after) = (Arc::<AtomicU64>::default(), Arc::new(AtomicU64::new(u64::MAX)));
-        let (cuts_at, mute) = (Arc::new(AtomicU64::new(u64::MAX)), watch::Sender::new(false));
+        let bytes = Arc::<AtomicU64>::default();
+        let breaks_after = Arc::new(AtomicU64::new(u64::MAX));
+        let cuts_at = Arc::new(AtomicU64::new(u64::MAX));
+        let mute = watch::Sender::new(false);
         let muted = mute.subscribe();
         let (delay, delayed) = watch::channel(Duration::ZERO);
         let (hold, held) = watch::channel(false);
@@ -55,14 +60,19 @@ impl Link {
         let listening = tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
                 count.fetch_add(1, Ordering::SeqCst);
-                let (state, muted, mut broken) = (state.clone(), muted.clone(), breaks.subscribe());
-                let (counter, delayed, held) = (counter.clone(), delayed.clone(), held.clone());
+                let state = state.clone();
+                let muted = muted.clone();
+                let mut broken = breaks.subscribe();
+                let counter = counter.clone();
+                let delayed = delayed.clone();
+                let held = held.clone();
                 tokio::spawn(async move {
                     wait_until_open(&state).await?;
                     let far = TcpStream::connect(target).await.ok()?;
                     // As on the servers' own sockets. Otherwise, a small message may wait 40 ms for a delayed ACK.
                     near.set_nodelay(true).and(far.set_nodelay(true)).ok()?;
-                    let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
+                    let (near_in, near_out) = near.into_split();
+                    let (far_in, far_out) = far.into_split();
                     tokio::select! {
                         // A closed connection must not deliver what it was holding back.
                         biased;

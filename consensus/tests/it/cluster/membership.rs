@@ -66,9 +66,12 @@ pub(crate) struct StrictWriters {
 
 impl StrictWriters {
     pub(crate) fn start(cluster: &Cluster, at: NodeId) -> Self {
-        let (stop, done) = (Arc::<AtomicBool>::default(), Arc::<Mutex<BTreeMap<_, _>>>::default());
+        let stop = Arc::<AtomicBool>::default();
+        let done = Arc::<Mutex<BTreeMap<_, _>>>::default();
         let writer = |writer: usize| {
-            let (stop, done, store) = (Arc::clone(&stop), Arc::clone(&done), cluster.store(at, TENANTS));
+            let stop = Arc::clone(&stop);
+            let done = Arc::clone(&done);
+            let store = cluster.store(at, TENANTS);
             cluster.processes[&at].spawn(async move {
                 for n in 0.. {
                     if stop.load(Ordering::Relaxed) {
@@ -213,7 +216,8 @@ async fn wiped_server_is_rejected_even_without_a_leader() {
     let mut cluster = Cluster::start(3, false, patient()).await;
     let leader = cluster.leader(MANAGEMENT).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
-    let (wiped, survivor) = (others[0], others[1]);
+    let wiped = others[0];
+    let survivor = others[1];
     wait_for_acknowledged(&cluster, survivor, &[1, 2, 3]).await;
     // Now no leader knows any member's progress, and a new leader would not at first.
     cluster.kill(leader);
@@ -260,7 +264,8 @@ async fn change_that_would_lose_the_quorum_is_rejected_with_counts() {
     let leader = cluster.leader(MANAGEMENT).await;
     wait_for_acknowledged(&cluster, leader, &[1, 2, 3]).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
-    let (dead, alive) = (others[0], others[1]);
+    let dead = others[0];
+    let alive = others[1];
     // Changes must also work when the groups have different leaders.
     cluster.move_leader(TENANTS, alive).await;
     cluster.kill(dead);
@@ -272,7 +277,9 @@ async fn change_that_would_lose_the_quorum_is_rejected_with_counts() {
     let error = change(&cluster, alive, MembershipChange::Remove(alive))
         .await
         .unwrap_err();
-    let (voters, present, needed) = (2, 1, 2);
+    let voters = 2;
+    let present = 1;
+    let needed = 2;
     assert_eq!(
         rejection_of(error),
         MembershipRejection::TooFewReachable {
@@ -284,7 +291,9 @@ async fn change_that_would_lose_the_quorum_is_rejected_with_counts() {
     let error = change(&cluster, leader, add_member(&cluster, 4, false))
         .await
         .unwrap_err();
-    let (voters, present, needed) = (4, 2, 3);
+    let voters = 4;
+    let present = 2;
+    let needed = 3;
     assert_eq!(
         rejection_of(error),
         MembershipRejection::TooFewReachable {
@@ -410,8 +419,8 @@ fn record_leaders(cluster: &Cluster) -> LeadersByTerm {
     let leaders_by_term = LeadersByTerm::default();
     for process in cluster.processes.values() {
         for group in GROUPS {
-            let (mut observed, leaders_by_term) =
-                (process.node.leadership(group).unwrap(), Arc::clone(&leaders_by_term));
+            let mut observed = process.node.leadership(group).unwrap();
+            let leaders_by_term = Arc::clone(&leaders_by_term);
             process.spawn(async move {
                 loop {
                     let current = observed.borrow_and_update().clone();
@@ -465,10 +474,11 @@ async fn change_membership_during_partitions(seed: u64) {
             _ => MembershipChange::Remove(3),
         };
         let at = 1 + below(2);
-        let (changing, healing) = (change(&cluster, at, requested.clone()), async {
+        let changing = change(&cluster, at, requested.clone());
+        let healing = async {
             tokio::time::sleep(Duration::from_millis(200 + below(1800))).await;
             cluster.isolate(victim, false);
-        });
+        };
         let (outcome, ()) = tokio::join!(changing, healing);
         println!("seed {seed}, round {round}: {victim} cut off, {requested:?}: {outcome:?}");
     }

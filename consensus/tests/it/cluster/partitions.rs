@@ -29,7 +29,8 @@ async fn returning_follower_does_not_depose_the_leader() {
     // Long enough for several election timeouts.
     tokio::time::sleep(Duration::from_secs(4)).await;
     // The time since the last contact shows how stale a local read may be.
-    let (on_follower, on_leader) = (store.staleness(), cluster.store(leader, TENANTS).staleness());
+    let on_follower = store.staleness();
+    let on_leader = cluster.store(leader, TENANTS).staleness();
     assert!(on_follower >= Duration::from_secs(4), "{on_follower:?}");
     assert!(
         on_leader < on_follower,
@@ -176,11 +177,13 @@ async fn leader_in_an_asymmetric_partition_is_replaced() {
 #[tokio::test]
 async fn reads_are_never_stale_across_leader_changes() {
     let cluster = Cluster::start_linked(3, short_timeouts()).await;
-    let (acknowledged, reads) = (Arc::new(AtomicI64::new(0)), Arc::new(AtomicUsize::new(0)));
+    let acknowledged = Arc::new(AtomicI64::new(0));
+    let reads = Arc::new(AtomicUsize::new(0));
     let mut tasks = Vec::new();
     for id in 1..=3 {
         let store = cluster.store(id, TENANTS);
-        let (acknowledged, reads) = (Arc::clone(&acknowledged), Arc::clone(&reads));
+        let acknowledged = Arc::clone(&acknowledged);
+        let reads = Arc::clone(&reads);
         tasks.push(cluster.processes[&id].spawn(async move {
             loop {
                 let lower_bound = acknowledged.load(Ordering::SeqCst);
@@ -218,7 +221,8 @@ async fn reads_are_never_stale_across_leader_changes() {
                 acknowledged.store(number, Ordering::SeqCst);
             }
         }
-        let (before, observed) = (acknowledged.load(Ordering::SeqCst), reads.load(Ordering::SeqCst));
+        let before = acknowledged.load(Ordering::SeqCst);
+        let observed = reads.load(Ordering::SeqCst);
         cluster.isolate(leader, true);
         number += 1;
         cluster.put_until_acknowledged(writer, "n", &number.to_string()).await;
@@ -248,7 +252,8 @@ async fn server_without_a_quorum_shuts_down_promptly() {
         cluster.kill(other);
     }
     let process = &cluster.processes[&last];
-    let (store, supervisor) = (cluster.store(last, TENANTS), process.supervisor.clone());
+    let store = cluster.store(last, TENANTS);
+    let supervisor = process.supervisor.clone();
     let ended = process.run(|_| async move {
         // The caller cancels, but the write stays in flight.
         let tenant = access();

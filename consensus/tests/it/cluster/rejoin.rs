@@ -205,7 +205,8 @@ async fn two_of_three_members_cannot_rejoin_at_once() {
     let membership = cluster.processes[&at].node.membership();
     assert_eq!(membership.voters.iter().copied().collect::<Vec<_>>(), [1, 2, 3]);
     // One server turns out to have its data after all, so the other can rejoin.
-    let (intact, damaged) = (lost[0], lost[1]);
+    let intact = lost[0];
+    let damaged = lost[1];
     std::fs::remove_file(cluster.data_dir(intact).join("log-tenants.mark")).unwrap();
     let name = cluster.machines[&damaged].member.name.clone();
     cluster.boot(intact).await;

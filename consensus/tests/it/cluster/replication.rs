@@ -64,7 +64,8 @@ async fn single_server_keeps_its_data_across_a_restart() {
 type WatchedEvents = Arc<Mutex<Vec<(String, i64)>>>;
 
 fn watch_all(cluster: &Cluster, id: NodeId) -> (WatchedEvents, tokio::task::JoinHandle<()>) {
-    let (store, observed) = (cluster.store(id, TENANTS), WatchedEvents::default());
+    let store = cluster.store(id, TENANTS);
+    let observed = WatchedEvents::default();
     let sink = Arc::clone(&observed);
     let task = cluster.processes[&id].spawn(async move {
         let all = WatchRequest {

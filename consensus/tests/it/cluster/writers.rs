@@ -20,7 +20,9 @@ pub struct Writers {
 impl Writers {
     /// Starts four writers on each of `members`.
     pub fn start(cluster: &Cluster, members: &[NodeId]) -> Self {
-        let (stop, acknowledged, unknown) = (Arc::<AtomicBool>::default(), Arc::default(), Arc::default());
+        let stop = Arc::<AtomicBool>::default();
+        let acknowledged = Arc::default();
+        let unknown = Arc::default();
         let mut this = Self {
             stop,
             acknowledged,
@@ -30,8 +32,10 @@ impl Writers {
         for id in members {
             for writer in 0..4 {
                 let store = cluster.store(*id, TENANTS);
-                let (stop, id) = (Arc::clone(&this.stop), *id);
-                let (acknowledged, unknown) = (Arc::clone(&this.acknowledged), Arc::clone(&this.unknown));
+                let stop = Arc::clone(&this.stop);
+                let id = *id;
+                let acknowledged = Arc::clone(&this.acknowledged);
+                let unknown = Arc::clone(&this.unknown);
                 this.tasks.push(cluster.processes[&id].spawn(async move {
                     for n in 0.. {
                         if stop.load(Ordering::Relaxed) {

@@ -101,7 +101,8 @@ async fn missing_data(dir: &Path, file: &Path, content: Option<&[u8]>) -> Result
 
 /// Damages each file in several ways. Returns how many cases were detected, and how many of those by the watermark.
 async fn damage(dir: &Path) -> (usize, usize) {
-    let (mut detected, mut by_watermark) = (0, 0);
+    let mut detected = 0;
+    let mut by_watermark = 0;
     for file in files(dir) {
         let content = fs::read(&file).unwrap();
         let name = file.strip_prefix(dir).unwrap().display();
@@ -157,7 +158,8 @@ async fn damage_is_detected_after_a_kill() {
 /// damage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flipped_bit_in_the_last_write_before_a_power_loss_is_detected() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = tempfile::tempdir().unwrap();
     write(dir.path(), ENTRIES - 10).await.log.checkpoint().unwrap();
     copy("raft", dir.path(), disk.path());
     let mut server = open(dir.path()).unwrap();

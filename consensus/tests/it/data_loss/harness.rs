@@ -67,7 +67,8 @@ impl Server {
         let writer = LogWriter::start(Arc::clone(&engine), WriterOptions::default()).unwrap();
         let log = LogStore::open(GROUP, writer, Some(dir))?;
         let machine = Arc::new(Machine::open(GROUP, Arc::clone(&engine))?);
-        let (spool, pending) = (Spool::new(dir, GROUP), PendingWrites::new(&SystemRng));
+        let spool = Spool::new(dir, GROUP);
+        let pending = PendingWrites::new(&SystemRng);
         let state = StateMachine::open(GROUP, Arc::clone(&machine), engine, pending, spool)?;
         Ok(Self { log, state, machine })
     }

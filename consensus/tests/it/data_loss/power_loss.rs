@@ -142,10 +142,8 @@ async fn assert_recovers(engine: CrashEngine, dir: &Path, acked: Acknowledged, c
     );
     let applied = server.applied().await;
     let state = server.log.get_log_state().await.unwrap();
-    let (purged, last) = (
-        state.last_purged_log_id.map_or(0, |id| id.index),
-        state.last_log_id.map_or(0, |id| id.index),
-    );
+    let purged = state.last_purged_log_id.map_or(0, |id| id.index);
+    let last = state.last_log_id.map_or(0, |id| id.index);
     assert!(
         purged <= applied,
         "entries up to {purged} were purged, but only {applied} are applied; {case}"
@@ -192,7 +190,8 @@ async fn server_recovers_from_a_power_loss_at_any_write() {
     assert_eq!(donor.machine.group(), GROUP);
     let mut disks = 0;
     for call in 0.. {
-        let (dir, engine) = (tempfile::tempdir().unwrap(), Arc::new(CrashEngine::failing_at(call)));
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Arc::new(CrashEngine::failing_at(call));
         let mut server = Server::open(engine.clone(), dir.path()).unwrap();
         let mut acked = Acknowledged::default();
         let result = run_workload(&mut server, &mut acked, &mut donor).await;

@@ -58,10 +58,8 @@ impl Server {
             },
             version: "golden".to_owned(),
         };
-        let (supervisor, writer) = (
-            Supervisor::default(),
-            LogWriter::start(Arc::new(engine), WriterOptions::default()).unwrap(),
-        );
+        let supervisor = Supervisor::default();
+        let writer = LogWriter::start(Arc::new(engine), WriterOptions::default()).unwrap();
         let deps = NodeDeps {
             writer: writer.clone(),
             supervisor: supervisor.clone(),

@@ -10,7 +10,8 @@ fn systemd_units_are_valid_and_hardened() -> Result<()> {
     let dir = tempfile::tempdir()?;
     // The exposure ranges from 0 to 100. A unit without any restrictions has 96.
     for (name, max_exposure) in [("hanse-server.service", 20), ("hanse-agent.service", 50)] {
-        let (unit, text) = (dir.path().join(name), super::read(&format!("deploy/systemd/{name}")));
+        let unit = dir.path().join(name);
+        let text = super::read(&format!("deploy/systemd/{name}"));
         fs::write(
             &unit,
             text.replace("/usr/local/bin/hanse", &hanse_binary().to_string_lossy()),

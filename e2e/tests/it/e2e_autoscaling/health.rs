@@ -34,10 +34,8 @@ privateNodes:
 #[test]
 fn faulty_node_is_rebooted_and_then_quarantined() -> Result<()> {
     let installation = Installation::up_with_regions(&["eu"])?;
-    let (hanse, kubectl) = (
-        |line: &str| installation.hanse(line),
-        |line: &str| installation.kubectl(TRAIN, line),
-    );
+    let hanse = |line: &str| installation.hanse(line);
+    let kubectl = |line: &str| installation.kubectl(TRAIN, line);
     let set_status = |object: &str, status: Value| {
         let file = installation.write("status.json", json!({ "status": status }))?;
         kubectl(&format!("patch {object} --subresource=status --patch-file {file}"))
@@ -55,7 +53,8 @@ fn faulty_node_is_rebooted_and_then_quarantined() -> Result<()> {
             field("spec.containers[0].resources.limits")
         })?;
         wait_for_output("Pending", work)?;
-        let (node, pod) = (field("spec.nodeName")?, field("metadata.name")?);
+        let node = field("spec.nodeName")?;
+        let pod = field("metadata.name")?;
         let exit = json!({ "terminated": { "exitCode": i32::from(phase == "Failed"), "message": "GPU 2 is slow" } });
         let container = json!({ "name": "check", "state": exit });
         let status = json!({ "phase": phase, "reason": reason, "containerStatuses": [container] });

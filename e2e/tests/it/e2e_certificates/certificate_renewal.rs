@@ -64,10 +64,8 @@ async fn short_lived_certificates_are_renewed_without_a_failed_request_and_after
         management_writes(&installation.client(MANAGEMENT).await?, "m"),
         tenant_writes(&installation.client(&context).await?, "t"),
     ];
-    let (first, agent_cert) = (
-        now_seconds() + LIFETIME_SECONDS,
-        installation.region_dir("us").join("agent/agent.crt"),
-    );
+    let first = now_seconds() + LIFETIME_SECONDS;
+    let agent_cert = installation.region_dir("us").join("agent/agent.crt");
     wait_for_renewals(first, || file_expiry(&agent_cert))?;
     for (role, name) in [("server", "eu-1"), ("agent", "us")] {
         wait_for_renewals(first, || exported_expiry(&installation, role, name))?;

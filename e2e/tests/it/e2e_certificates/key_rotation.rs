@@ -44,10 +44,8 @@ impl Site {
 
     /// Runs `hanse`. In `line`, `~` is the site's directory, and `URL` the first server.
     fn hanse(&self, line: &str) -> Result<String> {
-        let (home, url) = (
-            self.path("."),
-            format!("https://127.{}.1.1:8443", self.installation.block()),
-        );
+        let home = self.path(".");
+        let url = format!("https://127.{}.1.1:8443", self.installation.block());
         let line = line.replace("URL", &url).replace('~', &home.to_string_lossy());
         self.installation.hanse(&line)
     }
@@ -122,7 +120,8 @@ impl Site {
     }
 
     fn join_server(&mut self, n: usize) -> Result<()> {
-        let (name, ip) = (SERVERS[n - 1], format!("127.{}.{n}.1", self.installation.block()));
+        let name = SERVERS[n - 1];
+        let ip = format!("127.{}.{n}.1", self.installation.block());
         self.save("token", "server token create --region eu")?;
         self.wait_for(&format!(
             "server join URL --token-file ~/token --name {name} --address {ip} --listen {ip} --dir ~/{name}"
@@ -337,7 +336,9 @@ fn public_certificate_is_served_for_its_names_and_reloaded_unless_it_is_bad() ->
     let mut site = Site::new()?;
     publish(&site, "v1", true)?;
     // Only `localhost` resolves everywhere.
-    let (port, raft, tunnel) = (lease_port(), lease_port(), lease_port());
+    let port = lease_port();
+    let raft = lease_port();
+    let tunnel = lease_port();
     let url = format!("https://localhost:{port}");
     site.hanse(&format!(
         "server init --name s1 --region eu --address 127.0.0.1 --listen 127.0.0.1 --dir ~/s1 \

@@ -95,7 +95,8 @@ fn check_limits(platform: &Installation) -> Result<()> {
 }
 
 fn check_members(platform: &Installation) -> Result<()> {
-    let (tools, client) = ("-n p-shop vci/tools", argo_client(platform, ARGOCD, "old")?);
+    let tools = "-n p-shop vci/tools";
+    let client = argo_client(platform, ARGOCD, "old")?;
     let user = platform.run(&format!(
         "{client} auth whoami -o jsonpath={{.status.userInfo.username}}"
     ))?;

@@ -284,7 +284,8 @@ async fn compare_impersonation(tenant: &Tenant<'_>) -> Result<()> {
             rule("authentication.k8s.io", "uids", "7"), rule("authentication.k8s.io", "userextras/scopes", "read"),
         ],
     });
-    let (installation, file) = (tenant.installation, tenant.installation.scratch_path("role.json"));
+    let installation = tenant.installation;
+    let file = tenant.installation.scratch_path("role.json");
     std::fs::write(&file, role.to_string())?;
     tenant.kubectl(&format!("create -f {}", file.display()))?;
     tenant.kubectl("create clusterrolebinding ann --clusterrole=impersonator --user=ann")?;

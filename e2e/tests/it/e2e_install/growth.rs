@@ -65,7 +65,8 @@ fn one_server_grows_to_five_while_it_serves_and_the_first_is_replaceable() -> Re
 #[test]
 fn peer_is_found_again_after_its_name_moves_to_another_address() -> Result<()> {
     let mut machines = Machines::new()?;
-    let (old, new) = (machines.address(2), machines.address(3));
+    let old = machines.address(2);
+    let new = machines.address(3);
     machines.set_hosts(&format!("{old} s2.test\n"))?;
     machines.start_server("s1", &machines.init(1))?;
     machines.login(1)?;

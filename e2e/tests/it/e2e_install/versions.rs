@@ -17,7 +17,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 fn release(minor: &str) -> Result<(String, PathBuf)> {
     let mut dirs = fs::read_dir(hanse_testkit::tool("kube-apiserver").with_file_name("../.."))?.flatten();
     let found = dirs.find_map(|dir| {
-        let (name, bin) = (dir.file_name().into_string().ok()?, dir.path().join("bin"));
+        let name = dir.file_name().into_string().ok()?;
+        let bin = dir.path().join("bin");
         let version = name.strip_prefix("kubernetes-")?.split('-').next()?;
         (version.starts_with(minor) && bin.is_dir()).then(|| (version.to_owned(), bin))
     });
@@ -52,11 +53,14 @@ impl Mirror {
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(load_certs(&leaf.cert)?, load_key(&leaf.key)?)?;
-        let (listener, mirror, tls) = (TcpListener::bind("127.0.0.1:0")?, self.clone(), Arc::new(tls));
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let mirror = self.clone();
+        let tls = Arc::new(tls);
         let url = format!("https://{}", listener.local_addr()?);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (mirror, tls) = (mirror.clone(), tls.clone());
+                let mirror = mirror.clone();
+                let tls = tls.clone();
                 std::thread::spawn(move || mirror.serve(tls, stream));
             }
         });
@@ -73,7 +77,8 @@ impl Mirror {
             .nth(1)
             .and_then(|path| path.strip_prefix("/dl.k8s.io/release/v"));
         let parts = Vec::from_iter(path.context("unknown path")?.split('/'));
-        let (version, file) = (parts[0], parts[4]);
+        let version = parts[0];
+        let file = parts[4];
         let program = file.trim_end_matches(".sha256");
         let content = fs::read(release(version)?.1.join(program))?;
         let body = if file == program {
@@ -82,7 +87,8 @@ impl Mirror {
             sha256_hex(&content).into_bytes()
         };
         self.downloads.fetch_add(usize::from(file == "kube-scheduler"), SeqCst);
-        let (stream, (first, second)) = (stream.get_mut(), body.split_at(body.len() / 2));
+        let stream = stream.get_mut();
+        let (first, second) = body.split_at(body.len() / 2);
         write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", body.len())?;
         stream.write_all(first)?;
         eventually("the end of the stall", || {
@@ -108,13 +114,12 @@ fn spawn(site: &Installation, name: &str, line: &str) -> Result<Background> {
 
 #[test]
 fn agents_download_versions_on_demand_and_outlast_their_mirror() -> Result<()> {
-    let (site, mirror) = (Installation::new()?, Arc::new(Mirror::default()));
-    let (url, ip, old, new) = (
-        mirror.start(&site)?,
-        site.ip(1, 1),
-        release("1.33")?.0,
-        release("1.34")?.0,
-    );
+    let site = Installation::new()?;
+    let mirror = Arc::new(Mirror::default());
+    let url = mirror.start(&site)?;
+    let ip = site.ip(1, 1);
+    let old = release("1.33")?.0;
+    let new = release("1.34")?.0;
     let server = spawn(
         &site,
         "s1",
@@ -137,7 +142,8 @@ fn agents_download_versions_on_demand_and_outlast_their_mirror() -> Result<()> {
     site.run(
         "umask 077; for name in one two; do hanse agent token create --cluster $name --region eu > $name.token; done",
     )?;
-    let (one, two) = (agent("one")?, agent("two")?);
+    let one = agent("one")?;
+    let two = agent("two")?;
     let offer = |name: &str, mut spec: serde_json::Value| {
         spec["mirror"] = url.as_str().into();
         site.apply(MANAGEMENT, json!({ "apiVersion": "hanse.dev/v1", "kind": "KubernetesVersion", "metadata": { "name": name }, "spec": spec }))

@@ -198,7 +198,8 @@ fn sleeping_tenant_gets_less_than_one_request_per_second_and_is_synced_after_a_w
     installation.run("hanse sleep staging --project shop")?;
     // Argo CD sends one watch and one list of each kind. Without a delay, the average would never fall.
     eventually_within("less than one request per second", 2 * TIMEOUT, || {
-        let (count, elapsed) = (rejected_requests(&installation)?, started.elapsed());
+        let count = rejected_requests(&installation)?;
+        let elapsed = started.elapsed();
         let report = format!("{count} requests in {elapsed:.0?}");
         ensure!(elapsed > RELIST_INTERVAL && count < elapsed.as_secs(), report);
         println!("{report}");

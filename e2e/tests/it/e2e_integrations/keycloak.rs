@@ -91,7 +91,8 @@ fn between(text: &str, from: &str, to: &str) -> Result<String> {
 
 /// Runs `hanse login --headless` as Ann, with the login file `ann.toml`.
 fn log_in(installation: &Installation) -> Result<()> {
-    let (log, url) = (installation.scratch_path("login.log"), installation.url());
+    let log = installation.scratch_path("login.log");
+    let url = installation.url();
     let mut command = installation.hanse_command();
     command.args(["login", &url, "--headless", "--ca-file", &installation.ca_file()]);
     command.env("HANSE_CONFIG", "ann.toml").stdin(Stdio::piped());

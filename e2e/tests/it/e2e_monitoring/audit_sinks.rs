@@ -38,7 +38,8 @@ async fn webhook(dir: &Path) -> Result<Receiver> {
 /// Adds the sinks to every server's configuration and restarts the servers.
 fn configure(installation: &Installation, dir: &Path, url: &str) -> Result<()> {
     for region in REGIONS {
-        let (home, dir) = (installation.region_dir(region), dir.display());
+        let home = installation.region_dir(region);
+        let dir = dir.display();
         let path = home.join("server.toml");
         let file = home.join("audit.log");
         let sinks = format!(
@@ -92,7 +93,8 @@ fn check_files_complete(installation: &Installation) -> Result<()> {
             all.insert(event.with_context(|| format!("{region}: {line}"))?.0.sequence);
         }
     }
-    let (end, total) = (last_sequence(installation)?, all.len() as u64);
+    let end = last_sequence(installation)?;
+    let total = all.len() as u64;
     ensure!(
         total == end && all.last() == Some(&end),
         "the files contain {total} of {end} events: {all:?}"

@@ -54,7 +54,8 @@ fn usage_has_no_gap_and_no_double_count_when_the_coordinator_is_killed() -> Resu
         .context("the tenant is awake")?;
 
     let report = wait_for_report(&installation, |report| report.metered_until > asleep)?;
-    let (total, between) = (&report.total, |start, end: Timestamp| end.since(start).as_secs());
+    let total = &report.total;
+    let between = |start, end: Timestamp| end.since(start).as_secs();
     ensure!(
         quantity(total, ControlPlane) == between(placed, asleep),
         "{placed} to {asleep}: {report:?}"

@@ -32,7 +32,8 @@ pub struct Mirror {
 impl Mirror {
     /// Serves the files in `tools`, whose kubelet has `version`.
     pub fn start(tools: &Path, address: std::net::Ipv4Addr, version: &str) -> Result<Self> {
-        let (dir, arch) = (tempfile::tempdir()?, local_architecture());
+        let dir = tempfile::tempdir()?;
+        let arch = local_architecture();
         let indexes = Command::new("sh")
             .args(["-ec", PREPARE])
             .arg(tools)

@@ -36,14 +36,16 @@ struct Fixture {
 
 impl Fixture {
     fn start() -> Result<Self> {
-        let (machine, journey) = (Machine::new()?, Journey::start()?);
+        let machine = Machine::new()?;
+        let journey = Journey::start()?;
         journey.create_tenant("privateNodes: {enabled: true}", "0")?;
         let version = journey.wait_for(
             MANAGEMENT,
             "get vci real -n p-default -o=jsonpath={.status.kubernetesVersion}",
             "1.",
         )?;
-        let (tools, version) = (local_node_dir(), version.trim_start_matches('v'));
+        let tools = local_node_dir();
+        let version = version.trim_start_matches('v');
         let mirror = Mirror::start(&tools.with_file_name("addons"), journey.0.ip(9, 1), version)?;
         let link = r#"mkdir -p stock/images && ln -s "$0/bin" "$0/../stock/root" stock &&
             ln -s "$0/images/pause.tar" stock/images"#;
@@ -98,7 +100,8 @@ impl Fixture {
 
     /// The user corrects one fault after another, and runs the same command again.
     fn own_machine_reports_each_fault(&self) -> Result<()> {
-        let (journey, id) = (&self.journey, format!("{}-stock", std::process::id()));
+        let journey = &self.journey;
+        let id = format!("{}-stock", std::process::id());
         let mut values = self.values();
         values["privateNodes"]["kubelet"]["config"]["imageGCLowThresholdPercent"] = json!(200);
         self.update(&values)?;
@@ -143,7 +146,9 @@ impl Fixture {
     }
 
     fn pool_pauses_after_a_fault_and_then_runs_a_pod(&self) -> Result<()> {
-        let (journey, mut provider, mut values) = (&self.journey, provider(&self.machine)?, self.values());
+        let journey = &self.journey;
+        let mut provider = provider(&self.machine)?;
+        let mut values = self.values();
         let spec = &mut provider["spec"];
         spec["properties"]["local.hanse.dev/script"] = json!(repo_path(SCRIPT));
         spec["properties"]["local.hanse.dev/tools"] = json!(journey.0.scratch_path("stock"));

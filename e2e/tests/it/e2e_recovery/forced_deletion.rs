@@ -24,7 +24,8 @@ fn tenant_on_a_dead_host_is_deleted_by_force_and_removed_when_the_host_returns()
     );
     installation.hanse("start eu")?;
     eventually("the host to remove the tenant", || {
-        let (sockets, processes) = (installation.store_sockets(), installation.tenant_processes("eu")?);
+        let sockets = installation.store_sockets();
+        let processes = installation.tenant_processes("eu")?;
         ensure!(sockets.is_empty() && processes.is_empty(), "{processes:?}");
         let tenants = installation.region_dir("eu").join("agent/tenants");
         ensure!(std::fs::read_dir(tenants)?.next().is_none(), "its files remain");

@@ -137,7 +137,8 @@ fn one_survivor_recovers_the_installation_and_locks_out_the_others() -> Result<(
     refused(installation, &recover[..4], "a quorum is reachable")?;
     write(installation, &shop, "lost")?;
     eventually("the move", || installation.hanse("move shop --to eu"))?;
-    let (lost_revision, lost_position) = (write(installation, &shop, "lost-too")?, position(installation)?);
+    let lost_revision = write(installation, &shop, "lost-too")?;
+    let lost_position = position(installation)?;
     for region in ["eu", "ap"] {
         installation.process("server", region)?.kill()?;
     }

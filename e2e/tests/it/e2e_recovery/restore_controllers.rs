@@ -28,7 +28,8 @@ fn wait_for_pods(
             .collect())
     };
     eventually(what, || -> Result<Names> {
-        let (pods, endpoints) = (names(PODS)?, names(ENDPOINTS)?);
+        let pods = names(PODS)?;
+        let endpoints = names(ENDPOINTS)?;
         ensure!(
             is_expected(&pods) && pods == endpoints,
             "pods {pods:?}, endpoints {endpoints:?}"

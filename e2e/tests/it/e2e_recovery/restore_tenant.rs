@@ -86,7 +86,8 @@ fn check_restored(installation: &Installation, context: &str) -> Result<()> {
 /// Checks that the audit log records the start and the end of the upload.
 fn check_audited(installation: &Installation) -> Result<()> {
     let listed = installation.json("audit list --verb restore")?.to_string();
-    let (started, ended) = (listed.contains("RequestReceived"), listed.contains("ResponseComplete"));
+    let started = listed.contains("RequestReceived");
+    let ended = listed.contains("ResponseComplete");
     ensure!(started && ended && listed.contains("hurt"), "{listed}");
     Ok(())
 }
@@ -94,10 +95,8 @@ fn check_audited(installation: &Installation) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_tenant_is_restored_while_another_writes() -> Result<()> {
     let installation = Installation::up()?;
-    let (damaged, healthy) = (
-        installation.create_tenant("hurt", "us")?,
-        installation.create_tenant("well", "eu")?,
-    );
+    let damaged = installation.create_tenant("hurt", "us")?;
+    let healthy = installation.create_tenant("well", "eu")?;
     create_objects(&installation, &damaged)?;
     installation.write("good", "correct horse battery staple\n")?;
     installation.json("backup create all.backup --passphrase-file good")?;

@@ -62,7 +62,8 @@ fn check_store_errors_are_forwarded(installation: &Installation) -> Result<()> {
     installation.kubectl(MANAGEMENT, &patch)?;
     let file = installation.scratch_path("large");
     std::fs::write(&file, "v".repeat(1_000_000))?;
-    let (from, mut created) = (format!("--from-file={}", file.display()), 0);
+    let from = format!("--from-file={}", file.display());
+    let mut created = 0;
     eventually("a full store", || {
         created += 1;
         let name = format!("more-{created}");

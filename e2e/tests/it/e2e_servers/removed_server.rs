@@ -55,10 +55,8 @@ async fn check_forged_servers_are_denied(installation: &Installation) -> Result<
 
 /// Runs an agent with a forged certificate for a cluster that has never had one.
 fn check_forged_agent_is_rejected(installation: &Installation) -> Result<()> {
-    let (dir, forged) = (
-        installation.scratch_path("g"),
-        forge(installation, "hanse://agent/ghost")?,
-    );
+    let dir = installation.scratch_path("g");
+    let forged = forge(installation, "hanse://agent/ghost")?;
     fs::create_dir(&dir)?;
     for (name, text) in [
         ("ca.pem", forged.ca),
@@ -68,14 +66,17 @@ fn check_forged_agent_is_rejected(installation: &Installation) -> Result<()> {
     ] {
         fs::write(dir.join(name), text)?;
     }
-    let (config, log, path) = (dir.join("agent.toml"), dir.join("log"), path_arg(&dir));
+    let config = dir.join("agent.toml");
+    let log = dir.join("log");
+    let path = path_arg(&dir);
     let block = installation.block();
     let text = format!(
         "cluster = 'ghost'\ndata_dir = '{path}'\nca_file = '{path}/ca.pem'\nlisten_address = '127.{block}.9.1'\n\
          server = [{{ name = 'eu-1', region = 'eu', address = '127.{block}.1.1:8445' }}]\n"
     );
     fs::write(&config, text)?;
-    let (mut command, output) = (installation.hanse_command(), File::create(&log)?);
+    let mut command = installation.hanse_command();
+    let output = File::create(&log)?;
     command.args(["agent", "--config", path_arg(&config)]);
     let _agent = Background(command.stdout(output.try_clone()?).stderr(output).spawn()?);
     wait_for_text("the servers refuse this agent", || Ok(fs::read_to_string(&log)?))

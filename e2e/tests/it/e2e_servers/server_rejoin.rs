@@ -106,7 +106,8 @@ fn check_second_loss_stops(installation: &Installation, region: &str, data: &Pat
 
 /// Checks that the server cannot start from its old data, with or without the watermark.
 fn check_old_id_rejected(installation: &Installation, region: &str, data: &Path) -> Result<()> {
-    let (lost_data, new) = (data.join("lost-data"), data.join("new"));
+    let lost_data = data.join("lost-data");
+    let new = data.join("new");
     fs::create_dir(&new)?;
     for part in ["store", "raft", "rejoined.json"] {
         fs::rename(data.join(part), new.join(part))?;
@@ -204,7 +205,8 @@ async fn check_rejoin_after_log_loss(
 async fn server_that_lost_entries_rejoins_without_a_failed_request() -> Result<()> {
     let installation = Installation::up()?;
     let (region, leader) = pick_regions(&installation)?;
-    let (name, data): (String, PathBuf) = (format!("{region}-1"), installation.region_dir(region).join("server"));
+    let name: String = format!("{region}-1");
+    let data: PathBuf = installation.region_dir(region).join("server");
     let mut load = management_writes(&installation.client(&format!("{MANAGEMENT}_{leader}")).await?, "m");
     check_rejoin_after_log_loss(&installation, &mut load, (region, &name), &data).await?;
     check_second_loss_stops(&installation, region, &data)?;

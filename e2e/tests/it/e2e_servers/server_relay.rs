@@ -16,7 +16,8 @@ const HIDDEN: [(&str, u8); 2] = [("eu", 1), ("us", 2)];
 fn hide_servers(installation: &Installation) -> Result<()> {
     for (region, byte) in HIDDEN {
         let file = installation.region_dir(region).join("server.toml");
-        let (mut config, ip) = (fs::read_to_string(&file)?, installation.ip(byte, 1));
+        let mut config = fs::read_to_string(&file)?;
+        let ip = installation.ip(byte, 1);
         for key in ["gateway = \"https://", "tunnel = \""] {
             config = config.replace(&format!("{key}{ip}:8"), &format!("{key}{ip}:9"));
         }
@@ -63,7 +64,8 @@ fn through(installation: &Installation, byte: u8) -> String {
 }
 
 fn check_requests(installation: &Installation, context: &str) -> Result<()> {
-    let (eu, us) = (through(installation, 1), through(installation, 2));
+    let eu = through(installation, 1);
+    let us = through(installation, 2);
     let watch = [&eu, "get", "pods", "--watch", "-o=name", "--request-timeout=120s"];
     let mut watch = installation
         .kubectl_command(context, &watch)

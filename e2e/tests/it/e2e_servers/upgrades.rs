@@ -62,7 +62,8 @@ pub(crate) fn wait_for_level(installation: &Installation, (_, level): Release) -
 fn reads(client: &kube::Client, path: &'static str) -> WriteLoad {
     let client = client.clone();
     let read = move |_| {
-        let (client, request) = (client.clone(), http::Request::get(path).body(Vec::new()).unwrap());
+        let client = client.clone();
+        let request = http::Request::get(path).body(Vec::new()).unwrap();
         let failed = |error: kube::Error| WriteOutcome::Failed(format!("GET: {error}"));
         async move {
             client

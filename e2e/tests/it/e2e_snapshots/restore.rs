@@ -118,10 +118,8 @@ async fn check_interrupted_restore(command: impl Fn(&str) -> String) -> Result<(
 fn restore_and_clone_grant_no_quota_credential_or_revoked_secret() -> Result<()> {
     const COPY: &str = "hanse_copy_default";
     let installation = Installation::up_with_regions(&["eu"])?;
-    let (ann, bob) = (
-        installation.add_user("ann", "user")?,
-        installation.add_user("bob", "user")?,
-    );
+    let ann = installation.add_user("ann", "user")?;
+    let bob = installation.add_user("bob", "user")?;
     let admin = |line: &str| installation.hanse(line);
     let inside = |context: &str, line: &str| installation.kubectl(context, line);
     let data = |context: &str, name: &str| inside(context, &format!("get secret {name} -o=jsonpath={{.data}}"));
@@ -149,7 +147,8 @@ fn restore_and_clone_grant_no_quota_credential_or_revoked_secret() -> Result<()>
         ensure!(!data(WORK, "synced")?.is_empty() && !data(WORK, "token")?.is_empty());
         Ok(())
     })?;
-    let (stored_token, token) = (data(WORK, "token")?, inside(WORK, "create token default")?);
+    let stored_token = data(WORK, "token")?;
+    let token = inside(WORK, "create token default")?;
     let review =
         json!({ "apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": { "token": token.trim() } });
     let accepts_token =

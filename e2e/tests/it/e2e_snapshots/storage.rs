@@ -11,7 +11,9 @@ use hanse_testkit::blocking::eventually;
 #[tokio::test(flavor = "multi_thread")]
 async fn s3_conforms_and_its_failures_are_explained() -> Result<()> {
     let s3 = S3Server::start();
-    let (keys, url, allowed) = (S3Server::credentials(), s3.url(""), Some(s3.address()));
+    let keys = S3Server::credentials();
+    let url = s3.url("");
+    let allowed = Some(s3.address());
     conformance::run(&s3.url("a/prefix"), &Credentials::parse(&keys)?).await?;
     eventually("the end of all uploads", || {
         let uploads = s3.request("GET", "?uploads=")?;

@@ -120,7 +120,8 @@ async fn earlier_build_is_upgraded_under_load() -> Result<()> {
     };
     let before = survivors()?;
     // All clients keep the contexts that the old CLI has written.
-    let (tenant, management) = (site.client(WORK).await?, site.client(MANAGEMENT).await?);
+    let tenant = site.client(WORK).await?;
+    let management = site.client(MANAGEMENT).await?;
     let config_maps = Informer::start(&site, WORK, "configmaps.v1.").await?;
     let projects = Informer::start(&site, MANAGEMENT, "projects.v1.management.loft.sh").await?;
     let mut loads = [

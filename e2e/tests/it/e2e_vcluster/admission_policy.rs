@@ -125,7 +125,8 @@ fn case(line: &str) -> Option<(String, &str)> {
 fn managed_namespace_admits_only_what_the_operator_allows() -> Result<()> {
     let (admin, member) = start("space-policy")?;
     let namespace = member.run("kubectl config view --minify -o jsonpath={..namespace}")?;
-    let (namespace, host) = (namespace.trim(), format!("kubectl --context {CLUSTER}"));
+    let namespace = namespace.trim();
+    let host = format!("kubectl --context {CLUSTER}");
     // A vCluster's syncer has more permissions than the role admin.
     admin.run(&format!(
         "{host} -n {namespace} create rolebinding all --clusterrole cluster-admin --user hanse:space-user:space-policy

@@ -16,8 +16,10 @@ fn write_during(admin: &Installation, disruption: impl FnOnce() -> Result<()> + 
     let client = runtime.block_on(admin.client(admin.run("kubectl config current-context")?.trim()))?;
     let api = Api::<ConfigMap>::namespaced(client, "default");
     std::thread::scope(|scope| {
-        let (disruption, started) = (scope.spawn(disruption), Instant::now());
-        let (mut count, mut failures) = (0_u32, Vec::new());
+        let disruption = scope.spawn(disruption);
+        let started = Instant::now();
+        let mut count = 0_u32;
+        let mut failures = Vec::new();
         while !disruption.is_finished() {
             count += 1;
             let patch = Patch::Merge(json!({ "data": { "count": count.to_string() } }));

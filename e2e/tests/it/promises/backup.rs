@@ -142,7 +142,8 @@ fn check_audit_export(installation: &Installation) -> Result<()> {
 
 /// Checks that `audit follow` shows events that occur after it starts.
 fn check_audit_follow(installation: &Installation) -> Result<()> {
-    let (mut follow, output) = (installation.hanse_command(), installation.scratch_path("followed"));
+    let mut follow = installation.hanse_command();
+    let output = installation.scratch_path("followed");
     follow.args("audit follow --resource users --verb create -o json".split(' '));
     let _follow = Background(follow.stdout(fs::File::create(&output)?).spawn()?);
     let mut created = 0;

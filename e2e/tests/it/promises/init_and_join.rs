@@ -46,7 +46,8 @@ fn check_no_second_installation(machines: &mut Machines) -> Result<()> {
 
 /// Checks that only the first holder of a valid server token receives the keys.
 fn check_server_join(machines: &mut Machines) -> Result<()> {
-    let (join, create) = (machines.join(2, 1), "server token create --region r2 > token");
+    let join = machines.join(2, 1);
+    let create = "server token create --region r2 > token";
     let expiring = machines.run("server token create --region r2 --ttl 1s")?;
     machines.run("agent token create --cluster other --region r1 > token")?;
     machines.fails(&join, "not for a server")?;

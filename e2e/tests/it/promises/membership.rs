@@ -145,7 +145,8 @@ async fn cluster_grows_to_three_and_shrinks_to_one_without_a_failed_request() ->
     check_removed_server_exits(&installation, &mut us)?;
     check_removed_key_rejected(&installation, &us)?;
     load.wait_for_acks(ACKS_PER_PHASE).await?;
-    let (long_timeout, ignore_not_found) = ("--request-timeout=60s", "--ignore-not-found");
+    let long_timeout = "--request-timeout=60s";
+    let ignore_not_found = "--ignore-not-found";
     let delete = ["delete", "servers.hanse.dev", "ap-1", long_timeout, ignore_not_found];
     eventually("the deletion", || installation.management(&delete))?;
     wait_for_voters(&installation, &["eu-1"])?;

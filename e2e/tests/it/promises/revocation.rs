@@ -266,7 +266,8 @@ async fn open_all_sessions(installation: &Installation, apis: &AccessApis, conte
         sessions.forward.wait_for_line("Forwarding from")?;
     }
     // Watches print nothing when they start, so modify the watched objects until they do.
-    let (mut number, mut silent) = (0, Vec::from_iter(all.iter().flat_map(|sessions| &sessions.watches)));
+    let mut number = 0;
+    let mut silent = Vec::from_iter(all.iter().flat_map(|sessions| &sessions.watches));
     eventually("an event in every watch", || {
         number += 1;
         installation.management(&format!("label --overwrite {TENANTS} work n={number}"))?;
@@ -318,10 +319,8 @@ fn agent_sessions(installation: &Installation) -> Result<Vec<String>> {
 
 /// Waits until exactly `agents` are connected, each to all servers.
 fn wait_for_agents(installation: &Installation, agents: &[&str]) -> Result<()> {
-    let (started, expected) = (
-        Instant::now(),
-        Vec::from_iter(agents.iter().flat_map(|agent| [*agent; 3])),
-    );
+    let started = Instant::now();
+    let expected = Vec::from_iter(agents.iter().flat_map(|agent| [*agent; 3]));
     eventually_within("the agents", REVOCATION_LIMIT, || {
         let found = agent_sessions(installation)?;
         ensure!(found == expected, "{found:?}");

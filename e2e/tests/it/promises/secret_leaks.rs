@@ -89,7 +89,8 @@ fn secret_of(key: &str) -> Result<String> {
 
 /// Uses every kind of secret. Returns the generated secrets and the output of the commands that were meant to fail.
 fn use_secrets(installation: &Installation) -> Result<(Vec<String>, Vec<u8>)> {
-    let (mut secrets, mut errors) = (Vec::new(), Vec::new());
+    let mut secrets = Vec::new();
+    let mut errors = Vec::new();
     installation.hanse(&["user", "create", PUBLIC_MARKER])?;
     for args in [
         &["key", "create", "ci", "--display-name", PUBLIC_MARKER][..],

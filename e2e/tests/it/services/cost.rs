@@ -72,7 +72,8 @@ fn usage_is_priced_outlives_its_project_and_is_visible_only_to_members() -> Resu
             "/kubernetes/management/apis/hanse.dev/v1/costreports/project?start={}{query}",
             report.start
         );
-        let (key, url) = (key.trim(), installation.url());
+        let key = key.trim();
+        let url = installation.url();
         let text = installation.management(&format!("--token {key} --server {url} get --raw {path}"))?;
         let report: CostReport = serde_json::from_str(&text)?;
         Ok(report.rows.into_iter().map(|row| row.account.project).collect())

@@ -35,10 +35,8 @@ pub fn argo_client(installation: &Installation, kubectl: &str, file: &str) -> Re
     let data = serde_json::from_str::<Secret>(&secret)?.data.context("no data")?;
     ensure!(data["name"].0 == b"shop.staging");
     let config: Value = serde_json::from_slice(&data["config"].0)?;
-    let (server, ca) = (
-        std::str::from_utf8(&data["server"].0)?,
-        &config["tlsClientConfig"]["caData"],
-    );
+    let server = std::str::from_utf8(&data["server"].0)?;
+    let ca = &config["tlsClientConfig"]["caData"];
     let kubeconfig = json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "argo",
         "clusters": [{ "name": "argo", "cluster": { "server": server, "certificate-authority-data": ca } }],

@@ -118,7 +118,8 @@ mod e2e_monitoring {
     async fn a_stopping_server_exports_its_spans_over_grpc_with_tls() -> Result<()> {
         let installation = Installation::new()?;
         let now = SystemClock::shared().wall();
-        let (ca, ca_file) = (Ca::generate("collector", 1, now)?, installation.scratch_path("ca.pem"));
+        let ca = Ca::generate("collector", 1, now)?;
+        let ca_file = installation.scratch_path("ca.pem");
         std::fs::write(&ca_file, ca.cert_pem())?;
         let spec = LeafSpec {
             common_name: "localhost".to_owned(),
@@ -129,7 +130,8 @@ mod e2e_monitoring {
         };
         let leaf = ca.issue(&spec, now)?;
         let tls = ServerTlsConfig::new().identity(Identity::from_pem(&leaf.cert, &leaf.key));
-        let (collector, listener) = (Collector::default(), TcpListener::bind("127.0.0.1:0").await?);
+        let collector = Collector::default();
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
         let endpoint = format!("https://{}", listener.local_addr()?);
         let service = TraceServiceServer::new(collector.clone());
         let router = Server::builder().tls_config(tls)?.add_service(service);

@@ -63,7 +63,8 @@ async fn files_are_private_and_encrypted_and_every_change_is_detected() -> Resul
 #[tokio::test]
 async fn old_backup_cannot_pose_as_a_newer_one() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (storage, folder) = (directory(dir.path()), dir.path().join("backups"));
+    let storage = directory(dir.path());
+    let folder = dir.path().join("backups");
     let old = add_backup(&storage, 0, Contents::default()).await?.name;
     let new = "20300101T000000Z-0";
     fs::copy(folder.join(format!("{old}.age")), folder.join(format!("{new}.age")))?;
@@ -149,7 +150,8 @@ async fn backup_is_kept_if_the_one_that_would_replace_it_was_modified() -> Resul
 
 #[test]
 fn project_storage_cannot_use_the_servers_files_identity_or_network() {
-    let (keys, azure) = (S3Server::credentials(), "https://a.blob.core.windows.net/c");
+    let keys = S3Server::credentials();
+    let azure = "https://a.blob.core.windows.net/c";
     for (url, secret, expected) in [
         ("/tmp", keys.as_str(), "must have the form"),
         ("file:///tmp", &keys, "must have the form"),
@@ -197,7 +199,8 @@ async fn hostile_service_cannot_redirect_flood_or_leak() -> Result<()> {
         (status, [("location", "/b/fine"), ("etag", "1")], body)
     };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-    let (address, keys) = (listener.local_addr()?, S3Server::credentials());
+    let address = listener.local_addr()?;
+    let keys = S3Server::credentials();
     tokio::spawn(axum::serve(listener, axum::Router::new().fallback(respond)).into_future());
     let storage = for_project(&format!("s3://b?endpoint=http://{address}"), &keys, Some(address))?;
     let file = storage.put("fine", content(1)).await?;

@@ -179,7 +179,8 @@ async fn check_unread_watches(cluster: &StoreCluster) -> Result<()> {
         (0..UNREAD_WATCHES).map(|_| create("large", 1)).collect(),
     )
     .await?;
-    let (started, mut peak) = (Instant::now(), before);
+    let started = Instant::now();
+    let mut peak = before;
     while started.elapsed() < Duration::from_secs(6) {
         check_put_is_served(&cluster.channel(0)?).await?;
         peak = peak.max(memory_mib(&process));
@@ -219,7 +220,8 @@ async fn check_unread_lists(cluster: &StoreCluster) -> Result<()> {
     }
     let process = [cluster.pid(0)?];
     let before = memory_mib(&process);
-    let (mut unread, mut peak) = (Vec::new(), before);
+    let mut unread = Vec::new();
+    let mut peak = before;
     for _ in 0..LISTS {
         unread.push(start_unread_list(cluster.channel(0)?).await?);
         peak = peak.max(memory_mib(&process));
@@ -295,10 +297,8 @@ async fn excessive_requests_are_rejected_like_etcd_or_bounded() -> Result<()> {
     };
     let mut cluster = StoreCluster::start(StoreKind::Hanse, &programs, 1).await?;
     let etcd = StoreCluster::start(StoreKind::Etcd, &programs, 1).await?;
-    let (ours, theirs) = (
-        rejection_messages(&cluster.channel(0)?).await?,
-        rejection_messages(&etcd.channel(0)?).await?,
-    );
+    let ours = rejection_messages(&cluster.channel(0)?).await?;
+    let theirs = rejection_messages(&etcd.channel(0)?).await?;
     drop(etcd);
     if ours != theirs {
         bail!("the rejections differ\nHanse: {ours:#?}\netcd: {theirs:#?}");

@@ -65,7 +65,8 @@ async fn watch_created_during_an_election_is_not_rejected() -> Result<()> {
     let leader = cluster.leader().await?;
     let term = watch(cluster.channel(leader)?).await?.context("there is no leader")?;
     let [first, second] = [1, 2].map(|step| cluster.channel((leader + step) % MEMBERS));
-    let (first, second) = (first?, second?);
+    let first = first?;
+    let second = second?;
     cluster.kill(leader)?;
     tokio::try_join!(
         watch_until(&first, |created| created > Some(term)),

@@ -87,7 +87,8 @@ async fn project_user_upgrades_and_rolls_back_without_a_failed_request() -> Resu
     fails("upgrade old --kubernetes 1.34", REMOVED_API)?;
     ann.hanse("wake old")?;
 
-    let (client, stop) = (ann.client(CONTEXT).await?, Arc::new(AtomicBool::new(false)));
+    let client = ann.client(CONTEXT).await?;
+    let stop = Arc::new(AtomicBool::new(false));
     ensure!(client.apiserver_version().await?.minor == "33");
     let requests = tokio::spawn(send_requests(client.clone(), stop.clone()));
 
@@ -108,7 +109,8 @@ async fn project_user_upgrades_and_rolls_back_without_a_failed_request() -> Resu
     // The replaced controller manager, scheduler and kwok work with the new API server.
     ann.kubectl(CONTEXT, "create deployment web --image=nginx")?;
     ann.kubectl(CONTEXT, "rollout status deployment/web --timeout=3m")?;
-    let (mut processes, old) = (installation.tenant_processes("eu")?, uid(&installation, "old")?);
+    let mut processes = installation.tenant_processes("eu")?;
+    let old = uid(&installation, "old")?;
     processes.retain(|name, _| name.starts_with(&old));
     ensure!(processes.len() == 4, "{processes:?}");
     succeeds("logs old --tail 1000", "v1.34.")?;

@@ -47,7 +47,8 @@ fn secret_container<'a>(kind: &dyn Kind, object: &'a mut Value) -> &'a mut Map<S
 }
 
 fn seal_error(kind: &dyn Kind, object: &Value, error: &dyn std::fmt::Display) -> Box<Status> {
-    let (resource, name) = (kind.names().plural, object::name(object));
+    let resource = kind.names().plural;
+    let name = object::name(object);
     tracing::error!(kind = resource, name, %error, "cannot seal or unseal a secret");
     let message = format!("the secret part of {resource} {name:?} cannot be read or written: {error}");
     Box::new(Status::new(Reason::InternalError, message))

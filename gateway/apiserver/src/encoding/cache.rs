@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn identical_lines_are_encoded_once() {
-        let (cache, stored) = (EncodeCache::default(), Bytes::from("an object"));
+        let cache = EncodeCache::default();
+        let stored = Bytes::from("an object");
         let now = Timestamp::from_millis;
         let line = |form, first, millis| LineKey::new("ADDED", 7, &renderer(form), first, now(millis));
         let encode_count = |line, stored: &Bytes| {

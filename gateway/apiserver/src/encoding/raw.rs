@@ -73,7 +73,8 @@ pub(crate) struct ObjectPrefix(String);
 impl ObjectPrefix {
     pub(crate) fn for_kind(kind: &dyn Kind) -> Self {
         let names = kind.names();
-        let (version, kind) = (api_version(names), names.kind);
+        let version = api_version(names);
+        let kind = names.kind;
         Self(format!(r#"{{"apiVersion":"{version}","kind":"{kind}","metadata":{{"#))
     }
 

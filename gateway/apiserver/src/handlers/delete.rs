@@ -181,7 +181,8 @@ pub async fn prepare(
     options: &DeleteOptions,
     principal: Option<&Principal>,
 ) -> ApiResult<(Deletion, Vec<Op>)> {
-    let (kind, stored) = (object_ref.kind, object_ref.read(&server.backend).await?);
+    let kind = object_ref.kind;
+    let stored = object_ref.read(&server.backend).await?;
     let (current, policy) = match undecodable::try_present(&server.backend, kind, &stored) {
         Ok(current) => (current, options.policy),
         // A propagation policy would store the placeholder as a valid object until its dependents are gone.

@@ -186,7 +186,8 @@ pub async fn collect(
         None => None,
     };
     let mut source = plan.map_or(ListSource::Scan(page), ListSource::Indexed);
-    let (mut items, mut meta) = (Vec::new(), ListMeta::default());
+    let mut items = Vec::new();
+    let mut meta = ListMeta::default();
     'pages: while let Some(list) = source
         .read(&server.backend, kind, scope)
         .await

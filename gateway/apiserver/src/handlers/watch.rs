@@ -462,14 +462,13 @@ impl Watcher {
 
     /// Encodes an event, using the cache shared with other watches.
     fn encode_event(&self, event_type: &'static str, item: Item) -> ApiResult<Bytes> {
-        let (first, now) = (self.first, self.filter.server.backend.clock.wall());
+        let first = self.first;
+        let now = self.filter.server.backend.clock.wall();
         let Item::Stored(StoredObject { value, revision, .. }) = &item else {
             return self.encoder.event(event_type, item, first, now);
         };
-        let (value, line) = (
-            value.clone(),
-            LineKey::new(event_type, *revision, &self.renderer, first, now),
-        );
+        let value = value.clone();
+        let line = LineKey::new(event_type, *revision, &self.renderer, first, now);
         let encode = || self.encoder.event(event_type, item, first, now);
         self.filter.server.caches.events.line(line, &value, encode)
     }

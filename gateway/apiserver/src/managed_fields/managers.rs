@@ -370,11 +370,9 @@ mod tests {
 
     #[test]
     fn two_managers_share_an_object() {
-        let (node, ann, bob) = (
-            project(),
-            manager(Operation::Apply, "ann"),
-            manager(Operation::Apply, "bob"),
-        );
+        let node = project();
+        let ann = manager(Operation::Apply, "ann");
+        let bob = manager(Operation::Apply, "bob");
         let first = object(json!({ "displayName": "A" }), json!({ "x": "1" }));
         let (live, managed) = ManagedFields::default()
             .apply(&context(node, 1), &json!({}), &first, &ann, false)
@@ -411,7 +409,8 @@ mod tests {
     /// Pruning the last label must not prune the rest of `metadata`.
     #[test]
     fn pruning_the_last_label_keeps_the_name() {
-        let (node, ann) = (project(), manager(Operation::Apply, "ann"));
+        let node = project();
+        let ann = manager(Operation::Apply, "ann");
         let spec = json!({ "displayName": "A" });
         let labelled = object(spec.clone(), json!({ "x": "1" }));
         let (live, managed) = ManagedFields::default()
@@ -428,11 +427,9 @@ mod tests {
 
     #[test]
     fn updates_take_ownership_of_changed_fields() {
-        let (node, ann, cli) = (
-            project(),
-            manager(Operation::Apply, "ann"),
-            manager(Operation::Update, "cli"),
-        );
+        let node = project();
+        let ann = manager(Operation::Apply, "ann");
+        let cli = manager(Operation::Update, "cli");
         let first = object(json!({ "displayName": "A" }), json!({}));
         let (live, managed) = ManagedFields::default()
             .apply(&context(node, 1), &json!({}), &first, &ann, false)

@@ -263,7 +263,8 @@ mod tests {
     proptest! {
         #[test]
         fn set_operations_are_consistent(a in any_set(), b in any_set()) {
-            let (both, only) = (a.intersection(&b), a.difference(&b));
+            let both = a.intersection(&b);
+            let only = a.difference(&b);
             prop_assert_eq!(both.clone().union(&only), a.clone());
             prop_assert!(only.intersection(&b).is_empty());
             prop_assert_eq!(&a.clone().union(&b), &b.clone().union(&a));

@@ -133,7 +133,8 @@ pub(crate) fn compare(node: &SchemaNode, old: &Value, new: &Value) -> Comparison
     let empty = Map::new();
     let map = |value: &Value| value.as_object().map(Map::len);
     let mut comparison = Comparison::default();
-    let (old_items, new_items) = (old.as_object().unwrap_or(&empty), new.as_object().unwrap_or(&empty));
+    let old_items = old.as_object().unwrap_or(&empty);
+    let new_items = new.as_object().unwrap_or(&empty);
     if map(old).is_some() || map(new).is_some() {
         let mut keys: Vec<&String> = old_items.keys().chain(new_items.keys()).collect();
         keys.sort();
@@ -153,7 +154,8 @@ pub(crate) fn compare(node: &SchemaNode, old: &Value, new: &Value) -> Comparison
         let items = value.as_array().and_then(|l| items(node, l));
         items.map(|(_, all)| all.into_iter().map(|(e, v)| (e, v.clone())).collect::<BTreeMap<_, _>>())
     };
-    let (old_items, new_items) = (list(old).unwrap_or_default(), list(new).unwrap_or_default());
+    let old_items = list(old).unwrap_or_default();
+    let new_items = list(new).unwrap_or_default();
     let inner = match node {
         SchemaNode::List(inner, _) => inner,
         _ => ANY,
@@ -236,7 +238,8 @@ fn merge_items(node: &SchemaNode, old: &[(PathElement, &Value)], new: &[(PathEle
     let in_old: BTreeMap<&PathElement, &Value> = old.iter().map(|(e, v)| (e, *v)).collect();
     let in_new: BTreeMap<&PathElement, &Value> = new.iter().map(|(e, v)| (e, *v)).collect();
     let mut shared = new.iter().map(|(e, _)| e).filter(|e| in_old.contains_key(e)).peekable();
-    let (mut left, mut right) = (old.iter().peekable(), new.iter().peekable());
+    let mut left = old.iter().peekable();
+    let mut right = new.iter().peekable();
     let mut merged = Vec::new();
     loop {
         if let Some((element, value)) = left.peek() {
@@ -405,10 +408,8 @@ mod tests {
             "items": { "type": "object", "x-kubernetes-map-type": "atomic", "properties": {
                 "id": { "type": "string" }, "size": { "type": "string" } } } }),
         );
-        let (old, new) = (
-            json!([{ "id": "a", "size": "1", "more": "x" }]),
-            json!([{ "id": "a", "size": "2" }]),
-        );
+        let old = json!([{ "id": "a", "size": "1", "more": "x" }]);
+        let new = json!([{ "id": "a", "size": "2" }]);
         assert_eq!(fields_of(&node, &old).encode(), json!({ "k:{\"id\":\"a\"}": {} }));
         assert_eq!(merge(&node, &old, &new), new);
         let found = compare(&node, &old, &new);

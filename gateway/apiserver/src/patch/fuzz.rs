@@ -152,7 +152,8 @@ fn naive(doc: &Value, operation: &Value) -> Option<Value> {
         }
         "copy" => edit(doc, &path?, &Edit::Add(get(doc, &from()?)?)),
         "move" => {
-            let (from, path) = (from()?, path?);
+            let from = from()?;
+            let path = path?;
             if path.len() > from.len() && path.starts_with(&from) {
                 return None;
             }

@@ -126,7 +126,8 @@ impl EventTranscoder {
 
 /// Encodes a watch event with its length prefix.
 fn encode_event(message: &Message, value: &Value) -> Result<Bytes, BoxError> {
-    let (mut raw, mut event) = (Vec::new(), Vec::new());
+    let mut raw = Vec::new();
+    let mut event = Vec::new();
     put_bytes(&mut raw, 1, &encode_object(message, &value["object"]));
     put_bytes(&mut event, 1, value["type"].as_str().unwrap_or_default().as_bytes());
     put_bytes(&mut event, 2, &raw);

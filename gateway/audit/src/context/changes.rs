@@ -75,7 +75,8 @@ pub(super) fn annotate(event: &mut AuditEvent, kind: &KindName, old: &Value, new
 /// Returns the name of the command that has this effect on a tenant cluster or a space.
 fn action(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Option<&'static str> {
     let target = &new.status.placement.requested_cluster;
-    let (was_asleep, is_asleep) = (old.status.is_asleep(), new.status.is_asleep());
+    let was_asleep = old.status.is_asleep();
+    let is_asleep = new.status.is_asleep();
     let is_shared = old.spec.access != new.spec.access || old.spec.extra_access_rules != new.spec.extra_access_rules;
     let actions = [
         ("transfer", old.spec.owner != new.spec.owner),
@@ -115,17 +116,16 @@ fn changed_fields(old: &Value, new: &Value, public: &str) -> Vec<FieldChange> {
     let mut sections = Vec::from_iter(changed_keys(old, new));
     sections.sort_by_key(|section| *section != "spec");
     for section in sections {
-        let (old, new) = (&old[section], &new[section]);
+        let old = &old[section];
+        let new = &new[section];
         if !matches!(section, "spec" | "metadata" | "status") {
             walk(&mut changes, section, [old, new], 0, false);
             continue;
         }
         for field in changed_keys(old, new).filter(|field| section != "metadata" || !ROUTINE_FIELDS.contains(field)) {
             let is_public = section == "spec" && public.split_whitespace().any(|name| name == field);
-            let (path, depth) = (
-                format!("{section}.{field}"),
-                if is_public { PUBLIC_DEPTH - DEPTH } else { 0 },
-            );
+            let path = format!("{section}.{field}");
+            let depth = if is_public { PUBLIC_DEPTH - DEPTH } else { 0 };
             walk(&mut changes, &path, [&old[field], &new[field]], depth, is_public);
         }
     }
@@ -205,13 +205,15 @@ mod tests {
                 "spec": { "quotas": { "project": { "pods": users.len() } }, "members": users, "other": { text: text } },
             })
         };
-        let (old, new) = (object("c4n4ry", &["a", "b"]), object("c4n4ry2", &["b", "c", "d"]));
+        let old = object("c4n4ry", &["a", "b"]);
+        let new = object("c4n4ry2", &["b", "c", "d"]);
         let listed = |kind| Vec::from_iter(described(kind, &old, &new).changes().iter().map(ToString::to_string));
         let hidden = ["spec.members", "spec.other", "spec.quotas", "data", "metadata.labels"];
         for kind in [&NODE_PROVIDERS, &CONFIG_MAPS, &VIRTUAL_CLUSTER_INSTANCES] {
             assert_eq!(listed(kind), hidden);
         }
-        let (members, pods) = (r#"spec.members: "a" -> "c", "d""#, "spec.quotas.project.pods: 2 -> 3");
+        let members = r#"spec.members: "a" -> "c", "d""#;
+        let pods = "spec.quotas.project.pods: 2 -> 3";
         assert_eq!(
             listed(&PROJECTS),
             [members, "spec.other", pods, "data", "metadata.labels"]

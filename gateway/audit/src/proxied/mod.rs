@@ -59,7 +59,8 @@ impl ProxyRecorder {
     /// Creates a recorder with the same policy and metrics, and with a buffer and budgets of its own.
     #[must_use]
     pub fn with_new_buffer(&self) -> Self {
-        let (policy, clock) = (self.0.policy.clone(), self.0.clock.clone());
+        let policy = self.0.policy.clone();
+        let clock = self.0.clock.clone();
         Self(Arc::new(Shared {
             buffer: Mutex::new(EventBuffer::new(policy.proxied_events_per_minute(), clock.mono())),
             policy,

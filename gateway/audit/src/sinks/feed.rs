@@ -222,7 +222,8 @@ impl Feed {
         stop: CancellationToken,
     ) -> Result<(), BoxError> {
         let mut backoff = Backoff::new(RETRY_DELAY.0, RETRY_DELAY.1);
-        let (mut destination, mut cursor) = (open_sink(), None);
+        let mut destination = open_sink();
+        let mut cursor = None;
         loop {
             let status = tokio::select! {
                 () = stop.cancelled() => return Ok(()),
@@ -306,7 +307,8 @@ impl Feed {
         self.metrics.delivered.inc_by(batch.events.len() as u64);
         if batch.missing > 0 {
             self.metrics.lost.inc_by(batch.missing);
-            let (sink, events) = (&self.name, batch.missing);
+            let sink = &self.name;
+            let events = batch.missing;
             tracing::error!(
                 sink,
                 events,

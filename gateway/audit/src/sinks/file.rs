@@ -59,7 +59,8 @@ impl FileWriter {
 impl Sink for FileWriter {
     async fn deliver(&mut self, events: &[Value]) -> Result<(), BoxError> {
         let lines: String = events.iter().map(|event| format!("{event}\n")).collect();
-        let (open, settings) = (Arc::clone(&self.open), self.config.settings.clone());
+        let open = Arc::clone(&self.open);
+        let settings = self.config.settings.clone();
         let now = self.config.clock.wall();
         // The lock is held for the whole write, even if the caller stops waiting.
         let work = move || append(&mut open.lock(), &settings, &lines, now);
@@ -79,7 +80,8 @@ fn append(open: &mut Option<File>, settings: &FileSink, lines: &str, now: Timest
         Some(file) => file,
         None => open_for_append(path)?,
     };
-    let (size, additional) = (file.metadata()?.len(), lines.len() as u64);
+    let size = file.metadata()?.len();
+    let additional = lines.len() as u64;
     let max_bytes = settings.max_mib.saturating_mul(1024 * 1024);
     if size > 0 && size.saturating_add(additional) > max_bytes {
         fs::rename(path, rotated_path(path, now)?)?;
@@ -156,7 +158,8 @@ fn stamp(at: Timestamp) -> String {
 /// Returns the path for the file that is rotated now. It sorts after all existing ones, even if the clock has not
 /// advanced.
 fn rotated_path(path: &Path, now: Timestamp) -> io::Result<PathBuf> {
-    let (existing, (prefix, suffix)) = (rotated_stamps(path)?, rotated_name_parts(path));
+    let existing = rotated_stamps(path)?;
+    let (prefix, suffix) = rotated_name_parts(path);
     let stamp = |n| stamp(now.plus(Duration::from_millis(n)));
     let latest = |stamp: &String| existing.iter().all(|other| other < stamp);
     // If the clock was set back, existing names may be in the future. Use any free name then.

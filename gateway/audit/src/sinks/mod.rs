@@ -152,7 +152,8 @@ pub fn start(
             name: sink.name.clone(),
             metrics: sink_metrics.for_sink(&sink.name),
         };
-        let (name, sink) = (format!("audit sink {}", sink.name), sink.clone());
+        let name = format!("audit sink {}", sink.name);
+        let sink = sink.clone();
         let run = feed.run(move || sink.open(), stop.phase(Phase::Controllers));
         supervisor.spawn(TaskKind::Controller, name, run);
     }

@@ -130,7 +130,8 @@ impl ActivityTracker {
 
     /// Writes one batch. Fails if another server wrote one of its keys concurrently.
     async fn flush_batch(&self, batch: &[(String, Timestamp)], now: Timestamp, all: bool) -> Result<(), ObjectError> {
-        let (mut ops, mut done) = (Vec::new(), Vec::new());
+        let mut ops = Vec::new();
+        let mut done = Vec::new();
         for (name, last) in batch {
             let key = activity_key(name);
             let stored = self.objects.get_local(&key).await?;
@@ -167,10 +168,8 @@ mod tests {
     #[tokio::test]
     async fn concurrent_servers_write_rarely_and_keep_the_last_use() {
         let objects = objects();
-        let (here, there) = (
-            ActivityTracker::new(objects.clone()),
-            ActivityTracker::new(objects.clone()),
-        );
+        let here = ActivityTracker::new(objects.clone());
+        let there = ActivityTracker::new(objects.clone());
         let at = |seconds: i64| Timestamp::from_millis(seconds * 1000);
         // More keys than fit in one transaction.
         let keys: Vec<String> = (0..250).map(|n| format!("k{n}")).collect();

@@ -117,7 +117,8 @@ impl Authenticator {
     /// Validates a key apart from its parent, which it returns.
     async fn validate_one_key(&self, key: &Stored<AccessKey>) -> ApiResult<(ValidKey, Option<KeyReference>)> {
         self.check_lifetime(key).await?;
-        let (owner_name, binding) = (key.spec.owner(), key.spec.binding.as_ref());
+        let owner_name = key.spec.owner();
+        let binding = key.spec.binding.as_ref();
         let binding = binding.ok_or_else(|| invalid("it is not bound to an owner"))?;
         let is_same_owner = |owner: &LiveSubject| owner.uid == binding.owner_uid;
         let owner = self.live_subject(&owner_name).await?.filter(is_same_owner);

@@ -30,7 +30,8 @@ impl ImpersonationRequest {
 /// Returns 400 if the headers are malformed, too many or lack a user.
 pub fn parse_headers(headers: &HeaderMap) -> ApiResult<Option<ImpersonationRequest>> {
     let mut requested = Principal::default();
-    let (mut has_headers, mut user) = (false, None);
+    let mut has_headers = false;
+    let mut user = None;
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (count, (name, value)) in headers
         .iter()

@@ -86,7 +86,8 @@ fn login_spec(backend: &Backend, owner: &AuthenticatedUser, ttl: Duration) -> Ac
 
 /// Gives a key an ID and a secret. Returns the operation that creates it, and the key itself.
 pub(super) fn create_op(backend: &Backend, mut spec: AccessKeySpec) -> ApiResult<(Op, String)> {
-    let (id, secret) = (new_id(backend), backend.rng.token());
+    let id = new_id(backend);
+    let secret = backend.rng.token();
     spec.secret_sha256 = sha256_hex(secret.as_bytes());
     let key = new_object(backend, &id, spec);
     let op = Op::put(ObjectKey::new(&ACCESS_KEYS, "", &id), &key, None)?;

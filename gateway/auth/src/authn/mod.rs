@@ -217,7 +217,8 @@ impl Authenticator {
     }
 
     async fn authenticate_key(&self, presented: &PresentedKey) -> ApiResult<Identity> {
-        let (id, hash) = (presented.id.as_str(), sha256_hex(presented.secret.as_bytes()));
+        let id = presented.id.as_str();
+        let hash = sha256_hex(presented.secret.as_bytes());
         let cache_key = [id.as_bytes(), b".", hash.as_bytes()].concat();
         let now = self.clock.wall();
         let state = self.rbac.version();

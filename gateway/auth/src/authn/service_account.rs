@@ -140,11 +140,13 @@ impl ServiceAccountVerifier {
     }
 
     async fn key(&self, project: &str, name: &str) -> Option<Arc<TenantKey>> {
-        let (cache_key, version) = (format!("{project}/{name}").into_bytes(), self.rbac.version());
+        let cache_key = format!("{project}/{name}").into_bytes();
+        let version = self.rbac.version();
         if let Some(key) = self.keys.get(&cache_key, version) {
             return Some(key);
         }
-        let (objects, namespace) = (&self.backend.objects, project_namespace(project));
+        let objects = &self.backend.objects;
+        let namespace = project_namespace(project);
         let store = own_store(objects, &namespace, name).await.ok()??;
         let is_marked = |key: &RevokedKey| key.spec.rotates_tenant_keys;
         let required = objects.api().local().select(is_marked).await.ok()?.len();

@@ -32,7 +32,8 @@ pub async fn is_signed_out(objects: &Objects, user: &str, key: &str, created: i6
 ///
 /// Returns an error if the store fails.
 pub async fn sign_out_op(backend: &Backend, user: &str, exempt_key: &str) -> ApiResult<Op> {
-    let (exempt_key, at) = (exempt_key.to_owned(), backend.clock.wall());
+    let exempt_key = exempt_key.to_owned();
+    let at = backend.clock.wall();
     let object = new_object(backend, user, SignOutSpec { exempt_key, at });
     Ok(backend.objects.api().replacement(user, &object).await?)
 }

@@ -137,7 +137,8 @@ fn allows_get(principal: &Principal, kind: &KindName, namespace: Option<&str>, n
 #[async_trait]
 impl ObjectFilter for RoleCache<'_> {
     async fn may_get(&mut self, kind: &dyn Kind, object: &Value) -> bool {
-        let (namespace, name) = (object::meta_str(object, "namespace"), object::name(object));
+        let namespace = object::meta_str(object, "namespace");
+        let name = object::name(object);
         let project = if *kind.names() == PROJECTS {
             Some(name)
         } else {
@@ -191,7 +192,8 @@ async fn plan_from_index(
     namespace: Option<&str>,
     page: &Page,
 ) -> ApiResult<Option<ListPlan>> {
-    let (authorizer, principal) = (roles.authorizer, roles.principal);
+    let authorizer = roles.authorizer;
+    let principal = roles.principal;
     let global_roles = roles.for_object(None, None).await;
     let stored_as = kind.stored_as();
     if stored_as != kind.names() || roles_may_grant(kind, principal, None, &global_roles) {

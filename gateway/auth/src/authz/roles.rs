@@ -110,7 +110,8 @@ impl<'a> RoleCache<'a> {
         if self.principal.is_in(GROUP_ADMINS) || self.membership(project).await.is_member() {
             return true;
         }
-        let (management, namespace) = (self.management().await, project_namespace(project));
+        let management = self.management().await;
+        let namespace = project_namespace(project);
         kinds::with(|traits| traits.shareable).iter().any(|kind| {
             let all = |subresource| Target::Resource {
                 group: kind.group,

@@ -29,7 +29,8 @@ impl Authorizer {
             Box::pin(self.authorize_machine(&claim)).await?;
         }
         let token = &token.grant;
-        let (cache_key, version) = (format!("{project}/{name} {token:?}").into_bytes(), self.rbac.version());
+        let cache_key = format!("{project}/{name} {token:?}").into_bytes();
+        let version = self.rbac.version();
         let result = if let Some(result) = self.tenant_tokens.get(&cache_key, version) {
             result
         } else {
@@ -48,7 +49,8 @@ impl Authorizer {
         if self.authenticator.is_expired_for(Some((project, name))).await {
             return false;
         }
-        let (cache_key, version) = (format!("{project}/{name}").into_bytes(), self.rbac.version());
+        let cache_key = format!("{project}/{name}").into_bytes();
+        let version = self.rbac.version();
         if let Some(is_allowed) = self.passthrough.get(&cache_key, version) {
             return is_allowed;
         }

@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn restart_neither_ends_nor_extends_the_regional_bound() {
-        let (at, minute) = (Timestamp::from_millis, Duration::from_secs(60));
+        let at = Timestamp::from_millis;
+        let minute = Duration::from_secs(60);
         let saved = Confirmation {
             time: at(60_000),
             revision: 7,

@@ -146,7 +146,8 @@ pub async fn verify_password(
     password: Zeroizing<String>,
 ) -> ApiResult<Option<VerifiedPassword>> {
     let resolved = resolve_account(backend, passwords, login_name).await?;
-    let (account, throttle_key) = (resolved.user.as_str(), resolved.throttle_key.as_str());
+    let account = resolved.user.as_str();
+    let throttle_key = resolved.throttle_key.as_str();
     let clock = &backend.clock;
     let local_page = Page {
         local: true,
@@ -221,7 +222,8 @@ pub(crate) async fn set_password_op(
     user: &User,
     password: Zeroizing<String>,
 ) -> ApiResult<Op> {
-    let (name, uid) = (&user.metadata.name, &user.metadata.uid);
+    let name = &user.metadata.name;
+    let uid = &user.metadata.uid;
     let holder = Holder::unassigned().member(name);
     let hashed = passwords.hasher.hash(&holder, backend.rng.as_ref(), password).await?;
     let sealed = serde_json::to_vec(&hashed).map(|plain| {

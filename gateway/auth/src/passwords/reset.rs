@@ -55,7 +55,8 @@ pub async fn reset_with_code(
     let presented = parse_access_key(code.trim()).ok_or_else(invalid_code)?;
     let stored = backend.objects.api::<AccessKey>().get_readable(&presented.id).await?;
     let stored = stored.ok_or_else(invalid_code)?;
-    let (spec, now) = (&stored.spec, backend.clock.wall());
+    let spec = &stored.spec;
+    let now = backend.clock.wall();
     let is_valid = secret_validity(&sha256_hex(presented.secret.as_bytes()), spec, now).is_some();
     if !is_valid || spec.kind != RESET_KEY_TYPE || spec.expires.is_none() {
         return Err(invalid_code());

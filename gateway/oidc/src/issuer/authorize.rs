@@ -124,7 +124,8 @@ fn validate_request(
     };
     let is_printable =
         |text: &str, max_len: usize| text.len() <= max_len && text.bytes().all(|b| (0x20..0x7f).contains(&b));
-    let (state, nonce) = (param("state").unwrap_or_default(), param("nonce").unwrap_or_default());
+    let state = param("state").unwrap_or_default();
+    let nonce = param("nonce").unwrap_or_default();
     if !is_printable(state, MAX_STATE_LEN) || !is_printable(nonce, MAX_NONCE_LEN) {
         return Err((
             "invalid_request",
@@ -172,7 +173,8 @@ impl LoginHandler<'_> {
                 "the redirect URI does not exactly match any of the redirectURIs of the client {id:?}"
             ))
         })?;
-        let (rng, now) = (self.backend.rng.as_ref(), self.backend.clock.wall());
+        let rng = self.backend.rng.as_ref();
+        let now = self.backend.clock.wall();
         let state = query.non_empty("state").unwrap_or_default();
         let request = match validate_request(
             &query,
@@ -199,7 +201,8 @@ impl LoginHandler<'_> {
         let passwords = self.has_passwords().await;
         Ok(match self.oidc.enabled_providers().as_slice() {
             [only] if !passwords => {
-                let (base, id) = (&self.oidc.external_url, &only.settings.id);
+                let base = &self.oidc.external_url;
+                let id = &only.settings.id;
                 pages::redirect(&format!("{base}/auth/{id}/login{suffix}"))
             }
             _ => {
@@ -249,13 +252,15 @@ impl LoginHandler<'_> {
         details: AuthenticationDetails,
     ) -> Result<Response, LoginError> {
         self.check_client_unchanged(&request).await?;
-        let (rng, now) = (self.backend.rng.as_ref(), self.backend.clock.wall());
+        let rng = self.backend.rng.as_ref();
+        let now = self.backend.clock.wall();
         if !is_recent_login(&request, details.auth_time, now) {
             let description = "the identity provider did not confirm that the user logged in as recently as requested";
             let params = [("error", "login_required"), ("error_description", description)];
             return self.redirect_to_client(&request.redirect, &params, &request.state);
         }
-        let (redirect, state) = (request.redirect.clone(), request.state.clone());
+        let redirect = request.redirect.clone();
+        let state = request.state.clone();
         let code = AuthorizationCode {
             id: rng.uuid(),
             auth_time: details.auth_time,

@@ -36,7 +36,8 @@ pub(super) const SUPPORTED_CLAIMS: [&str; 13] = [
 /// is distinct.
 fn claims_for(user: &User, teams: &[&str], grant: &OidcGrantSpec) -> Map<String, Value> {
     let has_scope = |scope: &str| grant.scopes.iter().any(|s| s == scope);
-    let (name, spec) = (&user.metadata.name, &user.spec);
+    let name = &user.metadata.name;
+    let spec = &user.spec;
     let mut claims = Map::new();
     claims.insert("sub".into(), user.metadata.uid.as_str().into());
     if has_scope("profile") {
@@ -75,7 +76,8 @@ pub(super) async fn current_claims(
     rbac: &RbacCache,
     grant: &OidcGrantSpec,
 ) -> ApiResult<Option<Map<String, Value>>> {
-    let (name, uid) = (grant.user.as_str(), grant.user_uid.as_str());
+    let name = grant.user.as_str();
+    let uid = grant.user_uid.as_str();
     let user = backend.objects.api::<User>().get_readable(name).await?;
     let Some(user) = user.filter(|user| user.metadata.uid == uid && user.is_enabled()) else {
         return Ok(None);

@@ -105,7 +105,8 @@ struct ClientCredentials {
 /// Reads the client ID and secret from the header or from the form, but not from both (RFC 6749, section 2.3.1).
 fn parse_credentials(headers: &HeaderMap, form: &Query) -> Result<ClientCredentials, OAuthError> {
     let invalid_request = |reason: &str| OAuthError::bad_request("invalid_request", reason);
-    let (id, secret) = (form.non_empty("client_id"), form.non_empty("client_secret"));
+    let id = form.non_empty("client_id");
+    let secret = form.non_empty("client_secret");
     let Some(header) = headers.get(AUTHORIZATION) else {
         let id = id.ok_or_else(|| invalid_request("client_id is missing"))?.to_owned();
         let secret = secret.map(str::to_owned);

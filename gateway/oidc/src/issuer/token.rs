@@ -148,7 +148,8 @@ impl LoginHandler<'_> {
 
     async fn redeem_code(&self, client: &OidcClient, form: &Query) -> Result<Response, OAuthError> {
         let param = |name| form.non_empty(name).unwrap_or_default();
-        let (redirect, verifier) = (param("redirect_uri"), param("code_verifier"));
+        let redirect = param("redirect_uri");
+        let verifier = param("code_verifier");
         let code: Option<AuthorizationCode> = open(&self.oidc.sealer, self.backend.clock.wall(), param("code"));
         let code = code.filter(|code| code_matches(code, client.name(), &client.metadata.uid, redirect, verifier));
         let code = code.ok_or_else(OAuthError::invalid_grant)?;
@@ -217,7 +218,8 @@ impl LoginHandler<'_> {
                 return self.issue_tokens(&refresh.grant, &grant.spec, None).await;
             }
             if grant.spec.refresh_count != refresh.refresh_count {
-                let (client, user) = (&grant.spec.client, &grant.spec.user);
+                let client = &grant.spec.client;
+                let user = &grant.spec.user;
                 tracing::warn!(client, user, "a refresh token was reused; revoking its grant");
                 revoke_grant(self.backend, &refresh.grant).await?;
                 return Err(OAuthError::invalid_grant());
@@ -239,7 +241,8 @@ impl LoginHandler<'_> {
         grant: &OidcGrantSpec,
         nonce: Option<&str>,
     ) -> Result<Response, OAuthError> {
-        let (rng, sealer) = (self.backend.rng.as_ref(), &self.oidc.sealer);
+        let rng = self.backend.rng.as_ref();
+        let sealer = &self.oidc.sealer;
         let now = self.backend.clock.wall();
         let user_claims = current_claims(self.backend, self.rbac, grant)
             .await?
@@ -287,7 +290,8 @@ impl LoginHandler<'_> {
         let form = parse_parameters(form, &PARAMETERS)
             .map_err(|description| OAuthError::bad_request("invalid_request", description))?;
         let client = authenticate_client(self.backend, headers, &form).await?;
-        let (now, token) = (self.backend.clock.wall(), form.non_empty("token").unwrap_or_default());
+        let now = self.backend.clock.wall();
+        let token = form.non_empty("token").unwrap_or_default();
         let refresh: Option<RefreshToken> = open(&self.oidc.sealer, now, token);
         let access_token = || open::<AccessToken>(&self.oidc.sealer, now, token).map(|access_token| access_token.grant);
         if let Some(name) = refresh.map(|refresh| refresh.grant).or_else(access_token) {

@@ -165,7 +165,8 @@ impl LoginHandler<'_> {
         headers: &HeaderMap,
         query: &Query,
     ) -> Result<Response, LoginError> {
-        let (rng, now) = (self.backend.rng.as_ref(), self.backend.clock.wall());
+        let rng = self.backend.rng.as_ref();
+        let now = self.backend.clock.wall();
         let attempt = LoginAttempt {
             id: rng.uuid(),
             provider: provider.settings.id.clone(),
@@ -255,7 +256,8 @@ impl LoginHandler<'_> {
         provider: &Provider,
         logged_in: &AuthenticatedUser,
     ) -> ApiResult<Option<(Op, String)>> {
-        let (title, ttl) = (provider.settings.title(), self.oidc.session_ttl);
+        let title = provider.settings.title();
+        let ttl = self.oidc.session_ttl;
         match action {
             PostLoginAction::VclusterCli => {
                 login_key(self.backend, logged_in, &format!("Login by {title}"), ttl).map(Some)
@@ -301,14 +303,16 @@ impl LoginHandler<'_> {
         key: Option<String>,
     ) -> Result<Response, LoginError> {
         let removal_secret = self.removal_secret().await?;
-        let (rng, sealer) = (self.backend.rng.as_ref(), &self.oidc.sealer);
+        let rng = self.backend.rng.as_ref();
+        let sealer = &self.oidc.sealer;
         let now = self.backend.clock.wall();
         match action {
             PostLoginAction::ShowConfirmation | PostLoginAction::Client(_) | PostLoginAction::TestLogin => {
                 Ok(pages::login_complete_page(Some(&logged_in.user)))
             }
             PostLoginAction::Ui { path } => {
-                let (key, mut response) = (key.ok_or_else(sealing_failed)?, pages::redirect(&path));
+                let key = key.ok_or_else(sealing_failed)?;
+                let mut response = pages::redirect(&path);
                 set_cookie(response.headers_mut(), &key, self.oidc.session_ttl);
                 Ok(response)
             }

@@ -59,7 +59,8 @@ pub(crate) fn store_attempt(
         .map(|(tag, value)| (Reverse(expiry_of(value)), tag))
         .collect();
     others.sort_unstable();
-    let (max_age, tag) = (LoginAttempt::TTL.as_secs(), tag(state)?);
+    let max_age = LoginAttempt::TTL.as_secs();
+    let tag = tag(state)?;
     // `SameSite=Lax` is required, because the provider redirects the browser here from its own site with a GET.
     let cookie = format!("{COOKIE_PREFIX}{tag}={sealed}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=Lax");
     let mut all = vec![HeaderValue::from_str(&cookie).ok()?];

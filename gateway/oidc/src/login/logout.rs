@@ -91,7 +91,8 @@ impl LoginHandler<'_> {
     /// know. An unknown session gets the same response.
     pub(crate) async fn front_channel_logout(&self, provider: &Provider, query: &Query) -> ApiResult<Response> {
         let issuer = &provider.settings.issuer;
-        let (iss, sid) = (single_param(query, "iss"), single_param(query, "sid"));
+        let iss = single_param(query, "iss");
+        let sid = single_param(query, "sid");
         let (Some(iss), Some(sid)) = (iss, sid) else {
             let reason =
                 "a logout needs iss and sid: the provider has to send both (frontchannel_logout_session_required)";

@@ -173,7 +173,8 @@ impl LoginHandler<'_> {
         if !is_json(headers) && *submitted.password.0 != *submitted.confirm.0 {
             return Err(rejected("the passwords do not match; go back and enter them again"));
         }
-        let (code, password) = (&submitted.code.0, submitted.password.0);
+        let code = &submitted.code.0;
+        let password = submitted.password.0;
         let user = reset::reset_with_code(self.backend, self.passwords, self.authenticator, code, password).await?;
         if is_json(headers) {
             return Ok(response::json(StatusCode::OK, &json!({ "user": user })));

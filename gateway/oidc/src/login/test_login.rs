@@ -196,7 +196,8 @@ impl Provider {
 
     /// Checks the scopes against the metadata, and against the `redirect` that the provider responded to them with.
     fn check_scopes(&self, metadata: &CoreProviderMetadata, redirect: Option<&Url>) -> Option<Check> {
-        let (subject, requested) = ("scopes", self.scopes(metadata));
+        let subject = "scopes";
+        let requested = self.scopes(metadata);
         let names = |scopes: Vec<&Scope>| Vec::from_iter(scopes.iter().map(|scope| scope.as_str())).join(", ");
         let supported = metadata.scopes_supported();
         let is_unlisted = |scope: &&Scope| supported.is_some_and(|supported| !supported.contains(scope));
@@ -261,7 +262,8 @@ impl Provider {
     /// Checks that the redirect URI is registered. With `prompt=none`, the provider must redirect without showing a
     /// page, and does so only to a registered URI. Also returns that redirect.
     async fn check_redirect_uri(&self, backend: &Backend) -> (Check, Option<Url>) {
-        let (subject, rng) = ("redirect URI", backend.rng.as_ref());
+        let subject = "redirect URI";
+        let rng = backend.rng.as_ref();
         let attempt = LoginAttempt {
             id: rng.uuid(),
             provider: self.settings.id.clone(),

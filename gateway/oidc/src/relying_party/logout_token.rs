@@ -145,7 +145,8 @@ impl<'a> LogoutToken<'a> {
             return Err("it has expired or was issued in the future (iat, exp): check the clocks");
         }
         let id = text("jti")?.ok_or("it has no ID (jti)")?;
-        let (subject, session) = (text("sub")?, text("sid")?);
+        let subject = text("sub")?;
+        let session = text("sid")?;
         if subject.is_none() && session.is_none() {
             return Err("it names neither a user nor a session (sub, sid)");
         }

@@ -139,7 +139,8 @@ impl Provider {
         let discovered = self.metadata().await?;
         let client = self.client(&discovered);
         let verifier = PkceCodeVerifier::new(attempt.verifier.clone());
-        let (state, nonce) = (attempt.state.clone(), attempt.nonce.clone());
+        let state = attempt.state.clone();
+        let nonce = attempt.nonce.clone();
         let mut request = client
             .authorize_url(
                 CoreAuthenticationFlow::AuthorizationCode,

@@ -86,10 +86,8 @@ impl ProviderRegistry {
         let object = backend.present(kind, Backend::parse(stored)?)?;
         let object: IdentityProvider = hanse_api::json::decode(&object).map_err(|error| unusable(error.to_string()))?;
         let non_empty = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
-        let (secret, ca) = (
-            non_empty(&object.spec.client_secret),
-            non_empty(&object.spec.ca_certificates),
-        );
+        let secret = non_empty(&object.spec.client_secret);
+        let ca = non_empty(&object.spec.ca_certificates);
         let clock = Arc::clone(&self.clock);
         let provider = Provider::new((&object).into(), secret, ca.as_deref(), &self.external_url, clock);
         provider.map_err(|error: ProviderConfigError| unusable(error_chain(&error)))

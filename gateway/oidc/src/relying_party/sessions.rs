@@ -142,7 +142,8 @@ async fn mark_ended(backend: &Backend, name: &str, identity: &str) -> Result<(),
     retry_on_conflict(|| async {
         let stored = sessions.get_opt(name).await?;
         let (spec, revision) = stored.map(|old| (old.object.spec, old.revision)).unzip();
-        let (mut spec, now) = (spec.unwrap_or_default(), backend.clock.wall());
+        let mut spec = spec.unwrap_or_default();
+        let now = backend.clock.wall();
         if spec.identity.is_empty() {
             identity.clone_into(&mut spec.identity);
         }

@@ -70,7 +70,8 @@ pub(super) async fn admit_update(
 
     let is_redefined = definition(before) != definition(after);
     // A restored tenant cluster waits for the host that has its volumes, unless it is given another one.
-    let (previous, next) = (before.status.deletion.previous_cluster.as_str(), host(after));
+    let previous = before.status.deletion.previous_cluster.as_str();
+    let next = host(after);
     let leaves_host = host(before).is_empty() && !previous.is_empty() && !next.is_empty() && next != previous;
 
     let ends_hold = keeps_held_pools(before, after) && asks_for_held_pools(before, new, code);

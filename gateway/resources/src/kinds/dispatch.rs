@@ -87,7 +87,8 @@ impl Hooks for Context {
         old: Option<&Value>,
         new: &Value,
     ) -> ApiResult<()> {
-        let (authz, written) = (AuthzContext::new(self, principal), Written { old, new });
+        let authz = AuthzContext::new(self, principal);
+        let written = Written { old, new };
         admit_annotations(kind, written)?;
         limits::admit_change(authz, kind.stored_as(), written).await?;
         hooks(kind)?.admit_change(authz, written).await?;

@@ -188,7 +188,8 @@ fn every_example_round_trips() {
 /// The audit log relies on this to leave out their bodies.
 #[test]
 fn secrets_declare_their_secret_field() {
-    let (project, shared) = (PROJECT_SECRETS, SHARED_SECRETS);
+    let project = PROJECT_SECRETS;
+    let shared = SHARED_SECRETS;
     for (group, plural) in [
         ("", "secrets"),
         (project.group, project.plural),
@@ -236,7 +237,8 @@ fn defaults_keep_the_spelling_of_other_fields() {
 
 #[test]
 fn undecodable_object_can_be_replaced_but_not_written() {
-    let (kind, caller) = (served::<super::access::secret::ProjectSecrets>(), Principal::default());
+    let kind = served::<super::access::secret::ProjectSecrets>();
+    let caller = Principal::default();
     let mut damaged = json!({ "metadata": { "name": "a" }, "spec": { "owner": { "user": "ann" }, "data": 1 } });
     let mut repaired = json!({ "metadata": { "name": "a" } });
     kind.prepare(Some(&damaged), &mut repaired, &caller).unwrap();

@@ -19,7 +19,9 @@ fn access(verbs: &[&str], subresources: &[&str], users: &[&str]) -> Value {
 #[tokio::test]
 async fn project_access_list_grants_verbs_but_not_membership() {
     let fixture = Fixture::start().await;
-    let (admin, bob, eve) = (fixture.admin(), fixture.bob(), create_user(&fixture, "eve").await);
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let eve = create_user(&fixture, "eve").await;
     let shop = format!("{API}/projects/shop");
     let spec = json!({ "access": access(&["get", "patch"], &["allowedClusters"], &["bob"]) });
     let body = json!({ "metadata": { "name": "shop" }, "spec": spec });
@@ -54,10 +56,12 @@ async fn project_access_list_grants_verbs_but_not_membership() {
 #[tokio::test]
 async fn granting_access_to_a_user_or_team_requires_impersonate() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     let eve = create_user(&fixture, "eve").await;
     fixture.put(&TEAMS, "", "ops", json!({ "users": ["admin"] })).await;
-    let (user, team) = (format!("{API}/users/eve"), format!("{API}/teams/ops"));
+    let user = format!("{API}/users/eve");
+    let team = format!("{API}/teams/ops");
     let named = json!({ "spec": { "displayName": "x" } });
     for path in [&user, &team] {
         bob.get(path).await.fails(403);
@@ -111,7 +115,8 @@ async fn granting_access_to_a_user_or_team_requires_impersonate() {
 #[tokio::test]
 async fn making_another_user_the_owner_requires_makeowner() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     for name in ["ann", "eve"] {
         fixture.user(name, &[]).await;
     }
@@ -223,7 +228,8 @@ async fn permissions_subresource_lists_grants_and_their_source() {
 
 /// Checks that the team's permissions are reported to its members as well.
 async fn assert_team_permissions(fixture: &Fixture, rules: &Value) {
-    let (bob, eve) = (fixture.bob(), fixture.client(Some(access_key("eve", "eve-secret"))));
+    let bob = fixture.bob();
+    let eve = fixture.client(Some(access_key("eve", "eve-secret")));
     let path = format!("{API}/teams/ops/permissions");
     let permissions = bob.get(&path).await.ok();
     let by_team = json!({ "kind": "Team", "name": "ops", "owner": false });
@@ -247,7 +253,8 @@ async fn assert_team_permissions(fixture: &Fixture, rules: &Value) {
 #[tokio::test]
 async fn accessible_clusters_and_objects_are_listed_for_users_and_teams() {
     let fixture = Fixture::start().await;
-    let (bob, eve) = (fixture.bob(), create_user(&fixture, "eve").await);
+    let bob = fixture.bob();
+    let eve = create_user(&fixture, "eve").await;
     fixture.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
     let access = json!([{ "verbs": ["get"], "teams": ["ops"] }]);
     for (kind, namespace, name, spec) in [
@@ -288,7 +295,8 @@ async fn accessible_clusters_and_objects_are_listed_for_users_and_teams() {
         all.map(|one| (one["name"].as_str().unwrap().to_owned(), one["verbs"].clone()))
             .collect()
     };
-    let (owned, by_team) = (("lab".to_owned(), json!(["*"])), ("shared".to_owned(), json!(["get"])));
+    let owned = ("lab".to_owned(), json!(["*"]));
+    let by_team = ("shared".to_owned(), json!(["get"]));
     let permissions = bob.get(&format!("{API}/users/bob/object-permissions")).await.ok();
     assert_eq!(names(&permissions), [owned, by_team.clone()]);
     let permissions = bob.get(&format!("{API}/teams/ops/object-permissions")).await.ok();
@@ -317,7 +325,9 @@ async fn accessible_clusters_and_objects_are_listed_for_users_and_teams() {
 #[tokio::test]
 async fn access_keys_of_users_and_teams_are_listed_without_secrets() {
     let fixture = Fixture::start().await;
-    let (admin, bob, eve) = (fixture.admin(), fixture.bob(), create_user(&fixture, "eve").await);
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let eve = create_user(&fixture, "eve").await;
     fixture.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
     let created = json!({ "metadata": { "name": "ops-ci" }, "spec": { "team": "ops" } });
     let keys = "/kubernetes/management/apis/storage.loft.sh/v1/accesskeys";

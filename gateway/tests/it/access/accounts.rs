@@ -35,7 +35,8 @@ async fn with_passwords() -> Fixture {
     Fixture::with(|deps: &mut GatewayDeps| {
         let rng = SystemRng::shared();
         let sealer = Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap();
-        let (url, clock) = ("https://hanse.example", SystemClock::shared());
+        let url = "https://hanse.example";
+        let clock = SystemClock::shared();
         let oidc = Oidc::new(Vec::new(), sealer, url, Duration::from_secs(3600), &clock).unwrap();
         deps.oidc = Some(Arc::new(oidc.with_passwords(true)));
         // Refill slowly enough that a loaded machine cannot affect the result.
@@ -100,7 +101,8 @@ async fn rotation_keeps_at_most_one_previous_secret() {
 #[tokio::test]
 async fn own_keys_are_regular_objects_and_others_keys_are_hidden() {
     let fixture = Fixture::start().await;
-    let (bob, admin) = (fixture.bob(), fixture.admin());
+    let bob = fixture.bob();
+    let admin = fixture.admin();
     let created = bob.post(OWN, &json!({ "metadata": { "name": "ci" } })).await.ok();
     let ci = fixture.client(Some(key_of(&created)));
     whoami(&ci).await;
@@ -203,7 +205,8 @@ async fn set_password(fixture: &Fixture, user: &str, password: &str) {
 #[tokio::test]
 async fn reset_code_sets_a_password_once_and_is_not_a_credential() {
     let fixture = with_passwords().await;
-    let (anonymous, admin) = (fixture.client(None), fixture.admin());
+    let anonymous = fixture.client(None);
+    let admin = fixture.admin();
     let bobs = |password: &str| json!({ "username": "bob", "password": password });
     anonymous.post(LOGIN, &bobs("correct horse battery")).await.fails(403);
     fixture
@@ -263,7 +266,8 @@ async fn reset_code_sets_a_password_once_and_is_not_a_credential() {
 #[tokio::test]
 async fn unique_email_address_works_as_login_name() {
     let fixture = with_passwords().await;
-    let (admin, anonymous) = (fixture.admin(), fixture.client(None));
+    let admin = fixture.admin();
+    let anonymous = fixture.client(None);
     set_password(&fixture, "bob", "correct horse battery").await;
     let address = |email: &str| json!({ "spec": { "email": email } });
     let bob = format!("{API}/users/bob");
@@ -359,10 +363,8 @@ async fn oidc_client_login_by_password_ends_with_sign_out() {
     );
     let page = anonymous.get(&authorize_url).await;
     let form = [("content-type", "application/x-www-form-urlencoded")];
-    let (to, credentials) = (
-        between(&page.text, "action=\"", '"'),
-        "username=bob&password=correct+horse+battery",
-    );
+    let to = between(&page.text, "action=\"", '"');
+    let credentials = "username=bob&password=correct+horse+battery";
     let onward = anonymous.send(anonymous.request("POST", to, &form, credentials)).await;
     let code = between(&onward.text, "url=https://app.example/cb?code=", '&');
     let wanted = format!(
@@ -409,10 +411,8 @@ async fn sign_out_ends_all_logins_but_not_access_keys() {
         let created = log_in(&fixture, "bob", password).await;
         fixture.client(Some(created["accessKey"].as_str().unwrap().to_owned()))
     };
-    let (first, second) = (
-        login("correct horse battery").await,
-        login("correct horse battery").await,
-    );
+    let first = login("correct horse battery").await;
+    let second = login("correct horse battery").await;
     let mut watch = first.watch(&format!("{API}/projects?watch=1")).await;
     let profile = format!("{API}/users/bob/profile");
     let change = |current: &str| json!({ "currentPassword": current, "password": "a new horse battery" });
@@ -459,7 +459,8 @@ async fn sign_out_ends_all_logins_but_not_access_keys() {
 #[tokio::test]
 async fn stored_kinds_are_the_same_objects_in_both_groups() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     let body = json!({ "apiVersion": "storage.loft.sh/v1", "kind": "Project", "metadata": { "name": "gitops" } });
     let created = admin.post(&format!("{STORAGE}/projects"), &body).await.ok();
     assert_eq!(created["apiVersion"], "storage.loft.sh/v1");
@@ -528,7 +529,8 @@ async fn self_review_identifies_the_owner_of_a_given_key() {
 #[tokio::test]
 async fn cluster_access_grants_access_to_the_named_users() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     bob.get("/kubernetes/cluster/eu/version").await.fails(403);
     let spec = |user: &str| {
         json!({ "metadata": { "name": "ops" }, "spec": { "clusters": ["eu"],

@@ -132,7 +132,8 @@ async fn key_creation_is_audited_without_the_secret() {
 #[tokio::test]
 async fn denials_and_failed_authentications_are_audited_and_aggregated() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     bob.post(&format!("{API}/projects"), &named("mine")).await.fails(403);
     let denied = wait_for_event(&admin, |e| e["user"]["username"] == "bob").await;
     assert_eq!(denied["annotations"]["authorization.k8s.io/decision"], "forbid");
@@ -211,7 +212,8 @@ async fn exec_and_secret_reads_are_audited_before_forwarding() {
     let mut all = events(&admin).await;
     all.retain(|object| object["status"]["stage"] != "ResponseStarted");
     assert_eq!(all.len(), 2, "{all:#?}");
-    let (read, session) = (&all[0]["status"], &all[1]["status"]);
+    let read = &all[0]["status"];
+    let session = &all[1]["status"];
     assert_eq!(read["objectRef"]["resource"], "secrets");
     assert_eq!(read["stage"], "RequestReceived");
     assert_eq!(read["annotations"]["hanse.dev/target"], "tenant/default/demo");
@@ -228,7 +230,8 @@ async fn exec_and_secret_reads_are_audited_before_forwarding() {
 #[tokio::test]
 async fn audit_log_is_admin_only_and_read_only() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     admin.post(&format!("{API}/projects"), &named("a")).await.ok();
     bob.get(EVENTS).await.fails(403);
     bob.get(&format!("{CHAINS}/{HEAD}")).await.fails(403);
@@ -356,8 +359,10 @@ async fn search_filters_and_pages_from_the_end() {
     let fixture = Fixture::start().await;
     let admin = fixture.admin();
     let event = |n: usize| {
-        let (user, name) = (if n.is_multiple_of(200) { "ann" } else { "bob" }, n.to_string());
-        let (user, object) = (AuditUser::named(user), ObjectReference::new(&PROJECTS, "", &name));
+        let user = if n.is_multiple_of(200) { "ann" } else { "bob" };
+        let name = n.to_string();
+        let user = AuditUser::named(user);
+        let object = ObjectReference::new(&PROJECTS, "", &name);
         AuditEvent::new(name, user, "get", object, hanse_api::Timestamp::default()).to_string()
     };
     for batch in Vec::from_iter((1..=620).map(event)).chunks(62) {
@@ -392,7 +397,9 @@ async fn search_filters_and_pages_from_the_end() {
 #[tokio::test]
 async fn project_administrator_reads_only_the_events_of_that_project() {
     let fixture = Fixture::start().await;
-    let (admin, bob, projects) = (fixture.admin(), fixture.bob(), format!("{API}/projects"));
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let projects = format!("{API}/projects");
     let with_bob = |name: &str, role: &str| {
         let member = json!({ "kind": "User", "name": "bob", "clusterRole": format!("loft-management-project-{role}") });
         json!({ "metadata": { "name": name }, "spec": { "members": [member] } })
@@ -402,7 +409,8 @@ async fn project_administrator_reads_only_the_events_of_that_project() {
     admin.post(&projects, &with_bob("shop", "admin")).await.ok();
     admin.post(&projects, &with_bob("other", "user")).await.ok();
     // A request to the earlier project, whose event is stored late.
-    let (user, object) = (AuditUser::named("eve"), ObjectReference::new(&PROJECTS, "", "shop"));
+    let user = AuditUser::named("eve");
+    let object = ObjectReference::new(&PROJECTS, "", "shop");
     let late = AuditEvent::new("late".into(), user, "get", object, hanse_api::Timestamp::default());
     fixture
         .objects

@@ -92,7 +92,8 @@ async fn rules_select_which_denials_and_reads_are_audited() {
         { "level": "Metadata", "nonResourceURLs": ["/openapi*"] },
     ]))
     .await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     fixture.agent.respond(|_, _| plain(200, "{}"));
     bob.post(&format!("{API}/projects"), &named("mine")).await.fails(403);
     bob.get(&format!("{API}/teams")).await.fails(403);

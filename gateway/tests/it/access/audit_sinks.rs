@@ -42,7 +42,8 @@ async fn metric(client: &Client, name: &str) -> u64 {
 async fn webhook() -> (Receiver, AuditSinks) {
     let ca = authority();
     let leaf = leaf(&ca);
-    let (chain, key) = (load_certs(&leaf.cert).unwrap(), load_key(&leaf.key).unwrap());
+    let chain = load_certs(&leaf.cert).unwrap();
+    let key = load_key(&leaf.key).unwrap();
     let receiver = Receiver::start(hanse_gateway::tls_config(chain, key).unwrap().as_ref().clone()).await;
     let files = AuditSinkFiles {
         token: Some(format!("{TOKEN}\n")),
@@ -87,10 +88,8 @@ async fn unreliable_webhook_receives_every_event_in_order() {
     let failed = metric(&admin, "failures_total").await;
     create_projects(&admin, "b", 5).await;
     eventually("the backlog", async || {
-        let (failures, lag) = (
-            metric(&admin, "failures_total").await,
-            metric(&admin, "lag_events").await,
-        );
+        let failures = metric(&admin, "failures_total").await;
+        let lag = metric(&admin, "lag_events").await;
         ensure!(failures > failed && lag == 5, "{failures} failures, {lag} behind");
         Ok(())
     })

@@ -108,7 +108,8 @@ async fn link(client: &Client) -> Value {
 #[tokio::test]
 async fn password_starts_a_session_that_signing_out_revokes() {
     let (fixture, _clock) = start().await;
-    let (anonymous, wanted) = (fixture.client(None), json!({ "spec": { "user": "bob" } }));
+    let anonymous = fixture.client(None);
+    let wanted = json!({ "spec": { "user": "bob" } });
     let code = key_of(&fixture.admin().post(RESET_CODES, &wanted).await.ok());
     let reset = json!({ "code": code, "password": PASSWORD });
     anonymous.post("/auth/password/reset", &reset).await.ok();
@@ -199,7 +200,8 @@ async fn another_site_cannot_sign_a_browser_in() {
 #[tokio::test]
 async fn session_neither_outlives_nor_exceeds_its_access_key() {
     let (fixture, clock) = start().await;
-    let (bob, anonymous) = (fixture.bob(), fixture.client(None));
+    let bob = fixture.bob();
+    let anonymous = fixture.client(None);
     let short = bob.post(OWN_KEYS, &json!({ "spec": { "ttl": 600 } })).await.ok();
     let direct = Ui::sign_in(&fixture, &json!({ "accessKey": key_of(&short) })).await;
     let linked = Ui::sign_in(&fixture, &link(&fixture.client(Some(key_of(&short)))).await).await;
@@ -222,7 +224,8 @@ async fn session_neither_outlives_nor_exceeds_its_access_key() {
     let scoped = fixture.client(Some(scoped));
     scoped.post("/auth/session/link", &json!({})).await.fails(403);
 
-    let (ui, unused) = (Ui::with_key(&fixture, "bob").await, link(&bob).await);
+    let ui = Ui::with_key(&fixture, "bob").await;
+    let unused = link(&bob).await;
     fixture.remove(&ACCESS_KEYS, "", "bob").await;
     ui.whoami().await.fails(401);
     anonymous.post(SESSION, &unused).await.fails(403);
@@ -232,7 +235,8 @@ async fn session_neither_outlives_nor_exceeds_its_access_key() {
 async fn recent_session_creates_what_its_access_key_could() {
     let (fixture, clock) = start().await;
     let ui = Ui::sign_in(&fixture, &link(&fixture.admin()).await).await;
-    let (permanent, for_bob) = (json!({ "spec": {} }), json!({ "spec": { "user": "bob" } }));
+    let permanent = json!({ "spec": {} });
+    let for_bob = json!({ "spec": { "user": "bob" } });
     let created = ui.post(OWN_KEYS, &permanent).await.ok();
     assert_eq!(created["spec"]["binding"]["parent"]["name"], "admin");
     assert!(created["spec"]["expires"].is_null(), "{created}");
@@ -275,9 +279,11 @@ async fn team_key_starts_a_session_of_the_team() {
 #[tokio::test]
 async fn link_works_once_for_minutes_and_is_not_a_credential() {
     let (fixture, clock) = start().await;
-    let (bob, anonymous) = (fixture.bob(), fixture.client(None));
+    let bob = fixture.bob();
+    let anonymous = fixture.client(None);
     anonymous.post("/auth/session/link", &json!({})).await.fails(401);
-    let (first, late) = (link(&bob).await, link(&bob).await);
+    let first = link(&bob).await;
+    let late = link(&bob).await;
     let code = first["code"].as_str().unwrap();
     let as_key = format!("hak1.{code}");
     for bearer in [code, as_key.as_str()] {

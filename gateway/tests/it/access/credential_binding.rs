@@ -69,13 +69,15 @@ async fn is_valid(client: &Client) -> bool {
 }
 
 async fn reset_code(admin: &Client, user: &str) -> Value {
-    let (path, body) = (format!("{API}/resetaccesskeys"), json!({ "spec": { "user": user } }));
+    let path = format!("{API}/resetaccesskeys");
+    let body = json!({ "spec": { "user": user } });
     let code = admin.post(&path, &body).await.ok()["spec"]["key"].take();
     json!({ "code": code, "password": PASSWORD })
 }
 
 async fn log_in(fixture: &Fixture, user: &str) -> Client {
-    let (anonymous, code) = (fixture.client(None), reset_code(&fixture.admin(), user).await);
+    let anonymous = fixture.client(None);
+    let code = reset_code(&fixture.admin(), user).await;
     anonymous.post("/auth/password/reset", &code).await.ok();
     let login = json!({ "username": user, "password": PASSWORD });
     holder(
@@ -148,7 +150,8 @@ async fn scope_does_not_cover_a_later_tenant_or_project_with_the_same_name() {
     let admin = fixture.admin();
     let projects = format!("{API}/projects");
     admin.post(&projects, &object("shop", json!({}))).await.ok();
-    let (shop, mut both) = (json!({ "projects": [{ "project": "shop" }] }), demo_scope(false));
+    let shop = json!({ "projects": [{ "project": "shop" }] });
+    let mut both = demo_scope(false);
     both["clusters"] = json!([{ "cluster": CLUSTER }]);
     let unbound = json!({ "user": "admin", "scope": demo_scope(false), "secretSha256": sha256_hex(b"s") });
     fixture.put(&ACCESS_KEYS, "", "unbound", unbound).await;
@@ -305,7 +308,9 @@ async fn derived_credential_never_outlives_its_parent() {
 #[tokio::test]
 async fn credential_cannot_obtain_a_longer_lived_one() {
     let (fixture, _) = start().await;
-    let (admin, bob, empty) = (fixture.admin(), fixture.bob(), json!({}));
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let empty = json!({});
     let short = create_key(&admin, OWN, "short", json!({ "ttl": 900 })).await;
     let ci = create_key(&admin, OWN, "ci", json!({})).await;
     let thief = create_key(&admin, OWN, "thief", json!({})).await;
@@ -353,13 +358,15 @@ async fn only_a_recent_login_creates_keys_that_outlast_it() {
 #[tokio::test]
 async fn only_an_administrator_enables_a_key_that_an_administrator_disabled() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     fixture
         .put(&TEAMS, "", "ops", json!({ "users": ["bob", "admin"] }))
         .await;
     bob.wait_for_code(&format!("{API}/teams/ops"), 200).await;
     let key = create_key(&bob, OWN, "ci", json!({ "team": "ops" })).await;
-    let (own, any) = (format!("{OWN}/ci"), format!("{KEYS}/ci"));
+    let own = format!("{OWN}/ci");
+    let any = format!("{KEYS}/ci");
     let disabled = |value: Value| json!({ "spec": { "disabled": value } });
     for (path, owner_disables_first) in [(&any, false), (&own, false), (&any, true)] {
         if owner_disables_first {
@@ -383,8 +390,10 @@ async fn removed_member_loses_what_they_own_and_what_they_shared() {
     let fixture = Fixture::start().await;
     fixture.user("eve", &[]).await;
     fixture.key("eve", "eve").await;
-    let (bob, eve) = (fixture.bob(), fixture.client(Some(access_key("eve", "eve-secret"))));
-    let (demo, version) = (format!("{VCIS}/demo"), format!("{DEMO}/version"));
+    let bob = fixture.bob();
+    let eve = fixture.client(Some(access_key("eve", "eve-secret")));
+    let demo = format!("{VCIS}/demo");
+    let version = format!("{DEMO}/version");
     set_members(&fixture, &[("User", "bob"), ("User", "admin")]).await;
     let access = json!([{ "users": ["bob", "*"], "verbs": ["*"], "subresources": ["*"] }]);
     put_demo(&fixture, json!({ "owner": { "user": "bob" }, "access": access })).await;
@@ -463,7 +472,8 @@ async fn tenant_credentials_reach_only_their_tenant() {
 
 /// Starts a merge patch, awaits `meanwhile` once the server asks for the body, and then sends it. Returns the status.
 async fn delayed_patch(client: &Client, path: &str, patch: &Value, meanwhile: impl Future<Output = ()>) -> u16 {
-    let (mut stream, token) = (client.tls(b"http/1.1").await, client.token.clone().unwrap());
+    let mut stream = client.tls(b"http/1.1").await;
+    let token = client.token.clone().unwrap();
     let body = patch.to_string();
     let head = format!(
         "PATCH {path} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {token}\r\nexpect: 100-continue\r\n\
@@ -484,7 +494,8 @@ async fn delayed_patch(client: &Client, path: &str, patch: &Value, meanwhile: im
 #[tokio::test]
 async fn write_is_authorized_when_its_body_has_arrived() {
     let fixture = Fixture::start().await;
-    let (bob, project) = (fixture.bob(), format!("{API}/projects/default"));
+    let bob = fixture.bob();
+    let project = format!("{API}/projects/default");
     let members = json!([{ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-admin" }]);
     let rejoin = json!({ "spec": { "members": members } });
     fixture.admin().merge(&project, &rejoin).await.ok();
@@ -492,7 +503,8 @@ async fn write_is_authorized_when_its_body_has_arrived() {
     let removal = set_members(&fixture, &[]);
     assert_eq!(delayed_patch(&bob, &project, &rejoin, removal).await, 403);
 
-    let (user, groups) = (format!("{API}/users/bob"), [GROUP_ADMINS]);
+    let user = format!("{API}/users/bob");
+    let groups = [GROUP_ADMINS];
     let restore = json!({ "spec": { "groups": groups, "disabled": false } });
     for (spec, code) in [(json!({}), 403), (json!({ "groups": groups, "disabled": true }), 401)] {
         fixture.user("bob", &groups).await;
@@ -504,7 +516,9 @@ async fn write_is_authorized_when_its_body_has_arrived() {
 #[tokio::test]
 async fn shares_with_non_members_need_an_owner_that_exists() {
     let fixture = Fixture::start().await;
-    let (admin, bob, version) = (fixture.admin(), fixture.bob(), format!("{DEMO}/version"));
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let version = format!("{DEMO}/version");
     fixture.user("eve", &[]).await;
     set_members(&fixture, &[("User", "eve")]).await;
     let access = json!([{ "users": ["*"], "verbs": ["*"] }]);
@@ -529,7 +543,8 @@ async fn taking_over_a_team_key_does_not_adopt_its_children() {
     let bob = log_in(&fixture, "bob").await;
     let robot = create_key(&bob, OWN, "robot", json!({ "team": "ops" })).await;
     let child = create_key(&robot, OWN, "child", json!({})).await;
-    let (admin, rotate) = (fixture.admin(), format!("{KEYS}/robot/rotate"));
+    let admin = fixture.admin();
+    let rotate = format!("{KEYS}/robot/rotate");
     let robot = holder(&admin, &admin.post(&rotate, &json!({})).await.ok()["spec"]["key"]);
     assert!(is_valid(&child).await);
     fixture.put(&USERS, "", "bob", json!({ "disabled": true })).await;

@@ -27,7 +27,8 @@ async fn make_bob_the_owner(fixture: &Fixture) {
 async fn audit_events(fixture: &Fixture) -> (Vec<String>, String) {
     let list = fixture.admin().get(&format!("{API}/events")).await.ok();
     let summarize = |item: &Value| {
-        let (event, object_ref) = (&item["status"], &item["status"]["objectRef"]);
+        let event = &item["status"];
+        let object_ref = &item["status"]["objectRef"];
         let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
         format!(
             "{} {}/{}",
@@ -129,11 +130,10 @@ async fn kubeconfig_is_scoped_to_its_tenant_cluster() {
 #[tokio::test]
 async fn issuing_credentials_requires_authorization() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
-    let (config, key) = (
-        format!("{DEMO_INSTANCE}/kubeconfig"),
-        format!("{DEMO_INSTANCE}/accesskey"),
-    );
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let config = format!("{DEMO_INSTANCE}/kubeconfig");
+    let key = format!("{DEMO_INSTANCE}/accesskey");
     bob.post(&config, &json!({})).await.fails(403);
     bob.get(&key).await.fails(403);
     for subresource in ["accesskey", "agentconfig", "members"] {

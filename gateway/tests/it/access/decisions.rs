@@ -147,7 +147,8 @@ async fn disabling_a_key_or_user_takes_effect_immediately() {
 
 /// Checks that lists are filtered for Bob, who administers only the project `default`.
 async fn assert_lists_are_filtered(fixture: &Fixture) {
-    let (bob, admin) = (fixture.bob(), fixture.admin());
+    let bob = fixture.bob();
+    let admin = fixture.admin();
     for name in ["aaa", "other", "zzz"] {
         let body = json!({ "metadata": { "name": name } });
         admin.post(&format!("{API}/projects"), &body).await.ok();
@@ -218,7 +219,8 @@ async fn project_admin_has_access_only_to_own_projects() {
 #[tokio::test]
 async fn owners_create_and_delete_their_access_keys() {
     let fixture = Fixture::start().await;
-    let (bob, keys) = (fixture.bob(), format!("{API}/ownedaccesskeys"));
+    let bob = fixture.bob();
+    let keys = format!("{API}/ownedaccesskeys");
     let created = bob
         .post(
             &keys,
@@ -288,7 +290,8 @@ async fn admin_can_impersonate_and_gets_the_targets_permissions() {
 #[tokio::test]
 async fn impersonate_role_allows_only_the_named_user() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     fixture.user("eve", &[]).await;
     fixture.put(&TEAMS, "", "ops", json!({ "users": ["eve"] })).await;
     let member = json!({ "kind": "Team", "name": "ops", "clusterRole": "loft-management-project-viewer" });

@@ -34,7 +34,8 @@ impl Random {
 
 /// Lists a kind in pages of `limit`, and returns the names that the caller sees.
 async fn listed(client: &Client, plural: &str, limit: usize) -> Vec<String> {
-    let (mut all, mut next) = (Vec::new(), String::new());
+    let mut all = Vec::new();
+    let mut next = String::new();
     loop {
         let list = client.get(&format!("{API}/{plural}?limit={limit}{next}")).await.ok();
         for item in list["items"].as_array().unwrap() {
@@ -157,10 +158,8 @@ async fn list_contains_exactly_the_objects_the_caller_may_get() {
         .await
         .unwrap();
     }
-    let (names, reading) = (
-        counter(&fixture, "hanse_gateway_filtered_lists_total{source=\"index\"}").await,
-        counter(&fixture, "hanse_gateway_filtered_lists_total{source=\"scan\"}").await,
-    );
+    let names = counter(&fixture, "hanse_gateway_filtered_lists_total{source=\"index\"}").await;
+    let reading = counter(&fixture, "hanse_gateway_filtered_lists_total{source=\"scan\"}").await;
     assert!(
         names > reading,
         "expected more lists by name ({names}) than full scans ({reading})"

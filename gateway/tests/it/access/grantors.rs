@@ -52,7 +52,8 @@ async fn outsiders_cannot_be_named_and_the_error_does_not_tell_whether_they_exis
         )
         .await;
     let (bob, _) = bob_and_ann(&fixture).await;
-    let (team, own) = (format!("{API}/teams/own"), member("User", "bob", "admin"));
+    let team = format!("{API}/teams/own");
+    let own = member("User", "bob", "admin");
     let writes = |name: &str| {
         let rules = json!([{ "users": [name], "clusterRole": "view" }]);
         [
@@ -114,7 +115,8 @@ async fn invitation_grants_and_reveals_nothing_until_the_invitee_accepts() {
         .fails(422);
     assert!(!bob.get(&format!("{PROJECT}/members")).await.text.contains(r#""ann""#));
     ann.get(PROJECT).await.fails(403);
-    let (path, empty) = (format!("{INVITATIONS}/default"), json!({}));
+    let path = format!("{INVITATIONS}/default");
+    let empty = json!({});
     bob.put(&path, &empty).await.fails(404);
     ann.delete(&format!("{path}.ops")).await.ok();
     let listed = ann.get(INVITATIONS).await.ok();
@@ -165,7 +167,8 @@ async fn member_becomes_an_owner_only_by_their_own_write() {
 async fn grant_with_a_team_key_ends_with_the_member_who_created_the_key() {
     let fixture = Fixture::start().await;
     fixture.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
-    let ((bob, ann), admin) = (bob_and_ann(&fixture).await, fixture.admin());
+    let (bob, ann) = bob_and_ann(&fixture).await;
+    let admin = fixture.admin();
     let members = json!([member("Team", "ops", "admin"), member("User", "ann", "viewer")]);
     admin.merge(PROJECT, &spec("members", members)).await.ok();
     let key = json!({ "metadata": { "name": "ops" }, "spec": { "team": "ops" } });
@@ -188,8 +191,10 @@ async fn grant_with_a_team_key_ends_with_the_member_who_created_the_key() {
 #[tokio::test]
 async fn share_ends_with_its_grantor_whose_record_cannot_be_forged() {
     let fixture = Fixture::start().await;
-    let ((bob, ann), admin) = (bob_and_ann(&fixture).await, fixture.admin());
-    let (both, api) = ([("bob", "admin"), ("ann", "viewer")], format!("{DEMO}/api"));
+    let (bob, ann) = bob_and_ann(&fixture).await;
+    let admin = fixture.admin();
+    let both = [("bob", "admin"), ("ann", "viewer")];
+    let api = format!("{DEMO}/api");
     set_members(&fixture, &both).await;
     bob.merge(
         TENANT,

@@ -124,7 +124,9 @@ async fn owner_and_project_administrator_cannot_lift_the_limits_of_a_tenant() {
 #[tokio::test]
 async fn only_administrators_set_defaults_and_ceilings() {
     let fixture = start(|_| {}).await;
-    let (admin, bob, project) = (fixture.admin(), fixture.bob(), format!("{API}/projects/default"));
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let project = format!("{API}/projects/default");
     let defaults = |key: &str| json!({ "metadata": { "name": "hanse-limits" }, "data": { key: "1" } });
     admin.post(PLATFORM_MAPS, &defaults("project.typo")).await.fails(422);
     let one_node = defaults("project.default-simulated-nodes");
@@ -157,7 +159,9 @@ async fn only_administrators_set_defaults_and_ceilings() {
 #[tokio::test]
 async fn rejected_size_names_the_limit_of_the_caller() {
     let fixture = start(|_| {}).await;
-    let (admin, bob, tenant) = (fixture.admin(), fixture.bob(), format!("{TENANTS}/a"));
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let tenant = format!("{TENANTS}/a");
     let mut huge = setting("storeBytes", 9_000_000_000_000_u64);
     huge["metadata"]["name"] = json!("a");
     assert_fails(&bob.post(TENANTS, &huge).await, 403, "beyond 1 GiB");
@@ -179,7 +183,8 @@ async fn access_keys_are_limited_by_size_and_count_and_can_always_be_deleted() {
     }
     assert_fails(&bob.post(OWN_KEYS, &key("e", 250_000)).await, 403, "access-key-bytes");
     bob.post(OWN_KEYS, &key("e", 1)).await.ok();
-    let (a, e) = (format!("{OWN_KEYS}/a"), format!("{OWN_KEYS}/e"));
+    let a = format!("{OWN_KEYS}/a");
+    let e = format!("{OWN_KEYS}/e");
     assert_fails(&bob.merge(&e, &key("e", 250_000)).await, 403, "access-key-bytes");
     bob.merge(&a, &key("a", 1)).await.ok();
     bob.merge(&e, &key("e", 250_000)).await.ok();
@@ -222,7 +227,8 @@ async fn concurrent_writes_on_two_servers_never_exceed_a_quota() {
     };
     // Every round is another race for the last free unit.
     for round in 1..=8 {
-        let (limit, prefix) = (round.to_string(), format!("r{round}-"));
+        let limit = round.to_string();
+        let prefix = format!("r{round}-");
         set_limit(&first, "users/bob", "tenants", &limit).await;
         assert_eq!(create_all([first.bob(), second.bob()], TENANTS, &prefix).await, 1);
         set_limit(&first, "projects/default", "kubernetes-objects", &limit).await;
@@ -233,13 +239,16 @@ async fn concurrent_writes_on_two_servers_never_exceed_a_quota() {
 #[tokio::test]
 async fn login_at_the_session_limit_ends_the_oldest_session() {
     let fixture = start(|deps| {
-        let (url, ttl) = ("https://hanse.example", Duration::from_secs(3600));
+        let url = "https://hanse.example";
+        let ttl = Duration::from_secs(3600);
         let oidc = Oidc::new(Vec::new(), deps.sealer.clone(), url, ttl, &SystemClock::shared()).unwrap();
         deps.oidc = Some(Arc::new(oidc.with_passwords(true)));
     })
     .await;
-    let (anonymous, password) = (fixture.client(None), "correct horse battery staple");
-    let (resets, for_bob) = (format!("{API}/resetaccesskeys"), json!({ "spec": { "user": "bob" } }));
+    let anonymous = fixture.client(None);
+    let password = "correct horse battery staple";
+    let resets = format!("{API}/resetaccesskeys");
+    let for_bob = json!({ "spec": { "user": "bob" } });
     let code = fixture.admin().post(&resets, &for_bob).await.ok();
     let reset = json!({ "code": code["spec"]["key"], "password": password });
     anonymous.post("/auth/password/reset", &reset).await.ok();
@@ -260,7 +269,8 @@ async fn login_at_the_session_limit_ends_the_oldest_session() {
 #[tokio::test]
 async fn streams_are_limited_per_identity_and_the_largest_holder_loses_one() {
     let fixture = start(|deps| deps.limits.streams = 10).await;
-    let (bob, eve) = (fixture.bob(), eve(&fixture));
+    let bob = fixture.bob();
+    let eve = eve(&fixture);
     set_limit(&fixture, "users/bob", "streams", "2").await;
     let mut held = vec![bob.watch(WATCH).await, bob.watch(WATCH).await];
     fixture.key("second", "bob").await;
@@ -289,7 +299,8 @@ async fn team_key_counts_against_the_user_who_created_it() {
     let fixture = start(|_| {}).await;
     let bob = fixture.bob();
     fixture.put(&TEAMS, "", "web", json!({ "users": ["bob"] })).await;
-    let (for_team, mut key) = (json!({ "spec": { "team": "web" } }), None);
+    let for_team = json!({ "spec": { "team": "web" } });
+    let mut key = None;
     eventually("the team to exist", async || {
         key = bob.post(OWN_KEYS, &for_team).await.json()["spec"]["key"]
             .as_str()
@@ -307,7 +318,8 @@ async fn team_key_counts_against_the_user_who_created_it() {
 
 /// Starts a request whose body of 3 MiB never arrives, and returns once the server waits for it.
 async fn stall(client: &Client) -> impl Sized + use<> {
-    let (mut stream, token) = (client.tls(b"http/1.1").await, client.token.clone().unwrap());
+    let mut stream = client.tls(b"http/1.1").await;
+    let token = client.token.clone().unwrap();
     let head = format!(
         "POST {OWN_KEYS} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {token}\r\nexpect: 100-continue\r\n\
          content-length: 3145728\r\n\r\n"
@@ -390,7 +402,8 @@ async fn rewriting_a_large_lease_is_rate_limited() {
     let fixture = start(|_| {}).await;
     set_limit(&fixture, "users/bob", "audit-events-per-minute", "1").await;
     let leases = "/kubernetes/management/apis/coordination.k8s.io/v1/namespaces/p-default/leases";
-    let (bob, path) = (fixture.bob(), format!("{leases}/l"));
+    let bob = fixture.bob();
+    let path = format!("{leases}/l");
     bob.post(leases, &named("l")).await.ok();
     for n in 0..20 {
         bob.merge(&path, &annotation("n", n.to_string())).await.ok();
@@ -430,7 +443,8 @@ async fn unread_responses_are_limited_per_identity() {
 async fn idle_anonymous_connections_do_not_lock_out_users() {
     let fixture = start(|deps| deps.limits.connections = 8).await;
     let mut watch = fixture.bob().watch(&format!("{MAPS}?watch=true")).await;
-    let (anonymous, mut idle) = (fixture.client(None), Vec::new());
+    let anonymous = fixture.client(None);
+    let mut idle = Vec::new();
     for _ in 0..16 {
         idle.push(soon(anonymous.tls(b"h2")).await);
     }
@@ -445,7 +459,8 @@ async fn charges_for_deleted_objects_are_removed() {
             key,
             value: value.to_string().into(),
         };
-        let (team, gone) = (ObjectKey::new(&TEAMS, "", "t"), ObjectKey::new(&TEAMS, "", "gone"));
+        let team = ObjectKey::new(&TEAMS, "", "t");
+        let gone = ObjectKey::new(&TEAMS, "", "gone");
         let charges = [("deleted", &gone, "1"), ("live", &team, "1"), ("replaced", &team, "0")];
         let mut ops = Vec::from(charges.map(|(name, key, uid)| {
             let spec = json!({ "spec": { "key": key.storage_key(), "uid": uid } });

@@ -25,7 +25,8 @@ fn accounts() -> Value {
 /// Starts a gateway with a real provider, and a browser that trusts both.
 pub async fn start_with_provider(more: &Value, conform: bool) -> (Fixture, RealProvider, Browser, String) {
     let front = BoundGateway::bind().await;
-    let (url, redirects) = (front.url.clone(), [front.callback("corp")]);
+    let url = front.url.clone();
+    let redirects = [front.callback("corp")];
     let provider = RealProvider::start(&redirects, accounts(), conform).await;
     let issuer = settings("corp", &provider.issuer, more);
     let (fixture, _) = front.serve(vec![(issuer, &provider.ca)]).await;
@@ -288,7 +289,8 @@ async fn concurrent_logins_in_one_browser_both_complete() {
 async fn login_picks_up_changed_groups_and_rotated_keys() {
     let (fixture, mut provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let login = format!("{url}/login?cli=true");
-    let (builders, testers) = (json!({ "groups": ["corp:devs"] }), json!({ "groups": ["corp:qa"] }));
+    let builders = json!({ "groups": ["corp:devs"] });
+    let testers = json!({ "groups": ["corp:qa"] });
     fixture.put(&TEAMS, "", "builders", builders).await;
     fixture.put(&TEAMS, "", "testers", testers).await;
     let ann = fixture.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
@@ -469,10 +471,8 @@ async fn device_flow_issues_a_key_after_approval() {
     let (fixture, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let anonymous = fixture.client(None);
     let started = anonymous.post("/auth/device/start", &json!({})).await.ok();
-    let (code, device) = (
-        started["userCode"].as_str().unwrap(),
-        started["deviceCode"].as_str().unwrap(),
-    );
+    let code = started["userCode"].as_str().unwrap();
+    let device = started["deviceCode"].as_str().unwrap();
     let poll = async |device: &str| {
         anonymous
             .post("/auth/device/poll", &json!({ "deviceCode": device }))

@@ -236,7 +236,8 @@ impl Browser {
     }
 
     async fn navigate(&mut self, method: &str, url: &str, mut body: String) -> Page {
-        let (mut method, mut url) = (method.to_owned(), url.to_owned());
+        let mut method = method.to_owned();
+        let mut url = url.to_owned();
         for _ in 0..20 {
             if !self.authorities.contains_key(split(&url).0) {
                 // The origin belongs to another program, such as a CLI. Stop here.
@@ -295,10 +296,8 @@ impl Browser {
     /// Logs out at the real provider, which notifies its clients before it responds.
     pub async fn log_out(&mut self, issuer: &str) {
         let page = self.get(&format!("{issuer}/session/end")).await;
-        let (action, xsrf) = (
-            page.between("action=\"", "\""),
-            page.between("name=\"xsrf\" value=\"", "\""),
-        );
+        let action = page.between("action=\"", "\"");
+        let xsrf = page.between("name=\"xsrf\" value=\"", "\"");
         let page = self.post(&action, &format!("xsrf={xsrf}&logout=yes")).await;
         assert_eq!(page.code, 200, "{page:?}");
     }

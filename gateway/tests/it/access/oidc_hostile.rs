@@ -57,10 +57,12 @@ impl Issuer {
             issuer_override: Mutex::default(),
             request_count: AtomicUsize::new(0),
         });
-        let (acceptor, served) = (TlsAcceptor::from(tls), Arc::clone(&issuer));
+        let acceptor = TlsAcceptor::from(tls);
+        let served = Arc::clone(&issuer);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (acceptor, issuer) = (acceptor.clone(), Arc::clone(&served));
+                let acceptor = acceptor.clone();
+                let issuer = Arc::clone(&served);
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else {
                         return;
@@ -79,7 +81,8 @@ impl Issuer {
 
     fn respond(&self, uri: &http::Uri) -> Response<Full<Bytes>> {
         self.request_count.fetch_add(1, Ordering::SeqCst);
-        let (url, path) = (&self.url, uri.path());
+        let url = &self.url;
+        let path = uri.path();
         if path == "/auth" {
             let get = |name| parameter(&format!("{url}{uri}"), name).unwrap();
             let is_known = get("scope").split('+').all(|scope| SCOPES.contains(&scope));
@@ -143,9 +146,11 @@ pub fn claims(issuer: &Issuer, nonce: &str, more: &Value) -> Value {
 }
 
 pub async fn start_with_hostile_issuer() -> (Fixture, Arc<Issuer>, Browser, String) {
-    let (front, issuer) = (BoundGateway::bind().await, Issuer::start().await);
+    let front = BoundGateway::bind().await;
+    let issuer = Issuer::start().await;
     let url = front.url.clone();
-    let (more, other) = (json!({ "api_audiences": ["kubectl"] }), json!({ "client_id": "hanse" }));
+    let more = json!({ "api_audiences": ["kubectl"] });
+    let other = json!({ "client_id": "hanse" });
     let issuers = vec![
         (settings("evil", &issuer.url, &more), issuer.ca.as_str()),
         (settings("honest", "https://127.0.0.1:1", &other), issuer.ca.as_str()),
@@ -182,7 +187,8 @@ async fn assert_no_login(fixture: &Fixture) {
 #[tokio::test]
 async fn unknown_scope_is_not_requested_by_default_and_fails_the_provider_test() {
     let (fixture, ..) = BoundGateway::bind().await.serve(Vec::new()).await;
-    let (admin, issuer) = (fixture.admin(), Issuer::start().await);
+    let admin = fixture.admin();
+    let issuer = Issuer::start().await;
     let providers = "/kubernetes/management/apis/hanse.dev/v1/identityproviders";
     let spec = json!({ "issuerUrl": issuer.url, "clientId": "hanse", "caCertificates": issuer.ca });
     let provider = json!({ "metadata": { "name": "corp" }, "spec": spec });
@@ -352,7 +358,8 @@ async fn invalid_bearer_tokens_are_rejected_and_key_refresh_is_rate_limited() {
         bearer(&es, &more).get(&projects).await.fails(401);
     }
     let clock = SystemClock::shared();
-    let (requests_before, began) = (issuer.request_count.load(Ordering::SeqCst), clock.mono());
+    let requests_before = issuer.request_count.load(Ordering::SeqCst);
+    let began = clock.mono();
     for i in 0..50 {
         let made_up = json!({ "alg": "ES256", "kid": format!("k{i}") });
         let code = bearer(&made_up, &json!({})).get(&projects).await.code.as_u16();
@@ -408,7 +415,8 @@ async fn client_gets_an_error_if_the_provider_does_not_honour_its_request() {
         let (_, headers, _) = browser.step("GET", &login_url, "").await;
         let to = headers["location"].to_str().unwrap();
         assert_eq!(to.contains("max_age="), query != "display=page", "{to}");
-        let (state, nonce) = (parameter(to, "state").unwrap(), parameter(to, "nonce").unwrap());
+        let state = parameter(to, "state").unwrap();
+        let nonce = parameter(to, "nonce").unwrap();
         let all = claims(&issuer, &nonce, &json!({ "auth_time": auth_time }));
         let token = issuer.sign(&valid_header(), &all);
         *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });

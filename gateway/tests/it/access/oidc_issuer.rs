@@ -68,8 +68,10 @@ impl Issuer {
     /// Starts Hanse with the clients `grafana` and `other`, which share a secret. Returns `None` if the provider is not
     /// available.
     async fn start() -> Self {
-        let (front, clock) = (BoundGateway::bind().await, OffsetClock::new());
-        let (url, redirects) = (front.url.clone(), [front.callback("corp")]);
+        let front = BoundGateway::bind().await;
+        let clock = OffsetClock::new();
+        let url = front.url.clone();
+        let redirects = [front.callback("corp")];
         let accounts = json!({
             "ann-1": { "preferred_username": "ann", "name": "Ann Lee", "email": "ann@corp.example",
                        "email_verified": true, "groups": ["devs"] },
@@ -213,7 +215,8 @@ async fn real_relying_party_logs_in_and_refreshes() {
     };
     let name = IssuerUrl::new(format!("{}/oidc", issuer.url)).unwrap();
     let metadata = CoreProviderMetadata::discover_async(name.clone(), &http).await.unwrap();
-    let (id, secret) = (ClientId::new("grafana".into()), ClientSecret::new(RP_SECRET.into()));
+    let id = ClientId::new("grafana".into());
+    let secret = ClientSecret::new(RP_SECRET.into());
     let client = CoreClient::from_provider_metadata(metadata, id, Some(secret))
         .set_redirect_uri(RedirectUrl::new(REDIRECT.into()).unwrap());
     let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
@@ -234,9 +237,11 @@ async fn real_relying_party_logs_in_and_refreshes() {
     let verifier = PkceCodeVerifier::new(verifier.into_secret());
     let response = client.exchange_code(code).unwrap().set_pkce_verifier(verifier);
     let response = response.request_async(&http).await.unwrap();
-    let (token, check) = (response.id_token().unwrap(), client.id_token_verifier());
+    let token = response.id_token().unwrap();
+    let check = client.id_token_verifier();
     let claims = token.claims(&check, &nonce).unwrap();
-    let (alg, key) = (token.signing_alg().unwrap(), token.signing_key(&check).unwrap());
+    let alg = token.signing_alg().unwrap();
+    let key = token.signing_key(&check).unwrap();
     let hash = AccessTokenHash::from_token(response.access_token(), alg, key).unwrap();
     assert_eq!(claims.access_token_hash(), Some(&hash));
     assert_eq!(claims.preferred_username().unwrap().as_str(), "ann");
@@ -486,7 +491,8 @@ async fn refresh_tolerates_a_lost_response_but_detects_theft() {
 #[tokio::test]
 async fn deleting_a_client_revokes_its_tokens_immediately() {
     let mut issuer = Issuer::start().await;
-    let (tokens, code) = (issuer.tokens().await, issuer.code().await);
+    let tokens = issuer.tokens().await;
+    let code = issuer.code().await;
     let clients = format!("{API}/oidcclients");
     let admin = issuer.fixture.admin();
     admin.delete(&format!("{clients}/grafana")).await.ok();

@@ -154,13 +154,16 @@ async fn post_logout(anonymous: &Client, provider: &str, form: String) -> TestRe
 async fn only_a_valid_logout_token_is_accepted_and_only_once() {
     let (fixture, issuer, mut browser, url) = start_with_hostile_issuer().await;
     let key = log_in_mallory(&mut browser, (&issuer, &url), &json!("s1")).await;
-    let (client, anonymous) = (fixture.client(Some(key)), fixture.client(None));
+    let client = fixture.client(Some(key));
+    let anonymous = fixture.client(None);
     let now = SystemClock::shared().wall().as_millis() / 1000;
-    let (es, none) = (json!({ "alg": "ES256", "kid": "1", "typ": "logout+jwt" }), json!({}));
+    let es = json!({ "alg": "ES256", "kid": "1", "typ": "logout+jwt" });
+    let none = json!({});
     let token = |header: &Value, more: &Value| format!("logout_token={}", logout_token(&issuer, header, more));
     let good = token(&es, &none);
     let other = token(&es, &json!({ "jti": "other" }));
-    let (signed_part, signature) = (good.rsplit_once('.').unwrap().0, other.rsplit_once('.').unwrap().1);
+    let signed_part = good.rsplit_once('.').unwrap().0;
+    let signature = other.rsplit_once('.').unwrap().1;
     let forged = format!("{signed_part}.{signature}");
     for (what, form) in [
         ("another audience", token(&es, &json!({ "aud": "other" }))),
@@ -250,7 +253,8 @@ async fn session_id_comes_from_the_id_token_and_ended_sessions_stay_ended() {
 async fn front_channel_logout_ends_the_named_session() {
     let (fixture, issuer, mut browser, url) = start_with_hostile_issuer().await;
     let key = log_in_mallory(&mut browser, (&issuer, &url), &json!("s1")).await;
-    let (client, anonymous) = (fixture.client(Some(key)), fixture.client(None));
+    let client = fixture.client(Some(key));
+    let anonymous = fixture.client(None);
     let iss = issuer.url.replace(':', "%3A").replace('/', "%2F");
     let frame = async |query: String| anonymous.get(&format!("/auth/evil/frontchannel-logout?{query}")).await;
     for bad in [

@@ -23,7 +23,8 @@ const PROVIDERS: &str = "/kubernetes/management/apis/hanse.dev/v1/identityprovid
 /// Starts an installation without identity providers, and a provider that is not registered yet.
 async fn start_without_providers() -> (Fixture, GatewayDeps, RealProvider, Browser, String) {
     let front = BoundGateway::bind().await;
-    let (url, redirects) = (front.url.clone(), [front.callback("corp")]);
+    let url = front.url.clone();
+    let redirects = [front.callback("corp")];
     let accounts = json!({ "ann-1": { "preferred_username": "ann", "name": "Ann Lee", "groups": ["devs"] } });
     let provider = RealProvider::start(&redirects, accounts, true).await;
     let (fixture, deps) = front.serve(Vec::new()).await;
@@ -64,7 +65,8 @@ async fn start_another_server(fixture: &Fixture, mut deps: GatewayDeps) -> Clien
     let cert = leaf(&pki);
     let tls = tls_config(load_certs(&cert.cert).unwrap(), load_key(&cert.key).unwrap()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, clock) = (listener.local_addr().unwrap(), SystemClock::shared());
+    let address = listener.local_addr().unwrap();
+    let clock = SystemClock::shared();
     let sealer = Sealer::from_key(&Sealer::generate(SystemRng::shared().as_ref())).unwrap();
     let oidc = Oidc::new(Vec::new(), sealer, "https://h", Duration::from_secs(60), &clock).unwrap();
     deps.oidc = Some(Arc::new(oidc));
@@ -80,7 +82,8 @@ async fn start_another_server(fixture: &Fixture, mut deps: GatewayDeps) -> Clien
 #[tokio::test]
 async fn provider_object_applies_to_every_server_and_its_secret_stays_hidden() {
     let (fixture, deps, provider, mut browser, url) = start_without_providers().await;
-    let (admin, anonymous) = (fixture.admin(), fixture.client(None));
+    let admin = fixture.admin();
+    let anonymous = fixture.client(None);
     let other = start_another_server(&fixture, deps).await;
     anonymous.get("/login").await.fails(401);
     let corp = object(&provider, &json!({}));

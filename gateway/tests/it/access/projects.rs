@@ -142,7 +142,8 @@ async fn protected_tenant_cluster_blocks_its_own_and_its_projects_deletion() {
 #[tokio::test]
 async fn deleting_a_project_requires_permission_to_delete_its_contents() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     admin.post(&format!("{API}/projects"), &named("shop")).await.ok();
     admin.post(VCIS, &named("a")).await.ok();
     let roles = format!("{API}/clusterroletemplates");
@@ -192,7 +193,8 @@ async fn apps_are_not_uninstalled_from_a_tenant_cluster_whose_deletion_has_faile
         .merge(&format!("{VCIS}/a"), &annotate("loft.sh/non-deletable", "true"))
         .await
         .ok();
-    let (key, value) = (ObjectKey::new(&PROJECTS, "", "shop"), terminating.to_string().into());
+    let key = ObjectKey::new(&PROJECTS, "", "shop");
+    let value = terminating.to_string().into();
     let expected = fixture.objects.get(&key).await.unwrap().unwrap().revision;
     fixture
         .objects

@@ -47,7 +47,8 @@ fn assert_fails(response: &TestResponse, code: u16, text: &str) {
 #[tokio::test]
 async fn concurrent_creates_fill_the_quota_exactly_for_every_caller() {
     let (fixture, pat) = start(json!({ "project": { COUNT: "3" } })).await;
-    let (clients, admin) = ([fixture.admin(), fixture.bob(), pat], fixture.admin());
+    let clients = [fixture.admin(), fixture.bob(), pat];
+    let admin = fixture.admin();
     let bodies: Vec<Value> = (0..12).map(|i| named(&format!("t{i}"))).collect();
     let responses = join_all((0..12).map(|i| clients[i % 3].post(VCIS, &bodies[i]))).await;
     let with_code = |code: u16| responses.iter().filter(|response| response.code == code).count();
@@ -91,7 +92,8 @@ async fn only_administrators_set_quotas_and_bad_limits_name_the_field() {
 #[tokio::test]
 async fn member_cannot_escape_the_per_user_quota_through_the_owner() {
     let (fixture, pat) = start(json!({ "user": { COUNT: "1" } })).await;
-    let (bob, path) = (fixture.bob(), format!("{VCIS}/a"));
+    let bob = fixture.bob();
+    let path = format!("{VCIS}/a");
     bob.post(VCIS, &named("a")).await.ok();
     assert_fails(&bob.post(VCIS, &named("b")).await, 403, "exceeded quota: user bob");
     for other in [json!({ "user": "eve" }), json!({ "user": "" })] {
@@ -120,7 +122,8 @@ async fn member_cannot_escape_the_per_user_quota_through_the_owner() {
 
 #[tokio::test]
 async fn waking_and_changing_the_template_need_quota() {
-    let (active, large) = (format!("{COUNT}.active"), format!("{COUNT}.template=large"));
+    let active = format!("{COUNT}.active");
+    let large = format!("{COUNT}.template=large");
     let (fixture, _) = start(json!({ "project": { active.clone(): "1", large.clone(): "1" } })).await;
     let write = async |name: &str, template: &str, is_asleep: bool| {
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, "p-lab", name);

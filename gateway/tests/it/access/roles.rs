@@ -41,7 +41,8 @@ fn names(list: &Value) -> Vec<&str> {
 #[tokio::test]
 async fn viewers_see_a_summary_of_each_tenant_cluster() {
     let fixture = Fixture::start().await;
-    let (bob, path) = (fixture.bob(), format!("{API}/projects/default/tenants"));
+    let bob = fixture.bob();
+    let path = format!("{API}/projects/default/tenants");
     let spec = json!({ "parameters": "password: c4n4ry", "owner": { "user": "admin" } });
     fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "own", spec).await;
     fixture
@@ -61,7 +62,8 @@ async fn viewers_see_a_summary_of_each_tenant_cluster() {
 #[tokio::test]
 async fn members_create_tenants_and_see_only_their_own() {
     let fixture = Fixture::start().await;
-    let (bob, eve) = (fixture.bob(), create_user(&fixture, "eve").await);
+    let bob = fixture.bob();
+    let eve = create_user(&fixture, "eve").await;
     set_members(
         &fixture,
         &[member("User", "bob", "user"), member("User", "eve", "viewer")],
@@ -127,11 +129,9 @@ async fn project_that_requires_templates_rejects_tenants_without_one() {
 #[tokio::test]
 async fn access_rules_determine_roles_inside_a_tenant() {
     let fixture = Fixture::start().await;
-    let (bob, eve, ann) = (
-        fixture.bob(),
-        create_user(&fixture, "eve").await,
-        create_user(&fixture, "ann").await,
-    );
+    let bob = fixture.bob();
+    let eve = create_user(&fixture, "eve").await;
+    let ann = create_user(&fixture, "ann").await;
     fixture.add_viewer("bob").await;
     let spec = json!({
         "clusterRef": { "cluster": "eu" }, "owner": { "user": "bob" },
@@ -174,7 +174,8 @@ async fn access_rules_determine_roles_inside_a_tenant() {
 #[tokio::test]
 async fn teams_have_permissions_and_keys() {
     let fixture = Fixture::start().await;
-    let (bob, admin) = (fixture.bob(), fixture.admin());
+    let bob = fixture.bob();
+    let admin = fixture.admin();
     let team = json!({ "metadata": { "name": "ops" }, "spec": { "displayName": "Ops", "users": ["bob"] } });
     admin.post(&format!("{API}/teams"), &team).await.ok();
     set_members(&fixture, &[member("Team", "ops", "admin")]).await;
@@ -231,7 +232,8 @@ async fn create_role(fixture: &Fixture, name: &str, rules: Value, labels: Value)
 #[tokio::test]
 async fn privilege_escalation_is_rejected() {
     let fixture = Fixture::start().await;
-    let (bob, admin) = (fixture.bob(), fixture.admin());
+    let bob = fixture.bob();
+    let admin = fixture.admin();
     let rules = json!([
         { "verbs": ["*"], "apiGroups": ["management.loft.sh"], "resources": ["users", "teams", "clusterroletemplates"] },
         { "verbs": ["*"], "apiGroups": ["storage.loft.sh"], "resources": ["accesskeys"] },
@@ -359,7 +361,8 @@ async fn project_admins_can_change_members_but_not_limits() {
         &[member("User", "bob", "admin"), member("User", "eve", "user")],
     )
     .await;
-    let (bob, project) = (fixture.bob(), format!("{API}/projects/default"));
+    let bob = fixture.bob();
+    let project = format!("{API}/projects/default");
     let more = json!({ "spec": { "members": [member("User", "bob", "admin"), member("User", "eve", "viewer")] } });
     bob.merge(&project, &more).await.ok();
     for spec in [
@@ -396,7 +399,8 @@ async fn custom_project_roles_apply_when_labelled() {
     )
     .await;
     create_role(&fixture, "unmarked", rules, json!({})).await;
-    let (bob, eve) = (fixture.bob(), create_user(&fixture, "eve").await);
+    let bob = fixture.bob();
+    let eve = create_user(&fixture, "eve").await;
     let with = |user: &str, role: &str| json!({ "kind": "User", "name": user, "clusterRole": role });
     set_members(&fixture, &[with("bob", "support"), with("eve", "unmarked")]).await;
     bob.wait_for_code(VCIS, 200).await;
@@ -456,7 +460,8 @@ async fn scope_restricts_a_key_and_its_watches() {
 #[tokio::test]
 async fn member_watch_is_filtered_and_expires_when_membership_changes() {
     let fixture = Fixture::start().await;
-    let (bob, admin) = (fixture.bob(), fixture.admin());
+    let bob = fixture.bob();
+    let admin = fixture.admin();
     set_members(&fixture, &[member("User", "bob", "user")]).await;
     for path in [
         format!("{API}/virtualclusterinstances?watch=1"),
@@ -519,7 +524,8 @@ async fn membership_change_between_list_and_watch_is_detected() {
 #[tokio::test]
 async fn project_watch_shows_only_the_callers_projects() {
     let fixture = Fixture::start().await;
-    let (bob, admin) = (fixture.bob(), fixture.admin());
+    let bob = fixture.bob();
+    let admin = fixture.admin();
     let mut watch = bob.watch(&format!("{API}/projects?watch=1")).await;
     admin.post(&format!("{API}/projects"), &named("other")).await.ok();
     set_members(&fixture, &[member("User", "bob", "viewer")]).await;

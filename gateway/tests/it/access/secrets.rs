@@ -121,7 +121,8 @@ async fn validation_errors_do_not_contain_the_value() {
 #[tokio::test]
 async fn secret_access_follows_role_and_access_list() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     let all = secrets("p-default", "projectsecrets");
     let member = |role: &str| json!({ "members": [{ "kind": "User", "name": "bob", "clusterRole": format!("loft-management-project-{role}") }] });
     admin.post(&all, &secret("foo")).await.ok();
@@ -184,7 +185,8 @@ async fn secret_reads_are_audited() {
 #[tokio::test]
 async fn shared_secret_reaches_only_the_project_with_the_granted_uid() {
     let (fixture, gateway) = Fixture::with_gateway().await;
-    let (admin, all) = (fixture.admin(), secrets("vcluster-platform", "sharedsecrets"));
+    let admin = fixture.admin();
+    let all = secrets("vcluster-platform", "sharedsecrets");
     fixture
         .put(
             &SPACE_INSTANCES,
@@ -203,10 +205,8 @@ async fn shared_secret_reaches_only_the_project_with_the_granted_uid() {
     };
     admin.post(&all, &secret("cloud")).await.ok();
     assert!(!is_delivered().await);
-    let (path, grant) = (
-        format!("{all}/cloud"),
-        json!({ "spec": { "projects": [{ "name": "default" }] } }),
-    );
+    let path = format!("{all}/cloud");
+    let grant = json!({ "spec": { "projects": [{ "name": "default" }] } });
     let editor = json!({ "spec": { "access": [{ "users": ["bob"], "verbs": ["patch"] }] } });
     admin.merge(&path, &editor).await.ok();
     fixture.add_viewer("bob").await;

@@ -44,7 +44,8 @@ async fn repeated_wrong_keys_are_throttled_but_valid_keys_are_accepted() {
         };
     })
     .await;
-    let (admin, path) = (fixture.admin(), format!("{API}/projects"));
+    let admin = fixture.admin();
+    let path = format!("{API}/projects");
     let wrong = fixture.client(Some(access_key("admin", "guess-c4n4ry")));
     let mut attempts = 0;
     let mut throttled = None;

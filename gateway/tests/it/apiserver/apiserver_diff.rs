@@ -34,7 +34,8 @@ impl Oracle {
 
     /// Like [`Self::start`], with an optional `audit.k8s.io/v1` Policy.
     pub async fn start_with_audit_policy(definitions: Vec<Value>, policy: Option<&Value>) -> Self {
-        let (etcd, server) = (tool("etcd"), tool("kube-apiserver"));
+        let etcd = tool("etcd");
+        let server = tool("kube-apiserver");
         let home = tempfile::tempdir().unwrap();
         let now = SystemClock::shared().wall();
         let pki = TestPki::new(now).unwrap();
@@ -50,10 +51,14 @@ impl Oracle {
             std::fs::write(&path, text).unwrap();
             path.display().to_string()
         };
-        let (cert, key) = (file("tls.crt", &leaf.cert), file("tls.key", &leaf.key));
+        let cert = file("tls.crt", &leaf.cert);
+        let key = file("tls.key", &leaf.key);
         let tokens = file("tokens", "oracle,admin,admin,system:masters\n");
-        let (store, peer, port) = (lease_port(), lease_port(), lease_port());
-        let (store, peer) = (format!("http://127.0.0.1:{store}"), format!("http://127.0.0.1:{peer}"));
+        let store = lease_port();
+        let peer = lease_port();
+        let port = lease_port();
+        let store = format!("http://127.0.0.1:{store}");
+        let peer = format!("http://127.0.0.1:{peer}");
         let run = |binary: &std::path::Path, log: &str, args: &[String]| {
             let log = std::fs::File::create(home.path().join(log)).unwrap();
             let mut command = Command::new(binary);
@@ -162,8 +167,10 @@ impl Oracle {
             self.client.post(path, definition).await.ok();
         }
         for definition in definitions {
-            let (spec, plural) = (&definition["spec"], &definition["spec"]["names"]["plural"]);
-            let (group, plural) = (spec["group"].as_str().unwrap(), plural.as_str().unwrap());
+            let spec = &definition["spec"];
+            let plural = &definition["spec"]["names"]["plural"];
+            let group = spec["group"].as_str().unwrap();
+            let plural = plural.as_str().unwrap();
             self.client
                 .wait_for_code(&format!("/apis/{group}/v1/{plural}"), 200)
                 .await;
@@ -351,7 +358,8 @@ impl Pair {
         let theirs = &self.oracle.client;
         let payload = with_uids(theirs, "", text).await;
         let theirs = theirs.send(theirs.request(method, &path, &headers, payload)).await;
-        let (have, want) = (comparable(&ours), comparable(&theirs));
+        let have = comparable(&ours);
+        let want = comparable(&theirs);
         assert_eq!(have, want, "{method} {rest} {body}\nours: {have:#}\ntheirs: {want:#}");
         ours.code.as_u16()
     }
@@ -576,7 +584,8 @@ fn missing_or_empty_metadata_is_a_difference() {
         json!({ "metadata": { "uid": "b", "creationTimestamp": "2026-01-02T00:00:00Z", "resourceVersion": "9" } });
     assert_eq!(normal(one.clone()), normal(other));
     for field in ["uid", "creationTimestamp", "resourceVersion"] {
-        let (mut lacking, mut empty) = (one.clone(), one.clone());
+        let mut lacking = one.clone();
+        let mut empty = one.clone();
         lacking["metadata"].as_object_mut().unwrap().remove(field);
         empty["metadata"][field] = "".into();
         assert_ne!(normal(lacking), normal(one.clone()), "{field}");

@@ -148,7 +148,8 @@ async fn audit_events_match_kube_apiserver() {
     })
     .await;
     let theirs = wait_for_last_event(async || oracle.events()).await;
-    let (ours, theirs) = (brief(&ours, base), brief(&theirs, ""));
+    let ours = brief(&ours, base);
+    let theirs = brief(&theirs, "");
     for (at, (ours, theirs)) in ours.iter().zip(&theirs).enumerate() {
         assert_eq!(ours, theirs, "event {at} (left: Hanse, right: kube-apiserver)");
     }

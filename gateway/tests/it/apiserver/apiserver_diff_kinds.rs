@@ -424,7 +424,8 @@ impl Side<'_> {
 
     /// Lists the kind page by page, and returns each page's names and `remainingItemCount`.
     async fn pages(&self) -> Vec<Value> {
-        let (mut pages, mut next) = (Vec::new(), String::new());
+        let mut pages = Vec::new();
+        let mut next = String::new();
         loop {
             let list = self.client.get(&format!("{}?limit=1{next}", self.path)).await.ok();
             let names: Vec<&Value> = list["items"]
@@ -455,10 +456,8 @@ struct Pair<'a> {
 impl Pair<'_> {
     /// Sends a request to both servers. Returns a description of the difference, unless a rule allows it.
     async fn send(&self, request: &Request, differences: &mut Differences) -> Option<String> {
-        let (mut have, mut want) = (
-            comparable(&self.ours.send(request).await),
-            comparable(&self.theirs.send(request).await),
-        );
+        let mut have = comparable(&self.ours.send(request).await);
+        let mut want = comparable(&self.theirs.send(request).await);
         for side in [&mut have, &mut want] {
             normalize_response(side);
             strip_defaults(&mut side["body"]);
@@ -497,14 +496,13 @@ impl Pair<'_> {
         let marker = request("POST", "?fieldManager=m", JSON, marker);
         let different = self.send(&marker, differences).await;
         unexplained.extend(different.map(|what| format!("{plural} step last: {what}")));
-        let (have, want) = (self.ours.pages().await, self.theirs.pages().await);
+        let have = self.ours.pages().await;
+        let want = self.theirs.pages().await;
         if have != want {
             unexplained.push(format!("{plural} pages\nours: {have:?}\ntheirs: {want:?}"));
         }
-        let (have, want) = (
-            self.ours.since(&from.0, last).await,
-            self.theirs.since(&from.1, last).await,
-        );
+        let have = self.ours.since(&from.0, last).await;
+        let want = self.theirs.since(&from.1, last).await;
         if have != want {
             unexplained.push(format!("{plural} watch\nours: {have:?}\ntheirs: {want:?}"));
         }
@@ -553,7 +551,8 @@ pub async fn compare(
     kinds: Vec<(ServedKind, Vec<Value>)>,
     differences: &mut Differences,
 ) -> bool {
-    let (seed, cases) = (env_number("HANSE_SEED", SEED), env_number("HANSE_FUZZ_CASES", CASES));
+    let seed = env_number("HANSE_SEED", SEED);
+    let cases = env_number("HANSE_FUZZ_CASES", CASES);
     let version = theirs.get("/version").await.ok();
     let minor_version: u32 = version["minor"].as_str().unwrap().parse().unwrap();
     let mut unexplained = Vec::new();

@@ -48,7 +48,8 @@ async fn secrets_are_sealed_and_unknown_fields_are_dropped() {
 #[tokio::test]
 async fn built_in_kinds_are_limited_to_project_admins() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     let path = format!("{CORE}/secrets");
     let secret = |name: &str| json!({ "metadata": { "name": name }, "stringData": { "a": "b" } });
     admin.post(&path, &secret("s")).await.ok();
@@ -78,7 +79,8 @@ async fn built_in_kinds_are_limited_to_project_admins() {
 #[tokio::test]
 async fn rbac_kinds_are_read_only_views() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     let template = json!({
         "metadata": { "name": "auditor" },
         "spec": {

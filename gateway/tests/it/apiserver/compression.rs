@@ -44,7 +44,8 @@ async fn large_responses_are_compressed_like_in_kubernetes() {
             client.post(&format!("{prefix}{path}"), &body).await.ok();
         }
     }
-    let (plain, table) = ("application/json", "application/json;as=Table;v=v1;g=meta.k8s.io");
+    let plain = "application/json";
+    let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
     for (rest, encodings, accept, is_compressed) in [
         ("", "gzip", plain, true),
         ("", "deflate, gzip", plain, true),

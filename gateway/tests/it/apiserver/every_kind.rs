@@ -69,10 +69,12 @@ async fn every_served_kind_is_audited_collected_and_isolated() {
     let members = json!({ "members": [{ "kind": "User", "name": "bob", "clusterRole": PROJECT_ADMIN }] });
     fixture.put(&PROJECTS, "", "bobs", members).await;
 
-    let (mut collected, mut contents) = (Vec::new(), Vec::new());
+    let mut collected = Vec::new();
+    let mut contents = Vec::new();
     let mut paced = vec![format!("{API}/projects/default")];
     for &kind in &REGISTRY.kinds {
-        let (names, is_deletable) = (kind.names(), kind.info().verbs.contains(&"delete"));
+        let names = kind.names();
+        let is_deletable = kind.info().verbs.contains(&"delete");
         let key = create(&fixture, kind, is_deletable).await;
         check_isolation(&fixture, names, &key).await;
         if OWNED.contains(&names.plural) && kind.info().verbs.contains(&"patch") {
@@ -104,7 +106,8 @@ async fn every_served_kind_is_audited_collected_and_isolated() {
         check_deleted(&fixture, key).await;
     }
 
-    let (admin, deleted) = (fixture.admin(), format!("{}/bobs", path(&DELETED_PROJECTS, "")));
+    let admin = fixture.admin();
+    let deleted = format!("{}/bobs", path(&DELETED_PROJECTS, ""));
     admin.delete(&format!("{API}/projects/bobs")).await.ok();
     admin.wait_for_code(&deleted, 200).await;
     for key in &contents {
@@ -209,7 +212,8 @@ fn path(names: &KindName, namespace: &str) -> String {
 
 /// Creates the kind's example through the API. Without one, it stores an object if a later check needs it.
 async fn create(fixture: &Fixture, kind: &dyn Kind, is_deletable: bool) -> ObjectKey {
-    let (names, example) = (kind.names(), (kind.info().example)());
+    let names = kind.names();
+    let example = (kind.info().example)();
     let default = if names.namespaced { "p-default" } else { "" };
     let namespace = example["metadata"]["namespace"].as_str().unwrap_or(default);
     if example.is_null() {
@@ -227,7 +231,8 @@ async fn create(fixture: &Fixture, kind: &dyn Kind, is_deletable: bool) -> Objec
 
 /// Checks that the administrator of another project cannot delete the object, nor see it if it is namespaced.
 async fn check_isolation(fixture: &Fixture, names: &KindName, key: &ObjectKey) {
-    let (bob, collection) = (fixture.bob(), path(names, &key.namespace));
+    let bob = fixture.bob();
+    let collection = path(names, &key.namespace);
     let item = format!("{collection}/{}", key.name);
     let code = bob.delete(&item).await.code.as_u16();
     assert!(matches!(code, 403..=405), "{item}: {code}");

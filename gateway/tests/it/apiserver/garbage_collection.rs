@@ -266,7 +266,8 @@ async fn kubectl_cascades() {
     let kubectl = Kubectl::new(&fixture, &access_key("admin", "admin-secret"));
     let ours = Side::ours(&fixture);
     for (policy, wanted) in [("foreground", "gone"), ("background", "goes"), ("orphan", "stays")] {
-        let (owner, dependent) = (format!("{policy}-owner"), format!("{policy}-dependent"));
+        let owner = format!("{policy}-owner");
+        let dependent = format!("{policy}-dependent");
         ours.create(&owner, &[], &[]).await;
         ours.create(&dependent, &[&format!("{owner}!")], &[]).await;
         kubectl

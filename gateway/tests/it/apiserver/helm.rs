@@ -35,7 +35,8 @@ data: {title: {{ .Values.title | quote }}}
 
 /// Stands in for the tenant cluster controller: removes the finalizers once the cluster is terminating.
 async fn finalize_when_deleted(client: Client, path: String) {
-    let (reader, object) = (client.clone(), path.clone());
+    let reader = client.clone();
+    let object = path.clone();
     let deleted = async move || reader.get(&object).await.json()["metadata"]["deletionTimestamp"].is_string();
     eventually("the deletion", deleted).await.unwrap();
     let free = json!({ "metadata": { "finalizers": null } });

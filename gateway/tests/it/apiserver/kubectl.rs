@@ -243,7 +243,8 @@ async fn waiting_and_watching_through_kubectl() {
             .expect("the output ended unexpectedly")
     };
     assert!(line(&mut lines).await.contains("NAME"));
-    let (first, second) = (line(&mut lines).await, line(&mut lines).await);
+    let first = line(&mut lines).await;
+    let second = line(&mut lines).await;
     assert!(first.contains("demo") && second.contains("web"), "{first} {second}");
 
     let wait = [

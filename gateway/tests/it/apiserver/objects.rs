@@ -268,11 +268,13 @@ async fn tenant_requires_a_project_that_outlives_it() {
 async fn no_race_leaves_a_tenant_without_its_project() {
     let fixture = Fixture::start().await;
     for round in 0..15 {
-        let (admin, other) = (fixture.admin(), fixture.admin());
+        let admin = fixture.admin();
+        let other = fixture.admin();
         let project = format!("race-{round}");
         admin.post(PROJECTS, &named(&project)).await.ok();
         let vcis = VCIS.replace("p-default", &format!("p-{project}"));
-        let (path, tenant) = (format!("{PROJECTS}/{project}"), named("t"));
+        let path = format!("{PROJECTS}/{project}");
+        let tenant = named("t");
         let (deleted, created) = tokio::join!(admin.delete(&path), other.post(&vcis, &tenant));
         let waits = deleted.ok()["metadata"]["deletionTimestamp"].is_string();
         assert!([201, 403, 404].contains(&created.code.as_u16()), "{created:?}");

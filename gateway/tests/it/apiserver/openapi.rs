@@ -16,7 +16,8 @@ enum WireValue<'a> {
 }
 
 fn varint(rest: &mut &[u8]) -> u64 {
-    let (mut value, mut shift) = (0, 0);
+    let mut value = 0;
+    let mut shift = 0;
     loop {
         let byte = rest[0];
         *rest = &rest[1..];

@@ -24,7 +24,8 @@ async fn client(fixture: &Fixture) -> kube::Client {
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     // Another test in this process may have installed it already.
     let _first = provider.install_default().is_ok();
-    let (ca, key) = (STANDARD.encode(&fixture.ca_pem), access_key("admin", "admin-secret"));
+    let ca = STANDARD.encode(&fixture.ca_pem);
+    let key = access_key("admin", "admin-secret");
     let text = format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: m\n\
          clusters: [{{name: m, cluster: {{server: 'https://{}/kubernetes/management', certificate-authority-data: {ca}}}}}]\n\

@@ -47,7 +47,8 @@ async fn list_in_place_of_an_object_is_rejected_by_every_verb() {
     let fixture = Fixture::start().await;
     make_bob_an_editor(&fixture).await;
     fixture.put(&TEAMS, "", "t", json!({ "users": ["bob"] })).await;
-    let (bob, roles) = (fixture.bob(), json!([["loft-management-admin"]]));
+    let bob = fixture.bob();
+    let roles = json!([["loft-management-admin"]]);
     for group in ["management.loft.sh", "storage.loft.sh"] {
         let teams = format!("{ROOT}/apis/{group}/v1/teams");
         let mut team = bob.get(&format!("{teams}/t")).await.ok();
@@ -57,7 +58,8 @@ async fn list_in_place_of_an_object_is_rejected_by_every_verb() {
         });
         let operations = json!([{ "op": "add", "path": "/spec/clusterRoles", "value": roles }]);
         for query in ["?fieldManager=m", "?fieldManager=m&dryRun=All&fieldValidation=Ignore"] {
-            let (t, u) = (format!("{teams}/t{query}"), format!("{teams}/u{query}"));
+            let t = format!("{teams}/t{query}");
+            let u = format!("{teams}/u{query}");
             for response in [
                 bob.merge(&t, &json!({ "spec": { "clusterRoles": roles } })).await,
                 bob.put(&t, &team).await,
@@ -96,7 +98,8 @@ async fn defaulting_and_the_status_subresource_do_not_hide_wrong_types() {
 #[tokio::test]
 async fn object_that_could_not_be_read_back_is_rejected() {
     let fixture = Fixture::start().await;
-    let (bob, key) = (fixture.bob(), format!("{API}/ownedaccesskeys/bob"));
+    let bob = fixture.bob();
+    let key = format!("{API}/ownedaccesskeys/bob");
     let add = |path: &str, value: Value| json!([{ "op": "add", "path": "/spec/x", "value": {} }, { "op": "add", "path": path, "value": value }]);
     for operations in [
         add("/spec/x/y", nested(125)),
@@ -168,7 +171,8 @@ async fn naming_oneself_as_owner_does_not_admit_a_foreign_team() {
     fixture.put(&TEAMS, "", "ops", json!({})).await;
     let tenants = format!("{API}/namespaces/p-default/virtualclusterinstances");
     let tenant = |owner: Value| json!({ "metadata": { "name": "x" }, "spec": { "owner": owner } });
-    let (bob, both) = (fixture.bob(), tenant(json!({ "user": "bob", "team": "ops" })));
+    let bob = fixture.bob();
+    let both = tenant(json!({ "user": "bob", "team": "ops" }));
     bob.post(&tenants, &both).await.fails(403);
     bob.post(&tenants, &tenant(json!({ "user": "bob" }))).await.ok();
     bob.merge(&format!("{tenants}/x"), &both).await.fails(403);
@@ -179,7 +183,9 @@ async fn escalation_check_is_bounded() {
     let fixture = Fixture::start().await;
     make_bob_an_editor(&fixture).await;
     let role = |repeats: usize| {
-        let (verbs, groups, resources) = (vec!["get"; repeats], vec!["*"; repeats], vec!["users"; repeats]);
+        let verbs = vec!["get"; repeats];
+        let groups = vec!["*"; repeats];
+        let resources = vec!["users"; repeats];
         let rules = json!([{ "verbs": verbs, "apiGroups": groups, "resources": resources }]);
         json!({ "metadata": { "name": "r" }, "spec": { "management": true, "clusterRoleTemplate": { "rules": rules } } })
     };

@@ -129,7 +129,8 @@ async fn write(
             .await
         }
         _ => {
-            let (mut object, current) = (object.clone(), fixture.admin().get(&one).await.ok());
+            let mut object = object.clone();
+            let current = fixture.admin().get(&one).await.ok();
             if let Some(meta) = object["metadata"].as_object_mut() {
                 meta.insert("resourceVersion".into(), current["metadata"]["resourceVersion"].clone());
             }
@@ -177,7 +178,8 @@ async fn check(
     method: usize,
     is_bob: bool,
 ) -> bool {
-    let (admin, (all, namespace)) = (fixture.admin(), collection(kind.names()));
+    let admin = fixture.admin();
+    let (all, namespace) = collection(kind.names());
     let client = if is_bob { fixture.bob() } else { fixture.admin() };
     let response = write(fixture, &client, &all, (base, object), method).await;
     let case = format!("method {method} of {object} at {all}: {}", response.text);
@@ -232,7 +234,8 @@ async fn mutated_object_of_any_kind_is_rejected_or_can_be_read_listed_and_delete
     let fixture = start().await;
     let mut runner = TestRunner::default();
     let cases = (prop::collection::vec((any::<Index>(), 0..MUTATIONS), 1..3), 0..METHODS);
-    let (mut kinds, mut accepted) = (0, 0);
+    let mut kinds = 0;
+    let mut accepted = 0;
     // A drill needs live servers, and cannot be deleted until they have run it.
     let served = REGISTRY.kinds.iter().filter(|kind| *kind.names() != kinds::DRILLS);
     for (kind, base) in served.filter_map(|kind| Some((*kind, example(*kind)?))) {

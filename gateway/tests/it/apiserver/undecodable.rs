@@ -64,7 +64,8 @@ async fn undecodable_object_of_any_kind_is_listed_watched_and_deleted() {
 #[tokio::test]
 async fn undecodable_key_does_not_authenticate_or_fail_the_lists_of_others() {
     let fixture = Fixture::start().await;
-    let (hash, binding) = (sha256_hex(b"bob-secret"), json!({ "ownerUid": "uid-bob" }));
+    let hash = sha256_hex(b"bob-secret");
+    let binding = json!({ "ownerUid": "uid-bob" });
     let spec = json!({ "user": "bob", "secretSha256": hash, "binding": binding, "x": nested(126) });
     fixture.put(&ACCESS_KEYS, "", "bob", spec).await;
     let keys = format!("{API}/ownedaccesskeys");
@@ -84,7 +85,8 @@ async fn object_of_the_wrong_type_grants_nothing_until_an_administrator_repairs_
     fixture.put(&TEAMS, "", "t", spec).await;
     // The cache of teams and roles is reloaded as a whole, so it contains the team once it contains this role.
     make_bob_an_editor(&fixture).await;
-    let (bob, team) = (fixture.bob(), format!("{API}/teams/t"));
+    let bob = fixture.bob();
+    let team = format!("{API}/teams/t");
     bob.get(&format!("{API}/users/admin/permissions")).await.fails(403);
     bob.get(&format!("{team}/object-permissions")).await.fails(403);
     let repair = json!({ "spec": { "clusterRoles": null } });
@@ -110,7 +112,8 @@ async fn undecodable_tenant_does_not_block_the_deletion_of_its_project() {
         let value = object.to_string().into();
         fixture.objects.commit(vec![Op::Create { key, value }]).await.unwrap();
     }
-    let (admin, project) = (fixture.admin(), format!("{API}/projects/shop"));
+    let admin = fixture.admin();
+    let project = format!("{API}/projects/shop");
     admin.get(&format!("{API}/users/bob/object-permissions")).await.ok();
     admin.delete(&project).await.ok();
     admin.wait_for_code(&project, 404).await;

@@ -217,7 +217,8 @@ async fn one_change_reaches_many_watches_each_in_its_own_format() {
     ];
     let mut red = admin.watch(&format!("{path}&labelSelector=team%3Dred")).await;
     let mut blue = admin.watch(&format!("{path}&labelSelector=team%3Dblue")).await;
-    let (mut rows, mut bare) = (admin.watch_as(&path, &table).await, admin.watch_as(&path, &bare).await);
+    let mut rows = admin.watch_as(&path, &table).await;
+    let mut bare = admin.watch_as(&path, &bare).await;
     // The result must not depend on whether a watcher receives both changes together or one by one.
     for (name, team) in [("Ann's", "red"), ("Bob's", "blue")] {
         let change = json!({ "metadata": { "labels": { "team": team } }, "spec": { "displayName": name } });
@@ -226,7 +227,8 @@ async fn one_change_reaches_many_watches_each_in_its_own_format() {
         for watch in &mut unfiltered {
             assert_eq!(watch.next().await.unwrap(), modified);
         }
-        let (to_red, to_blue) = (red.next().await.unwrap(), async { blue.next().await.unwrap() });
+        let to_red = red.next().await.unwrap();
+        let to_blue = async { blue.next().await.unwrap() };
         if team == "red" {
             assert_eq!(to_red, modified);
         } else {

@@ -53,7 +53,8 @@ async fn start(status: Value) -> (Fixture, Objects) {
 #[tokio::test]
 async fn credentials_stay_valid_only_for_delegated_tenants() {
     let (fixture, region) = start(json!({ "phase": "Ready" })).await;
-    let (admin, pods) = (fixture.admin(), format!("{DEMO}/api/v1/namespaces/a/pods"));
+    let admin = fixture.admin();
+    let pods = format!("{DEMO}/api/v1/namespaces/a/pods");
     let scope = json!({ "virtualClusters": [{ "project": "default", "virtualCluster": "demo" }], "proxyOnly": true });
     let tokens = "/kubernetes/management/apis/hanse.dev/v1/scopedtokens";
     let renewed = admin.post(tokens, &json!({ "spec": { "scope": scope } })).await.ok();
@@ -120,7 +121,8 @@ async fn request_wakes_a_tenant_in_its_regional_registry() {
 #[tokio::test]
 async fn successor_does_not_reach_the_store_of_a_deleted_tenant() {
     for fixture in [Fixture::start().await, start(json!({})).await.0] {
-        let (admin, path) = (fixture.admin(), format!("{DEMO}/readyz"));
+        let admin = fixture.admin();
+        let path = format!("{DEMO}/readyz");
         assert_eq!(admin.get(&path).await.code, 200);
         let tenants = fixture.objects.api::<VirtualClusterInstance>().within("p-default");
         let mut tenant = tenants.get("demo").await.unwrap();

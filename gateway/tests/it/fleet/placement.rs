@@ -61,7 +61,8 @@ async fn edit_op(fixture: &Fixture, key: ObjectKey, change: impl FnOnce(&mut Val
     let stored = fixture.objects.get(&key).await.unwrap().unwrap();
     let mut object: Value = serde_json::from_slice(&stored.value).unwrap();
     change(&mut object);
-    let (value, expected) = (object.to_string().into(), stored.revision);
+    let value = object.to_string().into();
+    let expected = stored.revision;
     Op::Update { key, value, expected }
 }
 
@@ -146,12 +147,14 @@ async fn drain(client: &Client, region: &str, drain: bool) -> TestResponse {
 #[tokio::test]
 async fn administrators_write_satisfiable_policies_and_all_users_read_them() {
     let fixture = start(|_| {}).await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     create_policy(&bob, "europe", &["eu"]).await.fails(403);
     assert_rejected(&create_policy(&admin, "a", &["moon"]).await, 422, "no such region");
     assert_rejected(&create_policy(&admin, "a", &["mars"]).await, 422, "connect one");
     create_policy(&admin, "europe", &["eu"]).await.ok();
-    let (path, demo) = (format!("{POLICIES}/europe"), format!("{TENANTS}/demo"));
+    let path = format!("{POLICIES}/europe");
+    let demo = format!("{TENANTS}/demo");
     bob.get(&path).await.ok();
     let mut watch = bob.watch(&format!("{POLICIES}?watch=1")).await;
     assert_eq!(watch.brief().await, "ADDED europe");
@@ -165,11 +168,13 @@ async fn administrators_write_satisfiable_policies_and_all_users_read_them() {
 #[tokio::test]
 async fn members_cannot_escape_the_policy_of_their_project() {
     let fixture = start(|_| {}).await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     for region in ["eu", "us", "ap"] {
         create_policy(&admin, region, &[region]).await.ok();
     }
-    let (project, demo) = (format!("{API}/projects/default"), format!("{TENANTS}/demo"));
+    let project = format!("{API}/projects/default");
+    let demo = format!("{TENANTS}/demo");
     assert_rejected(&select(&admin, &project, "none").await, 422, "does not exist");
     assert_rejected(&select(&admin, &project, "ap").await, 422, "spec.allowedClusters");
     select(&admin, &project, "eu").await.ok();
@@ -187,7 +192,9 @@ async fn members_cannot_escape_the_policy_of_their_project() {
 async fn only_administrators_set_a_residency_and_nothing_escapes_it() {
     use hanse_api::kinds::{SERVERS, STORE_GROUPS};
     let fixture = start(|_| {}).await;
-    let (admin, bob, project) = (fixture.admin(), fixture.bob(), format!("{API}/projects/default"));
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let project = format!("{API}/projects/default");
     let bind = |regions: &[&str]| json!({ "spec": { "residency": { "regions": regions } } });
     assert_rejected(&admin.merge(&project, &bind(&["moon"])).await, 422, "no such region");
     assert_rejected(&admin.merge(&project, &bind(&["eu"])).await, 422, "store-group create");
@@ -229,7 +236,9 @@ async fn only_administrators_set_a_residency_and_nothing_escapes_it() {
 async fn only_administrators_write_off_a_region_and_only_without_contact() {
     use hanse_api::kinds::{REGIONAL_REGISTRIES, REGISTRY_HEARTBEATS};
     let fixture = start(|_| {}).await;
-    let (admin, path, body) = (fixture.admin(), format!("{REGION_LIST}/eu/writeoff"), json!({}));
+    let admin = fixture.admin();
+    let path = format!("{REGION_LIST}/eu/writeoff");
+    let body = json!({});
     assert_rejected(&admin.post(&path, &body).await, 409, "no regional store group");
     let record = json!({ "group": 2, "region": "eu", "generation": 1, "holder": 9 });
     fixture.put(&REGIONAL_REGISTRIES, "", "2", record).await;
@@ -259,7 +268,8 @@ async fn only_administrators_write_off_a_region_and_only_without_contact() {
 
 #[tokio::test]
 async fn members_cannot_delay_a_take_back_with_updates() {
-    let (fixture, demo) = (start(|_| {}).await, format!("{TENANTS}/demo"));
+    let fixture = start(|_| {}).await;
+    let demo = format!("{TENANTS}/demo");
     edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", |tenant| {
         tenant["status"]["store"]["delegation"] = json!({ "recalledAt": "2026-01-01T00:00:00Z" });
     })
@@ -272,7 +282,9 @@ async fn members_cannot_delay_a_take_back_with_updates() {
 #[tokio::test]
 async fn move_is_the_only_way_to_request_another_host() {
     let fixture = start(|_| {}).await;
-    let (admin, bob, demo) = (fixture.admin(), fixture.bob(), format!("{TENANTS}/demo"));
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let demo = format!("{TENANTS}/demo");
     let requested = async || admin.get(&demo).await.ok()["status"]["placement"]["requestedCluster"].take();
     let forged = json!({ "status": { "placement": { "requestedCluster": "us" } } });
     bob.merge(&demo, &forged).await.ok();
@@ -350,9 +362,11 @@ async fn move_of_an_unschedulable_tenant_cluster_keeps_the_region_of_its_templat
 #[tokio::test]
 async fn move_to_an_unfit_cluster_is_rejected_without_revealing_others() {
     let fixture = start(|_| {}).await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     assert_rejected(&move_to(&bob, "eu").await, 422, "already hosts");
-    let (hidden, unknown) = (move_to(&bob, "ap").await, move_to(&bob, "xx").await);
+    let hidden = move_to(&bob, "ap").await;
+    let unknown = move_to(&bob, "xx").await;
     assert_eq!(
         hidden.fails(422).to_string().replace("\\\"ap\\\"", "\\\"xx\\\""),
         unknown.json().to_string()
@@ -442,7 +456,8 @@ async fn drain_plan_lists_what_remains_and_a_drain_keeps_the_quorum() {
 async fn write_is_held_during_a_move_and_sent_once_to_the_new_host() {
     let mut registry = None;
     let fixture = start(|deps| registry = Some(deps.metrics.clone())).await;
-    let (registry, admin) = (registry.unwrap(), fixture.admin());
+    let registry = registry.unwrap();
+    let admin = fixture.admin();
     change_host(&fixture, "us").await;
     let path = format!("{DEMO}/api/v1/namespaces/a/configmaps");
     let write = tokio::spawn(async move { admin.post(&path, &json!({ "data": {} })).await });
@@ -474,18 +489,20 @@ async fn held_request_may_be_retried_if_the_new_host_is_slow() {
 #[tokio::test]
 async fn requests_to_the_previous_host_are_ended() {
     let fixture = start(|_| {}).await;
-    let (admin, pods) = (fixture.admin(), format!("{DEMO}/api/v1/namespaces/a/pods"));
+    let admin = fixture.admin();
+    let pods = format!("{DEMO}/api/v1/namespaces/a/pods");
     let _feed = streaming_response(&fixture);
     let watch = admin
         .open(admin.request("GET", &format!("{pods}?watch=1"), &[], ""))
         .await;
     fixture.agent.stalls.store(true, Ordering::SeqCst);
-    let (body, moved) = (json!({}), async {
+    let body = json!({});
+    let moved = async {
         eventually("the agent to have the requests", async || fixture.agent.count() == 3)
             .await
             .unwrap();
         change_host(&fixture, "us").await;
-    });
+    };
     let (read, write, ()) = tokio::join!(admin.get(&pods), admin.post(&pods, &body), moved);
     soon(watch.into_body().collect()).await.expect("a watch ends cleanly");
     assert_rejected(&read, 503, "has moved");
@@ -517,7 +534,8 @@ async fn move_that_loses_a_volume_needs_a_confirmation() {
     };
     tenants.unwrap().txn(&Access::tenant("uid-demo"), txn).await.unwrap();
 
-    let (bob, path) = (fixture.bob(), format!("{TENANTS}/demo/move"));
+    let bob = fixture.bob();
+    let path = format!("{TENANTS}/demo/move");
     let refusal = bob.post(&path, &json!({ "cluster": "us" })).await.fails(400);
     let causes = &refusal["details"]["causes"];
     assert_eq!(causes[0]["message"], "1 volume: shop/data");

@@ -67,7 +67,8 @@ async fn watch_delivers_changes_of_the_status() {
     servers.is_us_down.store(true, Ordering::SeqCst);
     for watch in [&mut all, &mut one] {
         let event = watch.next().await.unwrap();
-        let (metadata, status) = (&event["object"]["metadata"], &event["object"]["status"]);
+        let metadata = &event["object"]["metadata"];
+        let status = &event["object"]["status"];
         assert_eq!((&metadata["name"], &status["online"]), (&json!("us-1"), &json!(false)));
         let revision: i64 = metadata["resourceVersion"].as_str().unwrap().parse().unwrap();
         assert!(revision >= listed.parse::<i64>().unwrap(), "{event}");

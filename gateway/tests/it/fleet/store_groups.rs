@@ -20,7 +20,8 @@ async fn add_group(fixture: &Fixture, region: &str, id: u32) {
 #[tokio::test]
 async fn group_keeps_to_its_region_and_is_deleted_only_when_empty() {
     let fixture = start(|_| {}).await;
-    let (admin, path) = (fixture.admin(), format!("{GROUPS}/eu-local"));
+    let admin = fixture.admin();
+    let path = format!("{GROUPS}/eu-local");
     let bank = json!({ "metadata": { "name": "bank" }, "spec": { "store": "Regional", "template": {} } });
     assert_rejected(&admin.post(TENANTS, &bank).await, 422, "no regional store group");
     add_group(&fixture, "eu", 2).await;
@@ -81,9 +82,11 @@ async fn moves_of_members_are_checked_and_limited() {
     edit(&fixture, &REGIONS, "us", |us| us["spec"]["drain"] = json!(true)).await;
     let set_group = |tenant: &mut Value| tenant["status"]["store"] = json!({ "group": "tenants" });
     edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", set_group).await;
-    let (bob, path) = (fixture.bob(), format!("{TENANTS}/demo/move"));
+    let bob = fixture.bob();
+    let path = format!("{TENANTS}/demo/move");
     bob.wait_for_code(&format!("{TENANTS}/demo"), 200).await;
-    let (to, abort) = (|group: &str| json!({ "storeGroup": group }), json!({ "abort": true }));
+    let to = |group: &str| json!({ "storeGroup": group });
+    let abort = json!({ "abort": true });
     for (group, text) in [
         ("tenants", "already"),
         ("x", "no store group"),

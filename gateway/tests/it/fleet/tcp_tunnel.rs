@@ -57,7 +57,9 @@ async fn accepted_agents_keep_their_address_and_do_not_count_against_the_connect
         rng: SystemRng::shared(),
         supervisor: Supervisor::default(),
     };
-    let (pki, metrics, mut started) = (TestPki::new(tunnel.clock.wall()).unwrap(), Registry::new(), None);
+    let pki = TestPki::new(tunnel.clock.wall()).unwrap();
+    let metrics = Registry::new();
+    let mut started = None;
     let fixture = Fixture::with(|deps| {
         let config = HubConfig {
             listen: "127.0.0.1:0".parse().unwrap(),
@@ -72,10 +74,8 @@ async fn accepted_agents_keep_their_address_and_do_not_count_against_the_connect
         deps.trusted_proxies = serde_json::from_str(r#"{"proxy_protocol": ["127.0.0.1"]}"#).unwrap();
     })
     .await;
-    let (hub, url) = (
-        started.unwrap(),
-        format!("https://{}", load_balancer(fixture.addr).await),
-    );
+    let hub = started.unwrap();
+    let url = format!("https://{}", load_balancer(fixture.addr).await);
     for count in 1..=2 {
         let config = DialerConfig {
             servers: Servers {

@@ -92,7 +92,8 @@ async fn writes_are_audited_with_name_users_and_code() {
 async fn write_is_audited_even_if_the_client_disconnects() {
     let fixture = Fixture::start().await;
     fixture.agent.stalls.store(true, Ordering::SeqCst);
-    let (admin, path) = (fixture.admin(), format!("{DEMO}{CONFIG_MAPS}/c"));
+    let admin = fixture.admin();
+    let path = format!("{DEMO}{CONFIG_MAPS}/c");
     tokio::select! {
         response = admin.delete(&path) => panic!("{response:?}"),
         sent = eventually("the agent to have the request", async || fixture.agent.count() == 1) => sent.unwrap(),
@@ -159,7 +160,8 @@ async fn secret_is_audited_before_each_delivery_to_an_agent() {
     let (fixture, gateway) = Fixture::with_gateway().await;
     let spec = json!({ "clusterRef": { "cluster": CLUSTER }, "owner": { "user": "admin" } });
     fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
-    let (admin, secrets) = (fixture.admin(), format!("{API}/namespaces/p-default/projectsecrets"));
+    let admin = fixture.admin();
+    let secrets = format!("{API}/namespaces/p-default/projectsecrets");
     for name in ["a", "b"] {
         let secret = json!({ "metadata": { "name": name }, "spec": { "data": { "k": "YQ==" } } });
         admin.post(&secrets, &secret).await.ok();

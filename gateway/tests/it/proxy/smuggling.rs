@@ -15,7 +15,8 @@ async fn send_raw(fixture: &Fixture, bytes: &[u8], enough: usize) -> String {
     let mut stream = fixture.admin().tls(b"http/1.1").await;
     // The gateway may already have rejected the request and closed the connection.
     let written = stream.write_all(bytes).await.and(stream.flush().await);
-    let (mut text, mut part) = (Vec::new(), [0; 4096]);
+    let mut text = Vec::new();
+    let mut part = [0; 4096];
     let heads = |text: &[u8]| String::from_utf8_lossy(text).matches("HTTP/1.1 ").count();
     while heads(&text) < enough && text.len() < MAX_RESPONSE_BYTES {
         match soon(stream.read(&mut part)).await {

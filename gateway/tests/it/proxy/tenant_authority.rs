@@ -49,7 +49,8 @@ fn token(named: &KeyPair, signer: &KeyPair, claims: &Value) -> String {
 async fn own_token_is_forwarded_without_an_identity_and_audited() {
     let (fixture, key) = with_keys().await;
     let token = token(&key, &key, &json!({ "sub": ACCOUNT }));
-    let (client, pods) = (fixture.client(Some(token.clone())), format!("{DEMO}/api/v1/pods"));
+    let client = fixture.client(Some(token.clone()));
+    let pods = format!("{DEMO}/api/v1/pods");
     let request = client.request("DELETE", &pods, &[("impersonate-user", "eve")], "");
     assert_eq!(client.send(request).await.code, 200);
     let head = fixture.agent.last().head;
@@ -68,7 +69,8 @@ async fn own_token_is_forwarded_without_an_identity_and_audited() {
 #[tokio::test]
 async fn other_tokens_get_one_401_and_never_reach_a_cluster() {
     let (fixture, key) = with_keys().await;
-    let (other, claims) = (generate_key_pair().unwrap(), json!({ "sub": ACCOUNT }));
+    let other = generate_key_pair().unwrap();
+    let claims = json!({ "sub": ACCOUNT });
     let missing = "/kubernetes/project/default/virtualcluster/none";
     let expected = fixture.client(None).get(&format!("{missing}/api")).await.fails(401);
     for token in [
@@ -122,7 +124,8 @@ async fn tokens_end_with_the_user_who_obtained_them() {
         response.body(full_body("{}")).unwrap()
     });
     set_members(&fixture, &[("bob", "admin")]).await;
-    let (bob, api) = (fixture.bob(), format!("{DEMO}/api/v1/namespaces/a"));
+    let bob = fixture.bob();
+    let api = format!("{DEMO}/api/v1/namespaces/a");
     let own = [
         client("a:ci", Some(3600)),
         client("a:next", Some(3600)),
@@ -197,7 +200,8 @@ async fn host_name_closes_when_a_possible_holder_of_credentials_leaves() {
         ("objects", true),
     ] {
         let (fixture, gateway) = Fixture::with_gateway().await;
-        let (admin, authorizer) = (fixture.admin(), gateway.authorizer());
+        let admin = fixture.admin();
+        let authorizer = gateway.authorizer();
         set_members(&fixture, &[("bob", "admin")]).await;
         if used == "owner" {
             for user in ["bob", "admin"] {
@@ -249,7 +253,8 @@ async fn with_viewer() -> Fixture {
 #[tokio::test]
 async fn tenant_is_asked_about_every_impersonated_attribute() {
     let fixture = with_viewer().await;
-    let (bob, pods) = (fixture.bob(), format!("{DEMO}/api/v1/pods"));
+    let bob = fixture.bob();
+    let pods = format!("{DEMO}/api/v1/pods");
     let headers = [
         ("impersonate-user", ACCOUNT),
         ("impersonate-group", "ops"),
@@ -285,7 +290,8 @@ async fn tenant_is_asked_about_every_impersonated_attribute() {
 #[tokio::test]
 async fn impersonation_that_a_tenant_allows_grants_nothing_of_the_platform() {
     let fixture = with_viewer().await;
-    let (bob, pods) = (fixture.bob(), format!("{DEMO}/api/v1/pods"));
+    let bob = fixture.bob();
+    let pods = format!("{DEMO}/api/v1/pods");
     let as_admin = [("impersonate-user", "admin")];
     assert_eq!(bob.send(bob.request("GET", &pods, &as_admin, "")).await.code, 200);
     assert!(fixture.agent.last().verified.claims.principal.groups.is_empty());
@@ -312,7 +318,8 @@ async fn redirects_stay_below_the_clusters_path_and_responses_are_sandboxed() {
         let response = Response::builder().status(301).header("location", location);
         response.body(empty_body()).unwrap()
     });
-    let (admin, app) = (fixture.admin(), "/api/v1/namespaces/a/services/web:80/proxy");
+    let admin = fixture.admin();
+    let app = "/api/v1/namespaces/a/services/web:80/proxy";
     for cluster in [DEMO, "/kubernetes/cluster/eu"] {
         let response = admin.get(&format!("{cluster}{app}?{app}/")).await;
         assert_eq!(response.code, 301);

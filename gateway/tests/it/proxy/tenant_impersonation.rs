@@ -21,7 +21,8 @@ async fn pods(client: &Client, headers: &[(&str, &str)]) -> u16 {
 #[tokio::test]
 async fn tenant_admin_can_impersonate_only_inside_the_cluster() {
     let fixture = Fixture::start().await;
-    let (bob, eve) = (fixture.bob(), create_user(&fixture, "eve").await);
+    let bob = fixture.bob();
+    let eve = create_user(&fixture, "eve").await;
     fixture.user("ann", &[]).await;
     fixture.put(&TEAMS, "", "ops", json!({ "users": ["eve", "ann"] })).await;
     fixture.add_viewer("bob").await;

@@ -175,7 +175,8 @@ async fn empty_token_is_rejected() {
 #[tokio::test]
 async fn targets_are_authorized_and_looked_up() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     for query in ["", "?watch=1", "?watch=true&resourceVersion=0"] {
         bob.get(&format!("{API}/clusters{query}")).await.fails(403);
         bob.get(&format!("{DEMO}/api/v1/pods{query}")).await.fails(403);

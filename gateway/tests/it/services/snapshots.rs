@@ -17,14 +17,16 @@ pub async fn put_tenant(fixture: &Fixture, spec: Value) {
 
 #[tokio::test]
 async fn owner_with_a_weaker_role_gets_no_snapshot_even_after_deleting_the_tenant() {
-    let (fixture, all) = (Fixture::start().await, collection(&SNAPSHOTS).0);
+    let fixture = Fixture::start().await;
+    let all = collection(&SNAPSHOTS).0;
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-user" });
     fixture
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
     let spec = json!({ "owner": { "user": "bob" }, "template": { "access": { "defaultClusterRole": "view" } } });
     put_tenant(&fixture, spec).await;
-    let (bob, one) = (fixture.bob(), format!("{all}/a"));
+    let bob = fixture.bob();
+    let one = format!("{all}/a");
     let snapshot = json!({ "metadata": { "name": "a" }, "spec": { "tenant": "staging" } });
     bob.post(&all, &snapshot).await.fails(403);
     fixture.admin().post(&all, &snapshot).await.ok();

@@ -99,7 +99,8 @@ impl Receiver {
     }
 
     fn serve(&mut self, listener: TcpListener) {
-        let (tls, state) = (self.tls.clone(), Arc::clone(&self.state));
+        let tls = self.tls.clone();
+        let state = Arc::clone(&self.state);
         self.serving = Some(tokio::spawn(async move {
             let mut connections = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {

@@ -19,7 +19,8 @@ fn webhook(name: &str) -> Value {
 #[tokio::test]
 async fn only_administrators_manage_webhooks_and_nobody_reads_the_secret() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     let member = |role: &str| {
         let role = format!("loft-management-project-{role}");
         json!({ "members": [{ "kind": "User", "name": "bob", "clusterRole": role }] })

@@ -78,10 +78,8 @@ async fn retain_with(
     let id = &record.metadata.name;
     let store = json!({ "tenant": vci.metadata.uid, "epoch": 2, "sealedPki": "sealed-keys" });
     fixture.put(&RETAINED_STORES, "p-lab", id, store).await;
-    let (key, value) = (
-        ObjectKey::new(&DELETED_VIRTUAL_CLUSTERS, "p-lab", id),
-        json!(record).to_string().into(),
-    );
+    let key = ObjectKey::new(&DELETED_VIRTUAL_CLUSTERS, "p-lab", id);
+    let value = json!(record).to_string().into();
     fixture.objects.commit(vec![Op::Create { key, value }]).await.unwrap();
     fixture.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-lab", name).await;
     format!("{DELETED}/{id}")
@@ -98,7 +96,9 @@ fn values(yaml: &str) -> Value {
 #[tokio::test]
 async fn only_the_owner_and_project_administrators_see_restore_and_purge() {
     let fixture = start().await;
-    let (bob, eve, pat) = (fixture.bob(), user(&fixture, "eve").await, user(&fixture, "pat").await);
+    let bob = fixture.bob();
+    let eve = user(&fixture, "eve").await;
+    let pat = user(&fixture, "pat").await;
     create(&fixture, "dev", &["*"]).await;
     let path = retain(&fixture, "dev", DAY).await;
     for (client, count) in [(&bob, 1), (&pat, 1), (&eve, 0)] {
@@ -147,7 +147,8 @@ async fn restore_keeps_the_zero_values_of_the_spec() {
 #[tokio::test]
 async fn restore_is_admitted_like_a_creation_and_succeeds_once() {
     let fixture = start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     create(&fixture, "dev", &["get"]).await;
     let restore = format!("{}/restore", retain(&fixture, "dev", DAY).await);
     create(&fixture, "dev", &["get"]).await;
@@ -163,7 +164,8 @@ async fn restore_is_admitted_like_a_creation_and_succeeds_once() {
         admin.merge(PROJECT, &relaxation).await.ok();
     }
     bob.post(&format!("{restore}?dryRun=All"), &named("a")).await.ok();
-    let (a, b) = (named("a"), named("b"));
+    let a = named("a");
+    let b = named("b");
     let (first, second) = tokio::join!(admin.post(&restore, &a), admin.post(&restore, &b));
     let mut codes = [first.code.as_u16(), second.code.as_u16()];
     codes.sort_unstable();
@@ -176,7 +178,8 @@ async fn restore_is_admitted_like_a_creation_and_succeeds_once() {
 #[tokio::test]
 async fn restore_revives_neither_scoped_keys_nor_the_grants_of_deleted_users() {
     let fixture = start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     user(&fixture, "eve").await;
     let tenant = create(&fixture, "dev", &["get"]).await;
     let scoped_key = async || {
@@ -212,7 +215,8 @@ async fn restore_revives_neither_scoped_keys_nor_the_grants_of_deleted_users() {
 #[tokio::test]
 async fn update_that_can_lead_to_a_deletion_needs_the_permission_to_delete() {
     let fixture = start().await;
-    let (bob, eve) = (fixture.bob(), user(&fixture, "eve").await);
+    let bob = fixture.bob();
+    let eve = user(&fixture, "eve").await;
     let path = create(&fixture, "dev", &["get", "update", "patch"]).await;
     let after = |seconds: &str| annotate("sleepmode.loft.sh/delete-after", seconds);
     let invalid = bob.merge(&path, &after("2d")).await.fails(422);
@@ -235,7 +239,8 @@ async fn update_that_can_lead_to_a_deletion_needs_the_permission_to_delete() {
 #[tokio::test]
 async fn prevent_in_the_configuration_blocks_manual_forced_and_project_deletion() {
     let fixture = start().await;
-    let (admin, path) = (fixture.admin(), create(&fixture, "dev", &["get"]).await);
+    let admin = fixture.admin();
+    let path = create(&fixture, "dev", &["get"]).await;
     admin.merge(&path, &values("deletion: {prevent: true}")).await.ok();
     let forced = admin.post(&format!("{path}/forcedeletion"), &json!({})).await;
     for response in [admin.delete(&path).await, forced, admin.delete(PROJECT).await] {
@@ -261,7 +266,8 @@ async fn prevent_in_the_configuration_blocks_manual_forced_and_project_deletion(
 #[tokio::test]
 async fn tenant_is_restored_although_its_region_is_no_longer_allowed() {
     let fixture = start().await;
-    let (admin, path) = (fixture.admin(), create(&fixture, "dev", &["get"]).await);
+    let admin = fixture.admin();
+    let path = create(&fixture, "dev", &["get"]).await;
     admin.merge(&path, &json!({ "spec": { "region": "us" } })).await.ok();
     let record = retain(&fixture, "dev", DAY).await;
     let policy = json!({ "allowedRegions": ["eu"] });
@@ -276,7 +282,8 @@ async fn tenant_is_restored_although_its_region_is_no_longer_allowed() {
 #[tokio::test]
 async fn first_owner_is_recorded_and_cannot_be_forged() {
     let fixture = start().await;
-    let (bob, eve) = (fixture.bob(), user(&fixture, "eve").await);
+    let bob = fixture.bob();
+    let eve = user(&fixture, "eve").await;
     let forged = json!({ "metadata": { "name": "gift" }, "status": { "firstOwner": "user:eve" } });
     assert_eq!(bob.post(VCIS, &forged).await.ok()["status"]["firstOwner"], Value::Null);
     let path = format!("{VCIS}/gift");
@@ -299,7 +306,8 @@ async fn restore_cannot_exceed_the_projects_quotas() {
     };
     let tenants = LocalKeySpaces::shared(LocalStore::open(GroupId::TENANTS, deps).unwrap());
     let fixture = Fixture::with(|deps| deps.tenants = Arc::clone(&tenants)).await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     admin.post(&format!("{API}/projects"), &project()).await.ok();
     let path = create(&fixture, "dev", &["get"]).await;
     let tenant = admin.get(&path).await.ok();
@@ -340,7 +348,8 @@ async fn restore_cannot_exceed_the_projects_quotas() {
 #[tokio::test]
 async fn no_update_removes_the_finalizer_before_the_deletion() {
     let fixture = start().await;
-    let (admin, path) = (fixture.admin(), create(&fixture, "dev", &["get"]).await);
+    let admin = fixture.admin();
+    let path = create(&fixture, "dev", &["get"]).await;
     let free = json!({ "metadata": { "finalizers": null } });
     for path in [path.clone(), path.replace("management.loft.sh", "storage.loft.sh")] {
         let mut manifest = admin.get(&path).await.ok();
@@ -371,7 +380,9 @@ async fn only_administrators_restore_or_purge_an_orphaned_key_space() {
 #[tokio::test]
 async fn deleted_project_keeps_its_name_and_is_restored_without_ended_grants() {
     let fixture = start().await;
-    let (admin, bob, pat) = (fixture.admin(), fixture.bob(), user(&fixture, "pat").await);
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let pat = user(&fixture, "pat").await;
     let secrets = format!("{API}/namespaces/p-lab/projectsecrets");
     bob.post(
         &secrets,
@@ -397,7 +408,8 @@ async fn deleted_project_keeps_its_name_and_is_restored_without_ended_grants() {
     for api in [API.to_owned(), API.replace("management.loft.sh", "storage.loft.sh")] {
         admin.post(&format!("{api}/projects"), &project()).await.fails(409);
     }
-    let (restore, secret) = (format!("{DELETED_PROJECT}/restore"), format!("{secrets}/s"));
+    let restore = format!("{DELETED_PROJECT}/restore");
+    let secret = format!("{secrets}/s");
     for former in [&bob, &pat] {
         assert!(former.get(&secret).await.code.is_client_error());
         former.delete(&earlier).await.fails(403);
@@ -444,7 +456,8 @@ async fn project_that_has_only_members_can_be_restored() {
 #[tokio::test]
 async fn setting_that_an_earlier_version_accepted_blocks_neither_restore_nor_deletion() {
     let fixture = start().await;
-    let (bob, tenant) = (fixture.bob(), create(&fixture, "dev", &["get"]).await);
+    let bob = fixture.bob();
+    let tenant = create(&fixture, "dev", &["get"]).await;
     let path = retain_with(&fixture, "dev", DAY, |record| {
         record.instance["spec"]["template"]["helmRelease"]["values"] = "experimental: {denyProxyRequests: [{}]}".into();
     })

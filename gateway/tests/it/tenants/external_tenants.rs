@@ -22,7 +22,8 @@ async fn only_the_first_owner_gets_a_token_and_it_is_no_credential() {
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-user" });
     let project = json!({ "members": [member], "requireTemplate": { "disabled": true } });
     fixture.put(&PROJECTS, "", "default", project).await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     let created = bob.post(&tenants(), &instance()).await.ok();
     let path = format!("{}/legacy", tenants());
     let key_path = format!("{path}/accesskey");
@@ -85,10 +86,8 @@ async fn external_tenant_cannot_be_managed_or_pointed_at_a_vcluster() {
 async fn registration_ends_with_its_grantor_and_the_project_cannot_keep_it() {
     let fixture = Fixture::start().await;
     let (bob, ann) = bob_and_ann(&fixture).await;
-    let (path, api) = (
-        format!("{}/legacy", tenants()),
-        "/kubernetes/project/default/virtualcluster/legacy/api",
-    );
+    let path = format!("{}/legacy", tenants());
+    let api = "/kubernetes/project/default/virtualcluster/legacy/api";
     bob.post(&tenants(), &instance()).await.ok();
     bob.get(&format!("{path}/accesskey")).await.ok();
     set_members(&fixture, &[("ann", "admin")]).await;

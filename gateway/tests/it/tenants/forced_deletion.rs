@@ -16,7 +16,8 @@ async fn is_forced(fixture: &Fixture) -> bool {
 #[tokio::test]
 async fn forced_deletion_needs_more_than_ownership() {
     let fixture = Fixture::start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     let members = |role: &str| json!([{ "kind": "User", "name": "bob", "clusterRole": role }]);
     let project =
         json!({ "metadata": { "name": "lab" }, "spec": { "members": members("loft-management-project-user") } });
@@ -27,7 +28,8 @@ async fn forced_deletion_needs_more_than_ownership() {
     fixture
         .put(&TENANT_STORES, "p-lab", "stuck", json!({ "cluster": "eu" }))
         .await;
-    let (path, force) = (format!("{tenants}/stuck"), format!("{tenants}/stuck/forcedeletion"));
+    let path = format!("{tenants}/stuck");
+    let force = format!("{tenants}/stuck/forcedeletion");
     bob.get(&path).await.ok();
     bob.post(&force, &json!({})).await.fails(403);
     assert_eq!(admin.get(&force).await.code, 405);

@@ -84,7 +84,8 @@ impl Servers {
         let mut deps: GatewayDeps = copy.unwrap();
         let registries = [deps.metrics.clone(), Registry::new()];
         deps.metrics = registries[1].clone();
-        let (pki, now) = (TestPki::new(deps.clock.wall()).unwrap(), deps.clock.wall());
+        let pki = TestPki::new(deps.clock.wall()).unwrap();
+        let now = deps.clock.wall();
         let spec = LeafSpec {
             ips: vec!["127.0.0.1".parse().unwrap()],
             server: true,
@@ -94,7 +95,8 @@ impl Servers {
         let leaf = pki.authority().issue(&spec, now).unwrap();
         let tls = tls_config(load_certs(&leaf.cert).unwrap(), load_key(&leaf.key).unwrap()).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (addr, first) = (listener.local_addr().unwrap(), fixture.admin());
+        let addr = listener.local_addr().unwrap();
+        let first = fixture.admin();
         let second = Client::new(addr, pki.authority().cert_pem().to_owned(), first.token.clone());
         let gateway = Gateway::new(deps);
         tokio::spawn(async move { gateway.serve(listener, tls).await.unwrap() });
@@ -181,7 +183,8 @@ async fn annotations_sleep_and_wake_in_the_same_write() {
 
     let wake = json!({ "metadata": { "annotations": { FORCE: null } } });
     let woken = admin.merge(&path, &wake).await.ok();
-    let (status, annotations) = (&woken["status"], &woken["metadata"]["annotations"]);
+    let status = &woken["status"];
+    let annotations = &woken["metadata"]["annotations"];
     assert!(status["phase"] == "Pending" && status["reason"] == "Waking", "{status}");
     assert_eq!(status["sleep"]["lastWake"]["user"], "admin");
     assert!(annotations.get("sleepmode.loft.sh/sleeping-since").is_none());
@@ -204,7 +207,8 @@ async fn thousand_requests_on_two_servers_wake_it_once_and_are_all_served() {
     // A user may have 40 requests in flight, so the held ones cannot be occupying seats.
     let servers = Servers::start(|deps| deps.limits.requests = 160).await;
     servers.sleep(json!({ FORCE: "true" })).await;
-    let (before, mut requests) = (servers.fixture.agent.count(), Vec::new());
+    let before = servers.fixture.agent.count();
+    let mut requests = Vec::new();
     for client in servers.clients.iter().cycle().take(40) {
         requests.extend(spawn_multiplexed(client, 25).await);
         servers.wait_held(requests.len()).await;
@@ -228,7 +232,8 @@ async fn thousand_requests_on_two_servers_wake_it_once_and_are_all_served() {
 #[tokio::test]
 async fn passive_and_unauthorized_requests_do_not_wake_it() {
     let servers = Servers::start(|_| {}).await;
-    let (fixture, admin) = (&servers.fixture, &servers.clients[0]);
+    let fixture = &servers.fixture;
+    let admin = &servers.clients[0];
     let labels = json!({ "sleepmode.loft.sh/ignore-activity": "true" });
     let key = json!({ "metadata": { "name": "argo", "labels": labels }, "spec": {} });
     let key = admin.post(&format!("{API}/ownedaccesskeys"), &key).await.ok();
@@ -268,7 +273,8 @@ async fn passive_and_unauthorized_requests_do_not_wake_it() {
 async fn only_the_lists_and_watches_of_argo_cd_are_told_to_retry_later() {
     const ARGOCD: &str = "argocd-application-controller/v0.0.0 (linux/amd64)";
     let servers = Servers::start(|_| {}).await;
-    let (admin, watch) = (&servers.clients[0], "/api/v1/pods?watch=true");
+    let admin = &servers.clients[0];
+    let watch = "/api/v1/pods?watch=true";
     servers.sleep(json!({ FORCE: "true", FORCE_DURATION: "0" })).await;
     let retry_after = async |path, user_agent| {
         let mut response = get(admin, path, user_agent).await;
@@ -335,7 +341,8 @@ async fn request_is_told_that_the_tenant_cluster_waits_for_a_restore() {
 #[tokio::test]
 async fn held_requests_count_against_the_streams_of_their_user() {
     let servers = Servers::start(|_| {}).await;
-    let (fixture, admin) = (&servers.fixture, &servers.clients[0]);
+    let fixture = &servers.fixture;
+    let admin = &servers.clients[0];
     fixture.add_viewer("bob").await;
     let spec = json!({ "owner": { "user": "bob" }, "clusterRef": { "cluster": CLUSTER } });
     fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;

@@ -153,7 +153,8 @@ async fn concurrent_spaces_reserve_no_more_than_the_quotas() {
 #[tokio::test]
 async fn proxy_forwards_only_requests_for_the_namespace() {
     let (fixture, _) = start(json!({})).await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     let (uid, namespace) = create_initialized(&fixture, &bob).await;
     for (method, path, code) in [
         ("GET", "/apis/apps/v1", 200),
@@ -213,7 +214,8 @@ async fn token_for_a_space_is_valid_nowhere_else() {
 #[tokio::test]
 async fn member_reaches_a_space_only_when_it_is_shared() {
     let (fixture, pat) = start(json!({})).await;
-    let (bob, path) = (fixture.bob(), format!("{PROXY}/api"));
+    let bob = fixture.bob();
+    let path = format!("{PROXY}/api");
     create_initialized(&fixture, &pat).await;
     bob.get(&path).await.fails(403);
     assert_eq!(bob.get(SPACES).await.ok()["items"], json!([]));

@@ -50,7 +50,8 @@ mod e2e_fuzz {
     #[tokio::test]
     async fn costly_requests_spend_only_their_senders_budget() {
         let fixture = Fixture::start().await;
-        let (path, bob) = (format!("{API}/rendervirtualclustertemplates"), fixture.bob());
+        let path = format!("{API}/rendervirtualclustertemplates");
+        let bob = fixture.bob();
         let costly = json!({ "spec": { "values": "{{ range 9999999999 }}{{ end }}", "parameters": format!("a: [{}]", "1,".repeat(9000)) } });
         let status = loop {
             let status = bob.post(&path, &costly).await.json();

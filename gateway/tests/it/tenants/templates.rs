@@ -162,7 +162,8 @@ async fn invalid_tenants_are_rejected_with_their_field() {
 #[tokio::test]
 async fn unchanged_manifest_keeps_the_resolved_version() {
     let fixture = start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     for (template, version) in [("versioned", json!("1.10.0")), ("small", Value::Null)] {
         let mut manifest = object(template, json!({ "templateRef": { "name": template } }));
         let created = bob.post(VCIS, &manifest).await.ok();
@@ -179,7 +180,8 @@ async fn unchanged_manifest_keeps_the_resolved_version() {
 #[tokio::test]
 async fn user_who_is_limited_to_templates_cannot_escape_by_an_update() {
     let fixture = start().await;
-    let (bob, ann) = (fixture.bob(), user(&fixture, "ann").await);
+    let bob = fixture.bob();
+    let ann = user(&fixture, "ann").await;
     let nodes = format!("spec.{NODES}");
     let mut larger = from_template("small");
     larger["spec"][NODES] = json!(9);
@@ -243,7 +245,8 @@ async fn user_who_is_limited_to_templates_cannot_block_their_automatic_deletion(
     let fixture = start().await;
     let spec = json!({ "template": values("deletion:\n  auto:\n    afterInactivity: 48h\n") });
     fixture.admin().post(TEMPLATES, &object("missing", spec)).await.ok();
-    let (bob, field) = (fixture.bob(), "metadata.annotations[loft.sh/non-deletable]");
+    let bob = fixture.bob();
+    let field = "metadata.annotations[loft.sh/non-deletable]";
     let protect = |value: &str| json!({ "metadata": { "annotations": { "loft.sh/non-deletable": value } } });
     bob.post(VCIS, &from_template("small")).await.ok();
     bob.merge(DEV, &protect("true")).await.ok();
@@ -283,7 +286,8 @@ async fn unrelated_updates_work_without_the_template() {
 #[tokio::test]
 async fn template_with_an_older_kubernetes_version_is_rejected() {
     let fixture = start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     let old = values("controlPlane:\n  distro:\n    k8s:\n      version: v1.33.4\n");
     admin
         .post(TEMPLATES, &object("missing", json!({ "template": old })))
@@ -324,7 +328,9 @@ async fn default_template_applies_only_to_callers_who_need_one() {
 #[tokio::test]
 async fn roles_inside_a_tenant_come_from_its_template() {
     let fixture = start().await;
-    let (admin, bob, eve) = (fixture.admin(), fixture.bob(), user(&fixture, "eve").await);
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let eve = user(&fixture, "eve").await;
     let access = json!({ "defaultClusterRole": "edit", "rules": [{ "users": ["eve"], "clusterRole": "auditor" }] });
     let patch = json!({ "spec": { "template": { "access": access } } });
     admin.merge(&format!("{TEMPLATES}/small"), &patch).await.ok();
@@ -391,7 +397,9 @@ async fn assert_stream_ends_with_the_rendered_rule(fixture: &Fixture, client: &C
 #[tokio::test]
 async fn members_see_allowed_templates_only_through_their_project() {
     let fixture = start().await;
-    let (admin, bob, eve) = (fixture.admin(), fixture.bob(), user(&fixture, "eve").await);
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let eve = user(&fixture, "eve").await;
     let secret = json!({ "spec": {
         "access": [{ "users": ["eve"], "verbs": ["get", "patch"] }],
         "template": { "helmRelease": { "chart": { "password": "hunter2" } } },
@@ -477,7 +485,8 @@ async fn invalid_templates_and_allow_lists_are_rejected_with_their_field() {
 #[tokio::test]
 async fn project_administrator_cannot_widen_the_allow_lists() {
     let fixture = start().await;
-    let (ann, project) = (user(&fixture, "ann").await, format!("{API}/projects/default"));
+    let ann = user(&fixture, "ann").await;
+    let project = format!("{API}/projects/default");
     ann.merge(&project, &json!({ "spec": { "displayName": "x" } }))
         .await
         .ok();
@@ -526,7 +535,8 @@ async fn template_is_rendered_and_validated_when_it_is_saved() {
 #[tokio::test]
 async fn template_may_set_sleep_twice_and_depend_on_a_host_that_is_not_chosen_yet() {
     let fixture = start().await;
-    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let admin = fixture.admin();
+    let bob = fixture.bob();
     let mut definition = values("sleep: {auto: {afterInactivity: 1h}}");
     definition["metadata"] = json!({
         "labels": { "site": "at-{{ .Values.loft.clusterAnnotations.site }}" },
@@ -558,7 +568,8 @@ async fn invalid_size_is_rejected_with_the_limit_that_applies_to_the_caller() {
 async fn parameter_that_changes_what_is_installed_needs_the_permission_to_grant_access() {
     let fixture = start().await;
     allow(&fixture, json!([{ "name": "*" }])).await;
-    let (bob, sam) = (fixture.bob(), user(&fixture, "sam").await);
+    let bob = fixture.bob();
+    let sam = user(&fixture, "sam").await;
     let secret = "{apiVersion: v1, kind: Secret, metadata: {name: '{{ .Values.lead }}'}}";
     let deploy = format!("experimental:\n  deploy:\n    vcluster:\n      manifests: |\n        {secret}\n");
     let chart = json!({ "name": "a", "repoURL": "https://example.com", "values": "lead: {{ .Values.lead }}" });

@@ -52,7 +52,8 @@ pub fn node_labels(spec: &NodeClaimSpec, status: &NodeClaimStatus, profile: Opti
         labels.extend(allocation.properties.clone());
         region = &allocation.region;
     }
-    let (pool, profile) = (status.pool.as_str(), spec.profile_ref.as_str());
+    let pool = status.pool.as_str();
+    let profile = spec.profile_ref.as_str();
     for (key, value) in [(REGION, region), (NODE_POOL, pool), (NODE_PROFILE, profile)] {
         if !value.is_empty() {
             labels.insert(key.to_owned(), value.to_owned());

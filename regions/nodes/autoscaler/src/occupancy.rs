@@ -332,7 +332,8 @@ impl Occupancy {
 
     /// Returns all limits on the machines of `node_type` that `project` claims.
     pub(crate) fn limits(&self, project: &Project, node_type: &NodeType, machine: &Allocation) -> Vec<Limit> {
-        let (name, project_name) = (&machine.node_type, &project.metadata.name);
+        let name = &machine.node_type;
+        let project_name = &project.metadata.name;
         let mut limits = Vec::new();
         if !project.spec.allows_node_type(name) {
             let message = format!(
@@ -373,7 +374,8 @@ impl Occupancy {
     }
 
     fn quotas(&self, project: &Project, provider: &str, machine: &Allocation) -> Vec<Limit> {
-        let (name, quotas) = (&project.metadata.name, project.spec.quotas.node_limits());
+        let name = &project.metadata.name;
+        let quotas = project.spec.quotas.node_limits();
         let mut limits = Vec::new();
         for (key, needed) in node_amounts(provider, &machine.gpu_model, machine.gpus) {
             let Some(&quota) = quotas.get(&key) else { continue };

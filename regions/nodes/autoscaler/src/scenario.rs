@@ -100,7 +100,8 @@ impl Scenario {
     /// Returns the occupancy of all claims.
     pub fn occupancy(&self) -> Occupancy {
         let claims = Vec::from_iter(self.claims.iter().chain(&self.other_claims));
-        let (types, reservations) = (Vec::from_iter(&self.types), Vec::from_iter(&self.reservations));
+        let types = Vec::from_iter(&self.types);
+        let reservations = Vec::from_iter(&self.reservations);
         Occupancy::new(self.now, &types, &claims, &reservations)
     }
 

@@ -92,7 +92,8 @@ impl IsolationConfig {
 /// Describes the first of the `private` paths that `access` exposes.
 pub(crate) fn exposure(access: &JobAccess, private: &[&Path]) -> Option<String> {
     private.iter().find_map(|private| {
-        let (open, private) = (access.overlap(private)?.display(), private.display());
+        let open = access.overlap(private)?.display();
+        let private = private.display();
         Some(format!(
             "modules can read {open}, which exposes the server's {private}; keep the two in separate directories"
         ))

@@ -234,7 +234,8 @@ impl Metal3 {
     async fn claim_host(&self, request: &MachineRequest) -> Result<(), ProviderError> {
         let uid = request.claim.metadata.uid.as_str();
         let declared = request.declared_type(&self.spec.node_types)?;
-        let (spec, key) = (self.host_spec(declared, request)?, format!("{PREFIX}{uid}"));
+        let spec = self.host_spec(declared, request)?;
+        let key = format!("{PREFIX}{uid}");
         let step = declared.properties.get(ERASE_STEP).or(self.properties.get(ERASE_STEP));
         let step = step.filter(|step| !step.is_empty());
         for _ in 0..=MAX_CHOICES {
@@ -381,7 +382,8 @@ fn is_consumed_by_its_claim(host: &Host) -> bool {
 }
 
 fn is_free(host: &Host) -> bool {
-    let (metadata, spec) = (&host.metadata, &host.spec);
+    let metadata = &host.metadata;
+    let spec = &host.spec;
     is_clean(host)
         && host.status.operational_status == "OK"
         && metadata.deletion_timestamp.is_none()

@@ -158,7 +158,8 @@ impl Namespace {
         resource: Resource,
         selector: &str,
     ) -> Result<Vec<T>, ProviderError> {
-        let (selection, mut objects) = (Selection::at(self.path(resource, "")).labels(selector), Vec::new());
+        let selection = Selection::at(self.path(resource, "")).labels(selector);
+        let mut objects = Vec::new();
         let keep = |object| {
             objects.push(object);
             ControlFlow::Continue(())

@@ -40,7 +40,8 @@ pub(crate) struct Budget<'a> {
 
 impl<'a> Budget<'a> {
     pub(crate) fn new(cache: &NodesCache, namespace: &'a str, now: Timestamp) -> Self {
-        let (whole, mut shares) = (cache.occupancy(now), Shares::default());
+        let whole = cache.occupancy(now);
+        let mut shares = Shares::default();
         for scope in [namespace, PLATFORM_NAMESPACE] {
             let allowances = cache.allowances_in(scope);
             if allowances.is_undivided() {
@@ -88,8 +89,10 @@ impl<'a> Budget<'a> {
 
     /// Returns the amounts to ask for. `plan` returns the machines that would be claimed next from an occupancy.
     pub(crate) fn wanted(&self, plan: impl Fn(&Occupancy) -> Vec<(NodeClaimSpec, Allocation)>) -> Amounts {
-        let (Shares { granted, obtainable }, mut known) = (&self.shares, Shares::default());
-        let (project, mut wanted) = (project_of_namespace(self.namespace).unwrap_or_default(), Amounts::new());
+        let Shares { granted, obtainable } = &self.shares;
+        let mut known = Shares::default();
+        let project = project_of_namespace(self.namespace).unwrap_or_default();
+        let mut wanted = Amounts::new();
         if granted.is_empty() {
             return wanted;
         }
@@ -163,7 +166,8 @@ fn usage_of(cache: &NodesCache, whole: &Occupancy, tenant: &ObjectRef) -> Amount
 /// Returns the amounts of each machine that the pools of a delegated tenant cluster could claim, even if it sleeps.
 fn possible_amounts(cache: &NodesCache, occupancy: &Occupancy, key: &ObjectRef) -> Option<Vec<(String, Quantity)>> {
     cache.delegation(key)?;
-    let (project, mut amounts) = (cache.project(&key.namespace)?, Vec::new());
+    let project = cache.project(&key.namespace)?;
+    let mut amounts = Vec::new();
     for pool in &cache.tenant(key)?.private_nodes.as_ref()?.pools {
         for node_type in cache.types.objects().filter(|t| t.spec.provider_ref == pool.provider) {
             let node_type = resolve(node_type, &pool.properties, &pool.node_type_selector);
@@ -182,7 +186,8 @@ fn possible_amounts(cache: &NodesCache, occupancy: &Occupancy, key: &ObjectRef) 
 
 /// Returns the amounts for which a claim that a user created is waiting.
 fn wanted_by_claim(cache: &NodesCache, claim: &NodeClaim, now: Timestamp) -> Option<Amounts> {
-    let (namespace, spec) = (claim.namespace(), &claim.spec);
+    let namespace = claim.namespace();
+    let spec = &claim.spec;
     let owner = cache.owner(namespace, &spec.v_cluster_ref, &claim.status.tenant_uid);
     if !cache.reconciles_claim(claim) || is_releasing(claim) || !matches!(owner, Owner::Awake { .. } | Owner::Project) {
         return None;
@@ -192,7 +197,8 @@ fn wanted_by_claim(cache: &NodesCache, claim: &NodeClaim, now: Timestamp) -> Opt
     if scheduled.is_some_and(|condition| condition.reason == WAITING_FOR_ENVIRONMENT) {
         return None;
     }
-    let (project, types) = (cache.project(namespace)?, cache.launchable_types());
+    let project = cache.project(namespace)?;
+    let types = cache.launchable_types();
     Some(Budget::new(cache, namespace, now).wanted(|occupancy| {
         Vec::from_iter(choose_type(spec, "", project, &types, occupancy).map(|machine| (spec.clone(), machine)))
     }))

@@ -89,7 +89,8 @@ async fn settle(management: &mut Fleet, region: &mut Fleet, is_connected: bool) 
 
 /// Returns the management group and the region, before any allowance is granted.
 async fn registries(eu: &str, model: &str) -> [Fleet; 2] {
-    let (mut both, mut dc) = ([Fleet::new().await, Fleet::new().await], provider(None));
+    let mut both = [Fleet::new().await, Fleet::new().await];
+    let mut dc = provider(None);
     (both[1].cache.registry, dc["status"]) = (Some(2), json!({ "phase": "Available" }));
     for side in &mut both {
         side.put(NODE_PROVIDERS, "dc", dc.clone()).await;
@@ -218,7 +219,8 @@ async fn only_a_complete_registry_acts_on_a_delegated_tenant() {
 #[tokio::test]
 async fn sweep_waits_for_new_heartbeats() {
     for (is_connected, is_complete) in [(true, true), (true, false), (false, true)] {
-        let ([mut management, _], clock) = (registries("p-free/eu", "l4").await, Arc::new(ManualClock::new(NOW)));
+        let [mut management, _] = registries("p-free/eu", "l4").await;
+        let clock = Arc::new(ManualClock::new(NOW));
         let ctx = StepCtx {
             clock: clock.clone(),
             ..management.ctx.clone()

@@ -130,7 +130,8 @@ struct Transition<'a> {
 impl<'a> Transition<'a> {
     fn run(&mut self) {
         self.track_fault();
-        let (now, claim) = (self.inputs.now, &mut self.next.claim);
+        let now = self.inputs.now;
+        let claim = &mut self.next.claim;
         if self.inputs.owner == Owner::Gone && claim.metadata.deletion_timestamp.is_none() {
             let release = Release {
                 reason: "TenantDeleted".to_owned(),
@@ -229,7 +230,8 @@ impl<'a> Transition<'a> {
             Attempt::Ended(Err(error)) => error,
         };
         let text = error.to_string();
-        let (text, failures) = (quote(&text), self.count_failure());
+        let text = quote(&text);
+        let failures = self.count_failure();
         match error {
             ProviderError::NoCapacity(_) => {
                 self.next.exhausted_type = self.status().allocation.as_ref().map(|held| held.node_type.clone());
@@ -270,7 +272,8 @@ impl<'a> Transition<'a> {
 
     /// Returns true if the claim's machine can be created in `environment`. Otherwise the claim waits or fails.
     fn check_environment(&mut self, environment: &NodeEnvironment) -> bool {
-        let (meta, status) = (&environment.metadata, &environment.status);
+        let meta = &environment.metadata;
+        let status = &environment.status;
         let is_usable = meta.deletion_timestamp.is_none() && status.tenant_uid == self.status().tenant_uid;
         match status.phase.as_str() {
             "Available" if is_usable => true,
@@ -443,7 +446,8 @@ impl<'a> Transition<'a> {
             .div_ceil(offered.max(1));
         let name = gpus::status_resource(&held.resources).filter(|_| used > 0);
         let requested = ResourceList::from_iter(name.map(|name| (name.to_owned(), used.to_string())));
-        let (is_changed, since) = (requested != status.requested, status.requested_at);
+        let is_changed = requested != status.requested;
+        let since = status.requested_at;
         if is_changed && since.is_none_or(|since| self.is_due(since.plus(MIN_UPDATE_INTERVAL))) {
             let status = &mut self.next.claim.status;
             (status.requested, status.requested_at) = (requested, Some(self.inputs.now));
@@ -456,7 +460,8 @@ impl<'a> Transition<'a> {
             return;
         };
         let status = &self.next.claim.status;
-        let (is_changed, since) = (version != status.kubelet_version, status.requested_at);
+        let is_changed = version != status.kubelet_version;
+        let since = status.requested_at;
         if is_changed && since.is_none_or(|since| self.is_due(since.plus(MIN_UPDATE_INTERVAL))) {
             let status = &mut self.next.claim.status;
             (status.kubelet_version, status.requested_at) = (version, Some(self.inputs.now));
@@ -655,7 +660,8 @@ impl<'a> Transition<'a> {
 
     /// Sets a condition, and returns true if its status or reason has changed.
     fn set(&mut self, kind: &str, status: impl Into<ConditionStatus>, reason: &str, message: &str) -> bool {
-        let (claim, condition) = (&mut self.next.claim, Condition::new(kind, status, reason, message));
+        let claim = &mut self.next.claim;
+        let condition = Condition::new(kind, status, reason, message);
         let is_new = claim.status.conditions.is_changed_by(&condition);
         claim
             .status
@@ -757,7 +763,8 @@ fn obstacle(
     }
     let held = claim.status.allocation.as_ref()?;
     for declared in held.devices.iter().filter(|_| node.has_device_api) {
-        let (count, published) = (declared.count, amount(&node.allocatable, &declared.resource()));
+        let count = declared.count;
+        let published = amount(&node.allocatable, &declared.resource());
         if published < Quantity::whole(count.into()) {
             let awaited = format!(
                 "the DRA driver {} to publish its devices ({published}/{count})",

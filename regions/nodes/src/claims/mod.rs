@@ -254,7 +254,8 @@ fn allocate(
 
 /// Returns the commit for a decision. It is empty if nothing changes.
 fn writes_for(cache: &NodesCache, cached: &CachedObject<NodeClaim>, decision: &Decision, now: Timestamp) -> Vec<Write> {
-    let (before, after) = (cached.object.as_ref(), &decision.claim);
+    let before = cached.object.as_ref();
+    let after = &decision.claim;
     let mut writes = Vec::new();
     if before != after {
         writes.push(Write::put_or_remove(after, cached.revision));
@@ -302,7 +303,8 @@ fn paused(cache: &NodesCache, before: &NodeType, claim: &NodeClaim, now: Timesta
     if before.status.unavailable_for(project) > Some(now) {
         return None;
     }
-    let (mut node_type, until) = (before.clone(), now.plus(UNAVAILABLE_PERIOD));
+    let mut node_type = before.clone();
+    let until = now.plus(UNAVAILABLE_PERIOD);
     let status = &mut node_type.status;
     // A region has no other controller that ends its pauses.
     status.unavailable_for_projects.retain(|_, end| *end > now);
@@ -322,7 +324,8 @@ fn paused(cache: &NodesCache, before: &NodeType, claim: &NodeClaim, now: Timesta
 
 /// Returns the environment for the first claim of a tenant cluster and provider. It has that claim's properties.
 fn new_environment(cache: &NodesCache, claim: &NodeClaim) -> NodeEnvironment {
-    let (provider, tenant) = (&claim.spec.provider_ref, &claim.spec.v_cluster_ref);
+    let provider = &claim.spec.provider_ref;
+    let tenant = &claim.spec.v_cluster_ref;
     let name = match tenant.is_empty() {
         true => provider.clone(),
         false => format!("{tenant}.{provider}"),

@@ -53,7 +53,8 @@ pub(super) struct Records {
 impl Records {
     /// Reads the records of the claim with this UID. Returns `None` unless both exist.
     pub(super) async fn read(objects: &Objects, uid: &str, local: bool) -> Result<Option<Self>, CredentialError> {
-        let (mut credentials, mut claims) = (objects.api::<NodeCredential>(), objects.api::<NodeClaim>());
+        let mut credentials = objects.api::<NodeCredential>();
+        let mut claims = objects.api::<NodeClaim>();
         if local {
             (credentials, claims) = (credentials.local(), claims.local());
         }

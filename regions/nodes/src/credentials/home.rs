@@ -79,7 +79,8 @@ impl Home {
         uid: &str,
         clock: &dyn Clock,
     ) -> Result<Self, CredentialError> {
-        let (deadline, mut seen) = (clock.mono() + CONFIRM_TIMEOUT, BTreeMap::<_, BTreeSet<_>>::new());
+        let deadline = clock.mono() + CONFIRM_TIMEOUT;
+        let mut seen = BTreeMap::<_, BTreeSet<_>>::new();
         loop {
             let heartbeats = management.api::<RegistryHeartbeat>().local().list().await?;
             let mut home = Self::find(management, regional, uid).await?;

@@ -191,7 +191,8 @@ impl Issuer {
     }
 
     fn join(&self, credential: &NodeCredential) -> Result<Join, CredentialError> {
-        let (uid, spec) = (&credential.metadata.name, &credential.spec);
+        let uid = &credential.metadata.name;
+        let spec = &credential.spec;
         let secret = open(&self.sealer, JOIN_SECRET, uid, &spec.sealed_secret)?;
         Ok(Join {
             token: EnrolmentToken::compose(uid, &secret, &self.ca_sha256).map_err(CredentialError::Token)?,

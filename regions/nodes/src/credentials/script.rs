@@ -35,7 +35,8 @@ impl Join {
     /// Returns the cloud-init script that joins a machine. It contains the token.
     pub fn user_data(&self) -> String {
         let [servers, public] = [&self.servers, &self.public_servers].map(|list| quote(&list.join(" ")));
-        let (token, ca) = (quote(self.token.text()), quote(self.ca_pem.trim()));
+        let token = quote(self.token.text());
+        let ca = quote(self.ca_pem.trim());
         format!("{PREAMBLE}token={token}\nservers={servers}\npublic={public}\nca={ca}\n{BODY}")
     }
 }

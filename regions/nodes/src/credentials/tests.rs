@@ -135,7 +135,8 @@ impl Fixture {
 #[tokio::test]
 async fn user_data_stays_the_same_and_no_token_is_stored_in_the_clear() {
     let fixture = Fixture::new().await;
-    let (objects, issuer) = (&fixture.objects, &fixture.issuer);
+    let objects = &fixture.objects;
+    let issuer = &fixture.issuer;
     let added = json!({ "spec": { "tunnel": "us.example.com:8445" } });
     put(objects, ObjectKey::new(&SERVERS, "", "us-1"), &added).await;
     let enrolment = fixture.enrol(&csr(), NOW).await.unwrap();
@@ -179,7 +180,8 @@ async fn enrolment_names_the_claim_and_merges_its_profile() {
 #[tokio::test]
 async fn second_machine_is_rejected_and_shown_on_the_claim_once() {
     let fixture = Fixture::new().await;
-    let (first, second) = (csr(), csr());
+    let first = csr();
+    let second = csr();
     let (a, b) = tokio::join!(fixture.enrol(&first, NOW), fixture.enrol(&second, NOW));
     let (winner, loser, error) = match (a, b) {
         (Ok(_), Err(error)) => (first, second, error),
@@ -201,7 +203,8 @@ async fn second_machine_is_rejected_and_shown_on_the_claim_once() {
 async fn rejected_request_does_not_use_up_the_token() {
     let fixture = Fixture::new().await;
     let wrong = EnrolmentToken::compose(UID, "guess", &fixture.issuer.ca_sha256).unwrap();
-    let (ca, sealer) = (&fixture.ca, &fixture.issuer.sealer);
+    let ca = &fixture.ca;
+    let sealer = &fixture.issuer.sealer;
     let guessed = enrol(&fixture.objects, ca, sealer, &wrong, &csr(), NOW).await;
     assert!(matches!(guessed, Err(CredentialError::InvalidToken)));
     let garbage = fixture.enrol("garbage", NOW).await;
@@ -216,7 +219,8 @@ async fn rejected_request_does_not_use_up_the_token() {
 #[tokio::test]
 async fn key_outlasts_the_drain_but_not_its_claim() {
     let fixture = Fixture::new().await;
-    let (objects, csr) = (&fixture.objects, csr());
+    let objects = &fixture.objects;
+    let csr = csr();
     let mut draining = claim_json(UID);
     draining["metadata"]["deletionTimestamp"] = json!(NOW);
     put(objects, claim_key(), &draining).await;
@@ -243,7 +247,8 @@ async fn key_outlasts_the_drain_but_not_its_claim() {
 #[tokio::test]
 async fn reports_of_a_machine_are_bounded_and_end_once_it_has_joined() {
     let fixture = Fixture::new().await;
-    let (objects, token) = (&fixture.objects, &fixture.join.token);
+    let objects = &fixture.objects;
+    let token = &fixture.join.token;
     let report = async |text: &str| {
         let claim = claim_of(objects, token, NOW).await.unwrap();
         record_failure(objects, claim, text, NOW).await
@@ -294,7 +299,9 @@ fn script_passes_values_as_data_and_the_token_on_standard_input() {
 
 #[tokio::test]
 async fn only_the_region_decides_about_the_node_of_a_delegated_tenant() {
-    let (management, region, registries) = (Fixture::new().await, Fixture::new().await, Registries::default());
+    let management = Fixture::new().await;
+    let region = Fixture::new().await;
+    let registries = Registries::default();
     let store = json!({ "spec": { "tenant": "t1", "delegation": { "group": 2 } } });
     for objects in [&management.objects, &region.objects] {
         put(objects, ObjectKey::new(&TENANT_STORES, "p-ml", "train"), &store).await;
@@ -315,8 +322,11 @@ async fn only_the_region_decides_about_the_node_of_a_delegated_tenant() {
 
 #[tokio::test]
 async fn key_that_is_requested_through_a_copy_counts_once_the_region_registers_it() {
-    let (fixture, first, second) = (Fixture::new().await, csr(), csr());
-    let (objects, token) = (&fixture.objects, &fixture.join.token);
+    let fixture = Fixture::new().await;
+    let first = csr();
+    let second = csr();
+    let objects = &fixture.objects;
+    let token = &fixture.join.token;
     for csr in [&first, &second] {
         assert!(request_key(objects, token, csr, NOW).await.unwrap_err().retryable());
         assert_eq!(fixture.grant(csr).await, None);
@@ -358,7 +368,8 @@ impl Clock for Heartbeats {
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         *self.0.lock() += duration;
-        let (objects, now) = (self.1.clone(), self.wall());
+        let objects = self.1.clone();
+        let now = self.wall();
         Box::pin(async move {
             if let Some(objects) = objects {
                 store_heartbeat(&objects, now).await;
@@ -369,7 +380,8 @@ impl Clock for Heartbeats {
 
 #[tokio::test]
 async fn unknown_node_is_rejected_for_good_only_after_new_heartbeats() {
-    let (objects, registries) = (&Fixture::new().await.objects, &Registries::default());
+    let objects = &Fixture::new().await.objects;
+    let registries = &Registries::default();
     store_heartbeat(objects, NOW).await;
     for is_connected in [false, true] {
         let clock = Heartbeats(Mutex::default(), is_connected.then(|| objects.clone()));

@@ -88,7 +88,9 @@ impl<'a> Measurements<'a> {
 
     /// Returns `None` if no GPU is measured. A tenant controls its samples, so each is limited to its machine.
     fn activity(&self, held: impl Iterator<Item = Held<'a>>) -> Option<GpuActivity> {
-        let (mut sum, mut percent, mut cost) = (GpuActivity::default(), 0, 0_u64);
+        let mut sum = GpuActivity::default();
+        let mut percent = 0;
+        let mut cost = 0_u64;
         for (claim, machine) in held {
             let Some(sample) = self.samples.get(&claim.metadata.uid) else {
                 continue;

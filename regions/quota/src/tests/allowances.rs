@@ -35,7 +35,8 @@ async fn copy(from: &Objects, to: &Objects, kind: KindName, name: &str) {
 
 /// Runs `test` while the registries are connected. Otherwise they are not.
 async fn connected<T>(world: &World, region: &Objects, test: impl Future<Output = T>) -> T {
-    let (mut test, clock) = (Box::pin(test), PauseFreeClock::shared());
+    let mut test = Box::pin(test);
+    let clock = PauseFreeClock::shared();
     loop {
         copy(region, &world.objects, QUOTA_ACCOUNTS, "r").await;
         copy(region, &world.objects, VIRTUAL_CLUSTER_INSTANCES, "r").await;
@@ -198,7 +199,8 @@ async fn new_owner_or_template_is_checked_against_growth_that_the_region_has_not
 #[tokio::test]
 async fn owner_in_a_region_that_is_cut_off_can_be_removed_but_not_replaced() {
     let (world, _) = &start(json!({ "user": { AWAKE: "1" } })).await;
-    let (objects, bob) = (&world.objects, json!({ "owner": { "user": "bob" } }));
+    let objects = &world.objects;
+    let bob = json!({ "owner": { "user": "bob" } });
     let cut_off = json!({ "status": { "store": { "cutOffSince": "2027-01-01T00:00:00Z" } } });
     objects.commit(patched(objects, &cut_off).await).await.unwrap();
     let error = change_spec(objects, &bob).await.unwrap_err().to_string();

@@ -28,7 +28,8 @@ async fn with_controller(world: &World, test: impl Future<Output = ()>) {
 }
 
 pub(super) async fn with_controller_in(world: &World, registry: &Objects, test: impl Future<Output = ()>) {
-    let (clock, rng) = (PauseFreeClock::shared(), SystemRng::shared());
+    let clock = PauseFreeClock::shared();
+    let rng = SystemRng::shared();
     let ctx = StepCtx {
         objects: registry.clone(),
         tenants: Arc::clone(&world.tenants),
@@ -41,7 +42,8 @@ pub(super) async fn with_controller_in(world: &World, registry: &Objects, test: 
         clock,
         rng,
     };
-    let (mut manager, supervisor) = (Manager::default(), Supervisor::default());
+    let mut manager = Manager::default();
+    let supervisor = Supervisor::default();
     crate::register(&mut manager);
     let tenure = manager.start_with_lease(ctx, &supervisor);
     test.await;
@@ -107,7 +109,8 @@ async fn concurrent_pods_fill_the_quota_exactly_and_deletions_free_it() {
 async fn unused_reservation_expires_and_cannot_be_used_afterwards() {
     let world = World::new(&[("a", "ann")]).await;
     world.set_quotas(json!({ "project": { "pods": "1" } })).await;
-    let (server, access) = (world.server(&["pods"], PauseFreeClock::shared()), Access::tenant("a"));
+    let server = world.server(&["pods"], PauseFreeClock::shared());
+    let access = Access::tenant("a");
     let subject = crate::Subject {
         namespace: NAMESPACE.to_owned(),
         name: "a".to_owned(),

@@ -19,7 +19,9 @@ struct Agent(Hosted, HostUsage);
 
 impl Agent {
     fn new(kind: InstanceKind, name: &str) -> Self {
-        let (namespace, name, uid) = (NAMESPACE.to_owned(), name.to_owned(), name.to_owned());
+        let namespace = NAMESPACE.to_owned();
+        let uid = name.to_owned();
+        let name = name.to_owned();
         Self(
             Hosted {
                 kind,
@@ -70,7 +72,8 @@ async fn admits(world: &World, tenant: &str, cpu: &str) -> bool {
 #[tokio::test]
 async fn pod_counts_until_its_host_has_neither_the_pod_nor_quota_for_it() {
     for level in ["project", "user"] {
-        let (world, mut agent) = (world(level).await, Agent::new(Tenant, "a"));
+        let world = world(level).await;
+        let mut agent = Agent::new(Tenant, "a");
         assert_eq!(agent.report(&world, 0).await, "0");
         let mut delayed = Agent(agent.0.clone(), agent.1.clone());
         assert!(admits(&world, "a", "3").await);
@@ -90,7 +93,8 @@ async fn pod_counts_until_its_host_has_neither_the_pod_nor_quota_for_it() {
 
 #[tokio::test]
 async fn overhead_of_a_waiting_pod_is_granted_only_within_the_quota() {
-    let (world, mut agent) = (world("project").await, Agent::new(Tenant, "a"));
+    let world = world("project").await;
+    let mut agent = Agent::new(Tenant, "a");
     assert!(admits(&world, "a", "1").await && admits(&world, "b", "2500m").await);
     agent.1.pod_overhead = [("cpu".to_owned(), Quantity::ONE)].into();
     for (synced, expected) in [(0, "1500m"), (1, "1")] {

@@ -50,7 +50,8 @@ impl World {
             };
             LocalStore::open(group, deps).unwrap()
         };
-        let (management, groups) = (open(GroupId::MANAGEMENT), [GroupId::TENANTS, GroupId(2)].map(open));
+        let management = open(GroupId::MANAGEMENT);
+        let groups = [GroupId::TENANTS, GroupId(2)].map(open);
         let world = Self {
             objects: Objects::new(management),
             tenants: LocalKeySpaces::of_groups(groups.to_vec()),
@@ -98,7 +99,8 @@ impl World {
 
     /// Returns what a tenant really uses.
     async fn actual(&self, tenant: &str, name: &str) -> Quantity {
-        let (access, names) = (Access::tenant(tenant), [name.to_owned()].into());
+        let access = Access::tenant(tenant);
+        let names = [name.to_owned()].into();
         measure(self.tenants.as_ref(), &access, &names).await.unwrap()[name]
     }
 

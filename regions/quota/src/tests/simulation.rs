@@ -72,10 +72,14 @@ async fn run(seed: u64) -> (usize, usize) {
     let servers = [(); 3].map(|()| world.server(&[CPU], Arc::new(NoPauses::default())));
     let rng = SeededRng::new(seed);
     let pick = |count: usize| (rng.unit() * count as f64) as usize % count;
-    let (mut writes, mut counts): (Vec<Admitted>, Vec<Count>) = (Vec::new(), Vec::new());
-    let (mut full, mut refused) = (0, 0);
+    let mut writes: Vec<Admitted> = Vec::new();
+    let mut counts: Vec<Count> = Vec::new();
+    let mut full = 0;
+    let mut refused = 0;
     for step in 0..200 {
-        let (server, tenant, name) = (&servers[pick(3)], TENANTS[pick(3)].0, pick(6).to_string());
+        let server = &servers[pick(3)];
+        let tenant = TENANTS[pick(3)].0;
+        let name = pick(6).to_string();
         match pick(12) {
             0..=3 => writes.extend(admit(&world, server, tenant, &name, 1 + pick(3)).await),
             4..=7 if !writes.is_empty() => {
@@ -96,7 +100,8 @@ async fn run(seed: u64) -> (usize, usize) {
         }
         let of_ann = world.actual("a", CPU).await.plus(world.actual("b", CPU).await);
         let of_bob = world.actual("c", CPU).await;
-        let (total, charged) = (of_ann.plus(of_bob), world.charged(CPU).await);
+        let total = of_ann.plus(of_bob);
+        let charged = world.charged(CPU).await;
         let is_safe = total <= charged && total <= Quantity::whole(8) && of_ann.max(of_bob) <= Quantity::whole(6);
         assert!(
             is_safe,
@@ -109,7 +114,8 @@ async fn run(seed: u64) -> (usize, usize) {
 
 #[tokio::test]
 async fn no_interleaving_of_writes_and_counts_exceeds_a_quota() {
-    let (mut full, mut refused) = (0, 0);
+    let mut full = 0;
+    let mut refused = 0;
     for seed in 0..6 {
         let outcome = run(seed).await;
         (full, refused) = (full + outcome.0, refused + outcome.1);

@@ -8,11 +8,13 @@ use std::collections::BTreeSet;
 
 /// Returns a pod with two containers of 1 and 2 CPUs, after `change`.
 fn changed(change: impl FnOnce(&mut PodSpec, &mut PodStatus)) -> Bytes {
-    let (mut spec, mut status) = (PodSpec::default(), PodStatus::default());
+    let mut spec = PodSpec::default();
+    let mut status = PodStatus::default();
     spec.containers = vec![container("1"), container("2")];
     spec.containers[0].name = Bytes::from_static(b"first");
     change(&mut spec, &mut status);
-    let (spec, status) = (Some(spec), Some(status));
+    let spec = Some(spec);
+    let status = Some(status);
     encode(&Pod { spec, status })
 }
 

@@ -50,11 +50,13 @@ pub(super) struct Subject<'a> {
 
 impl<'a> Subject<'a> {
     pub(super) fn find(cache: &'a ManagementCache, key: &'a ObjectRef) -> Option<Self> {
-        let ((tenant, _), store) = (cache.placed(key)?, cache.stores.get(key)?);
+        let (tenant, _) = cache.placed(key)?;
+        let store = cache.stores.get(key)?;
         let project = project_of_namespace(&key.namespace).and_then(|name| cache.projects.get_by_name(name));
         let project = project.map(|project| project.object.as_ref());
         // The two kinds have separate watches, so the cache may show only half of a move.
-        let (epoch, spec) = (tenant.object.status.placement.epoch, &store.object.spec);
+        let epoch = tenant.object.status.placement.epoch;
+        let spec = &store.object.spec;
         let is_usable = !spec.cluster.is_empty() && epoch <= spec.epochs.current() && !is_external(&tenant.object);
         (is_usable && cache.reconciles(key)).then_some(Self {
             key,
@@ -247,7 +249,8 @@ pub(super) fn keep_available(
 /// Returns the time by which a tenant cluster should have a new host, if it is about to fail over from a lost one.
 pub(crate) fn expected_by(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Option<Timestamp> {
     let subject = Subject::find(cache, key)?;
-    let (status, lost_at) = (subject.status(), offline_since(cache, subject.host())?);
+    let status = subject.status();
+    let lost_at = offline_since(cache, subject.host())?;
     let woken_at = status.sleep.last_wake.as_ref().map(|wake| wake.time);
     let deadline = woken_at.max(Some(lost_at))?.plus(FAILOVER_DEADLINE);
     let is_free = refusal(status).is_none_or(|c| [FAILBACK_BLOCKED, MOVE_REJECTED].contains(&c.reason.as_str()));
@@ -259,7 +262,8 @@ pub(crate) fn expected_by(cache: &ManagementCache, key: &ObjectRef, now: Timesta
 fn narrow_after_failure(subject: &Subject<'_>, candidates: &mut Vec<Candidate>, now: Timestamp) -> Result<(), String> {
     let fits = |candidates: &[Candidate]| choose(&PlacementRequest::default(), candidates).is_ok();
     let history = &subject.status().placement.history;
-    let (failures, undoable) = (health::failures(history, now), health::undoable(history));
+    let failures = health::failures(history, now);
+    let undoable = health::undoable(history);
     let is_drain = undoable.is_some_and(|change| change.reason == HostChangeReason::Drain);
     let mut origin = candidates.clone();
     origin.retain_mut(|candidate| {
@@ -285,7 +289,8 @@ fn narrow_after_failure(subject: &Subject<'_>, candidates: &mut Vec<Candidate>, 
 
 /// Returns why a tenant cluster has to move, or else the decision to leave it where it is.
 fn cause(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Result<HostChangeReason, Decision> {
-    let (host, requested) = (subject.host(), &subject.status().placement.requested_cluster);
+    let host = subject.host();
+    let requested = &subject.status().placement.requested_cluster;
     if requested == host {
         return Err(Decision::Stay(None));
     }
@@ -368,7 +373,8 @@ fn offline_since(cache: &ManagementCache, cluster: &str) -> Option<Timestamp> {
 /// Returns the time at which the host went offline, if the tenant cluster has woken since. It then runs nowhere, so
 /// the precautions against a false failover do not apply.
 fn lost_before_wake(cache: &ManagementCache, subject: &Subject<'_>) -> Option<Timestamp> {
-    let (status, lost_at) = (subject.status(), offline_since(cache, subject.host())?);
+    let status = subject.status();
+    let lost_at = offline_since(cache, subject.host())?;
     let is_starting = status.sleep.transition == Some(SleepTransition::Starting) && status.helm.is_none();
     (is_starting && lost_at <= status.sleep.last_wake.as_ref()?.time).then_some(lost_at)
 }

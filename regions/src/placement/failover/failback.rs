@@ -57,7 +57,8 @@ pub(super) fn decide(
     subject: &Subject<'_>,
     now: Timestamp,
 ) -> Decision {
-    let (status, placement) = (subject.status(), &subject.status().placement);
+    let status = subject.status();
+    let placement = &subject.status().placement;
     let region = &placement.displaced_from;
     let is_serving = status.phase == Phase::Ready && cache.session_state(subject.host()).connected;
     // A refusal of the failback would hide why a requested move was rejected.

@@ -42,7 +42,8 @@ pub(super) fn plan_guarded(
     cause: HostChangeReason,
     now: Timestamp,
 ) -> Plan<Step> {
-    let (is_move, is_failback) = (cause == HostChangeReason::Move, subject.is_failback(cause));
+    let is_move = cause == HostChangeReason::Move;
+    let is_failback = subject.is_failback(cause);
     let refusal = |reason, why: &str| {
         let reason = match cause {
             _ if is_failback => FAILBACK_BLOCKED,

@@ -64,7 +64,8 @@ pub(crate) fn suspect_hosts<'a>(
 ) -> Vec<&'a str> {
     let mut failed = BTreeMap::<&str, Vec<(Timestamp, &Owner, &String)>>::new();
     for (key, tenant) in failed_tenants(cache) {
-        let (status, owner) = (&tenant.status, tenant.spec.owner.as_ref());
+        let status = &tenant.status;
+        let owner = tenant.spec.owner.as_ref();
         let host = status.placement.cluster.as_str();
         let failed_at = cache
             .stores

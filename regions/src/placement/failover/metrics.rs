@@ -53,7 +53,9 @@ const fn label(change: &HostChange) -> &'static str {
 }
 
 fn gauges(cache: &ManagementCache) -> Vec<MetricFamily> {
-    let (mut starting, mut blocked, mut displaced) = (0_u32, 0_u32, 0_u32);
+    let mut starting = 0_u32;
+    let mut blocked = 0_u32;
+    let mut displaced = 0_u32;
     for (_, tenant) in cache.tenants.iter() {
         starting += u32::from(starting_since(&tenant.object.status).is_some());
         blocked += u32::from(refusal(&tenant.object.status).is_some_and(|c| c.reason != FAILBACK_BLOCKED));

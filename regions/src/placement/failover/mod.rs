@@ -162,7 +162,8 @@ impl Reconciler for Failover {
             return Ok(StepOutcome::Converged);
         };
         let key = step.key.key(VIRTUAL_CLUSTER_INSTANCES);
-        let (tenant, event) = (&step.tenant, step.event.as_slice());
+        let tenant = &step.tenant;
+        let event = step.event.as_slice();
         let mut ops = ctx.update_ops(key.clone(), tenant, step.revision, event).await?;
         let Some(handover) = &step.handover else {
             return ctx.commit(ops).await;
@@ -209,7 +210,8 @@ async fn fence(ctx: &StepCtx, step: &Step, cached: &CachedObject<TenantStore>) -
 /// Returns true if a tenant cluster may have to move, or has a refusal to withdraw.
 fn needs_attention(cache: &ManagementCache, key: &ObjectRef) -> bool {
     Subject::find(cache, key).is_some_and(|subject| {
-        let (host, status) = (subject.host(), &subject.tenant.object.status);
+        let host = subject.host();
+        let status = &subject.tenant.object.status;
         !cache.session_state(host).connected && !subject.ignores_lost_host(cache)
             || !status.placement.displaced_from.is_empty()
             || cache.is_draining(host)
@@ -244,9 +246,12 @@ fn plan_move(
     let Some(target) = cache.clusters.get_by_name(to) else {
         return Plan::converged();
     };
-    let (from, epoch, mut step) = (subject.host(), subject.next_epoch(), unchanged(subject));
+    let from = subject.host();
+    let epoch = subject.next_epoch();
+    let mut step = unchanged(subject);
     let VirtualClusterInstance { metadata, status, .. } = step.tenant.as_mut();
-    let (is_failover, failure) = (reason == HostChangeReason::Failover, subject.failure(cache, now));
+    let is_failover = reason == HostChangeReason::Failover;
+    let failure = subject.failure(cache, now);
     let failing_since = failure.and(status.placement.failing_since.take());
     let is_return = health::undoable(&status.placement.history).is_some_and(|undone| undone.from == to);
     // The time that a tenant cluster has slept on a lost host is not downtime.
@@ -355,13 +360,15 @@ fn plan_stay(subject: &Subject<'_>, check_at: Option<Timestamp>, now: Timestamp)
 
 /// Plans to report why the tenant cluster cannot move. That also ends a request.
 fn plan_refusal(subject: &Subject<'_>, condition: Condition, now: Timestamp) -> Plan<Step> {
-    let (before, mut step) = (&subject.tenant.object, unchanged(subject));
+    let before = &subject.tenant.object;
+    let mut step = unchanged(subject);
     let is_rejection = condition.reason == MOVE_REJECTED;
     if is_rejection || refusal(&before.status).is_none_or(|old| old.reason != condition.reason) {
         step.tenant.status.conditions.unset(RELOCATED);
         step.event = Some(Notice::warning(&condition.reason, &condition.message));
     }
-    let (status, description) = (&mut step.tenant.status, condition.message.clone());
+    let status = &mut step.tenant.status;
+    let description = condition.message.clone();
     status.placement.end_request();
     status.conditions.set(condition, before.metadata.generation, now);
     if *status == before.status {

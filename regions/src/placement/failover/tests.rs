@@ -44,7 +44,8 @@ async fn status(sim: &Simulation) -> VciStatus {
 
 /// Returns the host and the epoch of `demo`, after checking that its status agrees with its `TenantStore`.
 async fn host(sim: &Simulation) -> String {
-    let (store, placement) = (sim.store("demo").await.unwrap().spec, status(sim).await.placement);
+    let store = sim.store("demo").await.unwrap().spec;
+    let placement = status(sim).await.placement;
     assert_eq!(
         (&store.cluster, store.epochs.current()),
         (&placement.cluster, placement.epoch)
@@ -90,10 +91,8 @@ fn tenants_on(sim: &Simulation, cluster: &str) -> usize {
 async fn tenant_of_a_lost_region_restarts_elsewhere_and_its_old_host_is_fenced() {
     // The lost region also has the fleet lease, whose takeover must not add to the wait.
     let (mut sim, uid) = tenant_in("ap").await;
-    let (agent, pki) = (
-        sim.agents["ap"].clone(),
-        sim.store("demo").await.unwrap().spec.sealed_pki,
-    );
+    let agent = sim.agents["ap"].clone();
+    let pki = sim.store("demo").await.unwrap().spec.sealed_pki;
     sim.kill("ap");
     sim.cluster_offline("ap");
     advance(&sim, 9).await;
@@ -472,10 +471,8 @@ async fn volume_claims_keep_a_release_on_its_host_unless_the_policy_discards_the
     put(&sim, &uid, 2).await.unwrap();
 
     let policy = json!({ "metadata": { "name": "stateless" }, "spec": { "discardVolumes": true } });
-    let (key, value) = (
-        ObjectKey::new(&PLACEMENT_POLICIES, "", "stateless"),
-        policy.to_string().into(),
-    );
+    let key = ObjectKey::new(&PLACEMENT_POLICIES, "", "stateless");
+    let value = policy.to_string().into();
     sim.objects.commit(vec![Op::Create { key, value }]).await.unwrap();
     edit_tenant(&sim, |vci| vci["spec"]["placementPolicy"] = "stateless".into()).await;
     advance(&sim, 10).await;
@@ -652,7 +649,8 @@ fn waiting_for_a_turn_or_a_download_is_not_a_failure() {
         (json!({"state": "Unhealthy"}), "Downloading", true),
         (Value::Null, "NotNeeded", true),
     ] {
-        let (mut fixture, mut demo) = (Fixture::new(), vci("demo"));
+        let mut fixture = Fixture::new();
+        let mut demo = vci("demo");
         demo.status.kubernetes_version = "v1.36.3".into();
         fixture.cluster_with("eu", "eu", |_, status| {
             let downloads = json!([{"version": "1.36.3", "state": download}]);

@@ -97,7 +97,8 @@ impl Reconciler for Encryption {
         let Some((cached, store)) = cache.placed(key).filter(|(_, store)| store.spec.staging.is_none()) else {
             return Plan::converged();
         };
-        let (tenant, store) = (cached.object.as_ref(), &store.spec);
+        let tenant = cached.object.as_ref();
+        let store = &store.spec;
         let act = |reason, action| one(cache, key, reason, action);
         if !has_reported(cache, &store.cluster) || cache.groups.is_down(store.group_id()) {
             return Plan::converged();
@@ -183,7 +184,8 @@ fn plan_confirmation(
 }
 
 fn one(cache: &ManagementCache, key: &ObjectRef, reason: &'static str, action: Action) -> Plan<Step> {
-    let (store, key) = (cache.stores.get(key).cloned(), key.clone());
+    let store = cache.stores.get(key).cloned();
+    let key = key.clone();
     store.map_or_else(Plan::converged, |store| Plan::one(reason, Step { key, store, action }))
 }
 

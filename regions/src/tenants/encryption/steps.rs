@@ -34,7 +34,8 @@ pub(crate) async fn first_key(ctx: &StepCtx, store: &mut TenantStoreSpec) -> Res
 }
 
 pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
-    let (mut object, mut ops) = (step.store.object.as_ref().clone(), Vec::new());
+    let mut object = step.store.object.as_ref().clone();
+    let mut ops = Vec::new();
     let store = &mut object.spec;
     let mut pki = tenant_pki::open(&ctx.sealer, &store.tenant, &store.sealed_pki)?;
     let generation = pki.encryption.generation;

@@ -49,7 +49,8 @@ async fn remove_keys(sim: &Simulation) {
 /// Checks that one key has encrypted all Secrets, and that the key space has its copy and no other. Returns its name.
 async fn only_key(sim: &Simulation) -> String {
     let tenant = sim.vci("demo").await.unwrap();
-    let (uid, status) = (tenant.metadata.uid, tenant.status.encryption.unwrap());
+    let uid = tenant.metadata.uid;
+    let status = tenant.status.encryption.unwrap();
     assert_eq!(
         (status.phase, keys(sim).await.iter().count()),
         (EncryptionPhase::Encrypted, 1)

@@ -308,7 +308,8 @@ async fn finalize(
     object_ref: &ObjectRef,
     cached: &CachedObject<VirtualClusterInstance>,
 ) -> Result<StepOutcome, StepError> {
-    let (key, expected) = (object_ref.key(VIRTUAL_CLUSTER_INSTANCES), cached.revision);
+    let key = object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
+    let expected = cached.revision;
     let mut tenant = VirtualClusterInstance::clone(&cached.object);
     tenant.metadata.finalizers.retain(|f| f != FINALIZER_TENANT);
     let op = update_or_remove(key, &tenant, expected)?;

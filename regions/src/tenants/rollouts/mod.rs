@@ -104,7 +104,8 @@ impl Reconciler for Rollouts {
     }
 
     async fn step(&self, ctx: &StepCtx, step: &WriteStatus) -> Result<StepOutcome, StepError> {
-        let (template, event) = (&step.template, step.event.as_slice());
+        let template = &step.template;
+        let event = step.event.as_slice();
         let ops = ctx.update_ops(key_of(template), template, step.revision, event).await?;
         ctx.commit(ops).await
     }

@@ -133,7 +133,8 @@ async fn template_gates_only_the_first_start() {
     sim.run_until_quiet().await;
     edit_tenant(&sim, "eu-old", |t| t["spec"]["templateRef"]["name"] = TEMPLATE.into()).await;
     sim.run_until_quiet().await;
-    let (new, old) = (sim.vci("eu-new").await.unwrap(), sim.vci("eu-old").await.unwrap());
+    let new = sim.vci("eu-new").await.unwrap();
+    let old = sim.vci("eu-old").await.unwrap();
     assert_eq!(new.status.reason, "TemplateNotResolved", "{:#?}", new.status);
     assert!(new.status.message.contains("template small does not exist"));
     assert_eq!(

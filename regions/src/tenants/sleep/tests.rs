@@ -157,7 +157,8 @@ async fn scheduled_wake_beyond_the_quota_is_skipped_with_an_event() {
     let stored = sim.objects.get(&key).await.unwrap().unwrap();
     let mut project: Value = serde_json::from_slice(&stored.value).unwrap();
     project["spec"]["quotas"] = json!({ "project": { "virtualclusterinstances.active": "0" } });
-    let (value, expected) = (project.to_string().into(), stored.revision);
+    let value = project.to_string().into();
+    let expected = stored.revision;
     let update = Op::Update { key, value, expected };
     sim.objects.commit(vec![update]).await.unwrap();
 

@@ -21,7 +21,8 @@ pub(super) struct Delivery {
 
 impl Delivery {
     pub(super) fn new<'a>(keyring: &Keyring, recipients: impl Iterator<Item = &'a str>) -> Result<Self, BoxError> {
-        let (plain, mut envelopes) = (keyring.export()?, BTreeMap::new());
+        let plain = keyring.export()?;
+        let mut envelopes = BTreeMap::new();
         for recipient in recipients {
             let encrypted = age::encrypt(&recipient.parse::<Recipient>()?, plain.as_bytes())?;
             envelopes.insert(recipient.to_owned(), BASE64.encode(&encrypted));
@@ -52,7 +53,8 @@ mod tests {
     #[test]
     fn only_a_recipient_opens_a_delivery() {
         let keyring = Keyring::new(Default::default(), [7; 32]);
-        let (member, removed) = (Identity::generate(), Identity::generate());
+        let member = Identity::generate();
+        let removed = Identity::generate();
         let recipient = member.to_public().to_string();
         let mut delivery = Delivery::new(&keyring, [recipient.as_str()].into_iter()).unwrap();
         assert_eq!(delivery.open(&member).unwrap(), Some(keyring));

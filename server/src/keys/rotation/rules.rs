@@ -98,7 +98,8 @@ pub(super) fn check(status: &KeyringStatus, step: KeyringStep, force: bool) -> R
         ServerKeyState::RestartRequired,
         "restart these servers first, one at a time",
     )?;
-    let (agents, nodes) = (status.pending_agents.len(), status.pending_nodes.len());
+    let agents = status.pending_agents.len();
+    let nodes = status.pending_nodes.len();
     if force || agents + nodes == 0 {
         return Ok(());
     }

@@ -310,7 +310,8 @@ pub(crate) fn is_data_loss(error: &ServerError) -> bool {
 
 /// Inspects the data directory and returns the reason that prevents an automatic rejoin, if any.
 fn find_rejoin_blocker(local: &LocalMember<'_>) -> Result<Option<RejoinError>, ServerError> {
-    let (dir, store) = (local.data_dir, files::store_dir(local.data_dir));
+    let dir = local.data_dir;
+    let store = files::store_dir(local.data_dir);
     let inputs = RejoinPreconditions {
         allowed: local.allowed,
         stored: read_stored_id(dir)?,

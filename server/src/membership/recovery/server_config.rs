@@ -93,10 +93,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         with_data(dir.path(), 3);
         let record = simulate_rejoin(dir.path(), 3, 7);
-        let (immediate, after_restart) = (
-            with_rejoin_record(config(dir.path()), &record),
-            effective_config(config(dir.path())).unwrap(),
-        );
+        let immediate = with_rejoin_record(config(dir.path()), &record);
+        let after_restart = effective_config(config(dir.path())).unwrap();
         for effective in [immediate, after_restart] {
             assert_eq!(effective.id, 7);
             assert_eq!(effective.raft.initial_cluster_state, InitialClusterState::Existing);

@@ -32,7 +32,9 @@ fn setup() -> (Arc<HostNames>, Arc<Mutex<Option<Route>>>, Arc<ManualClock>) {
 
 /// Returns the open connection, or the alert with which it was rejected.
 async fn connect(relay: &Arc<HostNames>, tenant: &'static str, client: &str) -> Result<DuplexStream, AlertDescription> {
-    let ((mut near, far), relay, client) = (duplex(64), Arc::clone(relay), client.parse().unwrap());
+    let (mut near, far) = duplex(64);
+    let relay = Arc::clone(relay);
+    let client = client.parse().unwrap();
     let mut bytes = [0; 7];
     near.write_all(&bytes).await.unwrap();
     tokio::spawn(async move { relay.serve(tenant, client, TunnelIo::new(far), &|_| ()).await });

@@ -158,11 +158,9 @@ pub(crate) fn start(
     registry: &Registry,
     supervisor: &Supervisor,
 ) {
-    let (mut changes, nodes, clock) = (
-        authorizer.permission_changes(),
-        hub.clone(),
-        Arc::clone(&handlers.clock),
-    );
+    let mut changes = authorizer.permission_changes();
+    let nodes = hub.clone();
+    let clock = Arc::clone(&handlers.clock);
     spawn(supervisor, "permissions of nodes".to_owned(), async move {
         loop {
             changes.changed().await;
@@ -294,9 +292,11 @@ impl NodeRelay {
     }
 
     async fn enrol_node(&self, token: &EnrolmentToken, csr_pem: &str) -> Result<EnrolledNode, CredentialError> {
-        let (ca, sealer) = (&*self.ca, &self.sealer);
+        let ca = &*self.ca;
+        let sealer = &self.sealer;
         let home = self.home(token.id()).await?;
-        let (objects, now) = (home.reachable()?, self.clock.wall());
+        let objects = home.reachable()?;
+        let now = self.clock.wall();
         if !home.is_current {
             let requested = credentials::request_key(objects, token, csr_pem, now).await;
             requested.map_err(|error| home.qualify(error))?;
@@ -346,8 +346,10 @@ impl NodeRelay {
 
         let io = dial.await?;
         let counted = GaugeGuard::new(&self.metrics.connections.with_label_values(&[direction.label]));
-        let (tenants, clock) = (Arc::clone(&self.tenants), Arc::clone(&self.clock));
-        let (tenant, host) = (tenant.to_owned(), Some(host.clone()));
+        let tenants = Arc::clone(&self.tenants);
+        let clock = Arc::clone(&self.clock);
+        let tenant = tenant.to_owned();
+        let host = Some(host.clone());
         let until = Box::pin(async move {
             let _held = (share, counted);
             while tenants.host(&tenant) == host {

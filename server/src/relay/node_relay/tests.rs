@@ -120,7 +120,9 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let (clock, rng, supervisor) = (PauseFreeClock::shared(), SystemRng::shared(), Supervisor::default());
+        let clock = PauseFreeClock::shared();
+        let rng = SystemRng::shared();
+        let supervisor = Supervisor::default();
         let store = LocalStoreDeps {
             writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
             clock: clock.clone(),
@@ -128,7 +130,8 @@ impl Fixture {
             supervisor: supervisor.clone(),
         };
         let objects = Objects::new(LocalStore::open(GroupId::MANAGEMENT, store).unwrap());
-        let (pki, sealer) = (TestPki::new(clock.wall()).unwrap(), Sealer::from_key(&[7; 32]).unwrap());
+        let pki = TestPki::new(clock.wall()).unwrap();
+        let sealer = Sealer::from_key(&[7; 32]).unwrap();
         let keys = tenant_pki::generate("t1", clock.wall()).unwrap();
         let hosts = [("t1", "eu", 3), ("t2", "us", 1)].map(|(id, host, epoch)| (id.into(), (host.into(), epoch)));
         let placement = Arc::new(Placement {
@@ -186,7 +189,8 @@ impl Fixture {
         let metadata = json!({ "namespace": "p", "name": name, "uid": format!("uid-{name}") });
         let claim = json!({ "metadata": metadata, "spec": { "vClusterRef": "t" }, "status": { "tenantUID": "t1" } });
         create(&self.objects, ObjectKey::new(&NODE_CLAIMS, "p", name), &claim).await;
-        let (claim, now) = (serde_json::from_value(claim).unwrap(), self.deps.clock.wall());
+        let claim = serde_json::from_value(claim).unwrap();
+        let now = self.deps.clock.wall();
         let issued = self.issuer.issue(&self.objects, &claim, MANUAL_TOKEN_LIFETIME, now);
         let (join, ops) = issued.await.unwrap();
         self.objects.commit(ops).await.unwrap();
@@ -195,7 +199,8 @@ impl Fixture {
 
     /// Enrols a new key.
     async fn enrol(&self, token: &EnrolmentToken) -> Result<(Credentials, Bytes), TunnelError> {
-        let (address, key) = (self.hub.local_addr()?.to_string(), generate_key_pair().unwrap().key);
+        let address = self.hub.local_addr()?.to_string();
+        let key = generate_key_pair().unwrap().key;
         let node = enrol_node(&address, token, &key, &Settings::default(), &self.deps.clock).await?;
         Ok((
             Credentials::from_pem(&node.cert_pem, &key, &node.ca_pem)?,
@@ -249,7 +254,8 @@ async fn create(objects: &Objects, key: ObjectKey, value: &Value) {
 
 /// Returns the first line of a connection, and the connection.
 async fn dial(dialer: &Dialer, head: DialHead) -> Result<(String, BufReader<TunnelIo>), DialError> {
-    let (mut io, mut line) = (BufReader::new(dialer.dial(head).await?), String::new());
+    let mut io = BufReader::new(dialer.dial(head).await?);
+    let mut line = String::new();
     soon(io.read_line(&mut line)).await.unwrap();
     Ok((line.trim_end().to_owned(), io))
 }
@@ -284,7 +290,8 @@ async fn token_joins_one_machine_and_reveals_no_key_of_the_tenant() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_current_host_reaches_a_node() {
     let fixture = Fixture::new().await;
-    let (eu, us) = (fixture.agent("eu").await, fixture.agent("us").await);
+    let eu = fixture.agent("eu").await;
+    let us = fixture.agent("us").await;
     let _nodes = (fixture.node("n1").await, fixture.node("n2").await);
     assert_eq!(dial(&eu, kubelet("t1", 3, "n2")).await.unwrap().0, "n2 127.0.0.1:10250");
     for (agent, head, retryable, want) in [
@@ -305,8 +312,10 @@ async fn only_the_current_host_reaches_a_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_reaches_only_its_own_tenant_and_follows_it_to_another_host() {
     let fixture = Fixture::new().await;
-    let (eu, _us) = (fixture.agent("eu").await, fixture.agent("us").await);
-    let (node, _sibling) = (fixture.node("n1").await, fixture.node("n2").await);
+    let eu = fixture.agent("eu").await;
+    let _us = fixture.agent("us").await;
+    let node = fixture.node("n1").await;
+    let _sibling = fixture.node("n2").await;
     for head in [kubelet("t2", 1, ""), kubelet("t1", 3, "n2")] {
         assert!(matches!(dial(&node, head).await, Err(DialError::Failed(_))));
     }
@@ -323,7 +332,8 @@ async fn node_reaches_only_its_own_tenant_and_follows_it_to_another_host() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleting_the_claim_or_the_credential_disconnects_only_that_node() {
     let fixture = Fixture::new().await;
-    let (_eu, stays) = (fixture.agent("eu").await, fixture.node("n0").await);
+    let _eu = fixture.agent("eu").await;
+    let stays = fixture.node("n0").await;
     for (name, key) in [
         ("n1", ObjectKey::new(&NODE_CLAIMS, "p", "n1")),
         ("n2", credentials::key("uid-n2")),
@@ -347,7 +357,8 @@ async fn deleting_the_claim_or_the_credential_disconnects_only_that_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn suspended_machine_is_kept_out_until_its_suspension_ends() {
     let fixture = Fixture::new().await;
-    let (_eu, node) = (fixture.agent("eu").await, fixture.node("n1").await);
+    let _eu = fixture.agent("eu").await;
+    let node = fixture.node("n1").await;
     let claims = fixture.objects.api::<NodeClaim>().within("p");
     let conditions = async || claims.get("n1").await.unwrap().object.status.conditions;
     let (_, mut io) = dial(&node, DialHead::default()).await.unwrap();
@@ -376,7 +387,8 @@ fn link(near: &Fixture, far: &Fixture) {
         hub: hub.clone(),
         credentials: far.pki.server("s1").unwrap(),
     };
-    let (near, far) = (relay(&near.hub), relay(&far.hub));
+    let near = relay(&near.hub);
+    let far = relay(&far.hub);
     let [first, second] = [(); 2].map(|()| tokio::io::duplex(1 << 16));
     tokio::spawn(async move {
         tokio::try_join!(
@@ -389,12 +401,11 @@ fn link(near: &Fixture, far: &Fixture) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_and_agent_on_different_servers_reach_each_other() {
-    let (first, second) = (Fixture::new().await, Fixture::new().await);
-    let (eu, us, node) = (
-        first.agent("eu").await,
-        second.agent("us").await,
-        second.node("n1").await,
-    );
+    let first = Fixture::new().await;
+    let second = Fixture::new().await;
+    let eu = first.agent("eu").await;
+    let us = second.agent("us").await;
+    let node = second.node("n1").await;
     link(&first, &second);
     link(&second, &first);
     let announced = async || first.hub.reachable() == second.hub.reachable();

@@ -34,7 +34,8 @@ pub(super) async fn serve(
         .ok_or(StatusCode::TOO_MANY_REQUESTS)?;
     let collected = Limited::new(body, MAX_CALL_BYTES).collect().await;
     let bytes = collected.map_err(|_| StatusCode::PAYLOAD_TOO_LARGE)?.to_bytes();
-    let (space, uid) = (hosts.space_on(cluster, &head.tenant), head.tenant);
+    let space = hosts.space_on(cluster, &head.tenant);
+    let uid = head.tenant;
     let kind = space.as_ref().map_or(InstanceKind::Tenant, |_| InstanceKind::Space);
     let (namespace, name) = space
         .or_else(|| hosts.namespaced_name(&uid))

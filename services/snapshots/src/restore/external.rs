@@ -60,7 +60,9 @@ pub(super) fn detach(mut stored: KeyValue, rng: &dyn Rng) -> Option<KeyValue> {
 
 /// Encodes a request as if it were new, and without `spec_fields`. The API server sets the defaults of its status.
 fn reset(object: &RawMessage<'_>, spec_fields: &[u32], rng: &dyn Rng) -> Option<Vec<u8>> {
-    let (metadata, spec, uid) = (object.child(METADATA)?, object.child(SPEC)?, rng.uuid());
+    let metadata = object.child(METADATA)?;
+    let spec = object.child(SPEC)?;
+    let uid = rng.uuid();
     let mut fields = vec![(UID, uid.as_bytes())];
     for entry in metadata.all(ANNOTATIONS) {
         let key = std::str::from_utf8(RawMessage::parse(entry)?.get(MAP_KEY)?).ok()?;

@@ -146,18 +146,21 @@ impl Job<'_> {
 
     /// Reads the snapshot into the staging key space.
     async fn verify(&self, mut store: Stored<TenantStore>) -> Result<StepOutcome, Failure> {
-        let (ctx, restore) = (self.ctx, &self.restore);
+        let ctx = self.ctx;
+        let restore = &self.restore;
         let Some(_turn) = self.restores.take_turn(&self.key.namespace) else {
             return Ok(StepOutcome::Converged);
         };
         let snapshot = self.snapshot(&restore.snapshot).await?;
         let snapshot = snapshot.filter(|found| found.metadata.uid == restore.snapshot_uid);
         let snapshot = snapshot.ok_or_else(|| Failure::Fatal("the snapshot was deleted".to_owned()))?;
-        let (id, committed) = (staging_id(restore), false);
+        let id = staging_id(restore);
+        let committed = false;
         store.spec.staging = Some(StagingSpace { id, committed });
         let attempt = self.begin_attempt(&store).await?;
         let staging = self.staging.clone().with_epoch(attempt.cast_unsigned());
-        let (id, fence) = (staging.space.tenant(), attempt.cast_unsigned());
+        let id = staging.space.tenant();
+        let fence = attempt.cast_unsigned();
         ctx.tenants.create(id, fence, StoreLimits::default()).await?;
 
         let staged = Box::pin(self.stage(&snapshot, &staging, &store)).await;
@@ -253,7 +256,8 @@ impl Job<'_> {
         let Some(mut ops) = Box::pin(self.admit()).await? else {
             return Ok(StepOutcome::Converged);
         };
-        let (id, committed) = (staging_id(&self.restore), true);
+        let id = staging_id(&self.restore);
+        let committed = true;
         store.spec.staging = Some(StagingSpace { id, committed });
         ops.push(store.update()?);
         Ok(self.enter(RestorePhase::Replacing, ops).await?)
@@ -295,7 +299,8 @@ impl Job<'_> {
         let current = stores.get_opt(&self.key.name).await?;
         let current = current.filter(|current| current.spec.epochs.current() == store.spec.epochs.current());
         let mut store = current.ok_or_else(|| self.conflict())?;
-        let (id, committed) = (staging_id(&self.restore), false);
+        let id = staging_id(&self.restore);
+        let committed = false;
         store.spec.staging = Some(StagingSpace { id, committed });
         let ops = vec![store.update()?];
         let outcome = self.enter(RestorePhase::Completed, ops).await?;
@@ -356,7 +361,8 @@ impl Job<'_> {
 
     /// Requests the safety snapshot if necessary. Returns true if it has completed, or if none is wanted.
     async fn is_saved(&self) -> Result<bool, Failure> {
-        let (name, id) = (&self.restore.safety_snapshot, &self.restore.id);
+        let name = &self.restore.safety_snapshot;
+        let id = &self.restore.id;
         if name.is_empty() {
             return Ok(true);
         }
@@ -383,7 +389,8 @@ impl Job<'_> {
     /// Checks the staged data against the tenant's version, limits and quotas. Returns the operations that charge the
     /// quotas, or `None` while the project's usage is not known.
     async fn admit(&self) -> Result<Option<Vec<Op>>, Failure> {
-        let (ctx, tenant) = (self.ctx, &self.tenant);
+        let ctx = self.ctx;
+        let tenant = &self.tenant;
         let config = TenantConfig::of(tenant);
         let version = match tenant.status.kubernetes_version.as_str() {
             "" => config.requested_version(tenant).unwrap_or_default(),

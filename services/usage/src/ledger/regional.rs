@@ -149,14 +149,16 @@ impl Ledger {
             return Vec::new();
         };
         let last = tenant.regional.and_then(|regional| regional.ends);
-        let (at, mut changes) = (at.max(tenant.started).min(last.unwrap_or(i64::MAX)), Vec::new());
+        let at = at.max(tenant.started).min(last.unwrap_or(i64::MAX));
+        let mut changes = Vec::new();
         if state.tenant().is_some() {
             // A region reports the machines before their tenant cluster, so the others were gone when it got them.
             let machines = self.regional_machines(&key.namespace, state).into_iter();
             let gone = machines.filter(|(_, meter)| meter.regional.is_some_and(|regional| !regional.is_reported));
             changes.extend(gone.map(|(key, _)| end(key, at)));
         }
-        let (key, state) = (regional_key(key, delegation), (!ends).then(|| state.clone()));
+        let key = regional_key(key, delegation);
+        let state = (!ends).then(|| state.clone());
         changes.push(Change { key, at, state });
         changes
     }
@@ -190,7 +192,8 @@ impl Ledger {
 
     /// Plans the end of the meters whose registry is not `current`, in their last state, and records that as a gap.
     pub(crate) fn observe_registries(&mut self, current: &BTreeSet<String>) -> Vec<Change> {
-        let (mut start, mut end) = (i64::MAX, 0);
+        let mut start = i64::MAX;
+        let mut end = 0;
         let changes = self.end_delegations(|tenant, ends| {
             let is_lost = !current.contains(&registry_of(&tenant.state));
             if is_lost {
@@ -210,7 +213,9 @@ impl Ledger {
 
     /// Applies a change of a regional meter, and adds the usage of the previous state to `records`.
     pub(crate) fn apply_regional(&mut self, Change { key, at, state }: Change, records: &mut Records) {
-        let (mut started, mut since, mut regional) = (at, at, RegionalMeter::default());
+        let mut started = at;
+        let mut since = at;
+        let mut regional = RegionalMeter::default();
         if let Some(old) = self.regional.remove(&key) {
             (started, since, regional) = (old.started, at.max(old.since), old.regional.unwrap_or_default());
             old.accrue(since, self.cursor.now, records);

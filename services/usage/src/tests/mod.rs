@@ -65,11 +65,9 @@ struct World {
 
 impl World {
     async fn new() -> Self {
-        let (supervisor, rng, clock) = (
-            Supervisor::default(),
-            SystemRng::shared(),
-            ManualClock::new(timestamp(START)),
-        );
+        let supervisor = Supervisor::default();
+        let rng = SystemRng::shared();
+        let clock = ManualClock::new(timestamp(START));
         let open = |group: GroupId| -> Arc<dyn Store> {
             let deps = LocalStoreDeps {
                 writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
@@ -144,7 +142,8 @@ impl World {
 
 #[tokio::test]
 async fn tenants_of_an_unreachable_group_give_up_their_turn_unread() {
-    let (world, key) = (World::new().await, hanse_controller::ObjectRef::new("p-lab", "dev"));
+    let world = World::new().await;
+    let key = hanse_controller::ObjectRef::new("p-lab", "dev");
     let failures = hanse_runtime::metrics::counter("failures", "Failures.");
     for (group, is_read) in [(1, true), (9, false)] {
         let due = vec![(&key, "dev", hanse_quota::PodRequests::default()); 2];

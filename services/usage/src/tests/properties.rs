@@ -35,7 +35,8 @@ fn meter(since: i64, has_private_nodes: bool) -> Meter {
 }
 
 fn summarize(records: &Records, start: i64, now: i64) -> CostReport {
-    let (step, start) = (Resolution::at(start, now).unwrap().name(), timestamp(start).to_string());
+    let step = Resolution::at(start, now).unwrap().name();
+    let start = timestamp(start).to_string();
     let query = ReportQuery::parse(CostGrouping::Tenant, [("start", start.as_str()), ("step", step)]).unwrap();
     let mut summary = Summary::new(&query, query.period(now).unwrap(), "USD", now);
     records.0.values().for_each(|record| summary.add(record).unwrap());
@@ -62,7 +63,8 @@ fn gpus_of_pods_are_metered_only_on_shared_nodes() {
         ..PriceListSpec::default()
     };
     for (is_private, expected) in [(false, vec![("shared", 120, 120_000)]), (true, vec![])] {
-        let (mut meter, mut records) = (meter(START, is_private), Records::default());
+        let mut meter = meter(START, is_private);
+        let mut records = Records::default();
         meter.state = meter.state.with(meter.state.subject.clone(), &prices);
         meter.accrue(START + 60, START + 60, &mut records);
         let total = summarize(&records, START, START + 60).total;
@@ -96,7 +98,8 @@ fn malformed_prices_and_queries_are_rejected() {
 proptest! {
     #[test]
     fn records_do_not_depend_on_when_they_were_written(lengths in prop::collection::vec(length(), 1..8)) {
-        let (mut stepwise, mut now) = (Records::default(), START);
+        let mut stepwise = Records::default();
+        let mut now = START;
         for length in lengths {
             meter(now, false).accrue(now + length, now + length, &mut stepwise);
             now += length;
@@ -113,9 +116,12 @@ proptest! {
 
     #[test]
     fn total_rows_and_series_count_every_second_once(offset in length(), length in length()) {
-        let (start, now, mut records) = (START + offset, START + offset + length, Records::default());
+        let start = START + offset;
+        let now = START + offset + length;
+        let mut records = Records::default();
         meter(start, false).accrue(now, now, &mut records);
-        let (report, expected) = (summarize(&records, start, now), length.unsigned_abs() * 1500);
+        let report = summarize(&records, start, now);
+        let expected = length.unsigned_abs() * 1500;
         prop_assert_eq!(quantity(&report.total, Cpu), expected);
         prop_assert_eq!(report.series.iter().map(|point| quantity(&point.usage, Cpu)).sum::<u64>(), expected);
         prop_assert_eq!(&report.rows[0].usage, &report.total);
@@ -125,10 +131,13 @@ proptest! {
     fn skewed_and_repeated_changes_neither_lose_nor_double_time(
         changes in prop::collection::vec((any::<bool>(), -100..10_100_i64), 0..20),
     ) {
-        let (mut ledger, mut records, now) = (Ledger::default(), Records::default(), START + 10_000);
+        let mut ledger = Ledger::default();
+        let mut records = Records::default();
+        let now = START + 10_000;
         (ledger.cursor.until, ledger.cursor.now) = (START, now);
         for (is_asleep, offset) in [(false, 0)].into_iter().chain(changes) {
-            let (mut dev, time) = (tenant("dev", START), timestamp(START + offset));
+            let mut dev = tenant("dev", START);
+            let time = timestamp(START + offset);
             dev["status"]["sleep"] = json!({ "sleepingSince": is_asleep.then_some(time), "lastWake": { "time": time } });
             let value = dev.to_string();
             let observe = |ledger: &mut Ledger| {

@@ -36,7 +36,8 @@ struct Sides {
 impl Sides {
     /// Runs `dev` and its machine `old` from the start, and marks them as delegated after 100 seconds.
     async fn new() -> Self {
-        let (management, region) = (World::new().await, World::new().await);
+        let management = World::new().await;
+        let region = World::new().await;
         management.set(REGIONAL_REGISTRIES, "2", &registry(1)).await;
         region.set(REGIONAL_REGISTRIES, "2", &registry(1)).await;
         management.set(TENANTS, "dev", &tenant("dev", START)).await;
@@ -60,7 +61,8 @@ impl Sides {
     /// Meters the region up to `offset` with a new coordinator, and discards its history.
     async fn meter_region(&self, offset: i64) {
         self.region.go_to(offset + WATERMARK_DELAY).await;
-        let (store, metrics) = (self.region.ctx.objects.store(), UsageMetrics::default());
+        let store = self.region.ctx.objects.store();
+        let metrics = UsageMetrics::default();
         let revision = store.revision();
         UsageController::new(metrics, Some(2))
             .step(&self.region.ctx, &())

@@ -15,7 +15,9 @@ use serde_json::{Value, json};
 
 #[tokio::test]
 async fn everything_that_happens_without_a_coordinator_is_billed_at_its_time() {
-    let (world, mut dev, mut node) = (World::new().await, tenant("dev", START), claim(START));
+    let world = World::new().await;
+    let mut dev = tenant("dev", START);
+    let mut node = claim(START);
     world.set(TENANTS, "dev", &dev).await;
     world.set(NODE_CLAIMS, "node", &node).await;
     world.go_to(HOUR).await;
@@ -66,7 +68,8 @@ async fn everything_that_happens_without_a_coordinator_is_billed_at_its_time() {
 #[tokio::test]
 async fn pods_on_shared_nodes_are_billed_until_their_host_has_stopped_them() {
     for (kind, control_plane) in [(TENANTS, 300), (SPACE_INSTANCES, 0)] {
-        let (world, mut dev) = (World::new().await, tenant("dev", START));
+        let world = World::new().await;
+        let mut dev = tenant("dev", START);
         dev["status"]["hostRequests"] = json!({ "gpus": "2" });
         world.set(kind, "dev", &dev).await;
         world.bill(100).await;
@@ -86,7 +89,8 @@ async fn pods_on_shared_nodes_are_billed_until_their_host_has_stopped_them() {
 
 #[tokio::test]
 async fn machine_is_billed_from_the_providers_call_until_it_is_gone() {
-    let (world, mut node) = (World::new().await, claim(START));
+    let world = World::new().await;
+    let mut node = claim(START);
     world.set(TENANTS, "dev", &tenant("dev", START)).await;
     world.set(NODE_CLAIMS, "node", &node).await;
     world.go_to(60).await;
@@ -145,7 +149,8 @@ async fn coordinators_that_die_after_each_transaction_bill_exactly_once() {
     for hours in [2, 120] {
         world.go_to(hours * HOUR).await;
         for _ in 0..20 {
-            let (store, coordinator) = (world.ctx.objects.store(), coordinator());
+            let store = world.ctx.objects.store();
+            let coordinator = coordinator();
             let before = store.revision();
             let committed = async {
                 while store.revision() == before {
@@ -165,7 +170,8 @@ async fn coordinators_that_die_after_each_transaction_bill_exactly_once() {
 
 #[tokio::test]
 async fn coordinator_with_an_old_cursor_or_lease_writes_nothing() {
-    let (world, old) = (World::new().await, coordinator());
+    let world = World::new().await;
+    let old = coordinator();
     old.step(&world.ctx, &()).await.unwrap();
     world.set(TENANTS, "dev", &tenant("dev", START)).await;
     world.set(TENANTS, "dev", &Value::Null).await;
@@ -178,7 +184,8 @@ async fn coordinator_with_an_old_cursor_or_lease_writes_nothing() {
 
 #[tokio::test]
 async fn compacted_history_is_estimated_from_timestamps_and_reported() {
-    let (world, mut dev) = (World::new().await, tenant("dev", START));
+    let world = World::new().await;
+    let mut dev = tenant("dev", START);
     world.set(TENANTS, "dev", &dev).await;
     world.set(TENANTS, "gone", &tenant("gone", START)).await;
     world.bill(100).await;
@@ -220,7 +227,8 @@ async fn records_are_rolled_up_without_loss_and_then_expire() {
 
 #[tokio::test]
 async fn padded_owner_does_not_enlarge_records() {
-    let (world, mut dev) = (World::new().await, tenant("dev", START));
+    let world = World::new().await;
+    let mut dev = tenant("dev", START);
     dev["spec"]["owner"] = json!({ "user": "a".repeat(100_000), "padding": "b".repeat(100_000) });
     world.set(TENANTS, "dev", &dev).await;
     assert_eq!(

@@ -109,7 +109,8 @@ mod tests {
     /// in the connection's task.
     async fn finished_inline(polls: &[usize]) -> Vec<Option<bool>> {
         let mut inline_calls = InlineCalls::default();
-        let (executor, task_id) = (inline_calls.executor(), try_id());
+        let executor = inline_calls.executor();
+        let task_id = try_id();
         let call = |&polls: &usize| {
             let (sender, receiver) = oneshot::channel();
             executor.execute(async move {

@@ -63,7 +63,8 @@ impl tower::Service<http::Request<Body>> for EtcdRouter {
             request.extensions_mut().insert(self.endpoints.access.clone());
             return self.grpc.call(request);
         }
-        let (endpoints, method) = (Arc::clone(&self.endpoints), request.method().clone());
+        let endpoints = Arc::clone(&self.endpoints);
+        let method = request.method().clone();
         let query = request.uri().query().unwrap_or_default().to_owned();
         let work = async move {
             Ok(match endpoint {

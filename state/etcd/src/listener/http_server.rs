@@ -76,7 +76,8 @@ pub(super) async fn serve(
             let grpc = Services::new(service.clone());
             Ok(EtcdRouter::new(grpc, HttpEndpoints { service, access }))
         });
-        let (open, served) = (open.clone(), serve_client(conn, calls, closing.clone()));
+        let open = open.clone();
+        let served = serve_client(conn, calls, closing.clone());
         connections.spawn(TaskKind::Request, "etcd client connection", async move {
             let _open = open;
             if let Err(error) = served.await {

@@ -9,7 +9,8 @@ use hanse_state::store::{Access, Role, SpaceUsage, StoreStatus};
 
 /// Renders the metrics of this member and of the client's key space in the Prometheus text format.
 pub(super) fn render(service: &Service, access: &Access) -> String {
-    let (status, machine) = (service.store.status(), service.store.machine());
+    let status = service.store.status();
+    let machine = service.store.machine();
     let usage = machine.usage(access).unwrap_or_default();
     let mut families: Vec<MetricFamily> = member_metrics(&status).into();
     families.extend(space_metrics(&status, &usage));

@@ -113,8 +113,10 @@ pub(super) fn accept_tls(
     clock: SharedClock,
 ) -> BoxStream<'static, AcceptedClient> {
     let handshake = move |conn: BoxedConnection| {
-        let (acceptor, clock) = (acceptor.clone(), Arc::clone(&clock));
-        let (revoked, policy) = (revoked.clone(), policy.clone());
+        let acceptor = acceptor.clone();
+        let clock = Arc::clone(&clock);
+        let revoked = revoked.clone();
+        let policy = policy.clone();
         async move {
             let done = timeout(clock.as_ref(), HANDSHAKE_TIMEOUT, acceptor.accept(conn)).await;
             match done {

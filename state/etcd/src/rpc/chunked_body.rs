@@ -85,7 +85,8 @@ impl ChunkedBody {
             self.next = frame;
             return Poll::Ready(());
         };
-        let (large, now) = (large.clone(), buffer.clock.mono());
+        let large = large.clone();
+        let now = buffer.clock.mono();
         self.sending = true;
         match &self.handle {
             Some(handle) if handle.replace(large.clone(), now).is_ok() => {}
@@ -199,7 +200,8 @@ mod tests {
     #[tokio::test]
     async fn idle_stream_that_sent_a_large_message_is_released_by_an_eviction() {
         use futures::StreamExt;
-        let (pending, watches) = (Arc::<PendingResponses>::default(), Arc::new(()));
+        let pending = Arc::<PendingResponses>::default();
+        let watches = Arc::new(());
         let held = Arc::clone(&watches);
         let messages = futures::stream::iter([2, 3]).chain(futures::stream::pending());
         let frames = messages.map(move |chunks| {

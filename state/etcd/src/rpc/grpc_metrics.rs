@@ -123,7 +123,8 @@ impl GrpcMetrics {
     }
 
     fn record_handled(&self, method: usize, code: Code) {
-        let ((service, name, kind), code) = (METHODS[method], code as usize);
+        let (service, name, kind) = METHODS[method];
+        let code = code as usize;
         if let Some(counter) = self.methods[method].handled.get(code) {
             let series = || self.handled.with_label_values(&[service, name, kind, CODES[code]]);
             counter.get_or_init(series).inc();

@@ -45,7 +45,8 @@ impl Lease for Service {
         let service = self.clone();
         // Requests are handled sequentially. The client waits for each response, so no buffering is needed.
         let responses = request.into_inner().then(move |request| {
-            let (service, access) = (service.clone(), access.clone());
+            let service = service.clone();
+            let access = access.clone();
             async move {
                 let id = request?.id;
                 let mut response = service.store.lease_keep_alive(&access, id).await.map_err(to_status)?;

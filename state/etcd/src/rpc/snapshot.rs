@@ -118,7 +118,8 @@ type ExportSource<'a> = dyn FnMut(&mut hanse_state::mvcc::export::Emit<'_>) -> R
 /// Writes an etcd database. Returns the file, rewound to its start, and its length.
 fn write_database(file: File, position: RaftPosition, source: &mut ExportSource<'_>) -> io::Result<(File, u64)> {
     let mut bolt = BoltWriter::new(BufWriter::new(file))?;
-    let (mut keys, mut leases) = (bolt.start_bucket(), bolt.start_bucket());
+    let mut keys = bolt.start_bucket();
+    let mut leases = bolt.start_bucket();
     let mut compacted = -1;
     source(&mut |item| {
         let put = |bolt: &mut _, tree: &mut Tree, key: &[u8], value| {

@@ -371,7 +371,8 @@ async fn hash_of_old_revision_ignores_later_changes() {
     for n in 0..10 {
         server.put("a", n.to_string()).await.unwrap();
     }
-    let (middle, now) = (hash(6).await.unwrap(), hash(0).await.unwrap());
+    let middle = hash(6).await.unwrap();
+    let now = hash(0).await.unwrap();
     assert_eq!((middle.1, now.1), (6, 11));
     assert_ne!(middle.0, now.0);
     server.put("b", "1").await.unwrap();

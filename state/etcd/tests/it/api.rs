@@ -295,7 +295,8 @@ async fn lease_keep_alives_share_one_stream() {
 
 #[tokio::test]
 async fn call_is_cancelled_at_grpc_timeout() {
-    let (fixture, clock) = (Fixture::memory(), ManualClock::default());
+    let fixture = Fixture::memory();
+    let clock = ManualClock::default();
     let calls = hanse_etcd::services_with_clock(fixture.store.clone(), Arc::new(clock.clone()));
     let lock = |limit: Option<&'static str>| {
         let message = LockRequest {

@@ -59,7 +59,8 @@ impl Bucket {
             };
             checked.map_err(|reason| StorageError::Invalid(format!("endpoint: {reason}")))?;
         }
-        let (trust, clock) = (Trust::pinned_or_system(credentials.ca.as_deref()), Arc::clone(clock));
+        let trust = Trust::pinned_or_system(credentials.ca.as_deref());
+        let clock = Arc::clone(clock);
         let (client, credentials) = match owner {
             Owner::Installation => (
                 Client::for_download(&trust, CONNECT_TIMEOUT, "", &[], clock),
@@ -118,7 +119,8 @@ impl Backend for Bucket {
     }
 
     async fn read(&self, path: &str) -> Result<(u64, Chunks<'static>), StorageError> {
-        let (store, location) = (Arc::clone(&self.store), self.location(path));
+        let store = Arc::clone(&self.store);
+        let location = self.location(path);
         let (size, first) = read_part(Arc::clone(&store), location.clone(), 0, None).await?;
         let rest = stream::iter((PART_BYTES as u64..size).step_by(PART_BYTES))
             .then(move |start| read_part(Arc::clone(&store), location.clone(), start, Some(size)))
@@ -194,7 +196,8 @@ type Unsent<'a> = (Chunks<'a>, Bytes);
 
 /// Returns the next part. Some services require that all parts but the last have exactly the same size.
 async fn next_part((mut content, mut rest): Unsent<'_>) -> Result<Option<(PutPayload, Unsent<'_>)>, StorageError> {
-    let (mut chunks, mut missing) = (Vec::with_capacity(PART_BYTES / CHUNK_BYTES), PART_BYTES);
+    let mut chunks = Vec::with_capacity(PART_BYTES / CHUNK_BYTES);
+    let mut missing = PART_BYTES;
     while missing > 0 {
         if rest.is_empty() {
             let Some(next) = content.try_next().await? else { break };

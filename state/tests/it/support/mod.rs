@@ -63,7 +63,8 @@ impl Fixture {
 }
 
 pub(crate) fn put_op(key: &str, value: &str) -> pb::RequestOp {
-    let (key, value) = (key.to_owned().into(), value.to_owned().into());
+    let key = key.to_owned().into();
+    let value = value.to_owned().into();
     pb::RequestOp {
         request: Some(Request::RequestPut(pb::PutRequest {
             key,

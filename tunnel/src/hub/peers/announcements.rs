@@ -25,9 +25,12 @@ const NAME: &str = "an announcement of agents";
 
 /// Announces the agents of this server until the connection fails. Agents of other servers are never passed on.
 pub(super) async fn send(hub: &Inner, mut io: TunnelIo) -> Result<Infallible, TunnelError> {
-    let (clock, mut changes) = (&*hub.deps.clock, hub.changes.subscribe());
-    let (mut sent, mut heard) = (Agents::new(), BTreeSet::new());
-    let (mut received, mut next_sample) = (hub.datagrams_received(), clock.mono() + INTERVAL);
+    let clock = &*hub.deps.clock;
+    let mut changes = hub.changes.subscribe();
+    let mut sent = Agents::new();
+    let mut heard = BTreeSet::new();
+    let mut received = hub.datagrams_received();
+    let mut next_sample = clock.mono() + INTERVAL;
     loop {
         changes.mark_unchanged();
         if clock.mono() >= next_sample {
@@ -38,7 +41,8 @@ pub(super) async fn send(hub: &Inner, mut io: TunnelIo) -> Result<Infallible, Tu
             heard = changed.map(|(cluster, _)| cluster.clone()).collect();
             next_sample = clock.mono() + INTERVAL;
         }
-        let (agents, is_draining) = (local_agents(hub, &heard), hub.draining.is_cancelled());
+        let agents = local_agents(hub, &heard);
+        let is_draining = hub.draining.is_cancelled();
         let announcement = Announcement::between(&sent, &agents, is_draining);
         timeout(clock, TIMEOUT, write(&mut io, &announcement))
             .await
@@ -73,7 +77,8 @@ pub(super) async fn receive(hub: &Inner, server: &str, mut io: TunnelIo) -> Resu
 
 fn local_agents(hub: &Inner, heard: &BTreeSet<String>) -> Agents {
     hub.by_cluster(|agent| {
-        let (newest, best) = (agent.all.last()?, agent.best(Recipient::Any));
+        let newest = agent.all.last()?;
+        let best = agent.best(Recipient::Any);
         Some(Presence {
             key: newest.key.clone(),
             has_control: best.is_some(),

@@ -200,7 +200,8 @@ mod tests {
 
     #[test]
     fn idle_agents_stay_alive_with_empty_announcements() {
-        let (mut directory, agents) = (Directory::default(), eu(true, true));
+        let mut directory = Directory::default();
+        let agents = eu(true, true);
         directory.apply("s2", first(&agents), SECOND);
         let before = directory.activity(BTreeMap::new(), SECOND);
         let idle = Announcement::between(&agents, &agents, false);
@@ -235,7 +236,8 @@ mod tests {
 
     #[test]
     fn agents_of_a_draining_server_are_awaited_for_a_bounded_time() {
-        let (mut directory, agents) = (Directory::default(), eu(true, true));
+        let mut directory = Directory::default();
+        let agents = eu(true, true);
         directory.apply("s2", first(&agents), SECOND);
         assert!(!directory.is_in_handover("eu", SECOND));
         for now in [SECOND, 2 * SECOND] {

@@ -31,7 +31,8 @@ pub(super) async fn accept(hub: &Hub, conn: &Conn) -> Result<Infallible, TunnelE
             server::reject(streams, Code::Busy);
             continue;
         }
-        let (hub, conn) = (hub.clone(), conn.clone());
+        let hub = hub.clone();
+        let conn = conn.clone();
         let task = inner.exchanges.track_future(async move {
             let _held = (guard, GaugeGuard::new(&hub.inner.peers.served));
             tokio::select! {

@@ -125,13 +125,15 @@ impl PeerRelay {
     ///
     /// Returns the reason when either connection ends.
     pub async fn follow(&self, server: &str, connections: [TunnelIo; 2]) -> Result<Infallible, TunnelError> {
-        let (inner, [mut announced, mut requests]) = (&self.hub.inner, connections);
+        let inner = &self.hub.inner;
+        let [mut announced, mut requests] = connections;
         for (io, purpose) in [(&mut announced, ANNOUNCEMENTS), (&mut requests, REQUESTS)] {
             io.write_u8(purpose).await.map_err(TunnelError::Io)?;
             io.flush().await.map_err(TunnelError::Io)?;
         }
         let link = self.multiplex(server, requests, Side::Client, 0).await?;
-        let (conn, peers) = (&link.0, &inner.peers);
+        let conn = &link.0;
+        let peers = &inner.peers;
         peers.links.write().insert(server.to_owned(), conn.clone());
         let _registration = Registration { peers, server };
         tokio::select! {
@@ -171,7 +173,8 @@ impl PeerRelay {
 
     /// Returns the current metrics of the relay.
     pub fn metric_families(&self) -> Vec<MetricFamily> {
-        let (hub, peers) = (&self.hub, &self.hub.inner.peers);
+        let hub = &self.hub;
+        let peers = &self.hub.inner.peers;
         let links = peers.links.read().len();
         let agents = hub
             .remote_agents()
@@ -196,7 +199,8 @@ impl PeerRelay {
 
     /// Starts a connection with streams on `io`. The other end may open `streams` of them at first.
     async fn multiplex(&self, server: &str, io: TunnelIo, side: Side, streams: u32) -> Result<CloseGuard, TunnelError> {
-        let (settings, clock) = (&self.hub.inner.settings, &*self.hub.inner.deps.clock);
+        let settings = &self.hub.inner.settings;
+        let clock = &*self.hub.inner.deps.clock;
         let peer = Identity::Server(server.to_owned()).to_string();
         let handshake = quic::over_stream(io, side, &self.credentials, peer, settings, settings.control, streams);
         let conn = timeout(clock, settings.handshake_timeout, handshake).await;

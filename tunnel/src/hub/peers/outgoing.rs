@@ -50,7 +50,8 @@ impl Hub {
 
     /// Returns the way through the nearest of the other servers with the most suitable replica of an agent.
     pub(in crate::hub) fn best_relay<'a>(&'a self, cluster: &'a str, recipient: Recipient) -> Option<Relay<'a>> {
-        let (directory, links) = (self.inner.peers.directory.read(), self.inner.peers.links.read());
+        let directory = self.inner.peers.directory.read();
+        let links = self.inner.peers.links.read();
         let holders = directory.holders(cluster, self.inner.deps.clock.mono()).into_iter();
         let accepted = holders.filter(|(_, agent)| self.accepts(cluster, agent));
         let relays = accepted.filter_map(|(server, agent)| {
@@ -87,9 +88,11 @@ impl Hub {
     /// Asks the other servers, nearest first, for a connection from the node in `head`. Returns `None` if none of them
     /// holds that node. Nodes are not announced, because they are many and are rarely dialled.
     pub(in crate::hub) async fn dial_from_remote_node(&self, head: &DialHead) -> Option<Result<TunnelIo, DialError>> {
-        let (peers, clock) = (&self.inner.peers, &*self.inner.deps.clock);
+        let peers = &self.inner.peers;
+        let clock = &*self.inner.deps.clock;
         let mut links: Vec<Conn> = {
-            let (directory, links) = (peers.directory.read(), peers.links.read());
+            let directory = peers.directory.read();
+            let links = peers.links.read();
             directory
                 .servers(clock.mono())
                 .filter_map(|server| links.get(server).cloned())
@@ -111,7 +114,8 @@ impl Hub {
 
 /// Returns the first frame of a relayed stream.
 fn route(cluster: &str, is_interactive: bool) -> Result<BytesMut, TunnelError> {
-    let (mut frame, cluster) = (BytesMut::new(), cluster.to_owned());
+    let mut frame = BytesMut::new();
+    let cluster = cluster.to_owned();
     wire::put(
         Kind::Route,
         &Route {
@@ -153,7 +157,8 @@ impl Relay<'_> {
 
     /// Relays a node's connection to its API server.
     pub(in crate::hub) async fn dial(self, head: &DialHead) -> Result<TunnelIo, DialError> {
-        let (limit, clock) = (relay::SERVER_TIMEOUT, &*self.hub.inner.deps.clock);
+        let limit = relay::SERVER_TIMEOUT;
+        let clock = &*self.hub.inner.deps.clock;
         let outcome = relay::dial_after(
             route(self.cluster, false)?,
             &self.conn,

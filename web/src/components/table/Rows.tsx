@@ -86,7 +86,8 @@ export function Rows<T>(props: Props<T>) {
   });
   useRowKeys(scroller);
   const items = virtualizer.getVirtualItems();
-  const [before, after] = [items[0]?.start ?? 0, virtualizer.getTotalSize() - (items.at(-1)?.end ?? 0)];
+  const before = items[0]?.start ?? 0;
+  const after = virtualizer.getTotalSize() - (items.at(-1)?.end ?? 0);
   const least = isPhone ? MIN_PHONE_COLUMN_WIDTH : MIN_COLUMN_WIDTH;
   const minWidth = columns.reduce((sum, column) => sum + (column.width ?? least), rowMenu ? 80 : 36);
   return (

@@ -123,7 +123,9 @@ const ASSIGNMENT_COLUMNS: Column<Assignment>[] = [
 ];
 
 function Assignments({ role }: { role: Role }) {
-  const [users, teams, projects] = [useList(USERS), useList(TEAMS), useList(PROJECTS)];
+  const users = useList(USERS);
+  const teams = useList(TEAMS);
+  const projects = useList(PROJECTS);
   const items = useMemo(
     () => assignments(role.metadata.name, users.items, teams.items, projects.items),
     [role.metadata.name, users.items, teams.items, projects.items],

@@ -96,7 +96,8 @@ function InstallForm({ project, appName, target, onCancel }: InstallFormProps) {
 
 function DestinationFields({ project, editor, app }: { project: Project; editor: Editor<AppInstance>; app?: App }) {
   const namespace = projectNamespace(project.metadata.name);
-  const [tenants, spaces] = [useList(TENANTS, { namespace }), useList(SPACES, { namespace })];
+  const tenants = useList(TENANTS, { namespace });
+  const spaces = useList(SPACES, { namespace });
   const clusters = useProjectClusters(project).filter(isKubernetes);
   const named = (kind: Destination['kind'], objects: KubeObject[]) =>
     objects.flatMap(({ metadata }) => (metadata.deletionTimestamp ? [] : { kind, name: metadata.name }));

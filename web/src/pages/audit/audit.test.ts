@@ -160,7 +160,8 @@ describe('paging', () => {
 
   test('the server gets the time range, and no empty filter', () => {
     const filter = { ...NO_FILTER, q: 'x', user: 'ann', since: '1h', until: '1970-01-01T10:00:00Z' };
-    const [since, until] = ['1970-01-01T09:00:00.000Z', '1970-01-01T10:00:00.000Z'];
+    const since = '1970-01-01T09:00:00.000Z';
+    const until = '1970-01-01T10:00:00.000Z';
     expect(serverQuery(filter, 0)).toEqual({ user: 'ann', since, until });
   });
 

@@ -218,7 +218,8 @@ function inflect(event: AuditEvent, [done, attempted]: Phrase): string {
 }
 
 function action(event: AuditEvent): string {
-  const [verb, reference] = [verbOf(event), event.status.objectRef];
+  const verb = verbOf(event);
+  const reference = event.status.objectRef;
   const { resource = '', subresource = '', name } = reference ?? {};
   const special: Phrase | undefined =
     subresource === 'scale' && verb !== 'get' ? ['scaled', 'scale'] : SUBRESOURCES.get(subresource);

@@ -85,7 +85,8 @@ export function serverQuery(filter: Filter, now: number): Record<string, string>
 /** Returns the test for a filter. It also selects among the events of a watch, which the server does not filter. */
 export function matcher(filter: Filter, now: number): (event: AuditEvent) => boolean {
   const words = filter.q.toLowerCase().split(/\s+/).filter(Boolean);
-  const [start, end] = [rangeStart(filter, now), rangeEnd(filter) ?? Infinity];
+  const start = rangeStart(filter, now);
+  const end = rangeEnd(filter) ?? Infinity;
   const among = (wanted: string, ...actual: (string | undefined)[]) => !wanted || actual.includes(wanted);
   return (event) =>
     event.spec.at >= start &&

@@ -23,7 +23,8 @@ test('the join command names the region only if the cluster has one', () => {
 });
 
 test('the commands for Kubernetes name the region only if the cluster has one', () => {
-  const [url, bare] = ['https://hanse.example.com', { metadata: { name: 'lab' } }];
+  const url = 'https://hanse.example.com';
+  const bare = { metadata: { name: 'lab' } };
   expect(connectCommand(LAB)).toBe('hanse cluster add lab --region us --kube-context CONTEXT');
   expect(helmCommand(LAB, url)).toMatch(/region=us.*--set-file token=lab.token$/s);
   expect(connectCommand(bare) + helmCommand(bare, url)).not.toContain('region');

@@ -62,7 +62,9 @@ test.each([
 });
 
 test('CSV has exact amounts and no formulas, and ends where metering does', () => {
-  const [start, meteredUntil, end] = ['2028-03-01', '2028-03-02', '2028-04-01'];
+  const start = '2028-03-01';
+  const meteredUntil = '2028-03-02';
+  const end = '2028-04-01';
   const rows = [{ ...USAGE, owner: '=1+1' }];
   const text = reportCsv({ groupBy: 'owner', currency: 'USD', start, end, meteredUntil, rows } as Report);
   expect(text.replaceAll('"', '').split('\r\n')[1]).toBe(

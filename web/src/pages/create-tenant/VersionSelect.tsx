@@ -12,7 +12,8 @@ interface VersionSelectProps {
 /** The choice among the versions of a template or an app, if it has any. */
 export function VersionSelect({ source, value, error, onChange }: VersionSelectProps) {
   if (versionsOf(source).length === 0 && !error) return null;
-  const [choices, current] = [versionChoices(source), value || 'x.x.x'];
+  const choices = versionChoices(source);
+  const current = value || 'x.x.x';
   const isOffered = choices.some(({ items }) => items.some((item) => item.value === current));
   return (
     <Select

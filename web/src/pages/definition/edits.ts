@@ -59,7 +59,8 @@ function findRequirement(source: string, pool: Path, property: string): Path | u
 export function readAllowed(source: string, pool: Path, property: string): Texts {
   const item = findRequirement(source, pool, property);
   if (!item) return { texts: [], locked: readList(source, [...pool, 'nodeTypeSelector']).locked };
-  const [one, many] = [readSetting(source, [...item, 'value']), readTexts(source, [...item, 'values'])];
+  const one = readSetting(source, [...item, 'value']);
+  const many = readTexts(source, [...item, 'values']);
   return { texts: one.text ? [one.text, ...many.texts] : many.texts, locked: one.locked ?? many.locked };
 }
 
@@ -104,7 +105,8 @@ export function addPool(source: string, provider: string, type: PoolType): strin
 
 /** Removes a pool, and the entry of its provider if that has no other pool. */
 export function removePool(source: string, pool: Path): string | undefined {
-  const [result, entry] = [removeAt(source, pool), pool.slice(0, -2)];
+  const result = removeAt(source, pool);
+  const entry = pool.slice(0, -2);
   if (result === undefined) return undefined;
   const lists = POOL_TYPES.map((type) => readList(result, [...entry, type]));
   return lists.some(({ length, locked }) => length > 0 || locked) ? result : (removeAt(result, entry) ?? result);

@@ -25,6 +25,7 @@ export function useClusters(project?: string): Cluster[] {
 
 /** Returns the node types and profiles that a project may use, or all without a project. */
 export function useNodeChoices(project?: string): AllowedNodes {
-  const [nodeTypes, nodeProfiles] = [useAll(NODE_TYPES, !project), useAll(NODE_PROFILES, !project)];
+  const nodeTypes = useAll(NODE_TYPES, !project);
+  const nodeProfiles = useAll(NODE_PROFILES, !project);
   return useAllowed<AllowedNodes>(project, 'nodetypes') ?? { nodeTypes, nodeProfiles };
 }

@@ -32,7 +32,8 @@ const RANGES = [
 
 export function TimelineTab() {
   const mayListDrills = useCan({ verb: 'list', resource: DRILLS }).allowed;
-  const [tenants, drills] = [useList(TENANTS), useList(DRILLS, { enabled: mayListDrills })];
+  const tenants = useList(TENANTS);
+  const drills = useList(DRILLS, { enabled: mayListDrills });
   const entries = useMemo(() => buildTimeline(tenants.items, drills.items), [tenants.items, drills.items]);
   if (tenants.loading || drills.loading) return <Loading />;
   if (tenants.error) return <ErrorState error={tenants.error} />;

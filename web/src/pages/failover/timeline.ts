@@ -58,7 +58,8 @@ function groupRelocations(relocations: Relocation[]): Entry[] {
   const sorted = dated.filter(({ movedAt }) => !Number.isNaN(movedAt)).toSorted((a, b) => a.movedAt - b.movedAt);
   for (const { relocation, movedAt } of sorted) {
     const { project, name, epoch, reason: kind, fromRegion: region = '', lostAt, readyAt, pending } = relocation;
-    const [start, end] = [millis(lostAt) || movedAt, pending ? Infinity : millis(readyAt) || movedAt];
+    const start = millis(lostAt) || movedAt;
+    const end = pending ? Infinity : millis(readyAt) || movedAt;
     const previous = kind === 'Move' ? undefined : latest.get(`${kind}/${region}`);
     let entry = previous && movedAt - previous.movedAt <= GROUP_GAP_MS ? previous.entry : undefined;
     if (!entry) {

@@ -80,7 +80,9 @@ function Claim({ claim }: { claim: NodeClaim }) {
 
 function facts(claim: NodeClaim): Fact[] {
   const { metadata, spec, status } = claim;
-  const [project, tenant, machine] = [projectOf(claim), spec?.vClusterRef, status?.allocation];
+  const project = projectOf(claim);
+  const tenant = spec?.vClusterRef;
+  const machine = status?.allocation;
   const gpus = formatGpus(machine?.gpus, machine?.gpuModel);
   const deadline = status?.release?.deadline;
   const link = tenant && <AppLink to={paths.tenant(project, tenant, 'nodes')}>{tenant}</AppLink>;

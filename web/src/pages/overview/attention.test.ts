@@ -3,7 +3,8 @@ import type { Cluster, Tenant } from '@/api/resources';
 import { findProblems, type Fleet } from './attention';
 
 const NOW = Date.parse('2026-01-01T01:00:00Z');
-const [RECENT, OLD] = ['2026-01-01T00:59:30Z', '2026-01-01T00:00:00Z'];
+const RECENT = '2026-01-01T00:59:30Z';
+const OLD = '2026-01-01T00:00:00Z';
 
 function tenant(status: object, metadata: object = {}): Tenant {
   const base = { name: 'a', namespace: 'p-x', creationTimestamp: OLD };

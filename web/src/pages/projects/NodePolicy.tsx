@@ -68,7 +68,9 @@ export function AllowedNodes({ project }: { project: Project }) {
 
 /** The fields for the node types and profiles that a project may use. */
 export function NodePolicyFields({ editor }: { editor: Editor<Project> }) {
-  const [providers, types, profiles] = [useNames(NODE_PROVIDERS), useNames(NODE_TYPES), useNames(NODE_PROFILES)];
+  const providers = useNames(NODE_PROVIDERS);
+  const types = useNames(NODE_TYPES);
+  const profiles = useNames(NODE_PROFILES);
   const bind = (field: 'allowedNodeTypes' | 'allowedNodeProfiles') => ({
     value: fromNodeList(editor.draft.spec?.[field]),
     error: editor.errorAt(['spec', field]),

@@ -60,7 +60,8 @@ export function AllowList({ noun, value, suggestions, whenEmpty, error, onChange
 
 /** The fields for the templates and connected clusters that a project may use. */
 export function PolicyFields({ editor }: { editor: Editor<Project> }) {
-  const [templates, clusters] = [useNames(TEMPLATES), useNames(CLUSTERS)];
+  const templates = useNames(TEMPLATES);
+  const clusters = useNames(CLUSTERS);
   const spaceTemplates = useNames(SPACE_TEMPLATES);
   const { draft } = editor;
   const policy = templatePolicy(draft);

@@ -97,7 +97,9 @@ const COLUMNS: Column<Row>[] = [
 ];
 
 function useRows() {
-  const [projects, tenants, usage] = [useList(PROJECTS), useList(TENANTS).items, useQuotaUsage().items];
+  const projects = useList(PROJECTS);
+  const tenants = useList(TENANTS).items;
+  const usage = useQuotaUsage().items;
   const items = useMemo(() => {
     const rows = new Map<string, Row>(
       projects.items.map((project) => [project.metadata.name, { project, tenants: 0 }]),

@@ -254,7 +254,8 @@ function Limits({ editor, scope, title, extra = [], models }: LimitsProps) {
     <Stack gap={8} mb={12} role="group" aria-label={title}>
       <Title order={3}>{title}</Title>
       {Object.entries(limits).map(([name, limit]) => {
-        const [label, error] = [quotaLabel(name), editor.errorAt(`spec.quotas.${scope}[${name}]`)];
+        const label = quotaLabel(name);
+        const error = editor.errorAt(`spec.quotas.${scope}[${name}]`);
         return (
           <AmountInput
             key={name}

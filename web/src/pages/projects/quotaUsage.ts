@@ -17,7 +17,8 @@ const MIN_INTERVAL_MS = 1500;
  * event reports a change inside a tenant cluster, such as a new pod: `readAt` says how old those figures are.
  */
 export function useQuotaUsage() {
-  const [projects, tenants] = [useList(PROJECTS), useList(TENANTS)];
+  const projects = useList(PROJECTS);
+  const tenants = useList(TENANTS);
   const fingerprint = useMemo(() => usageFingerprint(projects.items, tenants.items), [projects.items, tenants.items]);
   const enabled = !projects.loading && !tenants.loading;
   const { data, error, dataUpdatedAt, isFetching, refetch } = useQuery({

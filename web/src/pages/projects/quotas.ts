@@ -117,10 +117,12 @@ export function usageOf(project: Project): QuotaUsage[] {
   const status = quotaStatus(project);
   const rows = (limits: Amounts = {}, amounts: Amounts = {}, owner?: QuotaUsage['owner']) =>
     sortedResources(limits).map((resource) => {
-      const [used, limit] = [amounts[resource] ?? '0', limits[resource] ?? '0'];
+      const used = amounts[resource] ?? '0';
+      const limit = limits[resource] ?? '0';
       const ratio = parseQuantity(used) / parseQuantity(limit);
       const fraction = ratio === Infinity ? 1 : ratio || 0;
-      const [label, setAside] = [quotaLabel(resource), heldWhileCutOff(status, resource, owner)];
+      const label = quotaLabel(resource);
+      const setAside = heldWhileCutOff(status, resource, owner);
       return { project: project.metadata.name, resource, label, used, limit, fraction, owner, setAside };
     });
   const { limit, used } = status.user ?? {};
@@ -158,7 +160,8 @@ type Quotas = { project?: Amounts; user?: Amounts } | undefined;
 /** Returns the commands that change a project's limits from `before` to `after`. */
 export function quotaCommands(project: string, before: Quotas, after: Quotas): string {
   const lines = (['project', 'user'] as const).flatMap((scope) => {
-    const [from, to] = [before?.[scope] ?? {}, after?.[scope] ?? {}];
+    const from = before?.[scope] ?? {};
+    const to = after?.[scope] ?? {};
     const set = Object.keys(to).flatMap((name) => (from[name] === to[name] ? [] : `${name}=${to[name]}`));
     const unset = Object.keys(from).filter((name) => !Object.hasOwn(to, name));
     const line = (verb: string, words: string[]) =>

@@ -16,7 +16,8 @@ import { useSearchParams } from '@/lib/navigation';
 import { blockedFirst, remaining, type DrainPlan } from './drain';
 
 /** Milliseconds between reads of a plan, which cannot be watched: while a drain is in progress, and otherwise. */
-const [BUSY_INTERVAL_MS, IDLE_INTERVAL_MS] = [2000, 10_000];
+const BUSY_INTERVAL_MS = 2000;
+const IDLE_INTERVAL_MS = 10_000;
 /** Most tenant clusters that the dialog lists. */
 const MAX_LISTED = 50;
 

@@ -21,7 +21,9 @@ import { RegionsCard, ServersCard } from './tables';
 import { Topology, type Selection } from './Topology';
 
 export default function RegionsPage() {
-  const [servers, regions, clusterList] = [useList(SERVERS), useList(REGIONS), useList(CLUSTERS)];
+  const servers = useList(SERVERS);
+  const regions = useList(REGIONS);
+  const clusterList = useList(CLUSTERS);
   const summary = useMemo(() => summarizeRegions(servers.items, regions.items), [servers.items, regions.items]);
   const stale = useStore(connection).state === 'lost' || servers.stale;
   const [, update] = useSearchParams();

@@ -138,7 +138,8 @@ function quorumOf(regions: RegionHealth[]): Quorum {
   const spare = responding.length - needed;
   const votes = regions.map(({ name }) => ({ name, count: responding.filter(({ region }) => region === name).length }));
   // In the worst case, the regions with the most votes fail first.
-  let [regionFailures, lost] = [0, 0];
+  let regionFailures = 0;
+  let lost = 0;
   for (const { count } of votes.toSorted((a, b) => b.count - a.count)) {
     lost += count;
     if (lost <= spare) regionFailures++;

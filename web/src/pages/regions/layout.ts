@@ -90,7 +90,8 @@ function hubSlots(count: number, hub: number): Slot[] {
 
 /** Returns the point at which the line from the center of `from` to the center of `to` leaves `from`. */
 function borderPoint(from: Rectangle, to: Point): Point {
-  const [dx, dy] = [to.x - from.x, to.y - from.y];
+  const dx = to.x - from.x;
+  const dy = to.y - from.y;
   const scale = Math.min(from.width / 2 / Math.abs(dx), from.height / 2 / Math.abs(dy));
   return { x: from.x + dx * scale, y: from.y + dy * scale };
 }
@@ -101,7 +102,8 @@ function sidePoint(from: Rectangle, to: Point): Point {
 }
 
 function distanceToLine({ x, y }: Point, { start, end }: Pick<Edge, 'start' | 'end'>): number {
-  const [dx, dy] = [end.x - start.x, end.y - start.y];
+  const dx = end.x - start.x;
+  const dy = end.y - start.y;
   const along = Math.min(Math.max(((x - start.x) * dx + (y - start.y) * dy) / (dx * dx + dy * dy), 0), 1);
   return Math.hypot(x - start.x - along * dx, y - start.y - along * dy);
 }
@@ -139,7 +141,8 @@ export function layOut(regions: RegionHealth[], availableWidth: number): Layout 
   const byName = new Map(boxes.map((box) => [box.region.name, box]));
   const anchor = mesh ? borderPoint : sidePoint;
   const lines = regionLinks(regions).flatMap((link) => {
-    const [from, to] = [byName.get(link.from), byName.get(link.to)];
+    const from = byName.get(link.from);
+    const to = byName.get(link.to);
     const shown = from && to && (mesh || link.from === hub || link.to === hub);
     return shown ? [{ ...link, start: anchor(from, to), end: anchor(to, from) }] : [];
   });

@@ -34,7 +34,8 @@ function plate(half: number, drop: number) {
 }
 
 function Tenant({ state, column, row }: { state: string; column: number; row: number }) {
-  const [x, y] = [(column - row) * CELL * 0.866, (column + row - COLUMNS + 1) * CELL * 0.5];
+  const x = (column - row) * CELL * 0.866;
+  const y = (column + row - COLUMNS + 1) * CELL * 0.5;
   const height = { '#': 17, '-': 5 }[state] ?? 0;
   return (
     <g className={classes.tenant} data-state={state} transform={`translate(${x} ${y - height})`}>

@@ -61,7 +61,8 @@ function Details({ template }: { template: Template }) {
   const { name } = metadata;
   const create = useCreateFrom(template);
   const filter = useMemo(() => ({ template: name }), [name]);
-  const [tenants, projects] = [useList(TENANTS), useList(PROJECTS)];
+  const tenants = useList(TENANTS);
+  const projects = useList(PROJECTS);
   const allowing = projects.items
     .filter((project) => allowsTemplate(project, name))
     .map((project) => project.metadata.name);

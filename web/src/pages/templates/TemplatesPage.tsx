@@ -82,7 +82,8 @@ const COLUMNS: Column<Row>[] = [
 
 export default function TemplatesPage() {
   const [params, update] = useSearchParams();
-  const [templates, tenants] = [useTemplates(), useList(TENANTS).items];
+  const templates = useTemplates();
+  const tenants = useList(TENANTS).items;
   const mayCreate = useCan(CREATE_TEMPLATE).allowed;
   const items = useMemo(
     () =>

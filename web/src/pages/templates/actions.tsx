@@ -46,7 +46,8 @@ export function useCreateFrom({ metadata: { name } }: Template) {
 
 /** The phase of a template's latest rollout. Nothing is shown if there has been none. */
 export function RolloutBadge({ template }: { template: Template }) {
-  const [phase, rollout = {}] = [rolloutPhase(template), template.status?.rollout];
+  const phase = rolloutPhase(template);
+  const rollout = template.status?.rollout ?? {};
   if (phase === 'Paused') return <Badge tone={rollout.failures?.length ? 'danger' : 'warning'}>Rollout paused</Badge>;
   if (phase === 'Complete') return <Badge tone="success">Rolled out</Badge>;
   return (

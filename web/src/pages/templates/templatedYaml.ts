@@ -193,7 +193,8 @@ function remove(source: string, { steps, masked }: Route): string {
   const end = entryEnd(leaf.entry);
   let top = leaf;
   for (const parent of steps.slice(0, -1).toReversed()) {
-    const [from, to] = [parent.entry.key.range[0], lineEnd(source, end)];
+    const from = parent.entry.key.range[0];
+    const to = lineEnd(source, end);
     if (
       isSeq(parent.map) ||
       top.map.items.length > 1 ||
@@ -202,7 +203,8 @@ function remove(source: string, { steps, masked }: Route): string {
       break;
     top = parent;
   }
-  const [start, stop] = [top.entry.key.range[0], entryEnd(top.entry)];
+  const start = top.entry.key.range[0];
+  const stop = entryEnd(top.entry);
   if (top.map.flow) return source.slice(0, start) + source.slice(stop).replace(/^\s*,\s*/, '');
   const lines: Span = [lineStart(source, start), lineEnd(source, stop)];
   if (source.slice(lines[0], start).trim() === '-') {
@@ -288,18 +290,21 @@ export function appendItem(source: string, path: Path, item: string | object): s
 
 /** Returns `source` without an item of the list at `path`, or undefined if an action could depend on the item. */
 export function removeItem(source: string, path: Path, index: number): string | undefined {
-  const [list, route] = [follow(source, path, isSeq), follow(source, [...path, index], () => true)];
+  const list = follow(source, path, isSeq);
+  const route = follow(source, [...path, index], () => true);
   if (typeof list === 'string' || typeof route === 'string') return undefined;
   const { map, entry } = route.steps[path.length] ?? {};
   if (!map || !entry) return undefined;
-  const [start, end] = [map.flow ? entry.key.range[0] : dash(route.masked, entry.key), entryEnd(entry)];
+  const start = map.flow ? entry.key.range[0] : dash(route.masked, entry.key);
+  const end = entryEnd(entry);
   const next = lineEnd(source, end);
   if (hasDirective(route.masked, [start, next + 1])) return undefined;
   let result: string;
   if (map.items.length === 1 && !hasDirective(route.masked, [list.steps.at(-1)?.entry.key.range[0] ?? 0, next])) {
     result = remove(source, list);
   } else if (map.flow) {
-    const [before, after] = [source.slice(0, start), source.slice(end)];
+    const before = source.slice(0, start);
+    const after = source.slice(end);
     result = /^\s*,/.test(after) ? before + after.replace(/^\s*,\s*/, '') : before.trimEnd().replace(/,$/, '') + after;
   } else {
     result = splice(source, [lineStart(source, start), next], '');

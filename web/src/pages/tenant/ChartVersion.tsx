@@ -32,7 +32,8 @@ export function ChartVersion({ tenant, editor }: Props) {
 
 /** Says what happens if the draft asks for another version of the chart. */
 export function ChartChange({ tenant, editor }: Props) {
-  const [from, to] = [tenant.status?.helm?.chartVersion, requestedChartVersion(editor.draft).replace(/^v/, '')];
+  const from = tenant.status?.helm?.chartVersion;
+  const to = requestedChartVersion(editor.draft).replace(/^v/, '');
   if (!from || !to || from === to) return null;
   return (
     <Notice tone="warning" title={`vCluster ${from} → ${to}`}>

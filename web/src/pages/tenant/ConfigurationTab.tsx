@@ -72,7 +72,8 @@ export function ConfigurationTab({ tenant }: { tenant: Tenant }) {
 
 /** The form for the `vcluster.yaml` of a tenant cluster without a template. */
 function DefinitionFields({ tenant, editor }: FieldsProps) {
-  const [project, before] = [projectOf(tenant), editor.original.spec?.template];
+  const project = projectOf(tenant);
+  const before = editor.original.spec?.template;
   const source = String(getIn(editor.draft, VALUES) ?? '');
   // An empty definition differs from none.
   const onChange = (text: string) =>

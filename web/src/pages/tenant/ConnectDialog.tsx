@@ -64,7 +64,8 @@ export function LoginCommand({ caFile }: { caFile?: string }) {
 
 /** Returns a kubeconfig whose token is valid for `seconds`. */
 async function requestKubeconfig(tenant: Tenant, seconds: number) {
-  const [path, body] = [objectPath(TENANTS, tenant, 'kubeconfig'), { spec: { certificateTTL: seconds } }];
+  const path = objectPath(TENANTS, tenant, 'kubeconfig');
+  const body = { spec: { certificateTTL: seconds } };
   return parseYamlMapping((await request<{ status: { kubeConfig: string } }>(path, { body })).status.kubeConfig);
 }
 

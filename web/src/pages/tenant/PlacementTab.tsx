@@ -118,7 +118,8 @@ function Current({ tenant }: { tenant: Tenant }) {
   const project = useObject(PROJECTS, projectOf(tenant));
   const policies = useList(PLACEMENT_POLICIES);
   if (project.loading || policies.loading) return <Loading />;
-  const [inherited, own] = [policyName(project.data), policyName(tenant)];
+  const inherited = policyName(project.data);
+  const own = policyName(tenant);
   // Someone with whom the tenant cluster is shared may not read its project, and so cannot know the rules.
   const { rules, problem } = project.data && !policies.error ? combinePolicies([inherited, own], policies.items) : {};
   const facts: Fact[] = [
@@ -129,7 +130,8 @@ function Current({ tenant }: { tenant: Tenant }) {
     ["Project's policy", project.data ? policyLink(inherited) : 'Unknown'],
     ['Own policy', policyLink(own)],
   ];
-  const [bound, storeRegion] = [project.data?.spec?.residency?.regions, tenant.status?.store?.region];
+  const bound = project.data?.spec?.residency?.regions;
+  const storeRegion = tenant.status?.store?.region;
   if (bound?.length) facts.push(['Data residency', bound.join(', ')]);
   if (storeRegion) facts.push(['Regional store', `It runs only in ${storeRegion}, whatever the policies allow`]);
   if (tenant.status?.store?.autonomous) facts.push(['Autonomy', 'It keeps working if its region is cut off']);

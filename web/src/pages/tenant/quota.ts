@@ -26,7 +26,8 @@ export function quotasOf(tenant: Tenant, project: Project | undefined, counted: 
   const own = sortedResources(limits).map((resource): QuotaUsage => {
     const name = /^(cpu|memory|ephemeral-storage)$/.test(resource) ? `requests.${resource}` : resource;
     const amount = counted?.get(name);
-    const [used, limit] = [amount === undefined ? '' : String(Number(amount.toFixed(3))), limits[resource] ?? ''];
+    const used = amount === undefined ? '' : String(Number(amount.toFixed(3)));
+    const limit = limits[resource] ?? '';
     const fraction = (amount ?? 0) / parseQuantity(limit);
     return { project: projectOf(tenant), resource, label: quotaLabel(resource), used, limit, fraction };
   });

@@ -85,7 +85,9 @@ test('hanse commands are shown only if they make the whole change', () => {
 });
 
 test('a value that one version drops returns with a version that declares it', () => {
-  const [stored, a, b] = ['# mine\na: 1\nb: 2\n', { variable: 'a' }, { variable: 'b' }];
+  const stored = '# mine\na: 1\nb: 2\n';
+  const a = { variable: 'a' };
+  const b = { variable: 'b' };
   expect(carryOver(stored, stored, [a])).toBe('a: 1\n');
   expect(carryOver(stored, 'a: 1\n', [a, b])).toBe(stored);
   expect(carryOver(stored, 'a: 3\n', [a, b])).toBe('a: 3\nb: 2\n');

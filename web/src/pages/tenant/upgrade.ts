@@ -28,7 +28,8 @@ const numbers = (version: string) => version.replace(/^v/, '').split('.').map(Nu
 /** Returns why a tenant cluster cannot go from one Kubernetes version to another, or undefined if it can. */
 export function upgradeBlocker(running: string | undefined, target: string): string | undefined {
   if (!running) return undefined;
-  const [[, minor = 0, patch = 0], [, nextMinor = 0, nextPatch = 0]] = [numbers(running), numbers(target)];
+  const [, minor = 0, patch = 0] = numbers(running);
+  const [, nextMinor = 0, nextPatch = 0] = numbers(target);
   if (nextMinor < minor || (nextMinor === minor && nextPatch < patch)) return 'downgrade';
   return nextMinor > minor + 1 ? 'skips a minor version' : undefined;
 }
@@ -39,7 +40,8 @@ export function selectVersion(offered: string[], request: string, running?: stri
   const patchOf = (version: string) => numbers(version)[2] ?? 0;
   const hasMinor = (version: string) => version.startsWith(`${major}.${minor}.`);
   const related = offered.filter(hasMinor).sort((a, b) => patchOf(b) - patchOf(a));
-  const [exact, newest] = [related.find((version) => patchOf(version) === patch), related[0]];
+  const exact = related.find((version) => patchOf(version) === patch);
+  const newest = related[0];
   if (exact || !newest || !running || !hasMinor(running)) return exact ?? newest;
   return patch !== undefined && patchOf(running) < patch && patch < patchOf(newest) ? newest : running;
 }
@@ -59,7 +61,8 @@ export function pinnedVersion(values = ''): string | undefined {
 export function changeCommands(from: Tenant, to: Tenant): string | undefined {
   const paths = ['spec.templateRef', 'spec.parameters', KUBERNETES_VERSION, CHART_VERSION, INLINE_CHART_VERSION];
   const rest = (tenant: Tenant) => paths.reduce((left, path) => setIn(left, path, undefined), tenant);
-  const [before, after] = [from.spec?.templateRef ?? {}, to.spec?.templateRef ?? {}];
+  const before = from.spec?.templateRef ?? {};
+  const after = to.spec?.templateRef ?? {};
   const isSwitch = before.name !== after.name;
   // The CLI drops the old parameters when the template changes.
   const old = readValues(isSwitch ? '' : (from.spec?.parameters ?? ''));

@@ -82,7 +82,8 @@ function BulkButton({ action, tenants, onDone }: Props & { action: BulkAction })
   const denial = useDenialOfAll(targets.map((tenant) => tenantAction(action.verb, tenant)));
   const ask = () => {
     const count = plural(targets.length, 'tenant cluster');
-    const [named, skipped] = [targets.slice(0, MAX_NAMED), tenants.length - targets.length];
+    const named = targets.slice(0, MAX_NAMED);
+    const skipped = tenants.length - targets.length;
     const danger = action.verb === 'delete';
     const run = bulkRun(targets, action.run);
     confirm({

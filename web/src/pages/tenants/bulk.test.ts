@@ -19,7 +19,8 @@ test('a failure stops nothing, and only the failures are retried', async () => {
 });
 
 test('four requests are in flight at most', async () => {
-  let [active, peak] = [0, 0];
+  let active = 0;
+  let peak = 0;
   await bulkRun(tenants, async () => {
     peak = Math.max(peak, ++active);
     await Promise.resolve();

@@ -23,7 +23,8 @@ export function EditDrawer(props: Omit<Subject, 'object'>) {
     () => isEditable(object) && text(object, 'metadata', 'namespace') === (namespace ?? ''),
     [object, namespace],
   );
-  const [title, close] = [`Edit ${kind.kind} ${name}`, () => update({ view: undefined })];
+  const title = `Edit ${kind.kind} ${name}`;
+  const close = () => update({ view: undefined });
   if (object && canEdit) return <Form subject={{ ...props, object }} title={title} onClose={close} />;
   const tooLarge = <EmptyState title="This object is too large to edit here">Use kubectl.</EmptyState>;
   return (

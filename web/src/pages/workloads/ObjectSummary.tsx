@@ -22,7 +22,9 @@ const MAX_EVENTS = 100;
 /** The main properties of an object, and its pods, containers and conditions. */
 export function ObjectSummary({ subject }: { subject: Subject }) {
   const { api, kind, namespace, object } = subject;
-  const [query, found, reported] = [podQuery(kind.id, object), containers(object), conditions(object)];
+  const query = podQuery(kind.id, object);
+  const found = containers(object);
+  const reported = conditions(object);
   const all: Fact[] = [
     ...facts(kind.id, object),
     ['Created', <Age key="age" time={timestamp(object, 'metadata', 'creationTimestamp')} relative />],

@@ -80,7 +80,8 @@ function combine(all: Totals[], merge = (a: number, b: number) => a + b): Totals
 /** Returns a pod's requests or limits as the scheduler counts them (KEP-753 and KEP-2837). */
 function podAmounts(pod: unknown, field: 'requests' | 'limits'): Totals {
   const of = (container: unknown) => amounts(container, 'resources', field);
-  let [sidecars, peak] = [combine([]), combine([])];
+  let sidecars = combine([]);
+  let peak = combine([]);
   for (const container of list(pod, 'spec', 'initContainers')) {
     const during = combine([sidecars, of(container)]);
     if (text(container, 'restartPolicy') === 'Always') sidecars = during;
@@ -92,7 +93,8 @@ function podAmounts(pod: unknown, field: 'requests' | 'limits'): Totals {
 }
 
 function problem(kindId: string, object: unknown, title: string, message: string, tone: Problem['tone']): Problem {
-  const [namespace, name] = [text(object, 'metadata', 'namespace'), text(object, 'metadata', 'name')];
+  const namespace = text(object, 'metadata', 'namespace');
+  const name = text(object, 'metadata', 'name');
   // The store rejects a write that exceeds a quota, and the API server wraps that error.
   const plain = message
     .replace(/^(\(combined from similar events\): )?Error creating: /, '')
@@ -164,7 +166,8 @@ function podProblem(pod: unknown, now: number): Problem | undefined {
   const scheduled = condition(pod, 'PodScheduled');
   if (scheduled?.reason === 'Unschedulable') return found('waits for a node', scheduled.message, 'warning');
   for (const status of ['initContainerStatuses', 'containerStatuses'].flatMap((field) => list(pod, 'status', field))) {
-    const [name, reason] = [text(status, 'name'), text(status, 'state', 'waiting', 'reason')];
+    const name = text(status, 'name');
+    const reason = text(status, 'state', 'waiting', 'reason');
     // Between two back-offs, a crashing container is reported as terminated.
     const last = at(status, reason === 'CrashLoopBackOff' ? 'lastState' : 'state', 'terminated');
     if (reason === 'CrashLoopBackOff' || (count(last, 'exitCode') !== 0 && count(status, 'restartCount') > 0)) {

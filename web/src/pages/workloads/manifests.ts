@@ -63,7 +63,8 @@ export function planCreation(source: string, kinds: Kind[], fallback: string): C
   if (manifests.length === 0) throw new Error('Enter at least one manifest.');
   if (manifests.length > MAX_MANIFESTS) throw new Error(`Create at most ${MAX_MANIFESTS} objects at once.`);
   return manifests.map((manifest, index) => {
-    const [apiVersion, name] = [text(manifest, 'apiVersion'), text(manifest, 'kind')];
+    const apiVersion = text(manifest, 'apiVersion');
+    const name = text(manifest, 'kind');
     const [, group = '', version] = /^(?:([a-z0-9.-]+)\/)?([a-z0-9-]+)$/.exec(apiVersion) ?? [];
     if (!version || !name) throw new Error(`Manifest ${index + 1} needs an apiVersion and a kind.`);
     const kind = kinds.find((each) => each.group === group && each.kind === name);

@@ -114,7 +114,8 @@ export function containers(object: unknown): Container[] {
     list(template, 'spec', field).map((container) => {
       const name = text(container, 'name');
       const status = list(object, 'status', statuses).find((entry) => text(entry, 'name') === name);
-      const [image, init] = [text(container, 'image'), field === 'initContainers'];
+      const image = text(container, 'image');
+      const init = field === 'initContainers';
       const started = Boolean(at(status, 'state', 'running') ?? at(status, 'state', 'terminated'));
       return { name, image, init, started, state: containerState(status), restarts: count(status, 'restartCount') };
     }),

@@ -48,7 +48,9 @@ function ageToTime(age: string, now: number): string {
 }
 
 function toRow(object: TableRow): Row {
-  const [values, columns, now] = [list(object.cells), headings(object.columns), object.received ?? 0];
+  const values = list(object.cells);
+  const columns = headings(object.columns);
+  const now = object.received ?? 0;
   const cells = new Map<string, string>();
   columns.forEach((column, index) => {
     const value = text(values[index]);

@@ -174,7 +174,8 @@ impl Runner {
     }
 
     fn start(&self, options: &Options) -> Result<()> {
-        let (node_tools, images) = (local_node::ensure_with_addons()?, conformance_images::ensure()?);
+        let node_tools = local_node::ensure_with_addons()?;
+        let images = conformance_images::ensure()?;
         let mut script = self.script("start");
         if options.pod {
             pod::add_packages(&self.dir)?;

@@ -70,7 +70,8 @@ impl Results {
 
     pub(super) fn summary(&self) -> String {
         let count = |result| self.rows.values().filter(|row| row.starts_with(result)).count();
-        let ([passed, failed, not_run], total) = ([PASSED, FAILED, NOT_RUN].map(count), self.rows.len());
+        let [passed, failed, not_run] = [PASSED, FAILED, NOT_RUN].map(count);
+        let total = self.rows.len();
         format!("Of {total} tests, {passed} passed, {failed} failed and {not_run} have not run yet.")
     }
 

@@ -126,7 +126,8 @@ impl Replicas {
 
     /// Sends heartbeats to the replica `target` until it is closed. Closes it if it stays ejected.
     pub async fn monitor(self: Arc<Self>, target: Arc<ApiTarget>) {
-        let (clock, mut ejected_at) = (&*target.clock, None);
+        let clock = &*target.clock;
+        let mut ejected_at = None;
         while !target.is_closed() {
             let before = target.faults();
             let status = timeout(clock, HEARTBEAT_TIMEOUT, Box::pin(target.heartbeat())).await;
@@ -151,7 +152,8 @@ impl Replicas {
                 target.close();
             }
             if is_ejected && !before.is_ejected && target.has_passed_gate() {
-                let (tenant, address) = (target.tenant(), target.address.0.as_str());
+                let tenant = target.tenant();
+                let address = target.address.0.as_str();
                 tracing::warn!(
                     tenant,
                     address,

@@ -255,7 +255,8 @@ impl Worker {
 
     /// Returns the time of the next check of something that announces no change.
     fn next_check(&self) -> Duration {
-        let (now, wall) = (self.host.clock.mono(), self.host.clock.wall());
+        let now = self.host.clock.mono();
+        let wall = self.host.clock.wall();
         let checks = [
             self.rollout().and_then(|rollout| rollout.retry_in(wall)),
             self.upgrade_stage().map(|_| upgrade::POLL_INTERVAL),
@@ -355,7 +356,8 @@ impl Worker {
             .shutdown_token()
             .phase(TaskKind::BestEffort.phase());
         let name = format!("{} of {}", record.name, self.tenant);
-        let (collect, clock) = (self.collect_audit_events(&record.name), self.host.clock.clone());
+        let collect = self.collect_audit_events(&record.name);
+        let clock = self.host.clock.clone();
         self.host.supervisor.spawn(TaskKind::BestEffort, name, async move {
             // A pipe reports no end if its writer exited before it was opened.
             tokio::select! {
@@ -379,7 +381,9 @@ impl Worker {
 
     /// Returns a future that writes the audit log until the process `name` exits. It ends at once if there is none.
     fn collect_audit_events(&self, name: &str) -> impl Future<Output = ()> + use<> {
-        let (host, run, name) = (self.host.clone(), self.dir.run(), name.to_owned());
+        let host = self.host.clone();
+        let run = self.dir.run();
+        let name = name.to_owned();
         let log = host.info.layout.audit_log(&self.tenant);
         async move {
             loop {
@@ -414,9 +418,13 @@ impl Worker {
     }
 
     async fn write_files(&mut self, intent: &TenantIntent, rendered: &RenderedTenant) -> Result<(), AgentError> {
-        let (tenant, dir, files) = (self.tenant.clone(), self.dir.clone(), rendered.files.clone());
-        let (pki, address) = (intent.pki.clone().unwrap_or_default(), self.host.info.address);
-        let (host, now) = (self.host.clone(), self.host.clock.wall());
+        let tenant = self.tenant.clone();
+        let dir = self.dir.clone();
+        let files = rendered.files.clone();
+        let pki = intent.pki.clone().unwrap_or_default();
+        let address = self.host.info.address;
+        let host = self.host.clone();
+        let now = self.host.clock.wall();
         let running = Vec::from_iter(self.running.values().map(|running| running.record.clone()));
         let intent = intent.clone();
         let conf = self.dir.clone().with_slot(self.slot()).conf();

@@ -86,7 +86,9 @@ impl Worker<'_> {
         self.limits
             .ensure(&desired_limits(intent).ok_or(Error::WrongRuntime)?)
             .await?;
-        let (release, grant, now) = (&cluster.release, self.grant.as_ref(), self.host.clock.wall());
+        let release = &cluster.release;
+        let grant = self.grant.as_ref();
+        let now = self.host.clock.wall();
         let secrets = vcluster_state::apply(
             &cluster.reader.client,
             &release.namespace,
@@ -105,7 +107,9 @@ impl Worker<'_> {
     }
 
     async fn apply(&mut self, cluster: &Cluster<'_>, intent: &TenantIntent, target: &Rendered) -> Result<(), Error> {
-        let (helm, release, values) = (&self.host.helm, &cluster.release, [target.values.as_str()]);
+        let helm = &self.host.helm;
+        let release = &cluster.release;
+        let values = [target.values.as_str()];
         // Only administrators can choose the source of the vCluster chart.
         let source = self.runtime.defaults.source(&target.chart);
         let chart = helm.fetch(&source, &Reach::Any).await.map_err(Error::Check)?;

@@ -152,7 +152,8 @@ impl<'a> Worker<'a> {
         loop {
             let desired = self.desired.borrow_and_update().clone();
             self.observed_at = self.host.clock.mono();
-            let (host, is_leader) = (self.host, self.host.leadership.is_leader());
+            let host = self.host;
+            let is_leader = self.host.leadership.is_leader();
             self.is_leader = is_leader;
             let result = tokio::select! {
                 biased;
@@ -509,7 +510,8 @@ impl<'a> Worker<'a> {
 
     /// Returns the next time at which the plan may change without an event.
     fn next_deadline(&self) -> Option<Duration> {
-        let (clock, attempt) = (&self.host.clock, &self.attempt);
+        let clock = &self.host.clock;
+        let attempt = &self.attempt;
         let retries = [&self.error, &attempt.error].map(|error| error.as_ref().map(|(_, retry_at)| *retry_at));
         let may_retry = self.is_leader && self.error.is_none();
         let rollout = self.record.rollout.as_ref().filter(|_| may_retry);
@@ -541,7 +543,8 @@ impl<'a> Worker<'a> {
     }
 
     async fn wait(&mut self) {
-        let (runtime, clock) = (self.runtime, &self.host.clock);
+        let runtime = self.runtime;
+        let clock = &self.host.clock;
         let timer = self
             .next_deadline()
             .map(|deadline| clock.sleep(deadline.saturating_sub(clock.mono())));

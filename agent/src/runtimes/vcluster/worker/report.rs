@@ -95,7 +95,8 @@ impl Worker<'_> {
 
     fn state(&self, desired: Option<&TenantIntent>) -> (TenantState, String) {
         let error_or = |progress: &str| self.last_error().map_or_else(|| progress.to_owned(), Error::message);
-        let (goal, has_succeeded) = (self.attempt.goal, self.attempt.has_succeeded);
+        let goal = self.attempt.goal;
+        let has_succeeded = self.attempt.has_succeeded;
         let is_stopping = desired.is_none_or(TenantIntent::is_sleeping);
         let in_progress = if is_stopping {
             TenantState::Stopping

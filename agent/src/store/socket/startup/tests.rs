@@ -64,7 +64,8 @@ async fn reads_are_linearizable_if_a_user_may_write_through_another_pod() {
     ] {
         let (startup, store, _) = start(is_shared, has_binding);
         *store.revisions.lock() = (5, 5);
-        let (head, body) = (startup.keys.head("Range"), full_body(key_space::frame(key.as_bytes())));
+        let head = startup.keys.head("Range");
+        let body = full_body(key_space::frame(key.as_bytes()));
         startup.call(head, body).await.unwrap();
         assert_eq!(
             store.calls.lock().pop(),

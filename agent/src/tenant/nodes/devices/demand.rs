@@ -135,7 +135,8 @@ impl<'a> Resolver<'a> {
     ) -> Option<Arc<Demand>> {
         of.sources.first()?;
         let tables = self.tables;
-        let (claims, templates) = (tables.claims.borrow(), tables.templates.borrow());
+        let claims = tables.claims.borrow();
+        let templates = tables.templates.borrow();
         let found = match self.look_up(&claims, &templates, of, pod) {
             Ok(found) => found,
             Err(_) if !claims.is_served => return Some(Arc::new(unmet(NO_API.to_owned()))),
@@ -165,12 +166,14 @@ impl<'a> Resolver<'a> {
         of: &'t PodClaims,
         pod: Option<&Pod>,
     ) -> Result<ClaimSet<'t>, String> {
-        let (mut found, mut seen) = (ClaimSet::default(), BTreeSet::new());
+        let mut found = ClaimSet::default();
+        let mut seen = BTreeSet::new();
         // The free devices of other nodes are otherwise unknown.
         found.is_tied = !(claims.is_complete && self.tables.slices.borrow().is_complete);
         let (uid, is_bound) = pod.map_or(("", false), |pod| (pod.uid.as_str(), !pod.node.is_empty()));
         for Source { claim: key, template } in &of.sources {
-            let (is_shared, current) = (template.is_empty(), templates.entries().get(template));
+            let is_shared = template.is_empty();
+            let current = templates.entries().get(template);
             if is_shared && !seen.insert(key) {
                 continue;
             }
@@ -280,7 +283,8 @@ impl<'a> Resolver<'a> {
 
     /// Returns the devices of a machine that the selectors of a request and of its class all select.
     fn selected<'m>(&mut self, request: &Request, machine: &'m Allocation) -> Result<Vec<&'m Devices>, String> {
-        let (tables, name) = (self.tables, &request.device_class_name);
+        let tables = self.tables;
+        let name = &request.device_class_name;
         let classes = tables.classes.borrow();
         let class = classes.entries().get(name).ok_or_else(|| match classes.is_complete {
             true => format!("DeviceClass {name} does not exist; install its DRA driver, or correct deviceClassName"),
@@ -314,7 +318,8 @@ fn unmet(problem: String) -> Demand {
 
 /// Returns false if a type is too small for a pod, or has a property that the pod rejects.
 fn suits(shape: &Shape, machine: &Allocation) -> bool {
-    let (terms, labels) = (&shape.spec.terms, &machine.properties);
+    let terms = &shape.spec.terms;
+    let labels = &machine.properties;
     let admits = |required: &Requirement| !labels.contains_key(&required.key) || required.matches(labels);
     (terms.is_empty() || terms.iter().any(|term| term.iter().all(admits)))
         && shape

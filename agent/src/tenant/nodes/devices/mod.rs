@@ -65,8 +65,10 @@ impl Tables {
 
     /// Returns a future that completes once a table has changed after this call.
     pub(super) fn changed(&self) -> impl Future<Output = ()> {
-        let (mut claims, mut templates) = (self.claims.subscribe(), self.templates.subscribe());
-        let (mut classes, mut slices) = (self.classes.subscribe(), self.slices.subscribe());
+        let mut claims = self.claims.subscribe();
+        let mut templates = self.templates.subscribe();
+        let mut classes = self.classes.subscribe();
+        let mut slices = self.slices.subscribe();
         async move {
             tokio::select! {
                 _ = claims.changed() => {}
@@ -79,7 +81,8 @@ impl Tables {
 
     /// Adds the published and the allocated devices to `nodes`. A device counts once, however many pods share it.
     pub(super) fn add_to(&self, intent: &NodesIntent, nodes: &mut [NodeReport]) {
-        let (claims, slices) = (self.claims.borrow(), self.slices.borrow());
+        let claims = self.claims.borrow();
+        let slices = self.slices.borrow();
         let allocated = BTreeSet::from_iter(claims.entries().values().flat_map(|claim| claim.devices.iter()));
         let mut pools = BTreeMap::<u64, BTreeMap<i64, Vec<&Slice>>>::new();
         for slice in slices.entries().values() {

@@ -108,7 +108,8 @@ fn shorten(name: &str) -> String {
 
 impl Requests {
     fn new(ClaimSpec { devices }: ClaimSpec) -> Self {
-        let (mut all, mut other) = (Vec::new(), devices.other);
+        let mut all = Vec::new();
+        let mut other = devices.other;
         for mut request in devices.requests.unwrap_or_default() {
             other.extend(
                 request
@@ -301,10 +302,8 @@ impl Summary for Slice {
         }
         let mut devices = BTreeMap::<_, Vec<_>>::new();
         for Device { name, attributes } in spec.devices.iter().flatten() {
-            let (kind, profile) = (
-                attributes.r#type.string.as_deref(),
-                attributes.profile.string.as_deref(),
-            );
+            let kind = attributes.r#type.string.as_deref();
+            let profile = attributes.profile.string.as_deref();
             let same = devices
                 .entry(shorten(&resource(&spec.driver, kind, profile)))
                 .or_default();

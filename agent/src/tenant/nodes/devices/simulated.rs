@@ -17,7 +17,8 @@ const MAX_PER_PASS: usize = 32;
 pub(super) async fn run(session: &Session) {
     let mut backoff = session::backoff();
     loop {
-        let (mut intent, mut nodes) = (session.intent.subscribe(), session.nodes.subscribe());
+        let mut intent = session.intent.subscribe();
+        let mut nodes = session.nodes.subscribe();
         let mut slices = session.devices.slices.subscribe();
         let ((due, is_done), mut pause) = session.measure(|| missing(session, session.clock.wall()));
         for slice in due {
@@ -41,12 +42,11 @@ pub(super) async fn run(session: &Session) {
 
 /// Returns the slices to create now, and true if none is missing.
 fn missing(session: &Session, now: Timestamp) -> (Vec<Value>, bool) {
-    let (intent, nodes, slices) = (
-        session.intent.borrow(),
-        session.nodes.borrow(),
-        session.devices.slices.borrow(),
-    );
-    let (mut due, mut is_done) = (Vec::new(), true);
+    let intent = session.intent.borrow();
+    let nodes = session.nodes.borrow();
+    let slices = session.devices.slices.borrow();
+    let mut due = Vec::new();
+    let mut is_done = true;
     let intent = intent
         .iter()
         .filter(|_| slices.is_synced && slices.is_served && slices.is_complete);

@@ -252,7 +252,8 @@ fn node_has_the_devices_of_complete_pools_and_a_shared_one_counts_once() {
 
 #[test]
 fn provisioning_request_has_the_demand_of_its_pods() {
-    let (mut cluster, pod) = (cluster(json!({}), Vec::new()), uses(pending("a"), "ClaimTemplate", "t"));
+    let mut cluster = cluster(json!({}), Vec::new());
+    let pod = uses(pending("a"), "ClaimTemplate", "t");
     let spec = json!({
         "provisioningClassName": "best-effort-atomic-scale-up.autoscaling.x-k8s.io",
         "podSets": [{ "podTemplateRef": { "name": "a" }, "count": 2 }],

@@ -103,7 +103,8 @@ pub(super) fn assess(installed: &Installed, observed: &Observed<'_>) -> Option<A
 }
 
 fn address_conflict(name: &str, node: &Node, observed: &Observed<'_>) -> Option<AddonHealth> {
-    let (ClusterRanges { pods, services }, addons) = (observed.ranges, &observed.intent.addons);
+    let ClusterRanges { pods, services } = observed.ranges;
+    let addons = &observed.intent.addons;
     let conflict = |message: String, remedy: &str| Some(health(AddonState::AddressConflict, &message, remedy));
     for ip in &node.addresses {
         for (range, setting) in [(pods, "networking.podCIDR"), (services, "networking.serviceCIDR")] {
@@ -139,7 +140,8 @@ fn address_conflict(name: &str, node: &Node, observed: &Observed<'_>) -> Option<
 }
 
 fn problem(workload: &Workload, nodes: &Nodes<'_>, pods: &Table<Pod>) -> Option<AddonHealth> {
-    let (addon, namespace) = (workload.addon.name, &workload.id.namespace);
+    let addon = workload.addon.name;
+    let namespace = &workload.id.namespace;
     // For each node with a pod of the workload, whether one is ready.
     let mut readiness = BTreeMap::<&str, bool>::new();
     // `0` is the character after `/`.
@@ -176,7 +178,9 @@ fn problem(workload: &Workload, nodes: &Nodes<'_>, pods: &Table<Pod>) -> Option<
 }
 
 fn explain(addon: &Addon, key: &str, node: &str, fault: &Fault) -> AddonHealth {
-    let (name, section, pod) = (addon.name, addon.section, key.replace('/', " "));
+    let name = addon.name;
+    let section = addon.section;
+    let pod = key.replace('/', " ");
     match fault {
         Fault::Image(image) => health(
             AddonState::ImagePullFailed,
@@ -274,7 +278,8 @@ mod tests {
 
     #[test]
     fn health_names_the_cause() {
-        let (same, unready) = (json!({}), json!({ "conditions": [] }));
+        let same = json!({});
+        let unready = json!({ "conditions": [] });
         let at = |ip: &str| json!({ "addresses": [{ "address": ip }] });
         let waiting = |reason: &str| {
             let container = json!({ "name": "c", "image": "i", "state": { "waiting": { "reason": reason } } });

@@ -37,11 +37,9 @@ pub(super) async fn run(session: &Session, host: &Host, desired: &Desired) {
 
 /// Returns a future that waits for `pause`, and then until the intent, a pod or a node has changed since this call.
 fn next_change(session: &Session, pause: Duration) -> impl Future<Output = ()> {
-    let (mut intent, mut pods, mut nodes) = (
-        session.intent.subscribe(),
-        session.pods.subscribe(),
-        session.nodes.subscribe(),
-    );
+    let mut intent = session.intent.subscribe();
+    let mut pods = session.pods.subscribe();
+    let mut nodes = session.nodes.subscribe();
     async move {
         session.clock.sleep(pause).await;
         tokio::select! {
@@ -56,7 +54,8 @@ fn next_change(session: &Session, pause: Duration) -> impl Future<Output = ()> {
 fn inputs(session: &Session, desired: &Desired) -> Option<Inputs> {
     let intent = session.intent.borrow().clone()?;
     let control_plane = desired.borrow().as_ref()?.control_plane.clone();
-    let (pods, nodes) = (session.pods.borrow(), session.nodes.borrow());
+    let pods = session.pods.borrow();
+    let nodes = session.nodes.borrow();
     let is_ready = |name: &str| nodes.entries().get(name).is_some_and(|node| node.is_ready);
     // Deployments use tainted nodes, such as those with GPUs, only if there is no other.
     let mut tolerated = BTreeSet::new();
@@ -83,7 +82,9 @@ fn inputs(session: &Session, desired: &Desired) -> Option<Inputs> {
 
 async fn install(session: &Session, desired: &Desired, installed: &watch::Sender<Installed>) {
     let mut applier = Applier::new(&session.api);
-    let (mut backoff, mut applied, mut resync_at) = (session::backoff(), None, Duration::ZERO);
+    let mut backoff = session::backoff();
+    let mut applied = None;
+    let mut resync_at = Duration::ZERO;
     loop {
         if resync_at <= session.clock.mono() {
             applier.resync();
@@ -177,7 +178,8 @@ fn observe(session: &Session, desired: &Desired, installed: &Installed, settling
     let (Some(intent), Some(ranges)) = (session.intent.borrow().clone(), ranges(desired)) else {
         return false;
     };
-    let (pods, nodes) = (session.pods.borrow(), session.nodes.borrow());
+    let pods = session.pods.borrow();
+    let nodes = session.nodes.borrow();
     let is_known = pods.is_synced && nodes.is_synced;
     if is_known {
         let observed = Observed {
@@ -192,7 +194,8 @@ fn observe(session: &Session, desired: &Desired, installed: &Installed, settling
 }
 
 async fn report(session: &Session, host: &Host, desired: &Desired, installed: &watch::Sender<Installed>) {
-    let (mut installed, mut settling) = (installed.subscribe(), Settling::default());
+    let mut installed = installed.subscribe();
+    let mut settling = Settling::default();
     loop {
         let changed = next_change(session, PAUSE);
         let before: Option<AddonHealth> = settling.reported.clone();

@@ -103,7 +103,8 @@ struct Cluster<'a> {
 
 impl Cluster<'_> {
     fn claim_of(&self, user: &str) -> Option<&NodeIntent> {
-        let (name, token_id) = (user.strip_prefix(NODE_USER), user.strip_prefix(BOOTSTRAP_USER));
+        let name = user.strip_prefix(NODE_USER);
+        let token_id = user.strip_prefix(BOOTSTRAP_USER);
         real_claims(self.intent).find(|claim| {
             let id = claim.bootstrap_token.split_once('.').map(|(id, _)| id);
             name == Some(claim.name.as_str()) || (id.is_some() && id == token_id)
@@ -164,15 +165,18 @@ pub(super) async fn run(
     desired: &Desired,
     is_confined: bool,
 ) {
-    let (mut intents, mut nodes) = (session.intent.subscribe(), session.nodes.subscribe());
-    let (mut changes, mut backoff) = (requests.subscribe(), session::backoff());
+    let mut intents = session.intent.subscribe();
+    let mut nodes = session.nodes.subscribe();
+    let mut changes = requests.subscribe();
+    let mut backoff = session::backoff();
     loop {
         let (decisions, pause) = session.measure(|| {
             let table = requests.borrow();
             if table.entries().is_empty() {
                 return None;
             }
-            let (intent, nodes) = (session.intent.borrow().clone(), current_nodes(session)?);
+            let intent = session.intent.borrow().clone();
+            let nodes = current_nodes(session)?;
             let cluster = Cluster {
                 intent: intent.as_deref()?,
                 nodes: &nodes,
@@ -271,7 +275,9 @@ mod tests {
 
     #[test]
     fn kubelet_gets_certificates_only_for_its_own_claim() {
-        let (approved, denied, pending) = (Some(true), Some(false), None);
+        let approved = Some(true);
+        let denied = Some(false);
+        let pending = None;
         for (user, subject, alternatives, expected) in [
             ("bootstrap:aaaaaa", "a", "", approved),
             ("node:b", "b", "", approved),

@@ -50,7 +50,9 @@ fn series(line: &str) -> Option<Series<'_>> {
     if ![UTILIZATION, ENGINE_ACTIVE, MEMORY].contains(&name) {
         return None;
     }
-    let (mut gpu, mut instance, mut slices) = (None, None, SLICES);
+    let mut gpu = None;
+    let mut instance = None;
+    let mut slices = SLICES;
     while !rest.starts_with('}') {
         let (key, quoted) = rest.split_once("=\"")?;
         let (value, after) = label_value(quoted)?;
@@ -98,7 +100,8 @@ fn devices(text: &str) -> Option<BTreeMap<(u16, Option<u16>), Device>> {
 /// Returns the sample of a node, or `None` if the utilization of none of its GPUs is known.
 pub(super) fn sample(text: &str) -> Option<GpuSample> {
     let devices = Vec::from_iter(devices(text)?);
-    let (mut sample, mut percent) = (GpuSample::default(), 0.0);
+    let mut sample = GpuSample::default();
+    let mut percent = 0.0;
     for gpu in devices.chunk_by(|((a, _), _), ((b, _), _)| a == b) {
         // The series of a whole GPU would count its MIG instances twice.
         let parts = gpu

@@ -34,7 +34,8 @@ pub(crate) struct SampleRegistry(Mutex<Vec<Weak<Mutex<GpuSamples>>>>);
 
 impl SampleRegistry {
     fn register(&self) -> Arc<Mutex<GpuSamples>> {
-        let (mut tenants, samples) = (self.0.lock(), Arc::default());
+        let mut tenants = self.0.lock();
+        let samples = Arc::default();
         tenants.retain(|tenant| tenant.strong_count() > 0);
         tenants.push(Arc::downgrade(&samples));
         samples
@@ -67,7 +68,8 @@ fn paths(intent: &NodesIntent, pods: &Table<Pod>) -> BTreeMap<String, String> {
 async fn scrape(session: &Session, paths: BTreeMap<String, String>) -> GpuSamples {
     let mut api = session.api.clone();
     api.bounds.timeout = SCRAPE_TIMEOUT;
-    let (api, mut samples) = (&api, GpuSamples::new());
+    let api = &api;
+    let mut samples = GpuSamples::new();
     let requests = futures::stream::iter(paths).map(|(uid, path)| async move { (uid, api.get_text(&path).await) });
     let deadline = session.clock.sleep(ROUND_TIMEOUT);
     let mut responses = requests.buffer_unordered(CONCURRENCY).take_until(deadline).boxed();

@@ -175,7 +175,8 @@ fn is_shared(object: &Manifest) -> bool {
 }
 
 fn placeholders(inputs: &Inputs, cluster: &Cluster) -> Vec<(&'static str, String)> {
-    let (addons, network) = (&inputs.addons, &inputs.control_plane);
+    let addons = &inputs.addons;
+    let network = &inputs.control_plane;
     let ranges = addons
         .load_balancer_ranges
         .iter()

@@ -87,7 +87,8 @@ fn real_nodes(intent: &NodesIntent, nodes: &Table<Node>) -> Vec<RealNode> {
 /// Keeps the egress proxy's list of nodes current. While a watch is broken, the proxy keeps the last list.
 pub(super) async fn publish_nodes(session: &Session, host: &Host) {
     let shared = host.real_nodes.of(&session.tenant);
-    let (mut intents, mut nodes) = (session.intent.subscribe(), session.nodes.subscribe());
+    let mut intents = session.intent.subscribe();
+    let mut nodes = session.nodes.subscribe();
     loop {
         let (current, pause) = session.measure(|| current_nodes(session));
         if let Some(current) = current {

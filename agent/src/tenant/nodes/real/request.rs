@@ -59,9 +59,11 @@ pub(super) fn parse(pem: &[u8]) -> Option<Names> {
     let (_, block) = parse_x509_pem(pem).ok()?;
     let (_, request) = X509CertificationRequest::from_der(&block.contents).ok()?;
     let info = &request.certification_request_info;
-    let (mut names, mut subject) = (Names::default(), Vec::new());
+    let mut names = Names::default();
+    let mut subject = Vec::new();
     for attribute in info.subject.iter_attributes() {
-        let (id, text) = (attribute.attr_type().as_bytes(), attribute.as_str().ok()?);
+        let id = attribute.attr_type().as_bytes();
+        let text = attribute.as_str().ok()?;
         let tag = u8::try_from(attribute.attr_value().tag().0).ok();
         let tag = tag.filter(|tag| [UTF8_STRING, PRINTABLE_STRING].contains(tag))?;
         match id {
@@ -72,7 +74,8 @@ pub(super) fn parse(pem: &[u8]) -> Option<Names> {
         subject.extend(element(SET, &typed(id, tag, text.as_bytes())));
     }
     let attributes = read_alternative_names(&request, &mut names)?;
-    let (subject, attributes) = (element(SEQUENCE, &subject), element(ATTRIBUTES, &attributes));
+    let subject = element(SEQUENCE, &subject);
+    let attributes = element(ATTRIBUTES, &attributes);
     let content = [VERSION, subject.as_slice(), info.subject_pki.raw, attributes.as_slice()].concat();
     (element(SEQUENCE, &content) == info.raw).then_some(names)
 }

@@ -64,7 +64,8 @@ fn desired(session: &Session) -> Option<BTreeMap<String, Token>> {
 pub(super) async fn run(session: &Session) {
     let mut backoff = session::backoff();
     loop {
-        let (tokens, mut delay) = (desired(session), RESYNC_INTERVAL);
+        let tokens = desired(session);
+        let mut delay = RESYNC_INTERVAL;
         if let Some(tokens) = &tokens {
             match sync(&session.api, tokens).await {
                 Ok(()) => backoff.reset(),

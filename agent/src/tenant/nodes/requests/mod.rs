@@ -75,7 +75,8 @@ pub(super) struct Demands<'a>(BTreeMap<u64, Demand<'a>>);
 impl<'a> Demands<'a> {
     /// Returns the demands, and makes sure that no pod counts both there and in `workloads`.
     pub(super) fn new(observed: &Observed<'a>, workloads: &mut Workloads<'a>) -> Self {
-        let (open, mut demands) = (open(observed), BTreeMap::new());
+        let open = open(observed);
+        let mut demands = BTreeMap::new();
         let templates = BTreeMap::from_iter(workloads.templates.iter().map(|found| (found.key, &*found.shape)));
         for (key, request) in observed.requests.entries() {
             let mut demand = Demand {
@@ -134,7 +135,8 @@ impl<'a> Demands<'a> {
                     pods.request = Some(RequestStage::Consuming);
                 }
             }
-            let (request, mut conditions) = (demand.request, demand.request.conditions.clone());
+            let request = demand.request;
+            let mut conditions = demand.request.conditions.clone();
             for condition in demand.conditions(&notices, observed.now) {
                 conditions.set(condition, 1, observed.now);
             }
@@ -164,7 +166,8 @@ impl Demand<'_> {
     }
 
     fn add_sets(&mut self, templates: &BTreeMap<&str, &Shape>) {
-        let (request, mut sets) = (self.request, Vec::new());
+        let request = self.request;
+        let mut sets = Vec::new();
         for (key, count) in &request.sets {
             let Some(shape) = templates.get(key.as_str()) else {
                 self.missing_template = Some(key);
@@ -191,7 +194,8 @@ impl Demand<'_> {
 
     /// Counts a pod that uses the request. Returns false if the request stands in for it.
     fn add_consumer(&mut self, resolved: &mut Resolved<'_>, shapes_left: &mut usize) -> bool {
-        let (is_pending, own) = (resolved.pod.node.is_empty(), Arc::clone(&resolved.shape));
+        let is_pending = resolved.pod.node.is_empty();
+        let own = Arc::clone(&resolved.shape);
         if is_pending && self.is_waiting() {
             return false;
         }
@@ -252,9 +256,8 @@ impl Demand<'_> {
 
     /// Returns the condition `Provisioned` of a waiting request, and true if the request has failed.
     fn progress(&self, notices: &Notices<'_>, now: Timestamp) -> (Condition, bool) {
-        let (request, no) = (self.request, |reason: &str, message: &str| {
-            Condition::no(PROVISIONED, reason, message)
-        });
+        let request = self.request;
+        let no = |reason: &str, message: &str| Condition::no(PROVISIONED, reason, message);
         if let Some(problem) = &request.problem {
             return (no("Invalid", problem), true);
         }

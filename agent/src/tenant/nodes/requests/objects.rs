@@ -26,10 +26,8 @@ const MAX_COUNT: u32 = 16_384;
 pub(super) fn definition() -> Value {
     let object =
         |required: &[&str], fields: Value| json!({ "type": "object", "required": required, "properties": fields });
-    let (text, name) = (
-        json!({ "type": "string" }),
-        json!({ "type": "string", "maxLength": 255 }),
-    );
+    let text = json!({ "type": "string" });
+    let name = json!({ "type": "string", "maxLength": 255 });
     let map = json!({ "type": "object", "maxProperties": 100, "additionalProperties": name });
     let set = json!({
         "podTemplateRef": object(&["name"], json!({ "name": name })),

@@ -38,7 +38,8 @@ pub(in crate::tenant::nodes) async fn run(session: &Session) {
 async fn watch(session: &Session) {
     let selection = Selection::at(Request::PATH);
     let mut watcher = Watcher::new(session.api.clone(), selection, session::backoff(), session.rng.clone());
-    let (mut listed, mut refusals) = (Table::<Request>::new(), 0_u32);
+    let mut listed = Table::<Request>::new();
+    let mut refusals = 0_u32;
     let publish = |mut table: Table<Request>| {
         table.is_synced = true;
         session.requests.send_replace(table);
@@ -78,7 +79,8 @@ async fn watch(session: &Session) {
 
 /// Has the report computed again when a PodTemplate changes, and while a request may reach a deadline.
 async fn prompt_reports(session: &Session) {
-    let (mut templates, mut requests) = (session.templates.subscribe(), session.requests.subscribe());
+    let mut templates = session.templates.subscribe();
+    let mut requests = session.requests.subscribe();
     loop {
         let is_open = requests
             .borrow_and_update()

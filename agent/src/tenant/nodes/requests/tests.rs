@@ -35,7 +35,8 @@ fn cluster(change: Value, consumers: &str) -> Cluster {
         };
         with(pod, json!({ "metadata": { "annotations": { CONSUME: "r" } } }))
     });
-    let (mut cluster, pod) = (Cluster::new(node("n"), pods.collect()), pending("t"));
+    let mut cluster = Cluster::new(node("n"), pods.collect());
+    let pod = pending("t");
     cluster.templates = table([json!({ "metadata": pod["metadata"], "template": { "spec": pod["spec"] } })]);
     cluster.requests = table([request("r", change)]);
     cluster

@@ -77,7 +77,8 @@ async fn read<T: Summary>(scheduler: &Scheduler) -> Table<T> {
 
 impl<'a> Case<'a> {
     async fn new(scheduler: &'a Scheduler, seed: u64) -> Self {
-        let (dice, api) = (Dice(SeededRng::new(seed)), &scheduler.api);
+        let dice = Dice(SeededRng::new(seed));
+        let api = &scheduler.api;
         let workload = Workload::generate(&dice, seed);
         for volume in &workload.volumes {
             api.create(VOLUMES, volume).await.unwrap();
@@ -135,7 +136,8 @@ impl<'a> Case<'a> {
         self.settle("scale-down").await?;
         let pending =
             |case: &Self| BTreeSet::from_iter((0..case.replicas.len()).filter(|n| case.replicas[*n].pod.is_err()));
-        let (before, drifts) = (pending(self), self.dice.chance(25));
+        let before = pending(self);
+        let drifts = self.dice.chance(25);
         for pool in &mut self.scenario.pools {
             pool.disruption.consolidation_policy = ConsolidationPolicy::WhenEmptyOrUnderutilized;
             pool.properties
@@ -151,7 +153,8 @@ impl<'a> Case<'a> {
     /// Plans until nothing changes. Every node must then have a pod, and the planner must expect no further binding.
     async fn settle(&mut self, phase: &str) -> Result<(), String> {
         self.log.push(phase.to_owned());
-        let (mut is_changed, mut quiet) = (true, 0);
+        let mut is_changed = true;
+        let mut quiet = 0;
         for _ in 0..MAX_ROUNDS {
             if is_changed {
                 self.schedule().await;
@@ -191,7 +194,8 @@ impl<'a> Case<'a> {
             self.scheduler.catch_up().await;
         }
         // The pods that were refused since the last binding, by their template.
-        let (mut refused, count) = (BTreeMap::<String, Value>::new(), pending.len());
+        let mut refused = BTreeMap::<String, Value>::new();
+        let count = pending.len();
         loop {
             for (n, replica) in &mut pending {
                 let key = replica.template.to_string();
@@ -377,7 +381,8 @@ impl<'a> Case<'a> {
 
     fn print(&self) {
         for (n, Replica { template, pod }) in self.replicas.iter().enumerate() {
-            let (namespace, labels) = (&template["metadata"]["namespace"], &template["metadata"]["labels"]);
+            let namespace = &template["metadata"]["namespace"];
+            let labels = &template["metadata"]["labels"];
             let state = pod.as_ref().map_or_else(
                 |pod| &pod["status"]["conditions"][0]["message"],
                 |pod| &pod["spec"]["nodeName"],
@@ -394,10 +399,8 @@ impl<'a> Case<'a> {
 
 async fn compare(first_seed: u64, cases: u64) {
     let setting = |name: &str, default: u64| std::env::var(name).map_or(default, |value| value.parse().unwrap());
-    let (first_seed, cases) = (
-        setting("HANSE_SEED", first_seed),
-        setting("HANSE_SCHEDULER_CASES", cases),
-    );
+    let first_seed = setting("HANSE_SEED", first_seed);
+    let cases = setting("HANSE_SCHEDULER_CASES", cases);
     let scheduler = Scheduler::start().await;
     for name in NAMESPACES {
         let namespace = json!({ "metadata": { "name": name, "labels": { "team": name } } });

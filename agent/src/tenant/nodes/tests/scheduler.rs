@@ -89,7 +89,8 @@ impl Scheduler {
     /// Creates a pod, and returns it once it is bound. An unschedulable pod is deleted and returned as the error, so
     /// that nothing happens between calls.
     pub(super) async fn offer(&self, template: &Value) -> Result<Value, Value> {
-        let (name, pods) = (self.name("pod"), beside(template, "pods"));
+        let name = self.name("pod");
+        let pods = beside(template, "pods");
         let pod = with(template.clone(), json!({ "metadata": { "name": name } }));
         self.api.create(&pods, &pod).await.unwrap();
         let decision = eventually("a decision of the scheduler", async || {

@@ -35,7 +35,8 @@ impl Dice {
 
 /// Returns a disk for a claim, with the same name.
 pub(super) fn volume(claim: &Value, zone: &str) -> Value {
-    let (namespace, name) = (&claim["metadata"]["namespace"], &claim["metadata"]["name"]);
+    let namespace = &claim["metadata"]["namespace"];
+    let name = &claim["metadata"]["name"];
     json!({ "metadata": { "name": name }, "spec": {
         "capacity": { "storage": "1Gi" }, "accessModes": ["ReadWriteOnce"],
         "csi": { "driver": DRIVER, "volumeHandle": name }, "claimRef": { "namespace": namespace, "name": name },
@@ -82,7 +83,8 @@ impl Workload {
     pub(super) fn generate(dice: &Dice, seed: u64) -> Self {
         let mut workload = Self::default();
         for _ in 0..2 + dice.below(3) {
-            let (template, has_claims) = (template(dice), dice.chance(25));
+            let template = template(dice);
+            let has_claims = dice.chance(25);
             for _ in 0..=dice.below(5) {
                 let mut pod = template.clone();
                 if has_claims {

@@ -46,7 +46,8 @@ fn pending_upgrade_is_completed_after_the_agent_is_killed() {
         suite.wait_serving("the installation", &suite.digest()).await;
         create_config_map(&suite.client, "data".into()).await.unwrap();
         suite.supervisor.shut_down(Duration::from_secs(2)).await;
-        let (mut desired, revision) = (suite.desired.clone(), suite.revision);
+        let mut desired = suite.desired.clone();
+        let revision = suite.revision;
         drop(suite);
 
         desired.control_plane.api_server_args = vec!["--event-ttl=2h".into()];

@@ -114,7 +114,8 @@ impl Vcluster {
         });
         apply("default", &service);
         apply("default", &endpoints);
-        let (charts, file) = (tempfile::tempdir().unwrap(), format!("vcluster-{CHART_VERSION}.tgz"));
+        let charts = tempfile::tempdir().unwrap();
+        let file = format!("vcluster-{CHART_VERSION}.tgz");
         std::fs::copy(kubernetes_dir().join("charts").join(&file), charts.path().join(&file)).unwrap();
         Self {
             fixture: Fixture::with_block(None).await,

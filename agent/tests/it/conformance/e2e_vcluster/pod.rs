@@ -109,7 +109,8 @@ async fn key_is_confirmed_once_all_replicas_have_it(suite: &mut Suite<'_, Pods<'
     suite
         .wait("two replicas", |report| report.unwrap().ready_replicas == Some(2))
         .await;
-    let (before, writes) = (suite.harness.instances(), suite.write_continuously());
+    let before = suite.harness.instances();
+    let writes = suite.write_continuously();
     suite.request(|tenant| {
         let keys = &mut tenant.pki.as_mut().unwrap().encryption;
         keys.add("a", &[1; 32]);

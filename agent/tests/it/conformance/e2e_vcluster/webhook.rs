@@ -75,7 +75,8 @@ pub(super) async fn start() -> watch::Sender<Fault> {
 
 async fn review(request: Request<Incoming>, mut fault: watch::Receiver<Fault>) -> hyper::Result<Response<String>> {
     let mut review: Value = serde_json::from_slice(&request.collect().await?.to_bytes()).unwrap();
-    let (request, current) = (review["request"].take(), *fault.borrow());
+    let request = review["request"].take();
+    let current = *fault.borrow();
     let code = match current {
         Fault::Status(kind, code) if request["kind"]["kind"] == kind => code,
         Fault::Hang(kind) if request["kind"]["kind"] == kind => {

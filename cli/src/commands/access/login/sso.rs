@@ -217,8 +217,10 @@ struct DeviceAuthorization {
 async fn device_flow(app: &App, http: &HttpClient) -> Result<String> {
     let reply = post(http, "/auth/device/start", &json!({})).await?;
     let started: DeviceAuthorization = ManagementClient::new(http.clone()).parse(&reply)?;
-    let (page, complete_url) = (started.verification_uri, started.verification_uri_complete);
-    let (code, device) = (started.user_code, started.device_code);
+    let page = started.verification_uri;
+    let complete_url = started.verification_uri_complete;
+    let code = started.user_code;
+    let device = started.device_code;
     let interval = Duration::from_secs(started.interval.unwrap_or(2).clamp(1, 60));
     app.output.note(&format!(
         "open this URL in any browser, log in, and approve the device with the code {code}:\n  {complete_url}\nor \

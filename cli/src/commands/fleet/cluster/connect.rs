@@ -52,7 +52,8 @@ pub(crate) struct ConnectArgs {
 
 /// Runs `hanse cluster add`.
 pub(super) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
-    let (management, name) = (app.management()?, &args.target.name);
+    let management = app.management()?;
+    let name = &args.target.name;
     let step = Step::start(app.output, &app.clock, "check the cluster");
     let kubernetes = Kubernetes::open(app, &args.target).await?;
     let installed = kubernetes.find_release(args.target.namespace.as_deref()).await?;

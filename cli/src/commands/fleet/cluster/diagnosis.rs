@@ -66,7 +66,8 @@ impl Workload {
         let Some(exit) = states.find_map(|state| state.terminated.as_ref()) else {
             return waiting.and(self.last_failure(&pod.metadata));
         };
-        let (reason, message) = (or_empty(&exit.reason), or_empty(&exit.message));
+        let reason = or_empty(&exit.reason);
+        let message = or_empty(&exit.message);
         let logged = log_problem(message).filter(|_| reason == "Error");
         let cause = logged.unwrap_or_else(|| describe(reason, message));
         Some(format!("the agent exited with code {}: {cause}", exit.exit_code))

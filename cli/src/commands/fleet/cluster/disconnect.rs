@@ -37,7 +37,8 @@ pub(crate) struct DisconnectArgs {
 
 /// Runs `hanse cluster remove`.
 pub(super) async fn disconnect(app: &App, args: &DisconnectArgs) -> Result<()> {
-    let (management, name) = (app.management()?, &args.target.name);
+    let management = app.management()?;
+    let name = &args.target.name;
     let resume = format!("run `hanse cluster remove {name} --force --kube-context CONTEXT`");
     if args.keep_agent {
         management.api::<Cluster>().require_exists(name).await?;
@@ -113,7 +114,8 @@ async fn uninstall(
 ) -> Result<()> {
     let mut step = Step::start(app.output, &app.clock, "uninstall the agent");
     helm.uninstall(limit).await?;
-    let (rbac, own) = ("/apis/rbac.authorization.k8s.io/v1", release.selector());
+    let rbac = "/apis/rbac.authorization.k8s.io/v1";
+    let own = release.selector();
     let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases", release.namespace);
     let created = format!("hanse.dev/agent={}", release.name);
     for (what, path, selector) in [
@@ -167,10 +169,8 @@ async fn print_remaining(app: &App, kubernetes: &Kubernetes, release: Option<&Re
     }
     let revisions = format!("owner=helm,status!=superseded,{LABEL_INSTANCE}");
     for revision in kubernetes.list::<AnyObject>("/api/v1/secrets", &revisions).await? {
-        let (namespace, name) = (
-            revision.namespace(),
-            objects::cell(revision.metadata.labels.get("name")),
-        );
+        let namespace = revision.namespace();
+        let name = objects::cell(revision.metadata.labels.get("name"));
         rows.push((
             format!("release {namespace}/{name}"),
             "the app keeps running; remove it with `helm uninstall`",

@@ -199,7 +199,8 @@ impl Kubernetes {
         match (workload.problem(), workload.pod()) {
             // A pod that runs is not ready before it has reached a server.
             (problem, Some(pod)) if !online && (problem.is_none() || diagnosis::is_running(pod)) => {
-                let (name, container) = (pod.name(), objects::cell(pod.spec.containers.first().map(|c| &c.name)));
+                let name = pod.name();
+                let container = objects::cell(pod.spec.containers.first().map(|c| &c.name));
                 let path = release.path(&format!("pods/{name}/log?container={container}&tailLines={LOG_LINES}"));
                 Ok(match self.send(Method::GET, &path).await {
                     Ok(log) => diagnosis::log_problem(&log).or(problem),

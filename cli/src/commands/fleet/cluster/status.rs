@@ -73,7 +73,8 @@ fn runtimes(cluster: &Cluster) -> String {
 
 /// Runs `hanse cluster get`.
 pub(super) async fn status(app: &App, args: &StatusArgs) -> Result<()> {
-    let (management, target) = (app.management()?, &args.target);
+    let management = app.management()?;
+    let target = &args.target;
     let cluster = management.api::<Cluster>().require(&target.name).await?;
     if app.output.print_document(args.output.output, &cluster)? {
         return Ok(());

@@ -200,7 +200,8 @@ fn table(servers: &[Served<Server>], now: Timestamp) -> Table {
     ];
     let mut table = Table::new(headers);
     for server in servers {
-        let (groups, online) = (&server.status.groups, server.status.online);
+        let groups = &server.status.groups;
+        let online = server.status.online;
         let built_in = || groups.iter().filter(|group| group.group <= BUILT_IN_ID);
         let numbers = |read: fn(&GroupProgress) -> String| Vec::from_iter(built_in().map(read)).join("/");
         let led = groups.iter().filter(|group| group.role == "Leader");

@@ -156,7 +156,8 @@ impl FlagValues {
     }
 
     fn compaction(&self) -> Result<Compaction> {
-        let (mode, retention) = (self.get("auto-compaction-mode"), self.get("auto-compaction-retention"));
+        let mode = self.get("auto-compaction-mode");
+        let retention = self.get("auto-compaction-retention");
         let invalid = || {
             usage_error(format!(
                 "--auto-compaction-retention cannot be {retention:?} with mode {mode:?}"
@@ -197,7 +198,8 @@ impl FlagValues {
 
     /// Returns all members, and whether peer URLs use TLS. This member's entry must match its own flags.
     fn members(&self) -> Result<(Vec<StorePeer>, bool)> {
-        let (name, own) = (self.get("name"), self.get("initial-advertise-peer-urls"));
+        let name = self.get("name");
+        let own = self.get("initial-advertise-peer-urls");
         let own_url = single_url("initial-advertise-peer-urls", own)?;
         let listed = self.get("initial-cluster");
         let mut members = Vec::new();
@@ -304,7 +306,8 @@ impl FlagValues {
     }
 
     fn config(&self) -> Result<StoreConfig> {
-        let (heartbeat, election) = (self.millis("heartbeat-interval")?, self.millis("election-timeout")?);
+        let heartbeat = self.millis("heartbeat-interval")?;
+        let election = self.millis("election-timeout")?;
         if heartbeat * 5 > election {
             return Err(usage_error(
                 "--election-timeout must be at least five times --heartbeat-interval",
@@ -361,7 +364,8 @@ fn retention_period(text: &str) -> Option<Duration> {
 }
 
 fn version() -> String {
-    let (os, arch) = (std::env::consts::OS, std::env::consts::ARCH);
+    let os = std::env::consts::OS;
+    let arch = std::env::consts::ARCH;
     let arch = if arch == "x86_64" { "amd64" } else { arch };
     let own = env!("CARGO_PKG_VERSION");
     format!(

@@ -374,7 +374,8 @@ impl<'a> Launcher<'a> {
     async fn wait_for_tenants(&self, all: &[Served<VirtualClusterInstance>]) -> Vec<String> {
         let mut ready_tenants = Vec::new();
         for vci in all.iter().filter(|vci| should_run(vci)).take(MAX_TENANTS_TO_AWAIT) {
-            let (project, name) = (objects::project(&vci.metadata), vci.name());
+            let project = objects::project(&vci.metadata);
+            let name = vci.name();
             let mut step = self.step(&format!("tenant {name}"));
             match Instance::tenant(&self.management, project, name)
                 .wait_ready_with(&mut step, TENANT_RESTART_TIMEOUT, MissingData::Fail)

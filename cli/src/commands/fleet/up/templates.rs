@@ -64,7 +64,8 @@ mod tests {
         let tenant: VirtualClusterInstance = serde_json::from_value(tenant).unwrap();
         for template in built_in().unwrap() {
             let template: VirtualClusterTemplate = serde_json::from_value(template).unwrap();
-            let (name, spec) = (&template.metadata.name, &template.spec);
+            let name = &template.metadata.name;
+            let spec = &template.spec;
             assert_eq!(hanse_template::validate(spec), [], "{name}");
             for version in spec.versions.iter().map(|v| v.version.as_str()).chain([""]) {
                 let selected = hanse_template::select(spec, version).unwrap();

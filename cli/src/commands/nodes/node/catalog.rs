@@ -69,7 +69,9 @@ pub(super) async fn pools(app: &App, args: &ScopeArgs) -> Result<()> {
 
 /// Runs `hanse node types`.
 pub(super) async fn types(app: &App, args: &ScopeArgs) -> Result<()> {
-    let (management, project, format) = (app.management()?, &args.project.project, args.output.output);
+    let management = app.management()?;
+    let project = &args.project.project;
+    let format = args.output.output;
     let mut types: Vec<Served<NodeType>> = if args.all_projects {
         management.api::<NodeType>().list().await?
     } else {
@@ -102,8 +104,10 @@ fn type_table(types: &[Served<NodeType>], now: Timestamp, wide: bool) -> Table {
     headers.push("STATUS");
     let mut table = Table::new(&headers);
     for node_type in types {
-        let (spec, status) = (&node_type.spec, &node_type.status);
-        let (property, claimed) = (|key| tables::property(&spec.properties, key), status.capacity.claimed);
+        let spec = &node_type.spec;
+        let status = &node_type.status;
+        let property = |key| tables::property(&spec.properties, key);
+        let claimed = status.capacity.claimed;
         let mut row = vec![
             node_type.metadata.name.clone(),
             tables::property(&spec.resources, "cpu"),

@@ -76,7 +76,8 @@ enum PowerAction {
 
 /// Returns the claim. If it does not exist, the error lists the existing ones.
 async fn require(management: &ManagementClient, args: &ClaimArgs) -> Result<Served<NodeClaim>> {
-    let (name, project) = (&args.name, &args.project.project);
+    let name = &args.name;
+    let project = &args.project.project;
     let claims = management.api().project(project);
     if let Some(claim) = claims.get(name).await? {
         return Ok(claim);
@@ -97,7 +98,8 @@ pub(super) async fn wait(
     timeout: Duration,
     is_done: impl Fn(&NodeClaim) -> bool,
 ) -> Result<Option<Served<NodeClaim>>> {
-    let (name, project) = (claim.name(), objects::project(&claim.metadata));
+    let name = claim.name();
+    let project = objects::project(&claim.metadata);
     let hint = format!("it continues in the background; check it with `hanse node get {name} --project {project}`");
     Wait::new(step, timeout, |waited, status| {
         format!("after {waited}, node claim {name} is still {status}")
@@ -140,7 +142,8 @@ pub(super) async fn logs(app: &App, args: &ClaimArgs) -> Result<()> {
 
 /// Runs `hanse node power`.
 pub(super) async fn power(app: &App, args: &PowerArgs) -> Result<()> {
-    let (management, name) = (app.management()?, &args.claim.name);
+    let management = app.management()?;
+    let name = &args.claim.name;
     let claim = require(&management, &args.claim).await?;
     let request = |claim: &mut NodeClaim| match args.action {
         PowerAction::On => claim.spec.power.state = DesiredPower::On,
@@ -177,7 +180,8 @@ pub(super) async fn power(app: &App, args: &PowerArgs) -> Result<()> {
 
 /// Runs `hanse node delete`.
 pub(super) async fn release(app: &App, args: &ReleaseArgs) -> Result<()> {
-    let (management, name) = (app.management()?, &args.claim.name);
+    let management = app.management()?;
+    let name = &args.claim.name;
     let claim = require(&management, &args.claim).await?;
     let namespace = claim.metadata.namespace.as_deref();
     let warning = format!("this evicts the pods of {name}, and releases the machine with its local disks");
@@ -199,7 +203,8 @@ pub(super) async fn release(app: &App, args: &ReleaseArgs) -> Result<()> {
 
 /// Describes a claim and its conditions.
 pub(super) fn describe(claim: &NodeClaim, now: Timestamp, paint: Painter) -> String {
-    let (spec, status) = (&claim.spec, &claim.status);
+    let spec = &claim.spec;
+    let status = &claim.status;
     let mut out = String::new();
     let mut line = |key: &str, value: &str| {
         if !value.is_empty() {

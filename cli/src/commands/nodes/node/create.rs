@@ -104,7 +104,8 @@ async fn submit(management: &ManagementClient, args: &CreateArgs) -> Result<Serv
     let Some(path) = &args.user_data else {
         return claims.create(&claim).await;
     };
-    let (name, text) = (format!("{}-user-data", args.name), read_required(path)?);
+    let name = format!("{}-user-data", args.name);
+    let text = read_required(path)?;
     if text.len() > MAX_BYTES {
         let error = Error::usage(format!("{} has more than {MAX_BYTES} bytes", path.display()));
         return Err(error.with_hint("let the user data download the rest"));
@@ -131,7 +132,8 @@ async fn submit(management: &ManagementClient, args: &CreateArgs) -> Result<Serv
 
 /// Runs `hanse node create`.
 pub(super) async fn create(app: &App, args: &CreateArgs) -> Result<()> {
-    let (name, project) = (&args.name, &args.project.project);
+    let name = &args.name;
+    let project = &args.project.project;
     check_subdomain(name).map_err(|problem| Error::usage(format!("invalid name {name:?}: {problem}")))?;
     let management = app.management()?;
     tenant::require_project(&management, project).await?;

@@ -87,7 +87,8 @@ impl Overview {
 
     /// Returns what has appeared, changed or disappeared since `before`.
     pub(super) fn changes_since(&self, before: &Self) -> Vec<Entry> {
-        let (old, new) = (before.entries(), self.entries());
+        let old = before.entries();
+        let new = self.entries();
         let changed = new.iter().filter(|(key, entry)| old.get(*key) != Some(*entry));
         let mut changes = Vec::from_iter(changed.map(|(_, entry)| entry.clone()));
         let gone = old.into_iter().filter(|(key, _)| !new.contains_key(key));

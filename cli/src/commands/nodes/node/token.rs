@@ -57,7 +57,8 @@ fn parse_taint(text: &str) -> std::result::Result<Taint, &'static str> {
 
 /// Runs `hanse node token`. Only the command goes to standard output, so that it can be piped to a shell.
 pub(super) async fn token(app: &App, args: &TokenArgs) -> Result<()> {
-    let (management, project) = (app.management()?, &args.project.project);
+    let management = app.management()?;
+    let project = &args.project.project;
     let instance = Instance::tenant(&management, project, &args.name);
     instance.require().await?;
     let object = instance.path();

@@ -46,7 +46,8 @@ pub(super) async fn list(app: &App, args: &ListArgs) -> Result<()> {
     let Some(name) = &args.tenant else {
         return catalog::claims(app, &args.scope).await;
     };
-    let (management, format) = (app.management()?, args.scope.output.output);
+    let management = app.management()?;
+    let format = args.scope.output.output;
     let instance = Instance::tenant(&management, &args.scope.project.project, name)
         .require()
         .await?;
@@ -79,8 +80,10 @@ async fn watch(
     name: &str,
     mut shown: Overview,
 ) -> Result<()> {
-    let (format, start) = (args.scope.output.output, app.clock.mono());
-    let (mut had_nodes, mut outage_since) = (false, None);
+    let format = args.scope.output.output;
+    let start = app.clock.mono();
+    let mut had_nodes = false;
+    let mut outage_since = None;
     let until = if args.forever || shown.has_static_nodes() {
         ""
     } else if shown.is_idle() {
@@ -145,9 +148,11 @@ async fn reload(management: &ManagementClient, project: &str, name: &str, shown:
 }
 
 fn line(elapsed: Duration, entry: Entry, paint: Painter) -> String {
-    let (minutes, seconds) = (elapsed.as_secs() / 60, elapsed.as_secs() % 60);
+    let minutes = elapsed.as_secs() / 60;
+    let seconds = elapsed.as_secs() % 60;
     let time = paint.dim(&format!("{minutes:>3}:{seconds:02}"));
     let state = paint.state(&format!("{:<12}", sanitize(entry.state)));
-    let (subject, detail) = (sanitize(entry.subject), sanitize(entry.detail));
+    let subject = sanitize(entry.subject);
+    let detail = sanitize(entry.detail);
     format!("{time}   {subject:<28}   {state}   {detail}")
 }

@@ -96,8 +96,10 @@ fn report_path(args: &CostArgs, now: Timestamp) -> String {
     let is_hourly = args.step.as_deref() == Some("hour");
     let since = args.since.or(is_hourly.then_some(Duration::from_hours(24)));
     let (start, end) = args.month.unzip();
-    let (start, end) = (start.or(args.from).or(since.map(ago)), end.or(args.to));
-    let (start, end) = (start.map(|time| time.to_string()), end.map(|time| time.to_string()));
+    let start = start.or(args.from).or(since.map(ago));
+    let end = end.or(args.to);
+    let start = start.map(|time| time.to_string());
+    let end = end.map(|time| time.to_string());
     let project = args.project.project().map(str::to_owned);
     let parameters = [
         ("start", &start),
@@ -133,7 +135,8 @@ pub(crate) async fn cost(app: &App, args: &CostArgs) -> Result<()> {
         CostFormat::Yaml => document::yaml(&report)?,
         CostFormat::Csv => render::csv(&report, layout)?,
         CostFormat::Table if report.rows.is_empty() => {
-            let (start, end) = (report.start, report.end);
+            let start = report.start;
+            let end = report.end;
             let has_filter = args.tenant.is_some() || args.project.project().is_some() || args.owner.is_some();
             let hint = match (has_filter, end > report.metered_until) {
                 (true, _) => "; `hanse cost` without a filter shows the names that have usage",

@@ -53,12 +53,11 @@ fn account_cells(account: &CostAccount, grouping: CostGrouping, uids: bool) -> V
 /// Returns the figures of `usage`, in one line or in one line per item.
 fn figures(usage: &Usage, items: bool, decimals: u32) -> Vec<Vec<String>> {
     let money = |micros| decimal(micros, MICROS, decimals);
-    let (mut sums, mut lines) = (Vec::new(), Vec::new());
+    let mut sums = Vec::new();
+    let mut lines = Vec::new();
     for (resource, _, name, unit) in RESOURCES {
-        let (hours, mut sum) = (
-            |quantity| decimal(quantity, resource.quantity_per_hour(), decimals),
-            0_u64,
-        );
+        let hours = |quantity| decimal(quantity, resource.quantity_per_hour(), decimals);
+        let mut sum = 0_u64;
         for item in usage.items.iter().filter(|item| item.resource == resource) {
             sum = sum.saturating_add(item.quantity);
             lines.push(vec![
@@ -72,10 +71,8 @@ fn figures(usage: &Usage, items: bool, decimals: u32) -> Vec<Vec<String>> {
         }
         sums.push(hours(sum));
     }
-    let (asleep, saved) = (
-        decimal(usage.sleep_seconds, HOUR, decimals),
-        money(usage.savings_micros),
-    );
+    let asleep = decimal(usage.sleep_seconds, HOUR, decimals);
+    let saved = money(usage.savings_micros);
     if !items {
         sums.extend([asleep, money(usage.cost_micros), saved]);
         return vec![sums];

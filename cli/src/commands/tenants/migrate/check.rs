@@ -299,7 +299,8 @@ impl Checker<'_> {
             Ok(selected) => selected,
             Err(error) => return error.causes,
         };
-        let (mut hosts, named): (Vec<Cluster>, _) = (self.all(&kinds::CLUSTERS), &instance.spec.cluster_ref.cluster);
+        let mut hosts: Vec<Cluster> = self.all(&kinds::CLUSTERS);
+        let named = &instance.spec.cluster_ref.cluster;
         hosts.retain(|host| named.is_empty() || host.name() == named);
         match trial::render_unplaced(selected, instance, &hosts) {
             Ok(rendered) => drop(replace_rendered(instance, rendered)),

@@ -134,7 +134,8 @@ fn table(catalog: &Catalog, wide: bool) -> Table {
     }
     let mut table = Table::new(&headers);
     for template in &catalog.templates {
-        let (name, spec) = (template.name(), &template.spec);
+        let name = template.name();
+        let spec = &template.spec;
         let latest = hanse_template::select(spec, "").ok();
         let parameters = latest.map(|latest| latest.parameters).unwrap_or_default();
         let variables: Vec<&str> = parameters.iter().map(|parameter| parameter.variable.as_str()).collect();

@@ -212,10 +212,8 @@ fn unified(old: &Definition, new: &Definition, passwords: &[String]) -> Result<S
 
 fn parts(definition: &Definition) -> Result<[(&'static str, String); 3]> {
     let mut rest = definition.clone();
-    let (values, objects) = (
-        std::mem::take(&mut rest.helm_release.values),
-        std::mem::take(&mut rest.objects),
-    );
+    let values = std::mem::take(&mut rest.helm_release.values);
+    let objects = std::mem::take(&mut rest.objects);
     if !rest.helm_release.chart.password.is_empty() {
         rest.helm_release.chart.password = MASK.into();
     }
@@ -313,8 +311,10 @@ impl Report {
             text.push_str(&format!("{hidden} more distinct changes; show all with -o wide\n\n"));
         }
         let changing = self.count(Effect::Immediate) + self.count(Effect::Rollout);
-        let (on_request, errors) = (self.count(Effect::OnRequest), self.count(Effect::Error));
-        let (template, unchanged) = (&self.template, self.unchanged);
+        let on_request = self.count(Effect::OnRequest);
+        let errors = self.count(Effect::Error);
+        let template = &self.template;
+        let unchanged = self.unchanged;
         format!(
             "{text}template {template}: {changing} to change, {on_request} on request, {errors} failing, {unchanged} unchanged\n"
         )
@@ -352,7 +352,8 @@ mod tests {
 
     #[test]
     fn tenants_are_grouped_by_their_change_and_by_how_it_reaches_them() {
-        let (old, new) = (template("size: small"), template("size: large"));
+        let old = template("size: small");
+        let new = template("size: large");
         let mut tenants = vec![tenant(&new, "done", "x.x.x"), tenant(&old, "frozen", "")];
         tenants.extend(["a", "b", "pinned"].map(|name| tenant(&old, name, "x.x.x")));
         tenants[4].spec.template_ref.as_mut().unwrap().version = "1.0.0".into();

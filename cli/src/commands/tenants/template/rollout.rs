@@ -211,7 +211,8 @@ struct Row {
 
 impl Report {
     fn new(template: &VirtualClusterTemplate, tenants: &[VirtualClusterInstance]) -> Self {
-        let (rollout, phase) = (current(template), phase(template, tenants));
+        let rollout = current(template);
+        let phase = phase(template, tenants);
         Self {
             template: template.metadata.name.clone(),
             phase,

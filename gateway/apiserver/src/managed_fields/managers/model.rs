@@ -163,7 +163,9 @@ fn write() -> impl Strategy<Value = Write> {
 
 fn check(writes: &[Write]) -> Result<(), TestCaseError> {
     let node = node();
-    let (mut model, mut managed, mut live) = (Model::default(), ManagedFields::default(), json!({}));
+    let mut model = Model::default();
+    let mut managed = ManagedFields::default();
+    let mut live = json!({});
     for (index, write) in writes.iter().enumerate() {
         let context = WriteContext {
             node: &node,

@@ -45,7 +45,8 @@ struct PathAttributes {
 
 /// Handles a review.
 pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (resource, caller) = (request.info.resource.as_str(), request.principal);
+    let resource = request.info.resource.as_str();
+    let caller = request.principal;
     if resource == "selfsubjectreviews" {
         let info =
             json!({ "username": caller.user, "uid": caller.uid, "groups": caller.groups, "extra": caller.extra });
@@ -72,7 +73,8 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
 
 async fn rules_review(context: &Context, principal: &Principal, namespace: &str) -> Value {
     let roles = context.authorizer.roles_in(principal, namespace).await;
-    let (mut resource_rules, mut path_rules) = (Vec::new(), Vec::new());
+    let mut resource_rules = Vec::new();
+    let mut path_rules = Vec::new();
     for rule in access::rules(principal, namespace, &roles) {
         if rule.non_resource_urls.is_empty() {
             let mut entry = json!({ "verbs": rule.verbs, "apiGroups": rule.api_groups, "resources": rule.resources });
@@ -133,7 +135,8 @@ async fn who_can(context: &Context, spec: &ReviewSpec) -> ApiResult<Vec<AllowedS
     let rbac = context.authorizer.rbac().snapshot().await?;
     let mut allowed = Vec::new();
     let mut record = |kind: &str, name: String, decision: Decision| {
-        let (kind, reason) = (kind.to_owned(), decision.reason);
+        let kind = kind.to_owned();
+        let reason = decision.reason;
         allowed.extend(decision.allowed.then_some(AllowedSubject { kind, name, reason }));
     };
     for name in rbac.team_names() {

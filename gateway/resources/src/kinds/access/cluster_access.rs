@@ -46,7 +46,8 @@ impl TypedKind for ClusterAccesses {
 
     /// Granting access to a cluster requires `bind` on that cluster.
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, ClusterAccess>) -> ApiResult<()> {
-        let (before, after) = (&change.old.spec, &change.new.spec);
+        let before = &change.old.spec;
+        let after = &change.new.spec;
         if before.clusters == after.clusters
             && before.local_cluster_access_template == after.local_cluster_access_template
         {

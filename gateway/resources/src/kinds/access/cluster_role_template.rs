@@ -49,7 +49,8 @@ impl TypedKind for ClusterRoleTemplates {
 
     /// Prevents escalation: without the `escalate` permission, a role may contain only permissions that the caller has.
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
-        let (name, spec) = (change.new.name(), &change.new.spec);
+        let name = change.new.name();
+        let spec = &change.new.spec;
         let escalates = authz.require("escalate", &CLUSTER_ROLE_TEMPLATES, None, "", Some(name));
         if authz.is_admin() || escalates.await.is_ok() {
             return Ok(());

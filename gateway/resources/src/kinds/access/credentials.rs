@@ -63,7 +63,8 @@ impl<'a> TenantRef<'a> {
     /// Fails unless the caller may use the tenant cluster. A scoped key cannot create keys, because they could outlive
     /// it.
     pub(crate) async fn authorize(&self, context: &Context, principal: &Principal) -> ApiResult<()> {
-        let (project, name) = (self.project, self.name);
+        let project = self.project;
+        let name = self.name;
         context
             .authorizer
             .authorize(principal, &["use"], &Target::Tenant { project, name })
@@ -165,11 +166,10 @@ fn parse_kubeconfig_spec(tenant: &TenantRef<'_>, address: &str, spec: &Kubeconfi
 
 /// Returns a kubeconfig that authenticates as the caller, for this tenant cluster only.
 pub(crate) async fn kubeconfig(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (tenant, caller) = (
-        TenantRef::new(&request.info.namespace, &request.info.name)?,
-        request.identity,
-    );
-    let (spec, address) = (request.spec()?, request_base_url(request.headers, request.uri)?);
+    let tenant = TenantRef::new(&request.info.namespace, &request.info.name)?;
+    let caller = request.identity;
+    let spec = request.spec()?;
+    let address = request_base_url(request.headers, request.uri)?;
     tenant.ensure_exists(context).await?;
     let (ttl, server) = parse_kubeconfig_spec(&tenant, &address, &spec)?;
     let key = tenant.create_key(context, caller, "kubeconfig", ttl, None).await?;
@@ -195,10 +195,8 @@ pub(crate) async fn kubeconfig(context: &Context, request: &SpecialRequest<'_>) 
 
 /// Returns an access key for a tenant cluster's own components, or the registration token of an external one.
 pub(crate) async fn instance_key(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (tenant, caller) = (
-        TenantRef::new(&request.info.namespace, &request.info.name)?,
-        request.identity,
-    );
+    let tenant = TenantRef::new(&request.info.namespace, &request.info.name)?;
+    let caller = request.identity;
     tenant.ensure_exists(context).await?;
     let mut key =
         crate::kinds::tenants::external_tenant::issue_token(context, &caller.principal, tenant.namespace, tenant.name)

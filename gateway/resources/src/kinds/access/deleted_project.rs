@@ -86,7 +86,8 @@ pub(crate) fn is_restore(info: &RequestInfo) -> bool {
 
 /// Handles an authorized request to restore a project.
 pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (backend, name) = (&context.backend, &request.info.name);
+    let backend = &context.backend;
+    let name = &request.info.name;
     AuthzContext::new(context, request.principal)
         .require("create", &PROJECTS, None, "", None)
         .await?;
@@ -125,20 +126,23 @@ pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> 
 /// Starts the retention of the tenant clusters that were deleted with a project again, so that there is time to restore
 /// those that fail.
 async fn renew_tenants(backend: &Backend, project: &DeletedProject) -> ApiResult<Vec<RestoredTenant>> {
-    let (name, now) = (&project.metadata.name, backend.clock.wall());
+    let name = &project.metadata.name;
+    let now = backend.clock.wall();
     let period = project
         .spec
         .expires
         .since(project.metadata.creation_timestamp.unwrap_or(now));
     let uptime_seconds = deleted_virtual_cluster::uptime_seconds(backend).await?;
 
-    let (namespace, mut tenants) = (project_namespace(name), Vec::new());
+    let namespace = project_namespace(name);
+    let mut tenants = Vec::new();
     let records = backend.objects.api::<DeletedVirtualCluster>().within(&namespace);
     for mut record in records.select(|record| record.spec.with_project).await? {
         record.spec.expires = Some(now.plus(period));
         record.spec.expires_uptime_seconds = uptime_seconds.saturating_add(period.as_secs());
         backend.objects.commit(vec![record.update()?]).await?;
-        let (id, name) = (record.key.name, record.object.spec.name);
+        let id = record.key.name;
+        let name = record.object.spec.name;
         tenants.push(RestoredTenant { id, name, error: None });
     }
     Ok(tenants)

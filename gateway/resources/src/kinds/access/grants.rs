@@ -38,7 +38,8 @@ pub(crate) fn prepare_owner(
 /// access list.
 pub(crate) async fn admit_grants(authz: AuthzContext<'_>, kind: &KindName, written: Written<'_>) -> ApiResult<()> {
     let Written { old, new } = written;
-    let (namespace, subresource) = (meta_str(new, "namespace"), Some("access"));
+    let namespace = meta_str(new, "namespace");
+    let subresource = Some("access");
     if project_of_namespace(namespace).is_some() {
         admit_lasting_access(authz, kind, written).await?;
     }
@@ -62,7 +63,9 @@ pub(crate) async fn admit_grants(authz: AuthzContext<'_>, kind: &KindName, writt
 async fn admit_lasting_access(authz: AuthzContext<'_>, kind: &KindName, written: Written<'_>) -> ApiResult<()> {
     let Written { old, new } = written;
     let access = |object: &Value| ObjectAccess::from_spec(object::spec(object));
-    let (before, after, caller) = (old.map(access), access(new), &authz.principal.user);
+    let before = old.map(access);
+    let after = access(new);
+    let caller = &authz.principal.user;
     let names_caller = |access: &ObjectAccess| Subject::shared_with(access).contains(&Subject::User(caller.clone()));
     let changes_owner = before.as_ref().is_some_and(|before| before.owner != after.owner);
     let problem = if after.owner.user == *caller {
@@ -115,7 +118,8 @@ pub(crate) async fn suspension_warning(
         .inspect_err(|error| tracing::warn!(namespace, %error, "cannot list the machines that may be suspended"))
         .ok()?;
     let (first, others) = claims.split_first()?;
-    let (machine, user) = (first.name(), grantor(first)?.name().to_owned());
+    let machine = first.name();
+    let user = grantor(first)?.name().to_owned();
     let others = match others.len() {
         0 => String::new(),
         count => format!("; the same applies to {count} more, which `hanse node list` shows"),

@@ -23,7 +23,8 @@ impl TypedKind for Identities {
         description: "Links an account at an identity provider to a user. Its name is derived from the issuer and \
             subject.",
         example: || {
-            let (issuer, subject) = ("https://id.example.com", "8f1");
+            let issuer = "https://id.example.com";
+            let subject = "8f1";
             json!({
                 "metadata": { "name": identity_name(issuer, subject) },
                 "spec": { "issuer": issuer, "subject": subject, "user": "ann" },

@@ -105,7 +105,8 @@ impl TypedKind for IdentityProviders {
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
-        let (name, issuer) = (new.name(), new.spec.issuer_url.as_str());
+        let name = new.name();
+        let issuer = new.spec.issuer_url.as_str();
         let reject =
             |field: &str, reason: String| Err(errors::invalid_field(&IDENTITY_PROVIDERS, name, field, &reason));
         let oidc = authz.context.oidc.as_ref();
@@ -117,7 +118,8 @@ impl TypedKind for IdentityProviders {
                 format!("already defined in the servers' configuration files, in [[oidc]] {id:?}"),
             );
         }
-        let (mut count, mut other) = (0, None);
+        let mut count = 0;
+        let mut other = None;
         let providers = authz.backend.objects.api::<IdentityProvider>();
         let scan = providers.scan(|found| {
             count += 1;

@@ -68,7 +68,8 @@ pub(crate) async fn of_project(context: &Context, request: &SpecialRequest<'_>) 
 
 /// Returns the owner and access list of a connected cluster, plus the members of every project that may use it.
 pub(crate) async fn of_cluster(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (name, projects) = (&request.info.name, context.api::<Project>());
+    let name = &request.info.name;
+    let projects = context.api::<Project>();
     let cluster = context.api::<Cluster>().get(name).await?;
     let mut members = Members::default();
     members.add_owner(cluster.spec.owner.as_ref());
@@ -134,7 +135,8 @@ fn named_subjects(kind: &KindName, written: Written<'_>) -> ApiResult<(BTreeSet<
         true => Subject::shared_with(&ObjectAccess::from_spec(object::spec(object))),
         false => Subject::shared_with(&ObjectAccess::from_non_cluster_spec(object::spec(object))),
     };
-    let (mut before, mut after) = (old.map(shared).unwrap_or_default(), shared(new));
+    let mut before = old.map(shared).unwrap_or_default();
+    let mut after = shared(new);
     if *kind == PROJECTS {
         let [old, new] = written.decode::<Project>()?;
         before = Subject::in_project(&old.spec);

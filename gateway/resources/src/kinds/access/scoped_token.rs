@@ -54,7 +54,8 @@ fn parse_spec(spec: &Value) -> ApiResult<(Scope, Duration)> {
 
 /// Creates a token for a caller who authenticated with an access key. It expires with that key at the latest.
 pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (backend, caller) = (&context.backend, request.identity);
+    let backend = &context.backend;
+    let caller = request.identity;
     let body = request.document(&strict::<ScopedTokenSpec>())?;
     let forbidden = |message: &str| Box::new(Status::new(Reason::Forbidden, message));
     if caller.impersonation.is_some() {
@@ -69,7 +70,8 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
     let uids = scope_uids(context, &caller.principal, SCOPED_TOKENS.kind, &scope).await?;
     let now = backend.clock.wall();
     let token = ScopedToken::derive(caller, scope.clone(), uids, now.plus(ttl)).ok_or_else(not_allowed)?;
-    let (expires, ttl) = (token.expires(), token.expires().since(now));
+    let expires = token.expires();
+    let ttl = token.expires().since(now);
     let sealed = seal(&backend.sealer, backend.rng.as_ref(), &token).ok_or_else(|| {
         tracing::error!("a token could not be sealed");
         Box::new(Status::new(Reason::InternalError, "the token could not be sealed"))

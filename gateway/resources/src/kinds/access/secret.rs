@@ -148,7 +148,8 @@ fn unbound_projects(secret: &mut ProjectSecret) -> Vec<&mut secret::GrantedProje
 }
 
 fn validate_secret(spec: &SecretSpec, max_projects: usize) -> Vec<Cause> {
-    let (mut errors, projects) = (secret::validate(spec), &spec.projects);
+    let mut errors = secret::validate(spec);
+    let projects = &spec.projects;
     if projects.len() > max_projects || projects.iter().any(|project| check_label(&project.name).is_err()) {
         errors.push(Cause::invalid(
             "spec.projects",

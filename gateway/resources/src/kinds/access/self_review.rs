@@ -42,7 +42,8 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
 /// Returns the gateway of the server with the lowest ID in each region. Users who cannot list servers need them for
 /// the contexts of their kubeconfig.
 async fn region_gateways(context: &Context) -> ApiResult<BTreeMap<String, String>> {
-    let (api, mut servers) = (context.api::<Server>().local(), Vec::new());
+    let api = context.api::<Server>().local();
+    let mut servers = Vec::new();
     api.scan(|server| {
         servers.extend(server.ok().map(|server| server.object.spec));
         Ok(())
@@ -63,7 +64,8 @@ async fn status(
     principal: &Principal,
 ) -> ApiResult<SelfStatus> {
     let rbac = context.authorizer.rbac().snapshot().await?;
-    let (team, kind) = (principal.user.strip_prefix(GROUP_TEAM_PREFIX), &identity.kind);
+    let team = principal.user.strip_prefix(GROUP_TEAM_PREFIX);
+    let kind = &identity.kind;
     let user = match team {
         Some(_) => None,
         None => Some(context.api::<User>().get(&principal.user).await?.object),

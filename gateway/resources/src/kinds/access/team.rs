@@ -69,7 +69,8 @@ impl TypedKind for Teams {
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Team>) -> ApiResult<()> {
         let Change { old, new, written } = change;
         let name = new.name();
-        let (before, after) = (&old.spec, &new.spec);
+        let before = &old.spec;
+        let after = &new.spec;
         let adds_members =
             !added(&before.users, &after.users).is_empty() || !added(&before.groups, &after.groups).is_empty();
         // A new team grants only its roles, which are checked below.

@@ -105,7 +105,8 @@ impl TypedKind for Users {
 
     /// Prevents escalation: callers may assign only groups that they belong to, and roles that they may bind.
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
-        let (before, after) = (&change.old.spec, &change.new.spec);
+        let before = &change.old.spec;
+        let after = &change.new.spec;
         let groups = added(&before.groups, &after.groups).into_iter();
         for group in groups.chain(added(&before.sso_groups, &after.sso_groups)) {
             if !authz.is_admin() && !authz.principal.is_in(group) {

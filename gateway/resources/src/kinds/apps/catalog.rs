@@ -76,7 +76,8 @@ impl TypedKind for Apps {
 /// `project` is limited to the secrets of that project.
 pub(super) async fn require_secrets(authz: AuthzContext<'_>, project: Option<&str>, chart: &AppChart) -> ApiResult<()> {
     for secret in Vec::from_iter(chart.secrets()) {
-        let (namespace, project) = (project_namespace(&secret.project), project.unwrap_or(&secret.project));
+        let namespace = project_namespace(&secret.project);
+        let project = project.unwrap_or(&secret.project);
         authz
             .require_reference(project, &secret_target(&namespace, &secret.name))
             .await?;

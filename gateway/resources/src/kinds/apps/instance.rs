@@ -136,7 +136,8 @@ fn require_editable(instance: &AppInstance) -> ApiResult<()> {
     if !instance.status.from_template {
         return Ok(());
     }
-    let (name, destination) = (&instance.metadata.name, instance.spec.destination.label());
+    let name = &instance.metadata.name;
+    let destination = instance.spec.destination.label();
     let message = format!("{name} comes from the definition of {destination}; change its charts or apps instead");
     Err(Box::new(Status::new(Reason::Forbidden, message)))
 }

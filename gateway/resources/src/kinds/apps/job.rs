@@ -99,7 +99,8 @@ async fn identity(context: &Context, instance: &AppInstance, target: &Target<'_>
     match (instance.status.from_template, target) {
         (true, Target::Space { .. }) => return Ok(space::identity(uid, TEMPLATE_USER, [CLUSTER_ADMIN])),
         (true, Target::Tenant { .. }) => {
-            let (user, groups) = (TEMPLATE_USER.to_owned(), vec![GROUP_TENANT_ADMINS.to_owned()]);
+            let user = TEMPLATE_USER.to_owned();
+            let groups = vec![GROUP_TENANT_ADMINS.to_owned()];
             return Ok(Principal {
                 user,
                 groups,
@@ -161,7 +162,9 @@ async fn content(context: &Context, instance: &AppInstance) -> Result<AppContent
 /// Returns the content of the release without credentials, or `None` if the app does not exist. It calls the template
 /// engine, so it belongs on a blocking thread.
 pub(super) fn render(instance: &AppInstance, app: Option<&App>) -> Result<Option<AppContent>, TemplateError> {
-    let (spec, status, owner) = (&instance.spec, &instance.status, instance.spec.owner());
+    let spec = &instance.spec;
+    let status = &instance.status;
+    let owner = instance.spec.owner();
     let definition = match (spec.template.as_deref(), app.zip(spec.template_ref.as_ref())) {
         (Some(definition), _) => definition,
         (None, Some((app, reference))) => hanse_template::app::select(&app.spec, &reference.version)?.1,

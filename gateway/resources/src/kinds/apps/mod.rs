@@ -26,7 +26,8 @@ fn project(instance: &AppInstance) -> &str {
 /// Returns the destination of `instance` as the target of an access decision.
 fn target(instance: &AppInstance) -> Option<Target<'_>> {
     let (kind, destination) = instance.spec.destination.get()?;
-    let (project, name) = (project(instance), destination.name.as_str());
+    let project = project(instance);
+    let name = destination.name.as_str();
     Some(match kind {
         DestinationKind::Tenant => Target::Tenant { project, name },
         DestinationKind::Space => Target::Space { project, name },

@@ -107,7 +107,8 @@ impl TypedKind for Drills {
 
 /// Fails unless the region of `new` exists, no other drill is running, and the other regions have a quorum.
 async fn admit_region_loss(context: &Context, new: &Drill) -> ApiResult<()> {
-    let (name, region) = (&new.metadata.name, &new.spec.region);
+    let name = &new.metadata.name;
+    let region = &new.spec.region;
     let regions = context.backend.objects.api::<Region>().select(|_| true).await?;
     if !regions.iter().any(|known| known.metadata.name == *region) {
         let known: Vec<&str> = regions.iter().map(|known| known.metadata.name.as_str()).collect();

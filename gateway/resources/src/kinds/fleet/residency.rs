@@ -18,7 +18,8 @@ fn allows(project: &Project, group: &StoreGroup, servers: &[Stored<Server>]) -> 
 /// Admits a change of `spec.residency`. Unlike the other fields, no role or access list can delegate it.
 pub(in crate::kinds) async fn admit_project(authz: AuthzContext<'_>, change: &Change<'_, Project>) -> ApiResult<()> {
     let Change { old, new, written } = *change;
-    let (objects, residency) = (&authz.backend.objects, &new.spec.residency);
+    let objects = &authz.backend.objects;
+    let residency = &new.spec.residency;
     let is_repair = written.is_update() && is_stand_in(&old.metadata);
     if old.spec.residency == *residency && !is_repair {
         return Ok(());

@@ -77,7 +77,8 @@ impl TypedKind for Servers {
     ];
 
     async fn custom_delete(context: &Context, object: &Server) -> ApiResult<bool> {
-        let (name, id) = (object.name(), object.spec.id);
+        let name = object.name();
+        let id = object.spec.id;
         context.backend.objects.record_start().await?;
         let removed = context.cluster_status.remove(&context.backend.objects, name, id).await;
         removed

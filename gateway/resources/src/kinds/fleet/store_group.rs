@@ -120,7 +120,8 @@ impl TypedKind for StoreGroups {
             };
             let found = backend.objects.api_of(&kind).select(is_first).await?;
             if let Some(first) = found.first() {
-                let (namespace, name) = (first.namespace(), first.name());
+                let namespace = first.namespace();
+                let name = first.name();
                 let project = hanse_api::name::project_of_namespace(namespace).unwrap_or(namespace);
                 let problem = format!("still has {noun} ({count}, such as {project}/{name}); {remedy}");
                 return Err(conflict(group, &problem));
@@ -172,7 +173,9 @@ fn conflict(group: &StoreGroup, problem: &str) -> Box<Status> {
 
 /// Returns the field and the problem if the change from `old` to `new` does not fit the live `servers`.
 fn server_problem(old: &StoreGroup, new: &StoreGroup, servers: &[Server]) -> Option<(&'static str, String)> {
-    let (spec, region, is_new) = (&new.spec, &new.spec.region, old.name().is_empty());
+    let spec = &new.spec;
+    let region = &new.spec.region;
+    let is_new = old.name().is_empty();
     let region_of = |name: &str| {
         servers
             .iter()

@@ -43,7 +43,9 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
 }
 
 async fn write_off(backend: &Backend, region: &str) -> Result<i64, ObjectError> {
-    let (objects, now, mut ops) = (&backend.objects, backend.clock.wall(), Vec::new());
+    let objects = &backend.objects;
+    let now = backend.clock.wall();
+    let mut ops = Vec::new();
     let records = objects
         .api::<RegionalRegistry>()
         .select(|record| record.spec.region == region)

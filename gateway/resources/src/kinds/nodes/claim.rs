@@ -118,7 +118,8 @@ impl TypedKind for NodeClaims {
         bind_to_tenant(authz, new).await?;
         // The machine reveals the secret to the caller.
         if !new.spec.user_data_secret.is_empty() {
-            let (namespace, secret) = (new.namespace(), Some(new.spec.user_data_secret.as_str()));
+            let namespace = new.namespace();
+            let secret = Some(new.spec.user_data_secret.as_str());
             authz.require("get", &PROJECT_SECRETS, None, namespace, secret).await?;
         }
         authorize_outside_pools(authz, new).await
@@ -215,7 +216,8 @@ async fn authorize_outside_pools(authz: AuthzContext<'_>, claim: &NodeClaim) -> 
 pub(super) async fn bind_to_tenant(authz: AuthzContext<'_>, claim: &mut NodeClaim) -> ApiResult<()> {
     // This comes first, so that errors do not reveal which tenant clusters exist.
     authorize(authz, "create", claim).await?;
-    let (backend, name) = (authz.backend, claim.spec.v_cluster_ref.as_str());
+    let backend = authz.backend;
+    let name = claim.spec.v_cluster_ref.as_str();
     if name.is_empty() {
         return Ok(());
     }
@@ -257,7 +259,8 @@ pub(super) async fn bind_to_tenant(authz: AuthzContext<'_>, claim: &mut NodeClai
 
 /// Checks that the project may use a type of the claim's provider. Returns the precondition that it is unchanged.
 async fn admit_provider(backend: &Backend, claim: &NodeClaim, project: &Project) -> ApiResult<Op> {
-    let (name, wanted) = (&claim.spec.provider_ref, &claim.spec.type_ref);
+    let name = &claim.spec.provider_ref;
+    let wanted = &claim.spec.type_ref;
     let found = find(backend.objects.api::<NodeProvider>(), name).await?;
     let Some(provider) = found.filter(|provider| provider.metadata.deletion_timestamp.is_none()) else {
         return Err(errors::invalid_field(

@@ -83,7 +83,8 @@ impl TypedKind for NodeProviders {
         object: &NodeProvider,
     ) -> ApiResult<DeletePlan> {
         let name = object.name();
-        let (heartbeats, now) = (backend.objects.api::<RegistryHeartbeat>(), backend.clock.wall());
+        let heartbeats = backend.objects.api::<RegistryHeartbeat>();
+        let now = backend.clock.wall();
         if let Some(silent) = heartbeats
             .select(|one| one.spec.cut_off_since(now).is_some())
             .await?

@@ -38,7 +38,8 @@ const MAX_TTL_SECONDS: i64 = 24 * 3600;
 
 /// Handles an authorized request for a token.
 pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (info, backend) = (request.info, &context.backend);
+    let info = request.info;
+    let backend = &context.backend;
     let authz = AuthzContext::new(context, request.principal);
     TenantRef::new(&info.namespace, &info.name)?
         .authorize(context, request.principal)

@@ -52,7 +52,8 @@ pub(crate) async fn log(backend: &Backend, info: &RequestInfo) -> ApiResult<Resp
     }
     let is_claim = info.resource == NODE_CLAIMS.plural;
     let kind = if is_claim { &NODE_CLAIMS } else { &NODE_ENVIRONMENTS };
-    let (objects, namespace) = (&backend.objects, &info.namespace);
+    let objects = &backend.objects;
+    let namespace = &info.namespace;
     let owner: Stored<Object<Value, Value>> = objects.api_of(kind).within(namespace).get(&info.name).await?;
     let log = find(objects.api::<NodeLog>().within(namespace), &owner.metadata.uid).await?;
     let text = log.map(|log| log.spec.text()).unwrap_or_default();
@@ -65,7 +66,8 @@ pub(crate) async fn log(backend: &Backend, info: &RequestInfo) -> ApiResult<Resp
 
 /// Returns the node types and profiles that a project allows. This is how its members see them.
 pub(crate) async fn project_node_types(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (principal, name) = (request.principal, &request.info.name);
+    let principal = request.principal;
+    let name = &request.info.name;
     let project = context.api::<Project>().get(name).await?.object.spec;
     let is_allowed = |node_type: &NodeType| project.allows_node_type(node_type.name());
     let types = context.api().select(is_allowed).await?;
@@ -200,7 +202,8 @@ pub(in crate::kinds) async fn may_list(
     kind: &KindName,
     project: Option<&str>,
 ) -> bool {
-    let (roles, namespace) = (cache.for_object(project, None).await, project.map(project_namespace));
+    let roles = cache.for_object(project, None).await;
+    let namespace = project.map(project_namespace);
     let target = Target::Resource {
         group: kind.group,
         resource: kind.plural,

@@ -60,7 +60,8 @@ impl TypedKind for PriceLists {
 
 /// Handles `get` of a cost report, whose name is its grouping.
 pub(crate) async fn report(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (name, backend) = (request.info.name.as_str(), &context.backend);
+    let name = request.info.name.as_str();
+    let backend = &context.backend;
     let group_by: CostGrouping = hanse_api::json::decode(&name.into()).map_err(|_| {
         let message = format!("there is no cost report {name:?}; the reports are tenant, project and owner");
         Status::new(Reason::NotFound, message)

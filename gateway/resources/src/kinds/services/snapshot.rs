@@ -96,7 +96,8 @@ impl TypedKind for Snapshots {
         if old.is_some() || !rules::validate(None, new).is_empty() {
             return Ok(());
         }
-        let (namespace, name) = (new.namespace(), new.spec.tenant.as_str());
+        let namespace = new.namespace();
+        let name = new.spec.tenant.as_str();
         let reject = |field: &str, problem: &str| Err(errors::invalid_field(&SNAPSHOTS, new.name(), field, problem));
         let tenants = authz.backend.objects.api::<VirtualClusterInstance>().within(namespace);
         let Some(tenant) = find(tenants, name).await? else {
@@ -110,10 +111,8 @@ impl TypedKind for Snapshots {
         if let Some(reason) = rules::blocker(&tenant) {
             return reject("spec.tenant", &format!("cannot take a snapshot of {name:?}: {reason}"));
         }
-        let (owner, problem) = (
-            rules::owner_of(&tenant),
-            "it differs from the tenant cluster's; omit it",
-        );
+        let owner = rules::owner_of(&tenant);
+        let problem = "it differs from the tenant cluster's; omit it";
         if !new.spec.tenant_uid.is_empty() && new.spec.tenant_uid != tenant.metadata.uid {
             return reject("spec.tenantUID", problem);
         }
@@ -177,7 +176,8 @@ impl TypedKind for Snapshots {
         };
         require_control(authz, object).await?;
         // If a restore starts after this check, the controller keeps the file until it has ended.
-        let (namespace, name) = (object.namespace(), object.name());
+        let namespace = object.namespace();
+        let name = object.name();
         let tenants = backend.objects.api::<VirtualClusterInstance>().within(namespace);
         let users = tenants.select(|tenant| rules::is_used_by(tenant, name)).await?;
         if !users.is_empty() {
@@ -196,7 +196,8 @@ fn set_metadata(snapshot: &mut Snapshot) {
 
 /// Fails with 403 unless the caller has full control of a snapshot's tenant cluster, which may have been deleted.
 pub(crate) async fn require_control(authz: AuthzContext<'_>, snapshot: &Snapshot) -> ApiResult<()> {
-    let (namespace, spec) = (snapshot.namespace(), &snapshot.spec);
+    let namespace = snapshot.namespace();
+    let spec = &snapshot.spec;
     let tenants = authz.backend.objects.api::<VirtualClusterInstance>().within(namespace);
     match find(tenants, &spec.tenant).await {
         Ok(Some(tenant)) if tenant.metadata.uid == spec.tenant_uid => require_tenant_control(authz, &tenant).await,
@@ -216,7 +217,8 @@ pub(crate) async fn require_tenant_control(authz: AuthzContext<'_>, tenant: &Vir
 }
 
 async fn require_control_of(authz: AuthzContext<'_>, namespace: &str, name: &str, tenant: &Value) -> ApiResult<()> {
-    let (principal, project) = (authz.principal, project_of_namespace(namespace).unwrap_or_default());
+    let principal = authz.principal;
+    let project = project_of_namespace(namespace).unwrap_or_default();
     let roles = Box::pin(authz.roles_for(project, tenant)).await;
     let api = Target::Tenant { project, name };
     let object = Target::Resource {
@@ -255,7 +257,8 @@ pub(crate) async fn admit_settings(
     if before == after {
         return Ok(());
     }
-    let (namespace, has_template) = (new.namespace(), template_name(new).is_some());
+    let namespace = new.namespace();
+    let has_template = template_name(new).is_some();
     // One template serves tenant clusters of all runtimes, so there the condition reports this.
     if let Some(reason) = rules::unsupported_reason(new).filter(|_| !has_template && after.schedule.is_some()) {
         return Err(errors::invalid_field(

@@ -66,7 +66,8 @@ pub(crate) fn handles(info: &RequestInfo) -> bool {
 
 /// Handles an authorized request for either subresource.
 pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (info, principal) = (request.info, request.principal);
+    let info = request.info;
+    let principal = request.principal;
     // A null is rejected here, because the absence of `into` or `snapshot` replaces data.
     let sent = request.flat_document::<RestoreRequest>()?;
     let sent = hanse_api::json::decode(&sent).map_err(|error| Status::new(Reason::BadRequest, error.to_string()))?;
@@ -115,7 +116,8 @@ impl Call<'_> {
 
     /// Admits the request. Returns the new restore, and the operations that start it.
     async fn prepare(&self) -> ApiResult<(RestoreStatus, Vec<Op>)> {
-        let (backend, info) = (&self.context.backend, self.info);
+        let backend = &self.context.backend;
+        let info = self.info;
         let authz = AuthzContext::new(self.context, self.principal);
         if !self.sent.id.is_empty() {
             return Err(self.invalid("id", "only the response has it; omit it"));
@@ -202,7 +204,8 @@ impl Call<'_> {
 
     /// Returns a restore of `snapshot` into a tenant cluster with this Kubernetes `version`.
     fn new_restore(&self, snapshot: &Snapshot, version: &str) -> ApiResult<RestoreStatus> {
-        let (backend, written) = (&self.context.backend, &snapshot.status.kubernetes_version);
+        let backend = &self.context.backend;
+        let written = &snapshot.status.kubernetes_version;
         check_version(written, version).map_err(|problem| self.invalid("snapshot", &problem.0))?;
         let mut restore = RestoreStatus {
             id: backend.rng.uuid(),
@@ -220,8 +223,12 @@ impl Call<'_> {
     /// Admits a clone like any new tenant cluster. It has the definition that the snapshot recorded, or else that of
     /// the `current` tenant cluster.
     async fn prepare_clone(&self, snapshot: &Stored<Snapshot>, current: &Value) -> ApiResult<(RestoreStatus, Vec<Op>)> {
-        let (context, principal, kind) = (self.context, self.principal, served::<VirtualClusterInstances>());
-        let (namespace, name, source) = (&self.info.namespace, &self.sent.into, &snapshot.status);
+        let context = self.context;
+        let principal = self.principal;
+        let kind = served::<VirtualClusterInstances>();
+        let namespace = &self.info.namespace;
+        let name = &self.sent.into;
+        let source = &snapshot.status;
         AuthzContext::new(context, principal)
             .require("create", TENANTS, None, namespace, None)
             .await?;
@@ -246,7 +253,8 @@ impl Call<'_> {
         let version = edit(&mut tenant, |clone| pin_version(clone, snapshot))?;
         let causes = [object::validate_metadata(&tenant), kind.validate(None, &tenant)].concat();
         errors::require_valid(TENANTS, name, causes)?;
-        let (user, user_agent) = (principal.user.as_str(), "");
+        let user = principal.user.as_str();
+        let user_agent = "";
         kind.apply_commands(None, &mut tenant, WriteInfo { user, user_agent, now })?;
         let mut restore = self.new_restore(snapshot, &version)?;
         restore.cloned_from.clone_from(&snapshot.spec.tenant);

@@ -78,7 +78,8 @@ impl TypedKind for Webhooks {
     }
 
     fn validate(_old: Option<&Webhook>, new: &Webhook) -> Vec<Cause> {
-        let (mut errors, ca) = (webhook::validate(new), &new.spec.ca_certificates);
+        let mut errors = webhook::validate(new);
+        let ca = &new.spec.ca_certificates;
         if !ca.is_empty() && tls_config(&Trust::Pinned(ca.clone())).is_err() {
             errors.push(Cause::invalid(
                 "spec.caCertificates",

@@ -111,7 +111,8 @@ struct RestoreSpec {
 
 /// Handles an authorized request to restore a tenant cluster.
 pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (info, RestoreSpec { name }) = (request.info, request.spec()?);
+    let info = request.info;
+    let RestoreSpec { name } = request.spec()?;
     let name = undelete(context, request.principal, &info.namespace, &info.name, &name).await?;
     Ok(request.response("VirtualClusterRestore", json!({ "spec": RestoreSpec { name } })))
 }
@@ -137,7 +138,8 @@ async fn try_undelete(
     id: &str,
     name: &str,
 ) -> Result<String, ObjectError> {
-    let (backend, objects) = (&context.backend, &context.backend.objects);
+    let backend = &context.backend;
+    let objects = &context.backend.objects;
     let key = |kind: &KindName, name: &str| ObjectKey::new(kind, namespace, name);
     let record = objects.api::<DeletedVirtualCluster>().within(namespace).get(id).await?;
     let store = objects.api_of(&RETAINED_STORES).within(namespace).get_opt(id).await?;
@@ -162,7 +164,8 @@ async fn try_undelete(
     let tenant = encode_over(&record.spec.instance, &tenant).map_err(unreadable)?;
     Hooks::admit_change(context, kind, principal, None, &tenant).await?;
     let guards = Hooks::admit_create(context, kind, &tenant).await?;
-    let (tenant_key, store_key) = (key(TENANTS, name), key(&TENANT_STORES, name));
+    let tenant_key = key(TENANTS, name);
+    let store_key = key(&TENANT_STORES, name);
     for key in [&tenant_key, &store_key] {
         if backend.objects.get(key).await?.is_some() {
             let mut status = Status::already_exists(TENANTS.group, TENANTS.plural, name);
@@ -196,7 +199,8 @@ pub(crate) async fn has_passed(backend: &Backend, expiry: Expiry) -> ApiResult<b
 
 /// Fails unless the record is still valid and its tenant cluster's object is gone.
 async fn check_record(backend: &Backend, record: &DeletedVirtualCluster, namespace: &str) -> ApiResult<()> {
-    let (spec, project) = (&record.spec, project_of_namespace(namespace).unwrap_or_default());
+    let spec = &record.spec;
+    let project = project_of_namespace(namespace).unwrap_or_default();
     let project = backend.objects.api::<Project>().get(project).await?;
     let has_expired = match spec.expires {
         Some(time) => {

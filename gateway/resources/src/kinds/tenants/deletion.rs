@@ -33,7 +33,8 @@ pub(crate) async fn admit_auto_deletion(
     else {
         return Ok(());
     };
-    let (before, after) = (TenantConfig::of(old), TenantConfig::of(new));
+    let before = TenantConfig::of(old);
+    let after = TenantConfig::of(new);
     if !auto::hastens_deletion(&old.metadata, &before, &new.metadata, &after) {
         return Ok(());
     }
@@ -66,7 +67,8 @@ pub(crate) async fn undelete_notice(backend: &Backend, vci: &VirtualClusterInsta
     let project = project_of_namespace(vci.namespace()).unwrap_or_default();
     let values = limits::load(&backend.objects, &PROJECTS, project).await;
     let seconds = values?.get(&UNDELETE_SECONDS);
-    let (name, until) = (vci.name(), backend.clock.wall().plus(Duration::from_secs(seconds)));
+    let name = vci.name();
+    let until = backend.clock.wall().plus(Duration::from_secs(seconds));
     let notice =
         format!("its API objects are kept until {until}; restore it with `hanse undelete {name} --project {project}`");
     Ok((seconds > 0).then_some(notice))

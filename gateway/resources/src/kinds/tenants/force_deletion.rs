@@ -19,13 +19,15 @@ pub(crate) const SUBRESOURCE: &str = "forcedeletion";
 
 /// Deletes a tenant cluster by force. It may already be terminating.
 pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (namespace, name) = (&request.info.namespace, &request.info.name);
+    let namespace = &request.info.namespace;
+    let name = &request.info.name;
     let object_ref = ObjectRef {
         kind: served::<VirtualClusterInstances>(),
         namespace,
         name,
     };
-    let (server, options) = (api_server(context), DeleteOptions::default());
+    let server = api_server(context);
+    let options = DeleteOptions::default();
     let stores = context.api::<TenantStore>().within(namespace);
     retry_on_conflict(|| async {
         let (_, mut ops) = delete::prepare(&server, object_ref, &options, Some(request.principal)).await?;

@@ -41,7 +41,8 @@ pub(crate) async fn admit_release(
         }
         errors
     };
-    let (existing, mut errors) = (errors_of(old), errors_of(new));
+    let existing = errors_of(old);
+    let mut errors = errors_of(new);
     errors.retain(|error| !existing.contains(error));
     errors::require_valid(&VIRTUAL_CLUSTER_INSTANCES, new.name(), errors)
 }

@@ -25,7 +25,8 @@ pub(crate) async fn admit_version(
     old: &VirtualClusterInstance,
     new: &VirtualClusterInstance,
 ) -> ApiResult<()> {
-    let (before, after) = (TenantConfig::of(old), TenantConfig::of(new));
+    let before = TenantConfig::of(old);
+    let after = TenantConfig::of(new);
     let setting = new.spec.settings.kubernetes_version.as_deref();
     let is_unchanged = setting == old.spec.settings.kubernetes_version.as_deref()
         && after.kubernetes_version == before.kubernetes_version;

@@ -20,7 +20,8 @@ pub(crate) fn apply_commands(
     new: &mut VirtualClusterInstance,
     write: WriteInfo<'_>,
 ) -> Vec<Cause> {
-    let (WriteInfo { user, user_agent, now }, none) = (write, StringMap::new());
+    let WriteInfo { user, user_agent, now } = write;
+    let none = StringMap::new();
     let before = old.map_or(&none, |old| &old.metadata.annotations);
     let errors = sleep::validate_annotations(before, new, || TenantConfig::of(new).sleep);
     if errors.is_empty() {

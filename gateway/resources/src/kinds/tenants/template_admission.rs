@@ -45,7 +45,8 @@ pub(crate) async fn admit(
     new: &mut VirtualClusterInstance,
     validate: fn(Option<&VirtualClusterInstance>, &VirtualClusterInstance) -> Vec<Cause>,
 ) -> ApiResult<()> {
-    let (kind, empty) = (InstanceKind::of(new), Box::<VirtualClusterInstance>::default());
+    let kind = InstanceKind::of(new);
+    let empty = Box::<VirtualClusterInstance>::default();
     let code = new.metadata.annotations.remove(ANNOTATION_CONFIRM).unwrap_or_default();
     let check_valid = |instance: &VirtualClusterInstance| {
         let mut causes = object::validate_metadata(&json!({ "metadata": instance.metadata }));
@@ -223,7 +224,8 @@ impl Admission<'_> {
 
     /// Rejects fields that contradict each other.
     fn check_fields(&self) -> ApiResult<()> {
-        let (spec, has_template) = (&self.tenant.spec, template_name(&self.tenant).is_some());
+        let spec = &self.tenant.spec;
+        let has_template = template_name(&self.tenant).is_some();
         let mut errors = Vec::new();
         if has_template && inline(&self.tenant).is_some() {
             let message = "Forbidden: may not be set together with spec.templateRef";
@@ -251,7 +253,8 @@ impl Admission<'_> {
         let cluster = find(clusters, &self.tenant.spec.cluster_ref.cluster).await?;
         let mut hosts = Vec::new();
         if self.tenant.spec.cluster_ref.cluster.is_empty() && template.spec.definitions().any(trial::reads_host) {
-            let (project, clusters) = (self.project().await?, self.authz.backend.objects.api::<Cluster>());
+            let project = self.project().await?;
+            let clusters = self.authz.backend.objects.api::<Cluster>();
             let allowed = clusters.select(|host| project.spec.allows_cluster(host.name())).await?;
             hosts.extend(allowed.into_iter().map(|host| host.object));
         }
@@ -293,7 +296,8 @@ impl Admission<'_> {
 
     /// Returns the template. The allow-list comes first, so that members cannot probe for other templates.
     async fn allowed_template(&self) -> ApiResult<Stored<VirtualClusterTemplate>> {
-        let (name, project) = (template_name(&self.tenant).unwrap_or_default(), self.project().await?);
+        let name = template_name(&self.tenant).unwrap_or_default();
+        let project = self.project().await?;
         let command = match self.kind() {
             InstanceKind::Tenant => "hanse template list",
             InstanceKind::Space => "hanse space templates",
@@ -315,8 +319,10 @@ impl Admission<'_> {
 
     /// Checks the secrets in the rendered definition against the caller, whose parameters may have chosen them.
     async fn check_charts(&self) -> ApiResult<()> {
-        let (authz, project) = (self.authz, project_of_namespace(self.tenant.namespace()));
-        let (old, new) = (definition(self.before), definition(&self.tenant));
+        let authz = self.authz;
+        let project = project_of_namespace(self.tenant.namespace());
+        let old = definition(self.before);
+        let new = definition(&self.tenant);
         Box::pin(admit_charts(authz, project.unwrap_or_default(), old, new)).await
     }
 
@@ -324,14 +330,16 @@ impl Admission<'_> {
     async fn check_roles(&self, is_redefined: bool) -> ApiResult<()> {
         let access = &definition(&self.tenant).access;
         if is_redefined && !self.is_create && changes_grants(definition(self.before), definition(&self.tenant)) {
-            let (namespace, name) = (self.tenant.namespace(), Some(self.tenant.name()));
+            let namespace = self.tenant.namespace();
+            let name = Some(self.tenant.name());
             self.authz
                 .require("update", self.names(), Some("access"), namespace, name)
                 .await?;
         }
         let roles =
             |vci: &VirtualClusterInstance| ObjectAccess::default().with_roles(&vci.spec.extra_access_rules, access);
-        let (before, after) = (roles(self.before), roles(&self.tenant));
+        let before = roles(self.before);
+        let after = roles(&self.tenant);
         let Some(role) = after.added_role_above_default(&before) else {
             return Ok(());
         };
@@ -430,7 +438,8 @@ impl Admission<'_> {
             namespace: Some(self.tenant.namespace()),
             name: None,
         };
-        let (authorizer, action) = (self.authz.authorizer, Action { verb: "create" });
+        let authorizer = self.authz.authorizer;
+        let action = Action { verb: "create" };
         !authorizer
             .decision(self.authz.principal, &action, &target)
             .await

@@ -63,7 +63,8 @@ impl TypedKind for KubernetesVersions {
         _authz: Option<AuthzContext<'_>>,
         entry: &KubernetesVersion,
     ) -> ApiResult<DeletePlan> {
-        let (name, mut count) = (entry.name(), 0_usize);
+        let name = entry.name();
+        let mut count = 0_usize;
         let is_first_user = |tenant: &VirtualClusterInstance| {
             let is_target = tenant.status.target_kubernetes_version == name;
             let uses = version_in_use(tenant).is_some_and(|version| is_target || version.to_string() == name);
@@ -129,7 +130,8 @@ mod tests {
 
     #[test]
     fn deleted_tenant_needs_its_version_until_it_is_purged() {
-        let (mut tenant, now) = (VirtualClusterInstance::default(), Timestamp::default());
+        let mut tenant = VirtualClusterInstance::default();
+        let now = Timestamp::default();
         tenant.status.kubernetes_version = "v1.34.3".into();
         let mut record = retention::record(&tenant, &Value::Null, "", now, Duration::ZERO);
         assert!(needs_version(&record, "1.34.3") && !needs_version(&record, "1.34.4"));

@@ -226,10 +226,8 @@ impl TypedKind for VirtualClusterInstances {
         }
         let mut roles = RoleCache::new(&context.authorizer, caller.principal);
         for object in objects {
-            let (name, namespace) = (
-                object::name(object).to_owned(),
-                object::meta_str(object, "namespace").to_owned(),
-            );
+            let name = object::name(object).to_owned();
+            let namespace = object::meta_str(object, "namespace").to_owned();
             let project = project_of_namespace(&namespace).unwrap_or_default();
             let roles = roles.for_object(Some(project), Some(&*object)).await;
             let allows = |verb, target: &Target<'_>| decide(caller.principal, &Action { verb }, target, &roles).allowed;
@@ -267,7 +265,8 @@ async fn add_host_name_condition(context: &Context, project: &str, tenant: &mut 
     if tenant["status"]["directURL"].as_str().is_none_or(str::is_empty) {
         return;
     }
-    let (name, access) = (object::name(tenant), ObjectAccess::from_object(tenant));
+    let name = object::name(tenant);
+    let access = ObjectAccess::from_object(tenant);
     let message = context.authorizer.host_name_suspension(project, name, &access).await;
     if let Some((message, conditions)) = message.zip(tenant["status"]["conditions"].as_array_mut()) {
         let mut condition = Condition::no(HOST_NAME_OPEN, "FormerUser", message);

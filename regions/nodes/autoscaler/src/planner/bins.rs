@@ -130,7 +130,8 @@ impl Planner<'_> {
     /// Returns the bin of a claim, as its type promises or as its node reports.
     pub(super) fn bin_of(&self, index: usize, is_expected: bool) -> Option<Bin> {
         let member = &self.members[index];
-        let (claim, is_initialized) = (member.claim, member.initialized_at.is_some());
+        let claim = member.claim;
+        let is_initialized = member.initialized_at.is_some();
         let is_cordoned = is_initialized && member.node.is_some_and(|node| node.unschedulable);
         // A user's claim that failed has released its machine, but is not deleted.
         if member.is_leaving
@@ -174,7 +175,8 @@ impl Planner<'_> {
 
     pub(super) fn place(&mut self, placements: &[Placement]) {
         for placement in placements {
-            let (bin, (shape, count)) = (&mut self.bins[placement.bin], placement.pods);
+            let bin = &mut self.bins[placement.bin];
+            let (shape, count) = placement.pods;
             bin.space.take(&self.shapes.all[shape], count);
             self.topology.add_pods(&bin.site, placement.pods);
             let placed = bin.placed.entry(shape).or_default();

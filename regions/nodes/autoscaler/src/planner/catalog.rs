@@ -231,7 +231,8 @@ fn offering<'a>(
         created_from: current_aspects(input, pool, &machine.node_type),
         ..NodeClaimStatus::default()
     };
-    let (mut labels, taints) = (node_labels(&spec, &status, profile), node_taints(&spec, profile));
+    let mut labels = node_labels(&spec, &status, profile);
+    let taints = node_taints(&spec, profile);
     // The name is not known yet, and no pod can select it.
     labels.insert(HOSTNAME.to_owned(), String::new());
     let (space, daemons) = shapes.new_space(&machine.allocatable, &labels, &taints);
@@ -250,7 +251,8 @@ fn offering<'a>(
 }
 
 fn pool_problem(input: &Input<'_>, pool: &Pool, backoffs: &Backoffs) -> Option<Blocker> {
-    let (name, profile) = (&pool.name, profile_name(input, pool));
+    let name = &pool.name;
+    let profile = profile_name(input, pool);
     if !profile.is_empty() && !input.project.spec.allows_node_profile(profile) {
         let message = format!(
             "the project may not use node profile {profile} of pool {name}; choose another profile, or ask an \
@@ -269,7 +271,8 @@ fn pool_problem(input: &Input<'_>, pool: &Pool, backoffs: &Backoffs) -> Option<B
 }
 
 fn no_types(input: &Input<'_>, pool: &Pool) -> Blocker {
-    let (name, provider) = (&pool.name, &pool.provider);
+    let name = &pool.name;
+    let provider = &pool.provider;
     let types = Vec::from_iter(input.types.iter().filter(|t| t.spec.provider_ref == *provider));
     if types.is_empty() {
         let message = format!(
@@ -292,7 +295,8 @@ fn no_types(input: &Input<'_>, pool: &Pool) -> Blocker {
 }
 
 fn pool_limits(pool: &Pool, used: &BTreeMap<&str, Quantity>, machine: &Allocation) -> Vec<Limit> {
-    let (mut limits, amounts) = (Vec::new(), pool_amounts(machine));
+    let mut limits = Vec::new();
+    let amounts = pool_amounts(machine);
     for resource in pool.limits.keys() {
         let limit = amount(&pool.limits, resource);
         let left = limit.minus(used.get(resource.as_str()).copied().unwrap_or_default());

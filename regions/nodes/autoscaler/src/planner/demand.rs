@@ -72,7 +72,9 @@ impl<'a> Planner<'a> {
         pending.sort_by_key(|(shape, pods)| (Reverse(self.shapes.all[*shape].spec.priority), pods.since));
         let offerings = self.catalog.offerings.iter();
         let targets = self.bin_steps() + offerings.map(|offering| 1 + offering.taints.len()).sum::<usize>();
-        let (mut effort, mut demand, mut keys) = (Effort(MATCHING_STEPS), Demand::new(), BTreeSet::new());
+        let mut effort = Effort(MATCHING_STEPS);
+        let mut demand = Demand::new();
+        let mut keys = BTreeSet::new();
         for (index, pods) in pending {
             let shape = &self.shapes.all[index];
             let key = shape_key(shape.id, pods.count);
@@ -140,7 +142,8 @@ impl<'a> Planner<'a> {
                 {
                     continue;
                 }
-                let (shape, node) = (&self.shapes.all[index], &self.bins[bin]);
+                let shape = &self.shapes.all[index];
+                let node = &self.bins[bin];
                 let count = node.space.fits(shape, waiting.left.min(*count));
                 if count > 0 && shape.accepts(&node.labels, &node.taints) {
                     waiting.left -= count;
@@ -161,7 +164,8 @@ impl<'a> Planner<'a> {
         let pods: Vec<Pods> = open.map(|(shape, waiting)| (*shape, waiting.left)).collect();
         let by_priority = Vec::from_iter(pods.chunk_by(|a, b| spec(a.0).priority == spec(b.0).priority));
         let Some(lowest) = by_priority.last() else { return };
-        let (together, offerings) = (self.pack_pending(&pods, effort), self.catalog.dynamic());
+        let together = self.pack_pending(&pods, effort);
+        let offerings = self.catalog.dynamic();
         let is_limited = |&(shape, left): &Pods| {
             let is_exhausted = |offering: &&Offering<'_>| !together.headroom.permits(offering);
             left > 0
@@ -185,7 +189,8 @@ impl<'a> Planner<'a> {
     }
 
     fn claim_for_pending(&mut self, packing: &Packing, demand: &mut Demand<'a>, effort: &mut Effort) {
-        let (existing, offerings) = (self.bins.len(), self.catalog.dynamic());
+        let existing = self.bins.len();
+        let offerings = self.catalog.dynamic();
         self.claim_all(packing, None);
         // Pods that a limit has left without a node may fit beside the others.
         let new = Vec::from_iter(existing..self.bins.len());
@@ -252,7 +257,8 @@ impl<'a> Planner<'a> {
     /// Returns a blocker if the scheduler has long refused a node that the pods fit. Another node would not help. If
     /// the node is empty and was kept for them, they are paused, so that the next plan releases it.
     fn rejection(&mut self, shape: usize, pods: &PendingPods, bins: &[usize]) -> Option<Blocker> {
-        let (id, spec) = (self.shapes.all[shape].id, self.shapes.all[shape].spec);
+        let id = self.shapes.all[shape].id;
+        let spec = self.shapes.all[shape].spec;
         let members = Vec::from_iter(bins.iter().map(|bin| Some(self.members[self.bins[*bin].member?])));
         // A gang scheduler binds no pod until all nodes are ready. The gang's timeout covers that wait.
         if let Some(gang) = &spec.gang {

@@ -83,7 +83,8 @@ impl<'a> Planner<'a> {
 
     /// Returns true if a budget limits `reason` now. One whose schedule is invalid always does.
     fn applies(&self, budget: &Budget, reason: &str) -> bool {
-        let (now, duration) = (self.input.now, Duration::from_secs(budget.duration_seconds));
+        let now = self.input.now;
+        let duration = Duration::from_secs(budget.duration_seconds);
         let is_active = || last_occurrence(&budget.schedule, now).is_none_or(|start| now < start.plus(duration));
         let has_reason = budget.reasons.is_empty() || budget.reasons.iter().any(|r| r == reason);
         has_reason && (budget.schedule.is_empty() || is_active())

@@ -32,7 +32,9 @@ pub(super) fn current_aspects(input: &Input<'_>, pool: &Pool, node_type: &str) -
 /// It compares the version that was asked for, not the one that came. An image with an old kubelet would otherwise be
 /// replaced again and again.
 fn drift(input: &Input<'_>, member: &Member<'_>, current: &Labels) -> Option<String> {
-    let (pool, spec, status) = (member.pool?, &member.claim.spec, &member.claim.status);
+    let pool = member.pool?;
+    let spec = &member.claim.spec;
+    let status = &member.claim.status;
     let [own, wanted] =
         [&spec.properties, &pool.properties].map(|all| all.iter().filter(|(key, _)| affects_machine(key)));
     let fields = [
@@ -65,13 +67,11 @@ fn drift(input: &Input<'_>, member: &Member<'_>, current: &Labels) -> Option<Str
 /// Returns the entry of a node whose kubelet is older than the control plane, although it has not drifted.
 fn old_kubelet(member: &Member<'_>, running: &str) -> Option<OutdatedNode> {
     let kubelet = kubelet_of(member.claim).filter(|own| Some(*own) < Version::parse(running))?;
-    let (name, remedy) = (
-        member.name(),
-        match member.pool {
-            Some(_) => "its image may contain that kubelet; ask an administrator for a newer image, or else replace it",
-            None => "it is in no pool; upgrade the kubelet on the machine, or remove it",
-        },
-    );
+    let name = member.name();
+    let remedy = match member.pool {
+        Some(_) => "its image may contain that kubelet; ask an administrator for a newer image, or else replace it",
+        None => "it is in no pool; upgrade the kubelet on the machine, or remove it",
+    };
     Some(OutdatedNode {
         node: name.to_owned(),
         reason: "OldKubelet".to_owned(),
@@ -100,7 +100,8 @@ impl Planner<'_> {
                     })
                 });
             if let Some((reason, cause)) = found {
-                let (node, reason) = (member.name().to_owned(), reason.to_owned());
+                let node = member.name().to_owned();
+                let reason = reason.to_owned();
                 self.outdated.insert(
                     index,
                     OutdatedNode {
@@ -127,7 +128,8 @@ impl Planner<'_> {
     pub(super) fn rollout_status(&self) -> Rollout {
         let kubernetes_version = self.input.settings.get(KUBERNETES).cloned().unwrap_or_default();
         let replaced = BTreeSet::from_iter(self.outdated.values().map(|found| &found.node));
-        let (mut outdated, mut current) = (Vec::new(), 0);
+        let mut outdated = Vec::new();
+        let mut current = 0;
         for (index, member) in self.members.iter().enumerate() {
             match self.outdated.get(&index).cloned() {
                 Some(found) if member.is_leaving => {

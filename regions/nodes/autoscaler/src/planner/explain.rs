@@ -69,7 +69,8 @@ impl<'a> Planner<'a> {
             let most = offerings.iter().map(|o| self.shapes.free(&o.space, name)).max()?;
             let most = Quantity::from_millis(most);
             (need > most).then(|| {
-                let (need, most) = (format_amount(name, need), format_amount(name, most));
+                let need = format_amount(name, need);
+                let most = format_amount(name, most);
                 format!(
                     "the pod requests {need} of {}, but the matching node types have at most {most} beside their \
                      DaemonSets",

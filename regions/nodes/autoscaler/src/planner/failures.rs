@@ -50,7 +50,8 @@ impl<'a> Planner<'a> {
     /// Pauses the pools of claims that the claim controller deleted because they failed to launch or to join.
     pub(super) fn pause_failing_pools(&mut self) {
         for member in &self.members {
-            let (meta, status) = (&member.claim.metadata, &member.claim.status);
+            let meta = &member.claim.metadata;
+            let status = &member.claim.status;
             let (Some(pool), Some(release)) = (member.pool, &status.release) else {
                 continue;
             };
@@ -90,7 +91,8 @@ impl<'a> Planner<'a> {
             let rules = profile.map_or(&[][..], |profile| &profile.repair_rules);
             Some((index, first_fault(member, rules, self.input.now)?))
         }));
-        let (unhealthy, size) = (faults.len() + in_repair, staying.len() + in_repair);
+        let unhealthy = faults.len() + in_repair;
+        let size = staying.len() + in_repair;
         if !faults.is_empty() && unhealthy > (size * MAX_UNHEALTHY_PERCENT).div_ceil(100) {
             let message = format!(
                 "repair is paused, because {unhealthy} of {size} nodes are unhealthy, which is more than \
@@ -131,7 +133,8 @@ impl<'a> Planner<'a> {
 
 /// Returns when and how an unhealthy node is repaired, and its fault. The action is `Ignore` during a reboot.
 fn first_fault(member: &Member<'_>, rules: &[RepairRule], now: Timestamp) -> Option<(Timestamp, RepairAction, String)> {
-    let (initialized_at, status) = (member.initialized_at?, &member.claim.status);
+    let initialized_at = member.initialized_at?;
+    let status = &member.claim.status;
     if member.is_rebooting() {
         return Some(match status.power.failure.as_str() {
             "" => (now, RepairAction::Ignore, String::new()),

@@ -121,7 +121,8 @@ impl<'a> Planner<'a> {
     /// Releases the nodes of the gangs that have waited too long for the rest.
     pub(super) fn release_partial_gangs(&mut self, gangs: &Gangs<'a>) {
         for (name, gang) in gangs {
-            let (key, mut claims) = (gang_key(name), self.claims_of(name));
+            let key = gang_key(name);
+            let mut claims = self.claims_of(name);
             claims.retain(|index| self.serves_only(*index, name));
             let is_booked = gang.request != Some(RequestStage::Consuming) && self.has_booking(gang);
             if is_booked || gang.running >= u64::from(gang.spec.size) {
@@ -167,7 +168,8 @@ impl<'a> Planner<'a> {
         };
         let mut gangs = Vec::from_iter(gangs.values().filter_map(|gang| Some((priority(gang)?, gang))));
         gangs.sort_by_key(|(priority, gang)| (Reverse(*priority), gang.since));
-        let (mut effort, mut quota) = (Effort(GANG_STEPS), self.input.pod_quota.free.clone());
+        let mut effort = Effort(GANG_STEPS);
+        let mut quota = self.input.pod_quota.free.clone();
         for (priority, gang) in gangs {
             self.provision_others(demand, Some(priority), others);
             let waiting = gang
@@ -209,7 +211,9 @@ impl<'a> Planner<'a> {
     }
 
     fn gang_problem(&self, gang: &GangPods<'_>) -> Option<Blocker> {
-        let (name, size, pods) = (clip(&gang.spec.name), gang.spec.size, gang.pending + gang.running);
+        let name = clip(&gang.spec.name);
+        let size = gang.spec.size;
+        let pods = gang.pending + gang.running;
         if gang.is_inconsistent || name.is_empty() || name != gang.spec.name {
             let message = format!(
                 "gang {name} is invalid; give all of its pods a short {GANG_NAME}, and the same {GANG_SIZE} and \
@@ -231,7 +235,8 @@ impl<'a> Planner<'a> {
     /// Returns the domains that a gang may use: that of its claims or running pods, or else all.
     fn domains(&self, gang: &GangPods<'_>, usable: &Domain) -> BTreeMap<&str, Domain> {
         let key = &gang.spec.topology_key;
-        let (mut domains, anywhere) = (BTreeMap::<&str, Domain>::new(), key.is_empty().then_some(""));
+        let mut domains = BTreeMap::<&str, Domain>::new();
+        let anywhere = key.is_empty().then_some("");
         for &index in &usable.bins {
             if let Some(value) = self.bins[index].labels.get(key).map(String::as_str).or(anywhere) {
                 domains.entry(value).or_default().bins.push(index);
@@ -295,7 +300,8 @@ impl<'a> Planner<'a> {
     }
 
     fn explain_gang(&self, gang: &GangPods<'_>, pods: &[Pods], closest: Option<(Packing, Vec<usize>)>) -> Blocker {
-        let (name, key) = (&gang.spec.name, clip(&gang.spec.topology_key));
+        let name = &gang.spec.name;
+        let key = clip(&gang.spec.topology_key);
         let all = self.catalog.dynamic();
         if let Some(blocker) = pods.iter().find_map(|(shape, _)| self.suitable(*shape, &all).err()) {
             return blocker;

@@ -127,7 +127,8 @@ impl Layout<'_> {
 
     /// Returns the slots that suit the pods of an item, apart from their rules.
     pub(super) fn slots_for(&mut self, item: usize, effort: &mut Effort) -> Vec<usize> {
-        let (shape, is_related) = (&self.shapes.all[self.left[item].0], self.is_related(item));
+        let shape = &self.shapes.all[self.left[item].0];
+        let is_related = self.is_related(item);
         if self.left[item].1 == 0 || (is_related && !self.spend(effort, self.slots.len())) {
             return Vec::new();
         }
@@ -155,8 +156,10 @@ impl Layout<'_> {
 
     /// Places pods on one slot. Returns true if a rule stops it that further pods can satisfy.
     fn place_on(&mut self, item: usize, slot: usize, effort: &mut Effort) -> bool {
-        let (shape, rules) = (self.left[item].0, &self.topology.rules);
-        let (checks, counters) = (rules.of(shape).len(), rules.counted_by[shape].len());
+        let shape = self.left[item].0;
+        let rules = &self.topology.rules;
+        let checks = rules.of(shape).len();
+        let counters = rules.counted_by[shape].len();
         while self.left[item].1 > 0 {
             let most = if checks == 0 { self.left[item].1 } else { 1 };
             let count = self.slots[slot].space.fits(&self.shapes.all[shape], most);

@@ -158,7 +158,8 @@ impl<'p> Packer<'p> {
             if !catalog.headroom.permits(offering) {
                 continue;
             }
-            let (items, accepts) = (Vec::new(), vec![false; demand.len()]);
+            let items = Vec::new();
+            let accepts = vec![false; demand.len()];
             let mut candidate = Candidate {
                 index,
                 offering,
@@ -345,7 +346,8 @@ impl Subsets {
     /// Returns the position in the demand, the place value and the digit of each shape.
     fn digits(&self, subset: usize) -> impl Iterator<Item = (usize, usize, usize)> {
         self.all.iter().scan(1_usize, move |place, &(item, count)| {
-            let (current, base) = (*place, count as usize + 1);
+            let current = *place;
+            let base = count as usize + 1;
             *place *= base;
             Some((item, current, subset / current % base))
         })

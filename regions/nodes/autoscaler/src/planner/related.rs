@@ -61,7 +61,8 @@ impl<'p> Packer<'p> {
         headroom: &mut Headroom,
         effort: &mut Effort,
     ) {
-        let (shape, mut slots) = (layout.left[item].0, layout.slots_for(item, effort));
+        let shape = layout.left[item].0;
+        let mut slots = layout.slots_for(item, effort);
         layout.place(item, &mut slots, effort);
         let checks = 1 + layout.topology.rules.of(shape).len();
         while layout.left[item].1 > 0 && layout.spend(effort, checks * self.candidates.len()) {
@@ -116,7 +117,9 @@ impl<'p> Packer<'p> {
 
     /// Returns how many companions a node holds, because no later node can help them, and how well it meets the goal.
     fn score(&self, layout: &Layout<'_>, candidate: &Candidate<'_>, expected: &[Expected], goal: Goal) -> (u64, u64) {
-        let (mut space, mut companions, mut score) = (candidate.offering.space.clone(), 0, 0.0_f64);
+        let mut space = candidate.offering.space.clone();
+        let mut companions = 0;
+        let mut score = 0.0_f64;
         for pods in expected.iter().filter(|pods| candidate.accepts[pods.item]) {
             let shape = &self.shapes.all[layout.left[pods.item].0];
             let count = space.fits(shape, pods.count);
@@ -134,7 +137,8 @@ impl<'p> Packer<'p> {
     fn shrink(&self, layout: &mut Layout<'p>, headroom: &mut Headroom, effort: &mut Effort) {
         for slot in &mut layout.slots {
             let Origin::Offering(index) = slot.origin else { continue };
-            let (current, steps) = (&self.catalog.offerings[index], self.shapes.complexity(&slot.pods));
+            let current = &self.catalog.offerings[index];
+            let steps = self.shapes.complexity(&slot.pods);
             headroom.give_back(current);
             let cheaper = self.candidates.iter().take_while(|c| c.offering.cost < current.cost);
             let mut cheaper = cheaper.take_while(|c| effort.spend(steps * (1 + c.offering.taints.len())));

@@ -34,7 +34,8 @@ pub(super) enum Replacement {
 
 /// Returns the time until which an initialized node is waited for, if one of `drivers` has not registered on it.
 fn drivers_due(member: &Member<'_>, drivers: &BTreeSet<&String>) -> Option<Timestamp> {
-    let (node, initialized_at) = (member.node?, member.initialized_at?);
+    let node = member.node?;
+    let initialized_at = member.initialized_at?;
     let is_missing = drivers.iter().any(|name| !node.allocatable.contains_key(*name));
     is_missing.then(|| initialized_at.plus(DRIVER_STARTUP))
 }
@@ -127,7 +128,8 @@ impl<'a> Planner<'a> {
     /// Evicting one pod of a gang would stop it. The scheduler does not follow the plan, so a pod also stays if others
     /// could take a place that no new node can make up for.
     fn is_movable(&self, shape: usize) -> bool {
-        let (spec, rules) = (self.shapes.all[shape].spec, &self.topology.rules);
+        let spec = self.shapes.all[shape].spec;
+        let rules = &self.topology.rules;
         spec.gang.is_none()
             && spec.unsupported.is_empty()
             && rules.is_known(shape)
@@ -140,7 +142,8 @@ impl<'a> Planner<'a> {
     /// Returns a layout for moving the pods of a node to `targets`, or `None` if one of them must stay.
     pub(super) fn moving_layout(&self, index: usize, targets: &[usize], effort: &mut Effort) -> Option<Layout<'_>> {
         let node = self.members[index].node?;
-        let (pods, all) = (self.shapes.pods_of(node), self.shapes.all_pods_of(node));
+        let pods = self.shapes.pods_of(node);
+        let all = self.shapes.all_pods_of(node);
         let are_all_known = pods.len() == node.pods.values().filter(|count| **count > 0).count();
         if !are_all_known || !pods.iter().all(|(shape, _)| self.is_movable(*shape)) {
             return None;

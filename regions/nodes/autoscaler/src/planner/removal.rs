@@ -134,15 +134,14 @@ impl Planner<'_> {
 
     /// Shows in the status of its pool why a node stays.
     pub(super) fn note_kept(&mut self, index: usize, reason: &'static str) {
-        let (member, claim) = (self.members[index], self.members[index].claim);
+        let member = self.members[index];
+        let claim = self.members[index].claim;
         let constraint = member
             .node
             .map(|node| node.immovable.as_str())
             .filter(|cause| !cause.is_empty());
-        let (name, cause) = (
-            member.name(),
-            clip(member.obstacle().or(constraint).unwrap_or("its state is unknown")),
-        );
+        let name = member.name();
+        let cause = clip(member.obstacle().or(constraint).unwrap_or("its state is unknown"));
         let message =
             format!("node {name} stays, because {cause}; to remove it anyway, run `hanse node delete {name}`");
         self.notes

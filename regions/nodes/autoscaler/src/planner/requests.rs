@@ -163,10 +163,8 @@ impl<'a> Planner<'a> {
             .iter()
             .filter(|o| shape.accepts(&o.labels, &o.taints))
         {
-            let (nodes, most) = (
-                offering.pool.quantity.unwrap_or(0),
-                by_pool.entry(&offering.pool.name).or_default(),
-            );
+            let nodes = offering.pool.quantity.unwrap_or(0);
+            let most = by_pool.entry(&offering.pool.name).or_default();
             *most = offering.space.fits(shape, count).saturating_mul(nodes).max(*most);
         }
         // A node can have labels and resources that its type does not declare.
@@ -195,7 +193,8 @@ impl<'a> Planner<'a> {
 
     /// Returns true if a ready node cannot take the pods of the request of `shape` that its type promised to hold.
     pub(super) fn falls_short(&self, bin: usize, shape: usize) -> bool {
-        let (bin, gang) = (&self.bins[bin], &self.shapes.all[shape].spec.gang);
+        let bin = &self.bins[bin];
+        let gang = &self.shapes.all[shape].spec.gang;
         let pods = bin.placed.iter().map(|(shape, count)| (*shape, *count));
         let pods = Vec::from_iter(pods.filter(|(shape, _)| self.shapes.all[*shape].spec.gang == *gang));
         bin.member

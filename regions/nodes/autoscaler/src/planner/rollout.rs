@@ -172,7 +172,8 @@ impl<'a> Planner<'a> {
         round: &mut Round<'a>,
         effort: &mut Effort,
     ) -> Result<Progress, Progress> {
-        let (member, waiting) = (self.members[index], (WaitingForJobs, cause.to_owned()));
+        let member = self.members[index];
+        let waiting = (WaitingForJobs, cause.to_owned());
         let is_proven = round.proven.contains(member.claim.spec.type_ref.as_str());
         self.replan_for_schedules(round.pool);
         if round.cordons == 0
@@ -210,7 +211,8 @@ impl<'a> Planner<'a> {
             .clone()
             .find_map(|new| self.backoffs.active(&boot_key(&new.spec, &new.status)))
         {
-            let (until, cause) = (pause.until.unwrap_or_default(), &pause.message);
+            let until = pause.until.unwrap_or_default();
+            let cause = &pause.message;
             return Err((
                 Failed,
                 format!("the rollout is stopped until {until} or the next change, because {cause}"),

@@ -120,8 +120,10 @@ impl Rules {
             counted_by: vec![Vec::new(); shapes.all.len()],
             ..Self::default()
         };
-        let (groups, mut indices) = (groups(shapes, report), BTreeMap::new());
-        let (mut site_steps, mut entries) = (Effort(MAX_SITE_STEPS), Effort(MAX_ENTRIES));
+        let groups = groups(shapes, report);
+        let mut indices = BTreeMap::new();
+        let mut site_steps = Effort(MAX_SITE_STEPS);
+        let mut entries = Effort(MAX_ENTRIES);
         for (index, shape) in shapes.all.iter().enumerate() {
             let compile = |rule: &TopologyRule| {
                 let counter = Counter {

@@ -233,7 +233,8 @@ impl<'a> Shapes<'a> {
         labels: &Labels,
         taints: &[Taint],
     ) -> (Space, Vec<usize>) {
-        let (mut space, mut daemons) = (Space::default(), Vec::new());
+        let mut space = Space::default();
+        let mut daemons = Vec::new();
         for (free, name) in space.free.iter_mut().zip(&self.resources) {
             *free = capacity(allocatable, name);
         }

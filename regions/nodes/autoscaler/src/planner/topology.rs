@@ -18,7 +18,8 @@ impl Tally {
     /// Changes a number, and returns its old and its new value.
     fn add(&mut self, key: u64, change: i64) -> (u64, u64) {
         let value = self.0.entry(key).or_default();
-        let (old, new) = (*value, value.saturating_add_signed(change));
+        let old = *value;
+        let new = value.saturating_add_signed(change);
         *value = new;
         if new == 0 {
             self.0.remove(&key);
@@ -167,7 +168,8 @@ impl Topology {
     }
 
     fn holds(&self, shape: usize, rule: &Rule, site: &Site) -> bool {
-        let (scope, counts) = (self.rules.counters[rule.counter].scope, &self.counts[rule.counter]);
+        let scope = self.rules.counters[rule.counter].scope;
+        let counts = &self.counts[rule.counter];
         let Some(domain) = self.domain(site, scope) else {
             return rule.relation == Relation::AntiAffinity;
         };

@@ -26,7 +26,8 @@ fn empty_node_is_released_after_its_delay() {
     wait(&mut s, 3600);
     assert!(is_idle(&s.plan()));
     finish(&mut s, 0);
-    let (plan, due) = (s.plan(), s.now.plus(Duration::from_secs(30)));
+    let plan = s.plan();
+    let due = s.now.plus(Duration::from_secs(30));
     assert!(is_idle(&plan));
     assert_eq!(plan.replan_at, Some(due));
     s.now = due;

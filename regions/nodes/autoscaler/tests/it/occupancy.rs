@@ -110,7 +110,8 @@ fn project_uses_its_reserved_gpus_before_cheaper_spot_machines() {
 fn newest_nodes_are_reclaimed_once_by_the_start_of_the_window() {
     let mut s = four_gpus(3);
     reserve(&mut s, "other", 2, (20, 60));
-    let (effective, start) = (minute(&s, 10), minute(&s, 20));
+    let effective = minute(&s, 10);
+    let start = minute(&s, 20);
     let plan = s.plan();
     assert!(is_idle(&plan));
     assert_eq!(plan.replan_at, Some(effective));
@@ -152,7 +153,8 @@ fn reservation_protects_its_nodes_until_it_ends() {
     reserve(&mut s, PROJECT, 4, (0, 5));
     reserve(&mut s, "other", 4, (5, 60));
     assert!(is_idle(&s.plan()));
-    let (occupancy, own) = (s.occupancy(), &s.reservations[0]);
+    let occupancy = s.occupancy();
+    let own = &s.reservations[0];
     assert_eq!(
         (occupancy.reservation_phase(own), occupancy.reservation_use(own)),
         ("Active", 4)
@@ -207,7 +209,8 @@ fn capacity_report_totals_everything_and_lists_only_the_given_projects() {
     claim_elsewhere(&mut s, "other");
     reserve(&mut s, "other", 2, (0, 60));
     let claims = Vec::from_iter(s.claims.iter().chain(&s.other_claims));
-    let (types, reservations) = (Vec::from_iter(&s.types), Vec::from_iter(&s.reservations));
+    let types = Vec::from_iter(&s.types);
+    let reservations = Vec::from_iter(&s.reservations);
     let report = capacity_report(s.now, &types, &claims, &reservations, &[&s.project]);
     let h100 = &report[0];
     assert_eq!((h100.capacity, h100.available), (Some(4), Some(1)));
@@ -230,7 +233,8 @@ fn divided_gpus_count_against_quotas_pool_limits_and_reservations() {
         ("nvidia.com/gpu", Some("2")),
     ] {
         for reason in ["GpuQuotaExceeded", "PoolLimitReached", "GpusReserved"] {
-            let (mut s, mut pod) = (four_gpus(0), shape(1, 1, 0));
+            let mut s = four_gpus(0);
+            let mut pod = shape(1, 1, 0);
             let spec = &mut s.types[0].spec;
             spec.resources.remove("nvidia.com/gpu");
             spec.resources.insert(resource.into(), "14".into());

@@ -35,7 +35,8 @@ proptest! {
 
     #[test]
     fn cost_is_within_a_tenth_of_the_optimum(s in prop_oneof![scenarios(10, 1), scenarios(3, 3)]) {
-        let (cost, optimum) = (cost_of(&s.plan()), s.optimal_cost().unwrap());
+        let cost = cost_of(&s.plan());
+        let optimum = s.optimal_cost().unwrap();
         prop_assert!(optimum <= cost && cost * 10 <= optimum * 11, "{} against {}", cost, optimum);
     }
 

@@ -88,7 +88,8 @@ fn pod_without_a_node_gets_a_reason_and_a_remedy() {
         assert_eq!((pods.reason.as_str(), pods.is_blocked), (reason, true));
         assert!(pods.message.contains(text) && pods.message.contains("; "), "{pods:?}");
     };
-    let (cpu, gpu) = (|| shape(1, 1, 0), || shape(1, 1, 1));
+    let cpu = || shape(1, 1, 0);
+    let gpu = || shape(1, 1, 1);
     check(
         shape(1, 1, 9),
         |_, _| {},

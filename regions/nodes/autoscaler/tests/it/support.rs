@@ -73,7 +73,8 @@ pub(crate) fn bind(s: &mut Scenario, claim: usize, id: &str) {
     if let Some(pending) = s.report.pending.get_mut(id) {
         pending.count = pending.count.saturating_sub(1);
     }
-    let (requests, now) = (s.report.shapes[id].requests.clone(), s.now);
+    let requests = s.report.shapes[id].requests.clone();
+    let now = s.now;
     let node = node(s, claim);
     *node.pods.entry(id.to_owned()).or_default() += 1;
     node.pods_changed_at = Some(now);

@@ -202,7 +202,8 @@ fn consolidation_moves_a_pod_only_to_a_node_that_meets_its_shape() {
 #[test]
 fn consolidation_respects_the_limit_on_attached_volumes() {
     for (limit, removals) in [("1", 0), ("2", 1)] {
-        let (mut s, mut pod) = (zones(), shape(1, 1, 0));
+        let mut s = zones();
+        let mut pod = shape(1, 1, 0);
         pod.requests.extend(map(&[("attachable-volumes-disks", "1")]));
         for claim in 0..2 {
             run_on(&mut s, 0, "db", pod.clone());

@@ -26,7 +26,8 @@ pub(super) fn virtual_machine(
         let message = "virtualMachineTemplate has no spec.template.spec; set it in the NodeProvider";
         return Err(ProviderError::Invalid(message.to_owned()));
     }
-    let (claim, name) = (&request.claim.metadata, object_name(&request.claim.metadata.uid));
+    let claim = &request.claim.metadata;
+    let name = object_name(&request.claim.metadata.uid);
     let mut machine = json!({ "apiVersion": "kubevirt.io/v1", "kind": "VirtualMachine", "spec": template["spec"] });
     let metadata = &template["metadata"];
     let inherited = json!({ "metadata": { "labels": metadata["labels"], "annotations": metadata["annotations"] } });

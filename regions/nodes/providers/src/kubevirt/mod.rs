@@ -131,7 +131,8 @@ impl KubeVirt {
         let mut poll = self.namespace.poll(TIMEOUT, operation.log.clone());
         loop {
             let machine = self.get(claim_uid).await?;
-            let (meta, strategy) = (&machine.metadata, &machine.spec["runStrategy"]);
+            let meta = &machine.metadata;
+            let strategy = &machine.spec["runStrategy"];
             let duration = poll.observe(format!("The VirtualMachine is {}", state(&machine)));
             if !on && has_ephemeral_disk(&machine) {
                 let message = "it would lose its containerDisk or ephemeral volume; use a node type with a dataVolume";

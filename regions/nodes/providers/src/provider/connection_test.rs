@@ -97,7 +97,8 @@ impl ConnectionTest {
     }
 
     fn record(&mut self, result: CheckResult, message: &str) {
-        let (check, message) = (self.current.clone(), message.chars().take(MAX_TEXT_CHARS).collect());
+        let check = self.current.clone();
+        let message = message.chars().take(MAX_TEXT_CHARS).collect();
         self.checks.push(ProviderCheck { check, result, message });
     }
 

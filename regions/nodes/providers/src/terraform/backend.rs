@@ -151,7 +151,8 @@ impl Backend {
     }
 
     fn serve(&self, stream: TcpStream) -> BoxFuture<'static, ()> {
-        let (handler, clock) = (self.handler.clone(), self.clock.clone());
+        let handler = self.handler.clone();
+        let clock = self.clock.clone();
         let service = service_fn(move |request: Request<Incoming>| handler.clone().respond(request).boxed());
         let mut builder = http1::Builder::new();
         let connection = builder

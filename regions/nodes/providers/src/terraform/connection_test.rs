@@ -30,7 +30,8 @@ impl Terraform {
             self.test_module("the tenant's objects", &inputs, false, test).await?;
         }
         for declared in test.node_types(&self.spec.node_types)? {
-            let (module, request) = (self.machine_module(declared)?, test.machine(declared));
+            let module = self.machine_module(declared)?;
+            let request = test.machine(declared);
             let inputs = Inputs::for_machine(&self.object, declared, module, &request, &Outputs::new());
             let can_plan = self.environment_module().is_none();
             self.test_module(&declared.name, &inputs, can_plan, test).await?;
@@ -58,7 +59,8 @@ impl Terraform {
             records: Arc::new(MemoryRecords::default()),
             ..self.deps.clone()
         };
-        let (operation, name) = (test.operation(), &self.object.metadata.name);
+        let operation = test.operation();
+        let name = &self.object.metadata.name;
         test.begin(&format!("module of {subject}"));
         let slot = deps.tofu.slot(&operation).await?;
         let (lock, _) = Lock::acquire(&deps, "test".to_owned(), &operation).await?;

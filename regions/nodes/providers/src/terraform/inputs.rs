@@ -94,7 +94,8 @@ impl Inputs {
         module: &TerraformTemplate,
         request: &EnvironmentRequest,
     ) -> Self {
-        let (metadata, mut spec) = (&request.environment.metadata, request.environment.spec.clone());
+        let metadata = &request.environment.metadata;
+        let mut spec = request.environment.spec.clone();
         spec.properties = permitted(provider, &spec.properties);
         let mut properties = provider.spec.properties.clone();
         // The manifests for vCluster Platform repeat the region in each node type.
@@ -169,7 +170,8 @@ mod tests {
             claim: serde_json::from_value(claim).unwrap(),
             ..MachineRequest::default()
         };
-        let (declared, module) = (&provider.spec.node_types()[0], TerraformTemplate::default());
+        let declared = &provider.spec.node_types()[0];
+        let module = TerraformTemplate::default();
         let inputs = Inputs::for_machine(&provider, declared, &module, &request, &Outputs::new());
         let input = &inputs.variables["vcluster"];
         for properties in [&input["properties"], &input["requirements"]] {

@@ -54,12 +54,14 @@ impl Lock {
         key: String,
         operation: &Operation,
     ) -> Result<(Self, Entry), ProviderError> {
-        let (store, clock) = (deps.records.clone(), deps.clock.clone());
+        let store = deps.records.clone();
+        let clock = deps.clock.clone();
         let deadline = clock.mono() + MAX_WAIT;
         let mut observed: Option<(i64, Duration)> = None;
         while clock.mono() < deadline {
             let record = store.get(&key).await?;
-            let (now, revision) = (clock.mono(), record.as_ref().map(|record| record.revision));
+            let now = clock.mono();
+            let revision = record.as_ref().map(|record| record.revision);
             let mut entry: Entry = match &record {
                 Some(record) => records::decode(&key, record)?,
                 None => Entry::default(),

@@ -61,7 +61,8 @@ impl Terraform {
         run::check_credentials(&inherited, "the provider's environment in server.toml")?;
         run::check_credentials(&deps.credentials, "spec.terraform.credentialsSecret")?;
         deps.credentials = inherited.into_iter().chain(deps.credentials).collect();
-        let (object, spec) = (object.clone(), spec.clone());
+        let object = object.clone();
+        let spec = spec.clone();
         Ok(Self { object, spec, deps })
     }
 
@@ -125,7 +126,8 @@ impl Terraform {
         lock: &Lock,
         operation: &Operation,
     ) -> Result<Outcome, ProviderError> {
-        let (store, key) = (&*self.deps.records, format!("{INPUTS}{uid}"));
+        let store = &*self.deps.records;
+        let key = format!("{INPUTS}{uid}");
         let stored = store.get(&key).await?;
         // A changed module or region could lose track of what an interrupted run has created. A failed machine is
         // replaced instead. An environment cannot be replaced, so a corrected module has to reach it.
@@ -185,7 +187,8 @@ impl Terraform {
         lock: &Lock,
         operation: &Operation,
     ) -> Result<(), ProviderError> {
-        let (store, key) = (&*self.deps.records, format!("{INPUTS}{uid}"));
+        let store = &*self.deps.records;
+        let key = format!("{INPUTS}{uid}");
         if let Some(mut inputs) = records::read::<Inputs>(store, &key).await? {
             if tenant.is_some() {
                 KUBERNETES_DESTROY_TIMEOUT.clone_into(&mut inputs.module.timeout);

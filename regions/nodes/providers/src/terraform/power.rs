@@ -11,7 +11,8 @@ use crate::records;
 impl Terraform {
     pub(super) async fn switch(&self, uid: &str, on: bool, operation: &Operation) -> Result<(), ProviderError> {
         operation.check()?;
-        let (deps, store) = (&self.deps, &*self.deps.records);
+        let deps = &self.deps;
+        let store = &*self.deps.records;
         let inputs = records::read::<Inputs>(store, &format!("{INPUTS}{uid}")).await?;
         let (Some(mut inputs), Some(address)) = (inputs, state::power_resource(store, uid).await?) else {
             let message = "this machine has no power control, because its module created no resource named \"power\"";

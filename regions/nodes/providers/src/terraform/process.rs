@@ -84,7 +84,8 @@ async fn wait(
 
 async fn read_lines(output: impl AsyncRead + Unpin, sink: &mut dyn LineSink) -> io::Result<()> {
     let mut output = BufReader::new(output);
-    let (mut line, mut is_omitting) = (Vec::new(), false);
+    let mut line = Vec::new();
+    let mut is_omitting = false;
     loop {
         line.clear();
         let size = (&mut output).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await?;

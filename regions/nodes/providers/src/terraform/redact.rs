@@ -44,7 +44,8 @@ impl Redactor {
             matches.extend(starts.map(|(start, _)| (start, start + pattern.len())));
         }
         matches.sort_unstable();
-        let (mut redacted, mut position) = (String::new(), 0);
+        let mut redacted = String::new();
+        let mut position = 0;
         for (start, end) in matches {
             if start >= position {
                 redacted.push_str(&text[position..start]);

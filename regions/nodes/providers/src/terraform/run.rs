@@ -167,7 +167,8 @@ impl<'a> Run<'a> {
     }
 
     async fn check_out(&mut self, git: &GitSource) -> Result<GitSource, ProviderError> {
-        let (repository, revision) = (git.repository.as_str(), module::revision(git));
+        let repository = git.repository.as_str();
+        let revision = module::revision(git);
         self.transcript.log(&format!("Fetching {revision} of the module"));
         self.git("init", &["--quiet"]).await?;
         if self.deps.credentials.contains_key("GIT_PASSWORD") {
@@ -279,7 +280,8 @@ impl<'a> Run<'a> {
     }
 
     async fn execute(&mut self, name: &str, mut command: Command) -> Result<(), ProviderError> {
-        let (deps, operation) = (self.deps, self.operation);
+        let deps = self.deps;
+        let operation = self.operation;
         let timed_out = ProviderError::Failed(format!(
             "{name} did not end within the module's timeout of {}; read the provisioning log, or raise the timeout",
             self.timeout

@@ -113,7 +113,8 @@ impl Transcript {
     }
 
     fn push_diagnostic(&mut self, message: &str, diagnostic: &Value) {
-        let (summary, detail) = (text(&diagnostic["summary"]), text(&diagnostic["detail"]));
+        let summary = text(&diagnostic["summary"]);
+        let detail = text(&diagnostic["detail"]);
         let range = &diagnostic["range"];
         match range["filename"].as_str() {
             Some(file) => self.log(&format!("{message} ({file}:{})", range["start"]["line"])),
@@ -147,7 +148,8 @@ impl Transcript {
                 output.clone_into(&mut self.findings.last_line);
             }
             "planned_change" => {
-                let (change, recoverable) = (&event["change"], &mut self.findings.recoverable);
+                let change = &event["change"];
+                let recoverable = &mut self.findings.recoverable;
                 let is_cleanup = change["resource"]["resource"] == CLEANUP_RESOURCE;
                 if (is_cleanup || change["importing"].is_object()) && recoverable.len() < MAX_RECOVERABLE {
                     recoverable.push(text(&change["resource"]["addr"]).to_owned());

@@ -41,7 +41,8 @@ pub fn reference() -> Value {
 
 impl Cluster {
     pub async fn start() -> Arc<Self> {
-        let (dir, clock) = (tempfile::tempdir().unwrap(), SystemClock::shared());
+        let dir = tempfile::tempdir().unwrap();
+        let clock = SystemClock::shared();
         let ca = Ca::generate("test", 30, clock.wall()).unwrap();
         let spec = LeafSpec {
             ips: vec!["127.0.0.1".parse().unwrap()],
@@ -54,7 +55,8 @@ impl Cluster {
         fs::write(dir.path().join("tls.key"), &leaf.key).unwrap();
         fs::write(dir.path().join("tokens"), "admin,admin,admin,system:masters\n").unwrap();
         let [store, peer, port] = [(); 3].map(|()| lease_port());
-        let (store, peer) = (format!("http://127.0.0.1:{store}"), format!("http://127.0.0.1:{peer}"));
+        let store = format!("http://127.0.0.1:{store}");
+        let peer = format!("http://127.0.0.1:{peer}");
         let run = |program: &str, arguments: String| {
             let log = File::create(dir.path().join(format!("{program}.log"))).unwrap();
             let mut command = Command::new(tool(program));
@@ -121,10 +123,8 @@ impl Cluster {
 
     /// Lets the provider's user use `verb` on everything in the namespace.
     pub async fn grant(&self, verb: &str) {
-        let (path, metadata) = (
-            "/apis/rbac.authorization.k8s.io/v1/namespaces/machines",
-            json!({ "name": verb }),
-        );
+        let path = "/apis/rbac.authorization.k8s.io/v1/namespaces/machines";
+        let metadata = json!({ "name": verb });
         let rules = json!([{ "apiGroups": ["*"], "resources": ["*"], "verbs": [verb] }]);
         self.create(
             &format!("{path}/roles"),

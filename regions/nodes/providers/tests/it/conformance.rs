@@ -52,7 +52,8 @@ pub async fn check(fixture: &Fixture, infrastructure: &dyn Infrastructure) {
 
 /// Checks the power control of a type that has it. `is_on` looks at the only machine, without the provider.
 pub async fn check_power(fixture: &Fixture, node_type: &str, is_on: impl AsyncFn() -> bool) {
-    let (request, operation) = (request(node_type), fixture.log.operation());
+    let request = request(node_type);
+    let operation = fixture.log.operation();
     let power = async |on| fixture.provider().power(uid(&request), on, &operation).await;
     fixture.create(&request).await.unwrap();
     for on in [false, false, true, true, false] {
@@ -85,7 +86,8 @@ impl Suite<'_> {
     }
 
     async fn calls_are_idempotent(&self) {
-        let (fixture, request) = (self.fixture, request("small"));
+        let fixture = self.fixture;
+        let request = request("small");
         fixture.delete(&request).await.unwrap();
         let machine = fixture.create(&request).await.unwrap();
         assert_eq!(machine.claim_uid, uid(&request));
@@ -99,7 +101,9 @@ impl Suite<'_> {
     }
 
     async fn concurrent_claims_get_their_own_machines(&self) {
-        let (fixture, first, second) = (self.fixture, request("small"), request("small"));
+        let fixture = self.fixture;
+        let first = request("small");
+        let second = request("small");
         let (released, kept) = join(fixture.create(&first), fixture.create(&second)).await;
         let kept = kept.unwrap();
         assert_ne!(released.unwrap().provider_id, kept.provider_id);
@@ -125,7 +129,9 @@ impl Suite<'_> {
     }
 
     async fn cancelled_call_changes_nothing(&self) {
-        let (provider, cancelled, request) = (self.fixture.provider(), self.fixture.log.operation(), request("small"));
+        let provider = self.fixture.provider();
+        let cancelled = self.fixture.log.operation();
+        let request = request("small");
         cancelled.cancel.cancel();
         assert_eq!(
             provider.create(&request, &cancelled).await,
@@ -144,7 +150,8 @@ impl Suite<'_> {
     async fn other_provider_neither_lists_nor_deletes_a_machine(&self) {
         let request = request("small");
         self.fixture.create(&request).await.unwrap();
-        let (mut object, mut deps) = (self.fixture.object.clone(), self.fixture.deps.clone());
+        let mut object = self.fixture.object.clone();
+        let mut deps = self.fixture.deps.clone();
         object.metadata.uid = "other".to_owned();
         deps.records = Arc::new(MemoryRecords::default());
         let other = build(&object, deps).unwrap();
@@ -174,8 +181,10 @@ impl Suite<'_> {
 
     async fn interrupted_create_neither_duplicates_nor_leaks(&self, is_repeated: bool) {
         for step in 0..MAX_STEPS {
-            let (request, context) = (request("small"), format!("create, interrupted at step {step}"));
-            let ((provider, crashed), operation) = (self.crashing_at(step), self.fixture.log.operation());
+            let request = request("small");
+            let context = format!("create, interrupted at step {step}");
+            let (provider, crashed) = self.crashing_at(step);
+            let operation = self.fixture.log.operation();
             let result = crashed.run_until_cancelled(provider.create(&request, &operation)).await;
             self.assert_listed(&context).await;
             if is_repeated {
@@ -193,9 +202,11 @@ impl Suite<'_> {
 
     async fn interrupted_delete_is_completed(&self) {
         for step in 0..MAX_STEPS {
-            let (request, context) = (request("small"), format!("delete, interrupted at step {step}"));
+            let request = request("small");
+            let context = format!("delete, interrupted at step {step}");
             self.fixture.create(&request).await.expect(&context);
-            let ((provider, crashed), operation) = (self.crashing_at(step), self.fixture.log.operation());
+            let (provider, crashed) = self.crashing_at(step);
+            let operation = self.fixture.log.operation();
             let result = crashed
                 .run_until_cancelled(provider.delete(uid(&request), &operation))
                 .await;

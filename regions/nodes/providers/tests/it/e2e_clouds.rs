@@ -21,7 +21,8 @@ struct Ec2 {
 impl Ec2 {
     /// Starts moto, and returns the example provider with only the type `node_type`.
     async fn start(node_type: &str) -> (Self, Fixture) {
-        let (port, mut python) = (lease_port(), Command::new(tool("moto-python").canonicalize().unwrap()));
+        let port = lease_port();
+        let mut python = Command::new(tool("moto-python").canonicalize().unwrap());
         python.args(["-c", include_str!("e2e_clouds.py"), &port.to_string()]);
         let ec2 = Self {
             port,

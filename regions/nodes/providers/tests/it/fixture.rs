@@ -91,7 +91,8 @@ impl Fixture {
             required: true,
             providers: [("test".to_owned(), access)].into(),
         };
-        let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(SkippingClock::default()));
+        let dir = tempfile::tempdir().unwrap();
+        let clock = Arc::new(SkippingClock::default());
         let object = json!({ "metadata": { "name": "test", "uid": SystemRng.uuid() }, "spec": spec });
         let tofu = Tofu::new(
             hanse_testkit::tool("tofu"),

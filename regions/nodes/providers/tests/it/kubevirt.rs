@@ -39,13 +39,15 @@ impl KubeVirt {
 
     /// Starts each machine once its user data exists. No host matches a node selector.
     async fn reconcile(&self) {
-        let (machines, instances) = (self.0.list(MACHINES).await, self.0.list(INSTANCES).await);
+        let machines = self.0.list(MACHINES).await;
+        let instances = self.0.list(INSTANCES).await;
         let named = |objects: &[Value], name: &Value| {
             let mut objects = objects.iter();
             objects.find(|object| object["metadata"]["name"] == *name).cloned()
         };
         for machine in machines.iter().filter(|machine| machine["status"].is_null()) {
-            let (name, template) = (&machine["metadata"]["name"], &machine["spec"]["template"]);
+            let name = &machine["metadata"]["name"];
+            let template = &machine["spec"]["template"];
             let volume = &template["spec"]["volumes"][1];
             let source = volume
                 .get("cloudInitConfigDrive")
@@ -68,7 +70,9 @@ impl KubeVirt {
                     .await;
             } else if self.0.has_secret(secret, "userdata").await {
                 let metadata = json!({ "name": name, "labels": template["metadata"]["labels"] });
-                let (version, kind, spec) = ("kubevirt.io/v1", "VirtualMachineInstance", &template["spec"]);
+                let version = "kubevirt.io/v1";
+                let kind = "VirtualMachineInstance";
+                let spec = &template["spec"];
                 let instance = json!({ "apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec });
                 self.0.create(INSTANCES, instance).await;
             }
@@ -268,7 +272,8 @@ async fn misspelled_field_and_missing_operator_are_errors(kubevirt: &KubeVirt) {
 
 async fn delete_waits_until_the_instance_is_gone(kubevirt: &KubeVirt) {
     let request = request("small");
-    let (fixture, path) = (kubevirt.fixture(), format!("{INSTANCES}/hanse-{}", uid(&request)));
+    let fixture = kubevirt.fixture();
+    let path = format!("{INSTANCES}/hanse-{}", uid(&request));
     let set_finalizers = async |finalizers: Value| {
         let patch = json!({ "metadata": { "finalizers": finalizers } });
         assert_eq!(kubevirt.0.send("PATCH", &path, Some(patch)).await.0, 200);
@@ -301,7 +306,8 @@ async fn connection_test_tries_each_type_and_creates_nothing(kubevirt: &KubeVirt
 }
 
 async fn only_a_machine_that_keeps_its_disks_has_power_control(kubevirt: &KubeVirt) {
-    let (fixture, request) = (kubevirt.fixture(), request("small"));
+    let fixture = kubevirt.fixture();
+    let request = request("small");
     let is_on = async || kubevirt.0.list(MACHINES).await[0]["status"]["printableStatus"] == "Running";
     let test = async {
         conformance::check_power(&fixture, "durable", &is_on).await;

@@ -84,7 +84,8 @@ impl Metal3 {
     /// Moves each host to its next state.
     async fn reconcile(&self) {
         for host in self.0.list(HOSTS).await {
-            let (spec, state) = (&host["spec"], host["status"]["provisioning"]["state"].as_str());
+            let spec = &host["spec"];
+            let state = host["status"]["provisioning"]["state"].as_str();
             let has_user_data = self.0.has_secret(&spec["userData"]["name"], "userData").await;
             let step = spec["customDeploy"]["method"].as_str();
             let (state, health) = match (state, spec["image"]["url"].as_str().or(step)) {
@@ -175,7 +176,8 @@ async fn conforms(metal3: &Metal3) {
 }
 
 async fn claims_never_share_a_host_and_projects_only_an_erased_one(metal3: &Metal3) {
-    let (fixture, requests) = (metal3.fixture(), ["small"; 5].map(request));
+    let fixture = metal3.fixture();
+    let requests = ["small"; 5].map(request);
     let test = async {
         let mut hosts = BTreeSet::new();
         for result in join_all(requests.iter().map(|request| fixture.create(request))).await {
@@ -268,7 +270,8 @@ async fn host_has_power_control(metal3: &Metal3) {
 }
 
 async fn host_goes_to_another_project_only_if_it_is_erased_and_not_quarantined(metal3: &Metal3) {
-    let (mut fixture, mut other) = (metal3.fixture(), request("small"));
+    let mut fixture = metal3.fixture();
+    let mut other = request("small");
     other.project_uid = "uid-other".into();
     let test = async {
         let mut used = Vec::new();

@@ -32,7 +32,9 @@ async fn conforms() {
 #[tokio::test]
 async fn machine_is_incomplete_for_the_provisioning_time() {
     let spec = json!({ "simulated": { "nodeTypes": [{ "name": "small" }], "provisioningSeconds": 10 } });
-    let (mut fixture, clock, request) = (Fixture::new(spec), ManualClock::default(), request("small"));
+    let mut fixture = Fixture::new(spec);
+    let clock = ManualClock::default();
+    let request = request("small");
     fixture.deps.clock = Arc::new(clock.clone());
     let mut creation = pin!(fixture.create(&request));
     assert!(poll!(&mut creation).is_pending());

@@ -108,7 +108,8 @@ async fn conforms() {
 
 #[tokio::test]
 async fn values_of_a_claim_are_data() {
-    let (cloud, mut request) = (Cloud::new(), request("small"));
+    let cloud = Cloud::new();
+    let mut request = request("small");
     let note = r#"${file("/etc/passwd")} %{ if true }$(exit 1)"; `false`"#;
     request.claim.spec.properties.insert("note".to_owned(), note.to_owned());
     let machine = cloud
@@ -123,7 +124,8 @@ async fn values_of_a_claim_are_data() {
 
 #[tokio::test]
 async fn module_gets_only_its_own_credentials_and_cannot_log_them() {
-    let (cloud, request) = (Cloud::new(), request("small"));
+    let cloud = Cloud::new();
+    let request = request("small");
     let script = r#"env > "$FILE"; env; echo "$USER_DATA" | tr "'" '\n'; echo "denied: $CLOUD_KEY"; exit 1"#;
     let mut fixture = cloud.fixture(inline(FILE_MODULE), script);
     fixture
@@ -133,7 +135,8 @@ async fn module_gets_only_its_own_credentials_and_cannot_log_them() {
     let error = fixture.create(&request).await.unwrap_err().to_string();
     assert!(error.contains("denied: [redacted]"), "{error}");
 
-    let (environment, log) = (cloud.file(&request), fixture.log.text());
+    let environment = cloud.file(&request);
+    let log = fixture.log.text();
     assert!(environment.contains("CLOUD_KEY=hunter2"));
     assert!(std::env::var_os("CARGO_MANIFEST_DIR").is_some());
     assert!(!environment.contains("CARGO_MANIFEST_DIR"));
@@ -163,9 +166,11 @@ async fn module_reads_a_key_only_if_the_servers_configuration_allows_it() {
 
 #[tokio::test]
 async fn provisioner_reaches_neither_the_server_nor_other_runs() {
-    let (cloud, request) = (Cloud::new(), request("small"));
+    let cloud = Cloud::new();
+    let request = request("small");
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let (pid, port) = (std::process::id(), listener.local_addr().unwrap().port());
+    let pid = std::process::id();
+    let port = listener.local_addr().unwrap().port();
     let script = format!(
         r#"exec > "$FILE"
         cat /proc/{pid}/environ > /dev/null && echo environment
@@ -189,9 +194,11 @@ async fn provisioner_reaches_neither_the_server_nor_other_runs() {
 
 #[tokio::test]
 async fn cancellation_saves_the_state_and_ends_all_processes() {
-    let (cloud, request) = (Cloud::new(), request("small"));
+    let cloud = Cloud::new();
+    let request = request("small");
     let fixture = cloud.fixture(inline(FILE_MODULE), HANG);
-    let (provider, operation) = (fixture.provider(), fixture.log.operation());
+    let provider = fixture.provider();
+    let operation = fixture.log.operation();
     let (result, pid) = join(provider.create(&request, &operation), async {
         let (pid, _) = hanging(&fixture.log).await;
         operation.cancel.cancel();
@@ -216,7 +223,8 @@ async fn module_that_hangs_times_out() {
 
 #[tokio::test]
 async fn backend_needs_the_password_and_a_run_ends_with_its_lock() {
-    let (cloud, request) = (Cloud::new(), request("small"));
+    let cloud = Cloud::new();
+    let request = request("small");
     let fixture = cloud.fixture(inline(FILE_MODULE), HANG);
     let mut creation = pin!(fixture.create(&request));
     let intruder = async {
@@ -245,7 +253,8 @@ async fn backend_needs_the_password_and_a_run_ends_with_its_lock() {
 
 #[tokio::test]
 async fn concurrent_calls_for_one_claim_apply_once() {
-    let (cloud, request) = (Cloud::new(), request("small"));
+    let cloud = Cloud::new();
+    let request = request("small");
     let fixture = cloud.fixture(inline(FILE_MODULE), "true");
     let provider = fixture.provider();
     // This log does not skip the time that the first call has to renew its lock.
@@ -262,7 +271,8 @@ async fn concurrent_calls_for_one_claim_apply_once() {
 
 #[tokio::test]
 async fn machine_that_is_missing_from_the_state_is_imported_and_not_created_again() {
-    let (cloud, request) = (Cloud::new(), request("small"));
+    let cloud = Cloud::new();
+    let request = request("small");
     let mut fixture = cloud.fixture(inline(IMPORT_MODULE), HANG);
     crash_while_hanging(&fixture, &request).await;
     set_script(&mut fixture, "true");
@@ -273,7 +283,8 @@ async fn machine_that_is_missing_from_the_state_is_imported_and_not_created_agai
 #[tokio::test]
 async fn machine_that_is_missing_from_the_state_is_released() {
     for module in [FILE_MODULE, IMPORT_MODULE] {
-        let (cloud, request) = (Cloud::new(), request("small"));
+        let cloud = Cloud::new();
+        let request = request("small");
         // If the release created the machine again, it would hang.
         let fixture = cloud.fixture(inline(module), HANG);
         crash_while_hanging(&fixture, &request).await;
@@ -285,7 +296,8 @@ async fn machine_that_is_missing_from_the_state_is_released() {
 
 #[tokio::test]
 async fn claim_of_a_malformed_module_can_be_deleted() {
-    let (fixture, request) = (Cloud::new().fixture(inline("resource {"), "true"), request("small"));
+    let fixture = Cloud::new().fixture(inline("resource {"), "true");
+    let request = request("small");
     let error = fixture.create(&request).await.unwrap_err();
     assert!(error.to_string().starts_with("tofu init failed: "), "{error}");
     fixture.delete(&request).await.unwrap();
@@ -294,7 +306,8 @@ async fn claim_of_a_malformed_module_can_be_deleted() {
 
 #[tokio::test]
 async fn machine_gets_the_outputs_of_its_environment() {
-    let (cloud, mut request) = (Cloud::new(), request("small"));
+    let cloud = Cloud::new();
+    let mut request = request("small");
     let mut fixture = cloud.fixture(inline(FILE_MODULE), r#"echo "$NETWORK $KEY" | tee "$FILE""#);
     let module = r#"
         output "network" { value = "${var.vcluster.project}-${var.vcluster.name}" }
@@ -317,7 +330,8 @@ async fn machine_gets_the_outputs_of_its_environment() {
         project: "research".to_owned(),
         tenant: None,
     };
-    let (provider, operation) = (fixture.provider(), fixture.log.operation());
+    let provider = fixture.provider();
+    let operation = fixture.log.operation();
     assert!(provider.needs_environment());
     request.environment_uid = Some("e1".to_owned());
     assert!(matches!(fixture.create(&request).await, Err(ProviderError::Failed(_))));
@@ -347,7 +361,9 @@ fn commit(repository: &Path, module: &str) {
 
 #[tokio::test]
 async fn machine_is_released_with_the_commit_that_created_it() {
-    let (cloud, repository, request) = (Cloud::new(), tempfile::tempdir().unwrap(), request("small"));
+    let cloud = Cloud::new();
+    let repository = tempfile::tempdir().unwrap();
+    let request = request("small");
     // The module's own backend would keep the state in the directory of the run.
     commit(
         repository.path(),
@@ -449,7 +465,8 @@ async fn power_is_switched_only_if_nothing_else_changes() {
           provisioner "local-exec" { command = "echo switched ${var.vcluster.power}" }
         }
     "#;
-    let (cloud, request) = (Cloud::new(), request("small"));
+    let cloud = Cloud::new();
+    let request = request("small");
     let mut fixture = cloud.fixture(inline(module), "a");
     assert!(matches!(
         fixture.switch(&request, false).await,

@@ -90,7 +90,8 @@ impl Transition<'_> {
             self.status().conditions.unset(VALIDATED);
             return Verdict::Passed;
         };
-        let (job, limit) = (validation_job(&self.next.claim), validation.time_limit());
+        let job = validation_job(&self.next.claim);
+        let limit = validation.time_limit();
         let report = node
             .validation
             .clone()
@@ -107,7 +108,8 @@ impl Transition<'_> {
             .as_ref()
             .map(|held| gpus::total(&held.allocatable));
         let lacks_gpus = validation.request_gpus && Some(gpus::total(&node.allocatable)) < expected;
-        let (text, limit) = (quote(&report.message), age(limit));
+        let text = quote(&report.message);
+        let limit = age(limit);
         let (is_fault, outcome) = match report.state {
             ValidationState::Passed => {
                 self.reach(VALIDATED, "the validation Job has succeeded");
@@ -142,7 +144,8 @@ impl Transition<'_> {
     /// Takes a standalone machine to its desired power.
     pub(super) fn follow_power(&mut self) {
         let claim = &mut self.next.claim;
-        let (power, generation) = (&mut claim.status.power, claim.metadata.generation);
+        let power = &mut claim.status.power;
+        let generation = claim.metadata.generation;
         let reboots = claim.metadata.annotations.remove(ANNOTATION_REBOOT).is_some();
         let is_off = claim.spec.power.state == DesiredPower::Off;
         let is_refused = !power.failure.is_empty() && power.observed_generation == generation;

@@ -59,7 +59,8 @@ fn validation_decides_whether_a_node_stays_and_whether_its_machine_is_at_fault()
 
 #[test]
 fn outage_of_the_tenant_cluster_fails_neither_a_validation_nor_a_reboot() {
-    let (mut new, mut rebooted) = (Case::launched(), Case::rebooting());
+    let mut new = Case::launched();
+    let mut rebooted = Case::rebooting();
     new.report_validation("Running");
     rebooted.power_cycle();
     for mut case in [new, rebooted] {

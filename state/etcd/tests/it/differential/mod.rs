@@ -492,7 +492,9 @@ impl Stream {
 fn format_response(response: &pb::WatchResponse, seen: &mut Vec<String>) {
     let id = response.watch_id;
     if response.created || response.canceled {
-        let (created, canceled, compacted) = (response.created, response.canceled, response.compact_revision);
+        let created = response.created;
+        let canceled = response.canceled;
+        let compacted = response.compact_revision;
         seen.push(format!(
             "{id}: created {created} canceled {canceled} compacted {compacted} {}",
             response.cancel_reason
@@ -596,7 +598,8 @@ async fn generated_watches_match_etcd() {
             1 => Call::Txn(random.txn(now, 1)),
             _ => Call::Put(random.put()),
         };
-        let (have, want) = (ours.run(call.clone()).await, theirs.run(call.clone()).await);
+        let have = ours.run(call.clone()).await;
+        let want = theirs.run(call.clone()).await;
         assert_eq!(have, want, "left: Hanse, right: etcd: {call:?}");
         now = theirs.now().await;
     }

@@ -211,7 +211,8 @@ impl SequenceBackend<'_> {
         self.to_backend().revision(&mut create.start_revision);
         let mut stream = Stream::open(self.backend, create).await;
         let first = stream.next_response().await;
-        let (mut seen, ended) = (Vec::new(), first.canceled);
+        let mut seen = Vec::new();
+        let ended = first.canceled;
         format_response(&self.to_sequence().events(first), &mut seen);
         if !ended && start <= now {
             seen.extend(Self::collect_events(&mut stream, self.to_sequence(), now + self.first - 1).await);
@@ -243,20 +244,24 @@ fn generate_watch(random: &Random, now: i64, compact_revision: i64) -> pb::Watch
 }
 
 async fn sequence([theirs, ours]: &[Backend; 2], seeds: &[u64]) -> Result<(), String> {
-    let (mut theirs, mut ours) = (SequenceBackend::new(theirs).await, SequenceBackend::new(ours).await);
-    let (mut now, mut compact_revision) = (1, 0);
+    let mut theirs = SequenceBackend::new(theirs).await;
+    let mut ours = SequenceBackend::new(ours).await;
+    let mut now = 1;
+    let mut compact_revision = 0;
     for (index, seed) in seeds.iter().enumerate() {
         let random = Random(SeededRng::new(*seed));
         if random.chance(8) {
             let create = generate_watch(&random, now, compact_revision);
-            let (want, have) = (theirs.watch(&create, now).await, ours.watch(&create, now).await);
+            let want = theirs.watch(&create, now).await;
+            let have = ours.watch(&create, now).await;
             if have != want {
                 return Err(format!("watch {index}: {create:?}\nours: {have:#?}\netcd's: {want:#?}"));
             }
             continue;
         }
         let call = call(&random, now);
-        let (want, have) = (theirs.run(&call).await, ours.run(&call).await);
+        let want = theirs.run(&call).await;
+        let have = ours.run(&call).await;
         if have != want {
             return Err(format!("call {index}: {call:?}\nours: {have:?}\netcd's: {want:?}"));
         }
@@ -276,7 +281,8 @@ async fn sequence([theirs, ours]: &[Backend; 2], seeds: &[u64]) -> Result<(), St
             ));
         }
     }
-    let (want, have) = (theirs.live(now).await, ours.live(now).await);
+    let want = theirs.live(now).await;
+    let have = ours.live(now).await;
     if have == want {
         Ok(())
     } else {

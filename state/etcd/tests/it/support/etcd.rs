@@ -16,7 +16,8 @@ impl Etcd {
     pub(crate) async fn start() -> Self {
         let program = tool("etcd");
         let dir = tempfile::tempdir().unwrap();
-        let (client, peer) = (lease_port(), lease_port());
+        let client = lease_port();
+        let peer = lease_port();
         let urls = |port: u16| format!("http://127.0.0.1:{port}");
         let child = Command::new(program)
             .args([

@@ -59,7 +59,8 @@ export function openShell(element: HTMLElement, path: string, container: string,
   terminal.onData((data) => send(inputFrame(data)));
   terminal.onResize(({ cols, rows }) => send(resizeFrame(cols, rows)));
 
-  let [wasOpen, pending] = [false, 0];
+  let wasOpen = false;
+  let pending = 0;
   const disconnect = () => {
     socket.onopen = socket.onmessage = socket.onclose = null;
     socket.close();

@@ -21,7 +21,9 @@ const KEYS: [&str; 2] = ["admin_key_id", "admin_key_sha256"];
 /// Returns the configuration text with the administrator's key replaced. Everything else is preserved.
 fn with_key(text: &str, id: &str, sha256: &str) -> String {
     let lines = format!("{} = \"{id}\"\n{} = \"{sha256}\"\n", KEYS[0], KEYS[1]);
-    let (mut out, mut in_section, mut done) = (String::with_capacity(text.len() + 200), false, false);
+    let mut out = String::with_capacity(text.len() + 200);
+    let mut in_section = false;
+    let mut done = false;
     for line in text.lines() {
         let trimmed = line.trim();
         if trimmed.starts_with('[') {
@@ -58,7 +60,8 @@ pub(crate) fn create_admin_key(app: &App, path: &Path) -> Result<()> {
         .mode()
         & 0o777;
     let id: String = app.rng.uuid().replace('-', "").chars().take(12).collect();
-    let (id, secret) = (format!("admin-{id}"), app.rng.token());
+    let id = format!("admin-{id}");
+    let secret = app.rng.token();
     files::write(
         path,
         with_key(&text, &id, &sha256_hex(secret.as_bytes())).as_bytes(),

@@ -33,7 +33,8 @@ pub(crate) struct JoinArgs {
 /// Joins the installation, and returns the path of the server's configuration.
 pub(crate) async fn join(app: &App, args: &JoinArgs) -> Result<PathBuf> {
     let JoinArgs { url, token_file, setup } = args;
-    let (url, description) = (BaseUrl::parse(url)?.to_string(), setup.describe()?);
+    let url = BaseUrl::parse(url)?.to_string();
+    let description = setup.describe()?;
     let dir = ServerDir::new(&setup.dir)?;
     let _lock = files::lock_dir(dir.path())?;
     let is_complete = dir.completed(&setup.name)?.is_some();
@@ -41,7 +42,8 @@ pub(crate) async fn join(app: &App, args: &JoinArgs) -> Result<PathBuf> {
         return Ok(dir.config());
     }
     let token = secret::read("Join token", token_file.as_deref())?;
-    let (token_hash, hash_file) = (sha256_hex(token.trim().as_bytes()), dir.path().join(TOKEN_HASH_FILE));
+    let token_hash = sha256_hex(token.trim().as_bytes());
+    let hash_file = dir.path().join(TOKEN_HASH_FILE);
     if is_complete {
         if files::read(&hash_file)? != Some(token_hash) {
             return Err(already_member_error(&dir, &setup.name));

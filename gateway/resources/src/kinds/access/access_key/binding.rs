@@ -31,7 +31,8 @@ pub(super) fn creator(caller: &Identity, owner: &Owner) -> Option<Grantor> {
 
 /// Reads an object that a scope names. kubectl renews its tokens for regional tenant clusters without a quorum.
 async fn read_in_scope(context: &Context, key: &ObjectKey) -> ApiResult<Option<StoredObject>> {
-    let (authenticator, objects) = (&context.authenticator, &context.backend.objects);
+    let authenticator = &context.authenticator;
+    let objects = &context.backend.objects;
     if key.kind == VIRTUAL_CLUSTER_INSTANCES
         && let Some(project) = project_of_namespace(&key.namespace)
         && authenticator.delegations().home(project, &key.name).await.is_some()
@@ -59,7 +60,8 @@ pub(crate) async fn scope_uids(
         scope: Scope::default(),
         ..principal.clone()
     };
-    let (objects, authz) = (scope.objects(), AuthzContext::new(context, &unscoped));
+    let objects = scope.objects();
+    let authz = AuthzContext::new(context, &unscoped);
     if objects.len() > MAX_SCOPE_OBJECTS {
         let message = format!("Too many: must name at most {MAX_SCOPE_OBJECTS} objects");
         return Err(invalid(kind, "", "spec.scope", message));
@@ -68,7 +70,8 @@ pub(crate) async fn scope_uids(
     for object in objects {
         let key = ObjectKey::new(object.kind, &object.namespace, &object.name);
         let stored = read_in_scope(context, &key).await?;
-        let (namespace, name) = (object.namespace.as_str(), Some(object.name.as_str()));
+        let namespace = object.namespace.as_str();
+        let name = Some(object.name.as_str());
         let is_visible = authz.require("get", object.kind, None, namespace, name).await.is_ok()
             || authz.require("use", object.kind, None, namespace, name).await.is_ok();
         let Some(uid) = stored

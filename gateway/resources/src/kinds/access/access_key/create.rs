@@ -146,7 +146,8 @@ fn build_key(
 
 /// Returns the first field of a request that [`KeyRequest`] would drop.
 fn find_unsupported_field(request: &Value) -> Option<Cause> {
-    let (meta, spec) = (&request["metadata"], &request["spec"]);
+    let meta = &request["metadata"];
+    let spec = &request["spec"];
     if let Some(error) = object::validate_metadata(request).into_iter().next() {
         return Some(error);
     }
@@ -329,7 +330,8 @@ pub(crate) async fn create_key(
     resource: KeyResource,
     request: KeyRequest,
 ) -> ApiResult<(AccessKey, Option<String>)> {
-    let (backend, principal) = (&context.backend, &caller.principal);
+    let backend = &context.backend;
+    let principal = &caller.principal;
     let name = match request.metadata.name.as_str() {
         "" => new_id(backend),
         name => name.to_owned(),
@@ -391,7 +393,8 @@ impl OneTimeToken {
                 return Err(invalid(kind, subject, "spec.ttlSeconds", message));
             }
         };
-        let (id, secret) = (new_id(&context.backend), context.backend.rng.token());
+        let id = new_id(&context.backend);
+        let secret = context.backend.rng.token();
         let plain_text = match context.backend.objects.is_dry_run() {
             true => String::new(),
             false => enrolment_token(&id, &secret, &context.ca_sha256),
@@ -412,7 +415,8 @@ impl OneTimeToken {
         let key = ObjectKey::new(&Object::<S, ()>::KIND, "", &self.id);
         let op = Op::put(key, &new_object(backend, &self.id, spec), None)?;
         backend.objects.commit(vec![op]).await?;
-        let (token, expires) = (self.plain_text.clone(), self.expires);
+        let token = self.plain_text.clone();
+        let expires = self.expires;
         Ok(TokenStatus { token, expires })
     }
 }
@@ -468,7 +472,8 @@ pub(crate) async fn create_join_token(
         used: None,
         parent: caller.derive_key(Purpose::Session, None, now)?.parent,
     };
-    let (status, user) = (one_time.store(&context.backend, spec).await?, &caller.principal.user);
+    let status = one_time.store(&context.backend, spec).await?;
+    let user = &caller.principal.user;
     tracing::info!(user, region, token_id = one_time.id, "created join token");
     Ok(status)
 }

@@ -73,7 +73,9 @@ async fn rebind(context: &Context, caller: &Identity, key: &mut Stored<AccessKey
 /// Gives a key a new secret and returns it. The old secret stays valid for the grace period; any earlier one
 /// is invalidated immediately.
 pub(crate) async fn rotate(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (objects, caller, name) = (&context.backend.objects, request.identity, &request.info.name);
+    let objects = &context.backend.objects;
+    let caller = request.identity;
+    let name = &request.info.name;
     let resource = KeyResource::from_plural(&request.info.resource);
     let grace_period = match request.spec::<RotationSpec>()?.grace_period_seconds {
         None => DEFAULT_GRACE_PERIOD,
@@ -85,7 +87,8 @@ pub(crate) async fn rotate(context: &Context, request: &SpecialRequest<'_>) -> A
     };
     let missing = || Box::new(Status::not_found(resource.names().group, resource.names().plural, name));
     let mut key = objects.api::<AccessKey>().get_opt(name).await?.ok_or_else(missing)?;
-    let (owner, principal) = (key.spec.owner(), &caller.principal);
+    let owner = key.spec.owner();
+    let principal = &caller.principal;
     match resource {
         // Do not reveal that another user's key exists.
         KeyResource::Owned if !owner.is(principal) => return Err(missing()),

@@ -38,7 +38,8 @@ const LIST_PARAMETERS: [&str; 5] = [
 
 /// Returns true if the request is a search.
 pub(crate) fn handles(request: &ApiRequest<'_>) -> bool {
-    let (info, kind) = (request.info, &AUDIT_EVENTS);
+    let info = request.info;
+    let kind = &AUDIT_EVENTS;
     let filters = || AuditFilter::default().parameters().map(|(name, _)| name).into_iter();
     let is_given = |name| request.query.first(name).is_some();
     [&info.group, &info.version, &info.resource] == [kind.group, kind.version, kind.plural]
@@ -49,7 +50,8 @@ pub(crate) fn handles(request: &ApiRequest<'_>) -> bool {
 
 /// Authorizes and answers a search.
 pub(crate) async fn serve(context: &Context, principal: &Principal, query: &Query) -> ApiResult<Response> {
-    let (authz, objects) = (AuthzContext::new(context, principal), &context.backend.objects);
+    let authz = AuthzContext::new(context, principal);
+    let objects = &context.backend.objects;
     let project = query.non_empty("project").filter(|name| check_label(name).is_ok());
     let restriction = authorize(authz, project).await?;
     if let Some(name) = LIST_PARAMETERS.iter().find(|name| query.first(name).is_some()) {

@@ -95,7 +95,8 @@ async fn instance_warning(
     namespace: &str,
 ) -> ApiResult<Option<String>> {
     let kind = instance_kind.instances();
-    let (mut names, mut more) = (Vec::new(), 0_usize);
+    let mut names = Vec::new();
+    let mut more = 0_usize;
     let mut pages = backend.objects.pager(kind, Some(namespace));
     while let Some(list) = pages.next().await? {
         for stored in &list.items {

@@ -16,10 +16,12 @@ const MAX_LISTED: usize = 500;
 
 /// Lists the caller's invitations, or accepts (`update`) or declines (`delete`) one.
 pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (info, projects) = (request.info, context.api::<Project>());
+    let info = request.info;
+    let projects = context.api::<Project>();
     let own = Subject::for_principal(request.principal);
     if info.verb == "list" {
-        let (is_own, mut items) = (|entry: &Member| own.contains(&Subject::from(entry)), Vec::new());
+        let is_own = |entry: &Member| own.contains(&Subject::from(entry));
+        let mut items = Vec::new();
         for project in projects.select(|p| p.spec.invitations.iter().any(is_own)).await? {
             items.extend(pending(context, &own, &project).await);
             items.truncate(MAX_LISTED);

@@ -31,7 +31,8 @@ pub(super) async fn add_status(objects: &Objects, project: &mut Value) {
 pub(crate) async fn admit_owner(authz: AuthzContext<'_>, change: &Change<'_, VirtualClusterInstance>) -> ApiResult<()> {
     let Change { old, new, written } = *change;
     let owner_of = |tenant: &VirtualClusterInstance| tenant.spec.owner.clone().unwrap_or_default();
-    let (owner, namespace) = (owner_of(new), new.namespace());
+    let owner = owner_of(new);
+    let namespace = new.namespace();
     // Creating a tenant cluster for someone else is reserved for a project's administrators in any case.
     if !written.is_update() || owner_of(old) == owner || owner.is_only(authz.principal) {
         return Ok(());

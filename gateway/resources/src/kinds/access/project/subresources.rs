@@ -39,7 +39,9 @@ pub(crate) async fn project_tenants(context: &Context, request: &SpecialRequest<
 /// Returns the fields of a tenant cluster that cannot contain a password. Its parameters can, and so can its
 /// definition, labels, annotations and messages, which a template renders from them.
 fn summary(tenant: &VirtualClusterInstance) -> Value {
-    let (meta, spec, status) = (&tenant.metadata, &tenant.spec, &tenant.status);
+    let meta = &tenant.metadata;
+    let spec = &tenant.spec;
+    let status = &tenant.status;
     let scheduled = status
         .is_unschedulable()
         .then(|| json!({ "type": "Scheduled", "status": "False" }));
@@ -83,7 +85,8 @@ async fn allowed_templates(context: &Context, project: &Project, kind: InstanceK
 /// Returns what members need to use a template. Its status may name other projects' tenant clusters, and its
 /// annotations may hold a copy of the whole manifest.
 fn member_view(template: VirtualClusterTemplate) -> Value {
-    let (meta, mut spec) = (template.metadata, template.spec);
+    let meta = template.metadata;
+    let mut spec = template.spec;
     (spec.owner, spec.access, spec.other) = Default::default();
     let versioned = spec.versions.iter_mut().map(|version| &mut version.template);
     for definition in versioned.chain([&mut spec.template]) {

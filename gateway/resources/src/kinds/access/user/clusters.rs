@@ -34,8 +34,11 @@ pub(crate) async fn clusters(context: &Context, request: &SpecialRequest<'_>) ->
                 namespace: None,
                 name: Some(name),
             };
-            let (use_action, get_action) = (Action { verb: "use" }, Action { verb: "get" });
-            let (authorizer, api, caller) = (&context.authorizer, Target::Cluster { name }, request.principal);
+            let use_action = Action { verb: "use" };
+            let get_action = Action { verb: "get" };
+            let authorizer = &context.authorizer;
+            let api = Target::Cluster { name };
+            let caller = request.principal;
             if authorizer.decision(&principal, &use_action, &api).await.allowed
                 && authorizer.decision(caller, &get_action, &object).await.allowed
             {
@@ -51,7 +54,8 @@ pub(crate) async fn clusters(context: &Context, request: &SpecialRequest<'_>) ->
 /// Returns the objects whose owner or access list names the subject, with the verbs that this grants.
 pub(crate) async fn object_permissions(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let principal = subject(context, request).await?;
-    let (mut items, mut roles) = (Vec::new(), RoleCache::new(&context.authorizer, &principal));
+    let mut items = Vec::new();
+    let mut roles = RoleCache::new(&context.authorizer, &principal);
     for kind in hanse_api::kinds::with(|traits| traits.access.has_rules()) {
         let mut pages = context.backend.objects.pager(kind, None).local();
         while let Some(list) = pages.next().await? {

@@ -222,7 +222,8 @@ async fn tenant_cluster_roles(
         let Ok(tenant) = hanse_api::json::decode::<VirtualClusterInstance>(&item.value()?) else {
             continue;
         };
-        let (namespace, name) = (tenant.namespace(), tenant.name());
+        let namespace = tenant.namespace();
+        let name = tenant.name();
         let project = project_of_namespace(namespace).unwrap_or_default();
         let object = access(&tenant);
         let project_entry = projects.iter().find(|entry| entry.membership.project == project);

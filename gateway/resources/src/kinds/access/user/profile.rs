@@ -90,16 +90,15 @@ fn check_update(name: &str, update: &Profile) -> ApiResult<bool> {
 /// Updates a user's profile and, if one is given, the password.
 pub(super) async fn update_profile(context: &Context, request: &SpecialRequest<'_>, name: &str) -> ApiResult<Value> {
     let update: Profile = request.decode(request.document(&merged(envelope(&of::<Empty>()), of::<Profile>()))?)?;
-    let (changes_user, authz) = (
-        check_update(name, &update)?,
-        AuthzContext::new(context, request.principal),
-    );
+    let changes_user = check_update(name, &update)?;
+    let authz = AuthzContext::new(context, request.principal);
     if update.email.is_some() {
         // OIDC clients of Hanse may identify users by email address, so users must not be able to claim an arbitrary
         // one.
         authz.require("update", &USERS, None, "", Some(name)).await?;
     }
-    let (current, password) = (Zeroizing::new(update.current_password), Zeroizing::new(update.password));
+    let current = Zeroizing::new(update.current_password);
+    let password = Zeroizing::new(update.password);
     if !password.is_empty() {
         set_password(context, request, name, current, password).await?;
     }
@@ -126,7 +125,8 @@ async fn set_password(
     current: Zeroizing<String>,
     password: Zeroizing<String>,
 ) -> ApiResult<()> {
-    let (caller, is_self) = (request.identity, request.principal.user == name);
+    let caller = request.identity;
+    let is_self = request.principal.user == name;
     let authz = AuthzContext::new(context, request.principal);
     let may_impersonate = match authz.require("impersonate", &USERS, None, "", Some(name)).await {
         Err(denied) if !is_self => return Err(denied),

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 /// Dispatches an authorized request to its subresource.
 pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (info, name) = (request.info, request.info.name.as_str());
+    let info = request.info;
+    let name = request.info.name.as_str();
     let is_user = info.resource == USERS.plural;
     let (kind, fields) = match (is_user, info.subresource.as_str(), info.verb.as_str()) {
         (true, "profile", "get") => ("Profile", profile::profile(context, name).await?),

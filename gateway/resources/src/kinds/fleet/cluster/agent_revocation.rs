@@ -26,7 +26,8 @@ pub(crate) async fn revocation_op(backend: &Backend, cluster: &str) -> ApiResult
 
 /// Revokes the agent of a connected cluster.
 pub(crate) async fn revoke(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (backend, cluster) = (&context.backend, &request.info.name);
+    let backend = &context.backend;
+    let cluster = &request.info.name;
     context.api::<Cluster>().get(cluster).await?;
     retry_on_conflict(|| async {
         let op = revocation_op(backend, cluster).await?;

@@ -80,7 +80,8 @@ pub(crate) async fn plan(context: &Context, request: &SpecialRequest<'_>) -> Api
         );
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
-    let (backend, name) = (&context.backend, info.name.as_str());
+    let backend = &context.backend;
+    let name = info.name.as_str();
     let region = context.api::<Region>().get(name).await?;
     let mut servers = context.cluster_status.servers().await;
     let refusal = match region.spec.drain {

@@ -68,7 +68,8 @@ async fn request_move(
     sent: &MoveRequest,
 ) -> Result<String, ObjectError> {
     let SpecialRequest { info, principal, .. } = *request;
-    let (backend, cluster) = (&context.backend, &sent.cluster);
+    let backend = &context.backend;
+    let cluster = &sent.cluster;
     let mut tenant = context.api().within(&info.namespace).get(&info.name).await?;
     let store: Option<Stored<TenantStore>> = context.api().within(&info.namespace).get_opt(&info.name).await?;
     let has_host = store.is_some_and(|store| !store.spec.cluster.is_empty());
@@ -112,8 +113,10 @@ async fn request_store_move(
     request: &SpecialRequest<'_>,
     sent: &MoveRequest,
 ) -> Result<String, ObjectError> {
-    let (info, target) = (request.info, &sent.store_group);
-    let (is_admin, now) = (is_admin(request.principal), context.backend.clock.wall());
+    let info = request.info;
+    let target = &sent.store_group;
+    let is_admin = is_admin(request.principal);
+    let now = context.backend.clock.wall();
     let mut tenant: Stored<VirtualClusterInstance> = context.api().within(&info.namespace).get(&info.name).await?;
     let running = tenant.status.store.migration.as_ref();
     if running.is_some_and(|running| running.target == *target) {

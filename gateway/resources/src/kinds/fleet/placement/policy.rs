@@ -64,7 +64,8 @@ impl TypedKind for PlacementPolicies {
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, PlacementPolicy>) -> ApiResult<()> {
         let Change { old, new, .. } = change;
 
-        let (before, after) = (&old.spec, &new.spec);
+        let before = &old.spec;
+        let after = &new.spec;
         let regions = authz.backend.objects.api::<Region>().select(|_| true).await?;
         let known: Vec<String> = regions.into_iter().map(|region| region.object.metadata.name).collect();
         for (field, before, after) in [

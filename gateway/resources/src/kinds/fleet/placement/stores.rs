@@ -57,7 +57,8 @@ pub(in crate::kinds) async fn admit_tenant(
     let requested = tenant.spec.settings.region.as_deref();
     let region = host.map(|host| host.spec.region.as_str()).or(requested);
     let all = allowed_groups(objects, &project).await?;
-    let (residency, groups) = (&project.spec.residency, all.iter().collect());
+    let residency = &project.spec.residency;
+    let groups = all.iter().collect();
     let chosen = StoreChoice { residency, groups }.choose(request, region.filter(|region| !region.is_empty()));
     chosen.map(drop).map_err(|problem| {
         let field = if request.group.is_empty() {
@@ -160,7 +161,8 @@ pub(super) async fn target_problem(
         ));
     }
     let project = project_of_namespace(tenant.namespace()).unwrap_or_default();
-    let (objects, project) = (&context.backend.objects, context.api::<Project>().get(project).await?);
+    let objects = &context.backend.objects;
+    let project = context.api::<Project>().get(project).await?;
     let all = allowed_groups(objects, &project).await?;
     let groups = all.iter().filter(|group| group.status.established).collect();
     let choice = StoreChoice {
@@ -197,10 +199,8 @@ pub(super) async fn target_problem(
         }
     }
     let state = context.inspector.tenants.describe(&tenant.metadata.uid).await?;
-    let (needed, mut servers) = (
-        state.bytes * SPACE_FACTOR,
-        context.cluster_status.sampled_servers().await,
-    );
+    let needed = state.bytes * SPACE_FACTOR;
+    let mut servers = context.cluster_status.sampled_servers().await;
     servers.retain(|server| target.is_none_or(|group| group.spec.has_member(server.name())));
     let is_full = servers
         .iter()

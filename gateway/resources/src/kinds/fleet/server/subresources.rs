@@ -39,7 +39,8 @@ pub(crate) fn handles(info: &RequestInfo) -> bool {
 
 /// Handles the request. It is for administrators only, because control over membership gives control over everything.
 pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
-    let (principal, name) = (request.principal, &request.info.name);
+    let principal = request.principal;
+    let name = &request.info.name;
     if !is_admin(principal) {
         let message = format!(
             "only administrators can change server membership, and user {:?} is not an administrator",

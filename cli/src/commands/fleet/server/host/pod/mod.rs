@@ -84,7 +84,8 @@ pub(super) async fn prepare(app: &App, args: &PodArgs) -> Result<Option<PathBuf>
 
 /// Runs `server init` or `server join` for an empty volume.
 async fn set_up(app: &App, release: &Release, index: usize, records: &Records<'_>) -> Result<PathBuf> {
-    let (name, address) = (release.server_name(index), release.address(index)?);
+    let name = release.server_name(index);
+    let address = release.address(index)?;
     let token = format!("{TOKEN_DIR}/{name}");
     let shared = [
         "--name",

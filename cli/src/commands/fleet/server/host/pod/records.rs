@@ -53,7 +53,8 @@ impl<'a> Records<'a> {
     /// Returns the UID of the pod's namespace.
     pub(super) async fn namespace_uid(&self) -> Result<String> {
         let client = self.secrets.clone().into_client();
-        let (namespaces, name) = (Api::<Namespace>::all(client.clone()), client.default_namespace());
+        let namespaces = Api::<Namespace>::all(client.clone());
+        let name = client.default_namespace();
         let namespace = self.send(name, namespaces.get(name)).await?;
         Ok(namespace.metadata.uid.unwrap_or_default())
     }

@@ -120,7 +120,8 @@ impl Release {
 
     /// Returns the configuration with the identity of `current` and the settings of this release.
     pub(super) fn configure(&self, index: usize, current: &ServerConfig) -> Result<ServerConfig> {
-        let (name, address) = (self.server_name(index), self.address(index)?);
+        let name = self.server_name(index);
+        let address = self.address(index)?;
         let own = current.own_member().and_then(|member| member.raft.rsplit_once(':'));
         let (current_address, _port) = own.unwrap_or_default();
         if (current.name.as_str(), current_address) != (name.as_str(), address) {
