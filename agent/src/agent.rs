@@ -34,12 +34,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::fleet::intent::{AgentReport, Runtime};
 use hanse_api::tenants::kubernetes_version::Version;
-use hanse_runtime::clock::{Clock, SharedClock};
-use hanse_runtime::metrics::{Registry, export_process, register_callback};
-use hanse_runtime::metrics_endpoint;
-use hanse_runtime::process::rotate;
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_base::clock::{Clock, SharedClock};
+use hanse_base::rng::SharedRng;
+use hanse_base::supervisor::{Supervisor, TaskKind};
+use hanse_os::process::rotate;
+use hanse_telemetry::metrics::{Registry, export_process, register_callback};
+use hanse_telemetry::metrics_endpoint;
 use hanse_tunnel::assertion::Verifier;
 use hanse_tunnel::hub::TunnelDeps;
 use hanse_tunnel::{
@@ -674,7 +674,7 @@ async fn load_releases(
         exec_on_host: config.simulation.exec_on_host,
         root: rustix::process::geteuid().is_root() && !status.own_user,
         read_only: status.read_only,
-        restricts_ports: status.read_only && hanse_runtime::sandbox::can_restrict_ports(),
+        restricts_ports: status.read_only && hanse_os::sandbox::can_restrict_ports(),
     };
     if config.is_in_cluster() || config.helm.is_some() {
         // Under `pod`, a NetworkPolicy does this, and the egress proxy checks it for each tenant.

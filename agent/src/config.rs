@@ -14,10 +14,10 @@ use crate::proxy::egress::EgressConfig;
 use hanse_api::fleet::server_list::MAX_SERVERS;
 use hanse_api::name::{check_label, check_subdomain};
 use hanse_api::tenants::kubernetes_version::MAX_VERSIONS;
-use hanse_runtime::config::{ConfigErrors, Validate};
-use hanse_runtime::metrics_endpoint::MetricsConfig;
-use hanse_runtime::renewal::{DEFAULT_LIFETIME_SECONDS, LIFETIME_ERROR, LIFETIME_SECONDS};
-use hanse_runtime::telemetry::Format;
+use hanse_base::config::{ConfigErrors, Validate};
+use hanse_crypto::renewal::{DEFAULT_LIFETIME_SECONDS, LIFETIME_ERROR, LIFETIME_SECONDS};
+use hanse_telemetry::logging::Format;
+use hanse_telemetry::metrics_endpoint::MetricsConfig;
 use hanse_tunnel::address::{check_host_port, gateway_address};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -394,7 +394,7 @@ impl AgentConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::config::parse_text;
+    use hanse_base::config::parse_text;
     use std::path::Path;
 
     const VALID_CONFIG: &str = r#"

@@ -2,9 +2,9 @@
 
 use hanse_api::name::NameError;
 use hanse_api::tenants::kubernetes_version::{Version, VersionError};
-use hanse_runtime::download::DownloadError;
-use hanse_runtime::format::OtherFormat;
-use hanse_runtime::pki::PkiError;
+use hanse_base::format::OtherFormat;
+use hanse_crypto::pki::PkiError;
+use hanse_net::download::DownloadError;
 use hanse_tunnel::TunnelError;
 use std::io;
 use std::net::SocketAddr;
@@ -183,7 +183,7 @@ pub enum AgentError {
     },
     /// The metrics endpoint cannot start.
     #[error(transparent)]
-    Metrics(#[from] hanse_runtime::metrics_endpoint::EndpointError),
+    Metrics(#[from] hanse_telemetry::metrics_endpoint::EndpointError),
     /// An input cannot be parsed.
     #[error("malformed {what}: {reason}")]
     Malformed {
@@ -220,7 +220,7 @@ pub enum AgentError {
         tenant: String,
         /// The underlying error.
         #[source]
-        source: hanse_runtime::BoxError,
+        source: hanse_base::BoxError,
     },
     /// A request by the agent to a tenant's API server failed.
     #[error("the API server of tenant {tenant} did not {what}")]
@@ -296,7 +296,7 @@ pub enum ProcessError {
         path: PathBuf,
         /// The underlying error.
         #[source]
-        source: hanse_runtime::BoxError,
+        source: hanse_base::BoxError,
     },
     /// The process table cannot be read.
     #[error("cannot read the process table in /proc")]

@@ -4,7 +4,7 @@
 //! below it inherit its group, which may read them and connect to them. Callers need not know about tenants' users.
 
 use crate::error::AgentError;
-use hanse_runtime::fs::{FileMode, sync_parent_dir};
+use hanse_os::fs::{FileMode, sync_parent_dir};
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
@@ -101,7 +101,7 @@ pub fn private_dir(dir: &Path) -> Result<(), AgentError> {
 /// Returns [`AgentError::File`] if writing, syncing or renaming fails.
 pub fn write_atomic(path: &Path, content: &[u8]) -> Result<(), AgentError> {
     let mode = FileMode::Exact(mode_for(path, PRIVATE_FILE, TENANT_FILE));
-    let write = || hanse_runtime::fs::write_atomic(path, content, mode);
+    let write = || hanse_os::fs::write_atomic(path, content, mode);
     run_blocking(write).map_err(file_error("write", path))
 }
 

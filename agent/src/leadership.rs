@@ -1,7 +1,7 @@
 //! The role of this process among the replicas of an agent (docs/design/0066-replicated-agent.md).
 
 use crate::error::AgentError;
-use hanse_runtime::clock::{Clock, timeout};
+use hanse_base::clock::{Clock, timeout};
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::time::Duration;
@@ -130,7 +130,7 @@ mod tests {
     #[tokio::test]
     async fn leader_with_an_expired_lease_waits_for_its_renewal() {
         let leadership = Leadership::follower();
-        let clock = hanse_runtime::clock::SystemClock::new();
+        let clock = hanse_base::clock::SystemClock::new();
         leadership.promote();
         leadership.extend(clock.mono());
         let mut confirmed = Box::pin(leadership.confirm(&clock));

@@ -1,7 +1,7 @@
 //! Metrics of the agent's requests, tenants, store Service and tunnel. No label names a tenant or a user.
 
 use hanse_api::fleet::intent::{TenantReport, TenantState};
-use hanse_runtime::metrics::{
+use hanse_telemetry::metrics::{
     self, HistogramVec, IntCounter, IntCounterVec, IntGauge, MetricFamily, Registry, gauge_value, register, with_label,
 };
 use hanse_tunnel::{ConnectionInfo, Servers, Target};

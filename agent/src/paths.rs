@@ -33,7 +33,7 @@
 //! tenants/<hash>/           pki, conf, home and the sockets of one tenant, readable by its group
 //! ```
 
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 

@@ -3,9 +3,9 @@
 use crate::error::AgentError;
 use crate::files;
 use crate::paths::KEY_FILE;
+use hanse_base::clock::SharedClock;
+use hanse_base::format::{self, MARKER_FILE};
 use hanse_k8s::{ApiClient, ApiError, Selection, optional};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::format::{self, MARKER_FILE};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
@@ -215,7 +215,7 @@ impl Records {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use hanse_runtime::clock::SystemClock;
+    use hanse_base::clock::SystemClock;
     use kube::client::Body;
     use std::sync::Arc;
 

@@ -12,7 +12,7 @@ use crate::runtimes::TenantRuntime;
 use crate::tenant::{Host, StatusCache};
 use futures::future::{join3, try_join};
 use hanse_api::fleet::intent::{Intent, TenantState};
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_base::clock::{SharedClock, timeout};
 use hanse_tunnel::Dialer;
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -5,7 +5,7 @@
 
 use crate::error::AgentError;
 use hanse_api::fleet::version_skew::Skew;
-use hanse_runtime::clock::{Clock, timeout};
+use hanse_base::clock::{Clock, timeout};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams};
 use kube::{Client, ResourceExt as _};

@@ -8,7 +8,7 @@ use crate::error::AgentError;
 use crate::records::StateFiles;
 use bytes::Bytes;
 use hanse_api::fleet::server_list::{MAX_SERVERS, SavedServerList, ServerEndpoint, ServerList};
-use hanse_runtime::supervisor::error_chain;
+use hanse_base::supervisor::error_chain;
 use hanse_tunnel::{Dialer, Servers};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -149,7 +149,7 @@ fn select_servers(endpoints: &[ServerEndpoint], region: &str, revoked_keys: &[St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::config::parse_text;
+    use hanse_base::config::parse_text;
     use std::path::Path;
 
     fn endpoint(name: &str, region: &str) -> ServerEndpoint {

@@ -5,9 +5,9 @@
 //! annotation tells the admission policy (`host_limits/storage.yaml`) to reject writes in its namespaces.
 
 use crate::config::LimitsConfig;
+use hanse_base::backoff::Backoff;
+use hanse_base::rng::SharedRng;
 use hanse_k8s::{ApiClient, ApiError, Change, Event, Selection, Watcher};
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::rng::SharedRng;
 use hanse_shares::rate::Bucket;
 use parking_lot::Mutex;
 use serde::Deserialize;

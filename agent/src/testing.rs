@@ -1,8 +1,8 @@
 //! A real etcd and kube-apiserver for unit tests, without controllers or kubelets.
 
+use hanse_base::clock::SystemClock;
+use hanse_crypto::pki::LeafSpec;
 use hanse_k8s::{ApiClient, Limits};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::LeafSpec;
 use hanse_testkit::{eventually, lease_port, tool};
 use hanse_tunnel::testing::TestPki;
 use kube::config::{Config, KubeConfigOptions};

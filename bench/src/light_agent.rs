@@ -9,10 +9,10 @@ use futures::{AsyncBufReadExt as _, TryStreamExt as _};
 use hanse_api::fleet::intent::{AgentReport, ApplyResult, Intent, TenantIntent, TenantReport, TenantState};
 use hanse_api::nodes::intent::{NodesIntent, WATCH_PATH};
 use hanse_api::nodes::report::{NodeReport, NodesReport, REPORT_PATH};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::generate_key_pair;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::clock::SystemClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
+use hanse_crypto::pki::generate_key_pair;
 use hanse_tunnel::{
     AgentEvents, Body, Credentials, Dialer, DialerConfig, EnrolmentToken, RequestHead, Servers, Settings, StoreHead,
     TunnelDeps, UpgradeOutcome, Uplink as _, empty_body, full_body,
@@ -100,7 +100,7 @@ impl LightAgent {
         let config = DialerConfig {
             servers,
             credentials,
-            version: hanse_runtime::version().to_owned(),
+            version: hanse_base::version().to_owned(),
             store: true,
             local: None,
             settings,
@@ -140,7 +140,7 @@ impl LightAgent {
             }
             drop(previous);
             let report = AgentReport {
-                version: hanse_runtime::version().to_owned(),
+                version: hanse_base::version().to_owned(),
                 kubernetes_versions: vec![KUBERNETES_VERSION.to_owned()],
                 default_kubernetes_version: KUBERNETES_VERSION.to_owned(),
                 intent_epoch: intent.epoch,

@@ -5,11 +5,11 @@ use crate::client::{BaseUrl, HttpClient, ManagementClient};
 use crate::duration::parse_timeout;
 use crate::logins::{Login, Logins};
 use crate::output::Output;
+use hanse_base::clock::{SharedClock, SystemClock};
+use hanse_base::rng::{SharedRng, SystemRng};
 use hanse_local::error::{Error, ErrorClass, Result};
 #[cfg(feature = "server")]
 use hanse_local::layout::Layout;
-use hanse_runtime::clock::{SharedClock, SystemClock};
-use hanse_runtime::rng::{SharedRng, SystemRng};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Support for the long-running processes: their flags and async runtimes.
 
 use clap::Args;
+use hanse_base::cpu_shares::EVENT_INTERVAL;
 use hanse_local::error::{Error, Result};
-use hanse_runtime::cpu_shares::EVENT_INTERVAL;
 use std::path::PathBuf;
 use tokio::runtime::{Builder, Runtime};
 
@@ -26,7 +26,7 @@ pub(crate) fn runtime() -> Result<Runtime> {
 pub(crate) fn build_runtime(builder: &mut Builder) -> Result<Runtime> {
     builder
         .enable_all()
-        .thread_stack_size(hanse_runtime::cpu_shares::STACK_BYTES)
+        .thread_stack_size(hanse_base::cpu_shares::STACK_BYTES)
         .event_interval(EVENT_INTERVAL)
         .build()
         .map_err(|e| Error::failed(format!("cannot start the async runtime: {e}")))

@@ -2,7 +2,7 @@
 
 use hanse_local::error::{Error, Result};
 use hanse_local::files;
-use hanse_runtime::http_client::Trust;
+use hanse_net::http_client::Trust;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;

@@ -21,7 +21,7 @@ pub mod pb {
 }
 
 /// Format version of every record that this binary stores.
-pub const FORMAT: u32 = hanse_runtime::format::VERSION;
+pub const FORMAT: u32 = hanse_base::format::VERSION;
 
 /// Rejects a record in an unknown format, such as one written by a newer version.
 pub(crate) fn check_format(item: &'static str, format: u32) -> Result<(), CodecError> {

@@ -3,8 +3,8 @@
 use crate::error::ConsensusError;
 use crate::flow_control;
 use crate::types::{Member, NodeId, PeerKeys};
-use hanse_runtime::renewal::RenewingCertificate;
-use hanse_runtime::revocation::RevocationList;
+use hanse_crypto::renewal::RenewingCertificate;
+use hanse_crypto::revocation::RevocationList;
 use openraft::SnapshotPolicy;
 use std::collections::BTreeMap;
 use std::fmt;

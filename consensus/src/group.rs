@@ -9,8 +9,8 @@ use crate::state_machine::pending::PendingWrites;
 use crate::state_machine::{AppliedMembership, StateMachine};
 use crate::transport::peers::Peers;
 use crate::types::{ClusterMembership, GroupId, Leadership, LogId, NodeId, StoredMembership, TypeConfig, Vote};
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::opaque::Opaque;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::opaque::Opaque;
 use hanse_state::mvcc::Machine;
 use hanse_state::{KeySpace, Role, StoreStatus};
 use openraft::async_runtime::WatchReceiver;
@@ -142,7 +142,7 @@ impl Group {
     /// # Errors
     ///
     /// Returns an error if Raft has failed. The server must then shut down.
-    pub(crate) async fn track_leadership(&self) -> Result<(), hanse_runtime::BoxError> {
+    pub(crate) async fn track_leadership(&self) -> Result<(), hanse_base::BoxError> {
         // Server metrics change only with the vote, role and membership. The full metrics would wake this task for
         // every entry.
         let mut changes = self.raft.server_metrics();
@@ -167,7 +167,7 @@ impl Group {
         }
     }
 
-    fn stop_result(&self, fatal: Fatal<TypeConfig>) -> Result<(), hanse_runtime::BoxError> {
+    fn stop_result(&self, fatal: Fatal<TypeConfig>) -> Result<(), hanse_base::BoxError> {
         match fatal {
             Fatal::Stopped => Ok(()),
             fatal => Err(format!("Raft group {} failed: {fatal}", self.id).into()),

@@ -7,7 +7,7 @@ use crate::transport::peers::{Peers, TrafficClass};
 use crate::transport::status::request_status;
 use crate::transport::tls::Tls;
 use crate::types::{ClusterMembership, GroupId, GroupMembers, GroupSpec, Member, NodeId};
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_base::clock::{SharedClock, timeout};
 use hanse_state::StoreError;
 use hanse_state::engine::{Cf, SharedEngine, WriteBatch, marker_file};
 use hanse_state::keys::{META_MARKER, meta_key, prefix_end};

@@ -2,8 +2,8 @@
 
 use crate::replica::Replica;
 use crate::types::{Leadership, NodeId};
-use hanse_runtime::BoxError;
-use hanse_runtime::metrics::{
+use hanse_base::BoxError;
+use hanse_telemetry::metrics::{
     Histogram, IntCounter, MetricFamily, collect, counter, disk_buckets, gauge_value, histogram,
 };
 use openraft::async_runtime::WatchReceiver;

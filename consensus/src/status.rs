@@ -84,7 +84,7 @@ impl LocalStatus {
     pub(crate) fn reply(&self) -> pb::StatusReply {
         pb::StatusReply {
             id: self.id,
-            format: hanse_runtime::format::VERSION,
+            format: hanse_base::format::VERSION,
             name: self.name.clone(),
             version: self.version.clone(),
             groups: self
@@ -121,7 +121,7 @@ impl LocalStatus {
             .map(|replica| reduce(group_status(&replica)));
         pb::StatusReply {
             id: self.id,
-            format: hanse_runtime::format::VERSION,
+            format: hanse_base::format::VERSION,
             groups: groups.collect(),
             removed: self.removed().into_iter().collect(),
             ..pb::StatusReply::default()

@@ -3,8 +3,8 @@
 use crate::processes::Background;
 use crate::store_cluster::{StoreCluster, loopback, tail};
 use anyhow::{Context as _, Result, bail};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::{Ca, LeafSpec, load_certs};
+use hanse_base::clock::SystemClock;
+use hanse_crypto::pki::{Ca, LeafSpec, load_certs};
 use hanse_testkit::{eventually, lease_port};
 use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, PostParams};

@@ -3,8 +3,8 @@
 use crate::processes::stop;
 use crate::store_cluster::{loopback, tail};
 use anyhow::{Context as _, Result, bail};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::{Ca, LeafSpec, sha256_hex};
+use hanse_base::clock::SystemClock;
+use hanse_crypto::pki::{Ca, LeafSpec, sha256_hex};
 use hanse_testkit::{eventually, lease_port};
 use std::fmt::Write as _;
 use std::fs::{self, File};

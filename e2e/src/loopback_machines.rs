@@ -3,7 +3,7 @@
 use crate::output::ensure_fails;
 use crate::processes::Background;
 use anyhow::{Context as _, Result, ensure};
-use hanse_runtime::fs::{FileMode, write_atomic};
+use hanse_os::fs::{FileMode, write_atomic};
 use hanse_testkit::blocking::eventually;
 use hanse_testkit::{AddressBlock, Run as _};
 use serde_json::Value;

@@ -6,7 +6,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::stream;
 use hanse_apiserver::body::{Body, Response};
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use http::HeaderMap;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY};
 use http_body::{Body as _, Frame};

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use hanse_api::fleet::keyring::{KeyringStatus, KeyringStep};
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use hanse_state::objects::{ObjectError, Objects};
 
 /// Error from a [`KeyringService`].

@@ -1,6 +1,6 @@
 //! Metrics of the gateway.
 
-use hanse_runtime::metrics::{
+use hanse_telemetry::metrics::{
     HistogramVec, IntCounter, IntCounterVec, IntGauge, Registry, counter, counter_vec, gauge, histogram_vec, register,
 };
 use std::time::Duration;

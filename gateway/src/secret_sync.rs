@@ -21,7 +21,7 @@ use hanse_api::tenants::InstanceKind;
 use hanse_api::tenants::secret_sync::{MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate};
 use hanse_api::tenants::virtual_cluster_instance::access;
 use hanse_auth::permission_changes::PermissionChanges;
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use hanse_shares::{Eviction, Holder, Share};
 use hanse_state::objects::ObjectKey;
 use std::collections::{BTreeMap, BTreeSet};

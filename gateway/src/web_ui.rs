@@ -4,7 +4,7 @@ use crate::deps::WebFiles;
 use hanse_apiserver::body::{self, Response};
 use hanse_apiserver::errors::unknown_path;
 use hanse_apiserver::response;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{StatusCode, Uri};
 use std::collections::HashMap;

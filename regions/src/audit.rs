@@ -7,10 +7,10 @@
 
 use hanse_api::audit_event::{AuditEvent, AuditUser, ObjectReference};
 use hanse_api::kinds::{AUDIT_EVENTS, Audit, ENROLMENT_TOKENS, JOIN_TOKENS, KindName};
+use hanse_base::clock::SharedClock;
+use hanse_base::rng::SharedRng;
 use hanse_controller::StepCtx;
 use hanse_controller::spool::Spool;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::rng::SharedRng;
 use hanse_shares::Holder;
 use hanse_state::objects::{AuditAuthor, ObjectKey, Objects, Op, StoredObject};
 use std::sync::Arc;
@@ -156,11 +156,11 @@ impl Spool for RegionalLog {
 mod tests {
     use super::*;
     use hanse_api::kinds::{INTENTS, SERVERS, USERS, VIRTUAL_CLUSTER_INSTANCES};
+    use hanse_base::clock::SystemClock;
+    use hanse_base::rng::SystemRng;
     use hanse_controller::spool::Forwarder;
     use hanse_controller::{Fence, Regional, Scope};
-    use hanse_runtime::clock::SystemClock;
-    use hanse_runtime::rng::SystemRng;
-    use hanse_runtime::seal::Sealer;
+    use hanse_crypto::seal::Sealer;
     use hanse_state::objects::Page;
     use serde_json::Value;
 
@@ -205,7 +205,7 @@ mod tests {
 
         /// Verifies the management group's log, and returns the number of each event, or else its reason.
         async fn received(&self) -> Vec<Value> {
-            let mut verifier = hanse_api::audit::Verifier::new(None, hanse_runtime::pki::sha256_hex);
+            let mut verifier = hanse_api::audit::Verifier::new(None, hanse_crypto::pki::sha256_hex);
             let list = self.management.list(&AUDIT_EVENTS, None, Page::default()).await;
             Vec::from_iter(list.unwrap().items.iter().map(|stored| {
                 let object: Value = serde_json::from_slice(&stored.value).unwrap();

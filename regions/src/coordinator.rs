@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use hanse_base::clock::timeout;
+use hanse_base::supervisor::Supervisor;
 use hanse_controller::{ControllerStats, Controllers, Fence, Scope, SharedCache, StepCtx, StepError, Tenure};
-use hanse_runtime::clock::timeout;
-use hanse_runtime::supervisor::Supervisor;
 use hanse_state::KeySpaces;
 use hanse_state::objects::Objects;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::seal::Sealer;
+use hanse_base::clock::SharedClock;
+use hanse_base::rng::SharedRng;
+use hanse_crypto::seal::Sealer;
 
 use crate::cache::ManagementCache;
 use hanse_controller::lease::{

@@ -9,7 +9,7 @@ use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::virtual_cluster_instance::Phase;
 use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{ControllerStats, Scope};
-use hanse_runtime::metrics::{self, Histogram, MetricFamily, counter_value, gauge_value, with_label};
+use hanse_telemetry::metrics::{self, Histogram, MetricFamily, counter_value, gauge_value, with_label};
 
 use crate::cache::ManagementCache;
 

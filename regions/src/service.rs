@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use hanse_base::clock::SharedClock;
+use hanse_base::rng::SharedRng;
+use hanse_base::shutdown::Phase;
+use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_controller::{Manager, NoCache, SharedCache};
+use hanse_crypto::seal::Sealer;
 use hanse_nodes::{Inspector, Nodes};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::metrics::{Registry, register_callback};
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::seal::Sealer;
-use hanse_runtime::shutdown::Phase;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::KeySpaces;
 use hanse_state::objects::Objects;
+use hanse_telemetry::metrics::{Registry, register_callback};
 use hanse_tunnel::AgentHub;
 
 use crate::agents::intent_sender::IntentSender;

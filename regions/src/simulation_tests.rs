@@ -347,8 +347,8 @@ async fn paused_coordinator_is_fenced_after_takeover() {
             scope: region("eu"),
             token,
         },
-        clock: hanse_runtime::clock::SystemClock::shared(),
-        rng: hanse_runtime::rng::SystemRng::shared(),
+        clock: hanse_base::clock::SystemClock::shared(),
+        rng: hanse_base::rng::SystemRng::shared(),
     };
     let (vci, revision) = sim
         .get::<_, _>(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("demo"))
@@ -383,8 +383,8 @@ async fn only_one_of_two_racing_servers_gets_the_lease() {
     let scope = region("eu");
     let writer = |server: &str| LeaseWriter {
         objects: sim.objects.clone(),
-        clock: hanse_runtime::clock::SystemClock::shared(),
-        rng: hanse_runtime::rng::SystemRng::shared(),
+        clock: hanse_base::clock::SystemClock::shared(),
+        rng: hanse_base::rng::SystemRng::shared(),
         server: server.into(),
     };
     let a = writer("a");

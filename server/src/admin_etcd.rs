@@ -16,12 +16,12 @@ use hanse_api::Timestamp;
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::intent::KeyPair;
 use hanse_api::name::project_namespace;
+use hanse_base::BoxError;
+use hanse_base::clock::SharedClock;
+use hanse_base::supervisor::{Supervisor, error_chain};
 use hanse_consensus::{Node, ReplicatedStore};
+use hanse_crypto::pki::{self, Ca, LeafSpec, PkiError};
 use hanse_etcd::{AccessPolicy, ClientAuthorizer, EtcdListener, ListenerSettings, ListenerTls};
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::pki::{self, Ca, LeafSpec, PkiError};
-use hanse_runtime::supervisor::{Supervisor, error_chain};
 use hanse_state::objects::Objects;
 use hanse_state::{Access, GroupId, Store, StoreError};
 use hanse_tunnel::identity::Identity;
@@ -217,9 +217,9 @@ fn advertised_address(config: &ServerConfig, listen: SocketAddr) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::clock::SystemClock;
-    use hanse_runtime::pki::load_certs;
-    use hanse_runtime::rng::SystemRng;
+    use hanse_base::clock::SystemClock;
+    use hanse_base::rng::SystemRng;
+    use hanse_crypto::pki::load_certs;
     use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
     use hanse_state::{LocalStore, LocalStoreDeps};
     use hanse_tunnel::testing::TestPki;

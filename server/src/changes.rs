@@ -3,7 +3,7 @@
 use futures::future::{select_all, try_join_all};
 use futures::stream::{BoxStream, StreamExt as _};
 use hanse_api::kinds::KindName;
-use hanse_runtime::clock::SharedClock;
+use hanse_base::clock::SharedClock;
 use hanse_state::objects::{ObjectError, Objects};
 use serde_json::Value;
 use std::time::Duration;
@@ -60,9 +60,9 @@ mod tests {
     use super::*;
     use futures::FutureExt as _;
     use hanse_api::kinds::AGENT_KEYS;
-    use hanse_runtime::clock::SystemClock;
-    use hanse_runtime::rng::SystemRng;
-    use hanse_runtime::supervisor::Supervisor;
+    use hanse_base::clock::SystemClock;
+    use hanse_base::rng::SystemRng;
+    use hanse_base::supervisor::Supervisor;
     use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
     use hanse_state::objects::{ObjectKey, Op};
     use hanse_state::{GroupId, LocalStore, LocalStoreDeps};

@@ -8,14 +8,14 @@ mod storage;
 
 pub use storage::StorageSection;
 
+use hanse_base::config::{ConfigErrors, Validate};
 use hanse_consensus::Member;
+use hanse_crypto::renewal::{DEFAULT_LIFETIME_SECONDS, LIFETIME_ERROR, LIFETIME_SECONDS};
 use hanse_gateway::{AuditSettings, OidcIssuer, TrustedProxies};
+use hanse_net::http_client::OutboundConfig;
 use hanse_providers::IsolationConfig;
-use hanse_runtime::config::{ConfigErrors, Validate};
-use hanse_runtime::http_client::OutboundConfig;
-use hanse_runtime::metrics_endpoint::MetricsConfig;
-use hanse_runtime::renewal::{DEFAULT_LIFETIME_SECONDS, LIFETIME_ERROR, LIFETIME_SECONDS};
-use hanse_runtime::telemetry::Format;
+use hanse_telemetry::logging::Format;
+use hanse_telemetry::metrics_endpoint::MetricsConfig;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -545,7 +545,7 @@ impl ServerConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::config::parse_text;
+    use hanse_base::config::parse_text;
 
     const VALID: &str = r#"
         name = "eu-1"

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub enum ServerError {
     /// The configuration is invalid.
     #[error(transparent)]
-    Config(#[from] hanse_runtime::config::ConfigErrors),
+    Config(#[from] hanse_base::config::ConfigErrors),
     /// A key file, a certificate file or the data directory cannot be used.
     #[error("{description} {}: {reason}", path.display())]
     File {
@@ -40,7 +40,7 @@ pub enum ServerError {
         component: &'static str,
         /// The underlying error.
         #[source]
-        source: hanse_runtime::BoxError,
+        source: hanse_base::BoxError,
     },
     /// Log entries are missing or the store is damaged, and the server could not rejoin.
     #[error("this server lost data and cannot rejoin under a new id: {reason}")]
@@ -78,7 +78,7 @@ impl ServerError {
     }
 
     /// Creates the error for a failed component.
-    pub fn component(component: &'static str, source: impl Into<hanse_runtime::BoxError>) -> Self {
+    pub fn component(component: &'static str, source: impl Into<hanse_base::BoxError>) -> Self {
         Self::Component {
             component,
             source: source.into(),

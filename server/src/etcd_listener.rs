@@ -1,10 +1,10 @@
 //! Runs an etcd listener as a server task. At shutdown it stops accepting connections and gives in-flight calls a grace
 //! period.
 
+use hanse_base::clock::SharedClock;
+use hanse_base::shutdown::Phase;
+use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_etcd::EtcdListener;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::shutdown::Phase;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::Store;
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,9 +2,9 @@
 
 use crate::error::ServerError;
 use hanse_api::fleet::diagnostics::facts::MIN_FREE_SPACE;
+use hanse_base::format::{self, MARKER_FILE};
 use hanse_consensus::Disk;
-use hanse_runtime::format::{self, MARKER_FILE};
-use hanse_runtime::fs::{FileMode, write_atomic};
+use hanse_os::fs::{FileMode, write_atomic};
 use hanse_state::engine::{RocksEngine, RocksOptions, SharedEngine};
 use std::fs::{File, OpenOptions};
 use std::io;

@@ -3,9 +3,9 @@
 use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::files;
+use hanse_base::clock::SharedClock;
+use hanse_crypto::seal::Sealer;
 use hanse_gateway::{AuditSinkFiles, AuditSinks, Limits, LoginLimits, Oidc, OidcFiles, Rate};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::seal::Sealer;
 use std::sync::Arc;
 use std::time::Duration;
 

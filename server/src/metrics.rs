@@ -2,14 +2,14 @@
 
 use crate::config::ServerConfig;
 use crate::error::ServerError;
+use hanse_base::clock::SharedClock;
+use hanse_base::supervisor::Supervisor;
 use hanse_consensus::Node;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::metrics::{self, MetricFamily, Registry, gauge_value, with_label};
-use hanse_runtime::metrics_endpoint;
-use hanse_runtime::supervisor::Supervisor;
 use hanse_state::Store;
 use hanse_state::engine::SharedEngine;
 use hanse_state::store::Role;
+use hanse_telemetry::metrics::{self, MetricFamily, Registry, gauge_value, with_label};
+use hanse_telemetry::metrics_endpoint;
 use hanse_tunnel::{Hub, Transport};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use crate::config::ServerConfig;
 use hanse_api::fleet::server_list::authority;
-use hanse_runtime::address::{Host, Target};
+use hanse_net::address::{Host, Target};
 
 /// Returns the hosts of the load balancer and of the initial members.
 pub(crate) fn configured_hosts(config: &ServerConfig) -> Vec<Host> {

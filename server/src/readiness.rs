@@ -8,9 +8,9 @@
 //! this one too, and a rolling restart should not stop its other servers before it has.
 
 use crate::status::{connected_agents, reported_agents};
+use hanse_base::clock::SharedClock;
+use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_consensus::{MemberStatus, Node, NodeId};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::Store as _;
 use hanse_tunnel::AgentHub;
 use std::collections::BTreeSet;

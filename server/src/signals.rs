@@ -1,8 +1,8 @@
 //! Termination signal handling.
 
 use crate::error::ServerError;
-use hanse_runtime::clock::{Clock, timeout};
-use hanse_runtime::shutdown::Shutdown;
+use hanse_base::clock::{Clock, timeout};
+use hanse_base::shutdown::Shutdown;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -34,26 +34,26 @@ use crate::systemd;
 use hanse_api::fleet::ServerSpec;
 use hanse_api::fleet::diagnostics::facts::DIRECTORY_SETTING;
 use hanse_api::kinds;
+use hanse_base::clock::{SharedClock, SystemClock};
+use hanse_base::rng::{SharedRng, SystemRng};
+use hanse_base::shutdown::Shutdown;
+use hanse_base::supervisor::{Supervisor, TaskKind, error_chain};
 use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, flow_control};
 use hanse_controller::Manager;
+use hanse_crypto::pki::{cert_expiry, cert_key_sha256, load_certs, load_key};
 use hanse_etcd::ListenerTls;
 use hanse_gateway::{ConfirmationFile, Gateway, GatewayDeps, KeyringService, WebFiles};
+use hanse_net::http_client::Guard;
 use hanse_nodes::BuildProvider;
 use hanse_regions::Regions;
 use hanse_regions::audit::server_author;
 use hanse_regions::servers::bootstrap::{AdminSeed, ClusterSeed, Seed, TokenSeed, bootstrap};
-use hanse_runtime::clock::{SharedClock, SystemClock};
-use hanse_runtime::http_client::Guard;
-use hanse_runtime::metrics::{self, Registry};
-use hanse_runtime::pki::{cert_expiry, cert_key_sha256, load_certs, load_key};
-use hanse_runtime::rng::{SharedRng, SystemRng};
-use hanse_runtime::shutdown::Shutdown;
-use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
-use hanse_runtime::telemetry;
 use hanse_state::engine::{LogWriter, SharedEngine, WriterOptions};
 use hanse_state::objects::Objects;
 use hanse_state::sealed::SealedStore;
 use hanse_state::{KeySpaces, PerGroup, Registries, Store};
+use hanse_telemetry::logging;
+use hanse_telemetry::metrics::{self, Registry};
 use hanse_tunnel::AgentHub;
 use hanse_tunnel::assertion::Signer;
 use hanse_tunnel::hub::{Hub, HubConfig, PeerRelay, TunnelDeps};
@@ -96,10 +96,10 @@ pub type WrapStore = Arc<dyn Fn(Arc<dyn Store>) -> Arc<dyn Store> + Send + Sync>
 ///
 /// Returns an error if the server cannot start, or if a critical task fails.
 pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
-    let file_config: ServerConfig = hanse_runtime::config::load(path)?;
-    telemetry::init(file_config.log_format);
+    let file_config: ServerConfig = hanse_base::config::load(path)?;
+    logging::init(file_config.log_format);
     let clock = SystemClock::shared();
-    hanse_runtime::traces::init("hanse-server", &file_config.name, Arc::clone(&clock))
+    hanse_telemetry::traces::init("hanse-server", &file_config.name, Arc::clone(&clock))
         .map_err(|error| ServerError::component("tracing", error))?;
     let context = ProcessContext {
         outbound: Guard::new(file_config.outbound.clone(), Arc::clone(&clock)),
@@ -134,7 +134,7 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
 
     // The consensus layer transfers leadership in its own shutdown phase.
     context.supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
-    hanse_runtime::traces::shut_down().await;
+    hanse_telemetry::traces::shut_down().await;
     tracing::info!("stopped");
 
     outcome?;
@@ -151,7 +151,7 @@ fn open_registry(store: Arc<dyn Store>, server: &str, secrets: &Secrets, context
     sealed_objects(store, &secrets.sealer, &context.rng).with_author(author)
 }
 
-fn sealed_objects(store: Arc<dyn Store>, sealer: &hanse_runtime::seal::Sealer, rng: &SharedRng) -> Objects {
+fn sealed_objects(store: Arc<dyn Store>, sealer: &hanse_crypto::seal::Sealer, rng: &SharedRng) -> Objects {
     let sealed = Vec::from_iter(kinds::ALL.iter().copied().filter(|kind| kind.traits.sealed));
     Objects::new(Arc::new(SealedStore::new(store, &sealed, sealer.clone(), rng.clone())))
 }
@@ -231,7 +231,7 @@ fn node_config(config: &ServerConfig, secrets: &Secrets) -> NodeConfig {
         tls: tls_pem(secrets),
         members: config.initial_members(),
         settings: settings(config, secrets),
-        version: hanse_runtime::version().to_owned(),
+        version: hanse_base::version().to_owned(),
     }
 }
 
@@ -595,7 +595,7 @@ impl<'a> Startup<'a> {
         let hub_config = HubConfig {
             listen: self.config.tunnel.listen,
             credentials: credentials.clone(),
-            version: hanse_runtime::version().to_owned(),
+            version: hanse_base::version().to_owned(),
             settings: hanse_tunnel::Settings::default(),
         };
         let deps = TunnelDeps {

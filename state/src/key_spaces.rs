@@ -9,8 +9,8 @@ use crate::pb::command::{
 };
 use crate::store::{Access, GroupId, Store, Watch, WatchRequest};
 use async_trait::async_trait;
+use hanse_base::simulation::run_blocking;
 use hanse_meta::StoreLimits;
-use hanse_runtime::simulation::run_blocking;
 use std::sync::Arc;
 
 /// The calls that name a tenant's key space. They fail like those of [`Store`], and with [`StoreError::NotOwner`] if

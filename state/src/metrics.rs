@@ -4,7 +4,7 @@ use crate::key_space::SpaceUsage;
 use crate::pb::CommandResult;
 use crate::pb::command::command::Op;
 use crate::pb::{Command, Outcome, TxnRequest, request_op::Request};
-use hanse_runtime::metrics::{
+use hanse_telemetry::metrics::{
     Histogram, IntCounter, MetricFamily, collect, counter, disk_buckets, gauge_value, gauge_vec, histogram,
     histogram_vec, request_buckets,
 };
@@ -212,7 +212,7 @@ pub(crate) fn space_metrics(mut spaces: Vec<(String, SpaceUsage)>) -> Vec<Metric
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::metrics::encode;
+    use hanse_telemetry::metrics::encode;
 
     #[test]
     fn space_metrics_have_bounded_cardinality() {

@@ -20,8 +20,8 @@ use crate::pb::command::change_space::Action;
 use crate::pb::command::cursor::Phase;
 use crate::pb::command::{ChangeSpace, ClosedCopy, Cursor, ExportPage, ExportRequest, Ownership, SpaceState, Step};
 use futures::future::try_join;
-use hanse_runtime::fault_injection::Bug;
-use hanse_runtime::simulation::is_planted;
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::is_planted;
 
 /// Maximum number of pages in one step, unless the source is sealed.
 const PAGES_PER_STEP: usize = 8;

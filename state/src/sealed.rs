@@ -11,11 +11,11 @@ use crate::store::{Access, SpaceHash, Store, StoreStatus};
 use crate::watch::{Watch, WatchItem, WatchRequest, WatchSource};
 use async_trait::async_trait;
 use futures::Stream;
+use hanse_base::rng::SharedRng;
+use hanse_crypto::seal::Sealer;
 use hanse_meta::StoreLimits;
 use hanse_meta::kinds::KindName;
-use hanse_runtime::metrics::MetricFamily;
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::seal::Sealer;
+use hanse_telemetry::metrics::MetricFamily;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -273,9 +273,9 @@ mod tests {
     use crate::engine::{LogWriter, WriterOptions, memory::MemoryEngine};
     use crate::local::{LocalStore, LocalStoreDeps};
     use crate::objects::{ObjectError, ObjectEvent, ObjectKey, Objects, Op};
-    use hanse_runtime::clock::SystemClock;
-    use hanse_runtime::rng::SystemRng;
-    use hanse_runtime::supervisor::Supervisor;
+    use hanse_base::clock::SystemClock;
+    use hanse_base::rng::SystemRng;
+    use hanse_base::supervisor::Supervisor;
 
     const KIND: KindName = KindName {
         group: "example.com",

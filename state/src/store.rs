@@ -9,7 +9,7 @@ use crate::mvcc::Machine;
 use crate::pb;
 use async_trait::async_trait;
 use hanse_meta::StoreLimits;
-use hanse_runtime::metrics::MetricFamily;
+use hanse_telemetry::metrics::MetricFamily;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -10,7 +10,7 @@
 use crate::error_code::Code;
 use crate::stream::{RecvHalf, StreamError};
 use bytes::Bytes;
-use hanse_runtime::clock::Clock;
+use hanse_base::clock::Clock;
 use hanse_shares::{Capacity, GrantId, Holder, Ledger, Meter};
 use parking_lot::Mutex;
 use std::collections::VecDeque;

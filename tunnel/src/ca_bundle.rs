@@ -3,7 +3,7 @@
 //! After the first rotation, a bundle in PEM begins with a comment that states its generation. Servers append the
 //! bundle to each certificate that they issue, so an agent or node stores both with one atomic write.
 
-use hanse_runtime::pki::{PkiError, load_certs};
+use hanse_crypto::pki::{PkiError, load_certs};
 use rustls_pki_types::CertificateDer;
 
 /// Start of the comment. PEM parsers ignore text between blocks (RFC 7468, section 2).
@@ -70,7 +70,7 @@ pub(crate) fn parse(file: &str, configured: &str) -> Result<(Vec<CertificateDer<
 mod tests {
     use super::*;
     use hanse_api::Timestamp;
-    use hanse_runtime::pki::Ca;
+    use hanse_crypto::pki::Ca;
 
     #[test]
     fn attached_bundle_replaces_the_configured_one_and_alone_sets_the_generation() {

@@ -15,8 +15,9 @@ use crate::quic::{self, Conn};
 use crate::settings::Settings;
 use crate::wire::{self, EnrolRequest, EnrolResponse};
 use bytes::Bytes;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::{BoxError, pki};
+use hanse_base::BoxError;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_crypto::pki;
 use hanse_shares::{Eviction, OverShare};
 use std::fmt;
 use std::time::Duration;
@@ -227,7 +228,7 @@ fn build_request(
         csr_pem,
         newcomer,
         is_node: false,
-        format: hanse_runtime::format::VERSION,
+        format: hanse_base::format::VERSION,
     })
 }
 

@@ -1,9 +1,9 @@
 //! Tunnel errors, classified by whether the request may have been delivered.
 
 use crate::error_code::Code;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::Elapsed;
-use hanse_runtime::format::OtherFormat;
+use hanse_base::BoxError;
+use hanse_base::clock::Elapsed;
+use hanse_base::format::OtherFormat;
 use std::io;
 
 /// Maximum number of characters in the message of a [`DialError`].

@@ -6,8 +6,8 @@
 use crate::ca_bundle::{self, CaBundle};
 use crate::error::TunnelError;
 use hanse_api::name::{check_label, check_subdomain};
-use hanse_runtime::pki;
-use hanse_runtime::renewal::RenewingCertificate;
+use hanse_crypto::pki;
+use hanse_crypto::renewal::RenewingCertificate;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -527,7 +527,7 @@ impl rustls::server::ResolvesServerCert for ServerCertResolver {
 mod tests {
     use super::*;
     use hanse_api::Timestamp;
-    use hanse_runtime::pki::{Ca, LeafSpec};
+    use hanse_crypto::pki::{Ca, LeafSpec};
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 

@@ -28,9 +28,9 @@ use crate::settings::{Congestion, Liveness, Settings};
 use crate::stream::{RecvHalf, SendHalf, StreamError};
 use aws_lc_rs::hmac;
 use futures::future::BoxFuture;
-use hanse_runtime::clock::Clock;
-use hanse_runtime::pki::cert_key_sha256;
-use hanse_runtime::rng::SharedRng;
+use hanse_base::clock::Clock;
+use hanse_base::rng::SharedRng;
+use hanse_crypto::pki::cert_key_sha256;
 use hanse_shares::Capacity;
 use quinn::crypto::rustls::{HandshakeData, QuicServerConfig};
 use quinn::{ConnectionError, VarInt};
@@ -251,7 +251,7 @@ impl Listener {
 
 async fn close_endpoint(endpoint: &quinn::Endpoint, code: Code, reason: &str, clock: &dyn Clock) {
     endpoint.close(VarInt::from_u32(code.number()), reason.as_bytes());
-    if hanse_runtime::clock::timeout(clock, CLOSE_TIMEOUT, endpoint.wait_idle())
+    if hanse_base::clock::timeout(clock, CLOSE_TIMEOUT, endpoint.wait_idle())
         .await
         .is_err()
     {

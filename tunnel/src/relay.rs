@@ -14,7 +14,7 @@ use crate::quic::Conn;
 use crate::stream::{RecvHalf, SendHalf};
 use crate::wire::{self, DialHead};
 use bytes::BytesMut;
-use hanse_runtime::clock::{Clock, timeout};
+use hanse_base::clock::{Clock, timeout};
 use hanse_shares::Holder;
 use prost::Message;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Transport settings. The product uses the defaults. Tests and unusual networks override them.
 
-use hanse_runtime::proxy::Proxy;
+use hanse_net::proxy::Proxy;
 use serde::Deserialize;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use crate::wire::{RequestHead, StoreHead};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::Timestamp;
-use hanse_runtime::pki::{Ca, LeafSpec, PkiError};
+use hanse_crypto::pki::{Ca, LeafSpec, PkiError};
 use parking_lot::RwLock;
 use rustls_pki_types::CertificateDer;
 use std::collections::BTreeMap;
@@ -246,7 +246,7 @@ impl TestPki {
     ///
     /// Returns an error if the certificate cannot be parsed.
     pub fn ca(&self) -> Result<CertificateDer<'static>, PkiError> {
-        Ok(hanse_runtime::pki::load_certs(self.ca.cert_pem())?.swap_remove(0))
+        Ok(hanse_crypto::pki::load_certs(self.ca.cert_pem())?.swap_remove(0))
     }
 
     /// Issues credentials for a server.

@@ -6,7 +6,7 @@ use crate::backlog::holder_of;
 use crate::error::TunnelError;
 use crate::frame::{self, Kind};
 use bytes::{Bytes, BytesMut};
-use hanse_runtime::format;
+use hanse_base::format;
 use hanse_shares::Holder;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use prost::Message;

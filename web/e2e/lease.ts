@@ -19,7 +19,7 @@ function countListeners(block: number): number {
   }).length;
 }
 
-/** Leases 127.B.0.0/16 until this process ends, and returns B. `runtime/testkit/src/lease.rs` defines the protocol. */
+/** Leases 127.B.0.0/16 until this process ends, and returns B. `base/testkit/src/lease.rs` defines the protocol. */
 export async function leaseAddressBlock(): Promise<number> {
   for (const block of BLOCKS) {
     const lease = createServer((socket) => socket.destroy()).unref();

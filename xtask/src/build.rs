@@ -60,7 +60,7 @@ pub(crate) fn binary(package: &'static str, profile: Profile) -> Result<PathBuf>
 
 /// Builds `hanse` with the bugs that the checkers of the chaos runs must catch, and returns its path.
 pub(crate) fn hanse_with_planted_bugs() -> Result<PathBuf> {
-    let selection = ["--package=hanse", "--features=hanse-runtime/planted-bugs"];
+    let selection = ["--package=hanse", "--features=hanse-base/planted-bugs"];
     Ok(variant("planted-bugs", Profile::Dev, &selection)?.join("debug/hanse"))
 }
 

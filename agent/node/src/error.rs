@@ -1,9 +1,9 @@
 //! Errors of `hanse node`.
 
 use hanse_api::nodes::credential::POST_JOIN_FAILED;
-use hanse_runtime::download::DownloadError;
-use hanse_runtime::pki::PkiError;
-use hanse_runtime::supervisor::error_chain;
+use hanse_base::supervisor::error_chain;
+use hanse_crypto::pki::PkiError;
+use hanse_net::download::DownloadError;
 use hanse_tunnel::TunnelError;
 use std::io;
 use std::net::SocketAddr;

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::fleet::server_list::ServerList;
 use hanse_api::nodes::join::API_SERVER_ADDRESS;
-use hanse_runtime::clock::{Clock, SharedClock, timeout};
-use hanse_runtime::supervisor::{TaskKind, error_chain};
+use hanse_base::clock::{Clock, SharedClock, timeout};
+use hanse_base::supervisor::{TaskKind, error_chain};
 use hanse_tunnel::relay::CONNECT_TIMEOUT;
 use hanse_tunnel::{
     AgentEvents, Body, Credentials, DialError, DialHead, Dialer, DialerConfig, RequestHead, Servers, Settings,

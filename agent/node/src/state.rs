@@ -1,7 +1,7 @@
 //! The data directory of a node. Removing it removes the node's whole identity, including the kubelet's.
 
 use crate::error::NodeError;
-use hanse_runtime::fs::{FileMode, write_atomic};
+use hanse_os::fs::{FileMode, write_atomic};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::ErrorKind;

@@ -2,9 +2,9 @@
 
 use crate::error::NodeError;
 use crate::state::{DataDir, LOG, State};
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::clock::{Clock, timeout};
-use hanse_runtime::process;
+use hanse_base::backoff::Backoff;
+use hanse_base::clock::{Clock, timeout};
+use hanse_os::process;
 use hanse_tunnel::TunnelDeps;
 use std::convert::Infallible;
 use std::io;

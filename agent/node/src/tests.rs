@@ -5,11 +5,11 @@ use crate::{JoinOptions, NodeError, RunOptions, join, run};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::nodes::join::NodeBootstrap;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::{Ca, LeafSpec, sha256_hex};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::BoxError;
+use hanse_base::clock::SystemClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
+use hanse_crypto::pki::{Ca, LeafSpec, sha256_hex};
 use hanse_testkit::{TIMEOUT, eventually, lease_port};
 use hanse_tunnel::testing::TestPki;
 use hanse_tunnel::{

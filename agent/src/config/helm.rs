@@ -2,7 +2,7 @@
 
 use hanse_api::name::check_subdomain;
 use hanse_api::tenants::kubernetes_version::{MAX_VERSIONS, Version};
-use hanse_runtime::config::ConfigErrors;
+use hanse_base::config::ConfigErrors;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 

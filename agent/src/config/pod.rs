@@ -2,7 +2,7 @@
 
 use super::helm::validate_hosted;
 use hanse_api::name::check_subdomain;
-use hanse_runtime::config::ConfigErrors;
+use hanse_base::config::ConfigErrors;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

@@ -13,7 +13,7 @@ use crate::tenant::Host;
 use discovery::Inventory;
 use hanse_api::fleet::intent::TenantIntent;
 use hanse_api::tenants::external::{MAX_REGISTRATIONS, Registration};
-use hanse_runtime::supervisor::TaskKind;
+use hanse_base::supervisor::TaskKind;
 use std::sync::Arc;
 use tokio::sync::watch;
 

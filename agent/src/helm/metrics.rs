@@ -1,6 +1,6 @@
 //! Metrics of the runs of helm, for vClusters and for apps.
 
-use hanse_runtime::metrics::{self, Histogram, IntCounterVec, IntGauge, MetricFamily};
+use hanse_telemetry::metrics::{self, Histogram, IntCounterVec, IntGauge, MetricFamily};
 use std::time::Duration;
 
 pub(super) struct HelmMetrics {

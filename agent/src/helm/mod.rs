@@ -26,10 +26,10 @@ use crate::files;
 use crate::tools::ToolSearch;
 use command::Invocation;
 use hanse_api::name::{check_label, label_value_errors, qualified_name_errors};
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::metrics::{GaugeGuard, MetricFamily};
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::sandbox::JobSandbox;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::rng::SharedRng;
+use hanse_os::sandbox::JobSandbox;
+use hanse_telemetry::metrics::{GaugeGuard, MetricFamily};
 use metrics::HelmMetrics;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -278,7 +278,7 @@ impl Helm {
         let parse = async move {
             serde_saphyr::from_str::<ChartMetadata>(&text).map_err(|error| error::one_line(&error.to_string()))
         };
-        hanse_runtime::cpu_shares::run_unmetered(parse)
+        hanse_base::cpu_shares::run_unmetered(parse)
             .await
             .map_err(HelmError::ChartInvalid)
     }

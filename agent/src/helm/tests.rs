@@ -4,11 +4,11 @@ use super::endpoint::Endpoint;
 use super::*;
 use crate::proxy::api_proxy::{ApiEndpoint, ApiTarget, Token, client_tls};
 use data_encoding::HEXLOWER;
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::load_certs;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::shutdown::Shutdown;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::clock::SystemClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::shutdown::Shutdown;
+use hanse_base::supervisor::Supervisor;
+use hanse_crypto::pki::load_certs;
 use hanse_testkit::eventually;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -243,7 +243,7 @@ async fn schema_of_a_dependency_cannot_read_files_or_make_requests() {
         let error = helm.template(&release("a"), &unchanged, &[]).await.unwrap_err();
         let is_denied = match url.starts_with("file") {
             true => helm.sandbox.check(false).is_ok(),
-            false => hanse_runtime::sandbox::can_restrict_ports(),
+            false => hanse_os::sandbox::can_restrict_ports(),
         };
         let expected = if is_denied { "permission denied" } else { "canary" };
         assert!(error.to_string().contains(expected), "{error}");

@@ -4,9 +4,9 @@ use super::{ACTIVE_PODS, CALL_TIMEOUT, Desired, NamespaceLimits, RESYNC_MIN, pat
 use crate::tenant::nodes::PodRequests;
 use hanse_api::access::quota::host::{HostRequests, REQUESTS_PATH};
 use hanse_api::nodes::gpus::in_gpus;
+use hanse_base::backoff::Backoff;
+use hanse_base::clock::timeout;
 use hanse_k8s::{ApiError, Selection, optional};
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::clock::timeout;
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::json;
 use std::convert::Infallible;

@@ -8,7 +8,7 @@ use crate::config::UidRange;
 use crate::error::AgentError;
 use crate::files::{self, file_error};
 use crate::paths::{Layout, TenantDir};
-use hanse_runtime::supervisor::error_chain;
+use hanse_base::supervisor::error_chain;
 use rustix::fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with};
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};

@@ -9,7 +9,7 @@ use crate::error::AgentError;
 use crate::files::{self, file_error};
 use crate::paths::short_hash;
 use crate::process;
-use hanse_runtime::fs::sync_parent_dir;
+use hanse_os::fs::sync_parent_dir;
 use rustix::thread::{CapabilitySet, capabilities};
 use std::collections::BTreeSet;
 use std::fs;

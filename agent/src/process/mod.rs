@@ -19,7 +19,7 @@ pub use record::{ProcessRecord, load_alive, load_all};
 pub use spawn::{Process, ProcessExit, adopt, open_output, set_expendable, spawn, version_output};
 pub use stop::{stop, stop_records};
 
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use std::path::PathBuf;
 
 /// Size in bytes above which a log is rotated.

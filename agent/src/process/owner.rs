@@ -1,6 +1,6 @@
 //! Reads which user a process runs as from `/proc` (proc(5)).
 
-use hanse_runtime::procfs;
+use hanse_os::procfs;
 use std::fs;
 use std::io;
 

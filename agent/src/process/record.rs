@@ -3,8 +3,8 @@
 use super::{MARKER_ENV_VAR, ProcessError};
 use crate::error::AgentError;
 use crate::files;
-use hanse_runtime::process::ProcessIdentity;
-use hanse_runtime::procfs;
+use hanse_os::process::ProcessIdentity;
+use hanse_os::procfs;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 

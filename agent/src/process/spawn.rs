@@ -1,9 +1,9 @@
 //! Spawns processes, adopts running ones, and waits for them to exit.
 
 use super::{MARKER_ENV_VAR, ProcessError, ProcessRecord, ProcessSpec};
-use hanse_runtime::process::{append_output, output};
-use hanse_runtime::procfs;
-use hanse_runtime::sandbox::run_restricted;
+use hanse_os::process::{append_output, output};
+use hanse_os::procfs;
+use hanse_os::sandbox::run_restricted;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::fmt;

@@ -2,9 +2,9 @@
 
 use super::{ProcessError, ProcessRecord};
 use futures::future::try_join_all;
-use hanse_runtime::clock::Clock;
-use hanse_runtime::process::{Scope, signal_if};
-use hanse_runtime::procfs;
+use hanse_base::clock::Clock;
+use hanse_os::process::{Scope, signal_if};
+use hanse_os::procfs;
 use rustix::process::Signal;
 use std::io;
 use std::path::Path;

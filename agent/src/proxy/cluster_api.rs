@@ -9,11 +9,11 @@ use crate::tenant::Host;
 use crate::tenant::roles::RoleReconciler;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hanse_base::backoff::Backoff;
+use hanse_base::supervisor::{TaskKind, error_chain};
+use hanse_crypto::pki::{load_certs, load_key};
 use hanse_k8s::Limits;
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::pki::{load_certs, load_key};
-use hanse_runtime::proxy::Proxy;
-use hanse_runtime::supervisor::{TaskKind, error_chain};
+use hanse_net::proxy::Proxy;
 use http::Uri;
 use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
@@ -268,7 +268,7 @@ mod tests {
 
     #[tokio::test]
     async fn unusable_kubeconfigs_are_rejected_with_a_reason() {
-        let ca = hanse_runtime::pki::Ca::generate("a", 1, hanse_api::Timestamp::from_millis(0)).unwrap();
+        let ca = hanse_crypto::pki::Ca::generate("a", 1, hanse_api::Timestamp::from_millis(0)).unwrap();
         let ca = format!(", certificate-authority-data: {}", STANDARD.encode(ca.cert_pem()));
         let token = "token: abc";
         assert_eq!(endpoint_error("https://api.example.com", &ca, token).await, None);

@@ -2,7 +2,7 @@
 
 use super::api_proxy::{TargetError, Targets};
 use futures::FutureExt;
-use hanse_runtime::clock::{Clock, timeout};
+use hanse_base::clock::{Clock, timeout};
 use hanse_tunnel::relay::CONNECT_TIMEOUT;
 use hanse_tunnel::{DialError, DialHead, TunnelIo, Uplink, Upstream};
 
@@ -62,9 +62,9 @@ mod tests {
     use super::*;
     use crate::proxy::api_proxy::ApiTarget;
     use hanse_api::fleet::intent::TenantPki;
-    use hanse_runtime::clock::SystemClock;
-    use hanse_runtime::pki::Ca;
-    use hanse_runtime::supervisor::Supervisor;
+    use hanse_base::clock::SystemClock;
+    use hanse_base::supervisor::Supervisor;
+    use hanse_crypto::pki::Ca;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 

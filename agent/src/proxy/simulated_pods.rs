@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use hanse_runtime::clock::{Clock, SharedClock};
+use hanse_base::clock::{Clock, SharedClock};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Full};
@@ -83,7 +83,7 @@ async fn respond(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, In
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::clock::SystemClock;
+    use hanse_base::clock::SystemClock;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[tokio::test]

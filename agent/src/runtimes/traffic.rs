@@ -15,7 +15,7 @@ use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use hanse_api::fleet::intent::{KeyPair, TenantIntent};
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_base::clock::{SharedClock, timeout};
 use parking_lot::Mutex;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

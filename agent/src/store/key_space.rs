@@ -4,8 +4,8 @@
 use crate::error::AgentError;
 use bytes::Bytes;
 use futures::StreamExt as _;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_base::BoxError;
+use hanse_base::clock::{SharedClock, timeout};
 use hanse_tunnel::{StoreHead, Uplink, full_body, take_refusal};
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderValue};

@@ -7,8 +7,8 @@
 use super::key_space::{KeySpace, Pages};
 use crate::error::AgentError;
 use hanse_api::tenants::protobuf::{SPEC, edit_object};
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::supervisor::error_chain;
+use hanse_base::backoff::Backoff;
+use hanse_base::supervisor::error_chain;
 use std::time::Duration;
 
 const SERVICES: &str = "/registry/services/specs";

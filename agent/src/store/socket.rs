@@ -12,8 +12,8 @@ use crate::files;
 use crate::paths::SOCKET_PATH_MAX;
 use crate::proxy::api_proxy::Targets;
 use bytes::Bytes;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_base::clock::SharedClock;
+use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink, take_refusal};
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
@@ -197,7 +197,7 @@ async fn accept(
     forwarder: Arc<Forwarder>,
     stop: CancellationToken,
     shutdown: CancellationToken,
-) -> Result<(), hanse_runtime::BoxError> {
+) -> Result<(), hanse_base::BoxError> {
     loop {
         let stream = tokio::select! {
             () = stop.cancelled() => return Ok(()),

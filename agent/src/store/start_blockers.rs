@@ -8,9 +8,9 @@
 use super::key_space::KeySpace;
 use hanse_api::fleet::intent::printable_prefix;
 use hanse_api::tenants::protobuf::{METADATA, RawMessage, SPEC, STATUS, edit_object, encode};
+use hanse_base::BoxError;
+use hanse_base::supervisor::error_chain;
 use hanse_k8s::{ApiClient, MAX_IDENTIFIER_CHARS};
-use hanse_runtime::BoxError;
-use hanse_runtime::supervisor::error_chain;
 use serde_json::Value;
 
 /// Name of the match condition that exempts the control plane.

@@ -9,7 +9,7 @@ use crate::paths::Layout;
 use futures::stream::{self, Stream, TryStreamExt as _};
 use hanse_api::Timestamp;
 use hanse_api::tenants::kubernetes_version::Version;
-use hanse_runtime::metrics::IntCounter;
+use hanse_telemetry::metrics::IntCounter;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::fs::{self, OpenOptions};
@@ -238,7 +238,7 @@ mod tests {
         let events = read(true).await;
         assert!(events.lines().count() == 1 && !events.contains("secret"), "{events}");
     }
-    use hanse_runtime::clock::SystemClock;
+    use hanse_base::clock::SystemClock;
 
     #[tokio::test]
     async fn events_are_redacted_cut_and_rotated() {
@@ -248,7 +248,7 @@ mod tests {
         let event = r#"{"kind":"Event","level":"Metadata","responseStatus":{"status":"Failure","message":"SECRET"}}"#;
         let huge = event.replace("SECRET", &"SECRET".repeat(2 << 20));
         let output = format!("SECRET\"}}\n{huge}\n{event}\n");
-        let lost = hanse_runtime::metrics::counter("lost", "Lost events.");
+        let lost = hanse_telemetry::metrics::counter("lost", "Lost events.");
         collect(output.as_bytes(), &log, &lost).await.unwrap();
         let text = fs::read_to_string(&log).unwrap();
         let events: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();

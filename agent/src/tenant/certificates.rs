@@ -8,7 +8,7 @@ use crate::proxy::egress::front_proxy;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::{TenantIntent, TenantPki};
 use hanse_api::nodes::join::API_SERVER_ADDRESS;
-use hanse_runtime::pki::{Ca, LeafSpec, sha256_hex};
+use hanse_crypto::pki::{Ca, LeafSpec, sha256_hex};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! The health endpoints of a tenant's controller manager and scheduler.
 
 use crate::plan::Component;
-use hanse_runtime::clock::{Clock, timeout};
+use hanse_base::clock::{Clock, timeout};
 use kube::Client;
 use std::time::Duration;
 

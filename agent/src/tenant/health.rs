@@ -14,10 +14,10 @@ use crate::store::start_blockers;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::fleet::intent::TenantPki;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::supervisor::error_chain;
+use hanse_crypto::pki::load_certs;
 use hanse_k8s::{ApiClient, Limits};
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::pki::load_certs;
-use hanse_runtime::supervisor::error_chain;
 use kube::Client;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -483,9 +483,9 @@ mod tests {
 
     #[tokio::test]
     async fn bootstrap_ends_even_if_a_webhook_never_responds() {
-        use hanse_runtime::clock::{SystemClock, testing::ManualClock};
+        use hanse_base::clock::{SystemClock, testing::ManualClock};
         let now = SystemClock::shared().wall();
-        let ca = hanse_runtime::pki::Ca::generate("test", 1, now).unwrap().key_pair();
+        let ca = hanse_crypto::pki::Ca::generate("test", 1, now).unwrap().key_pair();
         let pki = TenantPki {
             admin: ca.clone(),
             ca,

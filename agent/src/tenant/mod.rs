@@ -33,12 +33,12 @@ use crate::store::key_space::KeySpace;
 use futures::stream::BoxStream;
 use hanse_api::fleet::intent::{AppTask, ApplyResult, SpaceIntent, SpaceReport, TenantReport};
 use hanse_api::nodes::addons::AddonHealth;
+use hanse_base::BoxError;
+use hanse_base::backoff::Backoff;
+use hanse_base::clock::SharedClock;
+use hanse_base::rng::SharedRng;
+use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_k8s::{ApiClient, Event, Selection, Watcher};
-use hanse_runtime::BoxError;
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_tunnel::Uplink;
 use render::HostInfo;
 use serde::de::DeserializeOwned;
@@ -79,7 +79,7 @@ pub struct Host {
     /// Metrics of the store Service.
     pub store_metrics: StoreServiceMetrics,
     /// Number of audit events that could not be written.
-    pub(crate) lost_audit_events: hanse_runtime::metrics::IntCounter,
+    pub(crate) lost_audit_events: hanse_telemetry::metrics::IntCounter,
     /// Latest status of each tenant.
     pub status_cache: StatusCache,
     /// Lifetime of the certificates of tenant control planes.
@@ -101,9 +101,9 @@ pub struct Host {
     /// What their namespaces store and write, once there is one.
     pub(crate) storage_meter: tokio::sync::OnceCell<Arc<crate::storage_meter::StorageMeter>>,
     /// Number of times that the writes of a namespace were paused.
-    pub(crate) write_pauses: hanse_runtime::metrics::IntCounter,
+    pub(crate) write_pauses: hanse_telemetry::metrics::IntCounter,
     /// Number of failed attempts to maintain those limits.
-    pub(crate) limit_failures: hanse_runtime::metrics::IntCounter,
+    pub(crate) limit_failures: hanse_telemetry::metrics::IntCounter,
     /// The upgrade of the agent itself.
     pub self_upgrade: SelfUpgrade,
     /// Random number generator.

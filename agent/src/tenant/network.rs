@@ -10,7 +10,7 @@ use crate::proxy::egress::{Egress, NodeAccess, Selector, SimulatedKubelet, Tenan
 use crate::proxy::simulated_pods;
 use crate::store::socket;
 use hanse_api::fleet::intent::TenantIntent;
-use hanse_runtime::supervisor::{TaskKind, error_chain};
+use hanse_base::supervisor::{TaskKind, error_chain};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;

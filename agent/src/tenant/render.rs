@@ -9,7 +9,7 @@ use crate::proxy::egress;
 use crate::tools::KubeTools;
 use hanse_api::fleet::intent::{TenantIntent, TenantPki};
 use hanse_api::name::check_subdomain;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use ipnet::IpNet;
 use serde_json::json;
 use std::collections::BTreeMap;

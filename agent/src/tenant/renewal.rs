@@ -7,8 +7,8 @@ use crate::error::AgentError;
 use crate::proxy::egress::front_proxy;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::{KeyPair, TenantPki};
-use hanse_runtime::pki::{Ca, cert_expiry, load_certs};
-use hanse_runtime::renewal::time_until_renewal;
+use hanse_crypto::pki::{Ca, cert_expiry, load_certs};
+use hanse_crypto::renewal::time_until_renewal;
 use std::time::Duration;
 
 /// Minimum lifetime of a certificate that client-go presents. It checks its files only every five minutes.
@@ -83,7 +83,7 @@ pub(crate) fn issue_admin(
 mod tests {
     use super::*;
     use crate::paths::Layout;
-    use hanse_runtime::pki::{LeafSpec, cert_key_sha256};
+    use hanse_crypto::pki::{LeafSpec, cert_key_sha256};
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
     const DAY: Duration = Duration::from_secs(86_400);

@@ -9,10 +9,10 @@
 use crate::applier::{Applier, ApplyError, Entry, Goal, Ownership, Scope};
 use hanse_api::access::{CLUSTER_ADMIN, GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ROLE_PREFIX, LABEL_CLUSTER_ROLE};
 use hanse_api::fleet::intent::TenantRole;
+use hanse_base::backoff::Backoff;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::rng::SharedRng;
 use hanse_k8s::ApiClient;
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::rng::SharedRng;
 use kube::Client;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -18,11 +18,11 @@ use hanse_api::tenants::secret_sync::{
     FOLLOW_SECRETS_PATH, LABEL_PROJECT_SECRET, LABEL_SHARED_SECRET, MAX_LINE_BYTES, MAX_REQUESTED_SECRETS,
     SecretSyncRequest, SecretUpdate,
 };
+use hanse_base::backoff::Backoff;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::rng::SharedRng;
+use hanse_base::supervisor::error_chain;
 use hanse_k8s::{ApiClient, Change, LineError, Lines, MAX_IDENTIFIER_CHARS, Selection};
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink, full_body};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;

@@ -5,7 +5,7 @@ use crate::proxy::egress::ClusterRanges;
 use hanse_api::fleet::intent::{ControlPlaneConfig, TenantIntent};
 use hanse_api::tenants::encryption::PROVIDER_CONFIG_FLAG;
 use hanse_api::tenants::issuer::{self, IN_CLUSTER, KEYS_PATH};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use ipnet::{IpNet, Ipv4Net};
 use serde_json::json;
 use std::net::{IpAddr, Ipv4Addr};

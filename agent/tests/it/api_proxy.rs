@@ -6,9 +6,9 @@ use hanse_agent::proxy::api_proxy::{ApiProxy, ApiTarget, DeferredTarget, Replica
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
 use hanse_api::fleet::intent::TenantPki;
-use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::clock::{Clock, SystemClock};
+use hanse_base::supervisor::Supervisor;
+use hanse_crypto::pki::{Ca, LeafSpec, load_certs, load_key};
 use hanse_testkit::{eventually, lease_port};
 use hanse_tunnel::assertion::{Claims, Signer, Verifier};
 use hanse_tunnel::testing::TestPki;

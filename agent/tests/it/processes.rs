@@ -2,8 +2,8 @@
 
 use hanse_agent::process::{self, Process, ProcessExit, ProcessRecord, ProcessSpec, adopt, spawn, stop, stop_records};
 use hanse_agent::{files, stop_all};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::rng::{Rng, SystemRng};
+use hanse_base::clock::SystemClock;
+use hanse_base::rng::{Rng, SystemRng};
 use hanse_testkit::{TIMEOUT, eventually};
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use hanse_agent::store::socket::StoreSocket;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::supervisor::Supervisor;
 use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Request, Response};
@@ -304,6 +304,6 @@ async fn socket_is_private_and_removed_on_drop() {
     drop(reopened);
     let long = dir.path().join("x".repeat(100));
     let error = StoreSocket::open(long, "t1", 3, uplink, &Supervisor::default()).unwrap_err();
-    let text = hanse_runtime::supervisor::error_chain(&error);
+    let text = hanse_base::supervisor::error_chain(&error);
     assert!(text.contains("107 bytes") && text.contains("data_dir"), "{text}");
 }

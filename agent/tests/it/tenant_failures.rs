@@ -5,11 +5,11 @@ use hanse_agent::{
     Agent, AgentConfig, AgentError, Deps, IsolationConfig, PortRange, SimulationConfig, process, stop_all,
 };
 use hanse_api::fleet::intent::{AgentReport, Intent, TenantIntent, TenantPki, TenantReport, TenantState};
-use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::pki::{Ca, LeafSpec};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
-use hanse_runtime::telemetry::Format;
+use hanse_base::clock::{Clock, SystemClock};
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
+use hanse_crypto::pki::{Ca, LeafSpec};
+use hanse_telemetry::logging::Format;
 use hanse_testkit::{AddressBlock, eventually};
 use hanse_tunnel::testing::TestPki;
 use hanse_tunnel::{AgentEvents, Body, StoreHead, TunnelError, Uplink};
@@ -296,7 +296,7 @@ async fn restarted_agent_adopts_processes_and_resumes_from_the_stored_intent() {
     // A second agent on the same directory would start everything twice.
     let second = fixture.try_agent(SLEEP_SCRIPT).await.err().unwrap();
     assert!(
-        hanse_runtime::supervisor::error_chain(&second).contains("another agent is using"),
+        hanse_base::supervisor::error_chain(&second).contains("another agent is using"),
         "{second}"
     );
     let pids = (fixture.pid("a"), fixture.pid("b"));

@@ -3,12 +3,12 @@
 use hanse_agent::{Agent, AgentConfig, AgentError, Deps};
 use hanse_api::fleet::intent::{AgentReport, Intent};
 use hanse_api::fleet::server_list::{ServerEndpoint, ServerList};
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::config::load;
-use hanse_runtime::pki::{LeafSpec, cert_key_sha256, load_certs, sha256_hex};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::{Supervisor, error_chain};
+use hanse_base::BoxError;
+use hanse_base::clock::{Clock, SystemClock};
+use hanse_base::config::load;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::{Supervisor, error_chain};
+use hanse_crypto::pki::{LeafSpec, cert_key_sha256, load_certs, sha256_hex};
 use hanse_testkit::{AddressBlock, eventually};
 use hanse_tunnel::hub::TunnelDeps;
 use hanse_tunnel::testing::TestPki;

@@ -1,4 +1,4 @@
-//! Wall-clock timestamps as values. The `runtime` crate reads the clock.
+//! Wall-clock timestamps as values. The `base` crate reads the clock.
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};

@@ -14,7 +14,7 @@
 //! Templates and parameters are hostile input. An ordinary render takes well under a millisecond. A hostile one is
 //! stopped by a deterministic budget after a fraction of a second and about 100 MiB of memory at most, and fits in a
 //! 2 MiB stack. Async code must therefore call [`render`], [`preview`], [`validate`] and [`trial`] through the
-//! `cpu_shares` of `hanse-runtime`. [`select`] is cheap.
+//! `cpu_shares` of `hanse-base`. [`select`] is cheap.
 //! See `docs/design/0032-template-engine.md`.
 
 pub mod app;

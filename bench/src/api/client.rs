@@ -78,7 +78,7 @@ impl Connection {
     /// Returns an error if the TCP, TLS or HTTP/2 handshake fails.
     pub async fn open(target: &Target) -> Result<Self> {
         let mut roots = RootCertStore::empty();
-        for cert in hanse_runtime::pki::load_certs(&target.ca_pem)? {
+        for cert in hanse_crypto::pki::load_certs(&target.ca_pem)? {
             roots.add(cert).context("add the server's CA")?;
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());

@@ -7,7 +7,7 @@ use super::watch;
 use crate::measure::{ClientOperation, RunStats, TargetRatios, Window, closed_loop};
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
-use hanse_runtime::rng::{Rng as _, SeededRng};
+use hanse_base::rng::{Rng as _, SeededRng};
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::json;

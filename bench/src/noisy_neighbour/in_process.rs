@@ -4,12 +4,12 @@
 use super::Options;
 use super::tenant::{Tenant, Transport};
 use hanse_api::Timestamp;
+use hanse_base::clock::{Clock, SystemClock};
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
 use hanse_consensus::{GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, Settings, TlsPem, flow_control};
+use hanse_crypto::pki::{Ca, LeafSpec};
 use hanse_e2e::latency_proxy::{Links, relay};
-use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::pki::{Ca, LeafSpec};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, WriterOptions};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -4,10 +4,10 @@
 use anyhow::{Result, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::BoxError;
+use hanse_base::clock::SystemClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
 use hanse_tunnel::testing::TestPki;
 use hanse_tunnel::{
     AgentEvents, AgentHub, Body, Dialer, DialerConfig, EnrolledAgent, Hub, HubConfig, RequestHead, ServerAddress,

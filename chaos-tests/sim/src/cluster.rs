@@ -3,7 +3,7 @@
 use crate::world::{HOSTS, STEP_START, machine, world};
 use anyhow::{Result, anyhow, ensure};
 use futures::future::LocalBoxFuture;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::supervisor::Supervisor;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

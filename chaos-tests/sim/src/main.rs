@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result, ensure};
 use arguments::Arguments;
 use clap::Parser as _;
 use fleet::History;
-use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
+use hanse_base::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
 use rand::SeedableRng as _;
 use std::path::Path;
 use std::thread;
@@ -96,7 +96,7 @@ fn run_here(seed: u64, scenario: impl FnOnce() -> Result<String> + Send + 'stati
     // This seeds hash maps, tokio's `select!` and openraft's timeouts, but only on threads that have not used them yet.
     mad_turmoil::rand::set_rng(rand::rngs::StdRng::seed_from_u64(seed));
     let _clocks = mad_turmoil::time::SimClocksGuard::init();
-    hanse_runtime::simulation::install(&world::OperatingSystem);
+    hanse_base::simulation::install(&world::OperatingSystem);
 
     let simulation = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
         let outcome = scenario();

@@ -3,12 +3,12 @@
 use async_trait::async_trait;
 use futures::future::LocalBoxFuture;
 use generator::Gn;
+use hanse_base::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
+use hanse_base::simulation::{Connection, Port, Simulator};
 use hanse_chaos_tests::history::History;
 use hanse_chaos_tests::linearizability::Operation;
 use hanse_consensus::{GroupId, JoinInfo, Member, MembershipChange, Node};
 use hanse_fakes::{FaultyStore, LinkState};
-use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
-use hanse_runtime::simulation::{Connection, Port, Simulator};
 use hanse_server::simulated::Endpoints;
 use hanse_state::engine::crash::CrashEngine;
 use hanse_tunnel::testing::LoopbackHub;

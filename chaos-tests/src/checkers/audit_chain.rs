@@ -3,7 +3,7 @@
 use super::Findings;
 use crate::history::{History, MANAGEMENT};
 use hanse_api::audit::Verifier;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use std::collections::BTreeSet;
 
 pub(super) fn check(history: &History) -> Findings {

@@ -7,7 +7,7 @@ use crate::history::{
     StoreWrite, Watch, WatchEvent,
 };
 use hanse_api::audit::Head;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use std::time::Duration;
 
 /// Returns a history in which each request returns before the next one is sent.

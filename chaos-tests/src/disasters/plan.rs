@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use hanse_runtime::rng::{Rng as _, SeededRng};
+use hanse_base::rng::{Rng as _, SeededRng};
 
 /// A server, named by its part in the regional store group. A promotion changes which server that is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use std::fs::{self, File};
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use hanse_base::rng::{Rng as _, SystemRng};
 use hanse_e2e::{Background, Installation, REGIONS};
-use hanse_runtime::rng::{Rng as _, SystemRng};
 use hanse_testkit::blocking::eventually;
 
 use crate::joining_server::JoiningServer;

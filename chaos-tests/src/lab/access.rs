@@ -37,7 +37,7 @@ impl Access {
         // Another part of this process may already have installed it.
         let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
         let read = |name: &str| fs::read_to_string(layout.home.join("pki").join(name)).context(format!("read {name}"));
-        let ca = hanse_runtime::pki::load_certs(&read("ca.pem")?)?;
+        let ca = hanse_crypto::pki::load_certs(&read("ca.pem")?)?;
         let mut authorization = HeaderValue::from_str(&format!("Bearer {}", read("admin.key")?.trim()))?;
         authorization.set_sensitive(true);
         Ok(Self {

@@ -4,7 +4,7 @@
 //! therefore holds back those behind it.
 
 use super::{Fault, REGIONS};
-use hanse_runtime::rng::Rng;
+use hanse_base::rng::Rng;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -111,7 +111,7 @@ impl Links {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::rng::SeededRng;
+    use hanse_base::rng::SeededRng;
 
     const EU_TO_US: (usize, usize) = (0, 1);
     const LOSSY: Fault = Fault::PacketLoss {

@@ -5,7 +5,7 @@ use super::access::through_any_region;
 use super::services::{Role, Services};
 use super::{Access, REGIONS, network};
 use anyhow::{Context as _, Result, ensure};
-use hanse_runtime::fs::{FileMode, write_atomic};
+use hanse_os::fs::{FileMode, write_atomic};
 use http::{Request, StatusCode};
 use kube::client::Body;
 use serde_json::Value;

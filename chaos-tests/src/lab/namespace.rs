@@ -3,7 +3,7 @@
 use super::tools;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use hanse_e2e::Process;
-use hanse_runtime::procfs;
+use hanse_os::procfs;
 use hanse_testkit::Run as _;
 use hanse_testkit::blocking::eventually;
 use rustix::io::Errno;

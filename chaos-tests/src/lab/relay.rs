@@ -8,7 +8,7 @@ use super::link::Links;
 use super::namespace::Namespace;
 use super::{Fault, network, packet};
 use anyhow::{Context as _, Result, bail};
-use hanse_runtime::rng::SeededRng;
+use hanse_base::rng::SeededRng;
 use rustix::io::Errno;
 use rustix::net::sockopt::{Timeout, set_socket_recv_buffer_size_force, set_socket_timeout};
 use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, eth, ipproto, sendto, socket_with};

@@ -7,8 +7,8 @@
 use super::namespace::{self, Namespace};
 use super::{Options, REGIONS, disk, network, tools};
 use anyhow::{Context as _, Result};
-use hanse_runtime::fault_injection::PLANTED_BUG_VARIABLE;
-use hanse_runtime::rng::{Rng as _, SystemRng};
+use hanse_base::fault_injection::PLANTED_BUG_VARIABLE;
+use hanse_base::rng::{Rng as _, SystemRng};
 use hanse_testkit::{Run as _, checked_stdout};
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::{DirBuilderExt as _, symlink};

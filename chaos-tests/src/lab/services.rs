@@ -4,7 +4,7 @@ use super::namespace::{self, Namespace};
 use super::sandbox::Layout;
 use super::{Fault, REGIONS};
 use anyhow::{Context as _, Result};
-use hanse_runtime::fault_injection::{CLOCK_SKEW_VARIABLE, DISK_DELAY_VARIABLE, JOURNAL_VARIABLE};
+use hanse_base::fault_injection::{CLOCK_SKEW_VARIABLE, DISK_DELAY_VARIABLE, JOURNAL_VARIABLE};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};

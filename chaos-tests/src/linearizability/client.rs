@@ -2,7 +2,7 @@
 
 use super::{Model, OpInput, OpOutput, Operation, VersionedValue};
 use anyhow::{Context as _, Result, ensure};
-use hanse_runtime::rng::{Rng as _, SeededRng};
+use hanse_base::rng::{Rng as _, SeededRng};
 use hanse_state::pb::kv_client::KvClient;
 use hanse_state::pb::{self, compare, request_op::Request, response_op::Response};
 use hanse_state::{Access, KeySpaces, StoreError};

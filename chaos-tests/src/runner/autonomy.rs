@@ -176,7 +176,7 @@ mod tests {
     use super::*;
     use crate::history::{AuditLog, MachineChange};
     use hanse_api::audit::Head;
-    use hanse_runtime::pki::sha256_hex;
+    use hanse_crypto::pki::sha256_hex;
 
     const fn at(seconds: u64) -> Duration {
         Duration::from_secs(seconds)

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use hanse_runtime::rng::{Rng, SeededRng};
+use hanse_base::rng::{Rng, SeededRng};
 
 use super::{Action, HOST, ROLES, Round, SECOND, Step, THIRD, named};
 use crate::lab::Fault;

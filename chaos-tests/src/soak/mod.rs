@@ -23,9 +23,9 @@ pub use request_stats::VerbLatency;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::try_join_all;
+use hanse_base::rng::{Rng as _, SeededRng};
 use hanse_e2e::api_server::ApiServer;
 use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
-use hanse_runtime::rng::{Rng as _, SeededRng};
 use hanse_testkit::eventually_within;
 use history::{WriteHistory, check_state, check_ttl, check_watch};
 use kinds::{COMPACTION_INTERVAL, EVENT_TTL, ResourceKind};

@@ -4,7 +4,7 @@ use super::history::{ObjectHistory, WriteHistory, check_state};
 use super::kinds::ResourceKind;
 use super::request_stats::{RequestRecorder, transient_cause};
 use anyhow::{Result, bail, ensure};
-use hanse_runtime::rng::{Rng as _, SeededRng};
+use hanse_base::rng::{Rng as _, SeededRng};
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams, Preconditions};
 use std::collections::BTreeMap;
 use std::sync::Arc;

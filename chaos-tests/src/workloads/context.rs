@@ -2,7 +2,7 @@
 
 use super::endpoint::Endpoint;
 use crate::history::{MAX_REQUESTS, Recorder};
-use hanse_runtime::rng::{Rng as _, SeededRng};
+use hanse_base::rng::{Rng as _, SeededRng};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;

@@ -158,7 +158,7 @@ async fn read(context: &Context, path: &str) -> Result<Value> {
     .await
 }
 
-/// Adds the facts in the servers' journal (see [`hanse_runtime::fault_injection::journal`]) to `history`.
+/// Adds the facts in the servers' journal (see [`hanse_base::fault_injection::journal`]) to `history`.
 pub(super) fn add_journal(history: &mut History, journal: &str) -> Result<()> {
     let machine_prefix = format!("{}.machine.", nodes::PROVIDER);
     // A server may be in the middle of writing the last line.

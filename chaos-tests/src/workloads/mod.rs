@@ -22,7 +22,7 @@ use context::{Context, FIRST_REGION, MAIN_TENANT, PROJECT, SLEEPER};
 use endpoint::{Call, Endpoint, collection};
 use futures::future::{select_ok, try_join_all};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
-use hanse_runtime::rng::SeededRng;
+use hanse_base::rng::SeededRng;
 use hanse_testkit::{TIMEOUT, eventually, eventually_within};
 use std::fmt;
 use std::io;

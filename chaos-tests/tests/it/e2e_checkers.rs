@@ -1,11 +1,11 @@
 //! Each checker of the chaos runs catches a bug that is planted in the real processes. These tests need root.
 
 use anyhow::{Context as _, Result, ensure};
+use hanse_base::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
 use hanse_chaos_tests::lab::Fault;
 use hanse_chaos_tests::runner::{self, RunOptions};
 use hanse_chaos_tests::schedule::{Action, HOST, MIGRATION_STEPS, Round, SECOND, Schedule, Step, THIRD, Victim};
 use hanse_chaos_tests::workloads::Selection;
-use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
 use hanse_testkit::tool;
 use std::process::Stdio;
 

@@ -4,8 +4,8 @@ use crate::error::{Error, Result};
 use crate::files;
 use crate::installation::Installation;
 use crate::service::{Role, Service};
-use hanse_runtime::address::Rule;
-use hanse_runtime::clock::Clock;
+use hanse_base::clock::Clock;
+use hanse_net::address::Rule;
 
 /// Adds `rules` to every server's configuration, and stops the servers for which it changes.
 ///

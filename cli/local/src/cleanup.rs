@@ -5,8 +5,8 @@
 use super::layout::Layout;
 use crate::error::{Error, Result};
 use crate::files;
-use hanse_runtime::clock::Clock;
-use hanse_runtime::supervisor::error_chain;
+use hanse_base::clock::Clock;
+use hanse_base::supervisor::error_chain;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;

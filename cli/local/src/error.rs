@@ -1,7 +1,7 @@
 //! Errors of the installer and of all commands. Each has a message, an optional hint, and an exit code.
 
 use hanse_api::tenants::loss::Refusal;
-use hanse_runtime::http_client::ConfigError;
+use hanse_net::http_client::ConfigError;
 use std::fmt;
 use std::process::ExitCode;
 

@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use crate::files;
 use crate::installation::Installation;
 use crate::service::{Role, Service};
-use hanse_runtime::clock::Clock;
+use hanse_base::clock::Clock;
 
 const KEY: &str = "exec_on_host";
 

@@ -1,7 +1,7 @@
 //! File helpers: atomic writes, and reads and removals that report errors with their path.
 
 use crate::error::{Error, ErrorClass, Result};
-use hanse_runtime::fs::{FileMode, sync_parent_dir, write_atomic_via};
+use hanse_os::fs::{FileMode, sync_parent_dir, write_atomic_via};
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

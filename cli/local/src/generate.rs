@@ -7,9 +7,9 @@ use super::layout::{Layout, Plan, Region};
 use crate::error::{Error, Result};
 use crate::files::{self, PRIVATE, PUBLIC};
 use hanse_api::Timestamp;
-use hanse_runtime::pki::{Ca, LeafSpec, PkiError, sha256_hex};
-use hanse_runtime::rng::Rng;
-use hanse_runtime::seal::Sealer;
+use hanse_base::rng::Rng;
+use hanse_crypto::pki::{Ca, LeafSpec, PkiError, sha256_hex};
+use hanse_crypto::seal::Sealer;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -294,8 +294,8 @@ mod tests {
     use super::*;
     use crate::load_balancer::config::LoadBalancerConfig;
     use hanse_agent::config::AgentConfig;
-    use hanse_runtime::config::load;
-    use hanse_runtime::rng::SeededRng;
+    use hanse_base::config::load;
+    use hanse_base::rng::SeededRng;
     use hanse_server::ServerConfig;
     use std::os::unix::fs::PermissionsExt as _;
 

@@ -3,7 +3,7 @@
 use super::layout::{Layout, Plan};
 use crate::error::{Error, ErrorClass, Result};
 use crate::files;
-use hanse_runtime::clock::Clock;
+use hanse_base::clock::Clock;
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Seek as _, Write as _};
 use std::process::Stdio;
@@ -34,7 +34,7 @@ impl Installation {
                 .with_hint("restore it, or remove the installation with `hanse down --delete`")
         };
         let plan: Plan = toml::from_str(&text).map_err(|e| invalid(e.message()))?;
-        hanse_runtime::format::check(plan.format).map_err(|other| {
+        hanse_base::format::check(plan.format).map_err(|other| {
             let home = layout.home().display();
             Error::failed(format!("the installation in {home} was created by {other}"))
                 .with_hint("run that build, or remove the installation with `hanse down --delete`")
@@ -144,7 +144,7 @@ impl InstallationLock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::clock::testing::ManualClock;
+    use hanse_base::clock::testing::ManualClock;
 
     #[tokio::test]
     async fn lock_is_exclusive() {

@@ -126,7 +126,7 @@ impl Plan {
             }
         }
         Ok(Self {
-            format: hanse_runtime::format::VERSION,
+            format: hanse_base::format::VERSION,
             regions: regions.to_vec(),
             address_block,
         })

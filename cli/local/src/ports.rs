@@ -1,11 +1,11 @@
 //! Checks whether a port is free, and finds the process that uses it.
 
 use crate::error::{Error, ErrorClass, Result};
-use hanse_runtime::procfs;
+use hanse_os::procfs;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
-pub use hanse_runtime::procfs::Protocol;
+pub use hanse_os::procfs::Protocol;
 
 /// Checks that `address` can be bound. If it is in use, the error names the owning process when possible.
 ///

@@ -4,7 +4,7 @@ use super::layout::{Layout, Plan, Region};
 use super::ports::{self, Protocol};
 use super::service::{Role, Service};
 use crate::error::{Error, Result};
-use hanse_runtime::clock::Clock;
+use hanse_base::clock::Clock;
 use std::path::Path;
 
 /// Free disk space required to start, for the logs, write-ahead logs and tables of three servers, certificates, and

@@ -7,9 +7,9 @@ use super::installation::InstallationLock;
 use super::layout::{Layout, Plan};
 use crate::error::{Error, ErrorClass, Result};
 use crate::files;
-use hanse_runtime::clock::{Clock, SharedClock};
-use hanse_runtime::process::{KILL_TIMEOUT, ProcessIdentity, Scope, append_output};
-use hanse_runtime::procfs::ProcessState;
+use hanse_base::clock::{Clock, SharedClock};
+use hanse_os::process::{KILL_TIMEOUT, ProcessIdentity, Scope, append_output};
+use hanse_os::procfs::ProcessState;
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -320,7 +320,7 @@ pub fn register_process(pid_file: &Path) -> Result<PidFileGuard> {
 fn rotate_own_log() {
     loop {
         let log = std::fs::read_link("/proc/self/fd/2").ok().filter(|path| path.is_file());
-        if let Some(Err(error)) = log.map(|log| hanse_runtime::process::rotate(&log, MAX_LOG_BYTES, 1)) {
+        if let Some(Err(error)) = log.map(|log| hanse_os::process::rotate(&log, MAX_LOG_BYTES, 1)) {
             tracing::warn!(%error, "cannot rotate the log");
         }
         std::thread::sleep(LOG_CHECK_INTERVAL);

@@ -1,13 +1,13 @@
 //! HTTP client for one gateway. It adds the access key, timeouts and user-facing errors to
-//! [`hanse_runtime::http_client`].
+//! [`hanse_net::http_client`].
 
 use ::http::{Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
+use hanse_base::clock::{self, SharedClock};
+use hanse_base::rate_limiter::RateLimiter;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::url::BaseUrl;
-use hanse_runtime::clock::{self, SharedClock};
-use hanse_runtime::http_client::{Body, Client, Limits, StreamingResponse, Trust};
-use hanse_runtime::rate_limiter::RateLimiter;
+use hanse_net::http_client::{Body, Client, Limits, StreamingResponse, Trust};
 use parking_lot::Mutex;
 use std::io;
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 
-pub(crate) use hanse_runtime::http_client::{FailureStage, TransportError};
+pub(crate) use hanse_net::http_client::{FailureStage, TransportError};
 
 /// Timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -346,7 +346,7 @@ impl HttpClient {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::clock::SystemClock;
+    use hanse_base::clock::SystemClock;
 
     fn client(port: u16) -> HttpClient {
         let base = BaseUrl::parse(&format!("https://127.0.0.1:{port}")).unwrap();

@@ -2,8 +2,8 @@
 
 use super::http::{HttpClient, HttpRequest, HttpResponse, TransportError};
 use ::http::{Method, StatusCode};
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::rng::SystemRng;
+use hanse_base::backoff::Backoff;
+use hanse_base::rng::SystemRng;
 use std::time::Duration;
 
 /// Total time spent retrying transient errors. It is longer than a region failover takes.

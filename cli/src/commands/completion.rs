@@ -9,8 +9,8 @@ use clap_complete::env::{CompleteEnv, Shells};
 use clap_complete::{ArgValueCandidates, CompletionCandidate};
 use hanse_api::kinds::{self, KindName};
 use hanse_api::name::check_subdomain;
+use hanse_base::clock::timeout;
 use hanse_local::error::{Error, Result};
-use hanse_runtime::clock::timeout;
 use std::time::Duration;
 
 /// The shells that have a script.

@@ -3,10 +3,10 @@
 use crate::output::Output;
 use clap::Subcommand;
 use hanse_agent::AgentConfig;
+use hanse_base::config::{Validate, load};
 use hanse_local::error::{Error, Result};
 use hanse_local::files;
 use hanse_local::load_balancer::config::LoadBalancerConfig;
-use hanse_runtime::config::{Validate, load};
 use hanse_server::ServerConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -2,9 +2,9 @@
 
 use super::edit::{self, Changes, Section};
 use super::merge::keep_user_settings;
+use hanse_base::clock::SharedClock;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
-use hanse_runtime::clock::SharedClock;
 use serde_json::Value;
 use std::collections::HashSet;
 use std::ffi::OsStr;
@@ -235,7 +235,7 @@ impl Drop for LockGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::clock::{SystemClock, testing::ManualClock};
+    use hanse_base::clock::{SystemClock, testing::ManualClock};
     use serde_json::json;
     use std::os::unix::fs::PermissionsExt as _;
     use std::sync::Arc;

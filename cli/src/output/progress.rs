@@ -1,7 +1,7 @@
 //! Progress reporting: one line per step with its duration. The line is redrawn on a terminal and appended otherwise.
 
 use super::Output;
-use hanse_runtime::clock::SharedClock;
+use hanse_base::clock::SharedClock;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 
 use crate::oidc_browser::{Browser, RealProvider, SECRET, authority};
 use crate::support::processes::lease_addresses;
-use hanse_runtime::clock::{Clock as _, SystemClock};
-use hanse_runtime::pki::{LeafSpec, sha256_hex};
+use hanse_base::clock::{Clock as _, SystemClock};
+use hanse_crypto::pki::{LeafSpec, sha256_hex};
 use hanse_testkit::{TIMEOUT, eventually, hanse_binary};
 use serde_json::json;
 use std::fs;

@@ -2,7 +2,7 @@
 
 use crate::store_listeners::{certificate, hanse, now, ok, status};
 use crate::support::processes::{Process, lease_addresses};
-use hanse_runtime::pki::Ca;
+use hanse_crypto::pki::Ca;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;

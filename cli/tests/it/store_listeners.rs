@@ -3,8 +3,8 @@
 
 use crate::support::processes::{Process, etcdctl, lease_addresses};
 use hanse_api::Timestamp;
-use hanse_runtime::clock::{Clock as _, SystemClock};
-use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
+use hanse_base::clock::{Clock as _, SystemClock};
+use hanse_crypto::pki::{Ca, LeafSpec, load_certs, load_key};
 use hanse_testkit::{Run as _, blocking, hanse_binary, tool};
 use rustix::process::{Pid, Signal, kill_process};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};

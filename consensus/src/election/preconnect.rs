@@ -6,8 +6,8 @@
 use crate::group::Group;
 use crate::transport::peers::TrafficClass;
 use crate::transport::status::fetch_status;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::timeout;
+use hanse_base::BoxError;
+use hanse_base::clock::timeout;
 use openraft::async_runtime::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;

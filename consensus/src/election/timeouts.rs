@@ -5,9 +5,9 @@
 //! receive them from electing another leader (openraft #2080). Safety depends on neither.
 
 use crate::group::Group;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::timeout;
-use hanse_runtime::rng::SharedRng;
+use hanse_base::BoxError;
+use hanse_base::clock::timeout;
+use hanse_base::rng::SharedRng;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

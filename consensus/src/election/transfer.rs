@@ -2,7 +2,7 @@
 
 use crate::group::Group;
 use crate::types::NodeId;
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -16,11 +16,11 @@ mod rate_limit;
 pub use fair_queue::Limits;
 
 use fair_queue::{Dispatch, FairQueue};
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::metrics::{
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_state::StoreError;
+use hanse_telemetry::metrics::{
     Histogram, IntCounter, MetricFamily, collect, counter, gauge_value, histogram, request_buckets,
 };
-use hanse_state::StoreError;
 use parking_lot::Mutex;
 use rate_limit::RateLimited;
 use std::collections::VecDeque;
@@ -263,8 +263,8 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
 mod tests {
     use super::fair_queue::tests::limits;
     use super::*;
-    use hanse_runtime::clock::SystemClock;
-    use hanse_runtime::clock::testing::ManualClock;
+    use hanse_base::clock::SystemClock;
+    use hanse_base::clock::testing::ManualClock;
 
     const MAX_WAIT: Duration = Duration::from_secs(60);
     const UNLIMITED: WriteClass = WriteClass::Tenant { per_second: 0 };

@@ -10,7 +10,7 @@ use crate::group::Group;
 use crate::log::size::LogSize;
 use crate::log::store::LogStore;
 use crate::types::{LogId, TypeConfig};
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use openraft::async_runtime::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;

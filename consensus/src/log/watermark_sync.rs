@@ -7,8 +7,8 @@
 
 use crate::group::Group;
 use crate::log::store::LogStore;
-use hanse_runtime::BoxError;
-use hanse_runtime::simulation::run_blocking;
+use hanse_base::BoxError;
+use hanse_base::simulation::run_blocking;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;

@@ -9,7 +9,7 @@ use crate::group::Group;
 use crate::propose::Proposer;
 use crate::transport::status::fetch_all_statuses;
 use crate::types::{Member, MemberInfo, NodeId};
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use hanse_state::KeySpace;
 use hanse_state::mvcc::Machine;
 use hanse_state::mvcc::feature_level::{self, supported_level};

@@ -7,7 +7,7 @@
 use crate::group::Group;
 use crate::propose::Proposer;
 use bytes::Bytes;
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use hanse_state::mvcc::Machine;
 use hanse_state::pb::command::command::Op;
 use hanse_state::pb::command::{ExpireLeases, ExtendLeases};

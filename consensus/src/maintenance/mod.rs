@@ -8,7 +8,7 @@ pub(crate) mod feature_level;
 pub(crate) mod leases;
 
 use crate::group::Group;
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;

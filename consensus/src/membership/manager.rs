@@ -26,8 +26,8 @@ use crate::types::{
     ClusterMembership, GroupId, GroupMembers, LogId, Member, MembershipChange, MembershipRejection, NodeId, TypeConfig,
     quorum,
 };
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::timeout;
+use hanse_base::BoxError;
+use hanse_base::clock::timeout;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};

@@ -25,14 +25,14 @@ use crate::transport::{MemberStream, calls};
 use crate::types::{ClusterMembership, GROUPS, GroupId, Leadership, Member, MemberInfo, MembershipChange, NodeId};
 use futures::future::BoxFuture;
 use groups::Lifecycle;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::metrics::{MetricFamily, with_label};
-use hanse_runtime::opaque::Opaque;
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::shutdown::Phase;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_base::BoxError;
+use hanse_base::clock::SharedClock;
+use hanse_base::opaque::Opaque;
+use hanse_base::rng::SharedRng;
+use hanse_base::shutdown::Phase;
+use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_state::engine::{LogWriter, WriteBatch};
+use hanse_telemetry::metrics::{MetricFamily, with_label};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use startup::{StartupContext, open_logs};
@@ -549,7 +549,7 @@ impl Node {
         is_fully_removed(id, self.inner.local_status.mirrored_groups(&replies), &replies)
     }
 
-    /// Replaces the set of revoked keys ([`hanse_runtime::pki::cert_key_sha256`]). Peers with one of these keys are
+    /// Replaces the set of revoked keys ([`hanse_crypto::pki::cert_key_sha256`]). Peers with one of these keys are
     /// rejected even if their certificates are valid.
     pub fn revoke(&self, keys: BTreeSet<String>) {
         self.inner.peers.revoke(keys);

@@ -22,7 +22,7 @@ use crate::state_machine::pending::{ProposalOutcome, Waiter};
 use crate::types::{Leadership, Member, NodeId, Proposal, TypeConfig};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use hanse_state::StoreError;
 use hanse_state::pb::{Command, Outcome};
 use openraft::RaftMetrics;

@@ -11,9 +11,9 @@ use crate::read::rounds::run_rounds;
 use crate::types::{NodeId, TypeConfig};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use hanse_runtime::clock::timeout;
-use hanse_runtime::fault_injection::Bug;
-use hanse_runtime::simulation::is_planted;
+use hanse_base::clock::timeout;
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::is_planted;
 use openraft::{RaftState, ReadPolicy, ServerState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -123,7 +123,7 @@ impl LeadershipConfirmer {
         self: Arc<Self>,
         queue: mpsc::Receiver<ConfirmationRequest>,
         stop: CancellationToken,
-    ) -> Result<(), hanse_runtime::BoxError> {
+    ) -> Result<(), hanse_base::BoxError> {
         let rounds = run_rounds(self.group.clock(), queue, |_: usize| self.run_round());
         stop.run_until_cancelled(rounds).await;
         Ok(())

@@ -1,6 +1,6 @@
 //! Metrics of linearizable reads.
 
-use hanse_runtime::metrics::{IntCounter, counter};
+use hanse_telemetry::metrics::{IntCounter, counter};
 
 /// Linearizable read metrics of one group.
 #[derive(Debug)]

@@ -17,7 +17,7 @@ use crate::read::confirm_leadership::{LeadershipConfirmer, is_majority, unconfir
 use crate::read::metrics::ReadMetrics;
 use crate::read::rounds::run_rounds;
 use crate::types::{Leadership, NodeId, TypeConfig};
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use hanse_state::StoreError;
 use openraft::RaftState;
 use std::sync::Arc;
@@ -169,7 +169,7 @@ impl Reader {
         self: Arc<Self>,
         queue: mpsc::Receiver<ReadWaiter>,
         stop: CancellationToken,
-    ) -> Result<(), hanse_runtime::BoxError> {
+    ) -> Result<(), hanse_base::BoxError> {
         let rounds = run_rounds(self.group.clock(), queue, |reads: usize| {
             self.metrics.read_index_requests.inc();
             self.metrics.reads.inc_by(reads as u64);

@@ -5,7 +5,7 @@
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use hanse_runtime::clock::SharedClock;
+use hanse_base::clock::SharedClock;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 

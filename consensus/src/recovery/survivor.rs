@@ -9,7 +9,7 @@ use crate::log::store::log_key;
 use crate::snapshot::spool::Spool;
 use crate::types::{ClusterMembership, Entry, GroupId, Member, NodeId, StoredMembership, first_term, generation_of};
 use bytes::Bytes;
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use hanse_state::StoreError;
 use hanse_state::engine::{Cf, SharedEngine};
 use hanse_state::keys::{META_MARKER, meta_key};

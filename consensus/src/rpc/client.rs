@@ -13,7 +13,7 @@ use crate::types::{GroupId, Member, MemberInfo, NodeId, TypeConfig, Vote};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use hanse_state::StoreError;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{
@@ -173,7 +173,7 @@ impl PeerNetwork {
 /// immediate retry would fail too.
 fn unreachable<E: std::error::Error + 'static>(error: &E) -> RaftRpcError {
     // openraft keeps only the text, so include the causes (connection refused, certificate, reset).
-    RPCError::Unreachable(Unreachable::from_string(hanse_runtime::supervisor::error_chain(error)))
+    RPCError::Unreachable(Unreachable::from_string(hanse_base::supervisor::error_chain(error)))
 }
 
 impl NetBackoff<TypeConfig> for PeerNetwork {
@@ -396,7 +396,7 @@ mod tests {
     use super::*;
     use crate::config::{NodeConfig, Settings, TlsPem, Trust};
     use crate::transport::tls::Tls;
-    use hanse_runtime::clock::SystemClock;
+    use hanse_base::clock::SystemClock;
     use std::collections::BTreeMap;
 
     /// Regression test. openraft calls again immediately when replication has nothing to send. That must not reach the

@@ -1,6 +1,6 @@
 //! Metrics of snapshot transfers.
 
-use hanse_runtime::metrics::{IntCounter, IntGauge, MetricFamily, collect, counter, gauge, gauge_value};
+use hanse_telemetry::metrics::{IntCounter, IntGauge, MetricFamily, collect, counter, gauge, gauge_value};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -90,7 +90,7 @@ impl SnapshotMetrics {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::metrics::{GaugeGuard, encode};
+    use hanse_telemetry::metrics::{GaugeGuard, encode};
 
     #[test]
     fn snapshot_installation_in_progress_is_exported() {

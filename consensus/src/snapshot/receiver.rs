@@ -9,10 +9,10 @@ use crate::snapshot::spool::{PartialTransfer, SnapshotWriter, Spool};
 use crate::snapshot::view::{SnapshotData, read_head};
 use crate::types::{GroupId, SnapshotMeta, TypeConfig, Vote};
 use futures::{Stream, TryStreamExt};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::metrics::GaugeGuard;
-use hanse_runtime::simulation::run_blocking;
-use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
+use hanse_base::clock::SharedClock;
+use hanse_base::simulation::run_blocking;
+use hanse_base::supervisor::{Supervisor, TaskKind, error_chain};
+use hanse_telemetry::metrics::GaugeGuard;
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, Snapshot};
 use pb::snapshot_frame::Frame;
@@ -269,8 +269,8 @@ mod tests {
     use super::*;
     use crate::snapshot::format::chunk_checksum;
 
-    use hanse_runtime::clock::testing::ManualClock;
-    use hanse_runtime::clock::{Clock as _, SystemClock};
+    use hanse_base::clock::testing::ManualClock;
+    use hanse_base::clock::{Clock as _, SystemClock};
 
     const LIMIT: Duration = Duration::from_secs(600);
 

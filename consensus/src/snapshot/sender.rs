@@ -5,7 +5,7 @@ use crate::snapshot::metrics::SnapshotMetrics;
 use crate::snapshot::view::{Pacer, SnapshotTransfer};
 use crate::transport::peers::{Peers, RECONNECT_BACKOFF, RaftClient};
 use crate::types::{GroupId, NodeId};
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_base::clock::{SharedClock, timeout};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -14,13 +14,13 @@ use crate::types::{GroupId, SnapshotMeta, Vote, group_name};
 use bytes::Bytes;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::{Stream, StreamExt as _};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::metrics::{GaugeGuard, IntCounter};
-use hanse_runtime::rate_limiter::RateLimiter;
-use hanse_runtime::simulation::spawn_thread;
+use hanse_base::clock::SharedClock;
+use hanse_base::rate_limiter::RateLimiter;
+use hanse_base::simulation::spawn_thread;
 use hanse_state::StoreError;
 use hanse_state::engine::{Cf, Reader, SharedEngine};
 use hanse_state::keys::meta_key;
+use hanse_telemetry::metrics::{GaugeGuard, IntCounter};
 use prost::Message;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -374,7 +374,7 @@ impl Pacer {
 mod tests {
     use super::*;
     use crate::snapshot::spool::{PartialTransfer, SnapshotWriter, Spool};
-    use hanse_runtime::clock::SystemClock;
+    use hanse_base::clock::SystemClock;
     use hanse_state::engine::{MemoryEngine, WriteBatch};
     use hanse_state::keys::prefix_end;
     use pb::snapshot_frame::Frame;
@@ -490,7 +490,7 @@ mod tests {
         flipped[1000] ^= 1;
         let error = incoming.add(&flipped, first[3].checksum).unwrap_err();
         assert!(
-            hanse_runtime::supervisor::error_chain(&error).contains("chunk 2"),
+            hanse_base::supervisor::error_chain(&error).contains("chunk 2"),
             "{error:?}"
         );
         let has = |partial: &Option<PartialTransfer>, number| partial.as_ref().unwrap().chunks_received(number);

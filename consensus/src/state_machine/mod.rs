@@ -16,7 +16,7 @@ use crate::state_machine::pending::PendingWrites;
 use crate::types::{ApplyResponse, GroupId, LogId, NodeId, ProposalId, SnapshotMeta, StoredMembership, TypeConfig};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use hanse_runtime::simulation::run_blocking;
+use hanse_base::simulation::run_blocking;
 use hanse_state::engine::{Cf, SharedEngine, WriteBatch};
 use hanse_state::keys::meta_key;
 use hanse_state::mvcc::{Machine, budget};
@@ -219,7 +219,7 @@ fn replace_state(
     let result = machine.replace_state(&mut || {
         let Some(spooled) = spooled.take() else { return Ok(()) };
         spool.install(spooled, engine).map_err(|error| {
-            let text = hanse_runtime::supervisor::error_chain(&error);
+            let text = hanse_base::supervisor::error_chain(&error);
             failure = Some(error);
             hanse_state::engine::EngineError::Write(text)
         })

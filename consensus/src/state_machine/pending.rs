@@ -6,7 +6,7 @@
 
 use crate::types::{Proposal, ProposalId};
 use bytes::Bytes;
-use hanse_runtime::rng::Rng;
+use hanse_base::rng::Rng;
 use hanse_state::pb::Outcome;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -175,7 +175,7 @@ impl Drop for Waiter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::rng::SeededRng;
+    use hanse_base::rng::SeededRng;
 
     fn pending() -> Arc<PendingWrites> {
         PendingWrites::new(&SeededRng::new(1))

@@ -85,6 +85,6 @@ pub(crate) async fn call(
 }
 
 /// Returns an error for which [`super::failed_before_send`] is true.
-pub(crate) fn not_sent(cause: impl Into<hanse_runtime::BoxError>) -> Status {
+pub(crate) fn not_sent(cause: impl Into<hanse_base::BoxError>) -> Status {
     Status::from_error(Box::new(tonic::ConnectError(cause.into())))
 }

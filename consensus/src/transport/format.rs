@@ -3,7 +3,7 @@
 //! Every request names the caller's version in its user agent, and every status response names the server's.
 
 use crate::codec::pb;
-use hanse_runtime::format;
+use hanse_base::format;
 use tonic::{Request, Status};
 
 /// Prefix of the product token with the version (RFC 9110, section 10.1.5).

@@ -4,8 +4,8 @@
 //! a connection whose peer has been removed.
 
 use crate::transport::revocation::Revocations;
-use hanse_runtime::BoxError;
-use hanse_runtime::pki::cert_key_sha256;
+use hanse_base::BoxError;
+use hanse_crypto::pki::cert_key_sha256;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;

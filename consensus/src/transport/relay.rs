@@ -7,7 +7,7 @@ use crate::transport::outgoing::{MemberConnector, MemberStream};
 use crate::transport::revocation::{Caller, Revocations};
 use crate::transport::tls::{self, RELAY_ALPN, Tls};
 use crate::types::Member;
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use hyper_util::client::legacy::connect::HttpConnector;
 use parking_lot::Mutex;
 use std::time::Duration;

@@ -10,8 +10,8 @@
 //! directions, without any response that they could mistake for a removal.
 
 use crate::types::{MemberKeys, PeerKeys};
-use hanse_runtime::pki::{PkiError, cert_key_sha256};
-use hanse_runtime::revocation::{RevocationCheck, RevocationList};
+use hanse_crypto::pki::{PkiError, cert_key_sha256};
+use hanse_crypto::revocation::{RevocationCheck, RevocationList};
 use parking_lot::RwLock;
 use rustls::pki_types::CertificateDer;
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@ use crate::transport::peers::{Client, Peers, TrafficClass};
 use crate::types::{Member, NodeId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use std::collections::BTreeMap;
 use std::io;
 

@@ -7,9 +7,9 @@
 use crate::config::{Settings, TlsPem, Trust};
 use crate::error::ConsensusError;
 use crate::transport::revocation::Revocations;
-use hanse_runtime::pki::cert_key_sha256;
-use hanse_runtime::renewal::RenewingCertificate;
-use hanse_runtime::revocation::RevocationList;
+use hanse_crypto::pki::cert_key_sha256;
+use hanse_crypto::renewal::RenewingCertificate;
+use hanse_crypto::revocation::RevocationList;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -165,7 +165,7 @@ impl Tls {
 }
 
 fn check_name(pem: &TlsPem, name: &str) -> Result<(), ConsensusError> {
-    let chain = hanse_runtime::pki::load_certs(&pem.cert).map_err(tls_error("the server's certificate"))?;
+    let chain = hanse_crypto::pki::load_certs(&pem.cert).map_err(tls_error("the server's certificate"))?;
     match chain.first().and_then(server_name) {
         Some(found) if found == name => Ok(()),
         found => {
@@ -185,12 +185,12 @@ impl TlsMaterial {
     fn read(pem: &TlsPem, renewing: Option<&RenewingCertificate>) -> Result<Self, ConsensusError> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
-        for root in hanse_runtime::pki::load_certs(&pem.ca).map_err(tls_error("the CA certificate"))? {
+        for root in hanse_crypto::pki::load_certs(&pem.ca).map_err(tls_error("the CA certificate"))? {
             roots.add(root).map_err(tls_error("the CA certificate"))?;
         }
         let roots = Arc::new(roots);
-        let chain = hanse_runtime::pki::load_certs(&pem.cert).map_err(tls_error("the server's certificate"))?;
-        let key = hanse_runtime::pki::load_key(&pem.key).map_err(tls_error("the server's key"))?;
+        let chain = hanse_crypto::pki::load_certs(&pem.cert).map_err(tls_error("the server's certificate"))?;
+        let key = hanse_crypto::pki::load_key(&pem.key).map_err(tls_error("the server's key"))?;
         let certified = CertifiedKey::from_der(chain, key, &provider);
         let fixed = Arc::new(SingleCertAndKey::from(
             certified.map_err(tls_error("the server's certificate and key"))?,
@@ -360,8 +360,8 @@ impl ServerCertVerifier for HostVerifier {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_crypto::pki::{Ca, LeafSpec};
     use hanse_meta::Timestamp;
-    use hanse_runtime::pki::{Ca, LeafSpec};
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
@@ -410,7 +410,7 @@ mod tests {
                 name: name.into(),
                 revoked: tls.revoked().clone(),
             };
-            let cert = hanse_runtime::pki::load_certs(cert).unwrap();
+            let cert = hanse_crypto::pki::load_certs(cert).unwrap();
             verifier
                 .verify_server_cert(&cert[0], &[], &"any".try_into().unwrap(), &[], at)
                 .is_ok()
@@ -421,8 +421,8 @@ mod tests {
             !verify("eu", &pem("hanse://server/eu").cert),
             "a certificate of another CA must be rejected"
         );
-        let own = &hanse_runtime::pki::load_certs(&ours.cert).unwrap()[0];
-        let own = hanse_runtime::pki::cert_key_sha256(own).unwrap();
+        let own = &hanse_crypto::pki::load_certs(&ours.cert).unwrap()[0];
+        let own = hanse_crypto::pki::cert_key_sha256(own).unwrap();
         tls.revoked().set([own].into());
         assert!(
             !verify("eu", &ours.cert),

@@ -20,7 +20,7 @@ const MAX_LOGGED_KEYS: usize = 64;
 pub struct MemberKeys {
     /// Revision at which the keys were current.
     pub revision: i64,
-    /// Key hash ([`hanse_runtime::pki::cert_key_sha256`]) of each member, by name.
+    /// Key hash ([`hanse_crypto::pki::cert_key_sha256`]) of each member, by name.
     pub keys: BTreeMap<String, String>,
     /// Names of founding members whose key is not known yet. Any key is accepted under these names.
     pub unpinned: BTreeSet<String>,

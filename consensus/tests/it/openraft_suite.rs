@@ -1,12 +1,12 @@
 //! Runs openraft's storage test suite against the log store and state machine, in memory and on RocksDB.
 
+use hanse_base::rng::SystemRng;
 use hanse_consensus::GroupId;
 use hanse_consensus::log::store::LogStore;
 use hanse_consensus::snapshot::spool::Spool;
 use hanse_consensus::state_machine::StateMachine;
 use hanse_consensus::state_machine::pending::PendingWrites;
 use hanse_consensus::types::TypeConfig;
-use hanse_runtime::rng::SystemRng;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::mvcc::Machine;
 use openraft::StorageError;

@@ -4,12 +4,12 @@
 use crate::access::quotas::{create, pod, wait_for_usage};
 use crate::e2e_recovery::restore_intents::{lose_and_restore, wait_for_restored_data, write};
 use anyhow::{Result, ensure};
+use hanse_base::fault_injection::DISK_DELAY_VARIABLE;
 use hanse_chaos_tests::Informer;
 use hanse_chaos_tests::joining_server::{JoiningServer, wait_for_voters};
 use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
 use hanse_e2e::{Installation, ensure_fails, wait_for_output, wait_for_text};
-use hanse_runtime::fault_injection::DISK_DELAY_VARIABLE;
 use hanse_testkit::blocking::eventually;
 use serde_json::Value;
 use std::fs;

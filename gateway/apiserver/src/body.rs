@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use http::HeaderMap;
 use http::header::CONTENT_LENGTH;
 use http_body::{Frame, SizeHint};

@@ -8,7 +8,7 @@ use crate::registry::KindRegistry;
 use crate::{negotiation, patch, protobuf, response};
 use bytes::Bytes;
 use hanse_api::status::ApiResult;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde_json::{Map, Value, json};

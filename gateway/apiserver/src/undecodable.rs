@@ -9,7 +9,7 @@ use crate::object;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{ANNOTATION_UNDECODABLE, KindName};
 use hanse_api::status::ApiResult;
-use hanse_runtime::cache::GenerationalCache;
+use hanse_base::cache::GenerationalCache;
 use hanse_state::objects::StoredObject;
 use parking_lot::Mutex;
 use serde::Deserialize;

@@ -11,12 +11,12 @@
 use crate::aggregator::DenialAggregator;
 use crate::context::Denial;
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_runtime::BoxError;
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::metrics::{IntCounter, Registry, counter, register};
+use hanse_base::BoxError;
+use hanse_base::backoff::Backoff;
+use hanse_base::clock::{SharedClock, timeout};
 use hanse_state::mvcc::MAX_EVENTS;
 use hanse_state::objects::Objects;
+use hanse_telemetry::metrics::{IntCounter, Registry, counter, register};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -291,7 +291,7 @@ mod tests {
     use super::*;
     use crate::testing;
     use hanse_api::kinds::AUDIT_EVENTS;
-    use hanse_runtime::clock::SystemClock;
+    use hanse_base::clock::SystemClock;
     use hanse_state::objects::Page;
 
     #[tokio::test]

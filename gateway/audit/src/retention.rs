@@ -13,8 +13,8 @@ use crate::sinks::Cursor;
 use hanse_api::audit::{self, ANCHOR, Head, Link};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS};
 use hanse_api::{Timestamp, json};
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::SharedClock;
+use hanse_base::BoxError;
+use hanse_base::clock::SharedClock;
 use hanse_shares::{Holder, Meter, excess};
 use hanse_state::Role;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Page, StoredObject};
@@ -212,8 +212,8 @@ mod tests {
     use super::*;
     use crate::testing;
     use hanse_api::audit::{HEAD, Verifier};
-    use hanse_runtime::clock::{Clock as _, SystemClock};
-    use hanse_runtime::pki::sha256_hex;
+    use hanse_base::clock::{Clock as _, SystemClock};
+    use hanse_crypto::pki::sha256_hex;
 
     fn retention(events: u64, seconds: u64) -> AuditRetention {
         AuditRetention {

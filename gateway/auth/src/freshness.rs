@@ -10,10 +10,10 @@ mod autonomy;
 pub use autonomy::ConfirmationFile;
 
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::metrics::{IntGauge, Registry, gauge, register};
+use hanse_base::BoxError;
+use hanse_base::clock::{SharedClock, timeout};
 use hanse_state::objects::Objects;
+use hanse_telemetry::metrics::{IntGauge, Registry, gauge, register};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -170,7 +170,7 @@ impl Freshness {
 mod tests {
     use super::*;
     use futures::FutureExt as _;
-    use hanse_runtime::clock::testing::ManualClock;
+    use hanse_base::clock::testing::ManualClock;
 
     const SECOND: Duration = Duration::from_secs(1);
 

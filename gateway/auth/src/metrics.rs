@@ -1,7 +1,7 @@
 //! Metrics of logins.
 
-use hanse_runtime::metrics::{IntCounter, IntCounterVec, Registry, counter, counter_vec, register};
 use hanse_shares::Meter;
+use hanse_telemetry::metrics::{IntCounter, IntCounterVec, Registry, counter, counter_vec, register};
 
 /// Counters of failed and throttled logins. Cheap to clone.
 #[derive(Clone)]

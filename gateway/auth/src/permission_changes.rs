@@ -5,11 +5,11 @@ use hanse_api::kinds::{
     self, ACCESS_KEYS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, IDENTITIES, KindName, LOGIN_SESSIONS, PROJECT_SECRETS,
     PROJECTS, SHARED_SECRETS, SIGN_OUTS, TEAMS, USERS,
 };
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::shutdown::Phase;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_base::backoff::Backoff;
+use hanse_base::clock::SharedClock;
+use hanse_base::rng::SharedRng;
+use hanse_base::shutdown::Phase;
+use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_state::objects::{ObjectEvent, Objects, StoredObject};
 use serde_json::Value;
 use std::sync::Arc;

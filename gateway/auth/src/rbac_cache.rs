@@ -11,7 +11,7 @@ use hanse_api::access::{
 use hanse_api::kinds::TEAMS;
 use hanse_api::name::check_subdomain;
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_runtime::cache::GenerationalCache;
+use hanse_base::cache::GenerationalCache;
 use hanse_state::objects::Objects;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};

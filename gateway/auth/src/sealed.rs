@@ -4,8 +4,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::Timestamp;
-use hanse_runtime::rng::Rng;
-use hanse_runtime::seal::Sealer;
+use hanse_base::rng::Rng;
+use hanse_crypto::seal::Sealer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;

@@ -9,7 +9,7 @@
 //! ([`PasswordThrottle`]).
 
 use hanse_api::status::{Reason, Status};
-use hanse_runtime::cache::GenerationalCache;
+use hanse_base::cache::GenerationalCache;
 use hanse_shares::rate::Buckets;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;

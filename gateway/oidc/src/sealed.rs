@@ -283,8 +283,8 @@ mod tests {
     use base64::Engine as _;
     use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     use hanse_auth::sealed::{MAX_SEALED_LEN, open, seal};
-    use hanse_runtime::rng::SeededRng;
-    use hanse_runtime::seal::Sealer;
+    use hanse_base::rng::SeededRng;
+    use hanse_crypto::seal::Sealer;
 
     #[derive(Serialize, Deserialize)]
     struct Other {

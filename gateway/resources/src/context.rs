@@ -9,8 +9,8 @@ use hanse_auth::authn::Authenticator;
 use hanse_auth::authn::activity::ActivityTracker;
 use hanse_auth::authz::Authorizer;
 use hanse_auth::passwords::Passwords;
+use hanse_net::http_client::Guard;
 use hanse_oidc::config::Oidc;
-use hanse_runtime::http_client::Guard;
 use hanse_state::objects::{Api, AuditAuthor};
 use std::sync::{Arc, Mutex, PoisonError};
 

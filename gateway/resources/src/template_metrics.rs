@@ -1,7 +1,7 @@
 //! The metric of templates in admission.
 
 use hanse_api::status::{Reason, Status};
-use hanse_runtime::metrics::{IntCounterVec, Registry, counter_vec, register};
+use hanse_telemetry::metrics::{IntCounterVec, Registry, counter_vec, register};
 
 /// Counts admissions with a template. Cheap to clone.
 #[derive(Clone)]

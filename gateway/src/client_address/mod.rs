@@ -5,7 +5,7 @@
 
 pub(crate) mod proxy_protocol;
 
-use hanse_runtime::address::InvalidEntry;
+use hanse_net::address::InvalidEntry;
 use http::HeaderMap;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};

@@ -4,8 +4,8 @@ mod fair_queue;
 
 use fair_queue::{Admission, ConcurrencyLimit, FairQueue};
 use hanse_apiserver::request_info::RequestInfo;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_base::BoxError;
+use hanse_base::clock::{SharedClock, timeout};
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use hanse_apiserver::body::Response;
 use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::response;
 use hanse_auth::authn::Identity;
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use http::{Method, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};

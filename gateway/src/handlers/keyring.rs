@@ -12,7 +12,7 @@ use hanse_apiserver::errors::{method_not_allowed, unknown_path};
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
 use hanse_auth::authz::{forbidden, is_admin};
-use hanse_runtime::supervisor::error_chain;
+use hanse_base::supervisor::error_chain;
 use http::request::Parts;
 use http::{Method, StatusCode};
 use serde_json::json;

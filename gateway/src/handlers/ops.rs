@@ -8,7 +8,7 @@ use hanse_apiserver::body::Response;
 use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
-use hanse_runtime::metrics;
+use hanse_telemetry::metrics;
 use http::{Method, StatusCode, Uri};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -134,7 +134,7 @@ fn report(probe: Probe, checks: &[Check], is_included: impl Fn(&&Check) -> bool,
 /// Returns Kubernetes' `version.Info`, extended with the fields of vCluster Platform.
 pub(super) fn version_info() -> Value {
     let (major, minor, git) = KUBERNETES_VERSION;
-    let hanse_version = hanse_runtime::version();
+    let hanse_version = hanse_base::version();
     json!({
         "major": major,
         "minor": minor,

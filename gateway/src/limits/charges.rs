@@ -6,7 +6,7 @@
 use super::ledger::ObjectQuota;
 use hanse_api::access::limits::quota::{Charge, ChargeSpec, Quota, Usage};
 use hanse_api::kinds::{CHARGES, KindName};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use serde_json::json;
 

@@ -6,9 +6,9 @@
 use super::pool::Reservation;
 use bytes::Bytes;
 use hanse_apiserver::body::Body;
-use hanse_runtime::BoxError;
-use hanse_runtime::metrics::Registry;
+use hanse_base::BoxError;
 use hanse_shares::{Capacity, Holder, Ledger, Meter};
+use hanse_telemetry::metrics::Registry;
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;

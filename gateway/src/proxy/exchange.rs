@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::authorization::EndReason;
 use hanse_apiserver::body::{Body, Response};
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use hanse_tunnel::TunnelError;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, Method, StatusCode};

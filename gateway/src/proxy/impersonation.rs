@@ -9,7 +9,7 @@ use crate::state::GatewayState;
 use hanse_api::access::Principal;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_auth::authn::service_account::split_user_name;
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use hanse_tunnel::{RequestHead, Target, full_body};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::uri::PathAndQuery;

@@ -5,7 +5,7 @@ use crate::state::StreamPermit;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hanse_apiserver::body::Body;
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use hanse_tunnel::TunnelError;
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;

@@ -16,14 +16,14 @@ use hanse_api::name::project_namespace;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::{InstanceKind, sleep};
 use hanse_auth::delegations::Delegations;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::metrics::{
+use hanse_base::clock::SharedClock;
+use hanse_base::rng::SharedRng;
+use hanse_base::shutdown::Phase;
+use hanse_base::supervisor::TaskKind;
+use hanse_state::objects::{ObjectError, ObjectKey};
+use hanse_telemetry::metrics::{
     Histogram, IntCounter, IntCounterVec, IntGauge, Registry, counter, counter_vec, gauge, histogram, register,
 };
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::shutdown::Phase;
-use hanse_runtime::supervisor::TaskKind;
-use hanse_state::objects::{ObjectError, ObjectKey};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -216,7 +216,7 @@ impl SleepTracker {
         if from == to && revision <= tenant.state().revision {
             return;
         }
-        let _definition = hanse_runtime::cpu_shares::force(TenantConfig::of_stored(value)).await;
+        let _definition = hanse_base::cpu_shares::force(TenantConfig::of_stored(value)).await;
         tenant.set_state(from, SleepState::decode(to, revision, value));
         if !tenant.unrecorded_watchers().is_empty() {
             self.urgent.notify_one();

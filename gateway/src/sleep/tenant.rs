@@ -6,7 +6,7 @@ use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::idle::IdlePolicy;
 use hanse_api::tenants::sleep::{self, ActivityFilter, ActivityInfo, MAX_WATCHERS, SleepStatus};
 use hanse_api::tenants::{InstanceKind, Phase, VirtualClusterInstance};
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_base::clock::{SharedClock, timeout};
 use hanse_state::objects::ObjectKey;
 use parking_lot::Mutex;
 use std::collections::HashMap;

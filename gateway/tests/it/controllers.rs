@@ -3,11 +3,11 @@
 use async_trait::async_trait;
 use hanse_api::ownership::{Propagation, ServedKind};
 use hanse_api::status::ApiResult;
+use hanse_base::supervisor::Supervisor;
 use hanse_controller::lease::{LeaseWriter, ObservedLease};
 use hanse_controller::{Fence, Manager, NoCache, Scope, StepCtx};
 use hanse_gateway::{Gateway, GatewayDeps, served_kinds};
 use hanse_regions::{ApiServer, Expiry, GarbageCollector};
-use hanse_runtime::supervisor::Supervisor;
 use hanse_state::objects::{ObjectKey, Op};
 use std::sync::Arc;
 

@@ -3,8 +3,8 @@
 use crate::client_addresses::relayed;
 use crate::fixture::{API, Client, DEMO, Fixture, plain, soon};
 use hanse_api::kinds::PROJECTS;
+use hanse_base::clock::SystemClock;
 use hanse_gateway::{Limits, Oidc};
-use hanse_runtime::clock::SystemClock;
 use hanse_testkit::eventually;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;

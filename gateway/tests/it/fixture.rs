@@ -7,20 +7,20 @@ use hanse_api::access::{GROUP_ADMINS, User};
 use hanse_api::fleet::Server;
 use hanse_api::kinds::{ACCESS_KEYS, CLUSTERS, KindName, PROJECTS, TENANT_STORES, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::ApiResult;
+use hanse_base::clock::SharedClock;
+use hanse_base::clock::testing::PauseFreeClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::{Supervisor, TaskKind};
+use hanse_crypto::pki::{LeafSpec, load_certs, load_key, sha256_hex};
+use hanse_crypto::seal::Sealer;
 use hanse_gateway::{
     AuditPolicy, AuditSinks, BackupScope, BackupStream, Backups, ClusterStatus, Gateway, GatewayDeps, Limits,
     MembershipError, access_key, tls_config,
 };
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::clock::testing::PauseFreeClock;
-use hanse_runtime::metrics::Registry;
-use hanse_runtime::pki::{LeafSpec, load_certs, load_key, sha256_hex};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::seal::Sealer;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::objects::{ObjectKey, Objects, Op};
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps, StoreError};
+use hanse_telemetry::metrics::Registry;
 use hanse_testkit::{TIMEOUT, eventually};
 use hanse_tunnel::assertion::{Expected, Signer, VerifiedAssertion, Verifier};
 use hanse_tunnel::testing::{LoopbackHub, TestPki};
@@ -269,7 +269,7 @@ impl Fixture {
             tenants: hanse_state::LocalKeySpaces::shared(LocalStore::open(GroupId::TENANTS, deps()).unwrap()),
             objects: objects.clone(),
             hub: hub.clone(),
-            outbound: hanse_runtime::http_client::Guard::new(Default::default(), clock.clone()),
+            outbound: hanse_net::http_client::Guard::new(Default::default(), clock.clone()),
             signer: Arc::new(Signer::new(&pki.server("eu-1").unwrap()).unwrap()),
             clock,
             rng,

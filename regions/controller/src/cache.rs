@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use hanse_api::kinds::KindName;
 use hanse_api::meta::Object;
-use hanse_runtime::metrics::{MetricFamily, Registry, register_callback};
-use hanse_runtime::opaque::Opaque;
+use hanse_base::opaque::Opaque;
 use hanse_state::objects::ObjectKey;
+use hanse_telemetry::metrics::{MetricFamily, Registry, register_callback};
 use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
 use tokio::sync::{broadcast, watch};

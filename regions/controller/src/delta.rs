@@ -10,7 +10,7 @@ use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::{SharedConfig, TenantConfig};
 use hanse_api::tenants::virtual_cluster_instance::definition;
-use hanse_runtime::cpu_shares;
+use hanse_base::cpu_shares;
 use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
 

@@ -1,9 +1,9 @@
 //! The error of reconciler steps and lease operations.
 
 use hanse_api::status::{Reason, Status};
-use hanse_runtime::BoxError;
-use hanse_runtime::pki::PkiError;
-use hanse_runtime::seal::SealError;
+use hanse_base::BoxError;
+use hanse_crypto::pki::PkiError;
+use hanse_crypto::seal::SealError;
 use hanse_state::StoreError;
 use hanse_state::objects::{Conflict, ObjectError};
 
@@ -35,7 +35,7 @@ pub enum StepError {
     Panicked,
     /// The project has used up its time for rendering.
     #[error(transparent)]
-    OverBudget(#[from] hanse_runtime::cpu_shares::OverBudget),
+    OverBudget(#[from] hanse_base::cpu_shares::OverBudget),
     /// A tenant's keys and certificates could not be generated.
     #[error("cannot generate the tenant's keys")]
     Pki(#[from] PkiError),
@@ -98,5 +98,5 @@ impl StepError {
 /// Formats `error` and its sources as one message, for conditions and logs.
 pub(crate) fn chain(error: StepError) -> String {
     let error: BoxError = Box::new(error);
-    hanse_runtime::supervisor::error_chain(error.as_ref())
+    hanse_base::supervisor::error_chain(error.as_ref())
 }

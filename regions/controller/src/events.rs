@@ -12,8 +12,8 @@ use hanse_api::event::{Event, InvolvedObject, Notice};
 use hanse_api::kinds::{EVENTS, KindName, PLATFORM_NAMESPACE};
 use hanse_api::name::SUBDOMAIN_MAX;
 use hanse_api::{ObjectMeta, json};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::rng::SharedRng;
+use hanse_base::clock::SharedClock;
+use hanse_base::rng::SharedRng;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 
 /// Maximum number of characters of a reason in the name of an event.

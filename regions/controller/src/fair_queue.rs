@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use hanse_api::kinds::{DELETED_PROJECTS, PROJECTS};
 use hanse_api::name::project_namespace;
-use hanse_runtime::work_queue::WorkQueue;
+use hanse_base::work_queue::WorkQueue;
 use hanse_state::objects::ObjectKey;
 
 use crate::object_ref::ObjectRef;

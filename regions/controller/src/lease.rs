@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use hanse_api::fleet::{RegionLease, RegionLeaseSpec};
 use hanse_api::kinds::REGION_LEASES;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::rng::SharedRng;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::rng::SharedRng;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 
 use crate::error::StepError;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::shutdown::Phase;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_base::clock::SharedClock;
+use hanse_base::rng::SharedRng;
+use hanse_base::shutdown::Phase;
+use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_state::objects::Objects;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -8,8 +8,8 @@ use crate::tenant_pki;
 use bytes::Bytes;
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_api::tenants::encryption::{EncryptionKeys, KEY_NAME_PREFIX};
-use hanse_runtime::rng::Rng;
-use hanse_runtime::seal::{self, SealError, Sealer};
+use hanse_base::rng::Rng;
+use hanse_crypto::seal::{self, SealError, Sealer};
 use hanse_state::pb::KeyValue;
 use std::collections::BTreeMap;
 
@@ -161,7 +161,7 @@ impl SecretCipher {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::rng::SeededRng;
+    use hanse_base::rng::SeededRng;
 
     fn row(key: &'static str, value: &'static str) -> KeyValue {
         KeyValue {

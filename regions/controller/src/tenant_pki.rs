@@ -8,10 +8,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::TenantPki;
-use hanse_runtime::pki::{Ca, LeafSpec, cert_expiry, generate_key_pair, load_certs};
-use hanse_runtime::rng::Rng;
-use hanse_runtime::seal::{SealError, Sealer};
-use hanse_runtime::simulation::simulator;
+use hanse_base::rng::Rng;
+use hanse_base::simulation::simulator;
+use hanse_crypto::pki::{Ca, LeafSpec, cert_expiry, generate_key_pair, load_certs};
+use hanse_crypto::seal::{SealError, Sealer};
 
 /// Lifetime of all certificates, in days. Rotation is not implemented yet, so they must outlive the tenant.
 const CERTIFICATE_DAYS: u32 = 3650;
@@ -93,7 +93,7 @@ pub fn open(sealer: &Sealer, tenant: &str, sealed: &str) -> Result<TenantPki, St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::rng::SeededRng;
+    use hanse_base::rng::SeededRng;
 
     #[test]
     fn opens_only_for_its_own_tenant() {

@@ -3,8 +3,8 @@
 use crate::kind_cache::KindCache;
 use hanse_api::fleet::uptime::{UPTIME_INTERVAL, UPTIME_NAME, Uptime, UptimeSpec};
 use hanse_api::kinds::UPTIMES;
-use hanse_runtime::clock::{Clock, SharedClock};
-use hanse_runtime::supervisor::error_chain;
+use hanse_base::clock::{Clock, SharedClock};
+use hanse_base::supervisor::error_chain;
 use hanse_state::objects::{Conflict as _, ObjectError, Objects, Op};
 
 /// Returns the uptime in this server's copy of the store, in seconds.
@@ -58,9 +58,9 @@ async fn add_interval(objects: &Objects, clock: &dyn Clock) -> Result<(), Object
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::clock::testing::{ManualClock, PauseFreeClock};
-    use hanse_runtime::rng::SystemRng;
-    use hanse_runtime::supervisor::Supervisor;
+    use hanse_base::clock::testing::{ManualClock, PauseFreeClock};
+    use hanse_base::rng::SystemRng;
+    use hanse_base::supervisor::Supervisor;
     use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
     use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
     use std::sync::Arc;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use hanse_base::clock::SharedClock;
 use hanse_nodes::BuildProvider;
 use hanse_providers::{
     ConnectionTest, EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, ProviderDeps, ProviderError,
     TenantHost,
 };
-use hanse_runtime::clock::SharedClock;
 use parking_lot::Mutex;
 
 /// Time that each change takes after it has had its effect.

@@ -10,13 +10,13 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use hanse_api::fleet::StoreLimits;
-use hanse_runtime::metrics::MetricFamily;
-use hanse_runtime::rng::{Rng as _, SystemRng};
+use hanse_base::rng::{Rng as _, SystemRng};
 use hanse_state::mvcc::Machine;
 use hanse_state::pb;
 use hanse_state::store::{SpaceHash, Watch};
 use hanse_state::watch::WatchSource;
 use hanse_state::{Access, Store, StoreError, StoreStatus, WatchItem, WatchRequest};
+use hanse_telemetry::metrics::MetricFamily;
 use tokio::sync::watch;
 
 /// Longest random delay of a transaction.

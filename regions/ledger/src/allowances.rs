@@ -14,9 +14,9 @@ use hanse_api::kinds::{
     ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, KindName, PLATFORM_NAMESPACE, REGIONAL_REGISTRIES, REGISTRY_HEARTBEATS,
 };
 use hanse_api::quantity::Quantity;
+use hanse_base::fault_injection::{Bug, planted};
+use hanse_base::simulation::is_planted;
 use hanse_controller::{Delta, KindCache};
-use hanse_runtime::fault_injection::{Bug, planted};
-use hanse_runtime::simulation::is_planted;
 use hanse_state::GroupId;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use serde::Serialize;
@@ -417,7 +417,7 @@ impl AllowanceCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::rng::{Rng, SeededRng};
+    use hanse_base::rng::{Rng, SeededRng};
 
     const KEY: &str = "gpus";
 

@@ -8,7 +8,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use hanse_api::kinds::{QUOTA_GUARDS, QUOTA_SWEEPS};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op};
 
 /// Number of hexadecimal digits in the name of a [`Scope::hashed`].

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use hanse_base::backoff::Backoff;
 use hanse_providers::{Machine, ProviderError};
-use hanse_runtime::backoff::Backoff;
 
 /// Maximum number of attempts to create a machine or an environment. A release is never given up.
 pub(crate) const MAX_ATTEMPTS: u32 = 5;

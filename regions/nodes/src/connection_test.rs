@@ -9,9 +9,9 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::nodes::NodeProvider;
 use hanse_api::nodes::provider::{ProviderTest, TEST_TIMEOUT, requested_test};
+use hanse_base::clock::timeout;
 use hanse_controller::{COMMIT_TIMEOUT, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_providers::{ConnectionTest, ProviderError};
-use hanse_runtime::clock::timeout;
 
 use crate::cache::{Change, NodesCache};
 use crate::tenure::Tenure;

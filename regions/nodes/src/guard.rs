@@ -140,11 +140,11 @@ pub(crate) mod tests {
     use hanse_api::Timestamp;
     use hanse_api::kinds::{KindName, NODE_PROVIDERS, NODE_TYPES, QUOTA_GUARDS};
     use hanse_api::nodes::catalog::node_types;
+    use hanse_base::clock::SystemClock;
+    use hanse_base::rng::SystemRng;
+    use hanse_base::supervisor::Supervisor;
     use hanse_controller::{Cache, Delta, Fence, Reconciler, Scope, StepCtx};
-    use hanse_runtime::clock::SystemClock;
-    use hanse_runtime::rng::SystemRng;
-    use hanse_runtime::seal::Sealer;
-    use hanse_runtime::supervisor::Supervisor;
+    use hanse_crypto::seal::Sealer;
     use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
     use hanse_state::objects::{Conflict, Objects};
     use hanse_state::{GroupId, LocalStore, LocalStoreDeps};

@@ -19,7 +19,7 @@ use hanse_api::nodes::scheduling::Taint;
 use hanse_api::nodes::{NodeClaim, NodeType};
 use hanse_autoscaler::{allocation, node_labels, node_taints};
 use hanse_controller::ObjectRef;
-use hanse_runtime::seal::Sealer;
+use hanse_crypto::seal::Sealer;
 
 use crate::cache::{NodesCache, all, tenant_of};
 use crate::credentials;

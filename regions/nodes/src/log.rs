@@ -7,10 +7,10 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::NODE_LOGS;
 use hanse_api::nodes::NodeLog;
 use hanse_api::nodes::log::MAX_LINE_CHARS;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::supervisor::error_chain;
 use hanse_controller::{COMMIT_TIMEOUT, ObjectRef, StepCtx, StepError};
 use hanse_providers::OperationLog;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::supervisor::error_chain;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 

@@ -6,7 +6,7 @@ use hanse_api::Timestamp;
 use hanse_api::nodes::capacity::GpuSamples;
 use hanse_autoscaler::capacity_report;
 use hanse_providers::ProviderError;
-use hanse_runtime::metrics::{self, HistogramVec, IntCounterVec, MetricFamily, gauge_value, with_label};
+use hanse_telemetry::metrics::{self, HistogramVec, IntCounterVec, MetricFamily, gauge_value, with_label};
 
 use crate::cache::{NodesCache, all};
 use crate::calls::Outcome;

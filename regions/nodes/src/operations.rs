@@ -14,11 +14,11 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::catalog::split_type_name;
 use hanse_api::nodes::user_data::{MAX_BYTES, SECRET_KEY, render};
 use hanse_api::nodes::{NodeClaim, NodeEnvironment};
+use hanse_base::supervisor::TaskKind;
 use hanse_controller::{ObjectRef, Scope, StepError, StepOutcome};
 use hanse_providers::{
     EnvironmentRequest, Machine, MachineRequest, Operation, OperationLog, ProviderError, TenantHost,
 };
-use hanse_runtime::supervisor::TaskKind;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 

@@ -11,8 +11,8 @@ use hanse_api::nodes::power::PowerState;
 use hanse_api::nodes::{Labels, NodeClaim, NodePoolSet};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_autoscaler::{Input, NewClaim, Reboot, ReleasedClaim, TenantState};
+use hanse_base::clock::SharedClock;
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
-use hanse_runtime::clock::SharedClock;
 use parking_lot::Mutex;
 use serde_json::json;
 

@@ -8,10 +8,10 @@ use base64::engine::general_purpose::STANDARD;
 use hanse_api::json;
 use hanse_api::kinds::PROVIDER_RECORDS;
 use hanse_api::meta::Object;
+use hanse_base::fault_injection::journal;
+use hanse_base::supervisor::error_chain;
 use hanse_controller::{StepCtx, StepError, StepOutcome};
 use hanse_providers::{ProviderError, Record, Records};
-use hanse_runtime::fault_injection::journal;
-use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{ObjectError, ObjectKey, Op, Page, StoredObject};
 use serde::{Deserialize, Serialize};
 

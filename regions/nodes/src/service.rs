@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use hanse_base::clock::SharedClock;
+use hanse_base::shutdown::Phase;
+use hanse_base::supervisor::TaskKind;
 use hanse_controller::{Manager, ObjectRef, Scope};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::metrics::{self, Registry};
-use hanse_runtime::shutdown::Phase;
-use hanse_runtime::supervisor::TaskKind;
 use hanse_state::objects::Objects;
+use hanse_telemetry::metrics::{self, Registry};
 
 use crate::agent_calls::AgentCalls;
 use crate::allowances::Allowances;

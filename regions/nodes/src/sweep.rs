@@ -21,9 +21,9 @@ use hanse_api::meta::Object;
 use hanse_api::nodes::claim::{LAUNCHED, Release};
 use hanse_api::nodes::{NodeClaim, NodeProvider};
 use hanse_api::{Condition, Conditions, Timestamp};
+use hanse_base::clock::timeout;
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_providers::ProviderError;
-use hanse_runtime::clock::timeout;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects};
 use serde_json::Value;
 

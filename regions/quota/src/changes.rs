@@ -5,7 +5,7 @@ use crate::usage::{resource_of, resources_for, usage};
 use bytes::Bytes;
 use futures::StreamExt;
 use hanse_api::access::quota::{Account, Amounts, growth};
-use hanse_runtime::clock::{Clock, timeout};
+use hanse_base::clock::{Clock, timeout};
 use hanse_state::objects::ObjectError;
 use hanse_state::{Access, KeySpaces, StoreError, WatchItem, WatchRequest, keys, pb};
 use std::collections::BTreeSet;

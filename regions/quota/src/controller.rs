@@ -22,13 +22,13 @@ use hanse_api::kinds::{
 };
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_base::clock::{Clock, timeout};
 use hanse_controller::{
     Cache, Delta, Handlers, KindCache, Manager, NoCache, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError,
     StepOutcome,
 };
 use hanse_ledger::allowances::{AllowanceCache, registry_of};
 use hanse_ledger::{GuardSweep, Table};
-use hanse_runtime::clock::{Clock, timeout};
 use hanse_state::KeySpaces;
 use hanse_state::objects::ObjectError;
 use std::collections::{BTreeMap, BTreeSet};

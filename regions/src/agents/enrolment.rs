@@ -17,9 +17,9 @@ use hanse_api::fleet::{AgentKey, Cluster, EnrolmentToken, EnrolmentTokenSpec, ag
 use hanse_api::kinds::{AGENT_KEYS, ENROLMENT_TOKENS};
 use hanse_api::name::check_subdomain;
 use hanse_api::{Condition, Conditions, Timestamp};
+use hanse_base::rng::Rng;
 use hanse_controller::key_of;
-use hanse_runtime::pki::{Ca, LeafSpec, PkiError, csr_common_name, csr_key_sha256, sha256_hex};
-use hanse_runtime::rng::Rng;
+use hanse_crypto::pki::{Ca, LeafSpec, PkiError, csr_common_name, csr_key_sha256, sha256_hex};
 use hanse_state::objects::{Conflict, ObjectError, Objects, Op, retry_on_conflict};
 use hanse_tunnel::EnrolledAgent;
 use hanse_tunnel::enrol::KUBERNETES_UID_PREFIX;
@@ -318,9 +318,9 @@ mod tests {
     use super::*;
     use crate::testing::{START, objects};
     use hanse_api::kinds::CLUSTERS;
+    use hanse_base::rng::SeededRng;
     use hanse_controller::ObjectRef;
-    use hanse_runtime::pki::{csr_for_key, generate_csr, load_certs};
-    use hanse_runtime::rng::SeededRng;
+    use hanse_crypto::pki::{csr_for_key, generate_csr, load_certs};
     use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
     const HOUR: Duration = Duration::from_secs(3600);

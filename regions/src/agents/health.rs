@@ -23,10 +23,10 @@ use hanse_api::event::Notice;
 use hanse_api::fleet::{Cluster, ClusterStatus, Region};
 use hanse_api::kinds::OBSERVATIONS;
 use hanse_api::{Condition, Conditions, Timestamp};
+use hanse_base::fault_injection::{Bug, planted};
 use hanse_controller::{
     CachedObject, ObjectRef, Plan, QueueKey, Reconciler, Scope, StepCtx, StepError, StepOutcome, key_of,
 };
-use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_state::objects::Op;
 
 use crate::cache::{Change, ManagementCache};

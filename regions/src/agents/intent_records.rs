@@ -16,7 +16,7 @@ use hanse_api::fleet::internal::IntentIndex;
 use hanse_api::kinds::{INTENT_RECORDS, INTENTS};
 use hanse_api::meta::Object;
 use hanse_controller::{CachedObject, Delta, KindCache, ObjectRef, StepCtx, StepError, StepOutcome};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op, StoredObject};
 use serde::{Deserialize, Serialize};
 

@@ -17,9 +17,9 @@ use futures::FutureExt;
 use hanse_api::fleet::intent::{Intent, TenantIntent};
 use hanse_api::fleet::{IntentObject, TenantStoreSpec};
 use hanse_api::name::project_of_namespace;
+use hanse_base::clock::SharedClock;
 use hanse_controller::{CachedObject, ObjectRef, SharedCache, StepError};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::seal::Sealer;
+use hanse_crypto::seal::Sealer;
 use hanse_state::Registries;
 use hanse_tunnel::{AgentHub, SessionInfo};
 use tokio::task::coop::unconstrained;
@@ -350,11 +350,11 @@ mod tests {
     use crate::testing::simulation::Agent;
     use crate::testing::{Fixture, START, objects, tenant_ref, vci};
     use hanse_api::kinds::{INTENTS, TENANT_STORES};
+    use hanse_base::clock::SystemClock;
+    use hanse_base::clock::testing::ManualClock;
+    use hanse_base::rng::{SeededRng, SystemRng};
     use hanse_controller::{Cache, Delta};
     use hanse_fakes::{FaultyStore, LinkState};
-    use hanse_runtime::clock::SystemClock;
-    use hanse_runtime::clock::testing::ManualClock;
-    use hanse_runtime::rng::{SeededRng, SystemRng};
     use hanse_tunnel::AgentEvents;
     use hanse_tunnel::testing::LoopbackHub;
 

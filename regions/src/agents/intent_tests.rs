@@ -3,10 +3,10 @@
 use hanse_api::Conditions;
 use hanse_api::kinds::{INTENT_RECORDS, INTENTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_base::clock::testing::PauseFreeClock;
+use hanse_base::rng::SystemRng;
 use hanse_controller::{Cache, Delta, Fence, ObjectRef, Reconciler, Scope, StepCtx, StepError, StepOutcome};
-use hanse_runtime::clock::testing::PauseFreeClock;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::seal::Sealer;
+use hanse_crypto::seal::Sealer;
 use hanse_state::objects::{ObjectKey, Objects, Op, Page, StoredObject};
 use serde_json::json;
 

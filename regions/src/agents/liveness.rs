@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hanse_api::Timestamp;
+use hanse_base::clock::SharedClock;
 use hanse_controller::SharedCache;
-use hanse_runtime::clock::SharedClock;
 use hanse_tunnel::AgentHub;
 use tokio_util::sync::CancellationToken;
 

@@ -15,9 +15,9 @@ use hanse_api::fleet::IntentObject;
 use hanse_api::fleet::intent::AgentReport;
 use hanse_api::kinds::OBSERVATIONS;
 use hanse_api::meta::ObjectMeta;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::rng::SharedRng;
 use hanse_controller::{COMMIT_TIMEOUT, SharedCache, StepError};
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::rng::SharedRng;
 use hanse_state::objects::{Objects, Op, retry_on_conflict};
 use parking_lot::Mutex;
 
@@ -337,9 +337,9 @@ mod tests {
     use super::*;
     use crate::testing::{Fixture, START, objects, vci};
     use hanse_api::fleet::intent::{TenantReport, TenantState};
-    use hanse_runtime::clock::Clock;
-    use hanse_runtime::clock::testing::ManualClock;
-    use hanse_runtime::rng::SeededRng;
+    use hanse_base::clock::Clock;
+    use hanse_base::clock::testing::ManualClock;
+    use hanse_base::rng::SeededRng;
 
     fn reports(objects: &Objects) -> (Reports, ManualClock) {
         let clock = ManualClock::new(START);

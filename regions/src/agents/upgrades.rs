@@ -18,7 +18,7 @@ use hanse_api::fleet::version_skew::{ANNOTATION_IGNORE_AGENT, Skew};
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, key_of};
-use hanse_runtime::metrics::{self, Registry};
+use hanse_telemetry::metrics::{self, Registry};
 
 use super::observation::ObservationSpec;
 use crate::cache::{Change, ManagementCache};

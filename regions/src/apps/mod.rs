@@ -34,8 +34,8 @@ use hanse_api::{Condition, Conditions, ObjectMeta, Timestamp};
 use hanse_controller::{
     ObjectRef, Plan, QueueKey, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, key_of, update_or_remove,
 };
-use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
 use hanse_state::objects::{ObjectError, Op};
+use hanse_telemetry::metrics::{Registry, collect, gauge_vec, register_callback};
 
 use self::destination::{Availability, Destination};
 use self::progress::Next;

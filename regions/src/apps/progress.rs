@@ -9,7 +9,7 @@ use hanse_api::apps::{App, AppInstance, digest};
 use hanse_api::meta::Condition;
 use hanse_api::services::restore::RestorePhase;
 use hanse_api::{Conditions, Timestamp};
-use hanse_runtime::backoff::Backoff;
+use hanse_base::backoff::Backoff;
 use serde_json::json;
 
 use super::destination::{Availability, Destination};

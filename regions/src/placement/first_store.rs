@@ -6,9 +6,9 @@ use hanse_api::kinds::TENANT_STORES;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::virtual_cluster_instance::store_limits;
 use hanse_api::tenants::{VirtualClusterInstance, issuer};
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::is_planted;
 use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, tenant_pki};
-use hanse_runtime::fault_injection::Bug;
-use hanse_runtime::simulation::is_planted;
 use hanse_state::objects::Op;
 use hanse_state::{GroupId, StoreError};
 

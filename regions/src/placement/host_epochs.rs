@@ -6,8 +6,8 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::fleet::{RegionalRegistry, TenantStore};
 use hanse_api::kinds::{RETAINED_STORES, TENANT_STORES};
+use hanse_base::BoxError;
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
-use hanse_runtime::BoxError;
 use hanse_state::objects::Objects;
 use hanse_state::{KeySpaces, StoreError};
 

@@ -12,10 +12,10 @@ use hanse_api::kinds::{
 };
 use hanse_api::meta::Object;
 use hanse_api::tenants::version_catalog::{INITIAL_VERSIONS, KubernetesVersionSpec};
+use hanse_base::clock::Clock;
+use hanse_base::rng::Rng;
 use hanse_controller::StepError;
-use hanse_runtime::clock::Clock;
-use hanse_runtime::pki::sha256_hex;
-use hanse_runtime::rng::Rng;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Objects, Op, retry_on_conflict};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -85,7 +85,7 @@ pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed
     bootstrapper
         .ensure::<ServerSpec, ServerStatus>(SERVERS, &seed.server, |server, _| {
             server.spec = spec.clone();
-            server.spec.version = Some(hanse_runtime::version().to_owned());
+            server.spec.version = Some(hanse_base::version().to_owned());
         })
         .await?;
     bootstrapper.ensure_default_project().await?;
@@ -257,9 +257,9 @@ mod tests {
     use crate::testing::{START, objects};
     use hanse_api::access::{AccessKey, Project, User};
     use hanse_api::fleet::{Cluster, Server};
+    use hanse_base::clock::testing::ManualClock;
+    use hanse_base::rng::SeededRng;
     use hanse_controller::ObjectRef;
-    use hanse_runtime::clock::testing::ManualClock;
-    use hanse_runtime::rng::SeededRng;
 
     fn seed() -> Seed {
         Seed {

@@ -17,9 +17,9 @@ use hanse_api::access::AccessKey;
 use hanse_api::fleet::{JoinToken, JoinTokenUse, RevokedKey, RevokedKeySpec, Server, ServerSpec, StoreGroup};
 use hanse_api::kinds::{ACCESS_KEYS, REVOKED_KEYS, SERVERS};
 use hanse_api::name::check_subdomain;
+use hanse_base::rng::Rng;
 use hanse_controller::{ObjectRef, key_of};
-use hanse_runtime::pki::{Ca, LeafSpec, PkiError, csr_key_sha256, sha256_hex};
-use hanse_runtime::rng::Rng;
+use hanse_crypto::pki::{Ca, LeafSpec, PkiError, csr_key_sha256, sha256_hex};
 use hanse_state::objects::{Conflict, ObjectError, Objects, Op, Stored, StoredObject, retry_on_conflict};
 
 /// Lifetime of a server's certificate, in days. It is the same as for the initial servers.
@@ -434,8 +434,8 @@ mod tests {
     use crate::testing::{START, objects};
     use hanse_api::fleet::JoinTokenSpec;
     use hanse_api::kinds::{JOIN_TOKENS, STORE_GROUPS};
-    use hanse_runtime::pki::generate_csr;
-    use hanse_runtime::rng::SeededRng;
+    use hanse_base::rng::SeededRng;
+    use hanse_crypto::pki::generate_csr;
     use hanse_state::objects::Page;
     use std::time::Duration;
 

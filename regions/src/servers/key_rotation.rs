@@ -21,7 +21,7 @@ use hanse_api::fleet::intent::TenantIntent;
 use hanse_api::fleet::{RevokedKey, TenantStore};
 use hanse_api::kinds::TENANT_STORES;
 use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
-use hanse_runtime::pki::generate_key_pair;
+use hanse_crypto::pki::generate_key_pair;
 
 use crate::cache::{Change, ManagementCache};
 use crate::tenant_pki;

@@ -29,8 +29,8 @@ use hanse_controller::{
     CachedObject, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, update_or_remove,
 };
 use hanse_nodes::Inspector;
-use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
 use hanse_state::objects::{ObjectError, Op};
+use hanse_telemetry::metrics::{Registry, collect, gauge_vec, register_callback};
 use hanse_template::update::{Action, pattern};
 
 use crate::audit::with_change_reason;

@@ -21,11 +21,11 @@ use hanse_api::fleet::store_status::ABORTED;
 use hanse_api::fleet::{MigrationPhase, StoreGroup, StoreGroupIds, StoreStatus, TenantStore, TenantStoreSpec};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome};
-use hanse_runtime::metrics::{self, IntCounterVec, Registry};
 use hanse_state::migration::{Migration, Progress};
 use hanse_state::objects::{Op, retry_on_conflict};
 use hanse_state::pb::command::Ownership;
 use hanse_state::{GroupId, StoreError};
+use hanse_telemetry::metrics::{self, IntCounterVec, Registry};
 
 use super::choice::{may_use, project_of};
 use crate::cache::{Change, ManagementCache};

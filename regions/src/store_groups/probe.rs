@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hanse_api::fleet::store_group::BUILT_IN_ID;
+use hanse_base::clock::{SharedClock, timeout};
 use hanse_controller::SharedCache;
-use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::pb::command::Ownership;
 use hanse_state::{GroupId, KeySpaces};
 

@@ -453,7 +453,7 @@ async fn region_sleeps_wakes_and_fails_over_without_the_management_group() {
     use hanse_api::tenants::home::apply_commands;
     use hanse_api::tenants::sleep::{Client, annotations::FORCE};
     use hanse_api::tenants::{Phase, VirtualClusterInstance};
-    use hanse_runtime::clock::Clock as _;
+    use hanse_base::clock::Clock as _;
 
     let mut sim = upgraded().await;
     let into_eu = |host: &mut Value| host["spec"]["region"] = "eu".into();

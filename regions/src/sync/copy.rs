@@ -11,10 +11,10 @@ use hanse_api::kinds::{NODE_CLAIMS, PROVIDER_RECORDS, VIRTUAL_CLUSTER_INSTANCES}
 use hanse_api::meta::Object;
 use hanse_api::nodes::{NodeClaim, NodeProvider};
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::is_planted;
 use hanse_controller::ObjectRef;
 use hanse_ledger::allowances::{fence_grants, surrender};
-use hanse_runtime::fault_injection::Bug;
-use hanse_runtime::simulation::is_planted;
 use hanse_state::objects::{ObjectKey, Op, Stored, StoredObject};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

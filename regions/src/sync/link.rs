@@ -5,9 +5,9 @@
 
 use hanse_api::fleet::RegionalRegistry;
 use hanse_api::kinds::KindName;
+use hanse_base::clock::timeout;
 use hanse_controller::{COMMIT_TIMEOUT, ObjectRef, Regional, StepCtx, key_of};
 use hanse_nodes::Inspector;
-use hanse_runtime::clock::timeout;
 use hanse_state::StoreError;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use tokio::sync::watch;

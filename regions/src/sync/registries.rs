@@ -8,8 +8,8 @@ use hanse_api::fleet::delegation::{CUT_OFF_AFTER, RegionalRegistrySpec};
 use hanse_api::fleet::{Region, RegionalRegistry, RegistryHeartbeat, StoreGroup};
 use hanse_api::kinds::REGIONAL_REGISTRIES;
 use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
-use hanse_runtime::metrics::{self, MetricFamily};
 use hanse_state::objects::{ObjectError, Objects, Op, Stored};
+use hanse_telemetry::metrics::{self, MetricFamily};
 
 use crate::cache::{Change, ManagementCache};
 

@@ -10,16 +10,16 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use hanse_api::fleet::RegistryHeartbeat;
 use hanse_api::fleet::delegation::{CUT_OFF_AFTER, HEARTBEAT_INTERVAL, RegistryHeartbeatSpec};
 use hanse_api::kinds::REGISTRY_HEARTBEATS;
+use hanse_base::clock::{Clock, timeout};
 use hanse_controller::FairQueue;
 use hanse_controller::{Manager, Regional, SharedCache, StepCtx, key_of};
 use hanse_nodes::Inspector;
-use hanse_runtime::clock::{Clock, timeout};
-use hanse_runtime::metrics::{self, IntCounter, Registry};
 use hanse_state::keys::{REGISTRY_PREFIX, object_key, prefix_end};
 use hanse_state::objects::{Conflict, ObjectError, Op, Page};
 use hanse_state::pb::event::EventType;
 use hanse_state::watch::Watch;
 use hanse_state::{Access, WatchItem, WatchRequest};
+use hanse_telemetry::metrics::{self, IntCounter, Registry};
 use tokio::sync::watch;
 
 use super::copy::{self, Settled};
@@ -310,8 +310,8 @@ fn finish(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_base::clock::SystemClock;
     use hanse_controller::ObjectRef;
-    use hanse_runtime::clock::SystemClock;
 
     #[tokio::test]
     async fn heartbeat_does_not_wait_for_a_slow_tenant() {

@@ -15,9 +15,9 @@ use hanse_api::tenants::request::TenantRequest;
 use hanse_api::tenants::virtual_cluster_instance::POOLS_HELD;
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance, home, sleep};
 use hanse_api::{Condition, Conditions};
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::is_planted;
 use hanse_nodes::Inspector;
-use hanse_runtime::fault_injection::Bug;
-use hanse_runtime::simulation::is_planted;
 use hanse_state::objects::ObjectError;
 
 use super::kinds::Versions;

@@ -12,11 +12,11 @@ use hanse_api::tenants::home;
 use hanse_api::tenants::loss::Loss;
 use hanse_api::tenants::request::TenantRequest;
 use hanse_api::tenants::sleep::{Client, SleepType, WakeCause, fall_asleep, wake};
+use hanse_base::clock::testing::PauseFreeClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
 use hanse_controller::{Fence, Manager, ObjectRef, Regional, Scope, StepCtx};
-use hanse_runtime::clock::testing::PauseFreeClock;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::seal::Sealer;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_crypto::seal::Sealer;
 use hanse_state::objects::{ObjectKey, Objects, Op, Page, retry_on_conflict};
 use serde_json::{Value, json};
 

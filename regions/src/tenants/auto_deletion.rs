@@ -22,7 +22,7 @@ use hanse_api::tenants::sleep::last_activity;
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 use hanse_nodes::Inspector;
-use hanse_runtime::metrics::IntCounter;
+use hanse_telemetry::metrics::IntCounter;
 
 use crate::audit::with_deletion_reason;
 use crate::cache::{Change, ManagementCache};

@@ -14,9 +14,9 @@ use hanse_api::nodes::intent::NodesIntent;
 use hanse_api::nodes::provider::{requested_test, shown_phase};
 use hanse_api::nodes::{NodeClaim, NodeType};
 use hanse_api::tenants::loss::Operation;
+use hanse_base::clock::Clock;
 use hanse_controller::ObjectRef;
 use hanse_nodes::{CallError, Caller, Receipt};
-use hanse_runtime::clock::Clock;
 use hanse_state::objects::{Op, Page};
 use serde_json::{Value, json};
 
@@ -598,7 +598,7 @@ async fn sleep_loses_a_machine_that_is_still_being_drained() {
         objects: world.sim.objects.clone(),
         tenants: hanse_state::LocalKeySpaces::shared(world.sim.nodes["eu-1"].tenants.clone()),
         clusters: None,
-        clock: hanse_runtime::clock::SystemClock::shared(),
+        clock: hanse_base::clock::SystemClock::shared(),
     };
     let tenant = world.sim.vci("eu").await.unwrap();
     let loss = inspector.loss(&tenant, Operation::Sleep).await.unwrap();

@@ -28,8 +28,8 @@ use hanse_controller::limits::{ProjectLimits, project_limits};
 use hanse_controller::{
     Cache, Handlers, KindCache, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, uptime,
 };
-use hanse_runtime::metrics::{self, IntCounter, IntCounterVec, MetricFamily, Registry};
 use hanse_state::objects::Op;
+use hanse_telemetry::metrics::{self, IntCounter, IntCounterVec, MetricFamily, Registry};
 
 use crate::audit::with_deletion_reason;
 use crate::cache::ManagementCache;

@@ -22,8 +22,8 @@ use hanse_api::tenants::loss::Operation;
 use hanse_api::tenants::sleep::{self, AutoSleep, SleepType, TimerOutcome};
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome};
 use hanse_nodes::Inspector;
-use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
 use hanse_state::objects::{AuditAuthor, ObjectError, ObjectKey, Op, StoredObject};
+use hanse_telemetry::metrics::{Registry, collect, gauge_vec, register_callback};
 
 use super::events::update_tenant;
 use crate::cache::{Change, ManagementCache};

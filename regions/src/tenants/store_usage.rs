@@ -14,11 +14,11 @@ use hanse_api::tenants::store_usage::{
 };
 use hanse_api::tenants::{Phase, VciStatus, VirtualClusterInstance};
 use hanse_api::{Condition, Conditions, Timestamp, fleet::StoreLimits};
+use hanse_base::clock::timeout;
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome};
-use hanse_runtime::clock::timeout;
-use hanse_runtime::metrics::{self, MetricFamily, Registry};
 use hanse_state::mvcc::limits::event_limits;
 use hanse_state::pb::command::{Ownership, SpaceState};
+use hanse_telemetry::metrics::{self, MetricFamily, Registry};
 
 use crate::cache::{Change, ManagementCache};
 

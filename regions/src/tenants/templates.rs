@@ -255,7 +255,7 @@ pub(crate) async fn render_for<T: Send + 'static>(
 ) -> Result<T, StepError> {
     let render = Box::new(render);
     let work = async move { std::panic::catch_unwind(std::panic::AssertUnwindSafe(render)) };
-    let rendered = hanse_runtime::cpu_shares::run(&instance.namespace, work).await?;
+    let rendered = hanse_base::cpu_shares::run(&instance.namespace, work).await?;
     rendered.map_err(|_| StepError::Timeout("rendering the template"))
 }
 

@@ -18,7 +18,7 @@ use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance, issuer};
 use hanse_api::{Condition, Conditions};
 use hanse_controller::{ObjectRef, SharedCache};
-use hanse_runtime::metrics::{self, MetricFamily, Registry};
+use hanse_telemetry::metrics::{self, MetricFamily, Registry};
 
 use super::conditions::{COMPONENT_FAILED, CONFIGURATION_APPLIED};
 use crate::cache::ManagementCache;

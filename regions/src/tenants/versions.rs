@@ -8,7 +8,7 @@ use hanse_api::tenants::version_catalog::{
 };
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{ObjectRef, SharedCache};
-use hanse_runtime::metrics::{self, MetricFamily, Registry};
+use hanse_telemetry::metrics::{self, MetricFamily, Registry};
 use std::sync::Arc;
 
 use super::upgrades::desired_version;

@@ -17,10 +17,10 @@ use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::ownership::{Propagation, ServedKind};
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_base::clock::{SharedClock, SystemClock};
+use hanse_base::rng::{SharedRng, SystemRng};
+use hanse_base::supervisor::Supervisor;
 use hanse_controller::{Cache, Delta, ObjectRef};
-use hanse_runtime::clock::{SharedClock, SystemClock};
-use hanse_runtime::rng::{SharedRng, SystemRng};
-use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::memory::MemoryEngine;
 use hanse_state::engine::{LogWriter, WriterOptions};
 use hanse_state::objects::{ObjectKey, Objects, Op};
@@ -32,7 +32,7 @@ use crate::ApiServer;
 use crate::agents::observation::ObservationSpec;
 use crate::cache::{Change, ManagementCache};
 
-/// The wall clock of a new [`hanse_runtime::clock::testing::ManualClock`].
+/// The wall clock of a new [`hanse_base::clock::testing::ManualClock`].
 pub(crate) const START: Timestamp = Timestamp::from_millis(1_700_000_000_000);
 
 /// Returns in-memory stores for the management group and the tenant group.

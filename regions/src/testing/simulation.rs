@@ -15,16 +15,16 @@ use hanse_api::kinds::{
 use hanse_api::meta::Object;
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_base::clock::testing::ManualClock;
+use hanse_base::clock::{Clock, SharedClock};
+use hanse_base::rng::{SeededRng, SharedRng};
+use hanse_base::shutdown::Phase;
+use hanse_base::supervisor::Supervisor;
 use hanse_controller::{Manager, ObjectRef, Regional, Scope};
+use hanse_crypto::seal::Sealer;
 use hanse_nodes::credentials::Issuer;
 use hanse_nodes::{NodesDeps, Secrets};
 use hanse_providers::Tofu;
-use hanse_runtime::clock::testing::ManualClock;
-use hanse_runtime::clock::{Clock, SharedClock};
-use hanse_runtime::rng::{SeededRng, SharedRng};
-use hanse_runtime::seal::Sealer;
-use hanse_runtime::shutdown::Phase;
-use hanse_runtime::supervisor::Supervisor;
 use hanse_state::objects::{ObjectKey, Objects, Op};
 use hanse_state::{Access, Store, pb};
 use hanse_tunnel::testing::LoopbackHub;
@@ -499,7 +499,7 @@ impl Simulation {
                 .values()
                 .any(|node| node.management.is_busy() || node.tenants.is_busy())
                 || self.groups.iter().any(|group| group.is_busy())
-                || hanse_runtime::cpu_shares::is_busy()
+                || hanse_base::cpu_shares::is_busy()
             {
                 // The store's log writer and the parsers run on other threads.
                 tokio::time::sleep(Duration::from_millis(1)).await;

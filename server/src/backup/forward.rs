@@ -1,9 +1,9 @@
 //! Fetches a backup from a server that has a replica of its store group. Nothing is written to disk on the way.
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use hanse_base::BoxError;
 use hanse_consensus::{GroupId, Node};
 use hanse_gateway::{BackupScope, BackupStream};
-use hanse_runtime::BoxError;
 use hanse_state::StoreError;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body::Frame;

@@ -6,9 +6,9 @@
 use super::closed;
 use hanse_api::fleet::StoreGroup;
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_base::clock::SharedClock;
+use hanse_base::supervisor::error_chain;
 use hanse_consensus::{GroupId, Node};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{ObjectError, Objects, Stored};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -7,8 +7,8 @@ use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::files::{self, LOCK_FILE};
 use crate::keys::keyring::Keyring;
+use hanse_base::format::MARKER_FILE;
 use hanse_consensus::recovery::restore::initial_records;
-use hanse_runtime::format::MARKER_FILE;
 use hanse_state::backup::{self, BackupError, Passphrase, Summary};
 use hanse_state::engine::{RocksEngine, RocksOptions, SharedEngine};
 use std::fs::File;
@@ -63,7 +63,7 @@ pub fn verify(path: &Path, passphrase: Option<&Passphrase>) -> Result<Summary, S
 /// Returns an error if the configuration or the backup is invalid, the seal key does not match, or the data directory
 /// is not empty, in use or not writable.
 pub fn restore(config: &Path, path: &Path, passphrase: Option<&Passphrase>) -> Result<RestoreSummary, ServerError> {
-    let config: ServerConfig = hanse_runtime::config::load(config)?;
+    let config: ServerConfig = hanse_base::config::load(config)?;
     let summary = verify(path, passphrase)?;
     check_seal_key(&config, &summary)?;
     check_empty(&config.data_dir)?;

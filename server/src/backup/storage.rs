@@ -4,10 +4,10 @@ use crate::config::{ServerConfig, StorageSection};
 use crate::error::ServerError;
 use crate::files;
 use crate::keys::keyring::Keyring;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::http_client::Guard;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
+use hanse_net::http_client::Guard;
 use hanse_storage::{Credentials, Storage, StorageDeps, Storages};
 use std::path::Path;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ pub(crate) async fn start(
 ///
 /// Returns an error if the configuration has no storage, or if it or one of its files is invalid.
 pub fn open_offline(path: &Path, store_group: Option<&str>, clock: &SharedClock) -> Result<Storage, ServerError> {
-    let config: ServerConfig = hanse_runtime::config::load(path)?;
+    let config: ServerConfig = hanse_base::config::load(path)?;
     let (name, section) = match store_group {
         Some(_) => ("regional_storage", &config.regional_storage),
         None => ("storage", &config.storage),

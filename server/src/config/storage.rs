@@ -1,7 +1,7 @@
 //! The `[storage]` and `[regional_storage]` sections of `server.toml`.
 
 use hanse_api::services::storage::BucketUrl;
-use hanse_runtime::config::ConfigErrors;
+use hanse_base::config::ConfigErrors;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 

@@ -10,11 +10,11 @@ use crate::keys::member_keys::MemberKeySync;
 use crate::keys::public_certificate;
 use crate::membership::recovery::{self, server_config};
 use hanse_api::fleet::diagnostics::facts::{Certificate, Check, Health, InstallationFacts, Problem};
+use hanse_base::BoxError;
+use hanse_base::clock::SharedClock;
 use hanse_consensus::probe::Prober;
 use hanse_consensus::{ConsensusError, Member, NodeId, Settings, TlsPem};
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::pki::{cert_expiry, load_certs};
+use hanse_crypto::pki::{cert_expiry, load_certs};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -54,7 +54,7 @@ pub(crate) fn peer_access(
 /// Collects the facts from the host of the server that is configured at `path`. Errors are among these facts.
 pub async fn collect(path: &Path, clock: &SharedClock) -> InstallationFacts {
     let mut facts = InstallationFacts::default();
-    let Ok(mut config) = hanse_runtime::config::load::<ServerConfig>(path) else {
+    let Ok(mut config) = hanse_base::config::load::<ServerConfig>(path) else {
         // The error may quote the file, which must not reach a support bundle.
         facts.problems.push(Problem {
             check: Check::Configuration,

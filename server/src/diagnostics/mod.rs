@@ -18,8 +18,8 @@ use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::store_usage::{STORE_FULL, STORE_NEARLY_FULL, STORE_PRESSURE};
 use hanse_api::tenants::virtual_cluster_instance::UNBLOCKED;
 use hanse_api::{Conditions, Timestamp};
+use hanse_base::clock::SharedClock;
 use hanse_consensus::Node;
-use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::{ObjectError, Objects};
 
 /// Returns the moves to another store group that have begun.

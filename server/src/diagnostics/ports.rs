@@ -1,7 +1,7 @@
 //! Tests whether a server's gateway and tunnel endpoint can be reached.
 
 use hanse_api::fleet::diagnostics::facts::Port;
-use hanse_runtime::clock::{Clock, timeout};
+use hanse_base::clock::{Clock, timeout};
 use std::io;
 use std::time::Duration;
 use tokio::net::{TcpStream, UdpSocket, lookup_host};

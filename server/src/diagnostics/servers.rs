@@ -4,10 +4,10 @@ use super::ports;
 use crate::membership::shared_settings::{SettingDigests, differing};
 use hanse_api::fleet::ReplicaStatus;
 use hanse_api::fleet::diagnostics::facts::{GroupFacts, Health, Port, ServerFacts};
+use hanse_base::clock::SharedClock;
 use hanse_consensus::probe::{ProbeResponse, Probes};
 use hanse_consensus::types::group_name;
 use hanse_consensus::{ClusterMembership, GroupId, Member, NodeId};
-use hanse_runtime::clock::SharedClock;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 
 use super::secrets::Secrets;
 use hanse_api::Timestamp;
-use hanse_runtime::metrics::{self, Registry};
+use hanse_telemetry::metrics::{self, Registry};
 use hanse_tunnel::Hub;
 use std::sync::Arc;
 

@@ -10,13 +10,13 @@ use data_encoding::HEXLOWER;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::KeyPair;
 use hanse_api::fleet::keyring::{KeyInfo, KeyRole, KeyringStep};
+use hanse_base::BoxError;
+use hanse_base::rng::Rng;
+use hanse_crypto::pki::{Ca, PkiError, cert_expiry, load_certs, sha256_hex};
+use hanse_crypto::renewal::DEFAULT_LIFETIME_SECONDS;
+use hanse_crypto::seal::{ID_LEN, KEY_LEN, SealError, Sealer, key_id};
 use hanse_gateway::KeyringError;
-use hanse_runtime::BoxError;
-use hanse_runtime::fs::{FileMode, write_atomic};
-use hanse_runtime::pki::{Ca, PkiError, cert_expiry, load_certs, sha256_hex};
-use hanse_runtime::renewal::DEFAULT_LIFETIME_SECONDS;
-use hanse_runtime::rng::Rng;
-use hanse_runtime::seal::{ID_LEN, KEY_LEN, SealError, Sealer, key_id};
+use hanse_os::fs::{FileMode, write_atomic};
 use hanse_tunnel::{Credentials, ca_bundle};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -396,7 +396,7 @@ impl SharedKeyring {
 mod tests {
     use super::*;
     use KeyringStep::{AddCa, AddEncryptionKey, Reissue, RetireCa};
-    use hanse_runtime::rng::SeededRng;
+    use hanse_base::rng::SeededRng;
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 

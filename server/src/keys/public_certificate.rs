@@ -6,10 +6,10 @@
 use crate::error::ServerError;
 use crate::files;
 use hanse_api::Timestamp;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::metrics::{self, Registry};
-use hanse_runtime::pki::{cert_spec, load_certs, load_key};
-use hanse_runtime::renewal::RenewingCertificate;
+use hanse_base::clock::SharedClock;
+use hanse_crypto::pki::{cert_spec, load_certs, load_key};
+use hanse_crypto::renewal::RenewingCertificate;
+use hanse_telemetry::metrics::{self, Registry};
 use parking_lot::RwLock;
 use rustls::pki_types::{DnsName, ServerName};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
@@ -149,8 +149,8 @@ impl ResolvesServerCert for GatewayCertificates {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::fs::{FileMode, write_atomic};
-    use hanse_runtime::pki::{Ca, LeafSpec};
+    use hanse_crypto::pki::{Ca, LeafSpec};
+    use hanse_os::fs::{FileMode, write_atomic};
 
     #[test]
     fn bad_pair_never_replaces_a_good_one() {

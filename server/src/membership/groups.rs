@@ -6,10 +6,10 @@ use hanse_api::fleet::store_group::{BUILT_IN_ID, IDS_NAME, StoreGroup, StoreGrou
 use hanse_api::fleet::{MigrationPhase, RegionalRegistry, TenantStore};
 use hanse_api::kinds::{STORE_GROUP_IDS, STORE_GROUPS};
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_base::BoxError;
+use hanse_base::clock::SharedClock;
+use hanse_base::supervisor::error_chain;
 use hanse_consensus::{GroupId, GroupMembers, GroupSpec, Node};
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::supervisor::error_chain;
 use hanse_state::engine::SharedEngine;
 use hanse_state::key_spaces::require_ownership;
 use hanse_state::objects::{ObjectError, Objects, Op, Stored, retry_on_conflict};

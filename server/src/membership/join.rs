@@ -14,14 +14,14 @@ use bytes::Bytes;
 use hanse_api::Timestamp;
 use hanse_api::fleet::{Server, ServerSpec};
 use hanse_api::name::check_label;
+use hanse_base::BoxError;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::rng::SharedRng;
+use hanse_base::supervisor::error_chain;
 use hanse_consensus::{ConsensusError, Member, MembershipChange, MembershipRejection, Node};
+use hanse_crypto::pki::Ca;
 use hanse_gateway::Gateway;
 use hanse_regions::servers::join::{JoinError, JoinReservation, MemberIds, certificate, parent_key, reserve, withdraw};
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::pki::Ca;
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::Objects;
 use hanse_tunnel::enrol::{EnrolmentToken, JoiningServer};
 use hanse_tunnel::{EnrolledServer, Settings, TunnelError};
@@ -166,7 +166,7 @@ pub fn build_config(
         "id": assignment.id,
         "region": assignment.region,
         "data_dir": utf8(serde_json::to_value(data_dir))?,
-        "log_format": hanse_runtime::telemetry::Format::Json,
+        "log_format": hanse_telemetry::logging::Format::Json,
         "tls": utf8(serde_json::to_value(tls))?,
         "gateway": { "listen": bind(gateway)? },
         "raft": { "listen": bind(&own.raft)?, "initial_cluster_state": InitialClusterState::Existing },
@@ -423,7 +423,7 @@ impl JoinHandler {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::config::parse_text;
+    use hanse_base::config::parse_text;
 
     /// Configuration of the server that responds to the join.
     const FIRST: &str = r#"

@@ -8,9 +8,9 @@
 use crate::status::servers;
 use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::fleet::{MemberRole, RaftGroupName, Region, Server};
+use hanse_base::clock::SharedClock;
+use hanse_base::supervisor::error_chain;
 use hanse_consensus::{GroupId, Node, NodeId};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{ObjectError, Objects};
 use std::collections::BTreeMap;
 use std::time::Duration;

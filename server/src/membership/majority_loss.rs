@@ -11,19 +11,19 @@ use crate::error::ServerError;
 use crate::files::{self, DataDirLock, RECOVERY_MARKER};
 use hanse_api::fleet::Server;
 use hanse_api::kinds::SERVERS;
+use hanse_base::BoxError;
+use hanse_base::clock::SharedClock;
+use hanse_base::rng::SharedRng;
+use hanse_base::shutdown::Shutdown;
+use hanse_base::supervisor::Supervisor;
 use hanse_consensus::identity::{stored_groups, stored_id};
 use hanse_consensus::probe::ProbeResponse;
 use hanse_consensus::recovery::survivor::{LogEnd, force_single_member, read_log_end};
 use hanse_consensus::{ClusterMembership, GROUPS, GroupId, NodeId};
+use hanse_os::fs::{FileMode, sync_parent_dir, write_atomic};
 use hanse_regions::audit::server_author;
 use hanse_regions::placement::host_epochs;
 use hanse_regions::servers::join;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::fs::{FileMode, sync_parent_dir, write_atomic};
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::shutdown::Shutdown;
-use hanse_runtime::supervisor::Supervisor;
 use hanse_state::backup::{self, BackupError, Header, Scope, mark_restored, take::Emit};
 use hanse_state::engine::{LogWriter, SharedEngine, WriterOptions};
 use hanse_state::objects::{Objects, Page, Stored};
@@ -115,7 +115,7 @@ impl Survivor {
     ///
     /// Returns an error if the server is running, or its data is missing, damaged or owned by another user.
     pub fn open(path: &Path) -> Result<Self, ServerError> {
-        let config: ServerConfig = hanse_runtime::config::load(path)?;
+        let config: ServerConfig = hanse_base::config::load(path)?;
         let store_dir = files::store_dir(&config.data_dir);
         let raft_dir = config.data_dir.join("raft");
         check_owner(&store_dir)?;

@@ -1,16 +1,16 @@
 //! Keeps the Server objects in line with the Raft membership, and logs the progress of a joining server.
 
 use hanse_api::fleet::{GroupProgress, MemberRole, Server};
+use hanse_base::BoxError;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::rng::{Rng, SharedRng};
+use hanse_base::supervisor::error_chain;
 use hanse_consensus::membership::replace::successor;
 use hanse_consensus::{
     ClusterMembership, ConsensusError, GroupId, MembershipChange, MembershipRejection, Node, NodeId,
 };
 use hanse_gateway::MembershipError;
 use hanse_regions::servers::join::{retire, update_rejoined_id};
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::rng::{Rng, SharedRng};
-use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::Objects;
 use hanse_state::{Store as _, StoreError};
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@
 
 use crate::config::ServerConfig;
 use crate::error::ServerError;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -2,9 +2,9 @@
 
 use crate::status::servers;
 use hanse_api::fleet::{MemberRole, Server};
+use hanse_base::clock::SharedClock;
+use hanse_base::supervisor::error_chain;
 use hanse_consensus::{MembershipChange, Node, NodeId};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::Objects;
 use hanse_state::{Role, Store as _};
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,12 +4,12 @@
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use hanse_base::BoxError;
+use hanse_base::backoff::Backoff;
+use hanse_base::clock::timeout;
+use hanse_base::supervisor::{TaskKind, error_chain};
 use hanse_consensus::Node;
-use hanse_runtime::BoxError;
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::clock::timeout;
-use hanse_runtime::metrics::{self, Registry};
-use hanse_runtime::supervisor::{TaskKind, error_chain};
+use hanse_telemetry::metrics::{self, Registry};
 use hanse_tunnel::{PeerRelay, TunnelDeps, TunnelIo};
 use std::collections::BTreeSet;
 use std::convert::Infallible;

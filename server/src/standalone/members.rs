@@ -3,20 +3,20 @@
 use crate::error::ServerError;
 use crate::membership::recovery::{self, LocalMember, RecoveryHints, RejoinRecord};
 use async_trait::async_trait;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::rng::SharedRng;
+use hanse_base::shutdown::Shutdown;
+use hanse_base::supervisor::error_chain;
 use hanse_consensus::{
     ClusterMembership, ConsensusError, Discovery, Member, MemberStatus, MembershipChange, MembershipRejection, Node,
     NodeConfig, NodeId, Rejoin, identity,
 };
+use hanse_crypto::pki::sha256_hex;
 use hanse_etcd::{ClusterAdmin, MemberChange, MemberChangeError, MemberErrorKind, MoveLeaderError};
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::metrics::MetricFamily;
-use hanse_runtime::pki::sha256_hex;
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::shutdown::Shutdown;
-use hanse_runtime::supervisor::error_chain;
 use hanse_state::engine::SharedEngine;
 use hanse_state::pb;
 use hanse_state::{GroupId, StoreError};
+use hanse_telemetry::metrics::MetricFamily;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -6,6 +6,7 @@ use crate::error::ServerError;
 use crate::keys::secrets::fingerprint;
 use crate::regional::RegionalRegistries;
 use hanse_api::kinds::WEBHOOKS;
+use hanse_base::supervisor::Supervisor;
 use hanse_controller::{Manager, Regional, spool};
 use hanse_gateway::Gateway;
 use hanse_k8s::TunnelClusterApi;
@@ -15,9 +16,8 @@ use hanse_notifications::{Dispatcher, QuotaAlerts, RegionalOutbox, Unseal, with_
 use hanse_providers::Tofu;
 use hanse_regions::audit::RegionalLog;
 use hanse_regions::{Hosts, Regions, RegionsDeps};
-use hanse_runtime::metrics::Registry;
-use hanse_runtime::supervisor::Supervisor;
 use hanse_state::{PerGroup, Store};
+use hanse_telemetry::metrics::Registry;
 use hanse_tunnel::AgentHub;
 use hanse_tunnel::assertion::Signer;
 use std::convert::Infallible;

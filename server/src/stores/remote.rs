@@ -3,9 +3,9 @@
 //! The caller has checked the host of the tenant. The epoch travels with the call, so that the fence still applies.
 
 use data_encoding::HEXLOWER;
+use hanse_base::clock::{Clock, timeout};
 use hanse_consensus::transport::failed_before_send;
 use hanse_consensus::{Node, NodeId};
-use hanse_runtime::clock::{Clock, timeout};
 use hanse_state::pb::command::CommandError;
 use hanse_state::{Access, GroupId, KeySpace, Store, StoreError};
 use http::{HeaderMap, HeaderValue, Request, Response};

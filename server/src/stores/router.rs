@@ -2,12 +2,12 @@
 
 use super::directory::Directory;
 use super::remote::{self, Head};
+use hanse_base::backoff::Backoff;
+use hanse_base::clock::SharedClock;
 use hanse_consensus::{Node, NodeId};
 use hanse_controller::SharedCache;
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::metrics::{IntCounter, Registry, counter, register};
 use hanse_state::{GroupId, Store, StoreError};
+use hanse_telemetry::metrics::{IntCounter, Registry, counter, register};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::body::Body;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use hanse_api::fleet::TenantStore;
 use hanse_api::name::{check_subdomain, project_namespace};
+use hanse_base::clock::timeout;
 use hanse_k8s::{ApiClient, ApiError, Page, Recipient};
-use hanse_runtime::clock::timeout;
 use hanse_tunnel::Target;
 use serde_json::json;
 

@@ -7,7 +7,7 @@ use hanse_api::Timestamp;
 use hanse_api::access::{Grantor, KeyReference};
 use hanse_api::meta::Object;
 use hanse_api::services::argocd::ArgoCdSpec;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use serde::{Deserialize, Serialize};
 
 /// The record of one destination. Its name is [`Destination::id`].

@@ -9,7 +9,7 @@ use hanse_api::access::{AccessKey, AccessKeySpec, Grantor, KeyReference, Subject
 use hanse_api::kinds::{ACCESS_KEYS, ARGOCD_REGISTRATIONS};
 use hanse_api::tenants::sleep::annotations::IGNORE_ACTIVITY;
 use hanse_controller::{StepError, StepOutcome, key_of};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op, Stored};
 
 use crate::access::Access;

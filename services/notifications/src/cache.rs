@@ -5,7 +5,7 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::{PLATFORM_NAMESPACE, WEBHOOK_DELIVERIES, WEBHOOKS};
 use hanse_api::services::webhook::Webhook;
 use hanse_controller::{Cache, Handlers, Index, KindCache, ObjectRef};
-use hanse_runtime::metrics::{MetricFamily, gauge_value, with_label};
+use hanse_telemetry::metrics::{MetricFamily, gauge_value, with_label};
 
 /// What planning needs to know about a stored delivery.
 #[derive(Clone, Debug, Default, PartialEq)]

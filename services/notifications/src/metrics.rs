@@ -1,7 +1,7 @@
 //! Prometheus metrics of deliveries. The label `scope` tells the webhooks of projects from those of the platform.
 
 use hanse_api::kinds::PLATFORM_NAMESPACE;
-use hanse_runtime::metrics::{IntCounter, Registry, counter_vec, register};
+use hanse_telemetry::metrics::{IntCounter, Registry, counter_vec, register};
 
 #[derive(Clone, Debug)]
 pub(crate) struct ScopeMetrics {

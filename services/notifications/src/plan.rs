@@ -5,7 +5,7 @@ use hanse_api::kinds::PLATFORM_NAMESPACE;
 use hanse_api::meta::Condition;
 use hanse_api::services::webhook::{DELIVERING, Webhook, WebhookAttempt, WebhookStatus};
 use hanse_api::{Conditions, Timestamp};
-use hanse_runtime::backoff::Backoff;
+use hanse_base::backoff::Backoff;
 use std::collections::HashMap;
 use std::time::Duration;
 

@@ -6,9 +6,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::services::webhook::{Webhook, WebhookAttempt};
 use hanse_api::status::ApiResult;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::http_client::{Client, ConfigError, Guard, Trust, Url};
+use hanse_base::BoxError;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_net::http_client::{Client, ConfigError, Guard, Trust, Url};
 use hanse_state::objects::StoredObject;
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{Request, StatusCode};
@@ -102,7 +102,7 @@ impl Sender {
         let signatures: Vec<String> = receiver.keys.iter().map(|key| sign(key, &signed)).collect();
         let request = Request::post(receiver.url.as_str())
             .header(CONTENT_TYPE, "application/json")
-            .header(USER_AGENT, format!("hanse/{}", hanse_runtime::version()))
+            .header(USER_AGENT, format!("hanse/{}", hanse_base::version()))
             .header("webhook-id", &payload.id)
             .header("webhook-timestamp", seconds)
             .header("webhook-signature", signatures.join(" "))

@@ -8,7 +8,7 @@ use hanse_api::services::snapshot::CONDITION_SCHEDULED_SNAPSHOTS;
 use hanse_api::services::snapshot_rules::{SnapshotSettings, is_used_by};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{Cache, CachedObject, Handlers, Index, KindCache, ObjectRef};
-use hanse_runtime::metrics::{MetricFamily, gauge_value, with_label};
+use hanse_telemetry::metrics::{MetricFamily, gauge_value, with_label};
 
 /// Cache of the tenant clusters and the snapshots.
 ///

@@ -37,7 +37,7 @@ pub use transfers::Transfers;
 
 use checks::Checks;
 use hanse_controller::{Manager, Scope};
-use hanse_runtime::metrics::Registry;
+use hanse_telemetry::metrics::Registry;
 use restore::RestoreCache;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Metrics of snapshots.
 
 use hanse_api::services::snapshot::SnapshotTrigger;
-use hanse_runtime::metrics::{self, Histogram, IntCounter, IntCounterVec, Registry};
+use hanse_telemetry::metrics::{self, Histogram, IntCounter, IntCounterVec, Registry};
 
 /// Metrics of the snapshots that this server handles.
 #[derive(Clone, Debug)]

@@ -44,7 +44,7 @@ pub(crate) async fn reserve(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::{clock::SystemClock, rng::SystemRng, supervisor::Supervisor};
+    use hanse_base::{clock::SystemClock, rng::SystemRng, supervisor::Supervisor};
     use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
     use hanse_state::objects::ObjectKey;
     use hanse_state::{GroupId, LocalStore, LocalStoreDeps, Store};

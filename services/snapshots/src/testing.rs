@@ -3,12 +3,12 @@
 use crate::files::{Files, Sources};
 use async_trait::async_trait;
 use hanse_api::status::ApiResult;
+use hanse_base::clock::testing::PauseFreeClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
 use hanse_controller::{Fence, Scope, StepCtx};
-use hanse_runtime::clock::testing::PauseFreeClock;
-use hanse_runtime::http_client::{Guard, OutboundConfig};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::seal::Sealer;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_crypto::seal::Sealer;
+use hanse_net::http_client::{Guard, OutboundConfig};
 use hanse_state::engine::{LogWriter, MemoryEngine, SharedEngine, WriterOptions};
 use hanse_state::objects::Objects;
 use hanse_state::{GroupId, LocalKeySpaces, LocalStore, LocalStoreDeps, StoreError};

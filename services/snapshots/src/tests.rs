@@ -9,7 +9,7 @@ use hanse_api::kinds::{KindName, SNAPSHOTS, UPTIMES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::Definition;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_controller::{Cache, Delta, ObjectRef, Reconciler, SharedCache};
-use hanse_runtime::metrics::Registry;
+use hanse_telemetry::metrics::Registry;
 use serde_json::{Value, json};
 
 const DAILY: &str = "schedule: '0 0 * * *', retention: {period: 1, maxSnapshots: 3}";
@@ -182,7 +182,7 @@ fn schedule_fails_if_the_state_is_not_in_the_store() {
     let cache = std::sync::Arc::new(SharedCache::new(fixture.cache));
     let registry = Registry::new();
     cache.export_gauges(&registry, "snapshots", SnapshotCache::gauges);
-    let scrape = || hanse_runtime::metrics::encode(&registry.gather());
+    let scrape = || hanse_telemetry::metrics::encode(&registry.gather());
     let controller = cache.subscribe();
     assert!(scrape().contains("\"installation\"} 1"));
     drop(controller);

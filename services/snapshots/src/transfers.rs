@@ -33,12 +33,12 @@ use hanse_api::services::snapshot::{FINALIZER_SNAPSHOT, SnapshotPhase, SnapshotS
 use hanse_api::services::snapshot_rules::{is_used_by, record_source};
 use hanse_api::services::storage::StoredFile;
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_base::clock::timeout;
 use hanse_controller::limits::project_limits;
 use hanse_controller::{
     COMMIT_TIMEOUT, CachedObject, Commit, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome,
     key_of, update_or_remove,
 };
-use hanse_runtime::clock::timeout;
 use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored, retry_on_conflict};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -494,7 +494,7 @@ mod tests {
     use super::*;
     use crate::testing::{context, files_without_storage};
     use hanse_api::kinds::SNAPSHOTS;
-    use hanse_runtime::metrics::Registry;
+    use hanse_telemetry::metrics::Registry;
 
     #[tokio::test]
     async fn snapshot_whose_file_cannot_be_deleted_stays_and_says_why() {

@@ -8,9 +8,9 @@ use crate::sampler::Sampler;
 use crate::writer::Writer;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
+use hanse_base::clock::timeout;
 use hanse_controller::{Manager, NoCache, Plan, Reconciler, StepCtx, StepError, StepOutcome, spool};
-use hanse_runtime::clock::timeout;
-use hanse_runtime::metrics::{self, IntCounter, IntGauge, Registry};
+use hanse_telemetry::metrics::{self, IntCounter, IntGauge, Registry};
 use std::time::Duration;
 use tokio::sync::Mutex;
 

@@ -18,8 +18,8 @@ use hanse_api::nodes::NodeClaim;
 use hanse_api::services::cost::CostAccount;
 use hanse_api::services::price_list::{self, PriceList, PriceListSpec};
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_base::BoxError;
 use hanse_controller::ObjectRef;
-use hanse_runtime::BoxError;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

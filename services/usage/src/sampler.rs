@@ -3,11 +3,11 @@
 use crate::ledger::{Change, Ledger};
 use crate::meter::{Activity, Requests};
 use hanse_api::fleet::TenantStore;
+use hanse_base::clock::timeout;
 use hanse_controller::{ObjectRef, StepCtx};
 use hanse_quota::PodRequests;
-use hanse_runtime::clock::timeout;
-use hanse_runtime::metrics::IntCounter;
 use hanse_state::{Access, GroupId};
+use hanse_telemetry::metrics::IntCounter;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

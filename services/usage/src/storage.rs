@@ -4,7 +4,7 @@ use crate::calendar::Partition;
 use crate::record::Labels;
 use hanse_api::kinds::{KindName, USAGE_CURSORS, USAGE_RECORDS};
 use hanse_api::{Reason, Status};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
 use hanse_state::{Access, keys, pb};
 use serde::Serialize;

@@ -3,9 +3,9 @@
 //!
 //! Use it to try real clients (kube-apiserver, etcdctl, load generators) by hand, and to compare with etcd.
 
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::clock::SystemClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::{Access, GroupId, LocalStore, LocalStoreDeps};
 use std::path::Path;

@@ -2,9 +2,9 @@
 //! [`ClusterAdmin`] and see only one member, the server that handles their request.
 
 use async_trait::async_trait;
-use hanse_runtime::metrics::MetricFamily;
 use hanse_state::StoreError;
 use hanse_state::pb;
+use hanse_telemetry::metrics::MetricFamily;
 use std::fmt;
 use tonic::Status;
 use tonic::metadata::{Ascii, MetadataValue};

@@ -148,7 +148,7 @@ impl<R: Read> BackupReader<R> {
         let frame::Frame::Header(header) = this.read_frame()? else {
             return Err(damaged("the first frame is not a header"));
         };
-        hanse_runtime::format::check(header.format).map_err(BackupError::UnsupportedFormat)?;
+        hanse_base::format::check(header.format).map_err(BackupError::UnsupportedFormat)?;
         this.header = header;
         Ok(this)
     }

@@ -27,7 +27,7 @@ use crate::mvcc::hash::Fnv;
 use crate::mvcc::index::Version;
 use crate::pb::KeyValue;
 use encryption::MIN_PASSPHRASE_CHARS;
-use hanse_runtime::format::OtherFormat;
+use hanse_base::format::OtherFormat;
 use std::io;
 
 pub use crate::keys::KeySpace;

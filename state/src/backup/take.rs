@@ -41,7 +41,7 @@ pub fn take(view: &dyn Reader, header: Header, scope: &Scope, emit: &mut Emit<'_
         Scope::Space(_, space) => space.tenant().to_owned(),
     };
     let header = Header {
-        format: hanse_runtime::format::VERSION,
+        format: hanse_base::format::VERSION,
         tenant,
         ..header
     };

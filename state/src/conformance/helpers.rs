@@ -5,7 +5,7 @@ use crate::pb::{self, compare, request_op::Request, response_op::Response};
 use crate::store::{Access, Store, WatchItem, WatchRequest};
 use crate::watch::Watch;
 use bytes::Bytes;
-use hanse_runtime::clock::{SystemClock, timeout};
+use hanse_base::clock::{SystemClock, timeout};
 use std::sync::Arc;
 use std::time::Duration;
 

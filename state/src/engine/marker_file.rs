@@ -1,8 +1,8 @@
 //! Small text files that are stored next to the engine, for metadata that the engine cannot protect itself. They are
 //! replaced atomically, and their last line is a checksum of the others.
 
-use hanse_runtime::fs::{FileMode, write_atomic};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
+use hanse_os::fs::{FileMode, write_atomic};
 use std::fs;
 use std::io;
 use std::path::Path;

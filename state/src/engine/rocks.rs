@@ -369,7 +369,7 @@ impl Engine for RocksEngine {
             }
         }
         if sync {
-            hanse_runtime::fault_injection::delay_disk_sync();
+            hanse_base::fault_injection::delay_disk_sync();
         }
         let options = if sync { &self.sync } else { &self.no_sync };
         self.db
@@ -378,7 +378,7 @@ impl Engine for RocksEngine {
     }
 
     fn sync(&self) -> Result<(), EngineError> {
-        hanse_runtime::fault_injection::delay_disk_sync();
+        hanse_base::fault_injection::delay_disk_sync();
         self.db
             .flush_wal(true)
             .map_err(|error| EngineError::Write(error.to_string()))

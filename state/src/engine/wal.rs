@@ -138,7 +138,7 @@ fn has_single_bit_error(header: [u8; HEADER_SIZE], after: &[u8], log: u64) -> bo
 mod tests {
     use super::*;
     use crate::engine::{Cf, Engine, RocksEngine, RocksOptions, WriteBatch};
-    use hanse_runtime::rng::{Rng, SeededRng};
+    use hanse_base::rng::{Rng, SeededRng};
 
     const SECTOR: usize = 512;
 

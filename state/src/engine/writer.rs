@@ -8,7 +8,7 @@
 
 use super::{EngineError, SharedEngine, WriteBatch};
 use crate::metrics::WriterMetrics;
-use hanse_runtime::simulation::{simulator, spawn_thread};
+use hanse_base::simulation::{simulator, spawn_thread};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::thread::JoinHandle;

@@ -5,7 +5,7 @@
 //! reached it, and the leader raises the level only when every member supports it. Adjacent versions can therefore run
 //! together during a rolling upgrade, and a downgrade is possible until the level is raised.
 //!
-//! There is only one level so far. Data from before it has another [format version](hanse_runtime::format).
+//! There is only one level so far. Data from before it has another [format version](hanse_base::format).
 
 use crate::engine::Cf;
 use crate::engine::Reader;
@@ -14,7 +14,7 @@ use crate::keys::{self, GroupId};
 use crate::mvcc::Machine;
 use crate::mvcc::record::LevelRecord;
 use crate::pb::command::{self, command::Op};
-use hanse_runtime::fault_injection::simulated_feature_level;
+use hanse_base::fault_injection::simulated_feature_level;
 
 /// Level of a group that has never raised it.
 pub const FIRST_LEVEL: u32 = 1;

@@ -55,7 +55,7 @@ use crate::pb::CommandResult;
 use crate::pb::{Command, Outcome, command};
 use crate::watch::WatchItem;
 use bytes::Bytes;
-use hanse_runtime::metrics::MetricFamily;
+use hanse_telemetry::metrics::MetricFamily;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;

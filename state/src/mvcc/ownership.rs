@@ -16,9 +16,9 @@ use crate::pb::command::change_space::Action;
 use crate::pb::command::command::Op;
 use crate::pb::command::{ChangeSpace, ClosedCopy, CreateSpace, Cursor, Owner, Ownership, SetAlarm, SpaceState};
 use bytes::Bytes;
+use hanse_base::fault_injection::{Bug, planted};
+use hanse_base::simulation::is_planted;
 use hanse_meta::StoreLimits;
-use hanse_runtime::fault_injection::{Bug, planted};
-use hanse_runtime::simulation::is_planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 

@@ -11,7 +11,7 @@ use crate::mvcc::{Machine, Shared, budget, validate};
 use crate::pb;
 use crate::watch::{Watch, WatchRequest};
 use bytes::Bytes;
-use hanse_runtime::simulation::run_blocking;
+use hanse_base::simulation::run_blocking;
 use std::sync::Arc;
 
 /// Maximum number of attempts when concurrent compactions invalidate a read.

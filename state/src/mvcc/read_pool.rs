@@ -1,6 +1,6 @@
 //! A bounded pool for blocking reads. Reads make progress even if their results are never polled.
 
-use hanse_runtime::simulation::simulator;
+use hanse_base::simulation::simulator;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fmt;

@@ -14,8 +14,8 @@ use crate::mvcc::{ApplyError, MAX_LEASE_TTL, MIN_LEASE_TTL, Shared, alarm, audit
 use crate::pb::CommandResult;
 use crate::pb::command::{self, command::Op};
 use crate::pb::{self, Command};
+use hanse_base::fault_injection::journal;
 use hanse_meta::audit::Head;
-use hanse_runtime::fault_injection::journal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

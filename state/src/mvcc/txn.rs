@@ -17,9 +17,9 @@ use crate::mvcc::view::{View, header};
 use crate::mvcc::watchable::{Change, Commit};
 use crate::pb::{self, request_op::Request, response_op::Response};
 use bytes::Bytes;
+use hanse_base::fault_injection::{Bug, planted};
+use hanse_crypto::pki::sha256_hex;
 use hanse_meta::audit::{HEAD, Head};
-use hanse_runtime::fault_injection::{Bug, planted};
-use hanse_runtime::pki::sha256_hex;
 use std::sync::Arc;
 
 /// The branch that a transaction and each of its nested transactions take.

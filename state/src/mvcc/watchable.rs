@@ -21,7 +21,7 @@ use crate::mvcc::watch_budget::WatchShare;
 use crate::pb;
 use crate::watch::{WatchItem, WatchRequest, WatchSource};
 use futures::Stream;
-use hanse_runtime::metrics::{MetricFamily, counter_value, gauge_value};
+use hanse_telemetry::metrics::{MetricFamily, counter_value, gauge_value};
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;

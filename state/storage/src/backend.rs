@@ -44,6 +44,6 @@ pub(crate) fn too_many_files(folder: &str) -> StorageError {
 pub(crate) fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> impl Future<Output = Result<T, StorageError>> {
-    let task = hanse_runtime::simulation::spawn_blocking(work);
+    let task = hanse_base::simulation::spawn_blocking(work);
     async move { task.await.map_err(StorageError::interrupted)? }
 }

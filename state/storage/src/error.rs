@@ -1,7 +1,7 @@
 //! The error type. Project members see its messages, so they contain no credentials or response bodies.
 
-use hanse_runtime::clock::Elapsed;
-use hanse_runtime::format::OtherFormat;
+use hanse_base::clock::Elapsed;
+use hanse_base::format::OtherFormat;
 use std::io;
 
 /// Error from a storage operation.

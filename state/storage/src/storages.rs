@@ -3,7 +3,7 @@
 use crate::bucket::{Credentials, Owner};
 use crate::error::StorageError;
 use crate::storage::{Storage, StorageDeps};
-use hanse_runtime::http_client::Guard;
+use hanse_net::http_client::Guard;
 use std::collections::BTreeMap;
 
 /// Provides the installation's default storage, and opens the buckets of project members. Cheap to clone.

@@ -2,9 +2,9 @@
 //! tamper-evident.
 
 use bytes::Bytes;
+use hanse_crypto::pki::sha256_hex;
 use hanse_meta::audit::{ChainError, HEAD, Head, Verifier, name};
 use hanse_meta::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, KindName, LOFT_GROUP};
-use hanse_runtime::pki::sha256_hex;
 use hanse_state::engine::{Cf, MemoryEngine, SharedEngine, WriteBatch};
 use hanse_state::keys::{kind_prefix, object_key, prefix_end};
 use hanse_state::mvcc::{MAX_EVENT_BYTES, MAX_EVENTS, Machine, check_audited};

@@ -1,7 +1,7 @@
 //! Tests of the steps that restore one key space while the store serves others.
 
 use crate::support::{Fixture, put, range};
-use hanse_runtime::clock::{SystemClock, timeout};
+use hanse_base::clock::{SystemClock, timeout};
 use hanse_state::backup::format::BackupEntry;
 use hanse_state::backup::{BackupReader, Header, KeySpace, Scope, extract, take, verify};
 use hanse_state::engine::{MemoryEngine, SharedEngine};

@@ -8,7 +8,7 @@ use crate::object::{ListMetadata, Metadata, Object, Page, Resource, Selection};
 use hanse_api::access::Principal;
 use hanse_api::tenants::config::objects::ObjectId;
 use hanse_api::tenants::deprecated_apis::DeprecatedApis;
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_base::clock::{SharedClock, timeout};
 use http::Method;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use kube::Client;
@@ -537,7 +537,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use futures::StreamExt as _;
-    use hanse_runtime::clock::testing::ManualClock;
+    use hanse_base::clock::testing::ManualClock;
     use http_body_util::StreamBody;
     use std::convert::Infallible;
     use std::sync::Arc;

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use http::request::Parts;
 use http::{Method, Request, Response, Uri};
 use http_body_util::combinators::UnsyncBoxBody;

@@ -4,9 +4,9 @@ use crate::client::{ApiClient, ApiError, Cursor, decode};
 use crate::lines::{LineError, Lines};
 use crate::object::{ListMetadata, Selection};
 use futures::stream::{self, BoxStream, StreamExt as _};
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::clock::timeout;
-use hanse_runtime::rng::SharedRng;
+use hanse_base::backoff::Backoff;
+use hanse_base::clock::timeout;
+use hanse_base::rng::SharedRng;
 use kube::client::Body;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -198,8 +198,8 @@ impl<T: DeserializeOwned> Watcher<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::clock::SystemClock;
-    use hanse_runtime::rng::SeededRng;
+    use hanse_base::clock::SystemClock;
+    use hanse_base::rng::SeededRng;
     use serde_json::{Value, json};
     use std::sync::Arc;
 

@@ -16,8 +16,8 @@ use crate::relay;
 use crate::wire::{self, CaGeneration, Drain, Hello, Regional, ReplicaAck, Welcome};
 use bytes::Bytes;
 use hanse_api::Timestamp;
-use hanse_runtime::clock::timeout;
-use hanse_runtime::supervisor::TaskKind;
+use hanse_base::clock::timeout;
+use hanse_base::supervisor::TaskKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -219,7 +219,7 @@ async fn exchange_hello(dialer: &Inner, conn: &Conn) -> Result<(Welcome, Control
     let hello = Hello {
         version: dialer.version.clone(),
         boot_id: dialer.boot_id.clone(),
-        format: hanse_runtime::format::VERSION,
+        format: hanse_base::format::VERSION,
         replica: dialer.replica.clone(),
     };
     wire::put(Kind::Hello, &hello, writer.buffer())?;

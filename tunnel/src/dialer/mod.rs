@@ -34,9 +34,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::Timestamp;
 use hanse_api::fleet::server_list::{MAX_SERVERS, ServerEndpoint};
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::shutdown::Phase;
-use hanse_runtime::supervisor::TaskKind;
+use hanse_base::backoff::Backoff;
+use hanse_base::shutdown::Phase;
+use hanse_base::supervisor::TaskKind;
 use link::{Link, LinkEnd};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +69,7 @@ pub struct Servers {
     pub all: Vec<ServerAddress>,
     /// Names of the servers that get store calls and reports while they are healthy.
     pub preferred: BTreeSet<String>,
-    /// Key hashes of removed servers ([`hanse_runtime::pki::cert_key_sha256`]). A peer that presents one of these keys
+    /// Key hashes of removed servers ([`hanse_crypto::pki::cert_key_sha256`]). A peer that presents one of these keys
     /// is rejected.
     pub revoked_keys: BTreeSet<String>,
     /// Key hash of each server, by name. A server that is not listed here is trusted on its certificate alone.

@@ -4,8 +4,8 @@
 //! the server can complete in time, so that none succeeds. An agent that was refused therefore waits much longer.
 
 use crate::error::TunnelError;
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::rng::Rng;
+use hanse_base::backoff::Backoff;
+use hanse_base::rng::Rng;
 use std::time::Duration;
 
 /// Minimum and maximum backoff after a refusal, as multiples of the usual maximum.
@@ -50,7 +50,7 @@ impl Redial {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::rng::SeededRng;
+    use hanse_base::rng::SeededRng;
 
     #[test]
     fn refusal_slows_attempts_until_a_connection_has_lasted() {

@@ -2,7 +2,7 @@
 
 use super::{Dialer, Inner};
 use crate::hub::DRAIN_NOTICE;
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

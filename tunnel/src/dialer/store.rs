@@ -25,7 +25,7 @@ use crate::wire::StoreHead;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use http_body_util::{BodyExt, Limited};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

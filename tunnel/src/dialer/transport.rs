@@ -9,7 +9,7 @@ use crate::interface::Transport;
 use crate::quic::{Conn, VerifiedPath};
 use crate::settings::suspect_after;
 use futures::{FutureExt as _, StreamExt as _};
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::atomic::Ordering;

@@ -8,7 +8,7 @@ use crate::frame::Grammar;
 use crate::interface::{Body, TunnelIo, UpgradeOutcome, empty_body};
 use crate::stream::{BiStream, RecvHalf, SendHalf};
 use bytes::BytesMut;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_base::supervisor::{Supervisor, TaskKind};
 use http_body_util::BodyExt;
 use tokio_util::sync::CancellationToken;
 

@@ -9,7 +9,7 @@ use crate::frame::{Grammar, Kind};
 use crate::interface::{Body, TunnelIo, UpgradeOutcome, take_refusal};
 use crate::stream::{BiStream, RecvHalf, SendHalf};
 use crate::wire::{self, DialHead, RequestHead, StoreHead};
-use hanse_runtime::clock::Clock;
+use hanse_base::clock::Clock;
 use hanse_shares::Holder;
 use http_body_util::BodyExt;
 

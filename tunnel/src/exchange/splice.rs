@@ -2,7 +2,7 @@
 
 use crate::error::TunnelError;
 use crate::interface::TunnelIo;
-use hanse_runtime::clock::Clock;
+use hanse_base::clock::Clock;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -29,13 +29,13 @@ use crate::wire::RequestHead;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use hanse_api::Timestamp;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::metrics::Registry;
-use hanse_runtime::opaque::Opaque;
-use hanse_runtime::rng::SharedRng;
-use hanse_runtime::shutdown::Phase;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::opaque::Opaque;
+use hanse_base::rng::SharedRng;
+use hanse_base::shutdown::Phase;
+use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_shares::{Capacity, Eviction, Holder, Meter, Pool, Share};
+use hanse_telemetry::metrics::Registry;
 use parking_lot::RwLock;
 use replicas::{AgentSessions, Recipient};
 use session::Session;
@@ -63,7 +63,7 @@ pub(crate) const DRAIN_NOTICE: Duration = Duration::from_millis(250);
 
 /// The accepted agent key of each cluster, keyed by the cluster's name.
 ///
-/// The value is the key's hash ([`hanse_runtime::pki::cert_key_sha256`]), or empty if no key is accepted. A hub with an
+/// The value is the key's hash ([`hanse_crypto::pki::cert_key_sha256`]), or empty if no key is accepted. A hub with an
 /// [`AgentAuthority`] also rejects the clusters that are not in the map, because a removed server still has the CA key.
 pub type AgentKeys = BTreeMap<String, String>;
 
@@ -453,7 +453,7 @@ impl Inner {
             .map_or(self.authority.is_none(), |accepted| accepted == key && !key.is_empty())
     }
 
-    async fn accept(self: Arc<Self>) -> Result<(), hanse_runtime::BoxError> {
+    async fn accept(self: Arc<Self>) -> Result<(), hanse_base::BoxError> {
         let refuse = self.deps.supervisor.shutdown_token().phase(Phase::Refuse);
         loop {
             let incoming = tokio::select! {

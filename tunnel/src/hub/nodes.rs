@@ -19,10 +19,10 @@ use crate::relay;
 use crate::wire::{self, DialHead, Drain, Hello, Welcome};
 use async_trait::async_trait;
 use bytes::BytesMut;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::timeout;
-use hanse_runtime::opaque::Opaque;
-use hanse_runtime::supervisor::TaskKind;
+use hanse_base::BoxError;
+use hanse_base::clock::timeout;
+use hanse_base::opaque::Opaque;
+use hanse_base::supervisor::TaskKind;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -357,7 +357,7 @@ async fn exchange_hello(
         Kind::Welcome,
         &Welcome {
             version,
-            format: hanse_runtime::format::VERSION,
+            format: hanse_base::format::VERSION,
         },
         writer.buffer(),
     )?;

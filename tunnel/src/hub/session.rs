@@ -14,8 +14,8 @@ use crate::quic::{CloseReason, Conn, QuicRecv, QuicSend, StreamGuard};
 use crate::wire::{self, Drain, Hello, Regional, ReplicaState, Welcome};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use hanse_runtime::clock::timeout;
-use hanse_runtime::supervisor::TaskKind;
+use hanse_base::clock::timeout;
+use hanse_base::supervisor::TaskKind;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -183,7 +183,7 @@ async fn exchange_hello(hub: &Inner, conn: &Conn) -> Result<(Hello, ControlStrea
         Kind::Welcome,
         &Welcome {
             version: hub.version.clone(),
-            format: hanse_runtime::format::VERSION,
+            format: hanse_base::format::VERSION,
         },
         writer.buffer(),
     )?;

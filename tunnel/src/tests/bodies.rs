@@ -1,7 +1,7 @@
 //! Tests of requests, bodies, upgrades and cancellation.
 
 use super::*;
-use hanse_runtime::metrics::{Registry, encode};
+use hanse_telemetry::metrics::{Registry, encode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -4,8 +4,8 @@ use super::*;
 use crate::identity::Identity;
 use crate::interface::AgentAuthority;
 use hanse_api::Timestamp;
-use hanse_runtime::BoxError;
-use hanse_runtime::pki::{Ca, cert_expiry, cert_key_sha256, load_certs};
+use hanse_base::BoxError;
+use hanse_crypto::pki::{Ca, cert_expiry, cert_key_sha256, load_certs};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -4,8 +4,8 @@ use super::*;
 use crate::enrol::{EnrolmentToken, JoiningServer, enrol, join};
 use crate::identity::{ChainVerifier, Identity, Protocol, ServerTrust};
 use crate::quic::{connect_to_enrol, connect_without_certificate};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::pki::{self, LeafSpec};
+use hanse_base::clock::SharedClock;
+use hanse_crypto::pki::{self, LeafSpec};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 

@@ -5,7 +5,7 @@ use super::*;
 use crate::identity::Protocol;
 use crate::interface::Uplink;
 use crate::quic::Connector;
-use hanse_runtime::proxy::Proxy;
+use hanse_net::proxy::Proxy;
 use http_body_util::BodyExt as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional};
@@ -167,7 +167,7 @@ impl Balancer {
 }
 
 fn key_of(credentials: &Credentials) -> String {
-    hanse_runtime::pki::cert_key_sha256(&credentials.chain[0]).unwrap()
+    hanse_crypto::pki::cert_key_sha256(&credentials.chain[0]).unwrap()
 }
 
 /// Returns `servers` with these names and keys, and without any address for them.

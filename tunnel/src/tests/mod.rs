@@ -46,11 +46,11 @@ use crate::wire::{RequestHead, StoreHead, Target};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::testing::PauseFreeClock;
-use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::BoxError;
+use hanse_base::clock::testing::PauseFreeClock;
+use hanse_base::clock::{Clock, SystemClock};
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
 use hanse_testkit::{TIMEOUT, eventually, lease_port};
 use http::{HeaderMap, Method, Response};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -368,9 +368,7 @@ fn serve_gateway(listener: std::net::TcpListener, hub: Hub, supervisor: &Supervi
     listener.set_nonblocking(true).unwrap();
     let listener = tokio::net::TcpListener::from_std(listener).unwrap();
     let address = listener.local_addr().unwrap();
-    let stop = supervisor
-        .shutdown_token()
-        .phase(hanse_runtime::shutdown::Phase::Refuse);
+    let stop = supervisor.shutdown_token().phase(hanse_base::shutdown::Phase::Refuse);
     tokio::spawn(stop.run_until_cancelled_owned(async move {
         while let Ok((stream, client)) = listener.accept().await {
             let hub = hub.clone();

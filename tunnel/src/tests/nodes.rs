@@ -12,9 +12,9 @@ use crate::interface::{EnrolledNode, NodeEnrolments, NodeGrant, NodeRejection, U
 use crate::quic::{Conn, Connector, QuicRecv, QuicSend};
 use crate::relay::dial;
 use crate::wire::{self, DialHead, Hello};
-use hanse_runtime::BoxError;
-use hanse_runtime::format::VERSION;
-use hanse_runtime::pki::cert_key_sha256;
+use hanse_base::BoxError;
+use hanse_base::format::VERSION;
+use hanse_crypto::pki::cert_key_sha256;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -190,7 +190,7 @@ async fn replicas_are_limited_and_an_agent_without_replicas_replaces_them() {
     let mut frame = bytes::BytesMut::new();
     let hello = Hello {
         replica: "extra".into(),
-        format: hanse_runtime::format::VERSION,
+        format: hanse_base::format::VERSION,
         ..Hello::default()
     };
     wire::put(Kind::Hello, &hello, &mut frame).unwrap();

@@ -341,7 +341,7 @@ async fn agent_follows_changes_to_the_server_list(transport: Transport) {
     // The key of a removed server is rejected, even with a valid certificate.
     let key = |name: &str| {
         let own = fixture.pki.server(name).unwrap();
-        let key = hanse_runtime::pki::cert_key_sha256(&own.chain[0]).unwrap();
+        let key = hanse_crypto::pki::cert_key_sha256(&own.chain[0]).unwrap();
         (own, key)
     };
     let (own, stolen) = key("s3");
@@ -361,7 +361,7 @@ async fn revoked_agent_is_rejected_until_it_has_a_new_key(transport: Transport) 
     let server = fixture.server("s1");
     let old = fixture.pki.agent("eu").unwrap();
     let new = fixture.pki.agent("eu").unwrap();
-    let hash = |credentials: &Credentials| hanse_runtime::pki::cert_key_sha256(&credentials.chain[0]).unwrap();
+    let hash = |credentials: &Credentials| hanse_crypto::pki::cert_key_sha256(&credentials.chain[0]).unwrap();
     let agent = fixture.agent_with(old.clone(), &[("s1", server.address)], echo());
     let bystander = fixture.agent("us", &[("s1", server.address)], echo());
     agent.connected(2).await;

@@ -10,7 +10,7 @@ use crate::local_clusters::LocalClusters;
 use crate::step::Step;
 use crate::tools::{cache, local_node, programs};
 
-#[path = "../../../runtime/testkit/src/lease.rs"]
+#[path = "../../../base/testkit/src/lease.rs"]
 #[allow(
     unreachable_pub,
     dead_code,

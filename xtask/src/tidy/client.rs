@@ -12,10 +12,14 @@ use super::source;
 use crate::{cargo, step};
 
 /// The workspace crates of the client, with their root modules.
-const CRATES: [(&str, &str); 6] = [
+const CRATES: [(&str, &str); 10] = [
     ("hanse", "cli/src/main.rs"),
     ("hanse-local", "cli/local/src/lib.rs"),
-    ("hanse-runtime", "runtime/src/lib.rs"),
+    ("hanse-base", "base/src/lib.rs"),
+    ("hanse-crypto", "base/crypto/src/lib.rs"),
+    ("hanse-net", "base/net/src/lib.rs"),
+    ("hanse-os", "base/os/src/lib.rs"),
+    ("hanse-telemetry", "base/telemetry/src/lib.rs"),
     ("hanse-template", "api/template/src/lib.rs"),
     ("hanse-api", "api/src/lib.rs"),
     ("hanse-meta", "api/meta/src/lib.rs"),

@@ -11,12 +11,12 @@ const MAX_FUNCTION_LINES: usize = 100;
 /// Tests may be longer because they contain tables of cases.
 const MAX_TEST_FUNCTION_LINES: usize = 200;
 
-const USE_CLOCK: &str = "use a Clock from hanse-runtime";
-const USE_SUPERVISOR: &str = "spawn through hanse-runtime, which cancels and joins tasks";
-const USE_RNG: &str = "use an Rng from hanse-runtime";
+const USE_CLOCK: &str = "use a Clock from hanse-base";
+const USE_SUPERVISOR: &str = "spawn through hanse-base, which cancels and joins tasks";
+const USE_RNG: &str = "use an Rng from hanse-base";
 
-/// Sources of time, tasks and randomness. Product code gets these from `hanse-runtime`, so tests can control them.
-const RUNTIME_ONLY: &[(&str, &str)] = &[
+/// Sources of time, tasks and randomness. Product code gets these from `hanse-base`, so tests can control them.
+const BASE_ONLY: &[(&str, &str)] = &[
     ("Instant::now", USE_CLOCK),
     ("SystemTime::now", USE_CLOCK),
     ("Utc::now", USE_CLOCK),
@@ -95,11 +95,11 @@ pub(super) fn check(file: &Path, code: &str) -> Vec<Finding> {
         for (name, remedy) in BANNED.iter().filter(|(name, _)| contains_name(text, name)) {
             add(line, "banned", format!("`{name}`: {remedy}"));
         }
-        if is_test(line) || file.starts_with("runtime") || file.starts_with("xtask") {
+        if is_test(line) || file.starts_with("base") || file.starts_with("xtask") {
             continue;
         }
-        for (name, remedy) in RUNTIME_ONLY.iter().filter(|(name, _)| contains_name(text, name)) {
-            add(line, "runtime-only", format!("`{name}`: {remedy}"));
+        for (name, remedy) in BASE_ONLY.iter().filter(|(name, _)| contains_name(text, name)) {
+            add(line, "base-only", format!("`{name}`: {remedy}"));
         }
         let is_agent = file.starts_with("agent/src");
         if is_agent && KUBE_CONSTRUCTORS.iter().any(|name| contains_name(text, name)) {
@@ -152,15 +152,15 @@ mod tests {
             Path::new("gateway/src/a.rs"),
             "fn a() {\n    let t = Instant::now();\n}\n",
         );
-        let expected = "gateway/src/a.rs:2: runtime-only: `Instant::now`: use a Clock from hanse-runtime";
+        let expected = "gateway/src/a.rs:2: base-only: `Instant::now`: use a Clock from hanse-base";
         assert_eq!(findings[0].to_string(), expected);
     }
 
     #[test]
-    fn only_the_runtime_and_tests_may_read_the_clock_or_spawn() {
+    fn only_base_and_tests_may_read_the_clock_or_spawn() {
         let text = "fn a() { tokio::spawn(x); std::time::SystemTime::now(); }\n";
         assert_eq!(rules("state/src/a.rs", text).len(), 2);
-        assert_eq!(rules("runtime/src/a.rs", text), []);
+        assert_eq!(rules("base/src/a.rs", text), []);
         assert_eq!(rules("state/tests/a.rs", text), []);
         assert_eq!(rules("state/src/a_tests.rs", text), []);
         assert_eq!(
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn unfinished_code_and_ignored_tests_are_rejected() {
         let text = "fn a() { todo!() }\n#[ignore = \"slow\"]\nfn b() {}\n";
-        assert_eq!(rules("runtime/src/a.rs", text), [(1, "banned"), (2, "banned")]);
+        assert_eq!(rules("base/src/a.rs", text), [(1, "banned"), (2, "banned")]);
     }
 
     #[test]

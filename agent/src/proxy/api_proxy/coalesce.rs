@@ -5,7 +5,7 @@
 //! `docs/bench/gateway.md` for measurements.
 
 use bytes::{Bytes, BytesMut};
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_base::clock::{SharedClock, timeout};
 use hanse_tunnel::{Body, TunnelError, ready_frame};
 use http::uri::PathAndQuery;
 use http_body::Frame;
@@ -100,8 +100,8 @@ impl Coalescer {
 mod tests {
     use super::*;
     use futures::stream;
-    use hanse_runtime::clock::testing::ManualClock;
-    use hanse_runtime::clock::{Clock as _, SystemClock};
+    use hanse_base::clock::testing::ManualClock;
+    use hanse_base::clock::{Clock as _, SystemClock};
     use std::sync::Arc;
 
     /// Coalesces `frames` with a stopped clock.

@@ -2,7 +2,7 @@
 
 use crate::error::AgentError;
 use crate::files;
-use hanse_runtime::clock::Clock;
+use hanse_base::clock::Clock;
 use http::HeaderValue;
 use std::fmt;
 use std::path::PathBuf;
@@ -88,7 +88,7 @@ fn header(token: &str) -> Result<HeaderValue, AgentError> {
 mod tests {
     use super::*;
     use hanse_api::Timestamp;
-    use hanse_runtime::clock::testing::ManualClock;
+    use hanse_base::clock::testing::ManualClock;
 
     #[test]
     fn token_file_is_reloaded_and_errors_do_not_leak_the_token() {

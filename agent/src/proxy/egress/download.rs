@@ -1,7 +1,7 @@
 //! The addresses from which the agent downloads on a user's behalf.
 
 use super::{MAX_ADDRESSES, Policy, Rule, locate};
-use hanse_runtime::address::{Scope, Target};
+use hanse_net::address::{Scope, Target};
 use std::net::SocketAddr;
 
 /// Returns the addresses of `host` that are public and not the agent's own, or that `allow` lists. Returns `None` if

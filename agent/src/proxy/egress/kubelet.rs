@@ -7,9 +7,9 @@
 use super::stream::{read_head, reject, relay, request_line};
 use super::{ESTABLISHED, SETUP_TIMEOUT};
 use hanse_api::fleet::intent::KeyPair;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::{Clock, timeout};
-use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
+use hanse_base::BoxError;
+use hanse_base::clock::{Clock, timeout};
+use hanse_crypto::pki::{Ca, LeafSpec, load_certs, load_key};
 use hanse_tunnel::TunnelIo;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};

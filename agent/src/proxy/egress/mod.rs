@@ -20,7 +20,7 @@ mod route;
 mod stream;
 
 pub(crate) use download::resolve_download;
-pub use hanse_runtime::address::Rule;
+pub use hanse_net::address::Rule;
 pub(crate) use kubelet::SimulatedKubelet;
 pub(crate) use nodes::{ClusterRanges, NodeAccess, NodeRegistry, RealNode, UNENFORCED_POLICY, UNSUPPORTED_HOST};
 pub use route::{EgressConfig, Policy};
@@ -28,9 +28,9 @@ pub use route::{EgressConfig, Policy};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hanse_api::fleet::intent::KeyPair;
-use hanse_runtime::BoxError;
-use hanse_runtime::address::{Host, Scope, Target, is_on_host};
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_base::BoxError;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_net::address::{Host, Scope, Target, is_on_host};
 use hanse_tunnel::ClientHello;
 use hanse_tunnel::TunnelIo;
 use parking_lot::Mutex;
@@ -333,7 +333,7 @@ fn locate(ip: IpAddr) -> Resolved {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::clock::SystemClock;
+    use hanse_base::clock::SystemClock;
     use hanse_testkit::eventually;
     use rustix::process::{Resource, getrlimit, setrlimit};
     use tokio::net::{TcpListener, UnixStream};

@@ -6,9 +6,9 @@
 use super::ESTABLISHED;
 use super::stream::{reject, relay};
 use crate::proxy::node_relay::dial_from_node;
-use hanse_runtime::BoxError;
-use hanse_runtime::address::{Host, Scope, Target};
-use hanse_runtime::clock::Clock;
+use hanse_base::BoxError;
+use hanse_base::clock::Clock;
+use hanse_net::address::{Host, Scope, Target};
 use hanse_tunnel::{TunnelIo, Uplink};
 use ipnet::IpNet;
 use parking_lot::Mutex;
@@ -180,7 +180,7 @@ impl NodeAccess {
 mod tests {
     use super::super::stream::read_head;
     use super::*;
-    use hanse_runtime::clock::SystemClock;
+    use hanse_base::clock::SystemClock;
     use hanse_tunnel::{Body, DialError, DialHead, StoreHead, TunnelError};
 
     fn ranges() -> ClusterRanges {

@@ -1,6 +1,6 @@
 //! The routing decision: a pure function from the requested target to a destination or a denial.
 
-use hanse_runtime::address::{Host, Hosts, Rule, Scope, Target};
+use hanse_net::address::{Host, Hosts, Rule, Scope, Target};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};

@@ -1,6 +1,6 @@
 //! Reading the start of a connection, rejecting it, and relaying it.
 
-use hanse_runtime::clock::{Clock, timeout};
+use hanse_base::clock::{Clock, timeout};
 use serde_json::json;
 use std::io;
 use std::time::Duration;

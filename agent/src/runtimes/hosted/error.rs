@@ -5,7 +5,7 @@ use crate::helm::HelmError;
 use crate::host_limits::LimitsError;
 use crate::host_namespace::NamespaceError;
 use hanse_api::tenants::kubernetes_version::VersionError;
-use hanse_runtime::supervisor::error_chain;
+use hanse_base::supervisor::error_chain;
 use std::time::Duration;
 
 /// Timeout of the requests of one step. It is longer than the default timeout of an admission webhook.

@@ -14,7 +14,7 @@ use crate::config::AgentConfig;
 use crate::store::service::StoreService;
 use crate::tenant::Host;
 use error::{Error, REQUEST_TIMEOUT};
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use std::sync::Arc;
 use tokio::sync::{OnceCell, Semaphore};
 

@@ -32,7 +32,7 @@ use hanse_api::fleet::intent::{Intent, TenantIntent};
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::tenants::version_catalog::CatalogEntry;
 use hanse_api::{ApiResult, Reason, Status};
-use hanse_runtime::supervisor::TaskKind;
+use hanse_base::supervisor::TaskKind;
 use hanse_tunnel::{Body, RequestHead, TunnelError};
 use http::Response;
 use http_body::Frame;

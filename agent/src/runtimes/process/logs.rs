@@ -9,7 +9,7 @@ use crate::tenant::{Host, audit};
 use bytes::Bytes;
 use futures::stream;
 use hanse_api::{ApiResult, Reason, Status};
-use hanse_runtime::clock::SharedClock;
+use hanse_base::clock::SharedClock;
 use hanse_tunnel::{Body, RequestHead, TunnelError};
 use http::Response;
 use http_body::Frame;
@@ -182,7 +182,7 @@ impl LogReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::clock::SystemClock;
+    use hanse_base::clock::SystemClock;
     use std::io::Write as _;
 
     #[test]

@@ -11,8 +11,8 @@ use hanse_api::Artifact;
 use hanse_api::fleet::intent::Intent;
 use hanse_api::tenants::kubernetes_version::{Version, choose};
 use hanse_api::tenants::version_catalog::{CatalogEntry, Download, DownloadState, local_architecture};
-use hanse_runtime::clock::{Clock, timeout};
-use hanse_runtime::supervisor::error_chain;
+use hanse_base::clock::{Clock, timeout};
+use hanse_base::supervisor::error_chain;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! A configuration that has failed, and the time at which it is tried again.
 
 use hanse_api::Timestamp;
-use hanse_runtime::backoff::Backoff;
+use hanse_base::backoff::Backoff;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use super::{CERTIFICATE_DAYS, OWNER, PORT, StoreService};
 use crate::error::AgentError;
 use crate::tenant::Host;
 use hanse_api::Timestamp;
-use hanse_runtime::pki::Ca;
+use hanse_crypto::pki::Ca;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client, Resource as _, ResourceExt as _};

@@ -10,7 +10,7 @@ use crate::store::key_space::{self, FRAME_HEADER_BYTES, KeySpace, PutRequest, Re
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use hanse_api::access::GROUP_TENANT_ADMINS;
-use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
+use hanse_base::supervisor::{Supervisor, TaskKind, error_chain};
 use hanse_tunnel::{Body, StoreHead, TunnelError, empty_body, full_body};
 use http::Response;
 use http_body_util::{BodyExt as _, BodyStream, Limited, StreamBody};

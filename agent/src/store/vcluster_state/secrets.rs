@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::{KeyPair, TenantPki};
 use hanse_api::tenants::encryption::EncryptionKeys;
-use hanse_runtime::pki::{Ca, LeafSpec, PkiError};
+use hanse_crypto::pki::{Ca, LeafSpec, PkiError};
 use serde_json::json;
 use std::net::Ipv4Addr;
 
@@ -150,7 +150,7 @@ fn kubeconfig(ca: &str, user: &KeyPair) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::pki::generate_key_pair;
+    use hanse_crypto::pki::generate_key_pair;
 
     #[test]
     fn certificates_are_kept_until_the_ca_changes() {

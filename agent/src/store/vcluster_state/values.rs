@@ -6,7 +6,7 @@ use crate::error::AgentError;
 use crate::store::service::StoreGrant;
 use hanse_api::fleet::intent::TenantIntent;
 use hanse_api::tenants::encryption::PROVIDER_CONFIG_FLAG;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use serde_json::{Map, Value, json};
 use std::net::SocketAddr;
 

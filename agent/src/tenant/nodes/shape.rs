@@ -6,7 +6,7 @@ use hanse_api::nodes::report::{Gang, MAX_CONSTRAINTS, PodShape, Terms};
 use hanse_api::nodes::scheduling::{Operator, Requirement, Toleration};
 use hanse_api::nodes::{Labels, ResourceList, gpus, labels};
 use hanse_api::quantity::Quantity;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 

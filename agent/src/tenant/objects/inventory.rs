@@ -9,8 +9,8 @@ use crate::store::key_space::KeySpace;
 use hanse_api::tenants::config::objects::{
     DATA_KINDS, INVENTORY_KEY, LIMIT_RANGE_NAME, MAX_OBJECTS, ObjectId, may_own_claims,
 };
+use hanse_base::BoxError;
 use hanse_k8s::{ApiClient, Resource};
-use hanse_runtime::BoxError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -19,9 +19,9 @@ use super::health::Health;
 use crate::error::AgentError;
 use hanse_api::fleet::intent::{ApplyResult, BackingStore, TenantIntent};
 use hanse_api::tenants::config::objects::{GET_OBJECTS_PATH, MAX_BUNDLE_BYTES, ObjectBundle};
+use hanse_base::backoff::Backoff;
+use hanse_base::clock::timeout;
 use hanse_k8s::ApiClient;
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::clock::timeout;
 use hanse_tunnel::{StoreHead, full_body};
 use http_body_util::{BodyExt, Limited};
 use kube::Client;
@@ -213,7 +213,7 @@ impl ObjectSyncer {
         let bytes = body.map_err(|_failed| "the response is incomplete")?.to_bytes();
         let bundle = serde_json::from_slice::<ObjectBundle>(&bytes).ok();
         let bundle = bundle.filter(|bundle| bundle.digest() == *digest);
-        let objects = hanse_runtime::cpu_shares::run_unmetered(async move { DesiredObjects::parse(&bundle?) }).await;
+        let objects = hanse_base::cpu_shares::run_unmetered(async move { DesiredObjects::parse(&bundle?) }).await;
         objects.ok_or("the response is not understood; check that the agent and the servers have the same version")
     }
 }

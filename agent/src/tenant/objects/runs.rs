@@ -5,8 +5,8 @@
 //! creation on, either the object or the record therefore proves the run, wherever the agent is interrupted.
 
 use hanse_api::tenants::config::objects::Manifest;
+use hanse_crypto::pki::sha256_hex;
 use hanse_k8s::Metadata;
-use hanse_runtime::pki::sha256_hex;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -8,7 +8,7 @@ mod process;
 
 use hanse_agent::Agent;
 use hanse_api::fleet::intent::{Intent, PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage};
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::supervisor::Supervisor;
 use hanse_testkit::{eventually, eventually_within};
 use hanse_tunnel::AgentEvents;
 use k8s_openapi::api::core::v1::ConfigMap;

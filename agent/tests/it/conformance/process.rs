@@ -4,7 +4,7 @@ use super::Harness;
 use crate::tenant_lifecycle::{Cleanup, Fixture, kill};
 use hanse_agent::Agent;
 use hanse_api::fleet::intent::TenantIntent;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::supervisor::Supervisor;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;

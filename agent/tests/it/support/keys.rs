@@ -2,7 +2,7 @@
 
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::TenantPki;
-use hanse_runtime::pki::{Ca, LeafSpec};
+use hanse_crypto::pki::{Ca, LeafSpec};
 
 /// Generates a tenant CA and a PKI that contains only the admin key.
 pub(crate) fn tenant_keys(now: Timestamp) -> (Ca, TenantPki) {

@@ -6,8 +6,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::access::Principal;
 use hanse_api::fleet::intent::{KeyPair, TenantPki};
-use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::pki::{Ca, LeafSpec, generate_key_pair};
+use hanse_base::clock::{Clock, SystemClock};
+use hanse_crypto::pki::{Ca, LeafSpec, generate_key_pair};
 use hanse_testkit::{eventually, lease_port};
 use hanse_tunnel::assertion::{Claims, Signer};
 use hanse_tunnel::{

@@ -8,7 +8,7 @@ use futures::StreamExt;
 use hanse_api::fleet::intent::{Intent, TenantIntent};
 use hanse_api::nodes::intent::WATCH_PATH;
 use hanse_api::nodes::report::{NodesReport, REPORT_PATH};
-use hanse_runtime::clock::{Clock, SystemClock};
+use hanse_base::clock::{Clock, SystemClock};
 use hanse_testkit::{TIMEOUT, eventually, repo_path};
 use hanse_tunnel::{AgentEvents, Body, StoreHead, TunnelError, Uplink};
 use http::Response;

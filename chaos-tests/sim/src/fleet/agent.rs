@@ -213,7 +213,7 @@ fn reports(index: usize, is_regional: bool) -> Vec<(Option<u32>, AgentReport)> {
         let intent = agent.intents.last();
         let report = AgentReport {
             cluster: CLUSTERS[index].0.to_owned(),
-            version: hanse_runtime::version().to_owned(),
+            version: hanse_base::version().to_owned(),
             kubernetes_versions: vec![KUBERNETES_VERSION.to_owned()],
             default_kubernetes_version: KUBERNETES_VERSION.to_owned(),
             intent_epoch: intent.map_or(0, |intent| intent.epoch),

@@ -3,10 +3,10 @@
 use super::{migration, workloads};
 use crate::world::{HOSTS, Role, machine, member};
 use anyhow::Result;
+use hanse_base::clock::SystemClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
 use hanse_consensus::{JoinInfo, Node, NodeConfig, NodeDeps, Rejoin, Settings, TlsPem, Trust};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, WriterOptions};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Runs a few seeds of the simulation. `cargo xtask sim` runs more.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
+use hanse_base::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
 use hanse_testkit::repo_path;
 use std::process::Command;
 

@@ -7,7 +7,7 @@ use super::namespace::{self, Namespace};
 use super::relay::Relay;
 use super::{Fault, network, tools};
 use anyhow::{Context as _, Result, ensure};
-use hanse_runtime::rng::{Rng as _, SystemRng};
+use hanse_base::rng::{Rng as _, SystemRng};
 use hanse_testkit::Run as _;
 use hanse_testkit::blocking::eventually_within;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Configuration file of the load balancer.
 
-use hanse_runtime::config::{ConfigErrors, Validate};
+use hanse_base::config::{ConfigErrors, Validate};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

@@ -16,8 +16,8 @@ use hanse_api::fleet::server_list::{SavedServerList, ServerEndpoint, ServerList,
 use hanse_api::kinds::SERVERS;
 use hanse_api::meta::Object;
 use hanse_api::{ObjectMeta, json};
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::http_client::{Body, Client, Limits, Trust};
+use hanse_base::clock::SharedClock;
+use hanse_net::http_client::{Body, Client, Limits, Trust};
 use serde::Deserialize;
 use serde_json::Value;
 use std::path::PathBuf;

@@ -1,9 +1,9 @@
 //! TCP proxy: accepts connections and copies bytes in both directions.
 
 use super::backends::{Backend, Backends, Health};
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_base::BoxError;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::supervisor::{Supervisor, TaskKind};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -156,7 +156,7 @@ async fn connect(backend: &Backend, source: Option<IpAddr>, clock: &SharedClock)
 mod tests {
     use super::*;
     use hanse_api::fleet::server_list::ServerEndpoint;
-    use hanse_runtime::clock::SystemClock;
+    use hanse_base::clock::SystemClock;
     use tokio::io::AsyncReadExt as _;
 
     #[tokio::test]

@@ -7,11 +7,11 @@ use crate::output::secret;
 use clap::Args;
 use hanse_agent::tools::ToolSearch;
 use hanse_agent::{AgentConfig, AgentError, identity, replica};
+use hanse_base::config::{load, parse_text};
+use hanse_base::supervisor::error_chain;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
-use hanse_runtime::config::{load, parse_text};
-use hanse_runtime::supervisor::error_chain;
-use hanse_runtime::telemetry::Format;
+use hanse_telemetry::logging::Format;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 

@@ -3,13 +3,13 @@
 use crate::daemon::{ProcessArgs, build_runtime};
 use crate::signal::shutdown_signal;
 use hanse_agent::{Agent, AgentConfig, Deps};
+use hanse_base::clock::SystemClock;
+use hanse_base::config::load;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::{Supervisor, error_chain};
 use hanse_local::error::{Error, Result};
 use hanse_local::service::register_process;
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::config::load;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::{Supervisor, error_chain};
-use hanse_runtime::telemetry;
+use hanse_telemetry::logging;
 use std::thread::available_parallelism;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
@@ -23,16 +23,16 @@ const CPUS_PER_AGENT_THREAD: usize = 4;
 pub(super) fn run(args: &ProcessArgs) -> Result<()> {
     let config: AgentConfig = load(&args.config).map_err(|e| Error::usage(e.to_string()))?;
     let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
-    telemetry::init(config.log_format);
+    logging::init(config.log_format);
     agent_runtime()?.block_on(async {
-        hanse_runtime::traces::init("hanse-agent", &config.cluster, SystemClock::shared())
+        hanse_telemetry::traces::init("hanse-agent", &config.cluster, SystemClock::shared())
             .map_err(|e| Error::usage(error_chain(&e)))?;
         let supervisor = Supervisor::default();
         let deps = Deps {
             clock: SystemClock::shared(),
             rng: SystemRng::shared(),
             supervisor: supervisor.clone(),
-            version: hanse_runtime::version().to_owned(),
+            version: hanse_base::version().to_owned(),
         };
         let mut signalled = Ok(());
         let outcome = Agent::run_until(config, deps, async { signalled = shutdown_signal().await }).await;
@@ -41,7 +41,7 @@ pub(super) fn run(args: &ProcessArgs) -> Result<()> {
             tracing::error!(%error, "agent is stopping after an error");
         }
         supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
-        hanse_runtime::traces::shut_down().await;
+        hanse_telemetry::traces::shut_down().await;
         outcome?;
         supervisor.failure().map_or(Ok(()), |reason| Err(Error::failed(reason)))
     })

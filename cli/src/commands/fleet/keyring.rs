@@ -8,8 +8,8 @@ use crate::output::table::Table;
 use crate::wait::{Progress, Wait};
 use clap::{Subcommand, ValueEnum};
 use hanse_api::fleet::keyring::{KEYRING_PATH, KeyRole, KeyringStatus, KeyringStep, ServerKeyState};
+use hanse_crypto::pki::load_certs;
 use hanse_local::error::{Error, Result};
-use hanse_runtime::pki::load_certs;
 use std::time::Duration;
 
 /// Number of hex digits of an ID that the table shows.
@@ -215,7 +215,7 @@ fn advice(status: &KeyringStatus) -> String {
 
 #[cfg(feature = "server")]
 fn export(app: &App, config: &std::path::Path) -> Result<()> {
-    use hanse_runtime::supervisor::error_chain;
+    use hanse_base::supervisor::error_chain;
     use hanse_server::keys::keyring::Keyring;
     use hanse_server::{ServerConfig, ServerError};
     use std::io::IsTerminal as _;
@@ -224,7 +224,7 @@ fn export(app: &App, config: &std::path::Path) -> Result<()> {
         return Err(Error::usage("the keyring is secret, and is not printed to a terminal")
             .with_hint("redirect the output to a file that only you can read"));
     }
-    let config = hanse_runtime::config::load::<ServerConfig>(config).map_err(ServerError::from);
+    let config = hanse_base::config::load::<ServerConfig>(config).map_err(ServerError::from);
     let text = config.and_then(|config| Keyring::load(&config.tls)?.export());
     app.output
         .line(&text.map_err(|error| Error::failed(error_chain(&error)))?)

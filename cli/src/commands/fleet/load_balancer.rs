@@ -2,16 +2,16 @@
 
 use crate::daemon::{self, ProcessArgs};
 use crate::signal;
+use hanse_base::clock::SystemClock;
 use hanse_local::error::Result;
 use hanse_local::load_balancer;
 use hanse_local::service::register_process;
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::telemetry::{self, Format};
+use hanse_telemetry::logging::{self, Format};
 
 /// Runs `hanse load-balancer`.
 pub(crate) fn run(args: &ProcessArgs) -> Result<()> {
     let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
-    telemetry::init(Format::Json);
+    logging::init(Format::Json);
     let balancer = load_balancer::run(&args.config, SystemClock::shared(), signal::shutdown_signal());
     daemon::runtime()?.block_on(balancer)
 }

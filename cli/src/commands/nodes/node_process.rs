@@ -7,12 +7,12 @@ use crate::duration::parse_ttl;
 use crate::output::secret;
 use crate::signal::shutdown_signal;
 use clap::{Args, Subcommand};
+use hanse_base::clock::SystemClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::{Supervisor, error_chain};
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_node::{DEFAULT_DATA_DIR, JoinOptions, NodeError, RunOptions, TunnelDeps};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::{Supervisor, error_chain};
-use hanse_runtime::telemetry;
+use hanse_telemetry::logging;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::runtime::Builder;
@@ -69,7 +69,7 @@ pub(crate) struct JoinArgs {
 
 /// Runs `hanse node join` or `hanse node run`.
 pub(crate) fn run(app: &App, command: NodeProcessCommand) -> Result<()> {
-    telemetry::init(telemetry::Format::default());
+    logging::init(logging::Format::default());
     // One thread is enough for relaying, and the machine's CPUs belong to the tenant's pods.
     build_runtime(&mut Builder::new_current_thread())?.block_on(async {
         let deps = TunnelDeps {

@@ -16,7 +16,7 @@ use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::services::webhook::{SigningSecret, Webhook, WebhookEventType, WebhookSpec};
 use hanse_local::error::{Error, Result};
 use hanse_local::files;
-use hanse_runtime::http_client::Url;
+use hanse_net::http_client::Url;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 pub(crate) mod processes;
 
 use hanse_api::Timestamp;
-use hanse_runtime::clock::{Clock as _, SystemClock};
-use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
+use hanse_base::clock::{Clock as _, SystemClock};
+use hanse_crypto::pki::{Ca, LeafSpec, load_certs, load_key};
 use hanse_testkit::{TIMEOUT, hanse_binary};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use std::io::{Read as _, Write as _};

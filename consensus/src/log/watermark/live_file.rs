@@ -5,7 +5,7 @@
 //! ([`crate::log::watermark`]).
 
 use crate::log::watermark::DurablePosition;
-use hanse_runtime::fs::sync_parent_dir;
+use hanse_os::fs::sync_parent_dir;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;

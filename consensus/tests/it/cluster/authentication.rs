@@ -5,7 +5,7 @@ use hanse_consensus::codec::pb::{self, consensus_client::ConsensusClient};
 use hanse_consensus::transport::channel;
 use hanse_consensus::transport::tls::Tls;
 use hanse_consensus::{Member, MemberKeys, PeerKeys, Settings, TlsPem, Trust};
-use hanse_runtime::pki::{cert_key_sha256, load_certs};
+use hanse_crypto::pki::{cert_key_sha256, load_certs};
 use hanse_testkit::TIMEOUT;
 use std::collections::BTreeSet;
 use tonic::Code;
@@ -66,7 +66,7 @@ async fn only_server_certificates_from_the_ca_are_accepted() {
         None,
         "a certificate for another server name must be rejected"
     );
-    let other_ca = hanse_runtime::pki::Ca::generate("other", 10, now()).unwrap();
+    let other_ca = hanse_crypto::pki::Ca::generate("other", 10, now()).unwrap();
     let mut untrusted = leaf(&other_ca, "hanse://server/x");
     untrusted.ca = cluster.ca.cert_pem().to_owned();
     assert_eq!(

@@ -130,7 +130,7 @@ async fn log_of_few_large_entries_is_purged_by_size() {
     let behind = (1..=3).find(|id| *id != leader).unwrap();
     let value = "x".repeat(LARGE);
     let metric = |cluster: &Cluster, id: NodeId, name: &str| {
-        let text = hanse_runtime::metrics::encode(&cluster.store(id, TENANTS).metric_families());
+        let text = hanse_telemetry::metrics::encode(&cluster.store(id, TENANTS).metric_families());
         let line = text.lines().find_map(|line| line.strip_prefix(name));
         line.unwrap().trim().parse::<f64>().unwrap()
     };

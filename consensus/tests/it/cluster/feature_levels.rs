@@ -3,10 +3,10 @@
 use super::TENANTS;
 use super::harness::{Cluster, leaf, patient};
 use futures::stream::{BoxStream, StreamExt as _};
+use hanse_base::fault_injection::FEATURE_LEVEL_VARIABLE;
 use hanse_consensus::NodeId;
 use hanse_consensus::codec::pb;
 use hanse_consensus::transport::tls::Tls;
-use hanse_runtime::fault_injection::FEATURE_LEVEL_VARIABLE;
 use hanse_state::Store as _;
 use hanse_state::mvcc::feature_level::{FIRST_LEVEL, MAX_LEVEL, supported_level};
 use hanse_testkit::eventually;
@@ -42,7 +42,7 @@ impl Consensus for OldServer {
         self.status_requests.fetch_add(1, Ordering::SeqCst);
         Ok(Response::new(pb::StatusReply {
             id: self.id,
-            format: hanse_runtime::format::VERSION,
+            format: hanse_base::format::VERSION,
             name: self.name.clone(),
             feature_level: MAX_LEVEL,
             ..pb::StatusReply::default()

@@ -18,7 +18,7 @@ const BACKLOG: usize = 3_000;
 
 /// Returns the value of one of the store's metrics.
 fn metric(store: &ReplicatedStore, name: &str) -> f64 {
-    let text = hanse_runtime::metrics::encode(&store.metric_families());
+    let text = hanse_telemetry::metrics::encode(&store.metric_families());
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.unwrap().trim().parse().unwrap()
 }

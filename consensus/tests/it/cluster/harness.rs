@@ -6,12 +6,12 @@
 //! timeout to expire opts in with [`short_elections`] or [`short_timeouts`], and must expect an election at any time.
 
 use super::link::Link;
+use hanse_base::clock::SystemClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
 use hanse_consensus::{GROUPS, GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, ReplicatedStore, Settings, TlsPem};
+use hanse_crypto::pki::{Ca, LeafSpec};
 use hanse_meta::Timestamp;
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::{Ca, LeafSpec};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use hanse_state::pb::request_op::Request;
@@ -28,7 +28,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
 pub fn now() -> Timestamp {
-    use hanse_runtime::clock::Clock;
+    use hanse_base::clock::Clock;
     SystemClock::new().wall()
 }
 

@@ -3,10 +3,10 @@
 use super::TENANTS;
 use super::harness::{Cluster, leaf, open_rocks, patient};
 use super::membership::{StrictWriters, assert_has_writes, wait_for_acknowledged, wait_for_voters};
+use hanse_base::clock::SystemClock;
 use hanse_consensus::codec::pb;
 use hanse_consensus::transport::tls::Tls;
 use hanse_consensus::{ConsensusError, GroupId, JoinInfo, NodeId, Rejoin};
-use hanse_runtime::clock::SystemClock;
 use hanse_state::engine::{Cf, WriteBatch};
 use hanse_state::keys::{META_MARKER, meta_key};
 use hanse_testkit::{TIMEOUT, eventually};

@@ -60,7 +60,7 @@ impl Scenario {
     }
 
     fn metric(&self, id: NodeId, name: &str) -> u64 {
-        let text = hanse_runtime::metrics::encode(&self.cluster.store(id, TENANTS).metric_families());
+        let text = hanse_telemetry::metrics::encode(&self.cluster.store(id, TENANTS).metric_families());
         let line = text.lines().find_map(|line| line.strip_prefix(name));
         line.unwrap().trim().parse().unwrap()
     }

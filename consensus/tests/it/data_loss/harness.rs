@@ -1,12 +1,12 @@
 //! The log and state machine of one group without Raft, and entries with known effects.
 
+use hanse_base::rng::SystemRng;
 use hanse_consensus::log::store::LogStore;
 use hanse_consensus::snapshot::spool::Spool;
 use hanse_consensus::state_machine::StateMachine;
 use hanse_consensus::state_machine::pending::PendingWrites;
 use hanse_consensus::types::{Entry, LogId, Proposal, ProposalId, TypeConfig};
 use hanse_consensus::{ConsensusError, GroupId};
-use hanse_runtime::rng::SystemRng;
 use hanse_state::engine::{LogWriter, SharedEngine, WriterOptions};
 use hanse_state::mvcc::Machine;
 use hanse_state::pb::{self, command::command::Op, request_op::Request, response_op::Response};

@@ -1,10 +1,10 @@
 //! Runs a server on a data directory and dumps its stores as text. Shared by the golden directory's generator and its
 //! test.
 
+use hanse_base::clock::{SystemClock, timeout};
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
 use hanse_consensus::{GROUPS, GroupId, Member, Node, NodeConfig, NodeDeps, ReplicatedStore, Settings, TlsPem, Trust};
-use hanse_runtime::clock::{SystemClock, timeout};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, WriterOptions};
 use hanse_state::pb;
 use hanse_state::{Access, Store, StoreError, WatchItem, WatchRequest};

@@ -2,11 +2,11 @@
 //! downtime.
 
 use anyhow::{Context as _, Result, ensure};
+use hanse_base::clock::{Clock as _, SystemClock};
 use hanse_chaos_tests::joining_server::wait_for_voters;
 use hanse_chaos_tests::writers::{management_writes, tenant_writes};
+use hanse_crypto::pki::{cert_expiry, load_certs};
 use hanse_e2e::{Installation, MANAGEMENT};
-use hanse_runtime::clock::{Clock as _, SystemClock};
-use hanse_runtime::pki::{cert_expiry, load_certs};
 use hanse_testkit::blocking::eventually;
 use std::fs;
 use std::path::Path;

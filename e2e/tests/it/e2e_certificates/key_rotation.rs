@@ -1,11 +1,11 @@
 //! Tests the procedures of `docs/guides/certificates.md` on servers and agents that share no files.
 
 use anyhow::{Context as _, Result, ensure};
+use hanse_base::clock::{Clock as _, SystemClock};
 use hanse_chaos_tests::joining_server::wait_for_voters;
+use hanse_crypto::pki::{Ca, LeafSpec};
 use hanse_e2e::{Background, Installation, MANAGEMENT, wait_for_text};
-use hanse_runtime::clock::{Clock as _, SystemClock};
-use hanse_runtime::fs::{FileMode, write_atomic};
-use hanse_runtime::pki::{Ca, LeafSpec};
+use hanse_os::fs::{FileMode, write_atomic};
 use hanse_testkit::blocking::eventually;
 use hanse_testkit::{Run as _, lease_port};
 use serde_json::{Value, json};

@@ -2,9 +2,9 @@
 //! and agent. Every difference that it tolerates is listed in docs/guides/tenant-clusters.md.
 
 use anyhow::{Context as _, Result, ensure};
+use hanse_base::clock::SystemClock;
 use hanse_e2e::{Installation, MANAGEMENT};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::http_client::{Client, Limits, Trust};
+use hanse_net::http_client::{Client, Limits, Trust};
 use hanse_testkit::{TIMEOUT, eventually};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -4,11 +4,11 @@
 //! has one address per region, without health checks.
 
 use crate::deploy::read;
+use hanse_base::clock::SystemClock;
+use hanse_base::fault_injection::VERSION_VARIABLE;
+use hanse_crypto::pki::{Ca, LeafSpec};
 use hanse_e2e::guide;
 use hanse_e2e::kube_cluster::KubeCluster;
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::fault_injection::VERSION_VARIABLE;
-use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_testkit::blocking::eventually;
 use hanse_testkit::local_node_dir;
 use std::fs;

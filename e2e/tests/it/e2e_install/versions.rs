@@ -1,9 +1,9 @@
 //! Runs tenant clusters on agents that have no Kubernetes programs, and download real ones from a mirror that fails.
 
 use anyhow::{Context as _, Result, ensure};
+use hanse_base::clock::SystemClock;
+use hanse_crypto::pki::{Ca, LeafSpec, load_certs, load_key, sha256_hex};
 use hanse_e2e::{Background, Installation, MANAGEMENT, ensure_fails, wait_for_text};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key, sha256_hex};
 use hanse_testkit::blocking::eventually;
 use serde_json::json;
 use std::fs::{self, File};

@@ -2,9 +2,9 @@
 
 use super::service::Service;
 use anyhow::{Context as _, Result, ensure};
+use hanse_base::clock::SystemClock;
+use hanse_crypto::pki::{Ca, LeafSpec};
 use hanse_e2e::{Background, Installation, MANAGEMENT, ensure_fails};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_testkit::blocking::eventually;
 use hanse_testkit::{Run as _, lease_port, tool};
 use serde_json::{Value, json};

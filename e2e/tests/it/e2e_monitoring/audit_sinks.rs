@@ -4,9 +4,9 @@
 use crate::webhook_receiver::{Receiver, TOKEN};
 use anyhow::{Context as _, Result, ensure};
 use hanse_api::audit::import;
+use hanse_base::clock::{Clock as _, SystemClock};
+use hanse_crypto::pki::{Ca, LeafSpec, load_certs, load_key};
 use hanse_e2e::{Installation, REGIONS};
-use hanse_runtime::clock::{Clock as _, SystemClock};
-use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
 use hanse_testkit::blocking::eventually;
 use std::collections::BTreeSet;
 use std::fs;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use hanse_api::tenants::version_catalog::local_architecture;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_testkit::Run as _;
 use http::header::CONTENT_TYPE;
 use http::{StatusCode, Uri};

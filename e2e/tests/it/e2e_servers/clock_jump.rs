@@ -1,8 +1,8 @@
 //! A server whose clock jumps ahead.
 
 use anyhow::{Result, ensure};
+use hanse_base::fault_injection::CLOCK_SKEW_VARIABLE;
 use hanse_e2e::{Installation, wait_for_text};
-use hanse_runtime::fault_injection::CLOCK_SKEW_VARIABLE;
 use hanse_testkit::Run as _;
 use hanse_testkit::blocking::eventually;
 

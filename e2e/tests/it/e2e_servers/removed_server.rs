@@ -2,13 +2,13 @@
 //! missed a join still catches up.
 
 use anyhow::{Result, ensure};
+use hanse_base::clock::{Clock as _, SystemClock};
 use hanse_chaos_tests::joining_server::{JoiningServer, path_arg, servers, wait_for_voters};
 use hanse_consensus::codec::pb::{self, consensus_client::ConsensusClient};
 use hanse_consensus::transport::{channel, tls::Tls};
 use hanse_consensus::{Member, TlsPem};
+use hanse_crypto::pki::{Ca, LeafSpec};
 use hanse_e2e::{Background, Installation, wait_for_text};
-use hanse_runtime::clock::{Clock as _, SystemClock};
-use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_testkit::TIMEOUT;
 use hanse_testkit::blocking::eventually;
 use std::fs::{self, File};
@@ -62,7 +62,7 @@ fn check_forged_agent_is_rejected(installation: &Installation) -> Result<()> {
         ("ca.pem", forged.ca),
         ("agent.crt", forged.cert),
         ("agent.key", forged.key),
-        (hanse_runtime::format::MARKER_FILE, hanse_runtime::format::marker()),
+        (hanse_base::format::MARKER_FILE, hanse_base::format::marker()),
     ] {
         fs::write(dir.join(name), text)?;
     }

@@ -2,10 +2,10 @@
 
 use anyhow::{Context as _, Result, ensure};
 use futures::FutureExt as _;
+use hanse_base::fault_injection::{FEATURE_LEVEL_VARIABLE, VERSION_VARIABLE};
 use hanse_chaos_tests::load::{WriteOutcome, check_no_lost_writes};
 use hanse_chaos_tests::{WriteLoad, writers};
 use hanse_e2e::{Installation, MANAGEMENT, REGIONS, ensure_fails, wait_for_text};
-use hanse_runtime::fault_injection::{FEATURE_LEVEL_VARIABLE, VERSION_VARIABLE};
 use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use hanse_testkit::Run as _;
 use hanse_testkit::blocking::eventually;

@@ -2,8 +2,8 @@
 
 use super::content;
 use anyhow::{Context as _, Result, ensure};
+use hanse_crypto::pki::{cert_key_sha256, load_certs};
 use hanse_e2e::{Installation, REGIONS};
-use hanse_runtime::pki::{cert_key_sha256, load_certs};
 use hanse_testkit::repo_path;
 use std::fs;
 use std::path::Path;

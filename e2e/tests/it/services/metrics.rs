@@ -2,11 +2,11 @@
 
 use crate::deploy::{after, read};
 use anyhow::{Context as _, Result, ensure};
+use hanse_base::clock::SystemClock;
+use hanse_base::supervisor::Supervisor;
 use hanse_e2e::{Installation, ensure_fails, wait_for_text};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::metrics::{Registry, export_process};
-use hanse_runtime::metrics_endpoint::{self, MetricsConfig};
-use hanse_runtime::supervisor::Supervisor;
+use hanse_telemetry::metrics::{Registry, export_process};
+use hanse_telemetry::metrics_endpoint::{self, MetricsConfig};
 use hanse_testkit::blocking::eventually;
 use hanse_testkit::{Run as _, TIMEOUT, lease_port, tool};
 use std::collections::BTreeSet;

@@ -2,9 +2,9 @@
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use hanse_base::clock::SystemClock;
+use hanse_crypto::pki::{Ca, LeafSpec};
 use hanse_e2e::Installation;
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_testkit::Run as _;
 use hanse_testkit::blocking::eventually;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};

@@ -2,9 +2,9 @@
 
 use anyhow::{Result, ensure};
 use hanse_api::services::webhook::{SigningSecret, Webhook, WebhookStatus};
+use hanse_base::clock::SystemClock;
+use hanse_crypto::pki::{Ca, LeafSpec};
 use hanse_e2e::{Background, Installation, REGIONS, ensure_fails};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_testkit::blocking::eventually;
 use hanse_testkit::{repo_path, tool};
 use serde_json::{Value, json};

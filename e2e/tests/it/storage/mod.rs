@@ -43,7 +43,7 @@ async fn files_are_private_and_encrypted_and_every_change_is_detected() -> Resul
     }
     let path = dir.path().join("new/a/file");
     let original = fs::read(&path)?;
-    assert_eq!(hanse_runtime::pki::sha256_hex(&original), file.sha256);
+    assert_eq!(hanse_crypto::pki::sha256_hex(&original), file.sha256);
     ensure!(original.starts_with(b"age-encryption.org/v1\n") && !String::from_utf8_lossy(&original).contains("secret"));
     for offset in [0, 40, 100, 1000, 100_000, original.len() - 1] {
         let mut modified = original.clone();

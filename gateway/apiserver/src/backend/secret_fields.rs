@@ -13,7 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_runtime::seal::SealError;
+use hanse_crypto::seal::SealError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;

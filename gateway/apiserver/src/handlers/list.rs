@@ -17,7 +17,7 @@ use crate::server::ApiServer;
 use crate::{response, undecodable};
 use hanse_api::access::Principal;
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_runtime::fault_injection::{Bug, planted};
+use hanse_base::fault_injection::{Bug, planted};
 use hanse_state::objects::{List, Page, StoredObject};
 use http::StatusCode;
 use serde_json::Value;

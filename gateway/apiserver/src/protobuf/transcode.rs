@@ -7,7 +7,7 @@ use crate::body::{self, Response};
 use bytes::{Bytes, BytesMut};
 use futures::stream;
 use hanse_api::status::{ApiResult, Reason, Status};
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};

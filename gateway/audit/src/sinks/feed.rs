@@ -9,15 +9,15 @@ use super::{DELIVERY_TIMEOUT, Sink};
 use hanse_api::Timestamp;
 use hanse_api::audit::{Link, export, name};
 use hanse_api::kinds::{AUDIT_EVENTS, AUDIT_SINKS};
-use hanse_runtime::BoxError;
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::metrics::{
-    IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, counter_vec, gauge_vec, register,
-};
-use hanse_runtime::rng::SharedRng;
+use hanse_base::BoxError;
+use hanse_base::backoff::Backoff;
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_base::rng::SharedRng;
 use hanse_state::Role;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, Page, StoredObject};
+use hanse_telemetry::metrics::{
+    IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, counter_vec, gauge_vec, register,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;

@@ -7,7 +7,7 @@
 use super::Sink;
 use crate::settings::{SyslogAddress, SyslogSink};
 use async_trait::async_trait;
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use serde_json::Value;
 use std::io;
 use tokio::io::AsyncWriteExt as _;

@@ -4,9 +4,9 @@
 use super::{AuditSinkFiles, DELIVERY_TIMEOUT, Sink};
 use crate::settings::WebhookSink;
 use async_trait::async_trait;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::http_client::{Client, Limits, Trust};
+use hanse_base::BoxError;
+use hanse_base::clock::SharedClock;
+use hanse_net::http_client::{Client, Limits, Trust};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use http::{Request, Uri};
 use serde_json::{Value, json};

@@ -7,8 +7,8 @@
 use hanse_api::Timestamp;
 use hanse_api::access::{AccessKey, KeyActivity, KeyActivitySpec};
 use hanse_api::kinds::KEY_ACTIVITIES;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_base::BoxError;
+use hanse_base::clock::{SharedClock, timeout};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject, retry_on_conflict};
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -5,7 +5,7 @@ use hanse_api::Timestamp;
 use hanse_api::access::LoginSession;
 use hanse_api::access::user::is_reserved_group;
 use hanse_api::status::ApiResult;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::Objects;
 
 /// Number of hex digits of the hash in an identity name (160 bits).

@@ -5,7 +5,7 @@ use hanse_api::access::{AccessKeySpec, KeyBinding};
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::{Backend, new_object};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op};
 use std::time::Duration;
 

@@ -25,7 +25,7 @@ use crate::subject_index::SubjectIndex;
 use hanse_api::access::{Action, Decision, GROUP_ADMINS, Principal, Target, decide};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_runtime::clock::SharedClock;
+use hanse_base::clock::SharedClock;
 use hanse_state::objects::Objects;
 use roles::roles_for;
 use std::collections::BTreeSet;

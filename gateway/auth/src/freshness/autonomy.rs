@@ -3,8 +3,8 @@
 use super::{Freshness, PROBE_INTERVAL};
 use hanse_api::Timestamp;
 use hanse_api::fleet::Region;
-use hanse_runtime::BoxError;
-use hanse_runtime::fs::{FileMode, write_atomic};
+use hanse_base::BoxError;
+use hanse_os::fs::{FileMode, write_atomic};
 use hanse_state::engine::SharedEngine;
 use hanse_state::objects::Objects;
 use serde::{Deserialize, Serialize};
@@ -130,7 +130,7 @@ impl Freshness {
                     time: self.time_before(age),
                     revision: objects.store().revision(),
                 };
-                hanse_runtime::simulation::run_blocking(move || file.save(confirmation)).await??;
+                hanse_base::simulation::run_blocking(move || file.save(confirmation)).await??;
                 saved = probes.confirmed;
             }
             stop.run_until_cancelled(self.clock.sleep(PROBE_INTERVAL)).await;
@@ -152,8 +152,8 @@ impl Freshness {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::clock::testing::ManualClock;
-    use hanse_runtime::metrics::Registry;
+    use hanse_base::clock::testing::ManualClock;
+    use hanse_telemetry::metrics::Registry;
     use std::sync::Arc;
 
     #[test]

@@ -19,7 +19,7 @@ use hanse_api::kinds::SERVERS;
 use hanse_api::name::check_subdomain;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::{Backend, new_object};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_shares::Holder;
 use hanse_state::objects::{Op, Page, Stored};
 use hashing::{PasswordHash, PasswordHasher};

@@ -6,7 +6,7 @@ use hanse_api::access::{AccessKey, User};
 use hanse_api::kinds::{PASSWORDS, USERS};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored};
 use std::net::IpAddr;
 use zeroize::Zeroizing;

@@ -14,7 +14,7 @@ use hanse_api::ownership::OwnerReference;
 use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::query::{Query, decode};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{Api, Op, Stored};
 
 /// Looks up a client in local state, so that unauthenticated requests cannot load the leader.

@@ -20,7 +20,7 @@ use hanse_api::access::{OidcKey, OidcKeySpec};
 use hanse_api::kinds::{OIDC_KEYS, REVOKED_KEYS};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::{Backend, new_object};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Op, Page, retry_on_conflict};
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;

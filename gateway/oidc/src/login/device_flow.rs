@@ -23,8 +23,8 @@ use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
 use hanse_auth::authn::keys::{AuthenticatedUser, login_key};
 use hanse_auth::sealed::{Sealed, open, seal};
-use hanse_runtime::pki::sha256_hex;
-use hanse_runtime::rng::Rng;
+use hanse_base::rng::Rng;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op, Page, Stored, retry_on_conflict};
 use serde_json::json;
 use std::time::Duration;
@@ -265,7 +265,7 @@ fn grant_key(code: &str) -> ObjectKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::rng::SeededRng;
+    use hanse_base::rng::SeededRng;
 
     #[test]
     fn user_code_parsing_ignores_case_and_separators() {

@@ -20,7 +20,7 @@ use hanse_apiserver::request_info::RequestInfo;
 use hanse_auth::authn::id_token::{ExternalUser, ProviderError};
 use hanse_auth::authz::is_admin;
 use hanse_auth::sealed::{Sealed as _, open, seal};
-use hanse_runtime::supervisor::error_chain;
+use hanse_base::supervisor::error_chain;
 use openidconnect::core::{CoreErrorResponseType, CoreProviderMetadata};
 use openidconnect::url::Url;
 use openidconnect::{

@@ -3,7 +3,7 @@
 use super::settings::{OidcIssuer, matches_any_pattern};
 use hanse_api::Timestamp;
 use hanse_auth::authn::id_token::{ExternalUser, ProviderError};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use serde_json::{Map, Value};
 
 /// Maximum number of groups imported per user.

@@ -3,8 +3,8 @@
 use crate::error::ProviderConfigError;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::http_client::{Client, Limits, Trust};
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_net::http_client::{Client, Limits, Trust};
 use openidconnect::{AsyncHttpClient, HttpRequest, HttpResponse};
 use std::time::Duration;
 use tokio::sync::Semaphore;

@@ -9,7 +9,7 @@ use crate::error::ProviderConfigError;
 use crate::sealed::{LoginAttempt, PostLoginAction};
 use hanse_api::Timestamp;
 use hanse_auth::authn::id_token::{ExternalUser, ProviderError};
-use hanse_runtime::clock::SharedClock;
+use hanse_base::clock::SharedClock;
 use openidconnect::core::{
     CoreAuthDisplay, CoreAuthPrompt, CoreAuthenticationFlow, CoreErrorResponseType, CoreGenderClaim, CoreJsonWebKey,
     CoreJweContentEncryptionAlgorithm, CoreJwsSigningAlgorithm, CoreProviderMetadata, CoreRevocableToken,
@@ -257,7 +257,7 @@ impl Provider {
             request.request_async(&self.http).await.map_err(|e| {
                 self.rejection(&format!(
                     "returned no user info: {}",
-                    hanse_runtime::supervisor::error_chain(&e)
+                    hanse_base::supervisor::error_chain(&e)
                 ))
             })?;
         if let Ok(Value::Object(info)) = serde_json::to_value(&info) {
@@ -394,7 +394,7 @@ impl Provider {
         let metadata = CoreProviderMetadata::discover_async(self.issuer.clone(), &self.http)
             .await
             .map_err(|e| {
-                let reason = hanse_runtime::supervisor::error_chain(&e);
+                let reason = hanse_base::supervisor::error_chain(&e);
                 tracing::warn!(
                     provider = self.settings.id,
                     reason,
@@ -445,7 +445,7 @@ impl Provider {
     }
 
     fn invalid_token_error(&self, error: &ClaimsVerificationError) -> ProviderError {
-        let reason = hanse_runtime::supervisor::error_chain(error);
+        let reason = hanse_base::supervisor::error_chain(error);
         tracing::warn!(provider = self.settings.id, reason, "invalid ID token");
         self.rejection(&format!("sent an invalid ID token: {reason}"))
     }

@@ -11,7 +11,7 @@ use hanse_api::meta::Object;
 use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::{Backend, new_object};
 use hanse_auth::authn::keys::AuthenticatedUser;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, Op, Stored, retry_on_conflict};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -10,7 +10,7 @@ use hanse_apiserver::discovery;
 use hanse_apiserver::negotiation::ResponseFormat;
 use hanse_apiserver::openapi::OpenApi;
 use hanse_apiserver::protobuf::{decode, encode_envelope, encode_message};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use std::sync::LazyLock;

@@ -3,10 +3,10 @@
 use super::oidc_fixture::{BoundGateway, OffsetClock};
 use crate::fixture::{API, Client, Fixture, soon};
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, CLUSTERS, KEY_ACTIVITIES, PASSWORDS, PROJECTS, TEAMS, USERS};
+use hanse_base::clock::SystemClock;
+use hanse_base::rng::SystemRng;
+use hanse_crypto::seal::Sealer;
 use hanse_gateway::{GatewayDeps, Oidc};
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::seal::Sealer;
 use hanse_state::objects::Page;
 use hanse_testkit::eventually;
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@ use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, plain};
 use hanse_api::audit::{ANCHOR, ChainError, HEAD, Head, Verifier};
 use hanse_api::audit_event::{ACTION, AuditEvent, AuditUser, CHANGES, ObjectReference};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, PROJECTS};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op, Page};
 use hanse_testkit::eventually;
 use http::StatusCode;

@@ -120,7 +120,7 @@ async fn disabling_a_key_or_user_takes_effect_immediately() {
     bob.post(&selves, &json!({})).await.fails(401);
     fixture.user("bob", &[]).await;
     bob.post(&selves, &json!({})).await.ok();
-    let hash = hanse_runtime::pki::sha256_hex(b"bob-secret");
+    let hash = hanse_crypto::pki::sha256_hex(b"bob-secret");
     fixture
         .put(
             &ACCESS_KEYS,

@@ -4,8 +4,8 @@
 use crate::fixture::{API, Client, Fixture};
 use anyhow::ensure;
 use hanse_api::kinds::{PROJECTS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_base::rng::{Rng, SeededRng};
 use hanse_gateway::access_key;
-use hanse_runtime::rng::{Rng, SeededRng};
 use hanse_testkit::eventually;
 use serde_json::{Value, json};
 

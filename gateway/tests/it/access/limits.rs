@@ -3,8 +3,8 @@
 use crate::fixture::{API, Client, DEMO, Fixture, TestResponse, soon};
 use futures::future::join_all;
 use hanse_api::kinds::{CHARGES, CLUSTER_ROLE_TEMPLATES, PROJECTS, TEAMS, USERS};
+use hanse_base::clock::SystemClock;
 use hanse_gateway::{GatewayDeps, Oidc, access_key};
-use hanse_runtime::clock::SystemClock;
 use hanse_state::objects::{ObjectKey, Op, Page};
 use hanse_testkit::eventually;
 use hyper_util::rt::{TokioExecutor, TokioIo};

@@ -3,9 +3,9 @@
 use super::oidc_fixture::{BoundGateway, Browser, Page, RealProvider, SECRET, authority, leaf, parameter, settings};
 use crate::fixture::{API, Client, Fixture};
 use hanse_api::kinds::{ACCESS_KEYS, IDENTITIES, LOGIN_GRANTS, REVOKED_KEYS, SPENT_LOGINS, TEAMS, USERS};
+use hanse_base::supervisor::TaskKind;
+use hanse_crypto::pki::{load_certs, load_key};
 use hanse_gateway::{Gateway, tls_config};
-use hanse_runtime::pki::{load_certs, load_key};
-use hanse_runtime::supervisor::TaskKind;
 use hanse_state::objects::{ObjectKey, Page as Objects};
 use hanse_testkit::eventually;
 use serde_json::{Value, json};

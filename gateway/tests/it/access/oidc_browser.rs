@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use hanse_api::fleet::intent::KeyPair;
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::{Ca, LeafSpec, load_certs};
+use hanse_base::clock::SystemClock;
+use hanse_crypto::pki::{Ca, LeafSpec, load_certs};
 use hanse_testkit::{TIMEOUT, oidc_provider_dir, repo_path, tool};
 use http::response::Parts;
 use http::{HeaderMap, Request, StatusCode};

@@ -5,11 +5,11 @@ pub use super::oidc_browser::{Browser, Page, RealProvider, SECRET, authority, ex
 use crate::fixture::Fixture;
 use futures::future::BoxFuture;
 use hanse_api::Timestamp;
+use hanse_base::clock::testing::PauseFreeClock;
+use hanse_base::clock::{Clock, SharedClock};
+use hanse_base::rng::SystemRng;
+use hanse_crypto::seal::Sealer;
 use hanse_gateway::{GatewayDeps, Oidc, OidcFiles, OidcIssuer};
-use hanse_runtime::clock::testing::PauseFreeClock;
-use hanse_runtime::clock::{Clock, SharedClock};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::seal::Sealer;
 use serde_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hanse_api::kinds::{OIDC_CLIENTS, OIDC_GRANTS, OIDC_KEYS, REVOKED_KEYS, TEAMS};
-use hanse_runtime::clock::Clock as _;
+use hanse_base::clock::Clock as _;
 use hanse_state::objects::Page as Objects;
 use hanse_testkit::eventually;
 use http_body_util::Full;

@@ -5,7 +5,7 @@ use super::oidc_fixture::Browser;
 use super::oidc_hostile::{Issuer, begin_login, claims, start_with_hostile_issuer, valid_header};
 use crate::fixture::{API, Client, Fixture, TestResponse, soon};
 use hanse_api::kinds::{ACCESS_KEYS, LOGIN_SESSIONS};
-use hanse_runtime::clock::SystemClock;
+use hanse_base::clock::SystemClock;
 use hanse_state::objects::Page;
 use hanse_testkit::eventually;
 use serde_json::{Value, json};

@@ -3,8 +3,8 @@
 use crate::fixture::{API, Client, Fixture, TestResponse};
 use futures::future::join_all;
 use hanse_api::kinds::{TEAMS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_base::clock::SystemClock;
 use hanse_gateway::access_key;
-use hanse_runtime::clock::SystemClock;
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 

@@ -4,10 +4,10 @@ use crate::fixture::{API, DEMO, Fixture};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::kinds::ACCESS_KEYS;
+use hanse_base::rng::SeededRng;
+use hanse_crypto::pki::sha256_hex;
+use hanse_crypto::seal::Sealer;
 use hanse_gateway::access_key;
-use hanse_runtime::pki::sha256_hex;
-use hanse_runtime::rng::SeededRng;
-use hanse_runtime::seal::Sealer;
 use hanse_testkit::eventually;
 use serde_json::{Value, json};
 

@@ -3,9 +3,9 @@
 
 use super::oidc_fixture::{authority, settings};
 use crate::fixture::{API, Client, Fixture};
+use hanse_base::rng::SystemRng;
+use hanse_crypto::seal::Sealer;
 use hanse_gateway::{LoginLimits, Oidc, OidcFiles, Rate, access_key};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::seal::Sealer;
 use hanse_testkit::eventually;
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 
 use crate::fixture::{Client, Fixture, TestResponse};
 use anyhow::ensure;
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::pki::LeafSpec;
+use hanse_base::clock::SystemClock;
+use hanse_crypto::pki::LeafSpec;
 use hanse_testkit::{eventually, lease_port, tool};
 use hanse_tunnel::testing::TestPki;
 use serde_json::{Value, json};

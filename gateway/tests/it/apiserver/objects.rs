@@ -535,7 +535,7 @@ async fn enrolment_tokens_are_shown_once_and_stored_hashed() {
     assert_eq!(stored["spec"]["cluster"], "eu");
     assert_eq!(
         stored["spec"]["secretSha256"],
-        hanse_runtime::pki::sha256_hex(secret.as_bytes())
+        hanse_crypto::pki::sha256_hex(secret.as_bytes())
     );
     assert!(!stored.to_string().contains(secret));
     admin

@@ -3,7 +3,7 @@
 use super::schema_checks::{RESERVED_KEY, make_bob_an_editor, nested};
 use crate::fixture::{API, Fixture};
 use hanse_api::kinds::{ACCESS_KEYS, ANNOTATION_UNDECODABLE, PROJECTS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Watches of the management API.
 
 use crate::fixture::{Fixture, soon};
-use hanse_runtime::shutdown::Phase;
+use hanse_base::shutdown::Phase;
 use hanse_testkit::eventually;
 use serde_json::json;
 

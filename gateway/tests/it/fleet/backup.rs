@@ -64,7 +64,7 @@ async fn only_administrators_get_a_backup() {
             &ACCESS_KEYS,
             "",
             narrow,
-            json!({ "user": "admin", "secretSha256": hanse_runtime::pki::sha256_hex(b"narrow-secret"),
+            json!({ "user": "admin", "secretSha256": hanse_crypto::pki::sha256_hex(b"narrow-secret"),
                 "binding": { "ownerUid": "uid-admin", "scopeUids": { "projects/default": "uid-default" } },
                 "scope": { "projects": [{ "project": "default" }] } }),
         )

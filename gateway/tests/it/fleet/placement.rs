@@ -7,11 +7,11 @@ use hanse_api::fleet::Server;
 use hanse_api::kinds::{
     CLUSTERS, KindName, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
+use hanse_base::clock::{Clock as _, SystemClock};
 use hanse_gateway::{ClusterStatus, GatewayDeps, MembershipError};
-use hanse_runtime::clock::{Clock as _, SystemClock};
-use hanse_runtime::metrics;
 use hanse_state::objects::{ObjectKey, Objects, Op};
 use hanse_state::{Access, StoreError, pb};
+use hanse_telemetry::metrics;
 use hanse_testkit::eventually;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};

@@ -3,11 +3,11 @@
 use crate::fixture::{Fixture, plain};
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::testing::PauseFreeClock;
-use hanse_runtime::metrics::{Registry, encode};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::BoxError;
+use hanse_base::clock::testing::PauseFreeClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
+use hanse_telemetry::metrics::{Registry, encode};
 use hanse_testkit::eventually;
 use hanse_tunnel::testing::TestPki;
 use hanse_tunnel::{

@@ -3,8 +3,8 @@
 use crate::fixture::{DEMO, Fixture, plain, soon};
 use bytes::Bytes;
 use hanse_api::kinds::{PROJECTS, TENANT_STORES};
+use hanse_base::shutdown::Phase;
 use hanse_gateway::Limits;
-use hanse_runtime::shutdown::Phase;
 use hanse_tunnel::{TunnelError, refuse};
 use http::Response;
 use http_body::Frame;

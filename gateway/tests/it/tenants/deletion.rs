@@ -6,10 +6,10 @@ use hanse_api::kinds::{
 };
 use hanse_api::tenants::deletion::retention::record;
 use hanse_api::tenants::{DeletedVirtualClusterSpec, VirtualClusterInstance};
+use hanse_base::clock::{Clock as _, SystemClock};
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
 use hanse_gateway::access_key;
-use hanse_runtime::clock::{Clock as _, SystemClock};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::memory::MemoryEngine;
 use hanse_state::engine::{LogWriter, WriterOptions};
 use hanse_state::objects::{ObjectKey, Op};

@@ -4,10 +4,10 @@ use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, TestResponse, plain, s
 use crate::proxy::streams::streaming_response;
 use bytes::Bytes;
 use hanse_api::kinds::{ACCESS_KEYS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_crypto::pki::{LeafSpec, load_certs, load_key};
 use hanse_gateway::{Gateway, GatewayDeps, access_key, tls_config};
-use hanse_runtime::metrics::{self, Registry};
-use hanse_runtime::pki::{LeafSpec, load_certs, load_key};
 use hanse_state::objects::{ObjectKey, Op};
+use hanse_telemetry::metrics::{self, Registry};
 use hanse_testkit::eventually;
 use hanse_tunnel::testing::TestPki;
 use http_body_util::{BodyExt as _, Full};

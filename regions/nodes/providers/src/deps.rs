@@ -2,9 +2,9 @@
 
 use crate::provider::Records;
 use crate::tofu::Tofu;
+use hanse_base::clock::SharedClock;
+use hanse_base::rng::SharedRng;
 use hanse_k8s::ClusterApi;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::rng::SharedRng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

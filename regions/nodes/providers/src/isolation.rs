@@ -2,8 +2,8 @@
 //!
 //! It is not part of the NodeProvider, because the author of that object must not be able to widen the sandbox.
 
-use hanse_runtime::config::ConfigErrors;
-use hanse_runtime::sandbox::JobAccess;
+use hanse_base::config::ConfigErrors;
+use hanse_os::sandbox::JobAccess;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

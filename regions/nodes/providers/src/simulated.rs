@@ -4,8 +4,8 @@ use crate::provider::{ConnectionTest, Machine, MachineRequest, NodeProvider, Ope
 use crate::records;
 use async_trait::async_trait;
 use hanse_api::nodes::provider::SimulatedProvider;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::fault_injection::{Bug, planted};
+use hanse_base::clock::SharedClock;
+use hanse_base::fault_injection::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 
 use crate::isolation::{IsolationConfig, exposure};
 use crate::provider::{Operation, ProviderError};
-use hanse_runtime::metrics::{self, GaugeGuard, IntCounterVec, IntGauge, Registry};
-use hanse_runtime::sandbox::{JobAccess, JobSandbox};
+use hanse_os::sandbox::{JobAccess, JobSandbox};
+use hanse_telemetry::metrics::{self, GaugeGuard, IntCounterVec, IntGauge, Registry};
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
 use std::io;

@@ -4,8 +4,8 @@ use super::*;
 use crate::guard::tests::{Fleet, provider};
 use crate::pools::Pools;
 use hanse_api::kinds::*;
+use hanse_base::clock::testing::ManualClock;
 use hanse_controller::{Cache, Delta, Scope};
-use hanse_runtime::clock::testing::ManualClock;
 use hanse_state::objects::Page;
 use serde_json::{Value, json};
 

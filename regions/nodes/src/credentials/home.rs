@@ -4,7 +4,7 @@ use super::CredentialError;
 use super::enrolment::{Records, delegation};
 use hanse_api::fleet::delegation::{Delegation, HEARTBEATS_TO_CATCH_UP, RegistryHeartbeat, is_reconciled_by};
 use hanse_api::name::check_subdomain;
-use hanse_runtime::clock::Clock;
+use hanse_base::clock::Clock;
 use hanse_state::Registries;
 use hanse_state::objects::Objects;
 use std::collections::{BTreeMap, BTreeSet};

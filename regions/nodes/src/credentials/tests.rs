@@ -6,10 +6,10 @@ use hanse_api::kinds::{
     NODE_CLAIMS, NODE_PROFILES, REGISTRY_HEARTBEATS, SERVERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::nodes::credential::TOKEN_REUSED;
-use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::pki::{Ca, csr_key_sha256, generate_csr, load_certs};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::clock::{Clock, SystemClock};
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
+use hanse_crypto::pki::{Ca, csr_key_sha256, generate_csr, load_certs};
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::objects::ObjectKey;
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps, Registries};

@@ -8,9 +8,9 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use hanse_api::access::Principal;
 use hanse_api::nodes::capacity::GpuSamples;
+use hanse_base::clock::SharedClock;
 use hanse_controller::SharedCache;
 use hanse_k8s::{ClusterApi, Recipient};
-use hanse_runtime::clock::SharedClock;
 use hanse_tunnel::Target;
 use parking_lot::Mutex;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use hanse_api::fleet::TenantStore;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::deprecated_apis::{DeprecatedApis, MinorUpgrade, RECORD_KEY, RemovedApis};
+use hanse_base::BoxError;
+use hanse_base::clock::timeout;
 use hanse_k8s::ApiClient;
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::timeout;
 use hanse_state::{Access, pb};
 
 use super::{Inspector, recipient};

@@ -10,9 +10,9 @@ use hanse_api::kinds::{
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::quantity::Quantity;
+use hanse_base::clock::testing::PauseFreeClock;
 use hanse_ledger::allowances::{Allowances, fence_grants};
 use hanse_ledger::{Class, Needs, Scope};
-use hanse_runtime::clock::testing::PauseFreeClock;
 use hanse_state::GroupId;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use hanse_testkit::eventually;

@@ -7,7 +7,7 @@ use hanse_api::access::quota::host::HostUsage;
 use hanse_api::kinds::SPACE_INSTANCES;
 use hanse_api::quantity::Quantity;
 use hanse_api::tenants::InstanceKind::{self, Space, Tenant};
-use hanse_runtime::clock::testing::PauseFreeClock;
+use hanse_base::clock::testing::PauseFreeClock;
 use hanse_state::objects::{ObjectKey, Op};
 use hanse_state::{Access, Store};
 use serde_json::json;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hanse_api::fleet::{HostChange, HostChangeReason};
 use hanse_controller::SharedCache;
-use hanse_runtime::metrics::{self, IntCounterVec, MetricFamily, Registry};
+use hanse_telemetry::metrics::{self, IntCounterVec, MetricFamily, Registry};
 
 use crate::cache::ManagementCache;
 use crate::placement::index::{FAILBACK_BLOCKED, refusal, starting_since};

@@ -8,7 +8,7 @@ use hanse_api::tenants::encryption::{
 };
 use hanse_controller::secret_cipher::{KEY_COPY_PREFIX, SECRETS_PREFIX, SecretCipher, key_copies};
 use hanse_controller::{StepCtx, StepError, StepOutcome, tenant_pki};
-use hanse_runtime::seal::Sealer;
+use hanse_crypto::seal::Sealer;
 use hanse_state::objects::Op;
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::sealed::replacement;

@@ -3,9 +3,9 @@ use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::tenant_ref;
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::encryption::EncryptionKeys;
+use hanse_base::rng::SystemRng;
 use hanse_controller::secret_cipher::{KEY_COPY_PREFIX, SecretCipher};
 use hanse_controller::tenant_pki;
-use hanse_runtime::rng::SystemRng;
 use hanse_state::sealed::replacement;
 use hanse_state::{Access, pb};
 
@@ -119,7 +119,7 @@ async fn expiry_of_a_ca_is_exported() {
     let mut fixture = crate::testing::Fixture::new();
     fixture.tenant(&sim.vci("demo").await.unwrap());
     fixture.put(TENANT_STORES, &tenant_ref("demo"), &store);
-    let text = hanse_runtime::metrics::encode(&crate::metrics::fleet_families(&fixture.cache));
+    let text = hanse_telemetry::metrics::encode(&crate::metrics::fleet_families(&fixture.cache));
     let seconds = expires.as_millis() / 1000;
     let line = format!(r#"hanse_tenant_ca_expiry_timestamp_seconds{{project="default",tenant="demo"}} {seconds}"#);
     assert!(text.contains(&line), "{text}");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hanse_api::tenants::rollout::RolloutPhase;
 use hanse_controller::SharedCache;
-use hanse_runtime::metrics::{self, MetricFamily, Registry};
+use hanse_telemetry::metrics::{self, MetricFamily, Registry};
 
 use crate::cache::ManagementCache;
 

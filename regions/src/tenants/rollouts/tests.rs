@@ -271,7 +271,7 @@ async fn failing_objects_pause_the_rollout_until_it_is_resumed() {
         "{event}"
     );
     let families = sim.nodes["eu-1"].regions.cache().read(super::metrics::families);
-    let metrics = hanse_runtime::metrics::encode(&families);
+    let metrics = hanse_telemetry::metrics::encode(&families);
     assert!(metrics.contains("{state=\"failed\",template=\"small\"} 1"), "{metrics}");
 
     edit_template(&sim, |template| template["status"]["requestedResume"] = 1.into()).await;

@@ -7,7 +7,7 @@ use hanse_api::tenants::home::apply_commands;
 use hanse_api::tenants::sleep::annotations::{FORCE, SLEEP_AFTER, SLEEP_SCHEDULE, WAKEUP_SCHEDULE};
 use hanse_api::tenants::sleep::{AUTO_SLEEP_BLOCKED, Client, SleepTransition, SleepType, WakeCause};
 use hanse_api::tenants::{Phase, VirtualClusterInstance};
-use hanse_runtime::clock::Clock as _;
+use hanse_base::clock::Clock as _;
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@
 use crate::keys::keyring::Keyring;
 use age::pq::{Identity, Recipient};
 use data_encoding::BASE64;
-use hanse_runtime::BoxError;
+use hanse_base::BoxError;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use zeroize::Zeroizing;

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
     use hanse_api::Timestamp;
     use hanse_api::fleet::keyring::ServerKeyStatus;
-    use hanse_runtime::rng::SeededRng;
+    use hanse_base::rng::SeededRng;
 
     #[test]
     fn force_skips_agents_and_nodes_but_never_servers() {

@@ -68,7 +68,7 @@ pub(crate) fn local_member(config: &ServerConfig) -> LocalMember<'_> {
 mod tests {
     use super::*;
     use crate::membership::recovery::tests::{simulate_rejoin, with_data};
-    use hanse_runtime::config::parse_text;
+    use hanse_base::config::parse_text;
     use std::path::Path;
 
     fn config(dir: &Path) -> ServerConfig {

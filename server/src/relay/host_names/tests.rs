@@ -1,6 +1,6 @@
 use super::*;
 use futures::FutureExt as _;
-use hanse_runtime::clock::testing::ManualClock;
+use hanse_base::clock::testing::ManualClock;
 use hanse_testkit::eventually;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, DuplexStream, duplex};

@@ -16,18 +16,18 @@ use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::credential::SUSPENDED;
 use hanse_api::nodes::join::{NodeBootstrap, cluster_dns};
 use hanse_api::status::{ApiResult, Reason};
+use hanse_base::BoxError;
+use hanse_base::clock::SharedClock;
+use hanse_base::supervisor::{Supervisor, TaskKind, error_chain};
+use hanse_crypto::pki::Ca;
+use hanse_crypto::seal::{SealError, Sealer};
 use hanse_gateway::Authorizer;
 use hanse_nodes::credentials::{self, CredentialError, Home};
 use hanse_regions::{Regions, tenant_pki};
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::metrics::{self, GaugeGuard, IntCounterVec, IntGaugeVec, Registry};
-use hanse_runtime::pki::Ca;
-use hanse_runtime::seal::{SealError, Sealer};
-use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
 use hanse_shares::{Capacity, Eviction, Holder, Meter, Pools};
 use hanse_state::Registries;
 use hanse_state::objects::{ObjectError, ObjectEvent, Objects};
+use hanse_telemetry::metrics::{self, GaugeGuard, IntCounterVec, IntGaugeVec, Registry};
 use hanse_tunnel::{
     DialError, DialFor, DialHead, EnrolledNode, EnrolmentToken, Hub, NodeEnrolments, NodeEvents, NodeGrant,
     NodeRejection, TunnelIo, Upstream,

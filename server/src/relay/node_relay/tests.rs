@@ -3,11 +3,11 @@
 use super::*;
 use bytes::Bytes;
 use hanse_api::status::Status;
+use hanse_base::BoxError;
+use hanse_base::clock::testing::PauseFreeClock;
+use hanse_base::rng::SystemRng;
+use hanse_crypto::pki::{generate_key_pair, sha256_hex};
 use hanse_nodes::credentials::{Issuer, MANUAL_TOKEN_LIFETIME};
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::testing::PauseFreeClock;
-use hanse_runtime::pki::{generate_key_pair, sha256_hex};
-use hanse_runtime::rng::SystemRng;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::objects::{ObjectKey, Op};
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps};

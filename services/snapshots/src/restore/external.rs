@@ -5,7 +5,7 @@
 //! drivers derive the name of a disk or a load balancer from it and adopt an existing one.
 
 use hanse_api::tenants::protobuf::{METADATA, RawMessage, SPEC, STATUS, edit_object, encode};
-use hanse_runtime::rng::Rng;
+use hanse_base::rng::Rng;
 use hanse_state::pb::KeyValue;
 
 /// Prefixes of the objects that stand for an external resource.
@@ -78,7 +78,7 @@ fn reset(object: &RawMessage<'_>, spec_fields: &[u32], rng: &dyn Rng) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::rng::SeededRng;
+    use hanse_base::rng::SeededRng;
 
     #[test]
     fn clone_gets_classes_but_neither_resources_nor_undecodable_requests() {

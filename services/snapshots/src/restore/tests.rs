@@ -8,8 +8,8 @@ use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::services::restore::RestorePhase;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{ObjectRef, StepCtx};
-use hanse_runtime::metrics::Registry;
 use hanse_state::objects::Op;
+use hanse_telemetry::metrics::Registry;
 use serde_json::json;
 
 fn restores_without_storage(ctx: &StepCtx) -> Restores {

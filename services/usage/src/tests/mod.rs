@@ -10,12 +10,12 @@ use crate::storage::put;
 use crate::{ReportQuery, UsageController, UsageMetrics, Visibility, report};
 use hanse_api::kinds::{KindName, PROJECTS, REGION_LEASES};
 use hanse_api::services::cost::{CostGrouping, CostReport, MeteredResource, Usage};
+use hanse_base::clock::testing::ManualClock;
+use hanse_base::clock::{Clock, SystemClock};
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
 use hanse_controller::{Fence, Reconciler, Scope, StepCtx};
-use hanse_runtime::clock::testing::ManualClock;
-use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::seal::Sealer;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_crypto::seal::Sealer;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::objects::{ObjectKey, Objects, Op};
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps, Store};
@@ -144,7 +144,7 @@ impl World {
 async fn tenants_of_an_unreachable_group_give_up_their_turn_unread() {
     let world = World::new().await;
     let key = hanse_controller::ObjectRef::new("p-lab", "dev");
-    let failures = hanse_runtime::metrics::counter("failures", "Failures.");
+    let failures = hanse_telemetry::metrics::counter("failures", "Failures.");
     for (group, is_read) in [(1, true), (9, false)] {
         let due = vec![(&key, "dev", hanse_quota::PodRequests::default()); 2];
         let sampled = crate::sampler::sample_group(&world.ctx, Some(group), due, &failures).await;

@@ -5,7 +5,7 @@ use super::metrics;
 use crate::rpc::{STORAGE_VERSION, Service, Services, VERSION, probe_request};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use hanse_state::pb::{self, AlarmType};
 use hanse_state::store::{Access, Role};
 use http::{HeaderValue, Method, StatusCode, header};
@@ -20,7 +20,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(7);
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
-const METRICS: HeaderValue = HeaderValue::from_static(hanse_runtime::metrics::CONTENT_TYPE);
+const METRICS: HeaderValue = HeaderValue::from_static(hanse_telemetry::metrics::CONTENT_TYPE);
 
 type Response = http::Response<Body>;
 

@@ -4,8 +4,8 @@
 //! [`Store::metric_families`]: hanse_state::Store::metric_families
 
 use crate::rpc::{Service, VERSION};
-use hanse_runtime::metrics::{MetricFamily, encode, gauge_value, process_families, with_label};
 use hanse_state::store::{Access, Role, SpaceUsage, StoreStatus};
+use hanse_telemetry::metrics::{MetricFamily, encode, gauge_value, process_families, with_label};
 
 /// Renders the metrics of this member and of the client's key space in the Prometheus text format.
 pub(super) fn render(service: &Service, access: &Access) -> String {

@@ -3,8 +3,8 @@
 use super::AccessPolicy;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::revocation::{RevocationCheck, RevocationList};
+use hanse_base::clock::{SharedClock, timeout};
+use hanse_crypto::revocation::{RevocationCheck, RevocationList};
 use hanse_state::store::Access;
 use rustls::pki_types::CertificateDer;
 use std::io;

@@ -3,7 +3,7 @@
 //! reads it.
 
 use bytes::Bytes;
-use hanse_runtime::clock::SharedClock;
+use hanse_base::clock::SharedClock;
 use hanse_state::error::StoreError;
 use hanse_state::mvcc::pending_responses::{CHUNK_SIZE, Evicted, PendingResponses, ResponseHandle};
 use http_body::{Body as HttpBody, Frame};
@@ -157,7 +157,7 @@ impl HttpBody for ChunkedBody {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_runtime::clock::testing::ManualClock;
+    use hanse_base::clock::testing::ManualClock;
     use http_body_util::{BodyExt, Full};
 
     fn chunked_body(bytes: usize) -> (ChunkedBody, Arc<PendingResponses>) {

@@ -1,7 +1,7 @@
 //! Enforces the `grpc-timeout` header ("Requests" in the gRPC over HTTP/2 specification), so that work stops even if
 //! the client disappears without resetting the stream.
 
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_base::clock::{SharedClock, timeout};
 use http::HeaderMap;
 use std::time::Duration;
 use tonic::Status;

@@ -25,7 +25,7 @@ pub use services::Services;
 
 use crate::admin::ClusterAdmin;
 use bytes::Bytes;
-use hanse_runtime::clock::{SharedClock, SystemClock};
+use hanse_base::clock::{SharedClock, SystemClock};
 use hanse_state::store::{Access, Store};
 use hanse_state::{StoreError, pb};
 use std::path::PathBuf;

@@ -9,7 +9,7 @@
 //! compacts only every five minutes.
 
 use super::{Service, to_status};
-use hanse_runtime::fault_injection::{Bug, planted};
+use hanse_base::fault_injection::{Bug, planted};
 use hanse_state::error::StoreError;
 use hanse_state::mvcc::limits::MAX_HISTORY_FACTOR;
 use hanse_state::pb::AlarmType;

@@ -524,7 +524,7 @@ async fn snapshot_ends_with_its_checksum() {
     let (data, sum) = all.split_at(all.len() - 32);
     assert!(messages > 3 && data.len() > 1_000_000 && data.len() % 512 == 0);
     let hex: String = sum.iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(hex, hanse_runtime::pki::sha256_hex(data));
+    assert_eq!(hex, hanse_crypto::pki::sha256_hex(data));
     assert_eq!(server.fixture.store.revision(), 501);
     server.fixture.stop().await;
 }

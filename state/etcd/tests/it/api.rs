@@ -2,8 +2,8 @@
 
 use crate::support::Fixture;
 use bytes::Bytes;
-use hanse_runtime::clock::testing::ManualClock;
-use hanse_runtime::clock::{SystemClock, timeout};
+use hanse_base::clock::testing::ManualClock;
+use hanse_base::clock::{SystemClock, timeout};
 use hanse_state::Access;
 use hanse_state::pb::lock::LockRequest;
 use hanse_state::pb::{

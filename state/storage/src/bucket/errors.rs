@@ -1,7 +1,7 @@
 //! Converts the errors of `object_store`, whose messages can contain signed URLs and whole responses.
 
 use crate::error::StorageError;
-use hanse_runtime::http_client::TransportError;
+use hanse_net::http_client::TransportError;
 use http::StatusCode;
 use object_store::RetryError;
 use std::error::Error;

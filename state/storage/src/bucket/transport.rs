@@ -1,7 +1,7 @@
 //! Sends every request of `object_store`, including those for tokens, through Hanse's HTTP client.
 
 use async_trait::async_trait;
-use hanse_runtime::http_client::{Body, Client, FailureStage, Limits};
+use hanse_net::http_client::{Body, Client, FailureStage, Limits};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,

@@ -2,9 +2,9 @@
 
 pub(crate) mod commands;
 
-use hanse_runtime::clock::testing::PauseFreeClock;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::clock::testing::PauseFreeClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, GroupId, LocalStore, LocalStoreDeps, Store};

@@ -7,7 +7,7 @@ use crate::frame::STATE_MAX;
 use crate::hub::Inner;
 use crate::hub::replicas::Recipient;
 use crate::interface::TunnelIo;
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use prost::Message;
 use std::collections::BTreeSet;
 use std::convert::Infallible;

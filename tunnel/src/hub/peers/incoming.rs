@@ -13,9 +13,9 @@ use crate::hub::{Hub, PRIORITY_INTERACTIVE};
 use crate::interface::{NodeGrant, UpgradeOutcome, Upstream, refuse};
 use crate::quic::{Conn, QuicRecv, QuicSend};
 use crate::{relay, wire};
-use hanse_runtime::clock::timeout;
-use hanse_runtime::metrics::GaugeGuard;
-use hanse_runtime::supervisor::TaskKind;
+use hanse_base::clock::timeout;
+use hanse_base::supervisor::TaskKind;
+use hanse_telemetry::metrics::GaugeGuard;
 use std::convert::Infallible;
 
 /// Accepts streams until the connection fails.

@@ -5,7 +5,7 @@
 //! replica only if none of it was sent, or if it is a read without a response.
 
 use super::{ApiTarget, TargetError};
-use hanse_runtime::clock::timeout;
+use hanse_base::clock::timeout;
 use hanse_tunnel::{Body, empty_body};
 use http::{Method, Request, Response, StatusCode, Uri};
 use http_body::Body as _;

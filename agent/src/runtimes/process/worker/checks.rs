@@ -12,7 +12,7 @@ use crate::tenant::component_health::{self, Check};
 use crate::tenant::health;
 use crate::tenant::render::{RenderedTenant, TenantPorts};
 use hanse_api::fleet::intent::TenantIntent;
-use hanse_runtime::supervisor::error_chain;
+use hanse_base::supervisor::error_chain;
 use std::net::SocketAddr;
 use std::time::Duration;
 

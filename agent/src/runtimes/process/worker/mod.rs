@@ -23,9 +23,9 @@ use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::{KeyPair, TenantIntent};
-use hanse_runtime::backoff::Backoff;
-use hanse_runtime::renewal::MAX_CHECK_INTERVAL;
-use hanse_runtime::supervisor::{TaskKind, error_chain};
+use hanse_base::backoff::Backoff;
+use hanse_base::supervisor::{TaskKind, error_chain};
+use hanse_crypto::renewal::MAX_CHECK_INTERVAL;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -656,7 +656,7 @@ impl Worker {
     }
 
     /// Waits for the next reconciliation trigger. Returns false if the agent is shutting down.
-    async fn wait(&mut self, wake: Option<Duration>, shutdown: &hanse_runtime::shutdown::Shutdown) -> bool {
+    async fn wait(&mut self, wake: Option<Duration>, shutdown: &hanse_base::shutdown::Shutdown) -> bool {
         let now = self.host.clock.mono();
         // Wake up to release an expired startup permit, even if nothing else happens.
         let permit_expiry = self

@@ -11,7 +11,7 @@ use hanse_api::fleet::intent::{ApplyResult, TenantIntent, TenantReport, TenantSt
 use hanse_api::fleet::placement_status::STARTUP_QUEUE_MESSAGE;
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::tenants::version_catalog::DownloadState;
-use hanse_runtime::backoff::Backoff;
+use hanse_base::backoff::Backoff;
 
 /// Number of consecutive exits after which an API server that never became ready is reported as failed.
 const MAX_STARTUP_FAILURES: u32 = 5;

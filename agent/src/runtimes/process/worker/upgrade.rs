@@ -19,7 +19,7 @@ use crate::tenant::network::POD_PORT;
 use crate::tenant::render::{HostInfo, RenderedTenant, TenantPorts, render};
 use hanse_api::fleet::intent::{TenantIntent, UpgradeStage};
 use hanse_api::tenants::kubernetes_version::Version;
-use hanse_runtime::supervisor::error_chain;
+use hanse_base::supervisor::error_chain;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;

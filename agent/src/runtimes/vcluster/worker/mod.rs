@@ -30,7 +30,7 @@ use changes::Wanted;
 use futures::future::OptionFuture;
 use futures::stream::{BoxStream, StreamExt};
 use hanse_api::fleet::intent::{ApplyResult, BackingStore, HelmIntent, TenantIntent};
-use hanse_runtime::backoff::Backoff;
+use hanse_base::backoff::Backoff;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -189,7 +189,7 @@ impl<'a> Worker<'a> {
     }
 
     fn log(&self, error: &Error, previous: Option<&(Error, Duration)>) {
-        let error = hanse_runtime::supervisor::error_chain(error);
+        let error = hanse_base::supervisor::error_chain(error);
         if previous.is_none_or(|(previous, _)| !error.starts_with(&previous.to_string())) {
             tracing::warn!(tenant = self.tenant, error, "failed to reconcile a tenant");
         }

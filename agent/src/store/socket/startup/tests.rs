@@ -1,7 +1,7 @@
 use super::*;
 use crate::store::socket::status_headers;
 use hanse_api::Timestamp;
-use hanse_runtime::clock::testing::ManualClock;
+use hanse_base::clock::testing::ManualClock;
 use hanse_tunnel::Uplink;
 
 /// A store with the revisions of its leader and of the nearby replica. Zero makes a call fail.

@@ -19,7 +19,7 @@ use hanse_api::nodes::{Labels, ResourceList};
 use hanse_api::{Condition, Conditions};
 use hanse_autoscaler::scenario::{Scenario, map, node_type, pool};
 use hanse_autoscaler::{allocation, node_labels};
-use hanse_runtime::rng::SeededRng;
+use hanse_base::rng::SeededRng;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 

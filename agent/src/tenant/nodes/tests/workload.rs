@@ -3,7 +3,7 @@
 use crate::tenant::nodes::fixtures::with;
 use crate::tenant::nodes::shape::HOSTNAME;
 use hanse_api::nodes::labels::ZONE;
-use hanse_runtime::rng::{Rng, SeededRng};
+use hanse_base::rng::{Rng, SeededRng};
 use serde_json::{Value, json};
 
 pub(super) const ZONES: [&str; 3] = ["a", "b", "c"];

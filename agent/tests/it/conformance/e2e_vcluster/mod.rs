@@ -10,7 +10,7 @@ use crate::tenant_lifecycle::{Fixture, kill};
 use hanse_agent::config::{HelmConfig as Settings, PodConfig};
 use hanse_agent::{Agent, AgentConfig};
 use hanse_api::fleet::intent::{ControlPlaneConfig, HelmConfig, HelmIntent, TenantIntent};
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::supervisor::Supervisor;
 use hanse_testkit::Run as _;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use crate::conformance::{Harness, STEP_TIMEOUT, Suite, create_config_map};
 use hanse_agent::Agent;
 use hanse_api::fleet::intent::TenantState::{Failed, Ready, Starting};
 use hanse_api::fleet::intent::{ControlPlaneSize, TenantIntent};
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::supervisor::Supervisor;
 use hanse_testkit::{Run as _, eventually_within, local_node_dir, repo_path};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

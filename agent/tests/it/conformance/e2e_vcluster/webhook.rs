@@ -3,8 +3,8 @@
 use super::{NAME, apply};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
+use hanse_base::clock::{Clock, SystemClock};
+use hanse_crypto::pki::{Ca, LeafSpec, load_certs, load_key};
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;

@@ -12,7 +12,7 @@ use clap::Args;
 use hanse_api::access::Project;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
-use hanse_runtime::http_client::Trust;
+use hanse_net::http_client::Trust;
 use sso::LoginFlow;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};

@@ -16,8 +16,8 @@ use clap::Args;
 use hanse_api::access::LABEL_CLUSTER_ROLE;
 use hanse_api::apps::app_instance::LABEL_INSTANCE;
 use hanse_api::fleet::Cluster;
+use hanse_base::clock::timeout;
 use hanse_local::error::{Error, ErrorClass, Result};
-use hanse_runtime::clock::timeout;
 use std::time::Duration;
 
 /// Options of `cluster remove`.

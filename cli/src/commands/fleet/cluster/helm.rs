@@ -3,7 +3,7 @@
 use super::kubernetes::{Kubernetes, Release};
 use hanse_local::error::{Error, Result};
 use hanse_local::files;
-use hanse_runtime::process;
+use hanse_os::process;
 use serde_json::{Value, json};
 use std::ffi::{OsStr, OsString};
 use std::path::Path;

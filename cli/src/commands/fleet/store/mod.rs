@@ -8,13 +8,13 @@ use self::flags::{FLAGS, FlagKind, check_feature_gates, read_flags, usage_error}
 use crate::daemon::runtime;
 use crate::output::Output;
 use hanse_api::duration::parse_duration;
+use hanse_base::supervisor::error_chain;
 use hanse_local::error::{Error, Result};
-use hanse_runtime::supervisor::error_chain;
-use hanse_runtime::telemetry::{self, Format};
 use hanse_server::standalone::config::{
     Address, ClientListen, ClientTls, Compaction, PeerTls, StoreConfig, StorePeer, TlsFiles,
 };
 use hanse_server::standalone::{ETCD_VERSION, run_store};
+use hanse_telemetry::logging::{self, Format};
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
@@ -427,7 +427,7 @@ pub(crate) fn run(args: &[String], output: &Output) -> Result<()> {
     let values = FlagValues(read_flags(args, std::env::vars())?);
     let config = values.config()?;
     with_log_level(values.get("log-level"), args)?;
-    telemetry::init(Format::Json);
+    logging::init(Format::Json);
     let outcome = runtime()?.block_on(run_store(config));
     outcome.map_err(|e| Error::failed(error_chain(&e)))
 }

@@ -24,7 +24,7 @@ use hanse_local::generate;
 use hanse_local::installation::{Installation, InstallationLock};
 use hanse_local::layout::{Layout, Region};
 use hanse_local::service::{Role, Service, StartedService};
-use hanse_runtime::http_client::Trust;
+use hanse_net::http_client::Trust;
 use std::path::PathBuf;
 use std::time::Duration;
 

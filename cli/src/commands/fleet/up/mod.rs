@@ -16,7 +16,7 @@ use hanse_local::generate::{self, GenerateDeps};
 use hanse_local::installation::{Installation, InstallationLock};
 use hanse_local::layout::{Layout, Plan};
 use hanse_local::{allow_outbound, cleanup, exec_on_host, preflight, real_nodes};
-use hanse_runtime::address::Rule;
+use hanse_net::address::Rule;
 use launcher::{DEMO_TENANT, Launcher};
 
 /// Default regions of a new installation.
@@ -217,7 +217,7 @@ mod tests {
             layout.plan(),
             format!(
                 "format = {}\nregions = [\"a\", \"b\"]\naddress_block = 4\n",
-                hanse_runtime::format::VERSION
+                hanse_base::format::VERSION
             ),
         )
         .unwrap();

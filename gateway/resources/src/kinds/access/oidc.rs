@@ -11,7 +11,7 @@ use hanse_api::kinds::{OIDC_CLIENTS, OIDC_GRANTS, OIDC_KEYS};
 use hanse_api::meta::ObjectMeta;
 use hanse_api::status::Cause;
 use hanse_apiserver::kind::KindInfo;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use openidconnect::url::{Host, Url};
 use serde_json::{Value, json};
 

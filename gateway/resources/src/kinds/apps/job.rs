@@ -134,7 +134,7 @@ async fn content(context: &Context, instance: &AppInstance) -> Result<AppContent
     };
     let copy = Box::new(instance.clone());
     let customer = instance.namespace();
-    let rendered = hanse_runtime::cpu_shares::run(customer, Box::pin(async move { render(&copy, app.as_ref()) })).await;
+    let rendered = hanse_base::cpu_shares::run(customer, Box::pin(async move { render(&copy, app.as_ref()) })).await;
     let rendered = rendered.map_err(|error| AppResult::failure("DeployFailed", error.to_string()))?;
     let invalid = |error: TemplateError| AppResult {
         retryable: false,

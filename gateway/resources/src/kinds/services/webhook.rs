@@ -16,7 +16,7 @@ use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::kind::KindInfo;
 use hanse_apiserver::{errors, object};
-use hanse_runtime::http_client::{Trust, tls_config};
+use hanse_net::http_client::{Trust, tls_config};
 use hanse_state::objects::{Op, Page};
 use serde_json::json;
 

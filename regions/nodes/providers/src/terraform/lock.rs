@@ -9,7 +9,7 @@ use crate::deps::ProviderDeps;
 use crate::provider::{Operation, ProviderError, Records};
 use crate::records;
 use futures::future::BoxFuture;
-use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_base::clock::{SharedClock, timeout};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,9 +2,9 @@
 
 use crate::provider::ProviderError;
 use futures::future::BoxFuture;
-use hanse_runtime::clock::{Clock, timeout};
-use hanse_runtime::process::Group;
-use hanse_runtime::sandbox::{JobAccess, JobSandbox};
+use hanse_base::clock::{Clock, timeout};
+use hanse_os::process::Group;
+use hanse_os::sandbox::{JobAccess, JobSandbox};
 use std::io;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
@@ -110,7 +110,7 @@ fn process_error(error: io::Error) -> ProviderError {
 mod tests {
     use super::*;
     use futures::FutureExt as _;
-    use hanse_runtime::clock::testing::ManualClock;
+    use hanse_base::clock::testing::ManualClock;
     use tokio::sync::mpsc;
 
     impl LineSink for Vec<String> {

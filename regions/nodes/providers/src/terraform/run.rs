@@ -11,7 +11,7 @@ use crate::records;
 use crate::tofu::file_error;
 use hanse_api::nodes::provider::{GitSource, TerraformTemplate};
 use hanse_api::tenants::config::parse_duration;
-use hanse_runtime::sandbox::JobAccess;
+use hanse_os::sandbox::JobAccess;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;

@@ -2,11 +2,11 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use hanse_base::BoxError;
+use hanse_base::clock::SystemClock;
+use hanse_crypto::pki::{Ca, LeafSpec};
 use hanse_k8s::{ClusterApi, Recipient};
-use hanse_runtime::BoxError;
-use hanse_runtime::clock::SystemClock;
-use hanse_runtime::http_client::{Client, Limits, Trust};
-use hanse_runtime::pki::{Ca, LeafSpec};
+use hanse_net::http_client::{Client, Limits, Trust};
 use hanse_testkit::{eventually, lease_port, tool};
 use hanse_tunnel::{Body, full_body};
 use http::{Request, Response};

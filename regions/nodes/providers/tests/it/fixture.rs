@@ -3,14 +3,14 @@
 use futures::future::BoxFuture;
 use hanse_api::Timestamp;
 use hanse_api::nodes::provider::ProviderTest;
+use hanse_base::clock::{Clock, SystemClock};
+use hanse_base::rng::{Rng as _, SystemRng};
 use hanse_k8s::NoClusters;
 use hanse_providers::{
     ConnectionTest, IsolationConfig, Machine, MachineRequest, MemoryRecords, NodeProvider, Operation, OperationLog,
     ProviderAccess, ProviderDeps, ProviderError, Tofu, build,
 };
-use hanse_runtime::clock::{Clock, SystemClock};
-use hanse_runtime::metrics::Registry;
-use hanse_runtime::rng::{Rng as _, SystemRng};
+use hanse_telemetry::metrics::Registry;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

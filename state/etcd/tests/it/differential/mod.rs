@@ -5,9 +5,9 @@ mod sequences;
 
 use crate::support::Fixture;
 use crate::support::etcd::{Etcd, wait_until_ready};
-use hanse_runtime::clock::testing::PauseFreeClock;
-use hanse_runtime::clock::timeout;
-use hanse_runtime::rng::{Rng, SeededRng};
+use hanse_base::clock::testing::PauseFreeClock;
+use hanse_base::clock::timeout;
+use hanse_base::rng::{Rng, SeededRng};
 use hanse_state::Access;
 use hanse_state::pb::{self, compare, request_op::Request, response_op::Response};
 use hanse_state::pb::{

@@ -2,9 +2,9 @@
 
 pub(crate) mod etcd;
 
-use hanse_runtime::clock::testing::PauseFreeClock;
-use hanse_runtime::rng::SystemRng;
-use hanse_runtime::supervisor::Supervisor;
+use hanse_base::clock::testing::PauseFreeClock;
+use hanse_base::rng::SystemRng;
+use hanse_base::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
 use hanse_testkit::TIMEOUT;

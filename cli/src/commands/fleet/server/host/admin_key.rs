@@ -4,11 +4,11 @@
 //! full control. There is no default key or password.
 
 use crate::app::App;
+use hanse_base::config::load;
+use hanse_crypto::pki::sha256_hex;
 use hanse_local::error::{Error, Result};
 use hanse_local::files;
 use hanse_local::generate::ACCESS_KEY_PREFIX;
-use hanse_runtime::config::load;
-use hanse_runtime::pki::sha256_hex;
 use hanse_server::ServerConfig;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;

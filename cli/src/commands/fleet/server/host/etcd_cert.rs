@@ -5,10 +5,10 @@
 use crate::app::App;
 use clap::Args;
 use hanse_api::name::check_label;
+use hanse_base::config::load;
+use hanse_base::supervisor::error_chain;
 use hanse_local::error::{Error, Result};
 use hanse_local::files::{self, PRIVATE, PUBLIC};
-use hanse_runtime::config::load;
-use hanse_runtime::supervisor::error_chain;
 use hanse_server::{ServerConfig, admin_etcd};
 use std::path::PathBuf;
 

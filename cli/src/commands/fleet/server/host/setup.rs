@@ -3,11 +3,11 @@
 use crate::app::App;
 use clap::{Args, value_parser};
 use hanse_api::name::{check_label, check_subdomain};
+use hanse_base::config::{load, parse_text};
+use hanse_base::supervisor::error_chain;
+use hanse_crypto::pki;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
-use hanse_runtime::config::{load, parse_text};
-use hanse_runtime::pki;
-use hanse_runtime::supervisor::error_chain;
 use hanse_server::config::TlsConfig;
 use hanse_server::keys::public_certificate;
 use hanse_server::membership::join::{ServerAssignment, ServerDescription, build_config};

@@ -23,7 +23,7 @@ use hanse_auth::authn::derive::Purpose;
 use hanse_auth::authn::keys::new_id;
 use hanse_auth::authn::{Identity, RESET_KEY_TYPE, access_key, enrolment_token};
 use hanse_auth::authz::is_admin;
-use hanse_runtime::pki::sha256_hex;
+use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -2,10 +2,10 @@
 
 use crate::app::App;
 use hanse_api::Timestamp;
+use hanse_base::clock::timeout;
+use hanse_base::supervisor::error_chain;
+use hanse_crypto::pki::{load_certs, sha256_hex};
 use hanse_local::error::{Error, Result};
-use hanse_runtime::clock::timeout;
-use hanse_runtime::pki::{load_certs, sha256_hex};
-use hanse_runtime::supervisor::error_chain;
 use hanse_server::config::BootstrapCluster;
 use hanse_tunnel::EnrolmentToken;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret};
