@@ -25,7 +25,7 @@ use crate::runtimes::process::{ProcessRuntime, Releases};
 use crate::runtimes::vcluster::HelmRuntime;
 use crate::self_upgrade::SelfUpgrade;
 use crate::server_list::KnownServers;
-use crate::tenant::nodes::SampleRegistry;
+use crate::tenant::nodes::SampleSources;
 use crate::tenant::render::{CLUSTER_NETWORKS, HostInfo};
 use crate::tenant::{Host, StatusCache};
 use crate::tools::{KubeTools, ToolSearch};
@@ -611,8 +611,8 @@ async fn open_host(
             deps.rng.clone(),
         )),
         isolation,
-        real_nodes: egress::NodeRegistry::default(),
-        gpu_samples: SampleRegistry::default(),
+        real_nodes: egress::NodeDirectory::default(),
+        gpu_samples: SampleSources::default(),
         uplink,
         targets: Arc::new(Targets::default()),
         store_metrics: StoreServiceMetrics::new(registry),

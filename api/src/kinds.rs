@@ -1,4 +1,4 @@
-//! The kinds that `registry.rs` declares, and the names of annotations and finalizers.
+//! The kinds that `kind_table.rs` declares, and the names of annotations and finalizers.
 
 use hanse_meta::kinds::served;
 pub use hanse_meta::kinds::{
@@ -79,7 +79,7 @@ macro_rules! constants {
         }
     };
 }
-crate::registry::with_kinds!(constants);
+crate::kind_table::with_kinds!(constants);
 
 /// Access keys as they are served.
 pub const STORAGE_ACCESS_KEYS: KindName = KindName {

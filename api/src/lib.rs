@@ -14,7 +14,7 @@
 //!
 //! All areas share these modules:
 //!
-//! - `registry`: one declaration for each kind. [`kinds`] has the resulting names and properties.
+//! - `kind_table`: one declaration for each kind. [`kinds`] has the resulting names and properties.
 //! - [`json`], [`stored`]: strict decoding, so that all readers of an object see the same value.
 //! - [`requests`]: bodies of subresources and of resources that are not stored.
 //! - [`commands`]: the subresources that change only the status of their object.
@@ -34,12 +34,12 @@ pub mod compatibility;
 pub mod duration;
 pub mod event;
 pub mod fleet;
+mod kind_table;
 pub mod kinds;
 pub mod meta;
 pub mod nodes;
 pub mod ownership;
 pub mod quantity;
-mod registry;
 pub mod requests;
 pub mod schema;
 pub mod semver;

@@ -52,7 +52,7 @@ macro_rules! bind_types {
         }
     };
 }
-crate::registry::with_kinds!(bind_types);
+crate::kind_table::with_kinds!(bind_types);
 
 /// Returns true if users write the objects of `kind`, and it has a Rust type.
 pub fn is_user_written(kind: &KindName) -> bool {

@@ -52,8 +52,8 @@ pub enum Bug {
     EarlyReclaim,
     /// The owner of a tenant cluster changes while its region still admits pods for the previous one.
     OwnerChangeInRegion,
-    /// A grant can reach a region after the tenant cluster that it was meant for has left.
-    LateGrant,
+    /// An allotment can reach a region after the tenant cluster that it was meant for has left.
+    LateAllotment,
     /// A region carries out a sleep without checking again what it would lose.
     UncheckedSleep,
     /// A placement creates a key space before it has committed the choice of its store group.
@@ -80,7 +80,7 @@ impl Bug {
             Self::QuotaRace => "QuotaRace",
             Self::EarlyReclaim => "EarlyReclaim",
             Self::OwnerChangeInRegion => "OwnerChangeInRegion",
-            Self::LateGrant => "LateGrant",
+            Self::LateAllotment => "LateAllotment",
             Self::UncheckedSleep => "UncheckedSleep",
             Self::UncommittedPlacement => "UncommittedPlacement",
             Self::AbortNeedsTarget => "AbortNeedsTarget",

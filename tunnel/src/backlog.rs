@@ -11,7 +11,7 @@ use crate::error_code::Code;
 use crate::stream::{RecvHalf, StreamError};
 use bytes::Bytes;
 use hanse_base::clock::Clock;
-use hanse_shares::{Capacity, GrantId, Holder, Ledger, Meter};
+use hanse_shares::{Capacity, EntryId, Holder, Holdings, Meter};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -228,11 +228,11 @@ impl<R: RecvHalf> Streams<R> {
     }
 }
 
-/// A slow stream, and the grant for the data that it has in memory.
+/// A slow stream, and the entry for the data that it has in memory.
 struct SlowStream<R> {
     state: SharedState<R>,
     holder: Holder,
-    grant: GrantId,
+    entry: EntryId,
 }
 
 /// The backlogs of all connections of a hub or a dialer.
@@ -266,7 +266,7 @@ impl<R: RecvHalf> Backlogs<R> {
 
     fn relieve(&self) {
         let mut scratch = vec![0; CHUNK_BYTES];
-        let mut memory = Ledger::new(self.limits.bytes);
+        let mut memory = Holdings::new(self.limits.bytes);
         let crowded = self.find_crowded(&mut memory, &mut scratch);
         self.abort_excess(&mut memory);
 
@@ -277,7 +277,7 @@ impl<R: RecvHalf> Backlogs<R> {
             let bytes = state.bytes as u64;
             drop(state);
 
-            memory.release(stream.grant);
+            memory.release(stream.entry);
             memory.add(&stream.holder, bytes, stream.state);
             self.abort_excess(&mut memory);
         }
@@ -285,9 +285,9 @@ impl<R: RecvHalf> Backlogs<R> {
     }
 
     /// Adds all backlogs to `memory`, and returns the slow streams that cannot be left to flow control.
-    fn find_crowded(&self, memory: &mut Ledger<SharedState<R>>, scratch: &mut [u8]) -> Vec<SlowStream<R>> {
+    fn find_crowded(&self, memory: &mut Holdings<SharedState<R>>, scratch: &mut [u8]) -> Vec<SlowStream<R>> {
         let mut crowded = Vec::new();
-        let mut of_process = Ledger::new(self.limits.slow);
+        let mut of_process = Holdings::new(self.limits.slow);
 
         for connection in self.connections.alive() {
             let mut slow = Vec::new();
@@ -298,18 +298,18 @@ impl<R: RecvHalf> Backlogs<R> {
                     continue;
                 }
                 let holder = state.holder();
-                let grant = memory.add(&holder, state.bytes as u64, Arc::clone(&stream));
+                let entry = memory.add(&holder, state.bytes as u64, Arc::clone(&stream));
                 drop(state);
                 if is_slow {
                     slow.push(SlowStream {
                         state: stream,
                         holder,
-                        grant,
+                        entry,
                     });
                 }
             }
 
-            let mut of_connection = Ledger::new(Capacity::of(self.limits.slow_per_connection));
+            let mut of_connection = Holdings::new(Capacity::of(self.limits.slow_per_connection));
             for stream in slow {
                 of_connection.add(&stream.holder.clone(), 1, stream);
             }
@@ -323,7 +323,7 @@ impl<R: RecvHalf> Backlogs<R> {
         crowded.into_iter().map(|(_, stream)| stream).collect()
     }
 
-    fn abort_excess(&self, memory: &mut Ledger<SharedState<R>>) {
+    fn abort_excess(&self, memory: &mut Holdings<SharedState<R>>) {
         for (holder, stream) in memory.shed() {
             stream.lock().abort();
             self.meter.evictions.inc();

@@ -1,6 +1,6 @@
 //! The configuration of containerd. An image's own settings, such as a runtime for GPUs, are kept.
 
-use hanse_api::nodes::setup::{Containerd, Registry, RegistryHost};
+use hanse_api::nodes::setup::{Containerd, ImageRegistry, ImageServer};
 use toml::{Table, Value};
 
 /// Path of the configuration.
@@ -80,7 +80,7 @@ pub(crate) fn configure(config: &mut Table, settings: &Containerd) {
 }
 
 /// Returns the `hosts.toml` of a registry. containerd tries the hosts in the order of the file.
-pub(crate) fn hosts(registry: &Registry) -> String {
+pub(crate) fn hosts(registry: &ImageRegistry) -> String {
     let mut fallback = host_settings(&registry.fallback);
     if !registry.fallback.server.is_empty() {
         set(&mut fallback, &[], "server", registry.fallback.server.as_str());
@@ -95,7 +95,7 @@ pub(crate) fn hosts(registry: &Registry) -> String {
     text
 }
 
-fn host_settings(host: &RegistryHost) -> Table {
+fn host_settings(host: &ImageServer) -> Table {
     let mut table = Table::new();
     set(&mut table, &[], "capabilities", vec!["pull", "resolve"]);
     for (key, list) in [("capabilities", &host.capabilities), ("ca", &host.ca_cert)] {

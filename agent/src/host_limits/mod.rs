@@ -4,7 +4,7 @@
 //!
 //! - `meter`: the samples of what pods request, for bills.
 //! - `policy`: the admission policies, which all namespaces share.
-//! - `quota`: the ResourceQuotas for what the servers have granted to one namespace.
+//! - `quota`: the ResourceQuotas for what the servers have allotted to one namespace.
 //! - `storage`: the number and the size of the objects of each resource.
 
 mod meter;
@@ -18,7 +18,7 @@ use crate::host_namespace::{Owner, OwnerKind};
 use crate::storage_meter::{Pause, StorageMeter, WRITES_PAUSED};
 use crate::tenant::Host;
 use futures::future::OptionFuture;
-use hanse_api::access::quota::host::{GRANT_PATH, Grant, HostUsage, MAX_CALL_BYTES};
+use hanse_api::access::quota::host::{ALLOTMENT_PATH, Allotment, HostUsage, MAX_CALL_BYTES};
 use hanse_api::access::quota::{Amounts, add, amount, growth};
 use hanse_api::quantity::Quantity;
 use hanse_base::backoff::Backoff;
@@ -48,13 +48,13 @@ const MAX_CHECKS: u32 = 30;
 /// Bounds of the interval between passes, which grows while nothing changes.
 const RESYNC_MIN: Duration = Duration::from_secs(1);
 const RESYNC_MAX: Duration = Duration::from_secs(30);
-/// Maximum interval while a namespace uses more than it is granted, because its project waits for the difference.
+/// Maximum interval while a namespace uses more than it is allotted, because its project waits for the difference.
 const EXCESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for which the cluster-wide objects are not checked again.
 const POLICY_TTL: Duration = Duration::from_secs(15);
 /// Interval at which the storage of a namespace is checked. A check sends no request unless the result changes.
 const WRITE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time within which a server must send a grant.
+/// Time within which a server must send an allotment.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason why the limits of a namespace are not in force. Each is retried.
@@ -65,7 +65,7 @@ pub(crate) enum LimitsError {
     #[error("the connected cluster does not enforce the {0} yet; if this lasts, check its control plane")]
     Pending(String),
     #[error("the agent cannot get its quota: {0}; if this lasts, run `hanse status`")]
-    Grant(String),
+    Allotment(String),
     #[error(
         "admission policies need Kubernetes 1.30; upgrade the cluster, or the agent chart with admissionPolicy=false"
     )]
@@ -88,10 +88,10 @@ pub(crate) struct Desired {
     pub(crate) sleeping: bool,
 }
 
-/// The latest grant that the cluster has enforced, and what its ResourceQuotas had counted then.
+/// The latest allotment that the cluster has enforced, and what its ResourceQuotas had counted then.
 #[derive(Clone, Default, PartialEq)]
 struct Enforced {
-    grant: Grant,
+    allotment: Allotment,
     used: Amounts,
 }
 
@@ -99,7 +99,7 @@ struct Enforced {
 pub(crate) struct NamespaceLimits<'a> {
     host: &'a Host,
     owner: Owner<'a>,
-    /// Locked during a pass, so that grants are applied in order.
+    /// Locked during a pass, so that allots are applied in order.
     enforced: Mutex<Option<Enforced>>,
     ensured: Notify,
 }
@@ -132,7 +132,7 @@ impl<'a> NamespaceLimits<'a> {
         policy::probe(&self.api().await, self.owner.cluster, &path(desired)).await
     }
 
-    /// Follows the grants, reports the usage and repairs the limits, whenever `select` finds a namespace in the intent.
+    /// Follows the allotments, reports the usage and repairs the limits, whenever `select` finds a namespace in the intent.
     pub(crate) async fn maintain<T>(
         &self,
         intent: watch::Receiver<T>,
@@ -255,9 +255,9 @@ impl<'a> NamespaceLimits<'a> {
             if after != before {
                 backoff.reset();
             }
-            let Enforced { grant, used } = after.unwrap_or_default();
+            let Enforced { allotment, used } = after.unwrap_or_default();
             let mut delay = backoff.next(&*self.host.rng);
-            if !growth(&grant.limits, &quota::usage(&grant.limits, &used)).is_empty() {
+            if !growth(&allotment.limits, &quota::usage(&allotment.limits, &used)).is_empty() {
                 delay = delay.min(EXCESS_INTERVAL);
             }
             clock.sleep(PAUSE).await;
@@ -270,7 +270,7 @@ impl<'a> NamespaceLimits<'a> {
         }
     }
 
-    /// Applies the limits if the owner has its namespace. Returns the response that ends when the grant may change.
+    /// Applies the limits if the owner has its namespace. Returns the response that ends when the allotment may change.
     async fn pass(&self, desired: &Desired) -> Result<Option<Lines<Body>>, LimitsError> {
         let api = self.api().await;
         let mut enforced = self.enforced.lock().await;
@@ -286,26 +286,29 @@ impl<'a> NamespaceLimits<'a> {
             let start = || self.start_storage_meter(&api);
             self.host.storage_meter.get_or_try_init(start).await?;
         }
-        let mut grant = Grant::default();
+        let mut allotment = Allotment::default();
         let mut response = None;
         if desired.has_quota {
             // This also repairs the quotas while no server is reachable.
             if let Some(enforced) = enforced.as_mut() {
-                enforced.used = self.enforce(&api, &namespace, &enforced.grant, &reserved).await?;
+                enforced.used = self.enforce(&api, &namespace, &enforced.allotment, &reserved).await?;
             }
             let usage = self.usage(desired, enforced.as_ref());
             let called = timeout(&*self.host.clock, CALL_TIMEOUT, self.call(desired, usage)).await;
             let called = called.unwrap_or_else(|_elapsed| Err("the call timed out".to_owned()));
-            let (granted, lines) = called.map_err(LimitsError::Grant)?;
-            (grant, response) = (granted, Some(lines));
-            if enforced.as_ref().is_some_and(|enforced| enforced.grant == grant) {
+            let (allotted, lines) = called.map_err(LimitsError::Allotment)?;
+            (allotment, response) = (allotted, Some(lines));
+            if enforced
+                .as_ref()
+                .is_some_and(|enforced| enforced.allotment == allotment)
+            {
                 return Ok(response);
             }
         }
-        // If this is interrupted, it is not known which grant is in force.
+        // If this is interrupted, it is not known which allotment is in force.
         *enforced = None;
-        let used = self.enforce(&api, &namespace, &grant, &reserved).await?;
-        *enforced = Some(Enforced { grant, used });
+        let used = self.enforce(&api, &namespace, &allotment, &reserved).await?;
+        *enforced = Some(Enforced { allotment, used });
         Ok(response)
     }
 
@@ -327,9 +330,9 @@ impl<'a> NamespaceLimits<'a> {
     }
 
     fn usage(&self, desired: &Desired, enforced: Option<&Enforced>) -> HostUsage {
-        enforced.map_or_else(HostUsage::default, |Enforced { grant, used }| HostUsage {
-            version: grant.version,
-            used: quota::usage(&grant.limits, used),
+        enforced.map_or_else(HostUsage::default, |Enforced { allotment, used }| HostUsage {
+            version: allotment.version,
+            used: quota::usage(&allotment.limits, used),
             pods: (!desired.sleeping).then(|| amount(used, "count/pods").in_units_of(Quantity::ONE)),
             pod_overhead: self.config().pod_overhead.clone(),
         })
@@ -347,21 +350,24 @@ impl<'a> NamespaceLimits<'a> {
         response.map_err(|error| error.to_string())
     }
 
-    async fn call(&self, desired: &Desired, usage: HostUsage) -> Result<(Grant, Lines<Body>), String> {
-        let response = self.send(desired, GRANT_PATH, json!(usage)).await?;
+    async fn call(&self, desired: &Desired, usage: HostUsage) -> Result<(Allotment, Lines<Body>), String> {
+        let response = self.send(desired, ALLOTMENT_PATH, json!(usage)).await?;
         let status = response.status();
         let mut lines = Lines::new(response.into_body(), MAX_CALL_BYTES);
         let line = lines.next().await.ok().flatten().filter(|_| status.is_success());
-        let grant = line.and_then(|line| serde_json::from_slice(&line).ok());
-        Ok((grant.ok_or_else(|| format!("the server sent none ({status})"))?, lines))
+        let allotment = line.and_then(|line| serde_json::from_slice(&line).ok());
+        Ok((
+            allotment.ok_or_else(|| format!("the server sent none ({status})"))?,
+            lines,
+        ))
     }
 
-    /// Makes the cluster enforce `grant`, except for pods of the `reserved` PriorityClasses. Returns what it counts.
+    /// Makes the cluster enforce `allotment`, except for pods of the `reserved` PriorityClasses. Returns what it counts.
     async fn enforce(
         &self,
         api: &ApiClient,
         namespace: &Namespace,
-        grant: &Grant,
+        allotment: &Allotment,
         reserved: &[String],
     ) -> Result<Amounts, LimitsError> {
         let names: &[&str] = match self.owner.kind {
@@ -376,11 +382,11 @@ impl<'a> NamespaceLimits<'a> {
             quotas.push(quota);
         }
         let mut overdue = Amounts::new();
-        if !grant.limits.is_empty() && amount(&used, "count/pods") > amount(&used, "pods") {
+        if !allotment.limits.is_empty() && amount(&used, "count/pods") > amount(&used, "pods") {
             overdue = self.overdue(api, &namespace.name_any(), &used).await?;
             add(&mut used, &overdue);
         }
-        let mut hard = quota::hard(&grant.limits, &used, StorageLimits::new(self.config()).hard());
+        let mut hard = quota::hard(&allotment.limits, &used, StorageLimits::new(self.config()).hard());
         for (name, limit) in &mut hard {
             *limit = limit.minus(amount(&overdue, name));
         }

@@ -1,4 +1,4 @@
-//! Translates between a grant and the ResourceQuotas of a namespace.
+//! Translates between an allotment and the ResourceQuotas of a namespace.
 
 use hanse_api::Timestamp;
 use hanse_api::access::quota::{Amounts, CountedResource, amount, base_name};
@@ -34,8 +34,8 @@ fn total_gpus(amounts: &Amounts, whole: &str) -> Quantity {
     parts.fold(Quantity::ZERO, |sum, (name, units)| sum.plus(gpus(name, *units)))
 }
 
-/// Returns the hard limits for the granted `limits`, in a namespace whose quotas have counted `used`. `counts` apply
-/// even without a grant.
+/// Returns the hard limits for the allotted `limits`, in a namespace whose quotas have counted `used`. `counts` apply
+/// even without an allotment.
 pub(super) fn hard(limits: &Amounts, used: &Amounts, counts: Amounts) -> Amounts {
     let mut hard = counts;
     for (name, limit) in limits {
@@ -44,10 +44,10 @@ pub(super) fn hard(limits: &Amounts, used: &Amounts, counts: Amounts) -> Amounts
     }
     // A ResourceQuota cannot limit a sum, so the GPUs are divided among their resources: parts first, then whole ones.
     for whole in GPU_RESOURCES {
-        let Some(&granted) = hard.get(&format!("requests.{whole}")) else {
+        let Some(&allotted) = hard.get(&format!("requests.{whole}")) else {
             continue;
         };
-        let mut free = granted.minus(total_gpus(used, whole));
+        let mut free = allotted.minus(total_gpus(used, whole));
         let parts = hard
             .iter_mut()
             .filter(|(name, _)| whole_resource(base_name(name)) == Some(whole));
@@ -94,7 +94,7 @@ pub(super) fn add_overdue(overdue: &mut Amounts, pod: &Value, now: Timestamp) {
     }
 }
 
-/// Returns the usage of each of the granted `limits`.
+/// Returns the usage of each of the allotted `limits`.
 pub(super) fn usage(limits: &Amounts, used: &Amounts) -> Amounts {
     let of = |name: &str| match GPU_RESOURCES.contains(&base_name(name)) {
         true => total_gpus(used, base_name(name)),
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn whole_gpus_and_slices_share_one_limit() {
-        for (granted, used, expected) in [
+        for (allotted, used, expected) in [
             (["2", "7"], ["0", "0"], ["1", "7"]),
             (["1284m", "2"], ["1", "1"], ["1", "2"]),
             (["0", "7"], ["0", "0"], ["0", "0"]),
@@ -130,9 +130,9 @@ mod tests {
             (["1", "7"], ["1", "0"], ["1", "0"]),
             (["1", "0"], ["0", "7"], ["0", "0"]),
         ] {
-            let mut hard = hard(&amounts(granted), &amounts(used), Amounts::new());
+            let mut hard = hard(&amounts(allotted), &amounts(used), Amounts::new());
             hard.retain(|name, _| NAMES.contains(&name.as_str()));
-            assert_eq!(hard, amounts(expected), "{granted:?} {used:?}");
+            assert_eq!(hard, amounts(expected), "{allotted:?} {used:?}");
         }
         assert_eq!(
             usage(&amounts(["0", "0"]), &amounts(["1", "2"])),

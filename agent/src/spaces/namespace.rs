@@ -81,7 +81,7 @@ impl From<ApplyError> for Unfinished {
 impl From<LimitsError> for Unfinished {
     fn from(error: LimitsError) -> Self {
         match error {
-            LimitsError::Pending(_) | LimitsError::Grant(_) => Self::Waiting(error.to_string()),
+            LimitsError::Pending(_) | LimitsError::Allotment(_) => Self::Waiting(error.to_string()),
             LimitsError::Api(_) | LimitsError::Unsupported => Self::Failed(error.to_string()),
         }
     }

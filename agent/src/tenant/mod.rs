@@ -69,9 +69,9 @@ pub struct Host {
     /// Destinations that the tenants' API servers may connect to.
     pub egress: Arc<egress::Policy>,
     /// The real nodes of each tenant, to which its API server may also connect.
-    pub(crate) real_nodes: egress::NodeRegistry,
+    pub(crate) real_nodes: egress::NodeDirectory,
     /// What the GPUs of those nodes are doing.
-    pub(crate) gpu_samples: nodes::SampleRegistry,
+    pub(crate) gpu_samples: nodes::SampleSources,
     /// Connection to the store.
     pub uplink: Arc<dyn Uplink>,
     /// API servers that the proxy can forward to.

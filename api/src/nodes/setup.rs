@@ -46,23 +46,23 @@ pub struct Containerd {
     /// Directory of the registries' `hosts.toml` files. Empty for the default.
     pub config_path: String,
     /// Settings by the name of a registry, which is a valid file name.
-    pub registries: BTreeMap<String, Registry>,
+    pub registries: BTreeMap<String, ImageRegistry>,
 }
 
 /// The contents of one `hosts.toml`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Registry {
+pub struct ImageRegistry {
     /// The mirrors, in the order in which they are tried.
-    pub hosts: Vec<RegistryHost>,
+    pub hosts: Vec<ImageServer>,
     /// The server that is tried last. Without a URL, it is the registry itself.
-    pub fallback: RegistryHost,
+    pub fallback: ImageServer,
 }
 
 /// A server that has the images of a registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct RegistryHost {
+pub struct ImageServer {
     /// Its URL.
     pub server: String,
     /// Paths of CA certificates on the machine.

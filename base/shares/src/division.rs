@@ -1,4 +1,4 @@
-//! The rule of the [`crate::Ledger`] for usage that is only counted, such as stored records.
+//! The rule of the [`crate::Holdings`] for usage that is only counted, such as stored records.
 
 use crate::holder::Holder;
 use std::collections::BTreeMap;
@@ -44,24 +44,24 @@ fn divide(usage: &[Usage<'_>], depth: usize, capacity: u64, losses: &mut BTreeMa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ledger::{Capacity, Ledger};
+    use crate::holdings::{Capacity, Holdings};
     use proptest::prelude::*;
 
     proptest! {
         #[test]
-        fn each_customer_loses_as_much_as_in_a_ledger(
+        fn each_customer_loses_as_much_as_in_holdings(
             records in prop::collection::vec((0..4_u8, 0..6_u8), 0..200),
             capacity in 0..100_u64,
         ) {
-            let mut ledger = Ledger::new(Capacity::of(capacity));
+            let mut holdings = Holdings::new(Capacity::of(capacity));
             let mut usage = BTreeMap::new();
             for (project, user) in records {
                 let holder = Holder::project(&project.to_string()).member(&user.to_string());
-                ledger.add(&holder, 1, ());
+                holdings.add(&holder, 1, ());
                 *usage.entry(holder).or_default() += 1;
             }
 
-            let evicted = ledger.shed();
+            let evicted = holdings.shed();
             let losses = excess(&usage, capacity);
             prop_assert_eq!(losses.values().sum::<u64>(), evicted.len() as u64);
 

@@ -2,20 +2,20 @@
 //! (docs/design/0074-fair-shares.md).
 //!
 //! - [`Holder`]: who is charged. It is a project, or a network before login.
-//! - [`Ledger`]: decides who loses. It does no I/O.
+//! - [`Holdings`]: decides who loses. It does no I/O.
 //! - [`excess`]: the same decision for records that are too many to list.
-//! - [`Pool`]: a ledger that tasks share. It tells them of an [`Eviction`], and has a [`Meter`].
+//! - [`Pool`]: a holdings that tasks share. It tells them of an [`Eviction`], and has a [`Meter`].
 //! - [`rate`]: the token bucket behind the limits on rates.
 
 mod division;
 mod holder;
-mod ledger;
+mod holdings;
 mod meter;
 mod pool;
 pub mod rate;
 
 pub use division::excess;
 pub use holder::Holder;
-pub use ledger::{Admitted, Capacity, GrantId, Ledger};
+pub use holdings::{Admitted, Capacity, EntryId, Holdings};
 pub use meter::Meter;
 pub use pool::{Eviction, OverShare, Pool, Pools, Share};

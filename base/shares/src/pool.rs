@@ -1,7 +1,7 @@
-//! A [`Ledger`] that tasks share.
+//! A [`Holdings`] that tasks share.
 
 use crate::holder::Holder;
-use crate::ledger::{Admitted, Capacity, GrantId, Ledger};
+use crate::holdings::{Admitted, Capacity, EntryId, Holdings};
 use crate::meter::Meter;
 use hanse_api::status::{Reason, Status};
 use parking_lot::Mutex;
@@ -71,17 +71,17 @@ impl Eviction {
 
 #[derive(Debug)]
 struct Shared {
-    ledger: Mutex<Ledger<Eviction>>,
+    holdings: Mutex<Holdings<Eviction>>,
     meter: Meter,
 }
 
 impl Shared {
-    /// Changes the ledger, and keeps the metric of its usage in step.
-    fn update<T>(&self, change: impl FnOnce(&mut Ledger<Eviction>) -> T) -> T {
-        let mut ledger = self.ledger.lock();
-        let before = ledger.used().cast_signed();
-        let output = change(&mut ledger);
-        self.meter.used.add(ledger.used().cast_signed() - before);
+    /// Changes the holdings, and keeps the metric of its usage in step.
+    fn update<T>(&self, change: impl FnOnce(&mut Holdings<Eviction>) -> T) -> T {
+        let mut holdings = self.holdings.lock();
+        let before = holdings.used().cast_signed();
+        let output = change(&mut holdings);
+        self.meter.used.add(holdings.used().cast_signed() - before);
         output
     }
 }
@@ -96,19 +96,19 @@ pub struct Pool(Arc<Shared>);
 #[derive(Debug)]
 pub struct Share {
     pool: Pool,
-    id: GrantId,
+    id: EntryId,
 }
 
 impl Pool {
     /// Creates a pool that is not in use.
     pub fn new(capacity: Capacity, meter: Meter) -> Self {
-        let ledger = Mutex::new(Ledger::new(capacity));
-        Self(Arc::new(Shared { ledger, meter }))
+        let holdings = Mutex::new(Holdings::new(capacity));
+        Self(Arc::new(Shared { holdings, meter }))
     }
 
     /// Returns the amount that is in use.
     pub fn used(&self) -> u64 {
-        self.0.ledger.lock().used()
+        self.0.holdings.lock().used()
     }
 
     /// Returns the metrics.
@@ -122,8 +122,8 @@ impl Pool {
     ///
     /// Returns an error if the pool is full and `holder` has its share.
     pub fn acquire(&self, holder: &Holder, amount: u64, eviction: &Eviction) -> Result<Share, OverShare> {
-        let share = self.0.update(|ledger| {
-            let admitted = ledger.admit(holder, amount, eviction.clone())?;
+        let share = self.0.update(|holdings| {
+            let admitted = holdings.admit(holder, amount, eviction.clone())?;
             Some(self.complete(admitted))
         });
         share.ok_or_else(|| {
@@ -138,10 +138,10 @@ impl Pool {
     /// it has the same address as an attacker.
     pub fn displace(&self, holder: &Holder, amount: u64, eviction: &Eviction) -> Share {
         self.0
-            .update(|ledger| self.complete(ledger.displace(holder, amount, eviction.clone())))
+            .update(|holdings| self.complete(holdings.displace(holder, amount, eviction.clone())))
     }
 
-    /// Notifies the evicted work. The ledger is still locked, so a share that has been dropped is never evicted later.
+    /// Notifies the evicted work. The holdings is still locked, so a share that has been dropped is never evicted later.
     fn complete(&self, admitted: Admitted<Eviction>) -> Share {
         for (holder, eviction) in admitted.evicted {
             self.0.meter.evictions.inc();
@@ -162,13 +162,13 @@ impl Pool {
 impl Share {
     /// Charges the share to another holder, for example after a login.
     pub fn reassign(&self, holder: &Holder) {
-        self.pool.0.update(|ledger| ledger.reassign(self.id, holder));
+        self.pool.0.update(|holdings| holdings.reassign(self.id, holder));
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.pool.0.update(|ledger| ledger.release(self.id));
+        self.pool.0.update(|holdings| holdings.release(self.id));
     }
 }
 

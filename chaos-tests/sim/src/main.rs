@@ -33,7 +33,7 @@ const DIRECTORY_PREFIX: &str = "hanse-sim-";
 const PLANTED_BUGS: [Bug; 8] = [
     Bug::AbortNeedsTarget,
     Bug::EarlyReclaim,
-    Bug::LateGrant,
+    Bug::LateAllotment,
     Bug::NoSeal,
     Bug::OwnerChangeInRegion,
     Bug::StaleRead,

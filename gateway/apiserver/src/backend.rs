@@ -4,7 +4,7 @@ mod secret_fields;
 
 use crate::kind::Kind;
 use crate::object;
-use crate::registry::KindRegistry;
+use crate::served_kinds::ServedKinds;
 use bytes::Bytes;
 use hanse_api::kinds::KindName;
 use hanse_api::meta::{Object, ObjectMeta};
@@ -30,7 +30,7 @@ pub struct Backend {
     /// The stored objects.
     pub objects: Objects,
     /// The kinds that are served.
-    pub registry: &'static KindRegistry,
+    pub registry: &'static ServedKinds,
     /// Source of time.
     pub clock: SharedClock,
     /// Source of randomness.

@@ -1,14 +1,14 @@
 //! API discovery: `/api`, `/apis` and the paths below them, in the legacy and the aggregated format.
 
 use crate::negotiation::ResponseFormat;
-use crate::registry::KindRegistry;
+use crate::served_kinds::ServedKinds;
 use serde_json::{Value, json};
 
 /// Media type of aggregated discovery.
 pub(crate) const AGGREGATED_MEDIA_TYPE: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// Returns the discovery document at `path`, if there is one.
-pub fn document(registry: &KindRegistry, path: &str, form: ResponseFormat) -> Option<Value> {
+pub fn document(registry: &ServedKinds, path: &str, form: ResponseFormat) -> Option<Value> {
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     match (parts.as_slice(), form) {
         (["api"], ResponseFormat::Discovery) => Some(aggregated(registry, &[""])),
@@ -33,7 +33,7 @@ pub fn document(registry: &KindRegistry, path: &str, form: ResponseFormat) -> Op
     }
 }
 
-fn paths(registry: &KindRegistry) -> Vec<String> {
+fn paths(registry: &ServedKinds) -> Vec<String> {
     let mut paths: Vec<String> = ["/api", "/api/v1", "/apis", "/openapi/v2", "/openapi/v3", "/version"]
         .map(str::to_owned)
         .into();
@@ -52,7 +52,7 @@ fn group(name: &str) -> Value {
     json!({ "name": name, "versions": [version], "preferredVersion": version })
 }
 
-fn resources(registry: &KindRegistry, group: &str, version: &str) -> Value {
+fn resources(registry: &ServedKinds, group: &str, version: &str) -> Value {
     let mut list = Vec::new();
     for kind in registry.kinds_of(group) {
         let names = kind.names();
@@ -86,12 +86,12 @@ fn resources(registry: &KindRegistry, group: &str, version: &str) -> Value {
 /// Verbs of `/status`.
 pub const STATUS_VERBS: &[&str] = &["get", "patch", "update"];
 
-fn aggregated(registry: &KindRegistry, groups: &[&str]) -> Value {
+fn aggregated(registry: &ServedKinds, groups: &[&str]) -> Value {
     let items: Vec<Value> = groups.iter().map(|g| aggregated_group(registry, g)).collect();
     json!({ "kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items })
 }
 
-fn aggregated_group(registry: &KindRegistry, group: &str) -> Value {
+fn aggregated_group(registry: &ServedKinds, group: &str) -> Value {
     let gvk = |kind: &str| json!({ "group": group, "version": "v1", "kind": kind });
     let mut resources = Vec::new();
     for kind in registry.kinds_of(group) {

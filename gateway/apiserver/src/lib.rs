@@ -29,10 +29,10 @@ pub mod options;
 mod patch;
 pub mod protobuf;
 pub mod query;
-pub mod registry;
 pub mod request_info;
 pub mod response;
 mod selector;
+pub mod served_kinds;
 pub mod server;
 #[cfg(test)]
 mod testing;

@@ -4,7 +4,7 @@
 use crate::body::{self, Response};
 use crate::kind::Kind;
 use crate::kind::schema::{self, OBJECT_META, PRESERVE_UNKNOWN};
-use crate::registry::KindRegistry;
+use crate::served_kinds::ServedKinds;
 use crate::{negotiation, patch, protobuf, response};
 use bytes::Bytes;
 use hanse_api::status::ApiResult;
@@ -35,7 +35,7 @@ impl Document {
 /// The OpenAPI documents of an API server. Each version is built on first use.
 #[derive(Debug)]
 pub struct OpenApi {
-    registry: &'static KindRegistry,
+    registry: &'static ServedKinds,
     /// The v2 document, in JSON and in protobuf.
     v2: OnceLock<[Bytes; 2]>,
     /// The v3 documents, by group and version.
@@ -44,7 +44,7 @@ pub struct OpenApi {
 
 impl OpenApi {
     /// Creates the documents for the kinds in `registry`.
-    pub const fn new(registry: &'static KindRegistry) -> Self {
+    pub const fn new(registry: &'static ServedKinds) -> Self {
         Self {
             registry,
             v2: OnceLock::new(),
@@ -106,7 +106,7 @@ pub(crate) fn document_response(text: Bytes) -> Response {
     response
 }
 
-fn build_v3(registry: &KindRegistry, key: &str) -> Value {
+fn build_v3(registry: &ServedKinds, key: &str) -> Value {
     let group = key
         .strip_prefix("apis/")
         .and_then(|k| k.split('/').next())
@@ -137,7 +137,7 @@ fn build_v3(registry: &KindRegistry, key: &str) -> Value {
 }
 
 /// Describes the subresources and special resources of a group, which have no schema, by their names in discovery.
-fn tags(registry: &KindRegistry, group: &str) -> Vec<Value> {
+fn tags(registry: &ServedKinds, group: &str) -> Vec<Value> {
     let mut tags = Vec::new();
     for kind in registry.kinds_of(group) {
         for subresource in kind.subresources() {
@@ -151,7 +151,7 @@ fn tags(registry: &KindRegistry, group: &str) -> Vec<Value> {
     tags
 }
 
-fn build_v2(registry: &KindRegistry) -> [Bytes; 2] {
+fn build_v2(registry: &ServedKinds) -> [Bytes; 2] {
     let mut definitions = Map::new();
     definitions.insert(OBJECT_META.to_owned(), schema::object_meta());
     for kind in &registry.kinds {

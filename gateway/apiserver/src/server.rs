@@ -5,7 +5,7 @@ use crate::backend::Backend;
 use crate::encoding::cache::EncodeCache;
 use crate::hooks::Hooks;
 use crate::openapi::OpenApi;
-use crate::registry::KindRegistry;
+use crate::served_kinds::ServedKinds;
 use crate::undecodable::DecodableCache;
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub struct Caches {
 
 impl Caches {
     /// Creates empty caches for an API server that serves `registry`.
-    pub fn new(registry: &'static KindRegistry) -> Self {
+    pub fn new(registry: &'static ServedKinds) -> Self {
         Self {
             events: EncodeCache::default(),
             decodable: DecodableCache::default(),

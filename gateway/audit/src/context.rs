@@ -14,8 +14,8 @@ use hanse_api::audit_event::{AuditEvent, ResponseStatus};
 use hanse_api::kinds::{HANSE_GROUP, LOFT_GROUP, STORAGE_GROUP};
 use hanse_api::status::Status;
 use hanse_apiserver::query::Query;
-use hanse_apiserver::registry::KindRegistry;
 use hanse_apiserver::request_info::{self, RequestInfo};
+use hanse_apiserver::served_kinds::ServedKinds;
 use hanse_state::objects::ObjectKey;
 use http::header::{AUTHORIZATION, HeaderValue, SEC_WEBSOCKET_PROTOCOL, USER_AGENT};
 use http::{HeaderName, Method, Request, Uri};
@@ -60,7 +60,7 @@ pub struct AuditContext {
     pub id: String,
     destination: Destination,
     /// The kinds of the management API, which tell what is secret.
-    registry: &'static KindRegistry,
+    registry: &'static ServedKinds,
     pub(crate) received: Timestamp,
     /// The HTTP method.
     pub method: Method,
@@ -105,7 +105,7 @@ impl AuditContext {
         id: String,
         request: &Request<B>,
         destination: Destination,
-        registry: &'static KindRegistry,
+        registry: &'static ServedKinds,
         source: IpAddr,
         received: Timestamp,
     ) -> Self {

@@ -7,8 +7,8 @@
 
 pub use hanse_api::audit_event::{AuditLevel, AuditStage};
 use hanse_api::kinds::{self, KindName, LOFT_GROUP, STORAGE_GROUP};
-use hanse_apiserver::registry::KindRegistry;
 use hanse_apiserver::request_info::RequestInfo;
+use hanse_apiserver::served_kinds::ServedKinds;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -173,7 +173,7 @@ fn matches_path(pattern: &str, path: &str) -> bool {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestAttributes<'a> {
     /// The kinds of the management API.
-    pub(crate) registry: &'a KindRegistry,
+    pub(crate) registry: &'a ServedKinds,
     pub(crate) user: &'a str,
     pub(crate) groups: &'a [String],
     pub(crate) verb: &'a str,
@@ -196,7 +196,7 @@ impl RequestAttributes<'_> {
 }
 
 /// Returns true if the bodies of a management API resource are never recorded, regardless of the rules.
-fn is_secret(registry: &KindRegistry, group: &str, resource: &str, subresource: &str) -> bool {
+fn is_secret(registry: &ServedKinds, group: &str, resource: &str, subresource: &str) -> bool {
     let kind = registry.kinds.iter().find(|kind| {
         let names = kind.names();
         (names.group, names.plural) == (group, resource)
@@ -210,7 +210,7 @@ fn is_secret(registry: &KindRegistry, group: &str, resource: &str, subresource: 
 
 /// Returns true if objects of a kind are never recorded, regardless of the rules, because they are secret or not
 /// served.
-pub(crate) fn is_hidden(registry: &KindRegistry, kind: &KindName) -> bool {
+pub(crate) fn is_hidden(registry: &ServedKinds, kind: &KindName) -> bool {
     let served = registry.kinds.iter().any(|served| served.stored_as() == kind);
     !served || is_secret(registry, kind.group, kind.plural, "")
 }
@@ -311,7 +311,7 @@ mod tests {
 
     fn level_at(policy: &AuditPolicy, target: AuditTarget, method: &str, path: &str) -> String {
         let info = request_info::parse(path, &method.parse().unwrap(), &Query::default()).unwrap();
-        let registry = KindRegistry {
+        let registry = ServedKinds {
             kinds: vec![secret(&PROJECT_SECRETS), secret(&SHARED_SECRETS), secret(&SECRETS)],
             special: &[],
         };

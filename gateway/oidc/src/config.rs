@@ -2,7 +2,7 @@
 
 use crate::error::ProviderConfigError;
 use crate::relying_party::provider::Provider;
-use crate::relying_party::registry::{ProviderRegistry, watch_objects};
+use crate::relying_party::providers::{Providers, watch_objects};
 use crate::relying_party::settings::OidcIssuer;
 use async_trait::async_trait;
 use base64::Engine as _;
@@ -38,7 +38,7 @@ pub struct Oidc {
     pub(crate) external_url: String,
     pub(crate) session_ttl: Duration,
     pub(crate) sealer: Sealer,
-    pub(crate) registry: ProviderRegistry,
+    pub(crate) registry: Providers,
     /// True if password login is enabled.
     pub(crate) passwords: bool,
     /// Held while an ID token signing key is generated.
@@ -74,7 +74,7 @@ impl Oidc {
         };
         let configured = issuers.into_iter().map(make).collect::<Result<_, _>>()?;
         Ok(Self {
-            registry: ProviderRegistry::new(configured, &external_url, clock),
+            registry: Providers::new(configured, &external_url, clock),
             passwords: false,
             external_url,
             session_ttl,

@@ -23,8 +23,8 @@ use hanse_api::kinds::{LOFT_GROUP, SNAPSHOTS, STORAGE_GROUP, VIRTUAL_CLUSTER_INS
 use hanse_api::status::ApiResult;
 use hanse_apiserver::authorization::target;
 use hanse_apiserver::errors::{method_not_allowed, unknown_path};
-use hanse_apiserver::registry::SpecialResource;
 use hanse_apiserver::request_info::RequestInfo;
+use hanse_apiserver::served_kinds::SpecialResource;
 use hanse_apiserver::{body, response};
 use hanse_oidc::login::test_login::{is_provider_test, test_provider};
 use http::{Method, StatusCode};

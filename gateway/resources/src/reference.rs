@@ -7,7 +7,7 @@ use crate::kinds::REGISTRY;
 use hanse_apiserver::discovery::STATUS_VERBS;
 use hanse_apiserver::kind::{Kind, Subresource, api_version};
 use hanse_apiserver::object;
-use hanse_apiserver::registry::SpecialResource;
+use hanse_apiserver::served_kinds::SpecialResource;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@ use super::pool::Reservation;
 use bytes::Bytes;
 use hanse_apiserver::body::Body;
 use hanse_base::BoxError;
-use hanse_shares::{Capacity, Holder, Ledger, Meter};
+use hanse_shares::{Capacity, Holder, Holdings, Meter};
 use hanse_telemetry::metrics::Registry;
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
@@ -113,7 +113,7 @@ impl Responses {
             all.iter().filter_map(Weak::upgrade).collect()
         };
 
-        let mut stalled = Ledger::new(MAX_STALLED);
+        let mut stalled = Holdings::new(MAX_STALLED);
         for delivery in deliveries.iter().filter(|delivery| delivery.check_stalled()) {
             stalled.add(&delivery.holder, 1, delivery);
         }

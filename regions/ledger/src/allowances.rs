@@ -6,12 +6,12 @@ use std::time::Duration;
 use hanse_api::Timestamp;
 use hanse_api::access::Owner;
 use hanse_api::access::quota::allowance::{
-    Allowance, AllowanceGrant, AllowanceReport, Consumer, Demand, Grant, Report, distribute, parse_name, total,
+    Allotment, Allowance, AllowanceReport, Consumer, Demand, Report, StoredAllotment, distribute, parse_name, total,
 };
 use hanse_api::access::quota::{Amounts, Limit, add, amount, growth, raise};
 use hanse_api::fleet::delegation::{Delegation, HEARTBEAT_INTERVAL, RegionalRegistry, RegistryHeartbeat};
 use hanse_api::kinds::{
-    ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, KindName, PLATFORM_NAMESPACE, REGIONAL_REGISTRIES, REGISTRY_HEARTBEATS,
+    ALLOTMENTS, ALLOWANCE_REPORTS, KindName, PLATFORM_NAMESPACE, REGIONAL_REGISTRIES, REGISTRY_HEARTBEATS,
 };
 use hanse_api::quantity::Quantity;
 use hanse_base::fault_injection::{Bug, planted};
@@ -23,7 +23,7 @@ use serde::Serialize;
 
 use crate::scope::{Class, Scope};
 
-/// Age of its last heartbeat from which a region is granted nothing, because it could neither use nor return it.
+/// Age of its last heartbeat from which a region is allotted nothing, because it could neither use nor return it.
 const SILENT_AFTER: Duration = Duration::from_secs(8);
 
 /// What the other registries leave of the limits for the holders in this one.
@@ -48,7 +48,7 @@ impl Part {
 #[derive(Clone, Debug, Default)]
 struct Entry {
     allowance: Allowance,
-    grant: Option<i64>,
+    allotment: Option<i64>,
     report: Option<i64>,
     /// Time of the region's last heartbeat.
     synced_at: Option<Timestamp>,
@@ -91,14 +91,14 @@ pub fn consumer_id(name: &str, delegation: Option<Delegation>, owner: &Owner, ve
     })
 }
 
-/// Returns the write after which no grant that was planned earlier can commit. It belongs in the commit that takes a
-/// tenant back, because such a grant may be meant for that tenant's usage.
-pub fn fence_grants() -> Op {
+/// Returns the write after which no allotment that was planned earlier can commit. It belongs in the commit that takes a
+/// tenant back, because such an allotment may be meant for that tenant's usage.
+pub fn fence_allotments() -> Op {
     Scope::take_backs().advance()
 }
 
 /// Returns the transaction with which a region gives back all allowances that a tenant in `namespace` can have used.
-/// It belongs after the management group has taken the tenant back and all earlier grants have arrived, and before the
+/// It belongs after the management group has taken the tenant back and all earlier allotments have arrived, and before the
 /// region stops counting the tenant. The region could otherwise use that amount a second time.
 ///
 /// # Errors
@@ -156,9 +156,9 @@ impl Allowances {
         (parse_name(name)?.0 == self.source).then(|| self.entries.entry(name.to_owned()).or_default())
     }
 
-    fn insert_grant(&mut self, name: &str, grant: Grant, revision: i64) {
+    fn insert_allotment(&mut self, name: &str, allotment: Allotment, revision: i64) {
         if let Some(entry) = self.entry(name) {
-            (entry.allowance.grant, entry.grant) = (grant, Some(revision));
+            (entry.allowance.allotment, entry.allotment) = (allotment, Some(revision));
         }
     }
 
@@ -198,13 +198,18 @@ impl Allowances {
             .local()
             .list()
             .await?;
-        let grants = objects.api::<AllowanceGrant>().within(namespace).local().list().await?;
+        let allotments = objects
+            .api::<StoredAllotment>()
+            .within(namespace)
+            .local()
+            .list()
+            .await?;
         // These come last, so that an allowance of a new generation does not look like one of an old generation.
         let registries = objects.api::<RegionalRegistry>().local().list().await?;
         let registries = registries.iter().map(|stored| (&stored.object, stored.revision));
         let mut loaded = Self::new(registry_of(objects), scope, registries);
-        for stored in grants {
-            loaded.insert_grant(&stored.key.name, stored.object.spec, stored.revision);
+        for stored in allotments {
+            loaded.insert_allotment(&stored.key.name, stored.object.spec, stored.revision);
         }
         for stored in reports {
             loaded.insert_report(&stored.key.name, stored.object.spec, stored.revision);
@@ -244,7 +249,7 @@ impl Allowances {
         let reclaims = || planted(Bug::EarlyReclaim) || is_planted(Bug::EarlyReclaim);
         let mut withheld = Amounts::new();
         for Entry { allowance, .. } in self.entries.values() {
-            if allowance.grant.keep.is_empty() || !reclaims() {
+            if allowance.allotment.keep.is_empty() || !reclaims() {
                 add(&mut withheld, &allowance.withheld(consumers));
             }
         }
@@ -256,7 +261,7 @@ impl Allowances {
     }
 
     /// Returns the operation that asks for parts that will be needed soon, unless that is done already. Each of the
-    /// `groups` is granted entirely or not at all, and the most urgent comes first.
+    /// `groups` is allotted entirely or not at all, and the most urgent comes first.
     ///
     /// # Errors
     ///
@@ -302,7 +307,7 @@ impl Allowances {
         for (name, entry) in void {
             // A cache may have a report before it has the generation of that report.
             ops.push(self.same_registries());
-            for (kind, revision) in [(ALLOWANCE_GRANTS, entry.grant), (ALLOWANCE_REPORTS, entry.report)] {
+            for (kind, revision) in [(ALLOTMENTS, entry.allotment), (ALLOWANCE_REPORTS, entry.report)] {
                 let key = self.key(&kind, name);
                 ops.extend(revision.map(|expected| Op::Delete { key, expected }));
             }
@@ -315,19 +320,19 @@ impl Allowances {
             }
         }
         let allowances = Vec::from_iter(current.iter().map(|(_, entry)| &entry.allowance));
-        for ((name, entry), grant) in current.iter().zip(distribute(&allowances, &demand)) {
-            let grant = match entry.synced_at {
-                Some(_) => entry.allowance.grant_or_offer(grant, entry.grant.unwrap_or(0)),
-                None => grant,
+        for ((name, entry), allotment) in current.iter().zip(distribute(&allowances, &demand)) {
+            let allotment = match entry.synced_at {
+                Some(_) => entry.allowance.allot_or_offer(allotment, entry.allotment.unwrap_or(0)),
+                None => allotment,
             };
-            let Allowance { grant: old, report } = entry.allowance.clone();
-            ops.extend(write(self.key(&ALLOWANCE_GRANTS, name), &old, &grant, entry.grant)?);
-            if grant != old {
+            let Allowance { allotment: old, report } = entry.allowance.clone();
+            ops.extend(write(self.key(&ALLOTMENTS, name), &old, &allotment, entry.allotment)?);
+            if allotment != old {
                 let used = &report.used;
                 let wanted = &report.wanted;
-                tracing::debug!(namespace = self.namespace, %name, ?used, ?wanted, ?grant, "changing an allowance");
+                tracing::debug!(namespace = self.namespace, %name, ?used, ?wanted, ?allotment, "changing an allowance");
             }
-            gives |= Allowance { grant, report }.held() != entry.allowance.held();
+            gives |= Allowance { allotment, report }.held() != entry.allowance.held();
         }
         if gives {
             ops.extend(guard);
@@ -362,29 +367,33 @@ fn write<T: Serialize + Default + PartialEq>(
 #[derive(Debug, Default)]
 pub struct AllowanceCache {
     registries: KindCache<RegionalRegistry>,
-    grants: KindCache<AllowanceGrant>,
+    allotments: KindCache<StoredAllotment>,
     reports: KindCache<AllowanceReport>,
     heartbeats: KindCache<RegistryHeartbeat>,
 }
 
 impl AllowanceCache {
-    /// Applies a change of `ALLOWANCE_GRANTS`, `ALLOWANCE_REPORTS` or `REGIONAL_REGISTRIES`. The last of these affects
+    /// Applies a change of `ALLOTMENTS`, `ALLOWANCE_REPORTS` or `REGIONAL_REGISTRIES`. The last of these affects
     /// all namespaces. It also takes `REGISTRY_HEARTBEATS`, which need no step.
     pub fn apply(&mut self, delta: &Delta) {
         if delta.kind == REGIONAL_REGISTRIES {
             self.registries.apply(delta);
         } else if delta.kind == REGISTRY_HEARTBEATS {
             self.heartbeats.apply(delta);
-        } else if delta.kind == ALLOWANCE_GRANTS {
-            self.grants.apply(delta);
+        } else if delta.kind == ALLOTMENTS {
+            self.allotments.apply(delta);
         } else {
             self.reports.apply(delta);
         }
     }
 
-    /// Returns the namespace of each grant and report of `class`.
+    /// Returns the namespace of each allotment and report of `class`.
     pub fn namespaces(&self, class: Class) -> Vec<String> {
-        let all = self.grants.object_refs().into_iter().chain(self.reports.object_refs());
+        let all = self
+            .allotments
+            .object_refs()
+            .into_iter()
+            .chain(self.reports.object_refs());
         let of_source = all.filter(|key| parse_name(&key.name).is_some_and(|name| name.0 == class.name()));
         of_source.map(|key| key.namespace).collect()
     }
@@ -397,8 +406,12 @@ impl AllowanceCache {
             .iter()
             .map(|(_, cached)| (&*cached.object, cached.revision));
         let mut found = Allowances::new(registry, scope, registries);
-        for (key, cached) in self.grants.refs_in(namespace).zip(self.grants.of_namespace(namespace)) {
-            found.insert_grant(&key.name, cached.object.spec.clone(), cached.revision);
+        for (key, cached) in self
+            .allotments
+            .refs_in(namespace)
+            .zip(self.allotments.of_namespace(namespace))
+        {
+            found.insert_allotment(&key.name, cached.object.spec.clone(), cached.revision);
         }
         for (key, cached) in self
             .reports
@@ -455,13 +468,13 @@ mod tests {
                     self.regions[side].report = self.regions[side].settle(&self.demand(side), Timestamp::default())
                 }
                 2 | 3 => self.copies[side].report = self.regions[side].report.clone(),
-                4 | 5 => self.regions[side].grant = self.copies[side].grant.clone(),
+                4 | 5 => self.regions[side].allotment = self.copies[side].allotment.clone(),
                 _ => {
-                    let grants = distribute(&self.copies.each_ref(), &self.demand(2));
+                    let allotments = distribute(&self.copies.each_ref(), &self.demand(2));
                     self.copies
                         .iter_mut()
-                        .zip(grants)
-                        .for_each(|(copy, grant)| copy.grant = grant);
+                        .zip(allotments)
+                        .for_each(|(copy, allotment)| copy.allotment = allotment);
                 }
             }
         }
@@ -530,7 +543,7 @@ mod tests {
             }
             fleet.used = [None; 3];
             fleet.converge();
-            assert_eq!(fleet.copies[0].grant, Grant::default());
+            assert_eq!(fleet.copies[0].allotment, Allotment::default());
         }
     }
 }

@@ -158,7 +158,7 @@ impl Ledger {
             } else {
                 self.part.of(&limit)
             },
-            ceiling: own.and_then(|own| own.grant.ceiling.get(&limit.key).copied()),
+            ceiling: own.and_then(|own| own.allotment.ceiling.get(&limit.key).copied()),
             limit,
         };
         self.count.limits.of_owner(owner).into_iter().map(balance).collect()
@@ -268,7 +268,7 @@ impl Ledger {
         }
     }
 
-    /// Returns the transaction that grants and recalls in the management group, or reports and returns in a region. It
+    /// Returns the transaction that allots and recalls in the management group, or reports and returns in a region. It
     /// is empty if there is nothing to do. Giving a part away is a reservation for another registry, and has the same
     /// guard as any other.
     ///

@@ -84,7 +84,7 @@ impl Scope {
         Self::new(Class::Fleet, "allocations")
     }
 
-    /// Returns the scope that every take-back of a tenant cluster advances, and that every grant depends on.
+    /// Returns the scope that every take-back of a tenant cluster advances, and that every allotment depends on.
     pub(crate) fn take_backs() -> Self {
         Self::new(Class::Fleet, "take-backs")
     }

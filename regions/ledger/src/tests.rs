@@ -5,7 +5,7 @@ use std::sync::Arc;
 use hanse_api::Timestamp;
 use hanse_api::access::Owner;
 use hanse_api::access::quota::{Amounts, Holder, Holding, Limits, Scope as Level};
-use hanse_api::kinds::{ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, KindName, QUOTA_GUARDS, REGIONAL_REGISTRIES};
+use hanse_api::kinds::{ALLOTMENTS, ALLOWANCE_REPORTS, KindName, QUOTA_GUARDS, REGIONAL_REGISTRIES};
 use hanse_api::quantity::Quantity;
 use hanse_base::clock::SystemClock;
 use hanse_base::rng::SystemRng;
@@ -71,10 +71,10 @@ async fn add_region(objects: &Objects) {
 }
 
 /// Adds a region that holds three pods.
-async fn add_region_with_grant(objects: &Objects) {
+async fn add_region_with_allotment(objects: &Objects) {
     add_region(objects).await;
-    let grant = json!({ "granted": { "pods": "3000000000" } });
-    create(objects, ALLOWANCE_GRANTS, ALLOWANCE, grant).await;
+    let allotment = json!({ "allotted": { "pods": "3000000000" } });
+    create(objects, ALLOTMENTS, ALLOWANCE, allotment).await;
 }
 
 /// Returns the ledger for a limit of ten pods, without holders.
@@ -139,7 +139,7 @@ fn message_has_the_form_of_kubernetes() {
 async fn each_registry_reserves_exactly_its_part() {
     for (group, part) in [(GroupId::MANAGEMENT, 7), (GroupId(2), 3)] {
         let objects = open(group);
-        add_region_with_grant(&objects).await;
+        add_region_with_allotment(&objects).await;
         let mut ledger = load(&objects).await;
         assert_eq!(ledger.available("a", &Owner::default(), "pods"), Quantity::whole(part));
 
@@ -186,14 +186,14 @@ async fn delayed_reservation_fails_even_if_the_guard_was_deleted() {
 }
 
 #[tokio::test]
-async fn reservation_from_before_the_first_region_conflicts_with_its_grant() {
+async fn reservation_from_before_the_first_region_conflicts_with_its_allotment() {
     for order in [[0, 1], [1, 0]] {
         let objects = open(GroupId::MANAGEMENT);
         let reservation = load(&objects).await.guard();
         add_region(&objects).await;
-        let grant = load(&objects).await.rebalance(&Needs::default(), NOW).unwrap();
+        let allotment = load(&objects).await.rebalance(&Needs::default(), NOW).unwrap();
 
-        let both = [reservation, grant];
+        let both = [reservation, allotment];
         let [first, second] = order.map(|index| both[index].clone());
         assert!(commits(&objects, first).await);
         assert!(!commits(&objects, second).await);
@@ -204,7 +204,7 @@ async fn reservation_from_before_the_first_region_conflicts_with_its_grant() {
 async fn reservation_fails_after_its_region_has_returned_the_allowance() {
     for is_take_back in [false, true] {
         let region = open(GroupId(2));
-        add_region_with_grant(&region).await;
+        add_region_with_allotment(&region).await;
         let ledger = load(&region).await;
 
         let returning = if is_take_back {

@@ -15,7 +15,7 @@ use hanse_api::access::Project;
 use hanse_api::access::quota::{Amounts, Holding, QuotaAccount, parse_compute_limits, raise};
 use hanse_api::fleet::{Cluster, Region, TenantStore};
 use hanse_api::kinds::{
-    ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, CLUSTERS, GPU_RESERVATIONS, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS,
+    ALLOTMENTS, ALLOWANCE_REPORTS, CLUSTERS, GPU_RESERVATIONS, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS,
     NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES, PRICE_LISTS, PROJECTS,
     QUOTA_ACCOUNTS, QUOTA_SWEEPS, REGIONAL_REGISTRIES, REGIONS, REGISTRY_HEARTBEATS, SPACE_INSTANCES, TENANT_STORES,
     VIRTUAL_CLUSTER_INSTANCES,
@@ -538,7 +538,7 @@ impl Cache for NodesCache {
             .on(NODE_CLAIMS, Self::apply_claim)
             .on(NODE_CREDENTIALS, Self::apply_credential)
             .on(REGIONAL_REGISTRIES, Self::apply_registry)
-            .on(ALLOWANCE_GRANTS, Self::apply_allowance)
+            .on(ALLOTMENTS, Self::apply_allowance)
             .on(ALLOWANCE_REPORTS, Self::apply_allowance)
             .on(REGISTRY_HEARTBEATS, |c, delta| {
                 c.allowances.apply(delta);

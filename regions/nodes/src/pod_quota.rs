@@ -174,7 +174,7 @@ impl Reconciler for Announcements {
 mod tests {
     use super::*;
     use crate::guard::tests::Fleet;
-    use hanse_api::kinds::{ALLOWANCE_GRANTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES};
+    use hanse_api::kinds::{ALLOTMENTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES};
     use serde_json::json;
 
     #[tokio::test]
@@ -184,8 +184,8 @@ mod tests {
         fleet
             .put(REGIONAL_REGISTRIES, "2", json!({ "spec": { "group": 2 } }))
             .await;
-        let grant = json!({ "spec": { "granted": { "pods": "3000000000" } } });
-        fleet.put(ALLOWANCE_GRANTS, "p-quota/compute.2.0", grant).await;
+        let allotment = json!({ "spec": { "allotted": { "pods": "3000000000" } } });
+        fleet.put(ALLOTMENTS, "p-quota/compute.2.0", allotment).await;
         fleet.scale("p-quota/dev", "l4", 0).await;
         let account = json!({ "spec": { "counted": pods(1) } });
         fleet.put(QUOTA_ACCOUNTS, "p-quota/dev", account).await;

@@ -17,8 +17,8 @@ use hanse_api::access::quota::{Account, QuotaAccount};
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::delegation::{Delegation, is_reconciled_by};
 use hanse_api::kinds::{
-    ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, REGISTRY_HEARTBEATS,
-    SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    ALLOTMENTS, ALLOWANCE_REPORTS, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, REGISTRY_HEARTBEATS, SPACE_INSTANCES,
+    TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::tenants::VirtualClusterInstance;
@@ -147,7 +147,7 @@ impl Cache for QuotaCache {
             .on(SPACE_INSTANCES, |_, delta| {
                 [ObjectRef::new(delta.key.namespace.clone(), "")]
             })
-            .on(ALLOWANCE_GRANTS, Self::apply_allowance)
+            .on(ALLOTMENTS, Self::apply_allowance)
             .on(ALLOWANCE_REPORTS, Self::apply_allowance)
             .on(REGISTRY_HEARTBEATS, |c, delta| {
                 c.allowances.apply(delta);

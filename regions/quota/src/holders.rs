@@ -170,7 +170,7 @@ impl Instance {
         }
     }
 
-    /// Returns what a space can use in its host cluster. Before its first grant, that is its reservation.
+    /// Returns what a space can use in its host cluster. Before its first allotment, that is its reservation.
     pub(crate) fn on_host(&self) -> Holding {
         let mut holding = self.holding.clone();
         holding.amounts.extend(self.held.clone());

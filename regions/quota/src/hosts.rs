@@ -1,9 +1,9 @@
-//! Grants the host namespaces of vClusters and spaces their limits, and charges their projects for what they use.
+//! Allots the host namespaces of vClusters and spaces their limits, and charges their projects for what they use.
 
 use crate::holders::{Accounts, Instance, TenantPolicy, holder, in_charge, load_quotas, put_account};
 use bytes::Bytes;
 use futures::StreamExt;
-use hanse_api::access::quota::host::{Grant, HostRequests, HostUsage, is_enforced};
+use hanse_api::access::quota::host::{Allotment, HostRequests, HostUsage, is_enforced};
 use hanse_api::access::quota::{Amounts, CountedResource, Limits, amount, base_name, growth};
 use hanse_api::kinds::{PROJECTS, QUOTA_ACCOUNTS};
 use hanse_api::name::project_of_namespace;
@@ -29,7 +29,7 @@ pub struct Hosted {
     pub uid: String,
 }
 
-/// What a grant is decided from.
+/// What an allotment is decided from.
 struct Inputs<'a> {
     usage: &'a HostUsage,
     limits: Limits,
@@ -56,14 +56,14 @@ impl Hosted {
     ///
     /// Returns [`ObjectError::Rejected`] while the instance is not counted or its usage keeps changing, or the error of
     /// a store.
-    pub async fn grant(
+    pub async fn allotment(
         &self,
         objects: &Objects,
         tenants: &dyn KeySpaces,
         usage: &HostUsage,
-    ) -> Result<(Grant, i64), ObjectError> {
-        let granted = retry_on_conflict(|| self.attempt(objects, tenants, usage)).await;
-        granted.map_err(busy_if_conflict("the project's usage keeps changing"))
+    ) -> Result<(Allotment, i64), ObjectError> {
+        let allotted = retry_on_conflict(|| self.attempt(objects, tenants, usage)).await;
+        allotted.map_err(busy_if_conflict("the project's usage keeps changing"))
     }
 
     /// Records `requests` in the status, from where they are metered.
@@ -100,7 +100,7 @@ impl Hosted {
         objects: &Objects,
         tenants: &dyn KeySpaces,
         usage: &HostUsage,
-    ) -> Result<(Grant, i64), ObjectError> {
+    ) -> Result<(Allotment, i64), ObjectError> {
         let revision = objects.revision().await?;
         let (quotas, same_quotas) = load_quotas(objects, &self.namespace).await?;
         let stored = objects.get_local(&self.key()).await?;
@@ -113,7 +113,7 @@ impl Hosted {
         }
         if limits.is_empty() {
             return Ok((
-                Grant {
+                Allotment {
                     version: 0,
                     limits: own,
                 },
@@ -127,7 +127,7 @@ impl Hosted {
             accounts,
             revision,
         };
-        let (grant, mut ops) = match self.kind {
+        let (allotment, mut ops) = match self.kind {
             InstanceKind::Tenant => self.for_tenant(&inputs, &own, self.count_pods(tenants).await?)?,
             InstanceKind::Space => self.for_space(&inputs, &stored)?,
         };
@@ -139,7 +139,7 @@ impl Hosted {
             ops.push(same_quotas);
             objects.commit(ops).await?;
         }
-        Ok((grant, revision))
+        Ok((allotment, revision))
     }
 
     async fn count_pods(&self, tenants: &dyn KeySpaces) -> Result<u64, StoreError> {
@@ -158,9 +158,9 @@ impl Hosted {
             .unsigned_abs())
     }
 
-    /// Grants a vCluster what the store has admitted. While some of its `pods` are not on the host, it also gets what
+    /// Allots a vCluster what the store has admitted. While some of its `pods` are not on the host, it also gets what
     /// the host may add to them, as far as that is available.
-    fn for_tenant(&self, inputs: &Inputs<'_>, own: &Amounts, pods: u64) -> Result<(Grant, Vec<Op>), ObjectError> {
+    fn for_tenant(&self, inputs: &Inputs<'_>, own: &Amounts, pods: u64) -> Result<(Allotment, Vec<Op>), ObjectError> {
         let Inputs {
             usage,
             limits,
@@ -173,9 +173,9 @@ impl Hosted {
         let lends = usage.pods.is_some_and(|synced| synced < pods) && accounts.uncounted(&limits.names()).is_empty();
 
         let ledger = accounts.ledger(limits);
-        let mut granted = account.admitted();
-        granted.retain(|name, _| is_enforced(name));
-        for (name, limit) in &mut granted {
+        let mut allotted = account.admitted();
+        allotted.retain(|name, _| is_enforced(name));
+        for (name, limit) in &mut allotted {
             if lends {
                 let wanted = limit.plus(amount(&usage.pod_overhead, base_name(name)).times(pods));
                 *limit = wanted
@@ -185,8 +185,8 @@ impl Hosted {
             *limit = own.get(name).copied().unwrap_or(Quantity::MAX).min(*limit);
         }
 
-        let grows = !growth(&account.holding().amounts, &granted).is_empty();
-        let share = account.host.next(usage, granted, *revision);
+        let grows = !growth(&account.holding().amounts, &allotted).is_empty();
+        let share = account.host.next(usage, allotted, *revision);
         let mut ops = Vec::new();
         if share != account.host {
             account.host = share;
@@ -195,11 +195,11 @@ impl Hosted {
                 ops.extend(ledger.guard());
             }
         }
-        Ok((account.host.grant, ops))
+        Ok((account.host.allotment, ops))
     }
 
-    /// Grants a space what it has reserved. It gets less if a later quota does not cover all reservations.
-    fn for_space(&self, inputs: &Inputs<'_>, stored: &StoredObject) -> Result<(Grant, Vec<Op>), ObjectError> {
+    /// Allots a space what it has reserved. It gets less if a later quota does not cover all reservations.
+    fn for_space(&self, inputs: &Inputs<'_>, stored: &StoredObject) -> Result<(Allotment, Vec<Op>), ObjectError> {
         let Inputs {
             usage,
             limits,
@@ -211,19 +211,19 @@ impl Hosted {
 
         let ledger = accounts.host_ledger(limits);
         let owner = Instance::decode(&stored.value).holding.owner;
-        let granted = limits.names().into_iter().map(|name| {
+        let allotted = limits.names().into_iter().map(|name| {
             let limit =
                 amount(&space.status.reserved_quota, &name).min(ledger.available(&self.holder(), &owner, &name));
             (name, limit)
         });
-        let share = space.status.host_quota.next(usage, granted.collect(), *revision);
+        let share = space.status.host_quota.next(usage, allotted.collect(), *revision);
         let mut ops = Vec::new();
         if share != space.status.host_quota {
             space.status.host_quota = share.clone();
             ops.push(space.update()?);
             ops.extend(ledger.guard());
         }
-        Ok((share.grant, ops))
+        Ok((share.allotment, ops))
     }
 
     /// Completes when the instance, its account or its project may have changed after `revision`.

@@ -186,7 +186,7 @@ impl Attempt<'_> {
             return Ok(());
         };
         if let Refusal::Short(_) = refusal {
-            // A dry run cannot ask, so it assumes that the request would be granted.
+            // A dry run cannot ask, so it assumes that the request would be allotted.
             if self.objects.is_dry_run() {
                 return Ok(());
             }

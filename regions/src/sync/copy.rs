@@ -14,7 +14,7 @@ use hanse_api::tenants::VirtualClusterInstance;
 use hanse_base::fault_injection::Bug;
 use hanse_base::simulation::is_planted;
 use hanse_controller::ObjectRef;
-use hanse_ledger::allowances::{fence_grants, surrender};
+use hanse_ledger::allowances::{fence_allotments, surrender};
 use hanse_state::objects::{ObjectKey, Op, Stored, StoredObject};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -151,8 +151,8 @@ async fn returned_allowances(link: &Link<'_>, job: &Job) -> Result<Vec<Op>, Sync
         return Ok(Vec::new());
     }
 
-    // A grant that is still on its way may be meant for this tenant cluster.
-    if !is_planted(Bug::LateGrant) {
+    // An allotment that is still on its way may be meant for this tenant cluster.
+    if !is_planted(Bug::LateAllotment) {
         wait_for_shared(link, job).await?;
     }
     Ok(link.bounded(surrender(&link.stores[REGION], &tenant.namespace)).await?)
@@ -405,8 +405,8 @@ async fn end_delegation(link: &Link<'_>, key: &ObjectRef, copied: i64) -> Result
 
     store.spec.delegation = None;
     let mut ops = vec![store.update()?];
-    if !is_planted(Bug::LateGrant) {
-        ops.push(fence_grants());
+    if !is_planted(Bug::LateAllotment) {
+        ops.push(fence_allotments());
     }
     if let Some(mut tenant) = tenant {
         tenant.status.store.delegation = None;

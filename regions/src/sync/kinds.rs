@@ -107,7 +107,7 @@ pub(super) const KINDS: &[Kind] = &[
     kind(kinds::NODE_TYPES, Owner::Fleet, Rule::DownWithoutStatus),
     kind(kinds::GPU_RESERVATIONS, Owner::Fleet, Rule::Down),
     kind(kinds::PROJECTS, Owner::Fleet, Rule::Down),
-    kind(kinds::ALLOWANCE_GRANTS, Owner::Allowance, Rule::Down),
+    kind(kinds::ALLOTMENTS, Owner::Allowance, Rule::Down),
     kind(kinds::ALLOWANCE_REPORTS, Owner::Allowance, Rule::Up),
     kind(kinds::EVENTS, Owner::Fleet, Rule::Event),
     kind(kinds::CLAIM_RECEIPTS, Owner::Reference, Rule::Receipt),

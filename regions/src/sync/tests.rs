@@ -488,7 +488,7 @@ async fn claim_whose_copy_is_removed_is_released_first_and_removed_the_second_ti
 }
 
 #[tokio::test]
-async fn tenant_is_taken_back_on_request_and_that_fences_grants() {
+async fn tenant_is_taken_back_on_request_and_that_fences_allotments() {
     let supervisor = Supervisor::default();
     let (management, region, link) = diverged(&supervisor).await;
     let needed =
@@ -504,7 +504,7 @@ async fn tenant_is_taken_back_on_request_and_that_fences_grants() {
 }
 
 #[tokio::test]
-async fn grant_that_is_on_its_way_at_a_take_back_is_returned_too() {
+async fn allotment_that_is_on_its_way_at_a_take_back_is_returned_too() {
     let groups = [hanse_state::GroupId::MANAGEMENT, hanse_state::GroupId(2)];
     let [management, region] = open_groups(&PauseFreeClock::shared(), &SystemRng::shared(), groups).map(Objects::new);
     for side in [&management, &region] {
@@ -551,9 +551,9 @@ async fn grant_that_is_on_its_way_at_a_take_back_is_returned_too() {
         }
         patch(
             &region,
-            &kinds::ALLOWANCE_GRANTS,
+            &kinds::ALLOTMENTS,
             name,
-            json!({ "spec": { "granted": pods } }),
+            json!({ "spec": { "allotted": pods } }),
         )
         .await;
         link.mirrored.send_replace(job.shared);

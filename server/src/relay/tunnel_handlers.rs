@@ -10,7 +10,7 @@ use crate::stores::TenantEtcd;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
-use hanse_api::access::quota::host::{GRANT_PATH, REQUESTS_PATH};
+use hanse_api::access::quota::host::{ALLOTMENT_PATH, REQUESTS_PATH};
 use hanse_api::apps::protocol::{APP_CALL_PATH, MAX_CALL_BYTES};
 use hanse_api::kinds::AGENT_KEYS;
 use hanse_api::name::project_of_namespace;
@@ -76,7 +76,7 @@ impl TunnelHandlers {
         // A space has no key space, so its host may make only these calls.
         let is_for_spaces = [
             FOLLOW_SECRETS_PATH,
-            GRANT_PATH,
+            ALLOTMENT_PATH,
             REQUESTS_PATH,
             tenant_objects::GET_OBJECTS_PATH,
         ]
@@ -299,7 +299,7 @@ impl ServerEvents for TunnelHandlers {
         if head.path == FOLLOW_SECRETS_PATH {
             return self.follow_secrets(cluster, head, body).await;
         }
-        if head.path == GRANT_PATH || head.path == REQUESTS_PATH {
+        if head.path == ALLOTMENT_PATH || head.path == REQUESTS_PATH {
             return Box::pin(quota::serve(self, cluster, head, body))
                 .await
                 .unwrap_or_else(empty_response);

@@ -92,31 +92,33 @@ impl UsageController {
             Some(writer) => (writer, true),
             None => {
                 let mut writer = Writer::load(&ctx.objects).await?;
-                writer.ledger.group = self.group;
-                let resumed = history::resume(&mut writer.ledger, &ctx.objects).await;
+                writer.metering.group = self.group;
+                let resumed = history::resume(&mut writer.metering, &ctx.objects).await;
                 (writer, resumed?)
             }
         };
         // The target revision includes every change before the new watermark, and none after the new `now`.
         let until = seconds(ctx.clock.wall()) - WATERMARK_DELAY;
         let target = ctx.objects.revision().await?;
-        let cursor = &mut writer.ledger.cursor;
+        let cursor = &mut writer.metering.cursor;
         cursor.now = cursor.now.max(seconds(ctx.clock.wall()));
         if cursor.until == 0 {
             cursor.until = until;
         }
         if !(has_history && history::replay(&mut writer, ctx, target).await?) {
-            if writer.ledger.cursor.revision > 0 {
-                let since = timestamp(writer.ledger.cursor.until);
+            if writer.metering.cursor.revision > 0 {
+                let since = timestamp(writer.metering.cursor.until);
                 tracing::warn!(%since, "changes were compacted before they were metered; usage is estimated");
                 self.metrics.gaps.inc();
             }
             history::relist(&mut writer, ctx).await?;
         }
-        writer.ledger.cursor.until = writer.ledger.cursor.until.max(until);
-        let samples = sampler.sample(ctx, &writer.ledger, &self.metrics.sample_failures).await;
+        writer.metering.cursor.until = writer.metering.cursor.until.max(until);
+        let samples = sampler
+            .sample(ctx, &writer.metering, &self.metrics.sample_failures)
+            .await;
         writer.apply(ctx, samples).await?;
-        let overdue = writer.ledger.overdue().take(MAX_OVERDUE).collect();
+        let overdue = writer.metering.overdue().take(MAX_OVERDUE).collect();
         writer.apply(ctx, overdue).await?;
         match self.group {
             Some(_) if backlog >= MAX_IDLE_BACKLOG => {}
@@ -124,7 +126,7 @@ impl UsageController {
             None => journal::consume(&mut writer, ctx).await?,
         }
         writer.commit(ctx).await?;
-        self.metrics.metered_until.set(writer.ledger.cursor.until);
+        self.metrics.metered_until.set(writer.metering.cursor.until);
         writer.roll_up(ctx).await?;
         Ok(writer)
     }

@@ -1,7 +1,7 @@
-//! Feeds the ledger with every change of its registry after its cursor, in order.
+//! Feeds the metering with every change of its registry after its cursor, in order.
 
 use crate::calendar::seconds;
-use crate::ledger::{Change, KINDS, Ledger, meter_key};
+use crate::metering::{Change, KINDS, Metering, meter_key};
 use crate::storage::View;
 use crate::writer::Writer;
 use hanse_api::json;
@@ -22,14 +22,14 @@ const REGISTRY: &[u8] = b"/registry/";
 
 /// Plans the changes for an object. The meters keep their state if it cannot be decoded.
 async fn observe(
-    ledger: &mut Ledger,
+    metering: &mut Metering,
     kind: KindName,
     namespace: &str,
     name: &str,
     value: Option<&[u8]>,
 ) -> Vec<Change> {
     let _definition = hanse_controller::reflector::parse_definition(kind, value.unwrap_or_default()).await;
-    ledger.observe(kind, namespace, name, value).unwrap_or_else(|error| {
+    metering.observe(kind, namespace, name, value).unwrap_or_else(|error| {
         tracing::warn!(
             kind = kind.kind,
             namespace,
@@ -42,26 +42,26 @@ async fn observe(
 }
 
 /// Reads the projects and the prices at the cursor. Returns false if there is no history from there.
-pub(crate) async fn resume(ledger: &mut Ledger, objects: &Objects) -> Result<bool, ObjectError> {
-    let revision = ledger.cursor.revision;
+pub(crate) async fn resume(metering: &mut Metering, objects: &Objects) -> Result<bool, ObjectError> {
+    let revision = metering.cursor.revision;
     if revision == 0 {
         return Ok(false);
     }
-    match read_settings(ledger, View { objects, revision }).await {
+    match read_settings(metering, View { objects, revision }).await {
         Err(ObjectError::Store(StoreError::Compacted { .. })) => Ok(false),
         result => result.map(|()| true),
     }
 }
 
 /// Reads the projects and the prices, without changing any meter.
-async fn read_settings(ledger: &mut Ledger, view: View<'_>) -> Result<(), ObjectError> {
-    ledger.projects.clear();
-    ledger.prices = PriceListSpec::default();
+async fn read_settings(metering: &mut Metering, view: View<'_>) -> Result<(), ObjectError> {
+    metering.projects.clear();
+    metering.prices = PriceListSpec::default();
     for kind in [PROJECTS, PRICE_LISTS] {
         let mut scan = view.scan(kind, "");
         while let Some(page) = scan.next().await? {
             for stored in page {
-                observe(ledger, kind, "", &stored.name, Some(&stored.value[..])).await;
+                observe(metering, kind, "", &stored.name, Some(&stored.value[..])).await;
             }
         }
     }
@@ -86,20 +86,20 @@ pub(crate) async fn replay(writer: &mut Writer, ctx: &StepCtx, target: i64) -> R
     let request = WatchRequest {
         key: REGISTRY.into(),
         range_end: keys::prefix_end(REGISTRY).into(),
-        start_revision: writer.ledger.cursor.revision + 1,
+        start_revision: writer.metering.cursor.revision + 1,
         progress_notify: true,
         ..Default::default()
     };
     let watch = ctx.objects.store().watch(&Access::registry(), request).await;
     let mut watch = watch.map_err(|error| StepError::Management(error.into()))?;
-    while writer.ledger.cursor.revision < target {
+    while writer.metering.cursor.revision < target {
         let (revision, events) = match watch.next().await {
             Some(WatchItem::Events { revision, events }) => (revision, events),
             Some(WatchItem::Progress { revision }) => (revision, Vec::new()),
             Some(WatchItem::Compacted { .. }) => return Ok(false),
             Some(WatchItem::Lagged) | None => return Err(StepError::Timeout("reading the history of usage")),
         };
-        let cursor = &mut writer.ledger.cursor;
+        let cursor = &mut writer.metering.cursor;
         let time = events.iter().find_map(write_time).unwrap_or(0);
         cursor.revision_time = cursor.revision_time.max(time.min(cursor.now));
         for event in events {
@@ -108,12 +108,12 @@ pub(crate) async fn replay(writer: &mut Writer, ctx: &StepCtx, target: i64) -> R
             for kind in KINDS {
                 if let Some((namespace, name)) = keys::split_object_key(&kind, &kv.key) {
                     let value = is_put.then_some(&kv.value[..]);
-                    let changes = observe(&mut writer.ledger, kind, namespace, name, value).await;
+                    let changes = observe(&mut writer.metering, kind, namespace, name, value).await;
                     writer.apply(ctx, changes).await?;
                 }
             }
         }
-        writer.ledger.cursor.revision = revision;
+        writer.metering.cursor.revision = revision;
         tokio::task::coop::consume_budget().await;
     }
     Ok(true)
@@ -123,9 +123,9 @@ pub(crate) async fn replay(writer: &mut Writer, ctx: &StepCtx, target: i64) -> R
 /// dated by its timestamps, and objects that are gone end at the watermark.
 pub(crate) async fn relist(writer: &mut Writer, ctx: &StepCtx) -> Result<(), StepError> {
     let view = View::latest(&ctx.objects).await?;
-    read_settings(&mut writer.ledger, view).await?;
-    writer.ledger.cursor.revision_time = writer.ledger.cursor.now;
-    let mut gone: BTreeSet<_> = writer.ledger.meters.keys().cloned().collect();
+    read_settings(&mut writer.metering, view).await?;
+    writer.metering.cursor.revision_time = writer.metering.cursor.now;
+    let mut gone: BTreeSet<_> = writer.metering.meters.keys().cloned().collect();
     for kind in [SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES, NODE_CLAIMS] {
         let mut scan = view.scan(kind, "");
         while let Some(page) = scan.next().await? {
@@ -133,15 +133,15 @@ pub(crate) async fn relist(writer: &mut Writer, ctx: &StepCtx) -> Result<(), Ste
                 let namespace = stored.namespace.as_str();
                 let name = stored.name.as_str();
                 gone.remove(&meter_key(kind, namespace, name));
-                let changes = observe(&mut writer.ledger, kind, namespace, name, Some(&stored.value[..])).await;
+                let changes = observe(&mut writer.metering, kind, namespace, name, Some(&stored.value[..])).await;
                 writer.apply(ctx, changes).await?;
             }
         }
     }
-    let at = writer.ledger.cursor.until;
+    let at = writer.metering.cursor.until;
     let ends = gone.into_iter().map(|key| Change { key, at, state: None }).collect();
     writer.apply(ctx, ends).await?;
-    let cursor = &mut writer.ledger.cursor;
+    let cursor = &mut writer.metering.cursor;
     if cursor.revision > 0 {
         cursor.add_gap(cursor.until, cursor.now);
     }

@@ -1,6 +1,6 @@
 //! Carries the changes that a regional registry has metered to the management group, and applies them there.
 
-use crate::ledger::regional::{Entry, registry_id};
+use crate::metering::regional::{Entry, registry_id};
 use crate::storage::{View, decode};
 use crate::writer::Writer;
 use hanse_api::fleet::delegation::RegionalRegistry;
@@ -40,8 +40,8 @@ pub(crate) async fn backlog(objects: &Objects) -> Result<i64, ObjectError> {
 pub(crate) async fn add_progress(writer: &mut Writer, objects: &Objects, group: u32) -> Result<(), ObjectError> {
     let registries = objects.api::<RegionalRegistry>().local();
     if let Some(own) = registries.get_opt(&group.to_string()).await? {
-        let cursor = &writer.ledger.cursor;
-        writer.ledger.journal.push(Entry::Progress {
+        let cursor = &writer.metering.cursor;
+        writer.metering.journal.push(Entry::Progress {
             registry: registry_id(group, own.spec.generation),
             until: cursor.until,
             gaps: cursor.gaps.clone(),
@@ -53,22 +53,22 @@ pub(crate) async fn add_progress(writer: &mut Writer, objects: &Objects, group: 
 /// Applies and deletes the entries that have arrived up to the cursor, so after the handovers that they refer to.
 pub(crate) async fn consume(writer: &mut Writer, ctx: &StepCtx) -> Result<(), StepError> {
     let objects = &ctx.objects;
-    let revision = writer.ledger.cursor.revision;
+    let revision = writer.metering.cursor.revision;
     let registries = objects.api::<RegionalRegistry>().local().list().await?;
     let current = BTreeSet::from_iter(registries.iter().map(|r| registry_id(r.spec.group, r.spec.generation)));
     let mut scan = View { objects, revision }.scan(USAGE_ENTRIES, "");
     for _ in 0..MAX_PAGES {
         let Some(page) = scan.next().await? else {
-            let changes = writer.ledger.observe_registries(&current);
+            let changes = writer.metering.observe_registries(&current);
             return writer.apply_regional(ctx, changes).await;
         };
         for stored in page {
             let entry: Entry = decode(&stored)?;
             // A generation that has been replaced may have lost writes, so it could repeat changes or hide a gap.
             if current.contains(&entry.registry()) || registries.iter().all(|r| r.key.name != stored.namespace) {
-                let changes = writer.ledger.observe_entry(&entry);
+                let changes = writer.metering.observe_entry(&entry);
                 writer.apply_regional(ctx, changes).await?;
-                writer.ledger.note_progress(entry);
+                writer.metering.note_progress(entry);
             }
             // The deletion commits with the last change. Those before it are not planned again.
             writer.deletions.push(Op::Delete {

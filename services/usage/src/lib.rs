@@ -3,7 +3,7 @@
 //! The pure core:
 //!
 //! - `calendar`: resolutions and their retention; `record`: past usage; `meter`: the current rates of one object.
-//! - `observe`: what is billable about an object; `ledger`: how changes of objects change meters and records.
+//! - `observe`: what is billable about an object; `metering`: how changes of objects change meters and records.
 //! - `query`, `summary`: the parameters and the sums of a report.
 //!
 //! The shell:
@@ -16,8 +16,8 @@ mod calendar;
 mod controller;
 mod history;
 mod journal;
-mod ledger;
 mod meter;
+mod metering;
 mod observe;
 mod query;
 mod record;

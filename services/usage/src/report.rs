@@ -1,8 +1,8 @@
 //! Reads a cost report: the records, plus each meter's usage up to the watermark, all at one revision.
 
 use crate::calendar::{seconds, timestamp};
-use crate::ledger::Cursor;
 use crate::meter::Meter;
+use crate::metering::Cursor;
 use crate::query::ReportQuery;
 use crate::record::Records;
 use crate::storage::{View, cursor_key, decode};

@@ -1,7 +1,7 @@
 //! Samples the CPU, memory and GPUs that the pods of each awake tenant cluster request, unless its host does.
 
-use crate::ledger::{Change, Ledger};
 use crate::meter::{Activity, Requests};
+use crate::metering::{Change, Metering};
 use hanse_api::fleet::TenantStore;
 use hanse_base::clock::timeout;
 use hanse_controller::{ObjectRef, StepCtx};
@@ -32,9 +32,9 @@ pub(crate) struct Sampler(BTreeMap<String, Sample>);
 
 impl Sampler {
     /// Takes the samples that are due. A tenant cluster that cannot be read keeps its previous requests.
-    pub(crate) async fn sample(&mut self, ctx: &StepCtx, ledger: &Ledger, failures: &IntCounter) -> Vec<Change> {
+    pub(crate) async fn sample(&mut self, ctx: &StepCtx, metering: &Metering, failures: &IntCounter) -> Vec<Change> {
         let mut groups = BTreeMap::<Option<u32>, Vec<_>>::new();
-        for (_, key, uid) in self.due(ledger, ctx.clock.mono()) {
+        for (_, key, uid) in self.due(metering, ctx.clock.mono()) {
             let stores = ctx.objects.api::<TenantStore>().within(&key.namespace).local();
             let name = key.name.split_once('.').map_or("", |(_resource, name)| name);
             let group = match stores.get_opt(name).await {
@@ -57,22 +57,22 @@ impl Sampler {
         for ((key, uid, pods), is_read) in sampled.into_iter().flatten() {
             self.0.insert(uid.to_owned(), Sample { due, pods });
             if is_read {
-                changes.extend(ledger.observe_requests(key, Requests::new(pods.cpu, pods.memory, pods.gpus)));
+                changes.extend(metering.observe_requests(key, Requests::new(pods.cpu, pods.memory, pods.gpus)));
             }
         }
         changes
     }
 
     /// Returns the tenant clusters to sample, and forgets those that are not awake.
-    fn due<'a>(&mut self, ledger: &'a Ledger, now: Duration) -> Vec<(Duration, &'a ObjectRef, &'a str)> {
+    fn due<'a>(&mut self, metering: &'a Metering, now: Duration) -> Vec<(Duration, &'a ObjectRef, &'a str)> {
         let mut before = std::mem::take(&mut self.0);
         let mut due = Vec::new();
-        for (key, meter) in &ledger.meters {
+        for (key, meter) in &metering.meters {
             if meter
                 .state
                 .tenant()
                 .is_some_and(|tenant| tenant.activity == Activity::Awake && !tenant.is_sampled_by_host)
-                && ledger.is_responsible_for(meter)
+                && metering.is_responsible_for(meter)
             {
                 let uid = meter.state.uid.as_str();
                 let sample = before.remove(uid).unwrap_or_default();

@@ -1,9 +1,9 @@
-//! Commits the ledger's changes in bounded transactions. Each one is fenced, and replaces the cursor that the previous
+//! Commits the metering's changes in bounded transactions. Each one is fenced, and replaces the cursor that the previous
 //! one wrote, so no change can be committed twice.
 
 use crate::calendar::Resolution;
-use crate::ledger::{Change, Ledger};
 use crate::meter::Meter;
+use crate::metering::{Change, Metering};
 use crate::record::Records;
 use crate::storage::{View, cursor_key, decode, put, record_key};
 use hanse_api::kinds::{USAGE_ENTRIES, USAGE_METERS, USAGE_RECORDS};
@@ -18,10 +18,10 @@ const ROLLUP_PAGE: i64 = 40;
 /// Maximum number of rollup transactions per partition and pass.
 const MAX_ROLLUP_PAGES: usize = 25;
 
-/// The ledger and its uncommitted changes. After any error, it must be dropped and loaded again.
+/// The metering and its uncommitted changes. After any error, it must be dropped and loaded again.
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
-    pub(crate) ledger: Ledger,
+    pub(crate) metering: Metering,
     /// Revision of the stored cursor.
     stored: Option<i64>,
     /// Deletions of the entries and the records that the pending changes replace.
@@ -38,15 +38,15 @@ impl Writer {
         let view = View::latest(objects).await?;
         let mut writer = Self::default();
         if let Some(stored) = view.get(&cursor_key()).await? {
-            (writer.ledger.cursor, writer.stored) = (decode(&stored)?, Some(stored.revision));
+            (writer.metering.cursor, writer.stored) = (decode(&stored)?, Some(stored.revision));
         }
         let mut scan = view.scan(USAGE_METERS, "");
         while let Some(page) = scan.next().await? {
             for stored in page {
                 let meter: Meter = decode(&stored)?;
                 let meters = match meter.regional {
-                    Some(_) => &mut writer.ledger.regional,
-                    None => &mut writer.ledger.meters,
+                    Some(_) => &mut writer.metering.regional,
+                    None => &mut writer.metering.meters,
                 };
                 meters.insert(ObjectRef::new(stored.namespace, stored.name), meter);
             }
@@ -60,7 +60,7 @@ impl Writer {
             if index != 1 {
                 self.commit_if_full(ctx).await?;
             }
-            self.ledger.apply(change, &mut self.additions);
+            self.metering.apply(change, &mut self.additions);
         }
         Ok(())
     }
@@ -69,13 +69,13 @@ impl Writer {
     pub(crate) async fn apply_regional(&mut self, ctx: &StepCtx, changes: Vec<Change>) -> Result<(), StepError> {
         for change in changes {
             self.commit_if_full(ctx).await?;
-            self.ledger.apply_regional(change, &mut self.additions);
+            self.metering.apply_regional(change, &mut self.additions);
         }
         Ok(())
     }
 
     pub(crate) async fn commit_if_full(&mut self, ctx: &StepCtx) -> Result<(), StepError> {
-        let pending = self.ledger.changed.len() + self.ledger.journal.len();
+        let pending = self.metering.changed.len() + self.metering.journal.len();
         if pending + self.additions.0.len() + self.deletions.len() >= BATCH_WRITES {
             self.commit(ctx).await?;
         }
@@ -94,22 +94,22 @@ impl Writer {
     async fn take_ops(&mut self, objects: &Objects) -> Result<Vec<Op>, ObjectError> {
         let view = View::latest(objects).await?;
         let mut ops = std::mem::take(&mut self.deletions);
-        for entry in std::mem::take(&mut self.ledger.journal) {
-            self.ledger.cursor.entries += 1;
-            let group = self.ledger.group.unwrap_or_default();
-            let number = self.ledger.cursor.entries;
+        for entry in std::mem::take(&mut self.metering.journal) {
+            self.metering.cursor.entries += 1;
+            let group = self.metering.group.unwrap_or_default();
+            let number = self.metering.cursor.entries;
             let key = ObjectKey::new(&USAGE_ENTRIES, group.to_string(), format!("{number:020}"));
             ops.push(put(key, &entry, None)?);
         }
-        ops.push(put(cursor_key(), &self.ledger.cursor, self.stored)?);
-        for name in std::mem::take(&mut self.ledger.changed) {
+        ops.push(put(cursor_key(), &self.metering.cursor, self.stored)?);
+        for name in std::mem::take(&mut self.metering.changed) {
             let key = name.key(USAGE_METERS);
             let revision = view.get(&key).await?.map(|stored| stored.revision);
             match self
-                .ledger
+                .metering
                 .meters
                 .get(&name)
-                .or_else(|| self.ledger.regional.get(&name))
+                .or_else(|| self.metering.regional.get(&name))
             {
                 Some(meter) => ops.push(put(key, meter, revision)?),
                 None => ops.extend(revision.map(|expected| Op::Delete { key, expected })),
@@ -128,7 +128,7 @@ impl Writer {
 
     /// Moves old records to a coarser resolution, and deletes expired ones. No changes may be pending.
     pub(crate) async fn roll_up(&mut self, ctx: &StepCtx) -> Result<(), StepError> {
-        let now = self.ledger.cursor.now;
+        let now = self.metering.cursor.now;
         if now < self.next_rollup {
             return Ok(());
         }

@@ -22,7 +22,7 @@ mod stream;
 pub(crate) use download::resolve_download;
 pub use hanse_net::address::Rule;
 pub(crate) use kubelet::SimulatedKubelet;
-pub(crate) use nodes::{ClusterRanges, NodeAccess, NodeRegistry, RealNode, UNENFORCED_POLICY, UNSUPPORTED_HOST};
+pub(crate) use nodes::{ClusterRanges, NodeAccess, NodeDirectory, RealNode, UNENFORCED_POLICY, UNSUPPORTED_HOST};
 pub use route::{EgressConfig, Policy};
 
 use futures::StreamExt;

@@ -43,9 +43,9 @@ pub(crate) type SharedNodes = Arc<Mutex<Vec<RealNode>>>;
 
 /// Connects the task that watches a tenant's nodes with its egress proxy. Either can be replaced without the other.
 #[derive(Debug, Default)]
-pub(crate) struct NodeRegistry(Mutex<BTreeMap<String, Weak<Mutex<Vec<RealNode>>>>>);
+pub(crate) struct NodeDirectory(Mutex<BTreeMap<String, Weak<Mutex<Vec<RealNode>>>>>);
 
-impl NodeRegistry {
+impl NodeDirectory {
     /// Returns the nodes of `tenant`. They are forgotten when the last reference is dropped.
     pub(crate) fn of(&self, tenant: &str) -> SharedNodes {
         let mut tenants = self.0.lock();
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn tenants_do_not_share_nodes_and_leave_none_behind() {
-        let registry = NodeRegistry::default();
+        let registry = NodeDirectory::default();
         let first = registry.of("a");
         first.lock().push(node("n", "192.0.2.1", "", true));
         assert_eq!((registry.of("a").lock().len(), registry.of("b").lock().len()), (1, 0));

@@ -40,7 +40,7 @@ mod validation;
 mod volumes;
 mod wire;
 
-pub(crate) use self::real::SampleRegistry;
+pub(crate) use self::real::SampleSources;
 pub(crate) use self::shape::PodRequests;
 
 use self::session::Session;

@@ -1,6 +1,6 @@
 //! Divides limits between registries, so that each admits usage on its own (docs/design/0071-regional-autonomy.md).
 //!
-//! This is the escrow method (O'Neil, "The Escrow Transactional Method", TODS 1986). A region holds what was granted
+//! This is the escrow method (O'Neil, "The Escrow Transactional Method", TODS 1986). A region holds what was allotted
 //! and not returned. Each side writes one of the two counters and has a delayed copy of the other, so the management
 //! group never underestimates what a region holds, and the region never overestimates it.
 
@@ -40,12 +40,12 @@ fn advance(counters: &mut Counters, key: &str, by: Quantity) {
     }
 }
 
-/// The stored form of a [`Grant`]. Its name is `SOURCE.GROUP.GENERATION`.
-pub type AllowanceGrant = Object<Grant, ()>;
-/// The stored form of a [`Report`]. It has the name of its grant.
+/// The stored form of an [`Allotment`]. Its name is `SOURCE.GROUP.GENERATION`.
+pub type StoredAllotment = Object<Allotment, ()>;
+/// The stored form of a [`Report`]. It has the name of its allotment.
 pub type AllowanceReport = Object<Report, ()>;
 
-/// Returns the source, the store group and the generation in the name of a grant or a report.
+/// Returns the source, the store group and the generation in the name of an allotment or a report.
 pub fn parse_name(name: &str) -> Option<(&str, u32, u64)> {
     let mut parts = name.rsplitn(3, '.');
     let generation = parts.next()?.parse().ok()?;
@@ -56,13 +56,13 @@ pub fn parse_name(name: &str) -> Option<(&str, u32, u64)> {
 /// The part of an allowance that the management group writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Grant {
-    granted: Counters,
+pub struct Allotment {
+    allotted: Counters,
     /// Recalls: the region returns what it holds beyond these amounts, as soon as that is unused.
     pub keep: Amounts,
     /// Refusals: for each wanted amount that does not fit its limit, the most that would.
     pub ceiling: Amounts,
-    /// ID of an offer: more is granted once the report repeats it.
+    /// ID of an offer: more is allotted once the report repeats it.
     offer: Option<i64>,
 }
 
@@ -121,19 +121,19 @@ pub fn total<'a>(consumers: impl IntoIterator<Item = &'a Consumer>) -> Amounts {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Allowance {
     /// What the management group wrote.
-    pub grant: Grant,
+    pub allotment: Allotment,
     /// What the region wrote.
     pub report: Report,
 }
 
 impl Allowance {
-    /// Returns what was granted and not returned.
+    /// Returns what was allotted and not returned.
     pub fn held(&self) -> Amounts {
-        let held = self.grant.granted.iter().map(|(key, granted)| {
+        let held = self.allotment.allotted.iter().map(|(key, allotted)| {
             let returned = self.report.returned.get(key).copied().unwrap_or_default();
             (
                 key.clone(),
-                Quantity::from_billionths(granted.0.saturating_sub(returned.0)),
+                Quantity::from_billionths(allotted.0.saturating_sub(returned.0)),
             )
         });
         held.collect()
@@ -142,7 +142,7 @@ impl Allowance {
     /// Returns the amounts up to which the region may raise its usage.
     pub fn usable(&self) -> Amounts {
         let mut usable = self.held();
-        for (key, keep) in &self.grant.keep {
+        for (key, keep) in &self.allotment.keep {
             usable.insert(key.clone(), amount(&usable, key).min(*keep));
         }
         usable
@@ -168,24 +168,24 @@ impl Allowance {
     /// Returns the report that gives everything back. The region stays charged for it until its next report.
     pub fn surrender(&self) -> Report {
         Report {
-            returned: self.grant.granted.clone(),
+            returned: self.allotment.allotted.clone(),
             used: self.charged(),
             ..self.report.clone()
         }
     }
 
-    /// Returns `next`, or an offer with the new `id` if `next` grants more to a region that may just have been cut off.
+    /// Returns `next`, or an offer with the new `id` if `next` allots more to a region that may just have been cut off.
     /// A response to the offer shows that the region is connected, and so does a request that has not been refused.
-    pub fn grant_or_offer(&self, next: Grant, id: i64) -> Grant {
-        let old = &self.grant;
+    pub fn allot_or_offer(&self, next: Allotment, id: i64) -> Allotment {
+        let old = &self.allotment;
         let missing = growth(&self.held(), &self.report.wanted);
         let is_asking = missing.keys().any(|key| !old.ceiling.contains_key(key));
         let has_responded = old.offer.is_some() && old.offer == self.report.offer;
-        let is_same = |(key, counter): (&String, &Counter)| old.granted.get(key) == Some(counter);
-        if is_asking || has_responded || next.granted.iter().all(is_same) {
+        let is_same = |(key, counter): (&String, &Counter)| old.allotted.get(key) == Some(counter);
+        if is_asking || has_responded || next.allotted.iter().all(is_same) {
             return next;
         }
-        Grant {
+        Allotment {
             keep: next.keep,
             offer: old.offer.or(Some(id)),
             ..old.clone()
@@ -195,7 +195,7 @@ impl Allowance {
     /// Returns the region's next report, which gives back what is unused, and recalled or no longer needed.
     pub fn settle(&self, demand: &Demand, now: Timestamp) -> Report {
         let mut next = self.report.clone();
-        next.offer = self.grant.offer;
+        next.offer = self.allotment.offer;
         next.used = total(&demand.consumers);
         next.used.retain(|key, _| demand.limits.contains_key(key));
         let counts = |(key, used): (&String, &Quantity)| *used > Quantity::ZERO && demand.limits.contains_key(key);
@@ -204,7 +204,7 @@ impl Allowance {
             .iter()
             .filter(|one| !one.id.is_empty() && one.used.iter().any(counts));
         next.consumers = counted.map(|one| one.id.clone()).collect();
-        next.returned.retain(|key, _| self.grant.granted.contains_key(key));
+        next.returned.retain(|key, _| self.allotment.allotted.contains_key(key));
         let usable = self.usable();
         for (key, held) in self.held() {
             let kept = next.used.get(&key).map(|used| amount(&usable, &key).max(*used));
@@ -241,19 +241,19 @@ struct Party {
     ceiling: Option<Quantity>,
 }
 
-/// Returns the next grant for each of `allowances`, given the `demand` in the management group.
-pub fn distribute(allowances: &[&Allowance], demand: &Demand) -> Vec<Grant> {
+/// Returns the next allotment for each of `allowances`, given the `demand` in the management group.
+pub fn distribute(allowances: &[&Allowance], demand: &Demand) -> Vec<Allotment> {
     let all = total(&demand.consumers);
     let mut own = all.clone();
-    let mut grants = Vec::new();
+    let mut allotments = Vec::new();
     let mut regions = Vec::new();
     for allowance in allowances {
         let report = &allowance.report;
-        let mut granted = allowance.grant.granted.clone();
-        granted.retain(|key, counter| report.used.contains_key(key) || report.returned.get(key) != Some(&*counter));
-        grants.push(Grant {
-            granted,
-            ..Grant::default()
+        let mut allotted = allowance.allotment.allotted.clone();
+        allotted.retain(|key, counter| report.used.contains_key(key) || report.returned.get(key) != Some(&*counter));
+        allotments.push(Allotment {
+            allotted,
+            ..Allotment::default()
         });
         let mut used = allowance.covered(&demand.consumers);
         own = growth(&used, &own);
@@ -261,15 +261,19 @@ pub fn distribute(allowances: &[&Allowance], demand: &Demand) -> Vec<Grant> {
         regions.push((allowance, used, allowance.held()));
     }
     for (key, &limit) in &demand.limits {
-        let mut parties = Vec::from_iter(regions.iter().map(|(Allowance { grant, report }, used, held)| Party {
-            // A counter that was removed starts again only after the region has removed its own.
-            is_active: report.used.contains_key(key)
-                && (grant.granted.contains_key(key) || !report.returned.contains_key(key)),
-            need: amount(used, key),
-            wanted: amount(&report.wanted, key),
-            has: amount(held, key).max(amount(used, key)),
-            ..Party::default()
-        }));
+        let mut parties = Vec::from_iter(
+            regions
+                .iter()
+                .map(|(Allowance { allotment, report }, used, held)| Party {
+                    // A counter that was removed starts again only after the region has removed its own.
+                    is_active: report.used.contains_key(key)
+                        && (allotment.allotted.contains_key(key) || !report.returned.contains_key(key)),
+                    need: amount(used, key),
+                    wanted: amount(&report.wanted, key),
+                    has: amount(held, key).max(amount(used, key)),
+                    ..Party::default()
+                }),
+        );
         let need = amount(&own, key);
         let more = amount(&demand.wanted, key).minus(amount(&all, key));
         parties.push(Party {
@@ -288,20 +292,20 @@ pub fn distribute(allowances: &[&Allowance], demand: &Demand) -> Vec<Grant> {
             demand.units.get(key).copied().unwrap_or(Quantity::ONE),
             &mut parties,
         );
-        for ((party, grant), (_, _, held)) in parties.iter().zip(&mut grants).zip(&regions) {
+        for ((party, allotment), (_, _, held)) in parties.iter().zip(&mut allotments).zip(&regions) {
             if party.is_active {
                 let has = if fits {
                     party.keep.unwrap_or(party.has)
                 } else {
                     Quantity::ZERO
                 };
-                advance(&mut grant.granted, key, has.minus(amount(held, key)));
-                grant.keep.extend(party.keep.map(|keep| (key.clone(), keep)));
-                grant.ceiling.extend(party.ceiling.map(|most| (key.clone(), most)));
+                advance(&mut allotment.allotted, key, has.minus(amount(held, key)));
+                allotment.keep.extend(party.keep.map(|keep| (key.clone(), keep)));
+                allotment.ceiling.extend(party.ceiling.map(|most| (key.clone(), most)));
             }
         }
     }
-    grants
+    allotments
 }
 
 /// Makes each party ask for those of its `announced` groups that fit `limit`, in turns. A waiting request goes first.

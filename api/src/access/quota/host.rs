@@ -6,9 +6,9 @@ use super::{Amounts, CountedResource, raise};
 use crate::quantity::Quantity;
 use serde::{Deserialize, Serialize};
 
-/// Path of the store call that takes a [`HostUsage`]. The response is one line with a [`Grant`], and ends when the
+/// Path of the store call that takes a [`HostUsage`]. The response is one line with an [`Allotment`], and ends when the
 /// agent should call again.
-pub const GRANT_PATH: &str = "/hanse.Quotas/Grant";
+pub const ALLOTMENT_PATH: &str = "/hanse.Quotas/Allotment";
 /// Path of the store call that takes [`HostRequests`]. The response is empty.
 pub const REQUESTS_PATH: &str = "/hanse.Quotas/Requests";
 /// Maximum size in bytes of those requests, and of a response.
@@ -30,9 +30,9 @@ pub struct HostRequests {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HostUsage {
-    /// Version of the grant that the host enforced when it measured `used`. It is 0 if that is not known.
+    /// Version of the allotment that the host enforced when it measured `used`. It is 0 if that is not known.
     pub version: i64,
-    /// Usage of everything that the grant limits.
+    /// Usage of everything that the allotment limits.
     pub used: Amounts,
     /// Number of a vCluster's pods that exist on the host. `None` if no more are expected there.
     pub pods: Option<u64>,
@@ -43,7 +43,7 @@ pub struct HostUsage {
 /// The limits of a host namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Grant {
+pub struct Allotment {
     /// A number that increases whenever the limits change. It is 0 if the project has no quota.
     pub version: i64,
     /// The limits.
@@ -54,32 +54,32 @@ pub struct Grant {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostShare {
-    /// The latest grant.
-    pub grant: Grant,
+    /// The latest allotment.
+    pub allotment: Allotment,
     /// An upper bound on what the namespace uses or may use.
     pub held: Amounts,
 }
 
 impl HostShare {
-    /// Returns the share after the host has reported `usage` and is granted `limits` at the store's `revision`.
+    /// Returns the share after the host has reported `usage` and is allotted `limits` at the store's `revision`.
     #[must_use]
     pub fn next(&self, usage: &HostUsage, limits: Amounts, revision: i64) -> Self {
-        // Until the host confirms the latest grant, it may still enforce any earlier one.
-        let mut held = match usage.version == self.grant.version {
-            true => self.grant.limits.clone(),
+        // Until the host confirms the latest allotment, it may still enforce any earlier one.
+        let mut held = match usage.version == self.allotment.version {
+            true => self.allotment.limits.clone(),
             false => self.held.clone(),
         };
         raise(&mut held, &usage.used);
         raise(&mut held, &limits);
         held.retain(|name, _| limits.contains_key(name));
-        let version = if limits == self.grant.limits {
-            self.grant.version
+        let version = if limits == self.allotment.limits {
+            self.allotment.version
         } else {
-            // The revisions of the registry that made the previous grant may be higher.
-            revision.max(self.grant.version.saturating_add(1))
+            // The revisions of the registry that made the previous allotment may be higher.
+            revision.max(self.allotment.version.saturating_add(1))
         };
         Self {
-            grant: Grant { version, limits },
+            allotment: Allotment { version, limits },
             held,
         }
     }
@@ -102,10 +102,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_of_a_grant_increases_across_registries() {
+    fn version_of_an_allotment_increases_across_registries() {
         let usage = HostUsage::default();
         let limits = Amounts::from([("pods".into(), Quantity::ONE)]);
         let first = HostShare::default().next(&usage, limits, 7);
-        assert_eq!(first.next(&usage, Amounts::new(), 7).grant.version, 8);
+        assert_eq!(first.next(&usage, Amounts::new(), 7).allotment.version, 8);
     }
 }

@@ -24,7 +24,7 @@ pub struct SpaceIntent {
     pub labels: BTreeMap<String, String>,
     /// Annotations of the namespace.
     pub annotations: BTreeMap<String, String>,
-    /// What the space has reserved of everything that its project limits. A server grants the actual limits.
+    /// What the space has reserved of everything that its project limits. A server allots the actual limits.
     pub quota: Amounts,
     /// Digest of the objects to apply in the namespace. The agent fetches them with a store call.
     pub objects_digest: String,

@@ -209,7 +209,7 @@ const GROUPS: [(&str, &str); 5] = [
 
 /// Resources whose writes others depend on.
 const RESOURCES: [&str; 5] = [
-    "allowancegrants",
+    "allotments",
     "allowancereports",
     "tenantstores",
     "virtualclusterinstances",
@@ -713,7 +713,7 @@ impl Drop for Outage {
     }
 }
 
-/// Moves a new tenant cluster with pods into a regional group and straight out again, while one of its grants is held,
+/// Moves a new tenant cluster with pods into a regional group and straight out again, while one of its allotments is held,
 /// and a neighbor in that group takes whatever the project's quotas leave.
 async fn bounce_move(step: Step) -> Result<()> {
     let mover = Step {
@@ -742,12 +742,12 @@ async fn bounce(step: Step, mover: Step, neighbor: Step) -> Result<()> {
     start_pod(neighbor).await.ok();
 
     let source = step.choose(&["compute", "nodes", "nodes"]);
-    let grants = &*format!("allowancegrants/p-{}/{source}", step.tenant.project.name).leak();
+    let allotments = &*format!("allotments/p-{}/{source}", step.tenant.project.name).leak();
     let is_regional = step.choose(&[true, false, false, false]);
     request_move(mover, json!({ "storeGroup": REGIONAL_GROUPS[0].0 })).await?;
     fleet(|fleet| fleet.healed_at = None);
     // The first write after a handover is only an offer.
-    hold_writes(grants, step.choose(&[0, 1, 1, 1, 1]), is_regional);
+    hold_writes(allotments, step.choose(&[0, 1, 1, 1, 1]), is_regional);
     wait_for_autonomy(mover, true).await?;
     tokio::time::sleep(random_millis(0..=1500)).await;
 
@@ -755,9 +755,9 @@ async fn bounce(step: Step, mover: Step, neighbor: Step) -> Result<()> {
         request_move(mover, json!({ "storeGroup": "eu" })).await?;
         wait_for_autonomy(mover, false).await?;
 
-        // The grant passes, and the recall that follows it is held.
+        // The allotment passes, and the recall that follows it is held.
         tokio::time::sleep(latency(0, 1) * rand::random_range(0..=4)).await;
-        hold_writes(grants, 0, is_regional);
+        hold_writes(allotments, 0, is_regional);
         Ok(())
     };
     tokio::try_join!(take_back, flood_for(neighbor, Duration::from_secs(4))).map(drop)

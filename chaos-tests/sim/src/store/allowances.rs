@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use hanse_api::Timestamp;
 use hanse_api::access::quota::{Account, Amounts, Holding, Limits, QuotaAccount, amount, growth};
 use hanse_api::fleet::delegation::RegionalRegistry;
-use hanse_api::kinds::{ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES};
+use hanse_api::kinds::{ALLOTMENTS, ALLOWANCE_REPORTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES};
 use hanse_api::quantity::Quantity;
 use hanse_consensus::Node;
 use hanse_ledger::allowances::Allowances;
@@ -76,7 +76,7 @@ async fn load(objects: &Objects) -> Result<Side, ObjectError> {
     })
 }
 
-/// Grants or returns, from a replica that may be stale.
+/// Allots or returns, from a replica that may be stale.
 async fn adjust(objects: &Objects) -> Result<(), ObjectError> {
     let key = ObjectKey::new(&REGIONAL_REGISTRIES, "", REGIONAL_GROUP.0.to_string());
     if objects.get_local(&key).await?.is_none() {
@@ -97,9 +97,9 @@ async fn adjust(objects: &Objects) -> Result<(), ObjectError> {
     Ok(())
 }
 
-/// Copies the grant down or the report up. The copy is read first, so that it is never replaced by an older version.
+/// Copies the allotment down or the report up. The copy is read first, so that it is never replaced by an older version.
 async fn copy(sides: &[Objects; 2], from: usize) -> Result<(), ObjectError> {
-    let kind = [ALLOWANCE_GRANTS, ALLOWANCE_REPORTS][from];
+    let kind = [ALLOTMENTS, ALLOWANCE_REPORTS][from];
     let key = ObjectKey::new(&kind, GPUS, format!("{}.{}.0", Class::Compute.name(), REGIONAL_GROUP.0));
     let old = sides[1 - from]
         .get_local(&key)

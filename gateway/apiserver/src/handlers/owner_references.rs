@@ -4,7 +4,7 @@
 //! to update an object grants neither.
 
 use crate::object::{self, meta_str, name};
-use crate::registry::KindRegistry;
+use crate::served_kinds::ServedKinds;
 use crate::server::ApiServer;
 use hanse_api::access::{Principal, Target};
 use hanse_api::kinds::KindName;
@@ -45,7 +45,7 @@ pub(crate) async fn admit(
 }
 
 /// Returns the kind that `reference` names, if this API serves it.
-fn kind_of(registry: &KindRegistry, reference: &OwnerReference) -> Option<&'static KindName> {
+fn kind_of(registry: &ServedKinds, reference: &OwnerReference) -> Option<&'static KindName> {
     let (group, version) = reference.group_version();
     let mut all = registry.kinds.iter().map(|kind| kind.names());
     all.find(|names| (names.group, names.version, names.kind) == (group, version, reference.kind.as_str()))

@@ -274,11 +274,11 @@ fn truncate(text: &str, limit: usize) -> String {
 mod tests {
     use super::*;
     use crate::context::Destination;
-    use hanse_apiserver::registry::KindRegistry;
+    use hanse_apiserver::served_kinds::ServedKinds;
     use http::Request;
     use serde_json::json;
 
-    static REGISTRY: KindRegistry = KindRegistry {
+    static REGISTRY: ServedKinds = ServedKinds {
         kinds: Vec::new(),
         special: &[],
     };

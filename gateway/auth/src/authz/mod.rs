@@ -1,15 +1,15 @@
 //! Authorization. The [`Authorizer`] gathers the inputs for [`hanse_api::access::decide`], which makes the decision.
 //!
 //! - `roles`: loads a principal's roles.
-//! - `delegation`: the rights of background work, and the grantors that grants depend on.
+//! - `absent_users`: the rights of background work, and the grantors that grants depend on.
 //! - `impersonation`: who may act as whom.
 //! - `cluster_access`: access to tenant and connected clusters, and the identity that their API servers see.
 //! - `long_running`: authorizes proxied requests, and re-authorizes any request for as long as it runs.
 //! - `object_filter`: lists and watches that show only what the caller may get.
 //! - `tenant_tokens`: whether a tenant cluster's own service account tokens may reach it.
 
+mod absent_users;
 mod cluster_access;
-mod delegation;
 mod impersonation;
 pub mod long_running;
 mod object_filter;

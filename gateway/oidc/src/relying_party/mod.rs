@@ -9,7 +9,7 @@ pub(crate) mod claims;
 mod http;
 pub(crate) mod logout_token;
 pub(crate) mod provider;
+pub mod providers;
 pub(crate) mod provisioning;
-pub mod registry;
 pub(crate) mod sessions;
 pub mod settings;

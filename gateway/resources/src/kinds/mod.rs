@@ -26,7 +26,7 @@ pub use apps::build_job as build_app_job;
 use crate::adapter::{KindHooks, served, storage_alias};
 use hanse_api::kinds::KindName;
 use hanse_apiserver::kind::Kind;
-use hanse_apiserver::registry::KindRegistry;
+use hanse_apiserver::served_kinds::ServedKinds;
 use std::sync::LazyLock;
 
 /// All kinds, in discovery order.
@@ -101,7 +101,7 @@ static KINDS: &[&dyn KindHooks] = &[
 ];
 
 /// Everything that the management API serves.
-pub static REGISTRY: LazyLock<KindRegistry> = LazyLock::new(|| KindRegistry {
+pub static REGISTRY: LazyLock<ServedKinds> = LazyLock::new(|| ServedKinds {
     kinds: KINDS.iter().map(|&kind| kind as &dyn Kind).collect(),
     special: special::ALL,
 });

@@ -1,7 +1,7 @@
 //! The list of resources that have no stored objects, for discovery and the API reference.
 
 use hanse_api::kinds::{HANSE_GROUP, LOFT_GROUP};
-use hanse_apiserver::registry::SpecialResource;
+use hanse_apiserver::served_kinds::SpecialResource;
 
 const AUTHORIZATION: &str = "authorization.k8s.io";
 

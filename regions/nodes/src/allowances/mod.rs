@@ -69,7 +69,7 @@ impl<'a> Budget<'a> {
                         .obtainable
                         .insert(limit.name.clone(), part.max(ceiling).minus(used));
                 }
-                shares.granted.insert(limit.name, part.minus(used));
+                shares.allotted.insert(limit.name, part.minus(used));
             }
         }
         Self {
@@ -81,7 +81,7 @@ impl<'a> Budget<'a> {
 
     /// Returns the occupancy to allocate from.
     pub(crate) fn occupancy(&self) -> Arc<Occupancy> {
-        match self.shares.granted.is_empty() {
+        match self.shares.allotted.is_empty() {
             true => Arc::clone(&self.whole),
             false => Arc::new(self.whole.with_shares(self.shares.clone())),
         }
@@ -89,11 +89,11 @@ impl<'a> Budget<'a> {
 
     /// Returns the amounts to ask for. `plan` returns the machines that would be claimed next from an occupancy.
     pub(crate) fn wanted(&self, plan: impl Fn(&Occupancy) -> Vec<(NodeClaimSpec, Allocation)>) -> Amounts {
-        let Shares { granted, obtainable } = &self.shares;
+        let Shares { allotted, obtainable } = &self.shares;
         let mut known = Shares::default();
         let project = project_of_namespace(self.namespace).unwrap_or_default();
         let mut wanted = Amounts::new();
-        if granted.is_empty() {
+        if allotted.is_empty() {
             return wanted;
         }
         for _ in 0..MAX_ALTERNATIVES {
@@ -101,7 +101,7 @@ impl<'a> Budget<'a> {
             for (spec, machine) in plan(&self.whole.with_shares(known.clone())) {
                 add(&mut needed, &self.whole.amounts(project, &spec.provider_ref, &machine));
             }
-            needed.retain(|key, _| granted.contains_key(key));
+            needed.retain(|key, _| allotted.contains_key(key));
             let Some((key, left)) = obtainable.iter().find(|(key, left)| amount(&needed, key) > **left) else {
                 wanted.extend(needed);
                 break;
@@ -192,7 +192,7 @@ fn wanted_by_claim(cache: &NodesCache, claim: &NodeClaim, now: Timestamp) -> Opt
     if !cache.reconciles_claim(claim) || is_releasing(claim) || !matches!(owner, Owner::Awake { .. } | Owner::Project) {
         return None;
     }
-    // It would not use what it is granted, and as the smallest request it would displace those of other projects.
+    // It would not use what it is allotted, and as the smallest request it would displace those of other projects.
     let scheduled = claim.status.conditions.find(SCHEDULED);
     if scheduled.is_some_and(|condition| condition.reason == WAITING_FOR_ENVIRONMENT) {
         return None;

@@ -80,14 +80,14 @@ async fn settle(management: &mut Fleet, region: &mut Fleet, is_connected: bool) 
             side.run(Allowances).await;
         }
         if is_connected {
-            region.copy(management, ALLOWANCE_GRANTS).await;
+            region.copy(management, ALLOTMENTS).await;
             management.copy(region, ALLOWANCE_REPORTS).await;
             management.copy(region, NODE_CLAIMS).await;
         }
     }
 }
 
-/// Returns the management group and the region, before any allowance is granted.
+/// Returns the management group and the region, before any allowance is allotted.
 async fn registries(eu: &str, model: &str) -> [Fleet; 2] {
     let mut both = [Fleet::new().await, Fleet::new().await];
     let mut dc = provider(None);
@@ -111,7 +111,7 @@ const LIMITS: [[&str; 4]; 2] = [
 ];
 
 #[tokio::test]
-async fn cut_off_region_uses_what_it_was_granted_in_advance() {
+async fn cut_off_region_uses_what_it_was_allotted_in_advance() {
     for [eu, us, model, exhausted] in LIMITS {
         let [mut management, mut region] = registries(eu, model).await;
         settle(&mut management, &mut region, true).await;
@@ -125,7 +125,7 @@ async fn cut_off_region_uses_what_it_was_granted_in_advance() {
 }
 
 #[tokio::test]
-async fn region_is_granted_nothing_while_it_is_silent() {
+async fn region_is_allotted_nothing_while_it_is_silent() {
     for [eu, _, model, _] in LIMITS {
         let [mut management, mut region] = registries(eu, model).await;
         region.scale(eu, model, 1).await;
@@ -139,7 +139,7 @@ async fn region_is_granted_nothing_while_it_is_silent() {
 }
 
 #[tokio::test]
-async fn region_is_granted_a_share_only_after_it_responds_to_an_offer() {
+async fn region_is_allotted_a_share_only_after_it_responds_to_an_offer() {
     for [eu, us, model, _] in LIMITS {
         for (is_connected, expected) in [(false, (1, "")), (true, (0, WAITING))] {
             let [mut management, mut region] = registries(eu, model).await;
@@ -171,7 +171,7 @@ async fn unused_allowance_follows_the_demand() {
 }
 
 #[tokio::test]
-async fn allocation_fails_if_its_limit_was_granted_away_since_its_plan() {
+async fn allocation_fails_if_its_limit_was_allotted_away_since_its_plan() {
     for [eu, us, model, _] in LIMITS {
         let [mut management, mut region] = registries(eu, model).await;
         management.scale(us, model, 1).await;

@@ -1,4 +1,4 @@
-//! The `allowances` controller: grants and recalls in the management group, and reports and returns in a region.
+//! The `allowances` controller: allots and recalls in the management group, and reports and returns in a region.
 
 use super::QuotaCache;
 use crate::holders::{Accounts, instance_ledger, load_quotas};

@@ -6,12 +6,12 @@ use crate::holders::instance_ledger;
 use hanse_api::access::quota::amount;
 use hanse_api::fleet::TenantStore;
 use hanse_api::kinds::{
-    ALLOWANCE_GRANTS, ALLOWANCE_REPORTS, KindName, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, TENANT_STORES,
+    ALLOTMENTS, ALLOWANCE_REPORTS, KindName, PROJECTS, QUOTA_ACCOUNTS, REGIONAL_REGISTRIES, TENANT_STORES,
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::quantity::Quantity;
 use hanse_base::clock::testing::PauseFreeClock;
-use hanse_ledger::allowances::{Allowances, fence_grants};
+use hanse_ledger::allowances::{Allowances, fence_allotments};
 use hanse_ledger::{Class, Needs, Scope};
 use hanse_state::GroupId;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
@@ -42,7 +42,7 @@ async fn connected<T>(world: &World, region: &Objects, test: impl Future<Output 
         copy(region, &world.objects, VIRTUAL_CLUSTER_INSTANCES, "r").await;
         for name in ["compute.2.1", "instances.2.1"] {
             copy(region, &world.objects, ALLOWANCE_REPORTS, name).await;
-            copy(&world.objects, region, ALLOWANCE_GRANTS, name).await;
+            copy(&world.objects, region, ALLOTMENTS, name).await;
         }
         tokio::select! {
             result = &mut test => return result,
@@ -226,7 +226,7 @@ async fn place_of_a_template_is_not_freed_while_the_region_can_keep_its_pools() 
 }
 
 #[tokio::test]
-async fn grant_from_before_a_take_back_does_not_commit_after_it() {
+async fn allotment_from_before_a_take_back_does_not_commit_after_it() {
     let (world, region) = &start(json!({ "project": { AWAKE: "1" } })).await;
     let objects = &world.objects;
     let quotas = crate::project_quotas(objects, NAMESPACE).await.unwrap();
@@ -238,7 +238,7 @@ async fn grant_from_before_a_take_back_does_not_commit_after_it() {
     region.commit(plan(region).await).await.unwrap();
     copy(region, objects, ALLOWANCE_REPORTS, "instances.2.1").await;
     let delayed = plan(objects).await;
-    objects.commit(vec![fence_grants()]).await.unwrap();
+    objects.commit(vec![fence_allotments()]).await.unwrap();
     let error = objects.commit(delayed).await.unwrap_err();
     assert!(matches!(error, ObjectError::PreconditionFailed { .. }), "{error}");
     objects.commit(plan(objects).await).await.unwrap();

@@ -1,4 +1,4 @@
-//! Grants for the host namespaces of vClusters and spaces.
+//! Allotments for the host namespaces of vClusters and spaces.
 
 use super::{NAMESPACE, World, pod, put_pod};
 use crate::Hosted;
@@ -33,16 +33,16 @@ impl Agent {
         )
     }
 
-    /// Reports `used` CPUs under the previous grant, and returns the next limit.
+    /// Reports `used` CPUs under the previous allotment, and returns the next limit.
     async fn report(&mut self, world: &World, used: u64) -> String {
         self.1.used = [(CPU.to_owned(), Quantity::whole(used))].into();
-        let (grant, _) = self
+        let (allotment, _) = self
             .0
-            .grant(&world.objects, world.tenants.as_ref(), &self.1)
+            .allotment(&world.objects, world.tenants.as_ref(), &self.1)
             .await
             .unwrap();
-        self.1.version = grant.version;
-        grant.limits[CPU].to_string()
+        self.1.version = allotment.version;
+        allotment.limits[CPU].to_string()
     }
 }
 
@@ -92,7 +92,7 @@ async fn pod_counts_until_its_host_has_neither_the_pod_nor_quota_for_it() {
 }
 
 #[tokio::test]
-async fn overhead_of_a_waiting_pod_is_granted_only_within_the_quota() {
+async fn overhead_of_a_waiting_pod_is_allotted_only_within_the_quota() {
     let world = world("project").await;
     let mut agent = Agent::new(Tenant, "a");
     assert!(admits(&world, "a", "1").await && admits(&world, "b", "2500m").await);

@@ -24,7 +24,7 @@ pub(super) async fn serve(
     body: Body,
 ) -> Result<Response<Body>, StatusCode> {
     let hosts = handlers.regions.get().ok_or(StatusCode::SERVICE_UNAVAILABLE)?.hosts();
-    // A vCluster needs its grant before its first etcd call, so its agent may not know the voters yet.
+    // A vCluster needs its allotment before its first etcd call, so its agent may not know the voters yet.
     if head.path != REQUESTS_PATH && hosts.is_delegated_elsewhere(&head.tenant) {
         return Ok(super::no_leader());
     }
@@ -58,10 +58,10 @@ pub(super) async fn serve(
         return Ok(Response::new(hanse_tunnel::empty_body()));
     }
     let usage: HostUsage = hanse_api::json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
-    let granted = hosted.grant(&objects, handlers.tenants.as_ref(), &usage).await;
-    let (grant, revision) = granted.map_err(|error| {
+    let allotted = hosted.allotment(&objects, handlers.tenants.as_ref(), &usage).await;
+    let (allotment, revision) = allotted.map_err(|error| {
         // The agent controls how often this happens.
-        tracing::debug!(?hosted, %error, "cannot grant a quota");
+        tracing::debug!(?hosted, %error, "cannot allot a quota");
         StatusCode::SERVICE_UNAVAILABLE
     })?;
     let end = async move {
@@ -71,7 +71,7 @@ pub(super) async fn serve(
         }
         "\n".to_owned()
     };
-    let lines = stream::iter([format!("{}\n", serde_json::json!(grant))]).chain(stream::once(end));
+    let lines = stream::iter([format!("{}\n", serde_json::json!(allotment))]).chain(stream::once(end));
     let frames = lines.map(|line| Ok(Frame::data(Bytes::from(line))));
     Ok(Response::new(StreamBody::new(frames).boxed_unsync()))
 }

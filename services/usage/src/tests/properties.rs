@@ -3,8 +3,8 @@
 use super::{START, quantity, tenant};
 use crate::ReportQuery;
 use crate::calendar::{DAY, Resolution, timestamp};
-use crate::ledger::Ledger;
 use crate::meter::{Meter, Requests, State, Subject, Tenant};
+use crate::metering::Metering;
 use crate::record::Records;
 use crate::summary::Summary;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
@@ -131,24 +131,24 @@ proptest! {
     fn skewed_and_repeated_changes_neither_lose_nor_double_time(
         changes in prop::collection::vec((any::<bool>(), -100..10_100_i64), 0..20),
     ) {
-        let mut ledger = Ledger::default();
+        let mut metering = Metering::default();
         let mut records = Records::default();
         let now = START + 10_000;
-        (ledger.cursor.until, ledger.cursor.now) = (START, now);
+        (metering.cursor.until, metering.cursor.now) = (START, now);
         for (is_asleep, offset) in [(false, 0)].into_iter().chain(changes) {
             let mut dev = tenant("dev", START);
             let time = timestamp(START + offset);
             dev["status"]["sleep"] = json!({ "sleepingSince": is_asleep.then_some(time), "lastWake": { "time": time } });
             let value = dev.to_string();
-            let observe = |ledger: &mut Ledger| {
-                ledger.observe(VIRTUAL_CLUSTER_INSTANCES, "p-lab", "dev", Some(value.as_bytes())).unwrap()
+            let observe = |metering: &mut Metering| {
+                metering.observe(VIRTUAL_CLUSTER_INSTANCES, "p-lab", "dev", Some(value.as_bytes())).unwrap()
             };
-            for change in observe(&mut ledger) {
-                ledger.apply(change, &mut records);
+            for change in observe(&mut metering) {
+                metering.apply(change, &mut records);
             }
-            prop_assert!(observe(&mut ledger).is_empty());
+            prop_assert!(observe(&mut metering).is_empty());
         }
-        ledger.meters.values().for_each(|meter| meter.accrue(now, now, &mut records));
+        metering.meters.values().for_each(|meter| meter.accrue(now, now, &mut records));
         let total = summarize(&records, START, now).total;
         prop_assert_eq!(quantity(&total, ControlPlane) + total.sleep_seconds, 10_000);
     }

@@ -127,7 +127,7 @@ async fn usage_inside_a_partition_is_billed_once_even_if_it_arrives_after_the_ta
         Writer::load(&management.ctx.objects)
             .await
             .unwrap()
-            .ledger
+            .metering
             .regional
             .is_empty()
     );

@@ -2947,7 +2947,7 @@ export interface components {
                         issued?: number[];
                     };
                 }[];
-                /** @description The limits of its namespace (`grant.limits`), and the most that it uses (`held`). */
+                /** @description The limits of its namespace (`allotment.limits`), and the most that it uses (`held`). */
                 hostQuota?: Record<string, unknown>;
                 /** @description The `cpu`, `memory` and `gpus` that its pods request on shared nodes, as the host last reported them. */
                 hostRequests?: {

@@ -30,9 +30,9 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The latest samples of the tenants of a host. Those of a tenant are gone as soon as its task ends.
 #[derive(Debug, Default)]
-pub(crate) struct SampleRegistry(Mutex<Vec<Weak<Mutex<GpuSamples>>>>);
+pub(crate) struct SampleSources(Mutex<Vec<Weak<Mutex<GpuSamples>>>>);
 
-impl SampleRegistry {
+impl SampleSources {
     fn register(&self) -> Arc<Mutex<GpuSamples>> {
         let mut tenants = self.0.lock();
         let samples = Arc::default();
@@ -88,7 +88,7 @@ async fn scrape(session: &Session, paths: BTreeMap<String, String>) -> GpuSample
 }
 
 /// Runs until the future is dropped. Each round replaces all samples, so none becomes stale.
-pub(super) async fn run(session: &Session, registry: &SampleRegistry) {
+pub(super) async fn run(session: &Session, registry: &SampleSources) {
     let latest = registry.register();
     loop {
         session.clock.sleep(INTERVAL).await;
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn samples_end_with_the_task_of_their_tenant() {
-        let registry = SampleRegistry::default();
+        let registry = SampleSources::default();
         let latest = registry.register();
         latest.lock().insert("1".into(), GpuSample::default());
         assert_eq!(registry.all().len(), 1);

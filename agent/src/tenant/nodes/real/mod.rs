@@ -18,7 +18,7 @@ mod manifests;
 mod request;
 mod tokens;
 
-pub(crate) use self::exporters::SampleRegistry;
+pub(crate) use self::exporters::SampleSources;
 
 use super::reflector;
 use super::session::Session;

@@ -2,7 +2,7 @@
 
 use super::{list, required, taint, validate};
 use crate::nodes::findings::MAX_ENTRIES;
-use crate::nodes::setup::{Containerd, MAX_SETUP_BYTES, NodeSetup, Registry, RegistryHost};
+use crate::nodes::setup::{Containerd, ImageRegistry, ImageServer, MAX_SETUP_BYTES, NodeSetup};
 use crate::tenants::config::reader::Reader;
 use crate::tenants::config::unsupported::report_remaining;
 use serde_json::{Map, Value, json};
@@ -118,7 +118,7 @@ fn containerd(values: &mut Reader, image_registry: &str) -> Containerd {
     }
 }
 
-fn registries(values: &mut Reader, path: &str) -> BTreeMap<String, Registry> {
+fn registries(values: &mut Reader, path: &str) -> BTreeMap<String, ImageRegistry> {
     let mut registries = BTreeMap::new();
     for (name, item) in mapping(values, path, MAX_ENTRIES) {
         let path = format!("{path}.{name}");
@@ -132,7 +132,7 @@ fn registries(values: &mut Reader, path: &str) -> BTreeMap<String, Registry> {
         });
         let server = reader.string("server").unwrap_or_default();
         let fallback = host(&mut reader, server);
-        registries.insert(name, Registry { hosts, fallback });
+        registries.insert(name, ImageRegistry { hosts, fallback });
         report_remaining(&mut reader);
         values.errors.append(&mut reader.errors);
         values.unsupported.append(&mut reader.unsupported);
@@ -140,7 +140,7 @@ fn registries(values: &mut Reader, path: &str) -> BTreeMap<String, Registry> {
     registries
 }
 
-fn host(item: &mut Reader, server: String) -> RegistryHost {
+fn host(item: &mut Reader, server: String) -> ImageServer {
     let capabilities = item.string_list("capabilities");
     if !capabilities
         .iter()
@@ -148,7 +148,7 @@ fn host(item: &mut Reader, server: String) -> RegistryHost {
     {
         item.reject::<()>("capabilities", "must be pull, resolve or push");
     }
-    RegistryHost {
+    ImageServer {
         server,
         ca_cert: item.string_list("caCert"),
         skip_verify: item.boolean("skipVerify").unwrap_or_default(),

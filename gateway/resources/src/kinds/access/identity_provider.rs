@@ -11,7 +11,7 @@ use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::errors;
 use hanse_apiserver::kind::{KindInfo, Subresource};
 use hanse_crypto::pki::load_certs;
-use hanse_oidc::relying_party::registry::MAX_PROVIDERS;
+use hanse_oidc::relying_party::providers::MAX_PROVIDERS;
 use hanse_oidc::relying_party::settings::{
     OidcIssuer, api_field_for, default_groups_claim, default_username_claim, match_all,
 };

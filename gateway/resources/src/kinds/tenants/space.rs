@@ -263,7 +263,7 @@ fn instance_schemas() -> KindSchemas {
     });
     status["properties"]["hostQuota"] = json!({
         "type": "object", "x-kubernetes-preserve-unknown-fields": true,
-        "description": "The limits of its namespace (`grant.limits`), and the most that it uses (`held`).",
+        "description": "The limits of its namespace (`allotment.limits`), and the most that it uses (`held`).",
     });
     for_spaces(KindSchemas { spec, status })
 }

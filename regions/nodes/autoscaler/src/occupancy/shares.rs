@@ -19,7 +19,7 @@ const UNRESERVED: &str = "unreserved/";
 #[derive(Clone, Debug, Default)]
 pub struct Shares {
     /// What it may allocate now.
-    pub granted: Amounts,
+    pub allotted: Amounts,
     /// The most that it could get of those limits that the others are known to have used up.
     pub obtainable: Amounts,
 }
@@ -106,7 +106,7 @@ impl Occupancy {
     /// Returns the limits that follow from the shares. Those that are used up come first.
     pub(super) fn share_limits(&self, project: &str, provider: &str, machine: &Allocation) -> Vec<Limit> {
         let mut limits = Vec::new();
-        let both = [(true, &self.shares.obtainable), (false, &self.shares.granted)];
+        let both = [(true, &self.shares.obtainable), (false, &self.shares.allotted)];
         for (is_used_up, left) in both.into_iter().filter(|(_, left)| !left.is_empty()) {
             for (key, amount) in self.amounts(project, provider, machine) {
                 limits.extend(left.get(&key).map(|left| Limit {

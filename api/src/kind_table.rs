@@ -1,4 +1,4 @@
-//! The registry of kinds: one declaration for each, with its names, its Rust type and its properties.
+//! The table of kinds: one declaration for each, with its names, its Rust type and its properties.
 //!
 //! [`crate::kinds`] expands the table into constants, and [`crate::stored`] into implementations of `Resource` and
 //! decoders. The types can therefore use the constants without an import cycle.
@@ -56,9 +56,9 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// Compute usage and reservations of each tenant cluster that has a compute quota.
     QUOTA_ACCOUNTS: server_written(access::quota::QuotaAccount) = internal("QuotaAccount", "quotaaccounts",
         Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: false });
-    /// The parts of limits that the management group has granted to each regional registry.
-    ALLOWANCE_GRANTS: server_written(access::quota::allowance::AllowanceGrant) =
-        internal("AllowanceGrant", "allowancegrants",
+    /// The parts of limits that the management group has allotted to each regional registry.
+    ALLOTMENTS: server_written(access::quota::allowance::StoredAllotment) =
+        internal("Allotment", "allotments",
         Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// What each registry uses, wants and has returned of them.
     ALLOWANCE_REPORTS: server_written(access::quota::allowance::AllowanceReport) =

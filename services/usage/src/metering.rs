@@ -83,7 +83,7 @@ pub(crate) fn meter_key(kind: KindName, namespace: &str, name: &str) -> ObjectRe
 
 /// The state of metering at the cursor.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct Metering {
     pub(crate) cursor: Cursor,
     pub(crate) meters: BTreeMap<ObjectRef, Meter>,
     /// The meters that the entries of regions change.
@@ -98,7 +98,7 @@ pub(crate) struct Ledger {
     pub(crate) projects: BTreeMap<String, String>,
 }
 
-impl Ledger {
+impl Metering {
     /// Plans the changes for a new version of an object, or for its deletion if there is no `value`. The first two
     /// changes must be committed together.
     pub(crate) fn observe(

@@ -24,20 +24,20 @@ pub struct SpecialResource {
 }
 
 /// The kinds and special resources of an API server.
-pub struct KindRegistry {
+pub struct ServedKinds {
     /// All kinds, in discovery order.
     pub kinds: Vec<&'static dyn Kind>,
     /// Resources that have their own handlers. The API server only lists them in discovery.
     pub special: &'static [SpecialResource],
 }
 
-impl fmt::Debug for KindRegistry {
+impl fmt::Debug for ServedKinds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("KindRegistry(..)")
+        f.write_str("ServedKinds(..)")
     }
 }
 
-impl KindRegistry {
+impl ServedKinds {
     /// Returns the kind for a group, version and resource name.
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&'static dyn Kind> {
         self.kinds.iter().copied().find(|kind| {

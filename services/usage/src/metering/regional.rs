@@ -3,7 +3,7 @@
 //! In the management group, a handover pauses the meters of a tenant cluster, and continues each as a regional meter,
 //! which only the region's entries change. A take-back resumes them, and sets the time at which the regional ones end.
 
-use super::{Change, Cursor, Ledger, meter_key};
+use super::{Change, Cursor, Metering, meter_key};
 use crate::meter::{Meter, RegionalMeter, State};
 use crate::record::Records;
 use hanse_api::fleet::delegation::Delegation;
@@ -68,7 +68,7 @@ impl Cursor {
     }
 }
 
-impl Ledger {
+impl Metering {
     /// Adds the entry for a change in a region. The end of a tenant cluster is only the removal of its copy.
     pub(super) fn add_entry(&mut self, key: &ObjectRef, at: i64, old: Option<&State>, new: Option<&State>) {
         let ended = old.filter(|old| old.tenant().is_none());

@@ -1,6 +1,6 @@
 //! Who holds how much of one resource, and who loses when it is full. This module does no I/O.
 //!
-//! The usage forms a tree, with a level for each part of a [`Holder`] and a leaf for each grant. The loser is found by
+//! The usage forms a tree, with a level for each part of a [`Holder`] and a leaf for each entry. The loser is found by
 //! following the largest branch, which gives hierarchical max-min fairness. That takes time in proportion to the number
 //! of siblings, but only while the resource is full.
 
@@ -27,21 +27,21 @@ impl Capacity {
     }
 }
 
-/// Identifies a grant within its ledger. Later grants have higher IDs.
+/// Identifies an entry within its holdings. Later entries have higher IDs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct GrantId(u64);
+pub struct EntryId(u64);
 
-/// A new grant, and the grants that were evicted for it.
+/// A new entry, and the entries that were evicted for it.
 #[derive(Debug)]
 pub struct Admitted<T> {
-    /// The new grant.
-    pub id: GrantId,
-    /// The holder and the value of each evicted grant.
+    /// The new entry.
+    pub id: EntryId,
+    /// The holder and the value of each evicted entry.
     pub evicted: Vec<(Holder, T)>,
 }
 
 #[derive(Debug)]
-struct Grant<T> {
+struct Entry<T> {
     holder: Holder,
     amount: u64,
     value: T,
@@ -50,7 +50,7 @@ struct Grant<T> {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
     Part(Part),
-    Grant(GrantId),
+    Entry(EntryId),
 }
 
 /// Which of several equally large branches loses.
@@ -63,17 +63,17 @@ enum Tie {
 #[derive(Debug, Default)]
 struct Branch {
     used: u64,
-    /// The grant with which the branch began.
-    since: GrantId,
+    /// The entry with which the branch began.
+    since: EntryId,
     children: BTreeMap<Key, Branch>,
 }
 
 impl Branch {
-    fn add(&mut self, path: &[Part], id: GrantId, amount: u64) {
+    fn add(&mut self, path: &[Part], id: EntryId, amount: u64) {
         self.used += amount;
 
         let mut branch = self;
-        for key in path.iter().cloned().map(Key::Part).chain([Key::Grant(id)]) {
+        for key in path.iter().cloned().map(Key::Part).chain([Key::Entry(id)]) {
             branch = branch.children.entry(key).or_insert_with(|| Self {
                 since: id,
                 ..Self::default()
@@ -82,11 +82,11 @@ impl Branch {
         }
     }
 
-    fn remove(&mut self, path: &[Part], id: GrantId, amount: u64) {
+    fn remove(&mut self, path: &[Part], id: EntryId, amount: u64) {
         self.used -= amount;
 
         let Some((part, rest)) = path.split_first() else {
-            self.children.remove(&Key::Grant(id));
+            self.children.remove(&Key::Entry(id));
             return;
         };
         let key = Key::Part(part.clone());
@@ -110,13 +110,13 @@ impl Branch {
         }
     }
 
-    /// Returns the grant at the end of the largest branch.
-    fn loser(&self, tie: Tie) -> GrantId {
+    /// Returns the entry at the end of the largest branch.
+    fn loser(&self, tie: Tie) -> EntryId {
         self.largest_child(tie).map_or(self.since, |child| child.loser(tie))
     }
 
-    /// Returns a grant of a party that holds more than the one at `path` would with `amount` added.
-    fn loser_to(&self, path: &[Part], amount: u64) -> Option<GrantId> {
+    /// Returns an entry of a party that holds more than the one at `path` would with `amount` added.
+    fn loser_to(&self, path: &[Part], amount: u64) -> Option<EntryId> {
         let (part, rest) = path.split_first()?;
         let own = self.child(part);
         let wanted = own.map_or(0, |own| own.used).saturating_add(amount);
@@ -129,32 +129,32 @@ impl Branch {
     }
 }
 
-/// The grants of one resource. Each has a value, with which the caller ends it if it is evicted.
+/// The entries of one resource. Each has a value, with which the caller ends it if it is evicted.
 #[derive(Debug)]
-pub struct Ledger<T> {
+pub struct Holdings<T> {
     capacity: Capacity,
     root: Branch,
-    grants: BTreeMap<GrantId, Grant<T>>,
-    last_id: GrantId,
+    entries: BTreeMap<EntryId, Entry<T>>,
+    last_id: EntryId,
 }
 
-impl<T> Ledger<T> {
-    /// Creates an empty ledger.
+impl<T> Holdings<T> {
+    /// Creates an empty holdings.
     pub fn new(capacity: Capacity) -> Self {
         Self {
             capacity,
             root: Branch::default(),
-            grants: BTreeMap::new(),
-            last_id: GrantId::default(),
+            entries: BTreeMap::new(),
+            last_id: EntryId::default(),
         }
     }
 
-    /// Returns the total amount of all grants.
+    /// Returns the total amount of all entries.
     pub const fn used(&self) -> u64 {
         self.root.used
     }
 
-    /// Grants `amount`, if necessary at the expense of the newest grants of larger holders. Returns `None`, and evicts
+    /// Grants `amount`, if necessary at the expense of the newest entries of larger holders. Returns `None`, and evicts
     /// nothing, if `holder` already has its share.
     pub fn admit(&mut self, holder: &Holder, amount: u64, value: T) -> Option<Admitted<T>> {
         let (customer, members) = holder.parts().split_first()?;
@@ -171,8 +171,8 @@ impl<T> Ledger<T> {
             };
 
             let Some(evicted) = loser.and_then(|id| Some((id, self.take(id)?))) else {
-                for (id, grant) in taken {
-                    self.put(id, grant);
+                for (id, entry) in taken {
+                    self.put(id, entry);
                 }
                 return None;
             };
@@ -181,11 +181,11 @@ impl<T> Ledger<T> {
 
         Some(Admitted {
             id: self.add(holder, amount, value),
-            evicted: Vec::from_iter(taken.into_iter().map(|(_, grant)| (grant.holder, grant.value))),
+            evicted: Vec::from_iter(taken.into_iter().map(|(_, entry)| (entry.holder, entry.value))),
         })
     }
 
-    /// Grants `amount` in any case, at the expense of the largest holder, which may be `holder`. Of equal grants, the
+    /// Grants `amount` in any case, at the expense of the largest holder, which may be `holder`. Of equal entries, the
     /// oldest is lost first.
     pub fn displace(&mut self, holder: &Holder, amount: u64, value: T) -> Admitted<T> {
         let evicted = self.shed_to(self.capacity.total.saturating_sub(amount));
@@ -196,38 +196,38 @@ impl<T> Ledger<T> {
     }
 
     /// Records an amount that is already in use, even beyond the capacity. See [`Self::shed`].
-    pub fn add(&mut self, holder: &Holder, amount: u64, value: T) -> GrantId {
+    pub fn add(&mut self, holder: &Holder, amount: u64, value: T) -> EntryId {
         self.last_id.0 += 1;
-        let grant = Grant {
+        let entry = Entry {
             holder: holder.clone(),
             amount,
             value,
         };
-        self.put(self.last_id, grant);
+        self.put(self.last_id, entry);
         self.last_id
     }
 
-    /// Evicts the largest grants of the largest holders until the rest fits, and returns their holders and values.
+    /// Evicts the largest entries of the largest holders until the rest fits, and returns their holders and values.
     pub fn shed(&mut self) -> Vec<(Holder, T)> {
         self.shed_to(self.capacity.total)
     }
 
-    /// Ends a grant. Does nothing if it was evicted.
-    pub fn release(&mut self, id: GrantId) {
+    /// Ends an entry. Does nothing if it was evicted.
+    pub fn release(&mut self, id: EntryId) {
         self.take(id);
     }
 
-    /// Charges a grant to another holder. Does nothing if it was evicted.
-    pub fn reassign(&mut self, id: GrantId, holder: &Holder) {
-        if let Some(mut grant) = self.take(id) {
-            grant.holder = holder.clone();
-            self.put(id, grant);
+    /// Charges an entry to another holder. Does nothing if it was evicted.
+    pub fn reassign(&mut self, id: EntryId, holder: &Holder) {
+        if let Some(mut entry) = self.take(id) {
+            entry.holder = holder.clone();
+            self.put(id, entry);
         }
     }
 
-    /// Returns the holders and values of the remaining grants, oldest first.
+    /// Returns the holders and values of the remaining entries, oldest first.
     pub fn into_grants(self) -> impl Iterator<Item = (Holder, T)> {
-        self.grants.into_values().map(|grant| (grant.holder, grant.value))
+        self.entries.into_values().map(|entry| (entry.holder, entry.value))
     }
 
     fn shed_to(&mut self, total: u64) -> Vec<(Holder, T)> {
@@ -236,23 +236,23 @@ impl<T> Ledger<T> {
             let largest = self.root.largest_child(Tie::Oldest);
             let largest = largest.filter(|largest| self.used() > total || largest.used > self.capacity.per_customer);
             let loser = largest.map(|largest| largest.loser(Tie::Oldest));
-            let Some(grant) = loser.and_then(|id| self.take(id)) else {
+            let Some(entry) = loser.and_then(|id| self.take(id)) else {
                 break;
             };
-            evicted.push((grant.holder, grant.value));
+            evicted.push((entry.holder, entry.value));
         }
         evicted
     }
 
-    fn put(&mut self, id: GrantId, grant: Grant<T>) {
-        self.root.add(grant.holder.parts(), id, grant.amount);
-        self.grants.insert(id, grant);
+    fn put(&mut self, id: EntryId, entry: Entry<T>) {
+        self.root.add(entry.holder.parts(), id, entry.amount);
+        self.entries.insert(id, entry);
     }
 
-    fn take(&mut self, id: GrantId) -> Option<Grant<T>> {
-        let grant = self.grants.remove(&id)?;
-        self.root.remove(grant.holder.parts(), id, grant.amount);
-        Some(grant)
+    fn take(&mut self, id: EntryId) -> Option<Entry<T>> {
+        let entry = self.entries.remove(&id)?;
+        self.root.remove(entry.holder.parts(), id, entry.amount);
+        Some(entry)
     }
 }
 
@@ -268,11 +268,11 @@ mod tests {
         Holder::project(&project.to_string()).member(&user.to_string())
     }
 
-    fn held<T>(ledger: &Ledger<T>, project: u8) -> u64 {
+    fn held<T>(holdings: &Holdings<T>, project: u8) -> u64 {
         let name = project.to_string();
-        let grants = ledger.grants.values();
-        let own = grants.filter(|grant| grant.holder.project_name() == Some(&name));
-        own.map(|grant| grant.amount).sum()
+        let entries = holdings.entries.values();
+        let own = entries.filter(|entry| entry.holder.project_name() == Some(&name));
+        own.map(|entry| entry.amount).sum()
     }
 
     fn values<T>(evicted: Vec<(Holder, T)>) -> Vec<T> {
@@ -281,37 +281,37 @@ mod tests {
 
     #[test]
     fn admission_evicts_the_newest_grant_and_displacement_the_oldest() {
-        let mut ledger = Ledger::new(Capacity::of(4));
+        let mut holdings = Holdings::new(Capacity::of(4));
         for number in 0..4 {
-            ledger.admit(&holder(0, 0), 1, number).unwrap();
+            holdings.admit(&holder(0, 0), 1, number).unwrap();
         }
 
-        assert!(ledger.admit(&holder(0, 0), 1, 4).is_none());
-        assert_eq!(values(ledger.admit(&holder(1, 0), 1, 5).unwrap().evicted), [3]);
-        assert_eq!(values(ledger.displace(&holder(0, 0), 1, 6).evicted), [0]);
+        assert!(holdings.admit(&holder(0, 0), 1, 4).is_none());
+        assert_eq!(values(holdings.admit(&holder(1, 0), 1, 5).unwrap().evicted), [3]);
+        assert_eq!(values(holdings.displace(&holder(0, 0), 1, 6).evicted), [0]);
     }
 
     #[test]
     fn members_divide_the_share_of_a_customer_that_is_at_its_ceiling() {
-        let mut ledger = Ledger::new(Capacity {
+        let mut holdings = Holdings::new(Capacity {
             total: 100,
             per_customer: 4,
         });
-        let mut fill = |user| (0..9).map_while(|_| ledger.admit(&holder(0, user), 1, ())).count();
+        let mut fill = |user| (0..9).map_while(|_| holdings.admit(&holder(0, user), 1, ())).count();
 
         assert_eq!([fill(0), fill(1)], [4, 2]);
-        assert_eq!(ledger.used(), 4);
+        assert_eq!(holdings.used(), 4);
     }
 
     #[test]
     fn many_small_grants_lose_before_a_large_one_of_a_smaller_holder() {
-        let mut ledger = Ledger::new(Capacity::of(TOTAL));
-        ledger.add(&holder(0, 0), 10, "large");
+        let mut holdings = Holdings::new(Capacity::of(TOTAL));
+        holdings.add(&holder(0, 0), 10, "large");
         for user in 0..30 {
-            ledger.add(&holder(1, user), 1, "small");
+            holdings.add(&holder(1, user), 1, "small");
         }
 
-        assert_eq!(values(ledger.shed()), ["small"; 16]);
+        assert_eq!(values(holdings.shed()), ["small"; 16]);
     }
 
     #[derive(Clone, Debug)]
@@ -335,61 +335,61 @@ mod tests {
         #[test]
         fn customer_within_an_equal_share_is_never_rejected_or_evicted(steps in steps(), ceiling in 6..=TOTAL) {
             let equal_share = TOTAL / u64::from(PROJECTS);
-            let mut ledger = Ledger::new(Capacity { total: TOTAL, per_customer: ceiling });
+            let mut holdings = Holdings::new(Capacity { total: TOTAL, per_customer: ceiling });
 
             for step in steps {
-                let mut wanted = Vec::from_iter((0..PROJECTS).map(|project| held(&ledger, project)));
+                let mut wanted = Vec::from_iter((0..PROJECTS).map(|project| held(&holdings, project)));
                 match step {
                     Step::Admit { project, user, amount } => {
-                        let before = ledger.used();
-                        if ledger.admit(&holder(project, user), amount, ()).is_some() {
+                        let before = holdings.used();
+                        if holdings.admit(&holder(project, user), amount, ()).is_some() {
                             wanted[usize::from(project)] += amount;
                         } else {
                             prop_assert!(wanted[usize::from(project)] + amount > equal_share);
-                            prop_assert_eq!(ledger.used(), before, "a rejection must evict nothing");
+                            prop_assert_eq!(holdings.used(), before, "a rejection must evict nothing");
                         }
                     }
                     Step::Measure { project, user, amount } => {
-                        ledger.add(&holder(project, user), amount, ());
-                        ledger.shed();
+                        holdings.add(&holder(project, user), amount, ());
+                        holdings.shed();
                         wanted[usize::from(project)] += amount;
                     }
                     Step::Release(index) => {
-                        let ids = Vec::from_iter(ledger.grants.keys().copied());
+                        let ids = Vec::from_iter(holdings.entries.keys().copied());
                         if !ids.is_empty() {
-                            ledger.release(*index.get(&ids));
+                            holdings.release(*index.get(&ids));
                         }
                         continue;
                     }
                 }
 
-                let now = Vec::from_iter((0..PROJECTS).map(|project| held(&ledger, project)));
-                prop_assert_eq!(now.iter().sum::<u64>(), ledger.used());
-                prop_assert!(ledger.used() <= TOTAL);
+                let now = Vec::from_iter((0..PROJECTS).map(|project| held(&holdings, project)));
+                prop_assert_eq!(now.iter().sum::<u64>(), holdings.used());
+                prop_assert!(holdings.used() <= TOTAL);
                 for (now, wanted) in now.into_iter().zip(wanted) {
                     prop_assert!(now <= ceiling);
                     prop_assert!(now == wanted || wanted > equal_share);
                 }
             }
 
-            for id in Vec::from_iter(ledger.grants.keys().copied()) {
-                ledger.release(id);
+            for id in Vec::from_iter(holdings.entries.keys().copied()) {
+                holdings.release(id);
             }
-            prop_assert!(ledger.root.children.is_empty());
+            prop_assert!(holdings.root.children.is_empty());
         }
 
         #[test]
         fn more_members_get_a_customer_no_more(users in prop::collection::vec(any::<u8>(), 0..200)) {
-            let mut ledger = Ledger::new(Capacity::of(TOTAL));
+            let mut holdings = Holdings::new(Capacity::of(TOTAL));
             for user in users {
-                ledger.admit(&holder(0, user), 1, ());
+                holdings.admit(&holder(0, user), 1, ());
             }
 
             for user in 0..100 {
-                ledger.admit(&holder(1, 0), 1, ());
-                ledger.admit(&holder(0, user), 1, ());
+                holdings.admit(&holder(1, 0), 1, ());
+                holdings.admit(&holder(0, user), 1, ());
             }
-            prop_assert!(held(&ledger, 1) >= TOTAL / 2);
+            prop_assert!(held(&holdings, 1) >= TOTAL / 2);
         }
     }
 }

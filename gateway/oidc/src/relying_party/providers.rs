@@ -25,7 +25,7 @@ pub const MAX_PROVIDERS: usize = 32;
 type LoadedProviders = BTreeMap<String, (i64, Arc<Provider>)>;
 
 /// The current set of identity providers.
-pub(crate) struct ProviderRegistry {
+pub(crate) struct Providers {
     external_url: String,
     clock: SharedClock,
     /// Providers from the configuration file.
@@ -33,7 +33,7 @@ pub(crate) struct ProviderRegistry {
     all: RwLock<Arc<[Arc<Provider>]>>,
 }
 
-impl ProviderRegistry {
+impl Providers {
     pub(crate) fn new(configured: Vec<Arc<Provider>>, external_url: &str, clock: &SharedClock) -> Self {
         Self {
             external_url: external_url.to_owned(),
@@ -134,7 +134,7 @@ impl ProviderRegistry {
 }
 
 /// Keeps `registry` up to date with the IdentityProvider objects. Never returns.
-pub(crate) async fn watch_objects(registry: &ProviderRegistry, backend: &Backend) {
+pub(crate) async fn watch_objects(registry: &Providers, backend: &Backend) {
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
     let mut current = LoadedProviders::new();
     loop {
