@@ -103,6 +103,7 @@ export async function send(path: string, options: RequestOptions = {}): Promise<
   if (body !== undefined) {
     headers['Content-Type'] ??= method === 'PATCH' ? 'application/merge-patch+json' : 'application/json';
   }
+
   let response: Response;
   try {
     // A redirect from a tenant cluster would repeat the request, with the session, at a path of the tenant's choice.
@@ -112,13 +113,13 @@ export async function send(path: string, options: RequestOptions = {}): Promise<
     throw new ApiError(0, 'The server could not be reached. Check your connection and try again.');
   }
   if (response.ok) return response;
+
   if (response.status === 401 && isGatewayPath(path)) sessionEnded.set(true);
-  throw ApiError.fromStatus(
-    response.status,
-    await readText(response)
-      .then(JSON.parse)
-      .catch(() => undefined),
-  );
+
+  const status = await readText(response)
+    .then(JSON.parse)
+    .catch(() => undefined);
+  throw ApiError.fromStatus(response.status, status);
 }
 
 /** Returns the texts of a `Warning` header, which joins several with commas. */

@@ -123,20 +123,23 @@ export class Collection<T extends KubeObject> {
     const { path, query, objectPath, requires } = this.source;
     const objects = new Map<string, T>();
     let page: ListResponse = {};
-    let length = 0;
+
     try {
       if (requires && !(await review(requires)).allowed) throw new ApiError(403, 'You may not watch this object.');
+      let length = 0;
       for (let pages = 0; pages === 0 || page.metadata?.continue; pages++) {
         if (pages === MAX_PAGES) throw new ApiError(413, 'The list has too many pages.');
         const next = { ...query, limit: PAGE_SIZE, continue: page.metadata?.continue };
         const response = await send(path, { query: next, headers: this.headers, signal });
         const text = await readText(response, MAX_LENGTH - length);
         length += text.length;
+
         page = JSON.parse(text) as ListResponse;
         const type = { apiVersion: page.apiVersion, kind: page.kind?.replace(/List$/, '') };
         const items = this.tables.read(page) ?? page.items ?? [];
         for (const item of items) if (isKubeObject(item)) add(objects, { ...type, ...item } as T);
       }
+
       // Computed kinds have no resource version and cannot be watched.
       this.watched = Boolean(page.metadata?.resourceVersion);
     } catch (error) {
@@ -144,6 +147,7 @@ export class Collection<T extends KubeObject> {
       add(objects, await request<T>(objectPath, { query: { extended: query.extended }, signal }));
       this.watched = false;
     }
+
     signal.throwIfAborted();
     this.objects = objects;
     this.watchedLength = 0;
@@ -183,9 +187,12 @@ export class Collection<T extends KubeObject> {
       // A watch also ends like this when permissions are reduced. A new list shows what is still visible.
       throw error.code === 403 ? new ApiError(410, error.message) : error;
     }
+
     this.resourceVersion = object.metadata.resourceVersion;
-    const [changed] = (this.source.table && this.tables.read(object)) || [object];
+    const rows = this.source.table && this.tables.read(object);
+    const changed = rows ? rows[0] : object;
     if (type === 'BOOKMARK' || !isKubeObject(changed)) return;
+
     if (type === 'DELETED') this.objects.delete(objectKey(changed));
     else add(this.objects, changed as T);
     this.batch ??= setTimeout(() => this.publish(this.state.get()), BATCH_MS);

@@ -45,6 +45,7 @@ async function readHeartbeats(): Promise<number | undefined> {
   const abort = new AbortController();
   let timer = setTimeout(() => abort.abort(), HEARTBEAT_TIMEOUT_MS);
   let last: number | undefined;
+
   try {
     for await (const line of readLines(await send('/heartbeat', { signal: abort.signal }))) {
       clearTimeout(timer);
@@ -55,6 +56,7 @@ async function readHeartbeats(): Promise<number | undefined> {
   } catch {
     // Every failure has the same remedy, which is to connect again.
   }
+
   clearTimeout(timer);
   return last;
 }

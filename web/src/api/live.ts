@@ -51,13 +51,17 @@ function subscribe(key: string, source: Source, listener: () => void): () => voi
   } else if (entry.users === 0 && !entry.collection.watched) {
     entry.collection.restart();
   }
+
   clearTimeout(entry.expiry);
   entry.users++;
   updateInterrupted();
+
   const unsubscribe = entry.collection.state.subscribe(listener);
   return () => {
     unsubscribe();
-    if (--entry.users > 0) return;
+    entry.users--;
+    if (entry.users > 0) return;
+
     updateInterrupted();
     entry.expiry = setTimeout(() => remove(key), LINGER_MS);
     const unused = [...entries].filter(([, { users }]) => users === 0);
@@ -132,11 +136,13 @@ export interface ObjectState<T> {
 export function useObject<T extends KubeObject>(kind: Resource<T>, name: string, options: ListOptions = {}) {
   const { namespace, enabled = true } = options;
   const query = { ...options.query, fieldSelector: `metadata.name=${name.replace(/[\\,=]/g, '\\$&')}` };
+
   const isRestricted = !kind.api && queryClient.getQueryData<Self>(['self'])?.unrestricted === false;
   const requires = isRestricted ? { verb: 'watch', resource: kind, namespace, name } : undefined;
   const source = enabled
     ? { path: apiPath(kind, { namespace }), query, objectPath: apiPath(kind, { namespace, name }), requires }
     : undefined;
+
   const { items, loading, error, stale, unwatched } = useCollection<T>(source);
   return useMemo((): ObjectState<T> => {
     const data = items.find((item) => item.metadata.name === name);

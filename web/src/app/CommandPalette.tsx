@@ -58,6 +58,7 @@ function useObjectEntries(enabled: boolean): Entry[] {
   const templates = useList(TEMPLATES, { enabled }).items;
   const clusters = useList(CLUSTERS, { enabled }).items;
   const users = useList(USERS, { enabled }).items;
+
   return useMemo(() => {
     const named = (items: KubeObject[], detail: string, icon: LucideIcon, path: (name: string) => string) =>
       items.map(({ metadata }) => ({ label: metadata.name, detail, icon, run: path(metadata.name) }));
@@ -91,6 +92,7 @@ export default function CommandPalette() {
   const otherScheme = useComputedColorScheme() === 'dark' ? 'light' : 'dark';
   const objects = useObjectEntries(opened);
   useShortcuts(go);
+
   const commands: Entry[] = [
     { label: 'Create a tenant cluster', detail: 'Action', icon: Plus, run: paths.newTenant() },
     ...PAGES.map(({ label, icon, to }) => ({ label, detail: 'Page', icon, run: to })),
@@ -104,6 +106,7 @@ export default function CommandPalette() {
     { label: 'Keyboard shortcuts', detail: 'Help', icon: Keyboard, run: showShortcuts },
   ];
   const results = search([...commands, ...objects], query);
+
   useEffect(() => {
     // Spotlight selects the first result after a key press, but not when the objects arrive later.
     const list = query ? document.getElementById(RESULTS_ID) : null;
@@ -111,6 +114,7 @@ export default function CommandPalette() {
       list?.querySelector('[data-action]')?.setAttribute('data-selected', 'true');
     }
   });
+
   return (
     <Spotlight.Root
       query={query}

@@ -34,17 +34,21 @@ export function useConnectionStatus(): Status {
   const interrupted = useStore(watchInterrupted);
   // A watch that resumes at once is not worth a banner.
   const [stillInterrupted] = useDebouncedValue(interrupted, 1000);
-  const age = `This page shows data from ${new Date(staleSince ?? 0).toLocaleString()}.`;
+
   if (state === 'connecting') return { label: 'Connecting', tone: 'neutral' };
+
+  const age = `This page shows data from ${new Date(staleSince ?? 0).toLocaleString()}.`;
   if (state === 'lost') {
     const problem = `The connection to ${server ? `server ${server}` : 'Hanse'} was lost. Reconnecting… ${age}`;
     return { label: 'Reconnecting', tone: 'danger', problem };
   }
+
   if (state === 'no-quorum') {
     const cause = `Region ${region} is cut off, or the other servers are down.`;
     const problem = `Server ${server} has no contact with a quorum and cannot save changes. ${cause} ${age}`;
     return { label: 'Stale', tone: 'warning', server, problem };
   }
+
   if (!interrupted) return { label: 'Live', tone: 'success', server };
   const problem = stillInterrupted
     ? 'Live updates are interrupted, so this page may be out of date. Retrying…'

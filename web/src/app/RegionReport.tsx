@@ -27,6 +27,7 @@ export default function RegionReport() {
   const queryFn = () => request<Report>('/region');
   const { data, error } = useQuery({ queryKey: ['region'], queryFn, refetchInterval: 5000, gcTime: 0 });
   if (error || !data?.cutOffSince || data.tenants.length === 0) return null;
+
   const until = new Date(data.credentialsExpire ?? 0).toLocaleString();
   return (
     <div style={{ padding: 24 }}>

@@ -21,8 +21,10 @@ export function Shell() {
   useEffect(() => {
     monitor ??= monitorConnection();
   }, []);
+
   const status = useConnectionStatus();
   const [menuOpen, menu] = useDisclosure();
+
   return (
     <div className={classes.shell} data-menu-open={menuOpen || undefined}>
       <a className={classes.skip} href="#content">

@@ -60,6 +60,7 @@ function AccountMenu() {
   const { user, team, subject } = useSelf();
   const { colorScheme, setColorScheme } = useMantineColorScheme();
   const go = useGo();
+
   const name = user?.displayName || team?.displayName || user?.name || team?.name || subject;
   return (
     <Menu position="top-start" width="target">

@@ -17,13 +17,17 @@ export function Age({ time, relative }: { time: string | null | undefined; relat
   const now = useNow();
   const date = new Date(time ?? Number.NaN);
   if (Number.isNaN(date.getTime())) return <None />;
+
   const seconds = (now - date.getTime()) / 1000;
   // The clocks of the browser and the server differ slightly.
   const isFuture = seconds < -5;
   const duration = formatDuration(isFuture ? -seconds : seconds);
+
+  let text = duration;
+  if (relative) text = isFuture ? `in ${duration}` : `${duration} ago`;
   return (
     <time dateTime={date.toISOString()} title={date.toString()}>
-      {relative ? (isFuture ? `in ${duration}` : `${duration} ago`) : duration}
+      {text}
     </time>
   );
 }

@@ -62,17 +62,25 @@ interface ConditionsProps {
   folded?: boolean;
 }
 
+function toneOfStatus(status: string | undefined): 'success' | 'warning' | 'neutral' {
+  if (status === 'True') return 'success';
+  if (status === 'False') return 'warning';
+  return 'neutral';
+}
+
 /** The conditions of an object, with those that are not met first. */
 export function Conditions({ conditions = [], toneOf, folded }: ConditionsProps) {
   if (conditions.length === 0) return <EmptyState title="No conditions yet" />;
+
   const toned = conditions.map((condition) => {
-    const byStatus = condition.status === 'True' ? 'success' : condition.status === 'False' ? 'warning' : 'neutral';
     const given = toneOf?.(condition);
-    const tone = given ?? byStatus;
+    const tone = given ?? toneOfStatus(condition.status);
     return { ...condition, tone, isFolded: Boolean(folded) && (tone === 'success' || given === 'neutral') };
   });
   const order = Object.keys(CONDITION_ICONS);
   const sorted = toned.toSorted((a, b) => order.indexOf(a.tone) - order.indexOf(b.tone));
+  const quiet = sorted.filter(({ isFolded }) => isFolded);
+
   const feed = (shown: typeof sorted) =>
     shown.length > 0 && (
       <Feed>
@@ -90,7 +98,7 @@ export function Conditions({ conditions = [], toneOf, folded }: ConditionsProps)
         ))}
       </Feed>
     );
-  const quiet = sorted.filter(({ isFolded }) => isFolded);
+
   return (
     <>
       {feed(sorted.filter(({ isFolded }) => !isFolded))}
@@ -111,6 +119,7 @@ export function ObjectEvents({ object: { metadata } }: { object: KubeObject }) {
   if (loading) return <Loading />;
   if (error) return <ErrorState error={error} />;
   if (items.length === 0) return <EmptyState title="No recent events">Events are kept for one hour.</EmptyState>;
+
   const latest = items.toSorted((a, b) => Number(b.metadata.resourceVersion) - Number(a.metadata.resourceVersion));
   return (
     <Feed>

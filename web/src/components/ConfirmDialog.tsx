@@ -38,11 +38,13 @@ export function ConfirmDialog({
 }: Confirmation & { close: () => void }) {
   const [typed, setTyped] = useState('');
   const mutation = useMutation({ mutationFn: run, onSuccess: close });
+
   const confirmed = typeToConfirm === undefined || typed.trim() === typeToConfirm;
   const submit = (event: FormEvent) => {
     event.preventDefault();
     if (confirmed && !mutation.isPending) mutation.mutate();
   };
+
   return (
     <Modal opened onClose={close} title={title} size={500}>
       <form onSubmit={submit}>

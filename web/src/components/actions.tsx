@@ -18,14 +18,17 @@ interface ActionProps {
 function useAction({ requires, disabledReason, onClick }: Omit<ActionProps, 'children'>) {
   const permission = useCan(requires);
   const [pending, setPending] = useState(false);
+
   const disabled = !permission.allowed || Boolean(disabledReason);
   const run = (event: { preventDefault: () => void }) => {
     if (disabled) return event.preventDefault();
     const result = onClick?.();
     if (!(result instanceof Promise)) return;
+
     setPending(true);
     result.catch((error) => notifyError('The action failed', error)).finally(() => setPending(false));
   };
+
   // A natively disabled control gets neither focus nor hover, so the user could not read the reason.
   const props = { 'data-disabled': disabled || undefined, 'aria-disabled': disabled || undefined, onClick: run };
   return { props, pending, disabled, reason: permission.reason || disabledReason };

@@ -33,11 +33,13 @@ export function getIn(value: unknown, path: FieldPath): unknown {
 export function setIn<T>(target: T, path: FieldPath, value: unknown): T {
   const [key, ...rest] = segments(path);
   if (key === undefined) return value as T;
+
   let next = setIn(child(target, key), rest, value);
   if (typeof key === 'number') {
     const list: unknown[] = Array.isArray(target) ? target : [];
     return (next === undefined ? list.toSpliced(key, 1) : list.toSpliced(key, 1, next)) as T;
   }
+
   if (value === undefined && isObject(next) && Object.keys(next).length === 0) next = undefined;
   const copy = { ...(isObject(target) ? target : {}), [key]: next };
   if (next === undefined) delete copy[key];

@@ -52,6 +52,7 @@ export default function CodeMirror(props: CodeMirrorProps) {
   const view = useRef<EditorView>(null);
   const currentValue = useEffectEvent(() => value);
   const onChange = useEffectEvent((text: string) => props.onChange?.(text));
+
   useEffect(() => {
     // Tab is not bound, so that it moves the focus as on the rest of the page.
     const extensions: Extension[] = [
@@ -71,14 +72,17 @@ export default function CodeMirror(props: CodeMirrorProps) {
         ? []
         : unifiedMergeView({ original, mergeControls: false, collapseUnchanged: { margin: 4 } }),
     ];
+
     const editor = new EditorView({ parent: parent.current!, doc: currentValue(), extensions });
     view.current = editor;
     return () => editor.destroy();
   }, [label, original, readOnly, unchecked, minHeight, maxHeight]);
+
   useEffect(() => {
     const doc = view.current?.state.doc;
     if (!doc || doc.toString() === value) return;
     view.current?.dispatch({ changes: { from: 0, to: doc.length, insert: value }, annotations: external.of(true) });
   }, [value]);
+
   return <div ref={parent} />;
 }

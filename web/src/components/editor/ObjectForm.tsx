@@ -41,6 +41,7 @@ export function ObjectForm<T extends KubeObject>(props: ObjectFormProps<T>) {
   const { editor, children, onCancel, onSaved = (saved) => notifySuccess(`Saved ${saved.metadata.name}.`) } = props;
   const yaml = useYamlText(editor);
   const unsaved = editor.dirty || yaml.error !== undefined;
+
   // `onSaved` may navigate before the form has rendered as saved.
   const leaving = useRef(false);
   useBlocker({
@@ -49,6 +50,7 @@ export function ObjectForm<T extends KubeObject>(props: ObjectFormProps<T>) {
     enableBeforeUnload: true,
     disabled: !unsaved,
   });
+
   const save = async (overwrite: boolean) => {
     const saved = await editor.save({ overwrite });
     if (!saved) return;
@@ -56,18 +58,21 @@ export function ObjectForm<T extends KubeObject>(props: ObjectFormProps<T>) {
     onSaved(saved);
     setTimeout(() => (leaving.current = false), 1000);
   };
-  const disabledReason = yaml.error
-    ? 'Correct the YAML first.'
-    : (props.incomplete ?? (!editor.isNew && !editor.dirty && 'Nothing has changed.'));
+
+  let disabledReason: string | false = props.incomplete ?? (!editor.isNew && !editor.dirty && 'Nothing has changed.');
+  if (yaml.error) disabledReason = 'Correct the YAML first.';
+
   const submit = (event: FormEvent) => {
     event.preventDefault();
     if (event.target === event.currentTarget && !disabledReason && !editor.saving) void save(false);
   };
+
   const discard = () => {
     editor.reset();
     yaml.reset();
     onCancel?.();
   };
+
   return (
     <form onSubmit={submit} noValidate>
       <div className={classes.split}>
@@ -159,14 +164,17 @@ function useYamlText<T extends KubeObject>({ draft, setDraft }: Editor<T>): Yaml
 function Equivalents<T extends KubeObject>(props: ObjectFormProps<T> & { yaml: YamlText }) {
   const { editor, cli, redact, yaml, views = {}, defaultView } = props;
   const [chosen, setTab] = useState<string>();
+
   const shown = (object: T) => redact?.(object) ?? object;
   // After a conflict, the diff shows what overwriting would do to the latest object.
   const latest = editor.error instanceof EditConflict ? toManifest(editor.error.latest as T) : undefined;
   const after = () => (latest ? applyPatch(latest, mergePatch(editor.original, editor.draft)) : editor.draft);
   const kubectl = () =>
     editor.isNew ? kubectlApply(shown(editor.draft)) : kubectlPatch(shown(editor.original), shown(editor.draft));
+
   const tabs = [...Object.keys(views), ...(editor.isNew ? ['YAML', 'CLI'] : ['YAML', 'Changes', 'CLI'])];
   const tab = chosen ?? defaultView ?? tabs[0] ?? 'YAML';
+
   return (
     <Stack gap={8} miw={0}>
       <SegmentedControl size="xs" w="fit-content" aria-label="View as" data={tabs} value={tab} onChange={setTab} />
@@ -223,6 +231,7 @@ export function SaveError<T extends KubeObject>({ editor, onOverwrite, onDiscard
       </Notice>
     );
   }
+
   if (!error?.causes.length) return <ErrorNotice error={error} />;
   const others = editor.otherErrors();
   return (

@@ -64,6 +64,7 @@ function bindings<T extends KubeObject>(draft: T, set: Editor<T>['set'], error: 
     const messages = causes.map((cause) => messageAt(formatPath(path), cause));
     return causes.length > 0 ? sentence(messages.join('; ')) : undefined;
   };
+
   const result: Pick<Editor<T>, 'errorAt' | 'otherErrors' | 'text' | 'list' | 'flag'> = {
     errorAt,
     otherErrors: () => error?.causes.filter((cause) => !shown.has(cause)) ?? [],
@@ -104,6 +105,7 @@ export function useEditor<T extends KubeObject>(resource: Resource<T>, object: T
   const [saved, setSaved] = useState<{ replaces: T; result: T }>();
   const [error, setError] = useState<ApiError>();
   const [saving, setSaving] = useState(false);
+
   const isNew = !object.metadata.uid;
   // Until the watch delivers the saved object, the form shows the response instead of the old values.
   const isAhead = !isNew && saved?.replaces.metadata.resourceVersion === object.metadata.resourceVersion;
@@ -111,6 +113,7 @@ export function useEditor<T extends KubeObject>(resource: Resource<T>, object: T
   const base = edit?.base ?? { apiVersion: resource.apiVersion, kind: resource.kind, ...current };
   const original = toManifest(base);
   const draft = edit?.draft ?? original;
+
   const setDraft: Editor<T>['setDraft'] = (next) =>
     setEdit((previous) => ({
       base: previous?.base ?? base,
@@ -121,12 +124,14 @@ export function useEditor<T extends KubeObject>(resource: Resource<T>, object: T
     setEdit(undefined);
     setError(undefined);
   };
+
   const save: Editor<T>['save'] = async (options) => {
     setSaving(true);
     try {
       const result = await (isNew ? create(resource, draft) : saveEdit(resource, base, draft, options));
       setSaved({ replaces: object, result });
       setError(undefined);
+
       // Whatever the user typed while the request was under way remains as a new edit.
       setEdit((latest) => {
         if (isNew || !latest || latest.draft === draft) return undefined;
@@ -140,6 +145,7 @@ export function useEditor<T extends KubeObject>(resource: Resource<T>, object: T
       setSaving(false);
     }
   };
+
   const { namespace, name } = object.metadata;
   const requires = isNew ? { verb: 'create', resource, namespace } : { verb: 'patch', resource, namespace, name };
   const dirty = edit !== undefined && !isEqual(original, draft);

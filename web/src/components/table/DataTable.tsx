@@ -35,6 +35,7 @@ export function DataTable<T>(props: DataTableProps<T>) {
   const { label, list, columns, rowKey, bulkActions, bare } = props;
   const controls = useView(columns, props.urlPrefix ?? '', props.defaultSort);
   const rows = useMemo(() => visibleRows(list.items, columns, controls.view), [list.items, columns, controls.view]);
+
   const [keys, setKeys] = useState<ReadonlySet<string>>(new Set());
   // An action never applies to a row that the user cannot see.
   const selected = keys.size > 0 ? rows.filter((row) => keys.has(rowKey(row))) : [];
@@ -48,6 +49,7 @@ export function DataTable<T>(props: DataTableProps<T>) {
   else body = <Rows {...props} rows={rows} controls={controls} selection={bulkActions && { keys, setKeys }} />;
 
   if (bare) return <div className={classes.bare}>{body}</div>;
+
   const total = list.items.length.toLocaleString('en');
   return (
     <div className={classes.frame}>

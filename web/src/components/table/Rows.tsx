@@ -76,6 +76,7 @@ export function Rows<T>(props: Props<T>) {
     const rank = (column: Column<T>) => (column === shown[0] || column.essential ? 0 : 1);
     return isPhone ? shown.toSorted((a, b) => rank(a) - rank(b)) : shown;
   }, [props.columns, isWide, isPhone]);
+
   const scroller = useRef<HTMLDivElement>(null);
   const remainingHeight = useRemainingHeight(scroller);
   const virtualizer = useVirtualizer({
@@ -85,11 +86,14 @@ export function Rows<T>(props: Props<T>) {
     overscan: 12,
   });
   useRowKeys(scroller);
+
   const items = virtualizer.getVirtualItems();
   const before = items[0]?.start ?? 0;
   const after = virtualizer.getTotalSize() - (items.at(-1)?.end ?? 0);
-  const least = isPhone ? MIN_PHONE_COLUMN_WIDTH : MIN_COLUMN_WIDTH;
-  const minWidth = columns.reduce((sum, column) => sum + (column.width ?? least), rowMenu ? 80 : 36);
+
+  const flexibleWidth = isPhone ? MIN_PHONE_COLUMN_WIDTH : MIN_COLUMN_WIDTH;
+  const minWidth = columns.reduce((sum, column) => sum + (column.width ?? flexibleWidth), rowMenu ? 80 : 36);
+
   return (
     <div ref={scroller} className={classes.scroller} style={{ maxHeight: props.maxHeight ?? remainingHeight }}>
       <table className={classes.table} style={{ minWidth }} aria-label={label} aria-rowcount={rows.length + 1}>
@@ -131,6 +135,13 @@ function useRowKeys(scroller: RefObject<HTMLElement | null>): void {
   });
 }
 
+/** Returns the direction in which the table is sorted by the column `id`, if it is. */
+function sortOrder(sort: string | undefined, id: string): 'ascending' | 'descending' | undefined {
+  if (sort === id) return 'ascending';
+  if (sort === `-${id}`) return 'descending';
+  return undefined;
+}
+
 function Header<T>({ rows, columns, controls, selection, rowKey, rowMenu }: Props<T>) {
   const count = selection?.keys.size ? rows.filter((row) => selection.keys.has(rowKey(row))).length : 0;
   const { sort } = controls.view;
@@ -149,7 +160,7 @@ function Header<T>({ rows, columns, controls, selection, rowKey, rowMenu }: Prop
           </th>
         )}
         {columns.map(({ id, header, value, width, align }) => {
-          const order = sort === id ? 'ascending' : sort === `-${id}` ? 'descending' : undefined;
+          const order = sortOrder(sort, id);
           const Arrow = order === 'ascending' ? ArrowUp : ArrowDown;
           return (
             <th key={id} style={{ width, textAlign: align }} aria-sort={order}>
@@ -189,32 +200,38 @@ function UnmemoizedRow<T>({ table, columns, row, index, selected }: RowProps<T>)
   const { rowKey, rowLink, onRowClick, rowMenu, selection } = table;
   const go = useGo();
   const name = String(columns[0]?.value?.(row) ?? rowKey(row));
+
   const open = rowLink ? () => go(rowLink(row)) : onRowClick && (() => onRowClick(row));
   const onClick = ({ target, currentTarget }: MouseEvent) => {
     // Clicks in a menu bubble up through its portal.
     const onRow = target instanceof Element && currentTarget.contains(target);
     if (onRow && !target.closest('a, button, input, [data-control]') && getSelection()?.isCollapsed) open?.();
   };
+
   const toggle = () => {
     const keys = new Set(selection?.keys);
-    if (!keys.delete(rowKey(row))) keys.add(rowKey(row));
+    const key = rowKey(row);
+    if (keys.has(key)) keys.delete(key);
+    else keys.add(key);
     selection?.setKeys(keys);
   };
+
   const primary = (content: ReactNode) => {
-    if (rowLink)
+    if (rowLink) {
       return (
         <PlainLink to={rowLink(row)} data-primary>
           {content}
         </PlainLink>
       );
-    return open ? (
+    }
+    if (!open) return content;
+    return (
       <button type="button" data-primary onClick={open}>
         {content}
       </button>
-    ) : (
-      content
     );
   };
+
   return (
     <tr
       data-row

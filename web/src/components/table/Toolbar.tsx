@@ -46,11 +46,13 @@ export function SearchField({
   const input = useRef<HTMLInputElement>(null);
   // The URL changes asynchronously, which would move the caret and drop keys.
   const [typed, setTyped] = useState<string>();
+
   useWindowEvent('keydown', (event) => {
     if (event.key !== '/' || !isPlainKeyPress(event)) return;
     event.preventDefault();
     input.current?.focus();
   });
+
   return (
     <TextInput
       ref={input}
@@ -109,11 +111,13 @@ function FacetValues<T>({
   const counts = facetCounts(rows, columns, controls.view, column);
   // The URL changes asynchronously, and a checkbox must respond at once.
   const [checked, setChecked] = useState(chosen);
+
   const toggle = (value: string) => {
     const next = checked.includes(value) ? checked.filter((other) => other !== value) : [...checked, value];
     setChecked(next);
     controls.setFilter(column.id, next);
   };
+
   return (
     <>
       {counts.slice(0, MAX_FACET_VALUES).map(([value, count]) => (

@@ -56,11 +56,16 @@ export function visibleRows<T>(rows: readonly T[], columns: Column<T>[], view: V
   const matching = rows.filter(matcher(columns, view));
   const value = columns.find(({ id }) => id === view.sort?.replace(/^-/, ''))?.value;
   if (!value) return matching;
+
   const direction = view.sort?.startsWith('-') ? -1 : 1;
   const keyed = matching.map((row) => ({ row, key: value(row) ?? '' }));
   keyed.sort(({ key: a }, { key: b }) => {
-    if (a === '' || b === '') return Number(a === '') - Number(b === '');
-    return direction * (typeof a === 'number' && typeof b === 'number' ? a - b : collator.compare(`${a}`, `${b}`));
+    if (a === '' && b === '') return 0;
+    if (a === '') return 1;
+    if (b === '') return -1;
+
+    const order = typeof a === 'number' && typeof b === 'number' ? a - b : collator.compare(`${a}`, `${b}`);
+    return direction * order;
   });
   return keyed.map(({ row }) => row);
 }

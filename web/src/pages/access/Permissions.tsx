@@ -39,11 +39,13 @@ export function Permissions({ subject: { kind, name }, groups }: { subject: Subj
     queryFn: () => request<PermissionReport>(path),
     staleTime: 0,
   });
+
   const isAdmin = groups?.includes(ADMIN_GROUP);
-  const items = useMemo(
-    () => [...(isAdmin ? [ADMIN_GRANT] : []), ...grants(data ?? {}, kind === 'Team' ? name : undefined)],
-    [data, isAdmin, kind, name],
-  );
+  const items = useMemo(() => {
+    const reported = grants(data ?? {}, kind === 'Team' ? name : undefined);
+    return isAdmin ? [ADMIN_GRANT, ...reported] : reported;
+  }, [data, isAdmin, kind, name]);
+
   return (
     <DataTable
       label="Permissions"

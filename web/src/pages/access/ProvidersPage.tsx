@@ -46,10 +46,12 @@ const COLUMNS: Column<IdentityProvider>[] = [
 function useProviders() {
   const list = useList(IDENTITY_PROVIDERS);
   const { sso = [] } = useLoginMethods();
+
   // The sign-in methods can still name an object that has just been deleted.
   const [objects, setObjects] = useState<string[]>([]);
   const added = list.items.map(({ metadata }) => metadata.name).filter((name) => !objects.includes(name));
   if (added.length > 0) setObjects([...objects, ...added]);
+
   const configured = sso.filter(({ id }) => !objects.includes(id));
   const rows = configured.map(({ id, displayName }): IdentityProvider => ({
     metadata: { name: id },
@@ -63,11 +65,15 @@ export default function ProvidersPage() {
   const [creating, closeDrawer] = useCreating();
   const list = useProviders();
   const { password } = useLoginMethods();
+
   const edited = list.items.find(({ metadata }) => metadata.uid && metadata.name === params.provider);
+  let description = 'Single sign-on with OpenID Connect.';
+  if (password) description += ` Signing in with a password is ${password.enabled ? 'also allowed' : 'turned off'}.`;
+
   return (
     <Page
       title="Identity providers"
-      description={`Single sign-on with OpenID Connect.${password ? ` Signing in with a password is ${password.enabled ? 'also allowed' : 'turned off'}.` : ''}`}
+      description={description}
       actions={<CreateButton resource={IDENTITY_PROVIDERS}>Add provider</CreateButton>}
     >
       <DataTable
@@ -99,8 +105,10 @@ function ProviderMenuItems({ provider }: { provider: IdentityProvider }) {
   const disabled = provider.spec?.disabled ?? false;
   const on = (verb: string, subresource?: string) => ({ verb, resource: IDENTITY_PROVIDERS, name, subresource });
   const readOnly = !uid && "Change this provider in the servers' configuration files.";
+
   const kubectl = (verb: string, ...rest: string[]) =>
     command('kubectl', '--context', 'hanse_management', verb, 'identityprovider', name, ...rest);
+
   const change = { spec: { disabled: !disabled } };
   const toggle = () =>
     confirm({
@@ -113,6 +121,7 @@ function ProviderMenuItems({ provider }: { provider: IdentityProvider }) {
       cli: kubectl('patch', '--type', 'merge', '-p', JSON.stringify(change)),
       run: () => patch(IDENTITY_PROVIDERS, provider, change),
     });
+
   const onDelete = () =>
     confirm({
       title: `Delete identity provider ${name}?`,
@@ -123,6 +132,7 @@ function ProviderMenuItems({ provider }: { provider: IdentityProvider }) {
       cli: kubectl('delete'),
       run: () => remove(IDENTITY_PROVIDERS, provider).then(() => notifySuccess(`Deleted ${name}.`)),
     });
+
   return (
     <>
       <ActionMenuItem icon={FlaskConical} requires={on('create', 'test')} onClick={() => testProvider(name)}>

@@ -41,12 +41,15 @@ export default function ReviewPage() {
   const list = useList(PROJECTS);
   const projects = list.items.map(({ metadata }) => metadata.name).sort();
   const defaultProject = projects.includes('default') ? 'default' : (projects[0] ?? 'default');
+
   const [name] = useDebouncedValue(params.name, TYPING_PAUSE_MS);
   const [subresource] = useDebouncedValue(params.subresource, TYPING_PAUSE_MS);
   const check = parseCheck({ ...params, name, subresource }, defaultProject);
+
   const whoCan = useCan({ verb: 'create', resource: WHO_CAN_REVIEWS });
   const self = useSelf().user?.name;
   const user = params.user === self ? undefined : params.user;
+
   return (
     <Page title="Permission checks" description="Find out who can take an action, and which rule allows or denies it.">
       {list.loading ? (

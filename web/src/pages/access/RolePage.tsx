@@ -27,6 +27,7 @@ export default function RolePage() {
   const go = useGo();
   const builtIn = BUILT_IN_ROLES.find(({ metadata }) => metadata.name === name);
   const state = useObject(ROLES, name, { enabled: !builtIn });
+
   const header = { title: name, breadcrumbs: [{ label: 'Roles', to: '/access/roles' }] };
   return (
     <ObjectPage state={builtIn ? { ...state, data: builtIn } : state} {...header}>
@@ -130,6 +131,7 @@ function Assignments({ role }: { role: Role }) {
     () => assignments(role.metadata.name, users.items, teams.items, projects.items),
     [role.metadata.name, users.items, teams.items, projects.items],
   );
+
   return (
     <DataTable
       label="Assignments"

@@ -44,6 +44,7 @@ function useKnownSubjects(project: string | undefined) {
     queryFn: () => request<ProjectMembers>(apiPath(PROJECTS, { name: project, subresource: 'members' })),
     enabled: Boolean(project) && !(complete.User && complete.Team),
   });
+
   const known = (['User', 'Team'] as const).flatMap((kind): SubjectOption[] => {
     const own = kind === 'User' ? [user] : [team, ...(user?.teams ?? [])];
     const inProject = members?.[kind === 'User' ? 'users' : 'teams']?.map(({ info }) => info) ?? [];
@@ -55,6 +56,7 @@ function useKnownSubjects(project: string | undefined) {
       entry && entry.name !== '*' ? { kind, name: entry.name, displayName: entry.displayName } : [],
     );
   });
+
   return { known, complete };
 }
 
@@ -63,16 +65,20 @@ export function SubjectSelect({ value, onChange, project, only, exclude = [], ..
   const [search, setSearch] = useState<string>();
   const combobox = useCombobox({ onDropdownClose: () => setSearch(undefined) });
   const { known, complete } = useKnownSubjects(project);
+
   const excluded = new Set(exclude.map(subjectKey));
-  const options = (only ? [only] : (['User', 'Team'] as const))
+  const kinds = only ? [only] : (['User', 'Team'] as const);
+  const options = kinds
     .flatMap((kind) => subjectOptions(known, kind, search ?? '', !complete[kind]))
     .filter((option) => !excluded.has(subjectKey(option)))
     .sort((a, b) => Number(a.typed ?? false) - Number(b.typed ?? false));
+
   const choose = (key: string) => {
     const option = options.find((other) => subjectKey(other) === key);
     if (option) onChange({ kind: option.kind, name: option.name });
     combobox.closeDropdown();
   };
+
   const Icon = (value?.kind ?? only) === 'Team' ? Users : User;
   return (
     <Combobox store={combobox} onOptionSubmit={choose}>

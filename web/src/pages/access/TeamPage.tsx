@@ -24,8 +24,10 @@ import { TeamFields } from './teams/TeamFields';
 export default function TeamPage() {
   const { name = '' } = useRouteParams();
   const go = useGo();
+
   const subject = { kind: 'Team', name } as const;
   const header = { title: name, breadcrumbs: [{ label: 'Teams', to: '/access/teams' }] };
+
   return (
     <ObjectPage state={useObject(TEAMS, name)} {...header}>
       {(team) => (
@@ -75,6 +77,7 @@ function Members({ team }: { team: Team }) {
   const { name } = team.metadata;
   const mayList = useCan({ verb: 'list', resource: USERS }).allowed;
   const users = useList(USERS, { enabled: mayList });
+
   const items = useMemo(() => {
     const specs = new Map(users.items.map(({ metadata, spec }) => [metadata.name, spec]));
     return membersOf(team, users.items).map((member): Member => {
@@ -82,8 +85,10 @@ function Members({ team }: { team: Team }) {
       return { ...member, displayName, email };
     });
   }, [team, users.items]);
+
   const add = () =>
     openDialog((close) => <AddMemberDialog to={{ kind: 'Team', name }} existing={items} close={close} />);
+
   return (
     <DataTable
       label="Members"

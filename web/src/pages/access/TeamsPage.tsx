@@ -71,9 +71,11 @@ export default function TeamsPage() {
 function CreateTeamDrawer({ onClose }: { onClose: () => void }) {
   const go = useGo();
   const editor = useEditor<Team>(TEAMS, { metadata: { name: '' }, spec: {} });
+
   const { metadata, spec } = editor.draft;
   const options = [...option('--display-name', spec?.displayName), ...option('--users', listOf(spec?.users).join(','))];
   const cli = command('hanse', 'team', 'create', metadata.name || 'NAME', ...options);
+
   return (
     <FormDrawer
       title="Create a team"

@@ -24,8 +24,10 @@ import { UserMenuItems, UserStatus } from './users/actions';
 export default function UserPage() {
   const { name = '' } = useRouteParams();
   const go = useGo();
+
   const subject = { kind: 'User', name } as const;
   const header = { title: name, breadcrumbs: [{ label: 'Users', to: '/access/users' }] };
+
   return (
     <ObjectPage state={useObject(USERS, name)} {...header}>
       {(user) => (
@@ -74,13 +76,16 @@ function UserTeams({ user }: { user: User }) {
   const { name } = user.metadata;
   const mayList = useCan({ verb: 'list', resource: TEAMS });
   const teams = useList(TEAMS, { enabled: mayList.allowed });
+
   const items = useMemo((): Membership[] => {
     if (mayList.allowed) return teams.items.flatMap((team) => membership(team, user) ?? []);
     return (user.status?.teams ?? []).map((team) => ({ team, user: user.metadata.name, direct: true, groups: [] }));
   }, [mayList.allowed, teams.items, user]);
   const columns = useMemo(() => (mayList.allowed ? COLUMNS : COLUMNS.slice(0, 1)), [mayList.allowed]);
+
   const add = () =>
     openDialog((close) => <AddMemberDialog to={{ kind: 'User', name }} existing={items} close={close} />);
+
   return (
     <DataTable
       label="Teams"

@@ -52,7 +52,9 @@ const COLUMNS: Column<User>[] = [
 export default function UsersPage() {
   const [creating, closeDrawer] = useCreating();
   const users = useList(USERS);
-  const teams = useList(TEAMS, { enabled: useCan({ verb: 'list', resource: TEAMS }).allowed }).items;
+  const mayListTeams = useCan({ verb: 'list', resource: TEAMS }).allowed;
+  const teams = useList(TEAMS, { enabled: mayListTeams }).items;
+
   // A change to a team causes no event for its users, so their `status.teams` would go out of date.
   const items = useMemo(() => {
     if (teams.length === 0) return users.items;
@@ -61,6 +63,7 @@ export default function UsersPage() {
       status: { teams: teams.flatMap((team) => membership(team, user)?.team ?? []) },
     }));
   }, [users.items, teams]);
+
   return (
     <Page
       title="Users"

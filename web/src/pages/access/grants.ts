@@ -31,6 +31,7 @@ export function grants(report: PermissionReport, team?: string): Grant[] {
     }
     return `${source.kind} ${source.name}${source.owner ? ' (owner)' : ''}`;
   };
+
   const all: Grant[] = [
     ...(report.managementRoles ?? []).map((entry) => ({
       type: 'Installation',
@@ -61,5 +62,7 @@ export function grants(report: PermissionReport, team?: string): Grant[] {
       })),
     ),
   ];
-  return [...new Map(all.map((grant) => [JSON.stringify(grant), grant])).values()];
+
+  const distinct = new Map(all.map((grant) => [JSON.stringify(grant), grant]));
+  return [...distinct.values()];
 }

@@ -20,9 +20,11 @@ const METHOD_TONES: Record<string, Tone> = { GET: 'info', POST: 'success', DELET
 export default function KindPage() {
   const { group, name = '' } = useRouteParams();
   const reference = useReference();
+
   const data = reference.data?.find((kind) => kind.group === group && kind.plural === name);
   const missing = reference.data && new ApiError(404, `The API group "${group}" has no resource "${name}".`);
   const error = reference.error ? ApiError.from(reference.error) : missing;
+
   return (
     <ObjectPage
       state={{ data, error, loading: reference.isPending, stale: false }}

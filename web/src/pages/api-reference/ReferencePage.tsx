@@ -39,6 +39,7 @@ function fieldRows(owner: Kind): FieldRow[] {
 export default function ReferencePage() {
   const { data, error, isPending: loading } = useReference();
   const rows = useMemo(() => data?.flatMap(fieldRows) ?? [], [data]);
+
   const kinds = (
     <DataTable
       label="Kinds"
@@ -61,6 +62,7 @@ export default function ReferencePage() {
       empty={<EmptyState title="No fields" />}
     />
   );
+
   return (
     <Page
       title="API reference"

@@ -102,6 +102,7 @@ export function kindsOf({ groupVersion, resources }: Discovery, document: OpenAp
   const describe = (name: string) => document.tags?.find((tag) => tag.name === name)?.description;
   const [group = '', version] = groupVersion.split('/');
   const root = `/${version ? 'apis' : 'api'}/${groupVersion}`;
+
   return resources
     .filter(({ name }) => !name.includes('/'))
     .map(({ name: plural, kind, namespaced = false, verbs }) => {
@@ -117,6 +118,7 @@ export function kindsOf({ groupVersion, resources }: Discovery, document: OpenAp
           description: describe(each.name),
         })),
       ];
+
       return {
         kind,
         apiVersion: groupVersion,

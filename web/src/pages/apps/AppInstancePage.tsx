@@ -44,11 +44,13 @@ export default function AppInstancePage() {
   const go = useGo();
   const state = useObject(APP_INSTANCES, name, { namespace: projectNamespace(project) });
   const apps = useList(APPS);
+
   const app = findApp(apps.items, state.data?.spec?.templateRef?.name);
   const breadcrumbs = [
     { label: 'Apps', to: '/apps' },
     { label: project, to: withSearch('/apps', { project }) },
   ];
+
   return (
     <ObjectPage state={state} title={name} breadcrumbs={breadcrumbs}>
       {(instance) => (
@@ -98,6 +100,7 @@ function headerFacts({ instance, app }: Props): Fact[] {
 function Overview({ instance, app }: Props) {
   const { spec, status } = instance;
   const phase = phaseOf(instance);
+
   const retry = (
     <ActionButton
       variant="default"
@@ -115,6 +118,7 @@ function Overview({ instance, app }: Props) {
     ['Last attempt', <Age key="attempt" time={status?.lastDeployTime} relative />],
     ['Failed attempts', status?.deployAttempts ?? 0],
   ];
+
   return (
     <>
       {phase !== 'Ready' && status?.message && (
@@ -144,8 +148,10 @@ function Overview({ instance, app }: Props) {
 function Upgrade({ instance, app }: Props) {
   const go = useGo();
   const editor = useEditor(APP_INSTANCES, instance);
+
   const blocker = changeBlocker(instance);
   if (blocker) return <Notice tone="neutral">{blocker}</Notice>;
+
   const missing = !app && instance.spec?.templateRef?.name;
   return (
     <Card>

@@ -41,6 +41,7 @@ export function CatalogTab() {
   const [params, update] = useSearchParams();
   const list = useList(APPS);
   const edited = params.create ? NEW_APP : findApp(list.items, params.edit);
+
   const install = ({ metadata }: App) => update({ install: metadata.name }, { push: true });
   const menu = (app: App) => (
     <>
@@ -62,6 +63,7 @@ export function CatalogTab() {
       />
     </>
   );
+
   const create = (
     <ActionButton
       icon={Plus}
@@ -71,6 +73,7 @@ export function CatalogTab() {
       Add app
     </ActionButton>
   );
+
   return (
     <>
       <DataTable

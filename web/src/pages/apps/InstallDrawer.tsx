@@ -63,10 +63,12 @@ function InstallForm({ project, appName, target, onCancel }: InstallFormProps) {
   const editor = useEditor(APP_INSTANCES, withApp(newInstance(project.metadata.name, target), findApp(apps, appName)));
   if (loading) return <Loading />;
   if (error) return <ErrorState error={error} />;
+
   const { templateRef, template } = editor.draft.spec ?? {};
   const app = findApp(apps, templateRef?.name);
   const about = app ? <About app={app} version={templateRef?.version} /> : <Text c="dimmed">Choose an app.</Text>;
   const isComplete = (templateRef ?? template) && editor.draft.spec?.destination;
+
   return (
     <ObjectForm
       editor={editor}
@@ -99,6 +101,7 @@ function DestinationFields({ project, editor, app }: { project: Project; editor:
   const tenants = useList(TENANTS, { namespace });
   const spaces = useList(SPACES, { namespace });
   const clusters = useProjectClusters(project).filter(isKubernetes);
+
   const named = (kind: Destination['kind'], objects: KubeObject[]) =>
     objects.flatMap(({ metadata }) => (metadata.deletionTimestamp ? [] : { kind, name: metadata.name }));
   const managed = tenants.items.filter((tenant) => !isExternal(tenant));
@@ -110,10 +113,12 @@ function DestinationFields({ project, editor, app }: { project: Project; editor:
     current ?? [],
   ].flat();
   const choices = new Map(all.map((destination) => [describeDestination(destination), destination]));
+
   const choose = (label: string | null) => {
     const chosen = choices.get(label ?? '');
     if (chosen) editor.set('spec.destination', { [chosen.kind]: { name: chosen.name } });
   };
+
   const defaultNamespace = app && definitionOf(app, editor.draft.spec?.templateRef?.version)?.defaultNamespace;
   return (
     <>

@@ -52,6 +52,7 @@ function columnsWith(apps: App[], hasTarget: boolean): Column<AppInstance>[] {
     header: 'Namespace',
     value: ({ status }) => status?.releaseNamespace,
   };
+
   return [
     { id: 'name', header: 'Name', value: ({ metadata }) => metadata.name },
     {
@@ -92,6 +93,7 @@ export function InstalledApps({ target }: { target?: Destination }) {
   const apps = useList(APPS).items;
   const denial = useCreationDenial(APP_INSTANCES, target?.project);
   const columns = useMemo(() => columnsWith(apps, target !== undefined), [apps, target]);
+
   const items = target ? list.items.filter((instance) => isEqual(destinationOf(instance), target)) : list.items;
   const install = (
     <ActionButton
@@ -103,6 +105,7 @@ export function InstalledApps({ target }: { target?: Destination }) {
       Install app
     </ActionButton>
   );
+
   return (
     <>
       <DataTable

@@ -35,9 +35,11 @@ function confirmUninstall(instance: AppInstance, onDeleted?: () => void): void {
 /** The actions on an installed app, for a `MoreMenu`. */
 export function InstanceMenuItems({ instance, onDeleted }: { instance: AppInstance; onDeleted?: () => void }) {
   const go = useGo();
+
   const requires = instanceAction('patch', instance);
   const blocker = changeBlocker(instance);
   const isRetained = instance.status?.conditions?.some(({ type }) => type === 'Retained');
+
   return (
     <>
       <ActionMenuItem

@@ -37,11 +37,15 @@ export function AuditFilters({
     () => ({ users: events.map(userOf), resources: events.map(resourceOf), projects: events.map(projectOf) }),
     [events],
   );
+
   const bind = (name: keyof Filter) => ({
     value: filter[name],
     onChange: (value: string) => update({ [name]: value }),
   });
+
+  // A range from the URL is offered too, even if it is not one of the usual ones.
   const ranges = new Map([...(filter.since ? [[filter.since, filter.since] as const] : []), ...RANGES]);
+
   return (
     <div className={classes.toolbar}>
       <SearchField label="Search audit events" {...bind('q')} />

@@ -85,21 +85,29 @@ export function AuditLog({ project }: { project?: string }) {
   const chosen = parseFilter(project ? { ...params, project: '' } : params);
   const filter = { ...chosen, project: project ?? chosen.project };
   const isPhone = useMediaQuery('(width < 600px)', false, { getInitialValueInEffect: false });
+
   const [settled] = useDebouncedValue(JSON.stringify(filter), TYPING_MS);
   const criteria = useMemo(() => criteriaOf(JSON.parse(settled) as Filter), [settled]);
   const [search, loadOlder] = useAuditSearch(criteria);
+
   // While paused, newer events are left out, so that the rows do not move.
   const [pausedAt, setPausedAt] = useState<number>();
   const events = useMemo(
     () => search.events.filter(({ spec }) => spec.sequence <= (pausedAt ?? Infinity)),
     [search.events, pausedAt],
   );
+
+  // A new search ends the pause.
   const [pausedFor, setPausedFor] = useState(criteria);
   if (pausedFor !== criteria) {
     setPausedFor(criteria);
     setPausedAt(undefined);
   }
+
+  const isPaused = pausedAt !== undefined;
+  const togglePause = () => setPausedAt(isPaused ? undefined : (events[0]?.spec.sequence ?? 0));
   const isEmpty = events.length === 0;
+
   return (
     <Layout inProject={Boolean(project)} filter={filter} events={events}>
       <div className={classes.frame}>
@@ -108,8 +116,8 @@ export function AuditLog({ project }: { project?: string }) {
           {!criteria.query?.until && (
             <Liveness
               search={search}
-              held={pausedAt === undefined ? undefined : search.events.length - events.length}
-              toggle={() => setPausedAt(pausedAt === undefined ? (events[0]?.spec.sequence ?? 0) : undefined)}
+              held={isPaused ? search.events.length - events.length : undefined}
+              toggle={togglePause}
             />
           )}
           <Progress search={search} shown={events.length} loadOlder={loadOlder} />

@@ -56,9 +56,13 @@ export function EventDrawer({
       return event;
     },
   });
+
+  let body = <Loading />;
+  if (data) body = <Details event={data} project={project} />;
+  else if (error) body = <ErrorState error={error} />;
   return (
     <Drawer opened onClose={onClose} title={`Audit event ${sequence}`} size={680}>
-      {data ? <Details event={data} project={project} /> : error ? <ErrorState error={error} /> : <Loading />}
+      {body}
     </Drawer>
   );
 }
@@ -107,6 +111,7 @@ function Details({ event, project }: { event: AuditEvent; project?: string }) {
   const { name, resource } = event.status.objectRef ?? {};
   const page = objectPage(event);
   const link = { variant: 'default', size: 'xs' };
+
   return (
     <Stack>
       <Text size="md" style={{ overflowWrap: 'anywhere' }}>

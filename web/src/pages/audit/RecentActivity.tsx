@@ -35,6 +35,7 @@ function Changes({ limit }: { limit: number }) {
   const criteria = useMemo(() => ({ matches: isChangeByPerson, pageSize: 4 * limit }), [limit]);
   const [{ events, searching, error }] = useAuditSearch(criteria);
   const runs = useMemo(() => collapse(events).slice(0, limit), [events, limit]);
+
   if (runs.length === 0) {
     if (error) return <ErrorState error={error} />;
     if (searching) return <Loading />;
@@ -44,6 +45,7 @@ function Changes({ limit }: { limit: number }) {
       </EmptyState>
     );
   }
+
   return (
     <Feed>
       {runs.map(({ event, count }) => (

@@ -231,12 +231,13 @@ function action(event: AuditEvent): string {
 
 export function sentence(event: AuditEvent): Sentence {
   const { impersonatedUser, objectRef } = event.status;
-  const { project, tenant, space, cluster } = targetOf(event);
-  const where =
-    cluster ?? (project ? slashed(project, tenant ?? space) : objectRef?.resource !== 'projects' && projectOf(event));
   const actor = impersonatedUser?.username ? `${userOf(event)} (as ${impersonatedUser.username})` : userOf(event);
   const signIn = signInPhrase(event);
   if (signIn) return { actor, action: inflect(event, signIn), object: '', place: '' };
+
+  const { project, tenant, space, cluster } = targetOf(event);
+  const ownProject = objectRef?.resource !== 'projects' && projectOf(event);
+  const where = cluster ?? (project ? slashed(project, tenant ?? space) : ownProject);
   return {
     actor,
     action: action(event),
@@ -280,11 +281,12 @@ const PAGES = new Map([
 
 /** Returns the page of the event's object, or of the cluster that contains it, unless the event deleted it. */
 export function objectPage(event: AuditEvent): string | undefined {
-  const { resource = '', name = '' } = event.status.objectRef ?? {};
   const { project, tenant, space, cluster } = targetOf(event);
   if (project && space) return paths.space(project, space);
   if (project && tenant) return paths.tenant(project, tenant, 'workloads');
   if (cluster) return paths.cluster(cluster);
+
+  const { resource = '', name = '' } = event.status.objectRef ?? {};
   if (!/^\w/.test(name) || event.status.verb === 'delete' || resultOf(event) !== 'Succeeded') return undefined;
   if (resource === 'virtualclusterinstances') return paths.tenant(projectOf(event), name);
   if (resource === 'spaceinstances') return paths.space(projectOf(event), name);

@@ -107,10 +107,11 @@ export function command(filter: Filter): { text: string; omitted: string[] } {
     .filter(([, value]) => value)
     .map(([name, value]) => `--${name}${value.startsWith('-') ? '=' : ' '}${shellQuote(value)}`);
   if (filter.result === 'Denied') flags.push('--denied');
-  const omitted = [
-    filter.q && 'search text',
-    filter.result && filter.result !== 'Denied' && 'result',
-    rangeEnd(filter) !== undefined && 'time range',
-  ];
-  return { text: ['hanse audit list', ...flags].join(' '), omitted: omitted.flatMap((name) => name || []) };
+
+  const omitted: string[] = [];
+  if (filter.q) omitted.push('search text');
+  if (filter.result && filter.result !== 'Denied') omitted.push('result');
+  if (rangeEnd(filter) !== undefined) omitted.push('time range');
+
+  return { text: ['hanse audit list', ...flags].join(' '), omitted };
 }

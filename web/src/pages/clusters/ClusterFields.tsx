@@ -9,6 +9,7 @@ export function ClusterFields({ editor }: { editor: Editor<Cluster> }) {
   const regions = useList(REGIONS).items.map(({ metadata }) => metadata.name);
   const current = regionOf(editor.draft);
   if (typeof current === 'string' && !regions.includes(current)) regions.push(current);
+
   const region = editor.text('spec.region');
   return (
     <>

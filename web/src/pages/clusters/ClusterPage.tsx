@@ -71,6 +71,7 @@ function Loaded({ cluster }: { cluster: Cluster }) {
   const filter = useMemo(() => ({ cluster: name }), [name]);
   const tenants = useList(TENANTS);
   const count = tenants.loading || tenants.error ? undefined : (countTenants(tenants.items).get(name) ?? 0);
+
   return (
     <Page
       title={name}
@@ -103,6 +104,7 @@ function Loaded({ cluster }: { cluster: Cluster }) {
 function AgentNotice({ cluster, onEnrol }: { cluster: Cluster; onEnrol: () => void }) {
   const state = clusterState(cluster);
   if (state === 'Connected') return null;
+
   if (state === 'Offline') {
     return (
       <Notice tone="danger" title="The agent is not connected">
@@ -117,6 +119,7 @@ function AgentNotice({ cluster, onEnrol }: { cluster: Cluster; onEnrol: () => vo
       </Notice>
     );
   }
+
   const problem = enrolmentProblem(cluster);
   const requires = { verb: 'create', resource: CLUSTERS, name: cluster.metadata.name, subresource: 'enrolmenttoken' };
   return (
@@ -145,17 +148,21 @@ function Overview({ cluster }: { cluster: Cluster }) {
       ))}
     </Group>
   );
-  const downloads = status?.kubernetesDownloads?.filter(({ message }) => message) ?? [];
-  const facts: Fact[] = [
-    ['Kubernetes versions', versions],
-    ...downloads.map(({ version, message }): Fact => [`Download of ${version}`, message]),
+
+  const facts: Fact[] = [];
+  if (status?.reason) facts.push(['Reason', [status.reason, status.message].filter(Boolean).join(': ')]);
+  if (status?.defaultChartVersion) facts.push(['Default vCluster version', status.defaultChartVersion]);
+  facts.push(['Kubernetes versions', versions]);
+  if (status?.pod) facts.push(['With private nodes', status.pod.kubernetesVersions?.join(', ')]);
+  for (const { version, message } of status?.kubernetesDownloads ?? []) {
+    if (message) facts.push([`Download of ${version}`, message]);
+  }
+  facts.push(
     ['New tenant clusters', spec?.unusable ? 'Not accepted' : 'Accepted'],
     ['Owner', <Owner key="owner" owner={spec?.owner} />],
     ['Created', <Age key="created" time={metadata.creationTimestamp} relative />],
-  ];
-  if (status?.pod) facts.splice(1, 0, ['With private nodes', status.pod.kubernetesVersions?.join(', ')]);
-  if (status?.defaultChartVersion) facts.unshift(['Default vCluster version', status.defaultChartVersion]);
-  if (status?.reason) facts.unshift(['Reason', [status.reason, status.message].filter(Boolean).join(': ')]);
+  );
+
   return (
     <div className={classes.columns}>
       <Stack>
@@ -186,7 +193,8 @@ function Tunnels({ cluster }: { cluster: string }) {
     <Feed>
       {items.map(({ metadata: { name }, spec, status }) => {
         const open = status?.agents?.includes(cluster);
-        const state = status?.online ? (open ? 'Connected' : 'Not connected') : 'The server is offline';
+        const connection = open ? 'Connected' : 'Not connected';
+        const state = status?.online ? connection : 'The server is offline';
         return (
           <FeedItem
             key={name}

@@ -101,6 +101,7 @@ export default function ClustersPage() {
   const { items, loading, error } = useList(TENANTS);
   const counts = useMemo(() => (loading || error ? undefined : countTenants(items)), [items, loading, error]);
   const columns = useMemo(() => columnsWith(counts), [counts]);
+
   const connect = (variant?: string) => (
     <ActionButton
       icon={Plus}
@@ -111,6 +112,7 @@ export default function ClustersPage() {
       Connect cluster
     </ActionButton>
   );
+
   return (
     <Page
       title="Connected clusters"

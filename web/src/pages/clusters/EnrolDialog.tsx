@@ -21,11 +21,13 @@ export function EnrolDialog({ cluster, onClose }: { cluster: Cluster; onClose: (
   const { name } = cluster.metadata;
   const [before] = useState(cluster);
   const [params, update] = useSearchParams();
+
   const usual = before.status?.runtime === 'process' ? 'machine' : 'cli';
   const method = METHODS.find(({ value }) => value === params.enrol)?.value ?? usual;
   const problem = enrolmentProblem(cluster);
   const since = connectedSince(cluster);
   const hasConnected = since !== undefined && since !== connectedSince(before);
+
   return (
     <Modal
       opened

@@ -66,6 +66,7 @@ export function ClusterMenuItems({ cluster, tenants = 0, onDeleted }: ClusterMen
   const { name } = cluster.metadata;
   const may = (verb: string, subresource?: string) => ({ verb, resource: CLUSTERS, name, subresource });
   const cordoned = cluster.spec?.unusable === true;
+
   return (
     <>
       <ActionMenuItem icon={KeyRound} requires={may('create', 'enrolmenttoken')} onClick={() => go(enrolPath(name))}>

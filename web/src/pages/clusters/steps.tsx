@@ -49,6 +49,7 @@ export function OneTimeToken({ label, action, disabledReason, fileName, cli }: O
       write<{ status: { token: string; expires: string } }>(apiPath(action.resource, action), { body: { spec: {} } }),
     gcTime: 0,
   });
+
   if (data) {
     const { token, expires } = data.status;
     return (
@@ -70,6 +71,7 @@ export function OneTimeToken({ label, action, disabledReason, fileName, cli }: O
       </>
     );
   }
+
   return (
     <>
       <Group gap="sm">

@@ -30,20 +30,27 @@ const KEY_STEPS: Record<string, number> = { ArrowLeft: -1, ArrowRight: 1, Home: 
 /** Stacked bars over time. The pointer or the arrow keys select a bar, whose values are then shown and announced. */
 export function BarChart({ label, report, series, money, height, maxLabels }: BarChartProps) {
   const [selected, setSelected] = useState<number>();
+
   const { series: points, step, currency } = report;
   const totals = points.map((point) => series.reduce((sum, { value }) => sum + value(point), 0));
-  const ticks = axisTicks(totals.some(Boolean) ? Math.max(MIN_AXIS[money ? 'money' : 'hours'], ...totals) : 0);
+  const minimum = money ? MIN_AXIS.money : MIN_AXIS.hours;
+  const ticks = axisTicks(totals.some(Boolean) ? Math.max(minimum, ...totals) : 0);
+
   const percent = (value: number) => `${(100 * value) / (ticks.at(-1) || 1)}%`;
   const format = (value: number) => (money ? formatMoney(value, currency) : formatHours(value));
   const stride = Math.ceil(points.length / maxLabels);
   const latest = Math.max(0, totals.findLastIndex(Boolean));
+
   const onKeyDown = (event: KeyboardEvent) => {
     if (event.key === 'Escape') setSelected(undefined);
     const distance = KEY_STEPS[event.key];
     if (!distance) return;
+
     event.preventDefault();
-    setSelected(Math.min(Math.max((selected ?? latest) + distance, 0), points.length - 1));
+    const next = (selected ?? latest) + distance;
+    setSelected(Math.min(Math.max(next, 0), points.length - 1));
   };
+
   return (
     <div className={classes.chart}>
       <div

@@ -25,9 +25,11 @@ export function PricesTab() {
   const report = useCostReport('project', '24h', { limit: 1 });
   const edit = useCan({ verb: 'patch', resource: PRICE_LISTS, name: NAME });
   const stored = useObject(PRICE_LISTS, NAME, { enabled: edit.allowed });
+
   if (stored.error && stored.error.code !== 404) return <ErrorState error={stored.error} />;
   if (!report.data) return report.error ? <ErrorState error={report.error} /> : <Loading />;
   if (edit.loading || stored.loading) return <Loading />;
+
   const { prices } = report.data;
   return (
     <>
@@ -61,6 +63,7 @@ function PriceForm({ list }: { list: PriceList }) {
   const editor = useEditor(PRICE_LISTS, list);
   const currency = editor.draft.spec?.currency;
   const models = useGpuReport().data?.flatMap(({ model }) => model || []);
+
   return (
     <ObjectForm editor={editor} submitLabel="Save" onSaved={() => notifySuccess('Saved the prices.')}>
       <TextInput

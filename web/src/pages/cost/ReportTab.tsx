@@ -30,10 +30,12 @@ const FILTERS = { tenant: 'Tenant cluster', owner: 'Owner', currency: 'Currency'
 export function ReportTab() {
   const [params, update] = useSearchParams();
   const [now] = useState(Date.now);
+
   const { project, tenant, owner, currency } = params;
   const period = parsePeriod(params.period);
   const grouping = GROUPINGS.find(({ value }) => value === params.by)?.value ?? 'tenant';
   const { data, error, isPlaceholderData } = useCostReport(grouping, period, { project, tenant, owner, currency });
+
   return (
     <>
       <Group gap="xs">
@@ -132,6 +134,7 @@ function Content({ report }: { report: TimedReport }) {
       </Card>
     );
   }
+
   const series = costSeries(report.total);
   const title = `Cost per ${report.step}`;
   return (
@@ -190,6 +193,7 @@ function UsageChart({ report }: { report: TimedReport }) {
   const [params, update] = useSearchParams();
   const metered = METERED.find((each) => each === params.resource) ?? 'controlPlane';
   const series = hourSeries(metered);
+
   const choices = METERED.map((value) => ({ value, label: RESOURCES[value].unit }));
   const select = (
     <Select
@@ -202,6 +206,7 @@ function UsageChart({ report }: { report: TimedReport }) {
       onChange={(value) => update({ resource: value ?? undefined })}
     />
   );
+
   return (
     <Card title={`Usage per ${report.step}`} actions={select}>
       <BarChart label={series.label} report={report} series={[series]} height={180} maxLabels={5} />

@@ -46,13 +46,17 @@ export function periodChoices(selected: string, now: number) {
 /** Returns the range of a period in whole UTC steps. A recent period includes the step that is in progress. */
 export function rangeOf(period: string, now: number): Range {
   const range = (start: number, end: number, step: Step) => ({ start: timestamp(start), end: timestamp(end), step });
+
   if (period === DEFAULT_PERIOD || MONTH.test(period)) {
     const start = period === DEFAULT_PERIOD ? monthStart(now, 0) : Date.parse(period);
     return range(start, monthStart(start, 1), now - start < DAILY_RECORDS - DAY ? 'day' : 'month');
   }
+
   const count = Number.parseInt(period);
   if (period.endsWith('m')) return range(monthStart(now, 1 - count), monthStart(now, 1), 'month');
-  const [step, length] = period.endsWith('h') ? (['hour', HOUR] as const) : (['day', DAY] as const);
+
+  const step = period.endsWith('h') ? 'hour' : 'day';
+  const length = step === 'hour' ? HOUR : DAY;
   const end = (Math.floor(now / length) + 1) * length;
   return range(end - count * length, end, step);
 }

@@ -62,8 +62,12 @@ export function Breakdown({ report: { rows, groupBy, currency, total } }: { repo
       { ...amount<Row>('share', 'Share', (row) => row.costMicros, share), width: 84 },
     ];
   }, [groupBy, currency, total.costMicros]);
-  const restrict = ({ project, tenant, owner }: Row) =>
-    update({ ...(groupBy === 'owner' ? { owner } : { project, tenant }), by: undefined, q: undefined }, { push: true });
+
+  const restrict = ({ project, tenant, owner }: Row) => {
+    const filter = groupBy === 'owner' ? { owner } : { project, tenant };
+    update({ ...filter, by: undefined, q: undefined }, { push: true });
+  };
+
   return (
     <DataTable
       label="Costs"
@@ -97,6 +101,7 @@ export function LineItems({ report: { total, currency } }: { report: Report }) {
     ],
     [currency],
   );
+
   return (
     <DataTable
       bare

@@ -45,6 +45,7 @@ function ProjectGate({ requested }: { requested: string | undefined }) {
   const list = useList(PROJECTS);
   const projects = list.items.filter(({ metadata }) => !metadata.deletionTimestamp);
   const { project, loading } = useProjectChoice(projects, requested);
+
   if (list.loading || loading) return <Loading />;
   if (list.error) return <ErrorState error={list.error} />;
   if (!project) {
@@ -59,6 +60,7 @@ function ProjectGate({ requested }: { requested: string | undefined }) {
       </EmptyState>
     );
   }
+
   return <Wizard projects={projects} project={project} />;
 }
 
@@ -75,9 +77,11 @@ function Wizard({ projects, project }: { projects: Project[]; project: Project }
   const [params, update] = useSearchParams();
   const [entered, setEntered] = useState(BLANK);
   const catalog = useCatalog(project);
+
   const { template, hasChoice, isRequested } = chooseTemplate(catalog, params.template);
   const latest = template && versionsOf(template)[0];
-  const version = latest && ((isRequested && params.version) || latest);
+  const requestedVersion = isRequested ? params.version : undefined;
+  const version = latest && (requestedVersion || latest);
   const parameters = template ? parametersOf(template, version) : [];
   const draft: Draft = {
     ...entered,
@@ -86,15 +90,18 @@ function Wizard({ projects, project }: { projects: Project[]; project: Project }
     version,
     parameters: keepDeclared(entered.parameters, parameters),
   };
+
   useBlocker({
     shouldBlockFn: ({ current, next }) =>
       current.pathname !== next.pathname && !confirm('Discard this tenant cluster?'),
     disabled: isEqual(entered, BLANK),
   });
+
   // A link never leads past the first step with another project or template than the one that it names.
   const isSettled = isRequested && params.project === draft.project;
   const wanted = params.step === 'parameters' || params.step === 'review' ? params.step : 'template';
   const step: Step = isSettled ? wanted : 'template';
+
   const choice = { project: draft.project, template: draft.template ?? NO_TEMPLATE, version };
   const go = (next: Step) => update({ ...choice, step: next === 'template' ? undefined : next }, { push: true });
   const shared = {
@@ -102,8 +109,10 @@ function Wizard({ projects, project }: { projects: Project[]; project: Project }
     parameters,
     onChange: (changes: Partial<Draft>) => setEntered((old) => ({ ...old, ...changes })),
   };
-  const note = template ? `${template.spec?.displayName || draft.template} ${version ?? ''}` : 'None';
+
   if (wanted !== 'template' && catalog.loading) return <Loading />;
+
+  const note = template ? `${template.spec?.displayName || draft.template} ${version ?? ''}` : 'None';
   return (
     <>
       <Steps current={step} notes={{ template: note }} onSelect={go} />

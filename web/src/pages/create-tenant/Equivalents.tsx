@@ -24,25 +24,31 @@ export function Equivalents({ draft, preview, editor }: Props) {
   // The last valid definition stays while the user corrects a name, so that the page does not jump.
   const [valid, setValid] = useState(preview?.tenant);
   if (preview?.tenant && preview.tenant !== valid) setValid(preview.tenant);
+
   const objects = computed(valid, 'objects');
   const tabs = ['vcluster.yaml', ...(objects ? ['Objects'] : []), 'YAML', 'CLI'];
   const tab = tabs.includes(chosen) ? chosen : tabs[0];
+
   let content;
-  if (tab === 'CLI') content = <CodeBlock label="CLI equivalent" code={createCommand(draft)} maxHeight={MAX_HEIGHT} />;
-  else if (tab === 'vcluster.yaml' && editor) content = editor;
-  else if (tab === 'YAML') {
+  if (tab === 'CLI') {
+    content = <CodeBlock label="CLI equivalent" code={createCommand(draft)} maxHeight={MAX_HEIGHT} />;
+  } else if (tab === 'vcluster.yaml' && editor) {
+    content = editor;
+  } else if (tab === 'YAML') {
     const manifest = toYaml(toTenant({ ...draft, name: draft.name || 'NAME' }));
     content = <CodeBlock label="YAML" code={manifest} maxHeight={MAX_HEIGHT} />;
-  } else if (!preview) content = <Loading />;
-  else if (!valid)
+  } else if (!preview) {
+    content = <Loading />;
+  } else if (!valid) {
     content = (
       <div className={classes.placeholder}>
         The computed vcluster.yaml appears here when the form is complete and valid.
       </div>
     );
-  else {
+  } else {
     const values = computed(valid, 'helmRelease.values') || '# Empty: every setting has its default.';
-    const [label, text] = tab === 'Objects' ? ['Computed objects', objects] : ['Computed vcluster.yaml', values];
+    const label = tab === 'Objects' ? 'Computed objects' : 'Computed vcluster.yaml';
+    const text = tab === 'Objects' ? objects : values;
     content = (
       <>
         <YamlEditor label={label} value={text.trimEnd()} minHeight={180} maxHeight={MAX_HEIGHT} />
@@ -52,6 +58,7 @@ export function Equivalents({ draft, preview, editor }: Props) {
       </>
     );
   }
+
   return (
     <Stack gap={8} miw={0}>
       <SegmentedControl size="xs" w="fit-content" aria-label="View as" data={tabs} value={tab} onChange={setChosen} />

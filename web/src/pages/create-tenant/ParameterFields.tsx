@@ -39,12 +39,14 @@ export function ParameterFields({ parameters, value, onChange, errorAt, disabled
   if (!values) {
     return <Notice tone="warning">The parameters must be a YAML mapping from names to single values.</Notice>;
   }
+
   const unknown = [...values.keys()].filter((name) => !parameters.some(({ variable }) => variable === name));
   const removeUnknown = (
     <Button variant="default" disabled={disabled} onClick={() => onChange(keepDeclared(value, parameters))}>
       Remove
     </Button>
   );
+
   return (
     <div className={classes.sections}>
       {parameters.length === 0 && <Text c="dimmed">There are no parameters.</Text>}
@@ -87,6 +89,7 @@ function Field({ parameter, value, onChange, error, disabled }: FieldProps) {
   const { type, defaultValue, options = [], required, min, max } = parameter;
   const label = parameter.label || parameter.variable;
   const shared = { label, description: describe(parameter) || undefined, error, disabled };
+
   if (type === 'boolean') {
     return (
       <Switch
@@ -97,16 +100,19 @@ function Field({ parameter, value, onChange, error, disabled }: FieldProps) {
       />
     );
   }
+
   const defaultText = defaultValue && (type === 'password' ? 'Default value' : `${defaultValue} (default)`);
   const placeholder = defaultText || parameter.placeholder;
   const input = { ...shared, value, placeholder, required: required && !defaultValue, autoComplete: 'off' };
   const onText = (event: { currentTarget: { value: string } }) => onChange(event.currentTarget.value);
+
   if (type === 'password') {
     const toggle = { 'aria-label': `Show ${label}` };
     return (
       <PasswordInput {...input} autoComplete="new-password" visibilityToggleButtonProps={toggle} onChange={onText} />
     );
   }
+
   if (options.length > 0) {
     const data = [...new Set(options)];
     // With a regular expression, the options are only suggestions.
@@ -121,6 +127,7 @@ function Field({ parameter, value, onChange, error, disabled }: FieldProps) {
       />
     );
   }
+
   if (type === 'number') {
     // A value out of range is left as typed, so that the server's error explains it.
     const range = { min, max, clampBehavior: 'none', startValue: Number(defaultValue || min || 0) } as const;
@@ -135,11 +142,13 @@ function Field({ parameter, value, onChange, error, disabled }: FieldProps) {
       />
     );
   }
+
   if (type === 'multiline') {
     const styles = { input: { fontFamily: 'var(--mantine-font-family-monospace)', fontVariantLigatures: 'none' } };
     return (
       <Textarea {...input} className={classes.wide} rows={3} resize="vertical" styles={styles} onChange={onText} />
     );
   }
+
   return <TextInput {...input} onChange={onText} />;
 }

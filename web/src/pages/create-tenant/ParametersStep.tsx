@@ -29,8 +29,10 @@ export function ParametersStep({ parameters, ...props }: StepProps & { parameter
   // A mistake in the next step must not hide those in this one.
   const definition = { ...draft, name: '', owner: undefined, placement: '', kubernetes: '', store: '' };
   const preview = usePreview(definition);
+
   const fields = useRef<HTMLDivElement>(null);
   useEffect(() => fields.current?.querySelector<HTMLElement>('input:not([type=hidden]), textarea')?.focus(), []);
+
   const check = useMutation({ mutationFn: () => fetchPreview(definition) });
   const submit = () =>
     check.mutate(undefined, {
@@ -39,11 +41,13 @@ export function ParametersStep({ parameters, ...props }: StepProps & { parameter
         setTimeout(() => fields.current?.querySelector<HTMLElement>('[aria-invalid=true]')?.focus());
       },
     });
+
   // Until the user tries to continue, a field that is still empty is not a mistake.
   const filled = [...(readValues(draft.parameters)?.keys() ?? [])].map(parameterField);
   const parameterError = (field: string) =>
     check.isIdle && !filled.includes(field) ? undefined : errorAt(preview?.error, field);
   const shown = draft.template ? parameters.map(({ variable = '' }) => parameterField(variable)) : DEFINITION_FIELDS;
+
   const buttons = (
     <>
       <Button variant="default" onClick={onBack}>
@@ -54,6 +58,7 @@ export function ParametersStep({ parameters, ...props }: StepProps & { parameter
       </Button>
     </>
   );
+
   return (
     <StepForm
       label="Parameters"
@@ -97,6 +102,7 @@ function InlineFields({ draft, onChange, error }: StepProps & { error?: ApiError
     error: errorAt(error, FIELDS[field]),
     onChange: (value: string | number) => onChange({ [field]: String(value) }),
   });
+
   return (
     <Stack gap="sm">
       <Group grow align="start">

@@ -28,14 +28,23 @@ const STAGE_STYLES = {
 export function ProgressStep({ project, name }: { project: string; name: string }) {
   const { data: tenant, error } = useObject(TENANTS, name, { namespace: projectNamespace(project) });
   if (!tenant) return error ? <ErrorState error={error} /> : <Loading />;
+
   const state = tenantState(tenant);
-  const title = `${name} ${{ Ready: 'is ready', Pending: isUnschedulable(tenant) ? 'cannot be placed' : 'is starting', Sleeping: 'is asleep', Failed: 'could not start', Terminating: 'is being deleted' }[state]}`;
+  const phrases = {
+    Ready: 'is ready',
+    Pending: isUnschedulable(tenant) ? 'cannot be placed' : 'is starting',
+    Sleeping: 'is asleep',
+    Failed: 'could not start',
+    Terminating: 'is being deleted',
+  };
+  const title = `${name} ${phrases[state]}`;
   const description = (
     <>
       Created <Age time={tenant.metadata.creationTimestamp} relative />.{' '}
       {state === 'Pending' && 'You can leave this page.'}
     </>
   );
+
   return (
     <div className={classes.split}>
       <Card

@@ -43,9 +43,13 @@ export function ReviewStep({ parameters, ...props }: StepProps & { project: Proj
   const { draft, onBack, onNext } = props;
   const preview = usePreview(draft);
   const creation = useMutation({ mutationFn: createTenant });
-  const submit = () => !creation.isPending && creation.mutate(draft, { onSuccess: onNext });
+  const submit = () => {
+    if (!creation.isPending) creation.mutate(draft, { onSuccess: onNext });
+  };
+
   const failure = creation.error && isEqual(creation.variables, draft) ? locate(creation.error) : undefined;
   const error = creation.isPending || creation.isSuccess ? undefined : (failure ?? preview?.error);
+
   const edit = causesAt(error, ...DEFINITION_FIELDS).length > 0 && (
     <Button variant="default" onClick={onBack}>
       Edit parameters
@@ -65,6 +69,7 @@ export function ReviewStep({ parameters, ...props }: StepProps & { project: Proj
       </ActionButton>
     </>
   );
+
   const values = readValues(draft.parameters);
   const facts: Fact[] = [
     ['Project', draft.project],
@@ -74,6 +79,7 @@ export function ReviewStep({ parameters, ...props }: StepProps & { project: Proj
     parameter.label || parameter.variable || '',
     displayValue(parameter, values?.get(parameter.variable ?? '')),
   ]);
+
   return (
     <StepForm
       label="Review"
@@ -106,11 +112,13 @@ export function ReviewStep({ parameters, ...props }: StepProps & { project: Proj
 function Fields({ project, draft, onChange, error }: StepProps & { project: Project; error?: ApiError }) {
   const clusters = useProjectClusters(project);
   const self = useSelf();
-  const me = self.user ? { user: self.user.name } : { team: self.team?.name };
-  const namespace = projectNamespace(draft.project);
   const hasEnded = useEndOfLife();
-  const toOption = (value: string) => ({ value, label: hasEnded(value) ? `${value} (end of life)` : value });
+  const namespace = projectNamespace(draft.project);
   const mayAssign = useCan({ verb: 'create', resource: TENANTS, namespace, subresource: 'access' });
+
+  const me = self.user ? { user: self.user.name } : { team: self.team?.name };
+  const toOption = (value: string) => ({ value, label: hasEnded(value) ? `${value} (end of life)` : value });
+
   return (
     <>
       <TextInput

@@ -31,6 +31,7 @@ interface Props {
 export function TemplateStep(props: Props) {
   const { projects, catalog, draft, hasChoice, onProject, onNext } = props;
   const [search, setSearch] = useState('');
+
   const options = projects.map(({ metadata: { name }, spec }) => ({
     value: name,
     label: spec?.displayName && spec.displayName.toLowerCase() !== name ? `${spec.displayName} (${name})` : name,
@@ -49,6 +50,7 @@ export function TemplateStep(props: Props) {
       </ActionButton>
     </>
   );
+
   return (
     <StepForm label="Template" onSubmit={onNext} buttons={buttons}>
       <Group justify="space-between" align="end" mb="md">
@@ -79,6 +81,7 @@ export function TemplateStep(props: Props) {
 function Cards({ catalog, draft, hasChoice, onChoose, search }: Props & { search: string }) {
   if (catalog.loading) return <Loading />;
   if (catalog.error) return <ErrorState error={catalog.error} />;
+
   const { templates, defaultTemplate, templateRequired } = catalog;
   if (templates.length === 0 && templateRequired) {
     return (
@@ -87,14 +90,14 @@ function Cards({ catalog, draft, hasChoice, onChoose, search }: Props & { search
       </Notice>
     );
   }
+
   const isDefault = (template: Template) => template.metadata.name === defaultTemplate;
+  const matchesSearch = ({ metadata, spec }: Template) =>
+    [metadata.name, spec?.displayName, spec?.description].join(' ').toLowerCase().includes(search);
   const shown = templates
-    .filter(
-      ({ metadata: { name }, spec }) =>
-        name === draft.template ||
-        [name, spec?.displayName, spec?.description].join(' ').toLowerCase().includes(search),
-    )
+    .filter((template) => template.metadata.name === draft.template || matchesSearch(template))
     .sort((a, b) => Number(isDefault(b)) - Number(isDefault(a)));
+
   return (
     <div className={classes.cards} role="radiogroup" aria-label="Template">
       {shown.map((template) => {

@@ -45,10 +45,11 @@ export interface ProjectTemplates {
 /** Returns a project's templates for tenant clusters, or for `SPACES`. */
 export function useCatalog(project: Project, resource: Resource = TENANTS): Catalog {
   const { data, error } = useSubresource<ProjectTemplates>(project, 'templates');
-  const forSpaces = resource === SPACES;
   const namespace = projectNamespace(project.metadata.name);
   const isOptional = getIn(project, 'spec.requireTemplate.disabled') === true;
   const exempt = useCan(isOptional ? undefined : { verb: 'create', resource, namespace, subresource: 'restricted' });
+
+  const forSpaces = resource === SPACES;
   return {
     templates: (forSpaces ? data?.spaceTemplates : data?.virtualClusterTemplates) ?? [],
     defaultTemplate: (forSpaces ? data?.defaultSpaceTemplate : data?.defaultVirtualClusterTemplate) || undefined,
@@ -75,9 +76,8 @@ export function useProjectChoice(projects: Project[], requested: string | undefi
       namespace: projectNamespace(metadata.name),
     })),
   );
-  const index = Math.max(
-    0,
-    permissions.findIndex(({ allowed, loading }) => allowed || loading),
-  );
+
+  const firstPossible = permissions.findIndex(({ allowed, loading }) => allowed || loading);
+  const index = firstPossible === -1 ? 0 : firstPossible;
   return { project: named ?? candidates[index], loading: permissions[index]?.loading ?? false };
 }

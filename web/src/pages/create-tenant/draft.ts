@@ -98,18 +98,21 @@ const FLAGS = {
 /** Returns the shell command that creates the same tenant cluster. */
 export function createCommand(draft: Draft): string {
   const named = { ...draft, name: draft.name || 'NAME' };
-  // `hanse create` has no flags for these.
-  if (draft.owner || draft.description || settings(draft).chart) return kubectlApply(toTenant(named));
   const chosen = settings(draft);
+  // `hanse create` has no flags for these.
+  if (draft.owner || draft.description || chosen.chart) return kubectlApply(toTenant(named));
+
   const lines = [command('hanse', 'create', named.name, '--project', draft.project)];
   for (const [field, flag] of Object.entries(FLAGS)) {
     const value = chosen[field as keyof typeof FLAGS];
     if (value) lines.push(command(flag, String(value)));
   }
+
   if (!draft.template) {
     const file = `printf %s ${command(draft.values)} > vcluster.yaml`;
     return `${file}\n${[...lines, '--values vcluster.yaml'].join(' \\\n  ')}`;
   }
+
   for (const [name, value] of readValues(draft.parameters) ?? []) lines.push(command('--set', `${name}=${value}`));
   return lines.join(' \\\n  ');
 }
@@ -125,7 +128,9 @@ const regionOf = (cluster: Cluster) => cluster.spec?.region;
 export function placementChoices(clusters: Cluster[]) {
   const regions = [...new Set(clusters.flatMap((cluster) => regionOf(cluster) ?? []))].sort();
   const hosts = clusters.map(({ metadata: { name }, spec, status }) => {
-    const note = spec?.unusable ? ' (takes no new tenant clusters)' : status?.online ? '' : ' (offline)';
+    let note = '';
+    if (spec?.unusable) note = ' (takes no new tenant clusters)';
+    else if (!status?.online) note = ' (offline)';
     return { value: `cluster:${name}`, label: `Cluster ${name}${note}`, disabled: spec?.unusable };
   });
   return [

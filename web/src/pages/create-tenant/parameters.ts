@@ -75,8 +75,10 @@ export function sections(parameters: Parameter[]): [title: string, parameters: P
 
 /** Returns the text below a parameter's field: its description and its range. */
 export function describe({ description, type, min, max }: Parameter): string {
+  if (type !== 'number') return description ?? '';
+
   const bounds = [min !== undefined && `at least ${min}`, max !== undefined && `at most ${max}`].filter(Boolean);
-  const range = type !== 'number' ? undefined : bounds.length === 2 ? `${min} to ${max}` : bounds[0];
+  const range = bounds.length === 2 ? `${min} to ${max}` : bounds[0];
   if (!range) return description ?? '';
   return description ? `${description} (${range})` : `A whole number, ${range}`;
 }

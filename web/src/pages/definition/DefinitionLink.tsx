@@ -15,10 +15,12 @@ interface Props {
 export function DefinitionLink({ tenant, section, children }: Props) {
   const template = tenant.spec?.templateRef?.name;
   const edit = useCan(template ? { verb: 'patch', resource: TEMPLATES, name: template } : undefined);
+
   if (edit.loading) return null;
   if (!edit.allowed) {
     return <Text c="dimmed">The template {template} sets this. Ask an administrator to change it.</Text>;
   }
+
   const page = template ? paths.template(template) : tenantPath(tenant, 'configuration');
   return (
     <LinkButton variant="default" to={withSearch(page, { open: section })}>

@@ -51,16 +51,19 @@ function EditButton(props: { values: Values; edited: string | undefined; adds?: 
 export function PoolFields({ values, project }: { values: Values; project?: string }) {
   const { source } = values;
   const choices = useNodeChoices(project);
+  const [chosen, setChosen] = useState('');
+
   const pools = edits.poolPaths(source);
   const names = pools.map((pool) => readSetting(source, [...pool, 'name']).text);
-  const [chosen, setChosen] = useState('');
   const pool = pools.find((path) => path.join() === chosen) ?? pools[0];
+  const { locked } = readList(source, edits.AUTO_NODES);
+
   const add = (edited: string) => {
     const isNew = (path: Path) => !names.includes(readSetting(edited, [...path, 'name']).text);
     setChosen(edits.poolPaths(edited).find(isNew)?.join() ?? '');
     values.onChange(edited);
   };
-  const { locked } = readList(source, edits.AUTO_NODES);
+
   return (
     <Stack gap="sm">
       <Flag
@@ -124,14 +127,16 @@ function AddPool({ values, types }: { values: Values; types: NodeType[] }) {
 
 function Pool({ values, pool, choices }: { values: Values; pool: Path; choices: AllowedNodes }) {
   const { source } = values;
-  const at = (...keys: string[]) => ({ values, path: [...pool, ...keys] });
   const providerPath = [...pool.slice(0, -2), 'provider'];
   const { nodeTypes = [], nodeProfiles = [] } = choices;
   const types = nodeTypes.filter(({ spec }) => spec?.providerRef === readSetting(source, providerPath).text);
   const others = edits.otherRequirements(source, pool, [...SELECTORS.keys()]);
+
+  const at = (...keys: string[]) => ({ values, path: [...pool, ...keys] });
   const limit = (label: string, name: string) => (
     <Setting {...at('limits', name)} label={label} placeholder="No limit" numeric />
   );
+
   return (
     <div className={classes.fields}>
       <Setting {...at('name')} label="Pool name" required />
@@ -182,6 +187,7 @@ function Pool({ values, pool, choices }: { values: Values; pool: Path; choices: 
 function Taints({ values, path }: { values: Values; path: Path }) {
   const taints = edits.itemPaths(values.source, path);
   const added = { key: taints.length === 0 ? 'nvidia.com/gpu' : '', effect: 'NoSchedule' };
+
   return (
     <Stack gap={8} className={classes.wide} align="start">
       {taints.map((taint, index) => {

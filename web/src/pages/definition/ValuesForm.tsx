@@ -51,18 +51,30 @@ export function ValuesSections({ values, project }: Props) {
   const { source } = values;
   const [params] = useSearchParams();
   const [open, setOpen] = useState(params.open ? [params.open] : []);
+
   const pools = poolPaths(source).length;
   const enabled = addOns(source).filter(({ path, fallback }) => readFlag(source, path, fallback) !== false).length;
   const schedule = readSetting(source, [...SNAPSHOTS, 'schedule']).text ?? 'See vcluster.yaml';
   const hasNodes = readFlag(source, PRIVATE_NODES) !== false;
   const sections = [
-    ['pools', 'Node pools', pools > 0 ? plural(pools, 'pool') : 'None', PoolFields],
-    ['add-ons', 'Add-ons', hasNodes ? `${enabled} enabled` : 'Need private nodes', AddOnFields],
-    ['snapshots', 'Snapshot schedule', describeSchedule(schedule) ?? (schedule || 'None'), ScheduleFields],
-  ] as const;
+    { id: 'pools', title: 'Node pools', summary: pools > 0 ? plural(pools, 'pool') : 'None', Fields: PoolFields },
+    {
+      id: 'add-ons',
+      title: 'Add-ons',
+      summary: hasNodes ? `${enabled} enabled` : 'Need private nodes',
+      Fields: AddOnFields,
+    },
+    {
+      id: 'snapshots',
+      title: 'Snapshot schedule',
+      summary: describeSchedule(schedule) ?? (schedule || 'None'),
+      Fields: ScheduleFields,
+    },
+  ];
+
   return (
     <Accordion multiple value={open} onChange={setOpen} transitionDuration={0} className={classes.sections}>
-      {sections.map(([id, title, summary, Fields]) => (
+      {sections.map(({ id, title, summary, Fields }) => (
         <Accordion.Item key={id} value={id} ref={id === params.open ? reveal : undefined}>
           <Accordion.Control>
             <Text span fw={600}>

@@ -91,16 +91,18 @@ export function addPool(source: string, provider: string, type: PoolType): strin
   let name = 'workers';
   for (let number = 2; taken.includes(name); number++) name = `workers-${number}`;
   const pool = type === 'static' ? { name, quantity: 1 } : { name };
+
   // An expression or a condition that sets the switch stays.
-  const isOff = ['', 'false'].includes(readSetting(source, PRIVATE_NODES).text ?? 'locked');
+  const { text } = readSetting(source, PRIVATE_NODES);
+  const isOff = text === '' || text === 'false';
   const enabled = isOff ? writeSetting(source, PRIVATE_NODES, true) : source;
   if (enabled === undefined) return undefined;
+
   const entry = itemPaths(enabled, AUTO_NODES).find(
     (item) => readSetting(enabled, [...item, 'provider']).text === provider,
   );
-  return entry
-    ? appendItem(enabled, [...entry, type], pool)
-    : appendItem(enabled, AUTO_NODES, { provider, [type]: [pool] });
+  if (entry) return appendItem(enabled, [...entry, type], pool);
+  return appendItem(enabled, AUTO_NODES, { provider, [type]: [pool] });
 }
 
 /** Removes a pool, and the entry of its provider if that has no other pool. */

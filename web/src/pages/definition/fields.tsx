@@ -51,6 +51,7 @@ export function Setting({ values, path, suggestions = [], numeric, ...input }: S
   const [unfinished, setUnfinished] = useState<{ text: string; source: string }>();
   const pending = unfinished?.source === source ? unfinished.text : undefined;
   const { text = '', locked } = readSetting(source, path);
+
   const change = (value: string) => {
     const isNumber = numeric && /^\d{1,9}$/.test(value);
     const written = writeSetting(source, path, isNumber ? Number(value) : value, input.required);
@@ -58,6 +59,7 @@ export function Setting({ values, path, suggestions = [], numeric, ...input }: S
     if (written !== undefined) values.onChange(written);
   };
   const bound = useUnit(locked ? '' : String(path.at(-1)), input.label, pending ?? text, change);
+
   // In quotes, a parameter would not be a number.
   const expressions = numeric ? references.map((reference) => reference.replace(' | quote', '')) : references;
   return (
@@ -84,7 +86,10 @@ interface FlagProps {
 /** Returns the value of a switch, or undefined if it is not known before the template is rendered. */
 export function readFlag(source: string, path: Path, fallback = false): boolean | undefined {
   const { text } = readSetting(source, path);
-  return text === '' ? fallback : text === 'true' || text === 'false' ? text === 'true' : undefined;
+  if (text === '') return fallback;
+  if (text === 'true') return true;
+  if (text === 'false') return false;
+  return undefined;
 }
 
 /** A switch. The default is not written. */

@@ -15,6 +15,7 @@ export function Chart({ entries, from, to }: { entries: Entry[]; from: number; t
     timeStyle: 'short',
   });
   const label = `${plural(entries.length, 'event')} in ${plural(regions.length, 'region')} since ${format.format(from)}`;
+
   return (
     <div role="img" aria-label={label} className={classes.lanes}>
       {regions.map((region) => (

@@ -41,17 +41,21 @@ export function CheckedDialog(props: CheckedDialogProps) {
     gcTime: 0,
   });
   const mutation = useMutation({ mutationFn: () => run({ confirmLoss: check.data?.code }), onSuccess: props.onDone });
+
   const unchecked = check.isError ? 'The dry run has failed.' : check.isPending && 'The dry run is in progress.';
   const disabledReason = incomplete ?? unchecked;
+
   const submit = (event: FormEvent) => {
     event.preventDefault();
     if (!disabledReason && !mutation.isPending) mutation.mutate();
   };
+
   const retry = (
     <Button variant="default" loading={check.isFetching} onClick={() => void check.refetch()}>
       Check again
     </Button>
   );
+
   return (
     <Modal opened onClose={onClose} title={title} size={560}>
       <form onSubmit={submit} onChange={() => mutation.isError && mutation.reset()} noValidate>

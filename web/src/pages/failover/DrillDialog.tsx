@@ -16,6 +16,7 @@ export function DrillDialog({ onStarted, onClose }: { onStarted: () => void; onC
   const regions = useNames(REGIONS);
   const [region, setRegion] = useState('');
   const [seconds, setSeconds] = useState<number | string>(60);
+
   const spec = { region, durationSeconds: Number(seconds) };
   return (
     <CheckedDialog

@@ -17,6 +17,7 @@ const TABS: Tab[] = [
 export default function FailoverPage() {
   const go = useGo();
   const [params, update] = useSearchParams();
+
   const start = (
     <ActionButton
       variant="default"
@@ -27,6 +28,7 @@ export default function FailoverPage() {
       Start a drill
     </ActionButton>
   );
+
   return (
     <Page
       title="Failover"

@@ -47,6 +47,7 @@ export function PoliciesTab() {
   const [params, update] = useSearchParams();
   const list = useList(PLACEMENT_POLICIES);
   const shown = params.create ? NEW_POLICY : list.items.find(({ metadata }) => metadata.name === params.edit);
+
   const create = (
     <ActionButton
       icon={Plus}
@@ -56,6 +57,7 @@ export function PoliciesTab() {
       Create policy
     </ActionButton>
   );
+
   return (
     <>
       <DataTable
@@ -89,8 +91,10 @@ export function PoliciesTab() {
 function PolicyDrawer({ policy, onClose }: { policy: PlacementPolicy; onClose: () => void }) {
   const editor = useEditor(PLACEMENT_POLICIES, policy);
   const regions = useNames(REGIONS);
+
   const allowed = editor.list('spec.allowedRegions');
   const title = editor.isNew ? 'Create a placement policy' : `Placement policy ${policy.metadata.name}`;
+
   return (
     <FormDrawer title={title} editor={editor} onClose={onClose}>
       <EditGuard requires={editor.requires}>
@@ -159,6 +163,7 @@ const MOVES = {
 function MoveFields({ editor, kind }: { editor: Editor<PlacementPolicy>; kind: keyof typeof MOVES }) {
   const { enabled, afterSeconds } = editor.draft.spec?.[kind] ?? {};
   const { effect, ...wait } = MOVES[kind];
+
   return (
     <>
       <Select

@@ -35,8 +35,10 @@ export function TimelineTab() {
   const tenants = useList(TENANTS);
   const drills = useList(DRILLS, { enabled: mayListDrills });
   const entries = useMemo(() => buildTimeline(tenants.items, drills.items), [tenants.items, drills.items]);
+
   if (tenants.loading || drills.loading) return <Loading />;
   if (tenants.error) return <ErrorState error={tenants.error} />;
+
   return (
     <>
       <ErrorNotice error={drills.error} />
@@ -57,10 +59,14 @@ export function TimelineTab() {
 function Timeline({ all }: { all: Entry[] }) {
   const now = useNow();
   const [params, update] = useSearchParams();
+
   const { value = 'all', span } = RANGES.find((range) => range.value === params.range) ?? {};
   const matching = span ? all.filter(({ end }) => end >= now - span) : all;
   const entries = matching.slice(0, MAX_ENTRIES);
-  const from = now - (span ?? Math.max(1.05 * (now - (entries.at(-1)?.start ?? now)), MIN_SPAN_MS));
+  const oldest = entries.at(-1)?.start ?? now;
+  const fittedSpan = Math.max(1.05 * (now - oldest), MIN_SPAN_MS);
+  const from = now - (span ?? fittedSpan);
+
   const ranges = (
     <SegmentedControl
       size="xs"
@@ -70,6 +76,7 @@ function Timeline({ all }: { all: Entry[] }) {
       onChange={(range) => update({ range: range === 'all' ? undefined : range })}
     />
   );
+
   return (
     <>
       <Card title="By region" actions={ranges}>

@@ -52,20 +52,23 @@ export function relocationsOf(tenant: Tenant): Relocation[] {
 }
 
 function groupRelocations(relocations: Relocation[]): Entry[] {
-  const entries: Entry[] = [];
-  const latest = new Map<string, { entry: Entry; movedAt: number }>();
   const dated = relocations.map((relocation) => ({ relocation, movedAt: millis(relocation.movedAt) }));
   const sorted = dated.filter(({ movedAt }) => !Number.isNaN(movedAt)).toSorted((a, b) => a.movedAt - b.movedAt);
+
+  const entries: Entry[] = [];
+  const latest = new Map<string, { entry: Entry; movedAt: number }>();
   for (const { relocation, movedAt } of sorted) {
     const { project, name, epoch, reason: kind, fromRegion: region = '', lostAt, readyAt, pending } = relocation;
     const start = millis(lostAt) || movedAt;
     const end = pending ? Infinity : millis(readyAt) || movedAt;
+
     const previous = kind === 'Move' ? undefined : latest.get(`${kind}/${region}`);
     let entry = previous && movedAt - previous.movedAt <= GROUP_GAP_MS ? previous.entry : undefined;
     if (!entry) {
       entry = { key: `${project}/${name}/${epoch}`, kind, region, start, end, relocations: [] };
       entries.push(entry);
     }
+
     entry.relocations.push(relocation);
     entry.start = Math.min(entry.start, start);
     entry.end = Math.max(entry.end, end);
@@ -116,9 +119,11 @@ export function outcome(relocation: Relocation): string {
     const result = outcome({ ...relocation, failure: undefined, lostAt: undefined });
     return `${result}; ${rollback ? 'moved back because ' : ''}it failed on ${from}: ${failure}`;
   }
+
   if (asleep) return 'reassigned while asleep';
   if (pending) return 'starting';
   if (!readyAt) return 'did not become ready there';
+
   const duration = formatMillis(millis(readyAt) - millis(lostAt ?? movedAt));
   return lostAt ? `ready ${duration} after the host was lost` : `ready after ${duration}`;
 }

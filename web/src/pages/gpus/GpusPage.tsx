@@ -145,11 +145,13 @@ function Report({ grouping }: { grouping: Grouping }) {
     () => COLUMNS[grouping].filter(({ id }) => !isPartial || !['capacity', 'available'].includes(id)),
     [grouping, isPartial],
   );
+
   const isByProject = grouping === 'project';
   const note =
     isPartial && ['model', 'region'].includes(grouping)
       ? 'These numbers count only the GPUs of your projects.'
       : NOTES[grouping];
+
   return (
     <>
       <Text c="dimmed">

@@ -80,6 +80,7 @@ export function ReservationsTab() {
   const [params, update] = useSearchParams();
   const list = useList(GPU_RESERVATIONS);
   const shown = params.create ? NEW_RESERVATION : list.items.find(({ metadata }) => metadata.name === params.edit);
+
   return (
     <>
       <DataTable
@@ -129,6 +130,7 @@ function ReservationDrawer({ reservation, onClose }: { reservation: GpuReservati
   const projects = useList(PROJECTS).items.map(({ metadata }) => metadata.name);
   const models = useReport().data?.flatMap(({ model }) => model || []);
   const project = editor.text('spec.project');
+
   return (
     <FormDrawer
       title={isNew ? 'Reserve GPUs' : `Reservation ${reservation.metadata.name}`}

@@ -29,10 +29,12 @@ export function ClaimDrawer({ project, name, onClose }: { project: string; name:
   const { data, error } = useObject(NODE_CLAIMS, name, { namespace: projectNamespace(project) });
   const [existed, setExisted] = useState(false);
   if (data && !existed) setExisted(true);
+
   let body = <Loading />;
   if (data) body = <Claim claim={data} />;
   else if (existed && error?.code === 404) body = <EmptyState title="This node has been released" />;
   else if (error) body = <ErrorState error={error} />;
+
   return (
     <Drawer opened onClose={onClose} title={`Node ${name}`} size="min(760px, 92vw)">
       {body}
@@ -43,6 +45,7 @@ export function ClaimDrawer({ project, name, onClose }: { project: string; name:
 function Claim({ claim }: { claim: NodeClaim }) {
   const { message, release, conditions } = claim.status ?? {};
   const phase = claimPhase(claim);
+
   return (
     <Stack>
       <Group justify="space-between">
@@ -86,6 +89,7 @@ function facts(claim: NodeClaim): Fact[] {
   const gpus = formatGpus(machine?.gpus, machine?.gpuModel);
   const deadline = status?.release?.deadline;
   const link = tenant && <AppLink to={paths.tenant(project, tenant, 'nodes')}>{tenant}</AppLink>;
+
   return [
     ['Display name', excerpt(spec?.displayName)],
     ['Project', project],

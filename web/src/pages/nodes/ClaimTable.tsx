@@ -60,6 +60,7 @@ const TENANT_COLUMNS = COLUMNS.flatMap((column) => {
 export function ClaimTable({ list, ofTenant }: { list: DataTableProps<NodeClaim>['list']; ofTenant?: boolean }) {
   const [params, update] = useSearchParams();
   const [project, name] = params.claim?.split('/') ?? [];
+
   return (
     <>
       <DataTable

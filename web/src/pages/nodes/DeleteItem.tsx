@@ -40,6 +40,7 @@ export function DeleteItem({ resource, object, noun, consequence, onDeleted }: D
         onDeleted?.();
       },
     });
+
   return (
     <ActionMenuItem danger icon={Trash2} requires={{ verb: 'delete', resource, namespace, name }} onClick={ask}>
       Delete

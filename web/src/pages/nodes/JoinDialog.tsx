@@ -17,9 +17,10 @@ interface NodeToken {
 
 /** Creates a claim for a machine of the user's own, and shows the command that joins it. */
 export function JoinDialog({ tenant, onClose }: { tenant: Tenant; onClose: () => void }) {
-  const { name } = tenant.metadata;
   const [text, setText] = useState('');
   const [profileRef, setProfileRef] = useState<string>();
+
+  const { name } = tenant.metadata;
   const project = projectOf(tenant);
   const nodeName = text.trim() || undefined;
   const { data, error, isPending, mutate } = useMutation({
@@ -27,12 +28,17 @@ export function JoinDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
       write<NodeToken>(objectPath(TENANTS, tenant, 'nodetoken'), { body: { spec: { nodeName, profileRef } } }),
     gcTime: 0,
   });
+
   const submit = (event: FormEvent) => {
     event.preventDefault();
     if (!data && !isPending) mutate();
   };
-  const flags = [...(nodeName ? ['--node-name', nodeName] : []), ...(profileRef ? ['--profile', profileRef] : [])];
+
+  const flags: string[] = [];
+  if (nodeName) flags.push('--node-name', nodeName);
+  if (profileRef) flags.push('--profile', profileRef);
   const cli = command('hanse', 'node', 'token', name, '--project', project, ...flags);
+
   return (
     <Modal opened onClose={onClose} title={`Join a machine to ${name}`} size={640} closeOnClickOutside={false}>
       <form onSubmit={submit}>

@@ -15,6 +15,7 @@ export function NodeRollout({ tenant }: { tenant: Tenant }) {
   const { data } = useObject(NODE_POOL_SETS, name, { namespace });
   const { nodes = 0, current = 0, outdated = [] } = data?.status?.rollout ?? {};
   if (outdated.length === 0) return null;
+
   return (
     <Card title={`${current} of ${nodes} nodes are current`} flush>
       <Feed>

@@ -48,8 +48,10 @@ export function NodesTab({ tenant }: { tenant: Tenant }) {
   const { data, loading, error } = useObject(NODE_POOL_SETS, name, { namespace });
   const values = definitionOf(tenant).helmRelease?.values;
   const isDisabled = useMemo(() => lacksPrivateNodes(values), [values]);
+
   if (claims.loading || loading) return <Loading />;
   if (isDisabled && claims.items.length === 0) return <Disabled tenant={tenant} />;
+
   const join = (
     <ActionButton
       variant="default"
@@ -61,6 +63,7 @@ export function NodesTab({ tenant }: { tenant: Tenant }) {
       Join a machine
     </ActionButton>
   );
+
   return (
     <>
       {tenantState(tenant) === 'Sleeping' && (
@@ -124,6 +127,7 @@ function Waiting({ groups = [] }: { groups: Status['waiting'] }) {
 function Pools({ tenant, status, error }: { tenant: Tenant; status?: Status; error: unknown }) {
   const pools = status?.pools ?? [];
   const hindered = pools.filter(({ reason }) => reason);
+
   return (
     <>
       {hindered.map(({ name, reason, message }) => (

@@ -20,9 +20,11 @@ const EFFECTS = ['NoSchedule', 'PreferNoSchedule', 'NoExecute'];
 export function ProfilesTab() {
   const [params, update] = useSearchParams();
   const { list, isComplete, projectSelect } = useCatalog(NODE_PROFILES, ({ nodeProfiles }) => nodeProfiles);
+
   // What a project lists has no UID, so it cannot be edited.
   const edited = isComplete ? list.items.find(({ metadata }) => metadata.name === params.edit) : undefined;
   const shown = params.create ? NEW_PROFILE : edited;
+
   const menu = (profile: NodeProfile) => (
     <DeleteItem
       resource={NODE_PROFILES}
@@ -40,6 +42,7 @@ export function ProfilesTab() {
       Create profile
     </ActionButton>
   );
+
   return (
     <>
       <DataTable

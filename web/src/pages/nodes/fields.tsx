@@ -59,6 +59,8 @@ export function CostField<T extends KubeObject>({ editor, path, ...input }: Fiel
   const toStored = (amount: string | number) => (amount === '' ? undefined : Math.round(Number(amount) * 1000) || 0);
   // The field keeps a text such as `2.50` for as long as it means the stored amount.
   const [typed, setTyped] = useState<string | number>('');
+  const storedAmount = typeof stored === 'number' ? stored / 1000 : '';
+
   return (
     <NumberInput
       {...input}
@@ -67,7 +69,7 @@ export function CostField<T extends KubeObject>({ editor, path, ...input }: Fiel
       rightSectionWidth={48}
       decimalScale={3}
       allowNegative={false}
-      value={toStored(typed) === stored ? typed : typeof stored === 'number' ? stored / 1000 : ''}
+      value={toStored(typed) === stored ? typed : storedAmount}
       error={editor.errorAt(path)}
       onChange={(amount) => {
         setTyped(amount);
@@ -83,9 +85,11 @@ export function MapField<T extends KubeObject>(
 ) {
   const { editor, path, label, description, noun, suggestions, amounts } = props;
   const [added, setAdded] = useState<string>();
+
   const value = getIn(editor.draft, path);
   const entries = isObject(value) ? value : {};
   const set = (key: string, text: string | undefined) => editor.set([...path, key], text);
+
   return (
     <Stack gap={6} role="group" aria-label={label}>
       <div>

@@ -18,6 +18,7 @@ export function useCatalog<T extends KubeObject>(resource: Resource<T>, pick: (a
   const [params, update] = useSearchParams();
   const { allowed, loading } = useCan({ verb: 'list', resource });
   const all = useList(resource, { enabled: allowed });
+
   const projects = useList(PROJECTS, { enabled: !allowed && !loading });
   const project = projects.items.find(({ metadata }) => metadata.name === params.project) ?? projects.items[0];
   const query = project && allowedQuery(project, 'nodetypes');
@@ -26,7 +27,9 @@ export function useCatalog<T extends KubeObject>(resource: Resource<T>, pick: (a
     queryFn: query?.queryFn ?? skipToken,
     refetchInterval: INTERVAL_MS,
   });
+
   if (allowed) return { list: all, isComplete: true };
+
   const list = {
     items: (data && pick(data)) ?? [],
     loading: loading || projects.loading || isLoading,

@@ -42,6 +42,7 @@ export default function OperationsPage() {
     refetchInterval: REFRESH_MS,
     enabled: unrestricted,
   });
+
   if (!data) {
     const problem = unrestricted ? error : new ApiError(403, 'Only administrators can check the installation.');
     return (
@@ -50,6 +51,7 @@ export default function OperationsPage() {
       </Page>
     );
   }
+
   const worst = SEVERITIES.find((severity) => data.findings.some(({ status }) => status === severity)) ?? 'Passed';
   return (
     <Page
@@ -197,6 +199,7 @@ function Backups({ status }: { status: BackupStatus | null }) {
       </Card>
     );
   }
+
   const { settings, latest, nextTime, backups } = status;
   return (
     <Card title="Backups">

@@ -25,18 +25,21 @@ export default function OverviewPage() {
   const seesServers = useCanList(SERVERS);
   const servers = useList(SERVERS, { enabled: seesServers });
   const regions = useList(REGIONS, { enabled: seesServers });
-  const clusters = useList(CLUSTERS, { enabled: useCanList(CLUSTERS) });
+  const seesClusters = useCanList(CLUSTERS);
+  const clusters = useList(CLUSTERS, { enabled: seesClusters });
   const seesAudit = useCanList(AUDIT_EVENTS);
   const inside = useOwnProblems(tenants.items);
   const summary = useMemo(
     () => (servers.items.length > 0 ? summarizeRegions(servers.items, regions.items) : undefined),
     [servers.items, regions.items],
   );
+
   const create = (
     <LinkButton to={paths.newTenant()} leftSection={<Plus size={14} />}>
       Create tenant cluster
     </LinkButton>
   );
+
   return (
     <Page title="Overview" actions={create}>
       <Invitations />

@@ -47,16 +47,19 @@ function tenantProblem(tenant: Tenant, now: number): Problem | undefined {
     to: paths.tenant(projectOf(tenant), name),
     since,
   });
+
   const state = tenantState(tenant);
   const isStuck = now - Date.parse(since ?? '') >= STUCK_MS;
   if (state === 'Failed') return problem('danger', 'has failed');
   if (isDegraded(tenant)) return problem('warning', 'is degraded');
   if (state === 'Terminating' && isStuck) return problem('warning', 'is still terminating');
+
   const scheduledAt = tenant.status?.deletion?.scheduledAt;
   if (scheduledAt && state !== 'Terminating') {
     const detail = 'It has been inactive. Use it to keep it.';
     return { ...problem('warning', 'will be deleted'), detail, since: scheduledAt };
   }
+
   if (state !== 'Pending') return undefined;
   if (isUnschedulable(tenant)) return problem('warning', 'cannot be placed');
   return isStuck ? problem('warning', 'is still starting') : undefined;

@@ -49,7 +49,9 @@ export function TenantStates({ list: { items, loading, error } }: { list: ListSt
 }
 
 export function Attention({ fleet, loading, error }: { fleet: Fleet; loading: boolean; error?: Error }) {
-  const problems = findProblems(fleet, useNow());
+  const now = useNow();
+  const problems = findProblems(fleet, now);
+
   let content = (
     <Feed>
       {problems.map(({ tone, title, detail, to, since }) => (
@@ -71,6 +73,7 @@ export function Attention({ fleet, loading, error }: { fleet: Fleet; loading: bo
   );
   if (problems.length === 0) content = <EmptyState icon={CircleCheck} title="Nothing needs attention" />;
   if (error) content = <ErrorState error={error} />;
+
   return (
     <Card title="Needs attention" flush>
       {loading ? <Loading /> : content}
@@ -102,6 +105,7 @@ export function RegionHealth({ summary, error }: { summary?: RegionsSummary; err
 export function QuotaPressure() {
   const { items, loading, error } = useQuotaUsage();
   const fullest = items.toSorted((a, b) => b.fraction - a.fraction).slice(0, MAX_ROWS);
+
   return (
     <Card title="Quota pressure" flush actions={<AppLink to="/projects">Projects</AppLink>}>
       {loading && <Loading />}
@@ -138,6 +142,7 @@ export function QuotaPressure() {
 export function RecentTenants({ list: { items, loading } }: { list: ListState<Tenant> }) {
   const lastUse = ({ status, metadata }: Tenant) => status?.sleep?.lastActivity ?? metadata.creationTimestamp ?? '';
   const latest = items.toSorted((a, b) => (lastUse(a) < lastUse(b) ? 1 : -1)).slice(0, MAX_ROWS);
+
   return (
     <Card title="Recent activity" flush actions={<AppLink to="/tenants">Tenant clusters</AppLink>}>
       {loading && <Loading />}

@@ -64,7 +64,9 @@ function OwnPermissions({ subject }: { subject: Subject }) {
 }
 
 function Account({ self: { user, team, groups = [] } }: { self: Self }) {
-  const teams = (user ? (user.teams ?? []) : team ? [team] : []).map(({ name }) => name);
+  const ownTeam = team ? [team] : [];
+  const teams = (user ? (user.teams ?? []) : ownTeam).map(({ name }) => name);
+
   return (
     <SimpleGrid cols={{ base: 1, md: 2 }} style={{ alignItems: 'start' }}>
       <Stack>
@@ -98,10 +100,12 @@ function DisplayName({ name, current }: { name: string; current: string }) {
     mutationFn: () => write(apiPath(USERS, { name, subresource: 'profile' }), { body: { displayName: typed } }),
     onSuccess: () => notifySuccess('Saved your display name.'),
   });
+
   const submit = (event: FormEvent) => {
     event.preventDefault();
     if (!unchanged) save.mutate();
   };
+
   return (
     <form onSubmit={submit}>
       <TextInput
@@ -149,13 +153,14 @@ function Password({ name }: { name: string }) {
 
 function CliLogin({ user }: { user?: string }) {
   const { password, sso = [] } = useLoginMethods();
-  const methods = [
-    ...(user && sso.length > 0 ? [{ label: 'Single sign-on', options: [] }] : []),
-    ...(user && password?.enabled ? [{ label: 'Password', options: ['--user', user] }] : []),
-    { label: 'Access key', options: ['--access-key-file', 'key.txt'] },
-  ];
   const [chosen, setChosen] = useState<string>();
+
+  const methods: { label: string; options: string[] }[] = [];
+  if (user && sso.length > 0) methods.push({ label: 'Single sign-on', options: [] });
+  if (user && password?.enabled) methods.push({ label: 'Password', options: ['--user', user] });
+  methods.push({ label: 'Access key', options: ['--access-key-file', 'key.txt'] });
   const method = methods.find(({ label }) => label === chosen) ?? methods[0];
+
   const choice = methods.length > 1 && (
     <SegmentedControl
       size="xs"
@@ -165,6 +170,7 @@ function CliLogin({ user }: { user?: string }) {
       onChange={setChosen}
     />
   );
+
   return (
     <Card title="Log in with the CLI" actions={choice}>
       <Stack gap="xs">

@@ -18,17 +18,20 @@ export function AddKey({ label, placeholder, action, suggestions = [], existing,
   const [text, setText] = useState('');
   const key = text.trim();
   const isTaken = existing.includes(key);
+
   const add = (name: string) => {
     if (!name || existing.includes(name)) return;
     onAdd(name);
     // Choosing a suggestion writes it into the field after this handler.
     queueMicrotask(() => setText(''));
   };
+
   const onKeyDown = (event: KeyboardEvent) => {
     if (event.key !== 'Enter' || event.currentTarget.getAttribute('aria-activedescendant')) return;
     event.preventDefault();
     add(key);
   };
+
   return (
     <Group gap={8} align="start" wrap="nowrap">
       <Autocomplete

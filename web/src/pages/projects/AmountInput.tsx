@@ -12,7 +12,7 @@ const NUMBER = /^[\d.]+$/;
  */
 export function useUnit(resource: string, label: string, value: string, onChange: (quantity: string) => void) {
   const [chosen, setChosen] = useState('Gi');
-  const [, number, suffix = ''] = /^([\d.]+)([MGT]i)?$/.exec(value) ?? [];
+
   if (/(^|\.)cpu$/.test(resource) && (value === '' || NUMBER.test(value))) {
     const cores = (
       <Text size="xs" c="dimmed">
@@ -22,11 +22,14 @@ export function useUnit(resource: string, label: string, value: string, onChange
     return { value, onChange, rightSection: cores, rightSectionWidth: 48, rightSectionPointerEvents: 'none' as const };
   }
   if (!isBytes(resource)) return { value, onChange };
+
+  const [, number, suffix = ''] = /^([\d.]+)([MGT]i)?$/.exec(value) ?? [];
   const unit = number ? suffix : chosen;
   const choose = (next: string) => {
     setChosen(next);
     if (number) onChange(number + next);
   };
+
   const selector = (number || value === '') && (
     <select
       className={classes.unit}
@@ -41,6 +44,7 @@ export function useUnit(resource: string, label: string, value: string, onChange
       ))}
     </select>
   );
+
   return {
     value: number ?? value,
     onChange: (typed: string) => {

@@ -178,6 +178,7 @@ function MemberMenuItems({ project, row }: { project: Project; row: Row }) {
     requires: changeMembers(project),
     disabledReason: row.role === OWNER_ROLE && "Change the owner in the project's settings.",
   };
+
   const change = () => openDialog((close) => <MemberDialog project={project} row={row} close={close} />);
   const removeMember = () =>
     confirm({
@@ -190,6 +191,7 @@ function MemberMenuItems({ project, row }: { project: Project; row: Row }) {
       cli: memberCommand(name, row.subject, undefined),
       run: () => setRole(project, row.subject, undefined, row.isInvited),
     });
+
   return (
     <>
       <ActionMenuItem {...guard} icon={Pencil} onClick={change}>
@@ -208,16 +210,19 @@ function MemberDialog({ project, row, close }: { project: Project; row?: Row; cl
   const [role, choose] = useState(row?.role.name ?? DEFAULT_ROLE);
   const known = useRoles();
   const mayAdd = useCan({ verb: 'get', resource: USERS }).allowed;
+
   const invite = row ? Boolean(row.isInvited) : !mayAdd;
   const roles = row && !known.some(({ name }) => name === row.role.name) ? [...known, row.role] : known;
   const save = useMutation({
     mutationFn: (member: Subject) => setRole(project, member, role, invite),
     onSuccess: close,
   });
+
   const submit = (event: FormEvent) => {
     event.preventDefault();
     if (subject && !save.isPending) save.mutate(subject);
   };
+
   const verb = invite ? 'Invite' : 'Add';
   const title = row
     ? `Change the role of ${describeSubject(row.subject)}`
@@ -225,6 +230,7 @@ function MemberDialog({ project, row, close }: { project: Project; row?: Row; cl
   const fieldError = save.error
     ? ApiError.from(save.error).causes.find(({ field }) => !row && field.endsWith('.name'))
     : undefined;
+
   return (
     <Modal opened onClose={close} title={title} size={540}>
       <form onSubmit={submit}>

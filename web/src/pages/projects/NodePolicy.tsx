@@ -24,12 +24,14 @@ function describe(names: string[]): string {
 export function AllowedNodes({ project }: { project: Project }) {
   const { data, isPending: loading, error } = useQuery(allowedQuery(project, 'nodetypes'));
   const { allowedNodeTypes, allowedNodeProfiles, defaultNodeProfile } = project.spec ?? {};
+
   const isDefault: Column<NodeProfile> = {
     id: 'default',
     header: 'Default',
     width: 100,
     cell: ({ metadata }) => metadata.name === defaultNodeProfile && <Badge tone="info">Default</Badge>,
   };
+
   return (
     <>
       <Card title="Allowed node types" description={describe(fromNodeList(allowedNodeTypes))} flush>
@@ -71,11 +73,13 @@ export function NodePolicyFields({ editor }: { editor: Editor<Project> }) {
   const providers = useNames(NODE_PROVIDERS);
   const types = useNames(NODE_TYPES);
   const profiles = useNames(NODE_PROFILES);
+
   const bind = (field: 'allowedNodeTypes' | 'allowedNodeProfiles') => ({
     value: fromNodeList(editor.draft.spec?.[field]),
     error: editor.errorAt(['spec', field]),
     onChange: (names: string[]) => editor.set(['spec', field], toNodeList(names)),
   });
+
   return (
     <>
       <AllowList

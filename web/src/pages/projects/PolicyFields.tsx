@@ -34,6 +34,7 @@ interface AllowListProps {
 export function AllowList({ noun, value, suggestions, whenEmpty, error, onChange }: AllowListProps) {
   const allowsAll = value.includes(ALL);
   const named = value.filter((name) => name !== ALL);
+
   return (
     <Stack gap={8} mt={8}>
       <Switch
@@ -63,6 +64,7 @@ export function PolicyFields({ editor }: { editor: Editor<Project> }) {
   const templates = useNames(TEMPLATES);
   const clusters = useNames(CLUSTERS);
   const spaceTemplates = useNames(SPACE_TEMPLATES);
+
   const { draft } = editor;
   const policy = templatePolicy(draft);
   const setPolicy = (changes: Partial<TemplatePolicy>) =>
@@ -70,8 +72,10 @@ export function PolicyFields({ editor }: { editor: Editor<Project> }) {
       'spec.allowedTemplates',
       toAllowedTemplates(draft.spec?.allowedTemplates ?? [], { ...policy, ...changes }),
     );
+
   const choices = new Set([...policy.allowed, ...(policy.allowed.includes(ALL) ? templates : [])]);
   choices.delete(ALL);
+
   return (
     <>
       <AllowList

@@ -25,6 +25,7 @@ import { PolicyFields } from './PolicyFields';
 export function PolicyTab({ project }: { project: Project }) {
   const [params, update] = useSearchParams();
   const residency = project.spec?.residency?.regions?.join(', ');
+
   return (
     <>
       <Group gap={8}>
@@ -75,6 +76,7 @@ function Templates({ project }: { project: Project }) {
   const { data, isPending, error } = useQuery(allowedQuery(project, 'templates'));
   const { allowed, preferred } = templatePolicy(project);
   const items = data && (data.virtualClusterTemplates ?? []);
+
   const columns: Column<Template>[] = [
     { id: 'name', header: 'Name', width: 190, value: ({ metadata }) => metadata.name },
     { id: 'latest', header: 'Latest version', width: 130, value: (template) => versionsOf(template)[0] },
@@ -86,6 +88,7 @@ function Templates({ project }: { project: Project }) {
       cell: ({ metadata }) => metadata.name === preferred && <Badge tone="info">Default</Badge>,
     },
   ];
+
   return (
     <>
       <Missing names={allowed} found={items} />
@@ -124,8 +127,10 @@ const CLUSTER_COLUMNS: Column<Cluster>[] = [
 function Clusters({ project }: { project: Project }) {
   const { data, isPending, error } = useQuery(allowedQuery(project, 'clusters'));
   const mayOpen = useCan({ verb: 'list', resource: CLUSTERS }).allowed;
+
   const allowed = allowedClusters(project);
   const items = data && (data.clusters ?? []);
+
   return (
     <>
       <Missing names={allowed} found={items} />

@@ -24,15 +24,18 @@ export function ProjectDrawer({ title, resource, initial, onClose, children }: P
   const { project, loading } = useProjectChoice(projects.items, chosen, resource);
   // A project that is created meanwhile must not replace the choice.
   if (project && !loading && chosen !== project.metadata.name) choose(project.metadata.name);
+
   const content = () => {
     if (projects.loading || loading) return <Loading />;
     if (projects.error) return <ErrorState error={projects.error} />;
-    if (!project)
+    if (!project) {
       return (
         <EmptyState icon={FolderKanban} title="No projects">
           Ask an administrator to add you to one.
         </EmptyState>
       );
+    }
+
     return (
       <Stack gap="sm">
         <Select
@@ -47,6 +50,7 @@ export function ProjectDrawer({ title, resource, initial, onClose, children }: P
       </Stack>
     );
   };
+
   return (
     <Drawer opened onClose={onClose} title={title} size="min(960px, 92vw)" closeOnClickOutside={false}>
       {content()}

@@ -50,11 +50,13 @@ function Details({ project }: { project: Project }) {
   const { metadata, spec } = project;
   const { tab } = useRouteParams();
   const mayAudit = useCan({ verb: 'get', resource: PROJECTS, name: metadata.name, subresource: 'auditevents' });
+
   const badge = metadata.deletionTimestamp ? (
     <Badge tone="warning">Terminating</Badge>
   ) : (
     metadata.annotations?.[NON_DELETABLE] === 'true' && <Badge icon={Lock}>Protected</Badge>
   );
+
   return (
     <Page
       title={metadata.name}
@@ -101,6 +103,7 @@ function Details({ project }: { project: Project }) {
 function Settings({ project }: { project: Project }) {
   const editor = useEditor(PROJECTS, project);
   const protection = ['metadata', 'annotations', NON_DELETABLE];
+
   return (
     <>
       <Card>

@@ -123,6 +123,7 @@ export default function ProjectsPage() {
   const [params, update] = useSearchParams();
   const mayCreate = useCan(CREATE).allowed;
   const mayRestore = useCan({ verb: 'list', resource: DELETED_PROJECTS }).allowed;
+
   const actions = (
     <>
       {mayRestore && (
@@ -139,6 +140,7 @@ export default function ProjectsPage() {
       </ActionButton>
     </>
   );
+
   return (
     <Page
       title="Projects"

@@ -42,10 +42,12 @@ import { useQuotaUsage } from './quotaUsage';
 export function QuotasTab({ project }: { project: Project }) {
   const [params, update] = useSearchParams();
   const { projects, error, readAt, refetch } = useQuotaUsage();
+
   const counted = projects?.find(({ metadata }) => metadata.uid === project.metadata.uid);
   const { quotas } = project.spec ?? {};
   const hasLimits = Object.keys({ ...quotas?.project, ...quotas?.user }).length > 0;
   const isCutOff = counted && quotaStatus(counted).allowances?.some(({ cutOffSince }) => cutOffSince);
+
   const edit = (
     <ActionButton
       icon={Pencil}
@@ -55,6 +57,11 @@ export function QuotasTab({ project }: { project: Project }) {
       {hasLimits ? 'Edit quotas' : 'Set quotas'}
     </ActionButton>
   );
+
+  let usage = <Loading />;
+  if (error) usage = <ErrorState error={error} />;
+  else if (counted) usage = <Usage project={counted} />;
+
   return (
     <>
       {hasLimits ? (
@@ -76,7 +83,7 @@ export function QuotasTab({ project }: { project: Project }) {
             </ActionButton>
             {edit}
           </Group>
-          {error ? <ErrorState error={error} /> : counted ? <Usage project={counted} /> : <Loading />}
+          {usage}
         </>
       ) : (
         <Card>
@@ -133,6 +140,7 @@ function Usage({ project }: { project: Project }) {
   const perOwner = sortedResources(status.user?.limit).map(
     (name) => `${quotaLabel(name)}: at most ${formatAmount(name, status.user?.limit?.[name] ?? '')}`,
   );
+
   return (
     <>
       {total.length > 0 && (
@@ -176,12 +184,15 @@ function Usage({ project }: { project: Project }) {
 
 function Meter({ usage, clusters = {} }: { usage: QuotaUsage; clusters?: Record<string, { used?: Amounts }> }) {
   const { resource, label, used, limit, fraction } = usage;
-  const shares = Object.entries(clusters).flatMap(([name, cluster]) => {
+  const shares: string[] = [];
+  for (const [name, cluster] of Object.entries(clusters)) {
     const amount = cluster.used?.[resource] ?? '0';
-    return parseQuantity(amount) > 0 ? `${formatAmount(resource, amount)} on ${name}` : [];
-  });
+    if (parseQuantity(amount) > 0) shares.push(`${formatAmount(resource, amount)} on ${name}`);
+  }
+
   const countsMachines = resource.startsWith(GPU_QUOTA) || resource.startsWith('nodeclaims');
   const elsewhere = countsMachines ? 'Across all regions' : 'Not placed yet';
+
   return (
     <Stack gap={6} role="group" aria-label={label}>
       <Group justify="space-between" gap={8} wrap="nowrap" h={20}>
@@ -211,8 +222,10 @@ function EditQuotas({ project, onClose }: { project: Project; onClose: () => voi
   const editor = useEditor(PROJECTS, project);
   const { name } = project.metadata;
   const allowed = useQuery(allowedQuery(project, 'nodetypes')).data;
+
   const models = gpuModels(allowed?.nodeTypes);
   const nodeLimits = [...models.map((model) => GPU_QUOTA + model), 'nodeclaims'];
+
   return (
     <FormDrawer
       title={`Quotas of ${name}`}
@@ -244,12 +257,14 @@ function Limits({ editor, scope, title, extra = [], models }: LimitsProps) {
   const [added, setAdded] = useState<string>();
   const limits = editor.draft.spec?.quotas?.[scope] ?? {};
   const set = (name: string, value: string | undefined) => editor.set(['spec', 'quotas', scope, name], value);
+
   const templates = templatePolicy(editor.original).allowed.filter((name) => name !== ALL);
   const suggestions = [
     ...QUOTA_LABELS.keys(),
     ...extra,
     ...templates.map((name) => `virtualclusterinstances.template=${name}`),
   ];
+
   return (
     <Stack gap={8} mb={12} role="group" aria-label={title}>
       <Title order={3}>{title}</Title>

@@ -70,8 +70,10 @@ export function SecretsTab({ project }: { project: Project }) {
   const list = useList(PROJECT_SECRETS, { namespace });
   const [params, update] = useSearchParams();
   const selected = list.items.find(({ metadata }) => metadata.name === params.secret);
+
   const open = ({ metadata }: ProjectSecret, edit?: string) => update({ secret: metadata.name, edit }, { push: true });
   const close = () => update({ secret: undefined, edit: undefined, create: undefined });
+
   return (
     <>
       {params.secret && !selected && !list.loading && !list.error && (
@@ -131,6 +133,7 @@ function SecretDrawer({ secret, onEdit, onClose }: { secret: ProjectSecret; onEd
     command('kubectl', 'create', 'secret', 'generic', metadata.name),
     command('kubectl', 'label', 'secret', metadata.name, `loft.sh/project-secret-name=${metadata.name}`),
   ];
+
   return (
     <Drawer opened onClose={onClose} title={`Secret ${metadata.name}`} size="min(640px, 92vw)">
       <Stack>
@@ -168,11 +171,13 @@ function Value({ name, base64, stored, error, onChange }: ValueProps) {
   const [shown, setShown] = useState(false);
   // Text that the user types may pass through the stored value, and must not vanish then.
   const [typed, setTyped] = useState(false);
+
   const text = decodeValue(base64);
   const isWithheld = stored && !shown && !typed;
   const visible = text ?? base64;
   // Typing replaces a value that is withheld, so a user can change it without seeing it.
   const withheld = onChange ? '' : MASK;
+
   return (
     <Textarea
       label={name}
@@ -231,6 +236,7 @@ function SecretForm({ secret, onClose }: { secret: ProjectSecret; onClose: () =>
 function Values({ editor }: { editor: Editor<ProjectSecret> }) {
   const data = editor.draft.spec?.data ?? {};
   const set = (key: string, value: string | undefined) => editor.set(['spec', 'data', key], value);
+
   return (
     <Stack gap={8} mt={8}>
       <Title order={3}>Values</Title>

@@ -37,10 +37,12 @@ export function TenantsTab({ project }: { project: string }) {
     refetchInterval: REFRESH_MS,
     enabled: isViewer && !seesAll.allowed && !seesAll.loading,
   });
+
   const shared = useList(TENANTS).items.filter((tenant) => projectOf(tenant) === project);
   const names = new Set(shared.map(({ metadata }) => metadata.name));
   const others = data?.items.filter(({ metadata }) => !names.has(metadata.name)) ?? [];
   const hasOthers = others.length > 0 || Boolean(error);
+
   return (
     <>
       {(shared.length > 0 || !hasOthers) && <TenantTable filter={filter} />}

@@ -20,12 +20,14 @@ export function useQuotaUsage() {
   const projects = useList(PROJECTS);
   const tenants = useList(TENANTS);
   const fingerprint = useMemo(() => usageFingerprint(projects.items, tenants.items), [projects.items, tenants.items]);
+
   const enabled = !projects.loading && !tenants.loading;
   const { data, error, dataUpdatedAt, isFetching, refetch } = useQuery({
     queryKey: ['quota-usage'],
     queryFn: async () => ({ fingerprint, items: (await request<{ items?: Project[] }>(apiPath(PROJECTS))).items }),
     enabled,
   });
+
   // A read is never cancelled for a newer change, so that the figures also advance while changes keep coming.
   const isOutdated = enabled && !isFetching && !error && data?.fingerprint !== fingerprint;
   useEffect(() => {
@@ -33,6 +35,7 @@ export function useQuotaUsage() {
     const timer = setTimeout(() => refetch({ cancelRefetch: false }), dataUpdatedAt + MIN_INTERVAL_MS - Date.now());
     return () => clearTimeout(timer);
   }, [isOutdated, dataUpdatedAt, refetch]);
+
   const items: QuotaUsage[] = useMemo(() => data?.items?.flatMap(usageOf) ?? [], [data]);
   return {
     items,

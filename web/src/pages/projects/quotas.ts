@@ -105,7 +105,10 @@ export function quotaStatus(project: Project | undefined): QuotaStatus {
 }
 
 function heldWhileCutOff({ allowances = [] }: QuotaStatus, resource: string, owner?: OwnerRef): string | undefined {
-  const scope = owner?.user ? `user ${owner.user}` : owner?.team ? `team ${owner.team}` : 'project';
+  let scope = 'project';
+  if (owner?.user) scope = `user ${owner.user}`;
+  else if (owner?.team) scope = `team ${owner.team}`;
+
   const held = allowances
     .filter((part) => part.cutOffSince && part.scope === scope && part.resource === resource)
     .reduce((sum, { amount = '0', used = '0' }) => sum + parseQuantity(amount) - parseQuantity(used), 0);

@@ -23,6 +23,7 @@ export function AddServerDialog({ summary, onClose }: { summary: RegionsSummary;
   const [typed, setTyped] = useState('');
   const valid = DNS_LABEL.test(typed);
   const region = valid ? typed : 'REGION';
+
   return (
     <Modal opened onClose={onClose} title="Add a server" size={680} closeOnClickOutside={false}>
       <Steps>

@@ -69,8 +69,10 @@ export function DrainNotice({ region }: { region: Region }) {
   const [, update] = useSearchParams();
   const mayRead = useCan(regionAction('get', region, 'drainplan')).allowed;
   const { data, error } = usePlan(region, mayRead);
+
   const { name } = region.metadata;
   const left = data && remaining(data);
+
   const actions = (
     <Group gap="xs">
       {left && (
@@ -83,9 +85,14 @@ export function DrainNotice({ region }: { region: Region }) {
       </ActionButton>
     </Group>
   );
+
+  let progress = 'Nothing new is placed there.';
+  if (error) progress = sentence(error.message);
+  else if (left) progress = `Remaining: ${left}.`;
+
   return (
     <Notice icon={LogOut} title={`Region ${name} is ${data && !left ? 'drained' : 'being drained'}`} action={actions}>
-      {error ? sentence(error.message) : left ? `Remaining: ${left}.` : 'Nothing new is placed there.'}
+      {progress}
     </Notice>
   );
 }
@@ -94,8 +101,10 @@ export function DrainNotice({ region }: { region: Region }) {
 export function DrainDialog({ region, onClose }: { region: Region; onClose: () => void }) {
   const { data: plan, error, isPending } = usePlan(region);
   const drain = useMutation({ mutationFn: () => patch(REGIONS, region, { spec: { drain: true } }) });
+
   const { name } = region.metadata;
   const started = region.spec?.drain;
+
   return (
     <Modal opened onClose={onClose} title={`Drain ${name}`} size={640}>
       <Stack>
@@ -136,6 +145,7 @@ function Plan({ plan, started }: { plan: DrainPlan; started?: boolean }) {
     ['Raft leaders', sentence(plan.leaders?.join(', ') ?? '')],
     ['Coordinator leases', plan.leases?.join(', ')],
   ];
+
   return (
     <>
       {!started && plan.refusal && (

@@ -6,16 +6,23 @@ import classes from './regions.module.css';
 /** The votes that a write needs, and how many more failures they allow. */
 export function QuorumCard({ summary: { quorum, servers, regions } }: { summary: RegionsSummary }) {
   const voters = servers.filter(({ role }) => role === 'Voter');
-  const ordered = voters.toSorted((a, b) => Number(a.state === 'Offline') - Number(b.state === 'Offline'));
-  const tone = (margin: number) => (quorum.held ? (margin > 0 ? 'success' : 'warning') : 'danger');
+  const online = voters.filter(({ state }) => state !== 'Offline');
+  const offline = voters.filter(({ state }) => state === 'Offline');
+  const ordered = [...online, ...offline];
+
   const margins = [
-    ['server', quorum.serverFailures],
-    ['region', quorum.regionFailures],
-  ] as const;
+    { noun: 'server', count: quorum.serverFailures },
+    { noun: 'region', count: quorum.regionFailures },
+  ];
+  const tone = (margin: number) => {
+    if (!quorum.held) return 'danger';
+    return margin > 0 ? 'success' : 'warning';
+  };
+
   return (
     <Card title="Quorum">
       <div className={classes.margins}>
-        {margins.map(([noun, count]) => (
+        {margins.map(({ noun, count }) => (
           <p key={noun} data-tone={tone(count)}>
             <strong>{count}</strong> more {count === 1 ? noun : `${noun}s`} can fail
           </p>

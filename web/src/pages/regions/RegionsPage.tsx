@@ -27,12 +27,15 @@ export default function RegionsPage() {
   const summary = useMemo(() => summarizeRegions(servers.items, regions.items), [servers.items, regions.items]);
   const stale = useStore(connection).state === 'lost' || servers.stale;
   const [, update] = useSearchParams();
+
   const loading = servers.loading || regions.loading;
   if (loading || servers.error || servers.items.length === 0) {
     return <Page title="Regions">{loading ? <Loading /> : <Unavailable error={servers.error} />}</Page>;
   }
+
   const clusters = clusterList.loading || clusterList.error ? undefined : clusterList.items;
   const select = (selection: Selection) => update(selection, { push: true });
+
   return (
     <Page
       title="Regions"
@@ -82,9 +85,11 @@ function Unavailable({ error }: { error: unknown }) {
 function Dialogs({ summary, clusters }: { summary: RegionsSummary; clusters?: Cluster[] }) {
   const [params, update] = useSearchParams();
   const close = () => update({ create: undefined, server: undefined, region: undefined, drain: undefined });
+
   const server = summary.servers.find(({ name }) => name === params.server);
   const health = summary.regions.find(({ name }) => name === params.region);
   const drained = summary.regions.find(({ name }) => name === params.drain)?.region;
+
   if (drained) return <DrainDialog key={params.drain} region={drained} onClose={close} />;
   if (params.create) return <AddServerDialog summary={summary} onClose={close} />;
   if (server) return <ServerDrawer server={server} onClose={close} />;

@@ -32,13 +32,19 @@ function shorten(text: string, length: number): string {
 export function Topology({ summary, clusters, onSelect }: TopologyProps) {
   const { ref, width: availableWidth } = useElementSize();
   const [hovered, setHovered] = useState<string>();
+
   const { width, height, boxes, edges, hub } = layOut(summary.regions, availableWidth);
   const leading = new Set(Object.values(summary.leaders).map(({ region }) => region));
-  const edgeProps = ({ from, to, microseconds }: Edge) => ({
+  const edgeKind = ({ from, to, microseconds }: Edge) => {
+    if (microseconds === undefined) return 'broken';
+    return leading.has(from) || leading.has(to) ? 'leader' : undefined;
+  };
+  const edgeProps = (edge: Edge) => ({
     className: classes.edge,
-    'data-kind': microseconds === undefined ? 'broken' : leading.has(from) || leading.has(to) ? 'leader' : undefined,
-    'data-faded': (hovered !== undefined && hovered !== from && hovered !== to) || undefined,
+    'data-kind': edgeKind(edge),
+    'data-faded': (hovered !== undefined && hovered !== edge.from && hovered !== edge.to) || undefined,
   });
+
   const counts = `${plural(boxes.length, 'region')} with ${plural(summary.servers.length, 'server')}`;
   return (
     <div className={classes.topology}>
@@ -95,6 +101,7 @@ function RegionShape({ box, clusters, onSelect }: { box: RegionBox } & Pick<Topo
   const footer = height - BOX.footer;
   const title = region.region?.spec?.displayName || region.name;
   const inside = roundTrip(region, region);
+
   return (
     <g
       className={classes.region}
@@ -152,10 +159,12 @@ function ServerRow({ server, top, onSelect }: { server: ServerHealth; top: numbe
   const middle = BOX.row / 2;
   const leads = server.leads.length > 0;
   const note = describeServer(server);
+
   const select = (event: MouseEvent) => {
     event.stopPropagation();
     onSelect({ server: server.name });
   };
+
   return (
     <g
       className={classes.server}

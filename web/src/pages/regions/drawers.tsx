@@ -31,6 +31,7 @@ export function ServerDrawer({ server: health, onClose }: { server: ServerHealth
     server,
     formatRoundTrip(microseconds),
   ]);
+
   return (
     <Drawer opened onClose={onClose} title={`Server ${health.name}`} size="min(560px, 92vw)">
       <Stack>
@@ -71,6 +72,7 @@ interface RegionDrawerProps {
 
 export function RegionDrawer({ health, region, quorum, clusters, onClose }: RegionDrawerProps) {
   const editor = useEditor(REGIONS, region);
+
   const hosted = clustersIn(clusters ?? [], health.name).map(({ metadata }) => metadata.name);
   const outcome = quorum.criticalRegions.includes(health.name) ? 'Writes stop' : 'The quorum holds';
   const facts: Fact[] = [
@@ -80,7 +82,11 @@ export function RegionDrawer({ health, region, quorum, clusters, onClose }: Regi
     ['Connected clusters', hosted.length > 0 && <ClusterLinks names={hosted} />],
     ['If it fails now', quorum.held && health.online > 0 && outcome],
   ];
-  const close = () => (!editor.dirty || confirm('Discard your unsaved changes?')) && onClose();
+
+  const close = () => {
+    if (!editor.dirty || confirm('Discard your unsaved changes?')) onClose();
+  };
+
   return (
     <Drawer opened onClose={close} title={`Region ${health.name}`} size="min(860px, 92vw)">
       <Stack>

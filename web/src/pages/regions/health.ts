@@ -108,12 +108,16 @@ function serverHealth(server: Server, leaders: (string | undefined)[], all: read
   const { metadata, spec, status } = server;
   const lags = status?.online ? (status.groups ?? []).flatMap(({ lag }) => lag ?? []) : [];
   const lag = lags.length > 0 ? Math.max(...lags) : undefined;
+  let state: ServerHealth['state'] = 'Offline';
+  if (status?.online) state = (lag ?? 0) >= LAG_LIMIT ? 'Behind' : 'Online';
+
   const leads = GROUPS.filter((_, id) => leaders[id] === metadata.name);
   const others = addedGroups(server).filter(({ group = 0 }) => leaderOf(all, group) === metadata.name);
+
   return {
     name: metadata.name,
     region: spec?.region ?? '',
-    state: status?.online ? ((lag ?? 0) >= LAG_LIMIT ? 'Behind' : 'Online') : 'Offline',
+    state,
     role: status?.role ?? 'None',
     leads,
     leadsAll: [...leads.map(sentence), ...others.map(({ name = '' }) => name)],
@@ -137,6 +141,7 @@ function quorumOf(regions: RegionHealth[]): Quorum {
   const needed = Math.floor(voters.length / 2) + 1;
   const spare = responding.length - needed;
   const votes = regions.map(({ name }) => ({ name, count: responding.filter(({ region }) => region === name).length }));
+
   // In the worst case, the regions with the most votes fail first.
   let regionFailures = 0;
   let lost = 0;
@@ -144,6 +149,7 @@ function quorumOf(regions: RegionHealth[]): Quorum {
     lost += count;
     if (lost <= spare) regionFailures++;
   }
+
   return {
     voters: voters.length,
     online: responding.length,
@@ -188,16 +194,20 @@ export function summarizeRegions(servers: readonly Server[], regions: readonly R
   const leaderNames = GROUPS.map((_, id) => leaderOf(servers, id));
   const all = servers.map((server) => serverHealth(server, leaderNames, servers));
   all.sort((a, b) => collator.compare(a.region, b.region) || collator.compare(a.name, b.name));
+
   const objects = new Map(regions.map((region) => [region.metadata.name, region]));
   const names = [...new Set([...objects.keys(), ...all.map(({ region }) => region)])].toSorted(collator.compare);
   const serversIn = (name: string) => all.filter(({ region }) => region === name);
   const health = names.map((name) => regionHealth(name, serversIn(name), objects.get(name)));
+
   const quorum = quorumOf(health);
   const leaderless = quorum.held ? GROUPS.filter((_, id) => !leaderNames[id]) : [];
   const problems = problemsOf(health, leaderless);
+
   let state: RegionsSummary['state'] = problems.length > 0 ? 'Degraded' : 'Healthy';
   if (leaderless.length > 0) state = 'No leader';
   if (!quorum.held) state = 'No quorum';
+
   return {
     regions: health,
     servers: all,

@@ -69,7 +69,10 @@ export function overlap(a: Rectangle, b: Rectangle, gap = 0): boolean {
 function sizedBox(region: RegionHealth): RegionBox {
   let { servers } = region;
   if (servers.length > MAX_ROWS) {
-    const rank = ({ state, leads }: ServerHealth) => (leads.length > 0 ? 0 : state === 'Online' ? 2 : 1);
+    const rank = ({ state, leads }: ServerHealth) => {
+      if (leads.length > 0) return 0;
+      return state === 'Online' ? 2 : 1;
+    };
     const notable = new Set(servers.toSorted((a, b) => rank(a) - rank(b)).slice(0, MAX_ROWS - 1));
     servers = servers.filter((server) => notable.has(server));
   }
@@ -126,9 +129,11 @@ function withLabels(lines: Omit<Edge, 'label'>[], boxes: Rectangle[]): Edge[] {
 export function layOut(regions: RegionHealth[], availableWidth: number): Layout {
   const mesh = MESHES[regions.length];
   const leading = regions.findIndex(({ leads }) => leads.includes('management'));
-  const hubIndex = leading >= 0 ? leading : regions.findIndex(({ servers }) => servers.length > 0);
-  const hub = mesh ? undefined : regions[Math.max(hubIndex, 0)]?.name;
-  const slots = mesh?.slots ?? hubSlots(regions.length, Math.max(hubIndex, 0));
+  const withServers = regions.findIndex(({ servers }) => servers.length > 0);
+  const hubIndex = leading >= 0 ? leading : Math.max(withServers, 0);
+  const hub = mesh ? undefined : regions[hubIndex]?.name;
+  const slots = mesh?.slots ?? hubSlots(regions.length, hubIndex);
+
   const width = Math.max(mesh?.width ?? 1040, Math.min(availableWidth, MAX_WIDTH));
   const sized = regions.map(sizedBox);
   const rowHeight = Math.max(0, ...sized.map(({ height }) => height));
@@ -138,6 +143,7 @@ export function layOut(regions: RegionHealth[], availableWidth: number): Layout 
     const x = Math.round(width / 2 + column * (width / 2 - MARGIN - BOX.width / 2));
     return { ...box, x, y: Math.round(MARGIN + rowHeight / 2 + row * pitch) };
   });
+
   const byName = new Map(boxes.map((box) => [box.region.name, box]));
   const anchor = mesh ? borderPoint : sidePoint;
   const lines = regionLinks(regions).flatMap((link) => {
@@ -146,9 +152,11 @@ export function layOut(regions: RegionHealth[], availableWidth: number): Layout 
     const shown = from && to && (mesh || link.from === hub || link.to === hub);
     return shown ? [{ ...link, start: anchor(from, to), end: anchor(to, from) }] : [];
   });
+
   // Moving the picture as a whole removes the space above a first row of short boxes.
   const top = Math.min(...boxes.map(({ y, height }) => y - height / 2), MARGIN + rowHeight) - MARGIN;
   for (const point of [...boxes, ...lines.flatMap(({ start, end }) => [start, end])]) point.y -= top;
+
   const bottom = Math.max(0, ...boxes.map(({ y, height }) => y + height / 2));
   return { width, height: bottom + MARGIN, boxes, edges: withLabels(lines, boxes), hub };
 }

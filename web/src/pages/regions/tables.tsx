@@ -130,6 +130,7 @@ const PROGRESS_HEADERS = ['Term', 'Applied index', 'Lag'];
 export function GroupsTable({ server: { server } }: { server: ServerHealth }) {
   const nameOf = (id: number) =>
     sentence(GROUPS[id] ?? '') || server.status?.replicas?.find(({ group }) => group === id)?.name || `Group ${id}`;
+
   return (
     <table className={classes.table} aria-label="Raft groups">
       <thead>

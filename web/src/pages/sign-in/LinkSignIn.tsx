@@ -18,6 +18,7 @@ interface LinkSignInProps {
 export function LinkSignIn({ code, page, onCancel }: LinkSignInProps) {
   const account = useAccountName();
   const { signIn, error, busy } = useSignIn(page);
+
   const started = useRef(false);
   const signedOut = account.isSuccess && !account.isFetching && account.data === null;
   useEffect(() => {
@@ -31,6 +32,7 @@ export function LinkSignIn({ code, page, onCancel }: LinkSignInProps) {
       {account.data ? `Stay signed in as ${account.data}` : 'Sign in another way'}
     </Button>
   );
+
   // The status does not tell, because a full quota of keys is forbidden too.
   if (error && ApiError.from(error).message.includes('sign-in link')) {
     const description = 'A sign-in link works once, and for ten minutes. Run this command to get a new one.';
@@ -41,6 +43,7 @@ export function LinkSignIn({ code, page, onCancel }: LinkSignInProps) {
       </Frame>
     );
   }
+
   if (error || account.error) {
     return (
       <Frame title="Could not sign you in">
@@ -53,6 +56,7 @@ export function LinkSignIn({ code, page, onCancel }: LinkSignInProps) {
     );
   }
   if (!account.data) return <Loading />;
+
   const description = (
     <>
       You are signed in as <strong>{account.data}</strong>. This link signs you in as its creator, so use it only if

@@ -29,6 +29,7 @@ function ResetForm({ linkCode }: { linkCode?: string }) {
       request<{ user: string }>('/auth/password/reset', { body }),
   });
   if (reset.isSuccess) return <Done username={reset.data.user} password={reset.variables.password} />;
+
   const errors = fieldError(reset.error);
   const submit = (field: (name: string) => string) => {
     const matches = field('password') === field('confirm');
@@ -36,6 +37,7 @@ function ResetForm({ linkCode }: { linkCode?: string }) {
     if (matches) reset.mutate({ code: linkCode ?? field('code'), password: field('password') });
     else reset.reset();
   };
+
   const description = linkCode ? 'Choose a password for your account.' : 'You need a reset code from an administrator.';
   return (
     <Frame title="Set your password" description={description}>

@@ -24,7 +24,9 @@ function ManualSignIn({ page, reason }: { page: string; reason?: string }) {
   useEffect(() => {
     if (account.data) location.replace(page);
   }, [account.data, page]);
+
   if (account.data || !account.isFetched || !info.isFetched) return <Loading />;
+
   const retry = (
     <Button size="xs" variant="default" loading={info.isFetching} onClick={() => info.refetch()}>
       Try again
@@ -55,6 +57,7 @@ function Methods({ info, page }: { info: AuthInfo; page: string }) {
   const { sso, password } = info.methods;
   const withKey = method === 'access-key' || !password.enabled;
   const onlyProviders = sso.length > 0 && !password.enabled && method !== 'access-key';
+
   const keyButton = (
     <Button variant="default" leftSection={<KeyRound size={14} />} onClick={() => update({ method: 'access-key' })}>
       Use an access key
@@ -65,6 +68,7 @@ function Methods({ info, page }: { info: AuthInfo; page: string }) {
       Use a password
     </Button>
   );
+
   return (
     <>
       {sso.length > 0 && (

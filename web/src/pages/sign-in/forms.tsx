@@ -46,6 +46,7 @@ export function PasswordForm({ page }: { page: string }) {
   const { signIn, error, busy } = useSignIn(page);
   const password = useRef<HTMLInputElement>(null);
   const onError = () => password.current?.select();
+
   return (
     <SecretForm
       action="Sign in"

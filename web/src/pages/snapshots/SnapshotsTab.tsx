@@ -85,7 +85,7 @@ export function SnapshotsTab({ tenant }: { tenant: Tenant }) {
   const enabled = tenant.status?.helm?.backingStore !== 'Cluster';
   const list = useList(SNAPSHOTS, { namespace, query: { labelSelector: `hanse.dev/tenant-uid=${uid}` }, enabled });
   const [params, update] = useSearchParams();
-  const selected = list.items.find(({ metadata }) => metadata.name === params.snapshot);
+
   if (!enabled) {
     return (
       <Card>
@@ -95,6 +95,8 @@ export function SnapshotsTab({ tenant }: { tenant: Tenant }) {
       </Card>
     );
   }
+
+  const selected = list.items.find(({ metadata }) => metadata.name === params.snapshot);
   return (
     <>
       <RestoreNotice tenant={tenant} snapshots={list.items} />
@@ -157,6 +159,7 @@ function Details({ snapshot, onClose }: { snapshot: Snapshot; onClose: () => voi
 function Actions({ tenant, snapshot }: { tenant: Tenant; snapshot: Snapshot }) {
   const { namespace, name } = snapshot.metadata;
   const update = tenantAction('update', tenant);
+
   const open = (Dialog: typeof RestoreDialog) => () =>
     openDialog((close) => <Dialog tenant={tenant} snapshot={snapshot} onClose={close} />);
   const askToDelete = () =>
@@ -168,6 +171,7 @@ function Actions({ tenant, snapshot }: { tenant: Tenant; snapshot: Snapshot }) {
       cli: snapshotCommand('delete', tenant, name),
       run: () => remove(SNAPSHOTS, snapshot),
     });
+
   return (
     <>
       <ActionMenuItem

@@ -24,11 +24,13 @@ interface DialogProps {
 export function TakeDialog({ tenant, onClose }: Omit<DialogProps, 'snapshot'>) {
   const [description, setDescription] = useInputState('');
   const { name, namespace, uid } = tenant.metadata;
+
   const take = () =>
     create(SNAPSHOTS, {
       metadata: { name: '', generateName: namePrefix(name, new Date()), namespace },
       spec: { tenant: name, tenantUID: uid, description },
     });
+
   return (
     <ConfirmDialog
       title={`Take a snapshot of ${name}`}
@@ -56,6 +58,7 @@ function restore(tenant: Tenant, body: object, options?: WriteOptions) {
 export function RestoreDialog({ tenant, snapshot: { metadata, status }, onClose }: DialogProps) {
   const [saveFirst, setSaveFirst] = useInputState(true);
   const { name } = tenant.metadata;
+
   return (
     <ConfirmDialog
       title={`Restore ${name}?`}
@@ -94,6 +97,7 @@ export function CloneDialog({ tenant, snapshot: { metadata, status }, onClose }:
   const [typed, setTyped] = useInputState('');
   const [into] = useDebouncedValue(typed.trim(), CHECK_DELAY_MS);
   const unchecked = into === typed.trim() ? undefined : 'The name has not been checked yet.';
+
   return (
     <CheckedDialog
       title={`Clone ${tenant.metadata.name}`}

@@ -22,10 +22,12 @@ interface NoticeProps {
 export function RestoreNotice({ tenant, snapshots }: NoticeProps) {
   const restore = tenant.status?.restore;
   if (!restore) return null;
+
   const { phase, message = '', percent = 0, clonedFrom } = restore;
   const origin = clonedFrom ? ` of ${clonedFrom}` : '';
   const source = restore.snapshot ? `snapshot ${restore.snapshot}${origin}` : 'a backup';
   const finished = <Age time={restore.finishedAt} relative />;
+
   if (isRestoring(tenant)) {
     return (
       <Notice icon={CircleDashed} title={`Restoring ${source}`}>
@@ -41,6 +43,7 @@ export function RestoreNotice({ tenant, snapshots }: NoticeProps) {
       </Notice>
     );
   }
+
   const safety = snapshots.find((each) => each.metadata.name === restore.safetySnapshot && !unusableReason(each));
   const undo = safety && (
     <ActionButton
@@ -68,6 +71,7 @@ export function FailureNotice({ tenant, snapshots }: NoticeProps) {
       </Notice>
     );
   }
+
   const created = ({ metadata }: Snapshot) => Date.parse(metadata.creationTimestamp ?? '');
   const newestFirst = snapshots.toSorted((a, b) => created(b) - created(a));
   const [newest] = newestFirst;

@@ -27,8 +27,10 @@ export function CreateSpace({ project, onCancel }: { project: Project; onCancel:
   const initial = templates.find(({ metadata }) => metadata.name === defaultTemplate) ?? templates[0];
   const metadata = { name: '', namespace: projectNamespace(project.metadata.name) };
   const editor = useEditor(SPACES, withTemplate({ metadata }, initial));
+
   if (catalog.loading) return <Loading />;
   if (catalog.error) return <ErrorState error={catalog.error} />;
+
   return (
     <ObjectForm
       editor={editor}
@@ -67,6 +69,7 @@ function TemplateFields({ catalog, editor }: { catalog: Catalog; editor: Editor<
   const find = (name: unknown) => templates.find(({ metadata }) => metadata.name === name);
   const template = find(templateRef?.name);
   const none = { value: NO_TEMPLATE, label: 'No template', disabled: Boolean(templateRequired) };
+
   return (
     <>
       <Select

@@ -25,6 +25,7 @@ export default function SpacePage() {
     { label: 'Spaces', to: '/spaces' },
     { label: project, to: withSearch('/spaces', { project }) },
   ];
+
   return (
     <ObjectPage state={state} title={name} breadcrumbs={breadcrumbs}>
       {(space) => (

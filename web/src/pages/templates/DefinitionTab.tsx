@@ -46,22 +46,28 @@ function VersionSelect({ template, index }: { template: Template; index: number 
 function Editable({ template }: { template: Template }) {
   const editor = useEditor(TEMPLATES, template);
   const [params, update] = useSearchParams();
+
   const { draft, original } = editor;
   const count = listVersions(draft).length;
   const isPublishing = count > listVersions(original).length;
   const index = isPublishing ? count - 1 : indexOf(draft, params.version);
   const version = String(contentAt(draft, index).version ?? '');
   const startVersion = () => editor.setDraft(branch(original, draft, index));
+
   // Other tabs link here to start a version.
   const followLink = useEffectEvent(() => {
     if (!isPublishing) startVersion();
     update({ publish: undefined });
   });
-  useEffect(() => void (params.publish && followLink()), [params.publish]);
+  useEffect(() => {
+    if (params.publish) followLink();
+  }, [params.publish]);
+
   const onSaved = () => {
     notifySuccess(isPublishing ? `Published version ${version}.` : `Saved ${template.metadata.name}.`);
     update({ version });
   };
+
   return (
     <Card>
       <Group gap={12} mb={16} align={isPublishing ? 'start' : 'center'}>
@@ -114,9 +120,11 @@ function Impact({
 function ReadOnly({ template, reason }: { template: Template; reason?: string }) {
   const [params] = useSearchParams();
   const [given, setGiven] = useState('');
+
   const index = indexOf(template, params.version);
   const content = contentAt(template, index);
   const texts = Object.entries(comparableParts(content)).filter(([title, text]) => text && title !== 'Parameters');
+
   return (
     <>
       <Notice

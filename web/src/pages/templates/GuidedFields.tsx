@@ -50,12 +50,14 @@ export function GuidedFields({ editor, path }: { editor: Editor<Template>; path:
   const references = parameters.flatMap(({ variable }) =>
     variable && /^[\w.]+$/.test(variable) ? `{{ .Values.${variable} | quote }}` : [],
   );
+
   const values = {
     source,
     references: [...new Set(references)],
     onChange: (text: string) => editor.set(`${path}.${VALUES}`, text || undefined),
   };
   const fields = (list: Field[]) => list.map((field) => <Setting key={field.label} values={values} {...field} />);
+
   return (
     <div className={classes.fields}>
       <KubernetesSetting values={values} />

@@ -33,10 +33,12 @@ interface Props {
 export function ParameterEditor({ editor, path }: Props) {
   const parameters = (getIn(editor.draft, path) ?? []) as Parameter[];
   const [expanded, setExpanded] = useState<number>();
+
   const replace = (next: Parameter[], expand?: number) => {
     editor.set(path, next.length > 0 ? next : undefined);
     setExpanded(expand);
   };
+
   return (
     <Stack gap={8}>
       {parameters.length === 0 && (
@@ -48,6 +50,7 @@ export function ParameterEditor({ editor, path }: Props) {
         const isOpen = expanded === index || hasError;
         const others = parameters.toSpliced(index, 1);
         const move = (to: number) => replace(others.toSpliced(to, 0, parameter), isOpen ? to : undefined);
+
         return (
           <div
             key={index}
@@ -118,21 +121,23 @@ function Summary({ parameter, isOpen, onClick }: { parameter: Parameter; isOpen:
 function Definition({ editor, path, parameter }: Props & { parameter: Parameter }) {
   const type = parameter.type || 'string';
   const text = (field: keyof Parameter) => editor.text(`${path}.${field}`);
+
   const setType = (next: string | null) => {
     // Checks that the new type has no field for would stay in force unseen.
-    const hidden = [
-      ...(next === 'number' ? [] : ['min', 'max']),
-      ...(next === 'boolean' ? ['options', 'validation', 'invalidation', 'placeholder'] : []),
-    ];
+    const hidden: string[] = [];
+    if (next !== 'number') hidden.push('min', 'max');
+    if (next === 'boolean') hidden.push('options', 'validation', 'invalidation', 'placeholder');
     for (const field of hidden) editor.set(`${path}.${field}`, undefined);
     editor.set(`${path}.type`, next ?? undefined);
   };
+
   const bound = (field: 'min' | 'max') => ({
     allowDecimal: false,
     value: parameter[field] ?? '',
     error: editor.errorAt(`${path}.${field}`),
     onChange: (value: string | number) => editor.set(`${path}.${field}`, typeof value === 'number' ? value : undefined),
   });
+
   return (
     <div className={classes.fields}>
       <TextInput label="Variable" required autoFocus={!parameter.variable} {...text('variable')} />

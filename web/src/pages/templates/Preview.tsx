@@ -59,20 +59,25 @@ function Rendered({ label, source, parameters }: { label: string; source: string
     placeholderData: keepPreviousData,
     gcTime: 0,
   });
+
   if (!source) return null;
-  const failure = error && ApiError.from(error);
+
+  let result = <Loading />;
+  if (error) {
+    const failure = ApiError.from(error);
+    result = (
+      <Notice tone="warning" title="This cannot be rendered">
+        {sentence(failure.causes[0]?.message ?? failure.message)}
+      </Notice>
+    );
+  } else if (data) {
+    result = <YamlEditor label={label} value={data.status?.values ?? ''} maxHeight={320} />;
+  }
+
   return (
     <Stack gap={6}>
       <Title order={3}>{label}</Title>
-      {failure ? (
-        <Notice tone="warning" title="This cannot be rendered">
-          {sentence(failure.causes[0]?.message ?? failure.message)}
-        </Notice>
-      ) : data ? (
-        <YamlEditor label={label} value={data.status?.values ?? ''} maxHeight={320} />
-      ) : (
-        <Loading />
-      )}
+      {result}
     </Stack>
   );
 }

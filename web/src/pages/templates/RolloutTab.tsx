@@ -40,13 +40,14 @@ const COLUMNS: Column<TenantProgress>[] = [
 
 export function RolloutTab({ template }: { template: Template }) {
   const { rollout } = template.status ?? {};
-  const tenants = useList(TENANTS);
   const { name } = template.metadata;
+  const tenants = useList(TENANTS);
   const items = useMemo(
     () => tenantsOf(name, tenants.items).flatMap((tenant) => tenantProgress(rollout, tenant) ?? []),
     [name, rollout, tenants.items],
   );
   const mayReadEvents = useCan({ verb: 'list', resource: EVENTS }).allowed;
+
   return (
     <>
       {rolloutPhase(template) === 'Paused' && <PauseNotice template={template} />}
@@ -129,6 +130,7 @@ function Progress({ rollout }: { rollout: Rollout }) {
     'data-waiting': state === 'Waiting' || undefined,
   });
   const { total = 0, renderErrors } = rollout;
+
   return (
     <Stack gap={10}>
       <Group justify="space-between">
@@ -183,6 +185,7 @@ export function PaceFields({ editor }: { editor: Editor<Template> }) {
       editor.set(path, /^\d+$/.test(value) ? Number(value) : value || undefined);
     return { ...editor.text(path), inputMode: 'numeric' as const, onChange };
   };
+
   return (
     <div className={classes.fields}>
       <TextInput

@@ -36,8 +36,9 @@ function useTemplate(name: string): ObjectState<Template> {
   const direct = useObject(TEMPLATES, name, { enabled: allowed });
   const isForbidden = !allowed && !loading;
   const offered = useProjectTemplates(isForbidden);
-  const data = offered.items.find(({ metadata }) => metadata.name === name);
   if (allowed) return direct;
+
+  const data = offered.items.find(({ metadata }) => metadata.name === name);
   const isMissing = !data && !loading && !offered.loading;
   return {
     data,
@@ -63,10 +64,12 @@ function Details({ template }: { template: Template }) {
   const filter = useMemo(() => ({ template: name }), [name]);
   const tenants = useList(TENANTS);
   const projects = useList(PROJECTS);
+
   const allowing = projects.items
     .filter((project) => allowsTemplate(project, name))
     .map((project) => project.metadata.name);
   const versions = versionsOf(template);
+
   const tabs: Tab[] = [
     { id: 'definition', label: 'Definition', content: <DefinitionTab template={template} /> },
     { id: 'versions', label: 'Versions', count: versions.length, content: <VersionsTab template={template} /> },
@@ -84,6 +87,7 @@ function Details({ template }: { template: Template }) {
       { id: 'settings', label: 'Settings', content: <Settings template={template} /> },
     );
   }
+
   return (
     <Page
       title={name}

@@ -93,11 +93,13 @@ export default function TemplatesPage() {
       }),
     [templates.items, tenants],
   );
+
   const create = (
     <ActionButton icon={Plus} requires={CREATE_TEMPLATE} onClick={() => update({ create: 'true' }, { push: true })}>
       Create template
     </ActionButton>
   );
+
   return (
     <Page
       title="Templates"
@@ -139,6 +141,7 @@ function CreateTemplate({ source, onClose }: { source?: Template; onClose: () =>
   });
   const go = useGo();
   const index = indexOf(editor.draft, undefined);
+
   return (
     <FormDrawer
       title={source ? `Duplicate ${source.metadata.name}` : 'Create a template'}

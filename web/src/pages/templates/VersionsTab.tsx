@@ -64,22 +64,24 @@ export function VersionsTab({ template }: { template: Template }) {
   const tenants = useList(TENANTS).items;
   const items = useMemo(() => {
     const users = tenantsOf(template.metadata.name, tenants);
-    return versionsOf(template).map((version, position) => ({
-      version,
-      isLatest: position === 0,
-      parameters: (contentAt(template, indexOf(template, version)).parameters ?? [])
-        .map(({ variable }) => variable)
-        .join(', '),
-      tenants: users
-        .filter(({ status }) => status?.appliedTemplate?.version === version)
-        .map(({ metadata }) => metadata.name),
-    }));
+    return versionsOf(template).map((version, position) => {
+      const { parameters } = contentAt(template, indexOf(template, version));
+      const applied = users.filter(({ status }) => status?.appliedTemplate?.version === version);
+      return {
+        version,
+        isLatest: position === 0,
+        parameters: (parameters ?? []).map(({ variable }) => variable).join(', '),
+        tenants: applied.map(({ metadata }) => metadata.name),
+      };
+    });
   }, [template, tenants]);
+
   const publishFrom = (version?: string) => ({
     icon: GitBranchPlus,
     requires: changeTemplate(template),
     onClick: () => go(withSearch(paths.template(name), { version, publish: 'true' })),
   });
+
   return (
     <>
       <Card title="Versions" actions={<ActionButton {...publishFrom()}>New version</ActionButton>} flush>
@@ -120,12 +122,14 @@ export function VersionsTab({ template }: { template: Template }) {
 
 function Comparison({ template }: { template: Template }) {
   const [params, update] = useSearchParams();
+
   const versions = versionsOf(template);
   const to = versions.find((version) => version === params.to) ?? versions[0];
   const from = versions.find((version) => version === params.from) ?? versions[versions.indexOf(to ?? '') + 1] ?? to;
   const partsOf = (version?: string) => comparableParts(contentAt(template, indexOf(template, version)));
   const before = partsOf(from);
   const changed = Object.entries(partsOf(to)).filter(([title, text]) => text !== before[title]);
+
   const choices = (
     <Group gap={8}>
       <Select
@@ -145,6 +149,7 @@ function Comparison({ template }: { template: Template }) {
       />
     </Group>
   );
+
   return (
     <Card title="Compare versions" actions={choices}>
       <Stack>

@@ -35,6 +35,7 @@ export function useCreateFrom({ metadata: { name } }: Template) {
   const permissions = useCanEach(
     allowing.map((project) => ({ verb: 'create', resource: TENANTS, namespace: projectNamespace(project) })),
   );
+
   const project = allowing[permissions.findIndex(({ allowed, loading }) => allowed || loading)];
   return {
     icon: Plus,
@@ -65,6 +66,7 @@ export function TemplateMenuItems({ template, onOwnPage }: { template: Template;
   const { name } = template.metadata;
   const create = useCreateFrom(template);
   const users = tenantsOf(name, useList(TENANTS).items).length;
+
   const kept = `It is used by ${plural(users, 'tenant cluster')}. They keep their definition, but their parameters and version can no longer change.`;
   const deleteTemplate = () =>
     confirm({
@@ -80,6 +82,7 @@ export function TemplateMenuItems({ template, onOwnPage }: { template: Template;
         if (onOwnPage) go('/templates');
       },
     });
+
   return (
     <>
       {!onOwnPage && <ActionMenuItem {...create}>Create tenant cluster</ActionMenuItem>}

@@ -44,8 +44,9 @@ export function tenantProgress(rollout: Rollout | undefined, tenant: Tenant): Te
   const unmet = EXPLANATIONS.map((type) => findCondition(tenant, type)).find(
     (found) => found && found.status !== 'True',
   );
-  const failure = rollout?.failures?.find((entry) => entry.uid === uid);
   const explain = (reason?: string) => [reason, unmet?.message].filter(Boolean).join(': ');
+
+  const failure = rollout?.failures?.find((entry) => entry.uid === uid);
   if (failure) return { tenant, state: 'Failed', detail: explain(failure.reason) };
   if (rollout?.batch?.some((entry) => entry.uid === uid)) return { tenant, state: 'Updating', detail: explain() };
   if (rollout?.skipped?.includes(uid)) return { tenant, state: 'Skipped', detail: explain() };
@@ -53,6 +54,7 @@ export function tenantProgress(rollout: Rollout | undefined, tenant: Tenant): Te
     if (unmet?.reason === 'ConfirmationRequired') return { tenant, state: 'Skipped', detail: explain(unmet.reason) };
     return { tenant, state: 'Failed', detail: explain('RenderFailed') };
   }
+
   const { reason, message: detail } = findCondition(tenant, 'TemplateSynced') ?? {};
   if (reason === 'RolloutPending') return { tenant, state: 'Waiting', detail };
   return reason === 'TemplateChangesAvailable' ? { tenant, state: 'On request', detail } : undefined;

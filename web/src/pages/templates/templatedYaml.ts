@@ -47,12 +47,17 @@ function mask(source: string): Masked {
   let depth = 0;
   for (const match of source.matchAll(ACTION)) {
     const keyword = /^\{\{-?\s*(\w+)/.exec(match[0])?.[1] ?? '';
-    if (['if', 'range', 'with', 'define', 'block'].includes(keyword) && depth++ === 0) {
-      result.blocks.push([match.index, source.length]);
+    if (['if', 'range', 'with', 'define', 'block'].includes(keyword)) {
+      // Only outermost blocks are recorded. One that is never closed extends to the end of the text.
+      if (depth === 0) result.blocks.push([match.index, source.length]);
+      depth++;
+    } else if (keyword === 'end' && depth > 0) {
+      depth--;
+      const open = result.blocks.at(-1);
+      if (depth === 0 && open) open[1] = match.index + match[0].length;
     }
-    const open = result.blocks.at(-1);
-    if (keyword === 'end' && depth > 0 && --depth === 0 && open) open[1] = match.index + match[0].length;
   }
+
   const filled = source.replace(ACTION, (action) => '\u0001'.repeat(action.length));
   const lines = filled.split('\n');
   let offset = 0;
@@ -99,6 +104,7 @@ function follow(source: string, path: Path, accepts: (node: ParsedNode) => boole
   if (parsed.source !== source) parsed = parse(source);
   const { masked, document } = parsed;
   if (document.errors.length > 0 || masked.text.includes('{{')) return 'The text is not valid YAML before rendering.';
+
   const steps: Route['steps'] = [];
   let node: ParsedNode | null = document.contents;
   for (const name of path) {
@@ -108,17 +114,20 @@ function follow(source: string, path: Path, accepts: (node: ParsedNode) => boole
       typeof name === 'number' ? index === name : isScalar(key) && key.value === name,
     );
     if (!entry) return isMap(node) ? { masked, steps, rest: node } : MISSING;
+
     const at = entry.key.range[0];
     if (duplicate || masked.blocks.some(([start, end]) => start <= at && at < end)) return CONDITIONAL;
     steps.push({ map: node, entry });
     node = entry.value;
   }
+
   const last = steps.at(-1)?.entry;
   if (last && isEmpty(node)) {
     // The content of an empty entry may come from an action on the next line.
     const next = lineEnd(source, entryEnd(last));
     if (masked.directives.some(([start]) => start === next)) return COMPUTED;
   }
+
   if (steps.length < path.length) return { masked, steps };
   return node === null || isEmpty(node) || accepts(node) ? { masked, steps, node } : COMPUTED;
 }
@@ -162,15 +171,18 @@ function insert(source: string, route: Route, path: Path, value: Scalar | object
   const parent = steps.at(-1);
   // Only `appendItem` adds to a list.
   if (missing.some((name) => typeof name === 'number') || (isSeq(parent?.map) && !rest)) return source;
+
   const flow = `${missing.join(': {')}: ${format(value, true)}${'}'.repeat(missing.length - 1)}`;
   if (rest?.flow) {
     const at = rest.range[0] + 1;
     return splice(source, [at, at], rest.items.length > 0 ? `${flow}, ` : flow);
   }
+
   if (!parent) {
     // An action that ends in `-}}` would join the new line to the one before it.
     return insertLines(source, /-\}\}\s*$/.test(source) ? 0 : source.length, blockLines(missing, value, 0));
   }
+
   const { key } = parent.entry;
   const last = rest?.items.at(-1);
   if (!last) {
@@ -179,6 +191,7 @@ function insert(source: string, route: Route, path: Path, value: Scalar | object
     const bare = splice(source, [key.range[1], end], ':');
     return insertLines(bare, lineEnd(bare, key.range[1]), blockLines(missing, value, column(source, key.range[0]) + 2));
   }
+
   // The last entry may be inside a block that the parent is not in.
   const isPlain = !hasDirective(masked, [key.range[0], entryEnd(last)]);
   const opening = isSeq(parent.map) ? entryEnd(rest?.items[0] ?? last) : key.range[1];
@@ -190,31 +203,34 @@ function insert(source: string, route: Route, path: Path, value: Scalar | object
 function remove(source: string, { steps, masked }: Route): string {
   const leaf = steps.at(-1);
   if (!leaf) return source;
+
   const end = entryEnd(leaf.entry);
   let top = leaf;
   for (const parent of steps.slice(0, -1).toReversed()) {
     const from = parent.entry.key.range[0];
     const to = lineEnd(source, end);
-    if (
-      isSeq(parent.map) ||
-      top.map.items.length > 1 ||
-      masked.directives.some(([start]) => from < start && start <= to)
-    )
-      break;
+    const isInterrupted = masked.directives.some(([start]) => from < start && start <= to);
+    if (isSeq(parent.map) || top.map.items.length > 1 || isInterrupted) break;
     top = parent;
   }
+
   const start = top.entry.key.range[0];
   const stop = entryEnd(top.entry);
   if (top.map.flow) return source.slice(0, start) + source.slice(stop).replace(/^\s*,\s*/, '');
-  const lines: Span = [lineStart(source, start), lineEnd(source, stop)];
-  if (source.slice(lines[0], start).trim() === '-') {
+
+  const firstLineStart = lineStart(source, start);
+  const lastLineEnd = lineEnd(source, stop);
+  if (source.slice(firstLineStart, start).trim() === '-') {
     // The first key of an item shares its line with the dash.
     const after = source.slice(stop);
     return source.slice(0, start) + (top.map.items.length > 1 ? after.replace(/^\s+(?=[\w"'])/, '') : `{}${after}`);
   }
-  const outside = source.slice(lines[0], leaf.entry.key.range[0]) + source.slice(end, lines[1]);
+
+  const outside = source.slice(firstLineStart, leaf.entry.key.range[0]) + source.slice(end, lastLineEnd);
   const comments = [...outside.matchAll(/(?:^|\s)(#.*)/g)].map((match) => match[1]);
-  return splice(source, lines, comments.map((comment) => `${' '.repeat(start - lines[0])}${comment}\n`).join(''));
+  const indentation = ' '.repeat(start - firstLineStart);
+  const commentLines = comments.map((comment) => `${indentation}${comment}\n`).join('');
+  return splice(source, [firstLineStart, lastLineEnd], commentLines);
 }
 
 /**
@@ -225,6 +241,7 @@ function remove(source: string, { steps, masked }: Route): string {
 export function writeSetting(source: string, path: Path, value: Scalar, required = false): string | undefined {
   const route = follow(source, path);
   if (typeof route === 'string') return undefined;
+
   const step = route.steps[path.length - 1];
   let result: string;
   if (value === '' && !required) {
@@ -232,13 +249,12 @@ export function writeSetting(source: string, path: Path, value: Scalar, required
   } else if (step) {
     const { key, value: old } = step.entry;
     const text = format(value, step.map.flow === true);
-    result =
-      old && !isEmpty(old)
-        ? splice(source, [old.range[0], old.range[1]], text)
-        : splice(source, [key.range[1], entryEnd(step.entry)], `: ${text}`);
+    if (old && !isEmpty(old)) result = splice(source, [old.range[0], old.range[1]], text);
+    else result = splice(source, [key.range[1], entryEnd(step.entry)], `: ${text}`);
   } else {
     result = insert(source, route, path, value);
   }
+
   const after = readSetting(result, path);
   return value === '' || after.text === String(value) ? result : undefined;
 }
@@ -262,6 +278,7 @@ function append(source: string, route: Route, path: Path, item: string | object)
   const { masked, node } = route;
   const step = route.steps[path.length - 1];
   if (!step) return insert(source, route, path, [item]);
+
   const { key } = step.entry;
   const last = isSeq(node) ? entries(node).at(-1) : undefined;
   if (!last) {
@@ -271,8 +288,10 @@ function append(source: string, route: Route, path: Path, item: string | object)
     const lines = indented(format([item], false), column(source, key.range[0]) + 2);
     return insertLines(bare, lineEnd(bare, key.range[1]), lines);
   }
+
   const end = entryEnd(last);
   if (isSeq(node) && node.flow) return splice(source, [end, end], `, ${JSON.stringify(item)}`);
+
   // The last item may be inside a block, or an action on the next line may continue it.
   const isPlain = !hasDirective(masked, [key.range[0], lineEnd(source, end) + 1]);
   const lines = indented(format([item], false), column(source, dash(masked, last.key)));
@@ -295,12 +314,15 @@ export function removeItem(source: string, path: Path, index: number): string | 
   if (typeof list === 'string' || typeof route === 'string') return undefined;
   const { map, entry } = route.steps[path.length] ?? {};
   if (!map || !entry) return undefined;
+
   const start = map.flow ? entry.key.range[0] : dash(route.masked, entry.key);
   const end = entryEnd(entry);
   const next = lineEnd(source, end);
   if (hasDirective(route.masked, [start, next + 1])) return undefined;
+
+  const listStart = list.steps.at(-1)?.entry.key.range[0] ?? 0;
   let result: string;
-  if (map.items.length === 1 && !hasDirective(route.masked, [list.steps.at(-1)?.entry.key.range[0] ?? 0, next])) {
+  if (map.items.length === 1 && !hasDirective(route.masked, [listStart, next])) {
     result = remove(source, list);
   } else if (map.flow) {
     const before = source.slice(0, start);
@@ -309,6 +331,7 @@ export function removeItem(source: string, path: Path, index: number): string | 
   } else {
     result = splice(source, [lineStart(source, start), next], '');
   }
+
   const after = readList(result, path);
   return !after.locked && after.length === map.items.length - 1 ? result : undefined;
 }

@@ -33,5 +33,7 @@ export function useTemplates(): Templates {
   const { allowed, loading } = useCan({ verb: 'list', resource: TEMPLATES });
   const listed = useList(TEMPLATES, { enabled: allowed });
   const offered = useProjectTemplates(!allowed && !loading);
-  return loading ? { items: [], loading } : allowed ? listed : offered;
+
+  if (loading) return { items: [], loading };
+  return allowed ? listed : offered;
 }

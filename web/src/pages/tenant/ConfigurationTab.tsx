@@ -28,18 +28,21 @@ export function ConfigurationTab({ tenant }: { tenant: Tenant }) {
   const editor = useEditor(TENANTS, tenant);
   const props = { tenant, editor };
   const hasTemplate = Boolean(editor.draft.spec?.templateRef?.name);
-  const views: Record<string, ReactNode> | undefined = hasTemplate
-    ? {
-        Preview: (
-          <Stack gap="sm">
-            <KubernetesChange {...props} />
-            <DefinitionPreview {...props} />
-          </Stack>
-        ),
-      }
-    : isExternal(tenant)
-      ? undefined
-      : { Definition: <Definition {...props} /> };
+
+  let views: Record<string, ReactNode> | undefined;
+  if (hasTemplate) {
+    views = {
+      Preview: (
+        <Stack gap="sm">
+          <KubernetesChange {...props} />
+          <DefinitionPreview {...props} />
+        </Stack>
+      ),
+    };
+  } else if (!isExternal(tenant)) {
+    views = { Definition: <Definition {...props} /> };
+  }
+
   return (
     <Card>
       <ObjectForm editor={editor} views={views} cli={changeCommands(editor.original, editor.draft)}>
@@ -75,10 +78,12 @@ function DefinitionFields({ tenant, editor }: FieldsProps) {
   const project = projectOf(tenant);
   const before = editor.original.spec?.template;
   const source = String(getIn(editor.draft, VALUES) ?? '');
+
   // An empty definition differs from none.
   const onChange = (text: string) =>
     editor.set('spec.template', setIn(editor.draft.spec?.template, 'helmRelease.values', text || undefined));
   const values = { source, onChange };
+
   return (
     <>
       <Group grow align="start">

@@ -81,6 +81,7 @@ function LoginWithCa({ tenant }: { tenant: Tenant }) {
     },
   });
   const { isPrivate } = mutation.data ?? {};
+
   return (
     <>
       <LoginCommand caFile={isPrivate ? CA_FILE : undefined} />
@@ -112,6 +113,7 @@ function KubeconfigDownload({ tenant }: { tenant: Tenant }) {
     // The function returns nothing, so that the cache of mutations never holds the token.
     mutationFn: async () => download(fileName, toYaml(await requestKubeconfig(tenant, Number(lifetime)))),
   });
+
   return (
     <>
       <Text c="dimmed">

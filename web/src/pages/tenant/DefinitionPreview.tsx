@@ -36,6 +36,7 @@ export function useDraftDefinition({ tenant, editor: { draft, original } }: Prop
     (path) => !isEqual(getIn(draft, path), getIn(original, path)),
   );
   const wanted = isChanged && template ? renderInput(template, draft) : undefined;
+
   const [input] = useDebouncedValue(JSON.stringify(wanted), DEBOUNCE_MS);
   const { data, error, isPlaceholderData } = useQuery({
     queryKey: ['definition-preview', input],
@@ -45,6 +46,7 @@ export function useDraftDefinition({ tenant, editor: { draft, original } }: Prop
     // The server renders one preview at a time.
     retry: (failures, thrown) => failures < 3 && ApiError.from(thrown).code === 429,
   });
+
   const isCurrent = data !== undefined && !isPlaceholderData && input === JSON.stringify(wanted);
   return { isChanged, wanted, data, error, isCurrent };
 }
@@ -67,6 +69,7 @@ export function DefinitionPreview(props: Props) {
 function Comparison({ current, next }: { current: Parts; next?: Parts }) {
   const parts = Object.entries(current).filter(([label, text]) => text || next?.[label]);
   if (parts.length === 0) return <Text c="dimmed">The definition is empty.</Text>;
+
   return parts.map(([label, text]) => {
     const after = next?.[label] ?? text;
     const isChanged = after !== text;

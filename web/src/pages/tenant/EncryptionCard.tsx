@@ -24,12 +24,14 @@ function rotation({ status }: Tenant): string | false {
 export function EncryptionCard({ tenant }: { tenant: Tenant }) {
   const encryption = tenant.status?.encryption;
   if (!encryption?.key) return null;
+
   const progress = rotation(tenant);
   const facts: Fact[] = [
     ['Secrets', progress || 'Encrypted at rest'],
     ['Key', encryption.key],
     ['Key age', <Age key="age" time={encryption.keyCreatedAt} />],
   ];
+
   const ask = () =>
     confirm({
       title: `Rotate the encryption key of ${tenant.metadata.name}?`,
@@ -39,6 +41,7 @@ export function EncryptionCard({ tenant }: { tenant: Tenant }) {
       run: () => runCommand(TENANTS, tenant, 'rotateencryptionkey'),
     });
   const blocker = terminatingReason(tenant) || (progress !== false && 'A rotation is in progress.');
+
   return (
     <Card title="Encryption">
       <Stack>

@@ -16,6 +16,7 @@ export function MoveDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
   const [cluster, setCluster] = useState('');
   const path = apiPath(PROJECTS, { name: projectOf(tenant), subresource: 'clusters' });
   const { data, error } = useQuery({ queryKey: [path], queryFn: () => request<{ clusters?: Cluster[] }>(path) });
+
   const { name } = tenant.metadata;
   const host = hostOf(tenant);
   const isUnplaced = isUnschedulable(tenant);
@@ -23,6 +24,7 @@ export function MoveDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
   const choices = (data?.clusters ?? [])
     .filter((other) => isUnplaced || (other.metadata.name !== host && runtimesOf(other).some(fits)))
     .map((other) => ({ value: other.metadata.name, label: describeHost(other.metadata.name, regionOf(other)) }));
+
   return (
     <CheckedDialog
       title={`Move ${name}`}

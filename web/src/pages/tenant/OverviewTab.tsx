@@ -52,15 +52,18 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
   const deletion = findCondition(tenant, 'AutoDeletionScheduled');
   const pressure = findCondition(tenant, 'StorePressure');
   const unblocked = findCondition(tenant, 'Unblocked');
+
   // Four conditions of a sleeping tenant cluster repeat what the notice says.
   const conditions = tenant.status?.conditions?.map((condition) =>
     condition.reason === 'Sleeping' ? { ...condition, message: undefined } : condition,
   );
+
   const review = (
     <LinkButton variant="default" to={tenantPath(tenant, isSpace(tenant) ? 'configuration' : 'upgrade')}>
       Review upgrade
     </LinkButton>
   );
+
   return (
     <>
       <StateNotice tenant={tenant} />
@@ -126,6 +129,7 @@ function details(tenant: Tenant & Space): Fact[] {
   const { sleepAfter, sleepSchedule, deleteAfter } = sleepConfig(tenant).spec ?? {};
   const after = (seconds: number) => `after ${exactDuration(seconds)} without activity`;
   const sleeps = [sleepAfter && after(sleepAfter), sleepSchedule && 'on a schedule'].filter(Boolean).join(', and ');
+
   const shares = grantsOf(tenant.spec?.extraAccessRules).map(({ name }) => (name === '*' ? 'all users' : name));
   const badges = Object.entries(labels).map(([key, value]) => <Badge key={key}>{`${key}=${value}`}</Badge>);
   const helm = tenant.status?.helm;
@@ -133,6 +137,7 @@ function details(tenant: Tenant & Space): Fact[] {
   const reserved = Object.entries(tenant.status?.reservedQuota ?? {}).map(
     ([name, amount]) => `${quotaLabel(name)}: ${formatAmount(name, String(amount))}`,
   );
+
   const all: Fact[] = [
     ['Last used', <LastActivity key="activity" tenant={tenant} />],
     ['Sleeps', !isExternal(tenant) && sentence(sleeps || 'only manually')],
@@ -168,6 +173,7 @@ function details(tenant: Tenant & Space): Fact[] {
 function StateNotice({ tenant }: { tenant: Tenant }) {
   const now = useNow();
   const message = sentence(waitingFor(tenant) ?? '');
+
   switch (tenantState(tenant)) {
     case 'Ready':
       return (

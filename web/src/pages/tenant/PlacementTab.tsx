@@ -60,6 +60,7 @@ function Progress({ tenant }: { tenant: Tenant }) {
   const requested = tenant.status?.placement?.requestedCluster;
   const last = relocationsOf(tenant).at(-1);
   const relocated = findCondition(tenant, 'Relocated');
+
   if (requested) return <Notice icon={CircleDashed}>Moving to {requested}.</Notice>;
   if (relocated?.status === 'False') {
     return (
@@ -74,7 +75,7 @@ function Progress({ tenant }: { tenant: Tenant }) {
 /** The move to another store group that is in progress, or the reason why the last one was not made. */
 function StoreProgress({ tenant }: { tenant: Tenant }) {
   const { migration, error } = tenant.status?.store ?? {};
-  if (!migration)
+  if (!migration) {
     return (
       error && (
         <Notice tone="warning" title="Its objects did not move">
@@ -82,6 +83,8 @@ function StoreProgress({ tenant }: { tenant: Tenant }) {
         </Notice>
       )
     );
+  }
+
   const { target, phase = 'Pending', copiedBytes = 0, totalBytes = 0 } = migration;
   const copied = totalBytes ? `${formatBytes(copiedBytes)} of ${formatBytes(totalBytes)} copied` : 'copying';
   const state = { Pending: 'waiting to start', Copying: copied, Aborting: 'aborting' }[phase];
@@ -118,10 +121,12 @@ function Current({ tenant }: { tenant: Tenant }) {
   const project = useObject(PROJECTS, projectOf(tenant));
   const policies = useList(PLACEMENT_POLICIES);
   if (project.loading || policies.loading) return <Loading />;
+
   const inherited = policyName(project.data);
   const own = policyName(tenant);
   // Someone with whom the tenant cluster is shared may not read its project, and so cannot know the rules.
   const { rules, problem } = project.data && !policies.error ? combinePolicies([inherited, own], policies.items) : {};
+
   const facts: Fact[] = [
     ['Connected cluster', hostOf(tenant)],
     ['Region', tenant.status?.placement?.region],
@@ -130,12 +135,14 @@ function Current({ tenant }: { tenant: Tenant }) {
     ["Project's policy", project.data ? policyLink(inherited) : 'Unknown'],
     ['Own policy', policyLink(own)],
   ];
+
   const bound = project.data?.spec?.residency?.regions;
   const storeRegion = tenant.status?.store?.region;
   if (bound?.length) facts.push(['Data residency', bound.join(', ')]);
   if (storeRegion) facts.push(['Regional store', `It runs only in ${storeRegion}, whatever the policies allow`]);
   if (tenant.status?.store?.autonomous) facts.push(['Autonomy', 'It keeps working if its region is cut off']);
   else if (storeRegion) facts.push(['Autonomy', 'Not confirmed. It may stop working if its region is cut off']);
+
   const helm = tenant.status?.helm;
   if (helm?.backingStore === 'Cluster') {
     facts.push(['Failover', 'Off, because its state is stored in its connected cluster']);
@@ -146,9 +153,11 @@ function Current({ tenant }: { tenant: Tenant }) {
       ['Failover', describeFailover(rules, helm ? HELM_WAIT_SECONDS : undefined)],
       ['Failback', describeFailback(rules)],
     );
-    if (helm)
+    if (helm) {
       facts.push(['With volume claims', rules.discardVolumes ? 'Its volumes are deleted' : 'No failover or drain']);
+    }
   }
+
   return (
     <Stack>
       <Facts facts={facts} />

@@ -84,10 +84,12 @@ function useTenantRoles(tenant: Tenant): string[] {
 
 function Shares({ tenant, editor, disabled }: { tenant: Tenant; editor: Editor<Tenant>; disabled: boolean }) {
   const roles = useTenantRoles(tenant);
+
   const rules = editor.draft.spec?.extraAccessRules ?? [];
   const grants = grantsOf(rules);
-  const setRules = (next: Rule[]) => editor.set(RULES, next.length > 0 ? next : undefined);
   const owner = fromOwner(editor.draft.spec?.owner);
+  const setRules = (next: Rule[]) => editor.set(RULES, next.length > 0 ? next : undefined);
+
   return (
     <>
       <SubjectSelect
@@ -146,6 +148,7 @@ function OtherGrants({ tenant }: { tenant: Tenant }) {
       text: `${listed[grant.rule]?.verbs?.join(', ')}, from spec.access`,
     })),
   ];
+
   if (grants.length === 0) return null;
   return (
     <div>

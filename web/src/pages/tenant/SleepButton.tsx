@@ -32,6 +32,7 @@ export function SleepButton({ tenant }: { tenant: Tenant }) {
   const requires = tenantAction('patch', tenant);
   const byRequest = !useCan(requires).allowed && tenant.status?.canUse;
   const shared = { variant: 'default', disabledReason: terminatingReason(tenant) };
+
   if (tenant.status?.sleep?.sleepingSince) {
     const wake = () => (byRequest ? wakeByRequest(tenant) : wakeTenant(tenant));
     return (
@@ -40,6 +41,7 @@ export function SleepButton({ tenant }: { tenant: Tenant }) {
       </ActionButton>
     );
   }
+
   const open = () => openDialog((close) => <SleepDialog tenant={tenant} close={close} />);
   return (
     <ActionButton {...shared} icon={Moon} requires={requires} onClick={open}>
@@ -65,19 +67,26 @@ function useSleepRefusal(tenant: Tenant) {
 function SleepDialog({ tenant, close }: { tenant: Tenant; close: () => void }) {
   const [until, setUntil] = useState('request');
   const [duration, setDuration] = useState('7200');
-  const seconds = until === 'time' ? Number(duration) : until === 'woken' ? 0 : undefined;
-  const flags = seconds ? ['--for', durationFlag(seconds)] : [seconds === 0 && '--until-woken'];
   const { data: refusal } = useSleepRefusal(tenant);
   const [accepted, setAccepted] = useState<string>();
+
+  // Zero means until it is woken, and no value means until the next request.
+  let seconds: number | undefined;
+  if (until === 'time') seconds = Number(duration);
+  else if (until === 'woken') seconds = 0;
+  const flags = seconds ? ['--for', durationFlag(seconds)] : [seconds === 0 && '--until-woken'];
   const isAccepted = !refusal || accepted === refusal.code;
+
   const mutation = useMutation({
     mutationFn: () => sleepTenant(tenant, seconds, { confirmLoss: accepted }),
     onSuccess: close,
   });
+
   const submit = (event: FormEvent) => {
     event.preventDefault();
     if (!mutation.isPending && isAccepted) mutation.mutate();
   };
+
   return (
     <Modal opened onClose={close} title={`Put ${tenant.metadata.name} to sleep?`} size={500}>
       <form onSubmit={submit}>

@@ -16,18 +16,22 @@ const CRON_HELP = 'Cron format: minute, hour, day, month, weekday';
 
 export function SleepTab({ tenant }: { tenant: Tenant }) {
   const editor = useEditor(kindOf(tenant), tenant);
+
   const source = tenant.spec?.templateRef?.name ? 'The template' : 'The vcluster.yaml';
   const field = (setting: SleepSetting, describe: (value: string) => string) => {
     const bound = editor.text(annotation(SLEEP_SETTINGS[setting].annotation));
     if (!isLocked(tenant, setting)) return { ...bound, description: describe(bound.value) };
+
     const value = String(sleepConfig(tenant).spec?.[setting] ?? '');
     const description = value ? `${source} sets this.` : `${source} controls sleep, so this cannot be set.`;
     return { ...bound, value, disabled: true, description };
   };
+
   const explain = (cron: string) => `${sentence(describeSchedule(cron) ?? CRON_HELP)}.`;
   const cli = isSpace(tenant)
     ? undefined
     : tenantCommand('auto-sleep', tenant, ...autoSleepFlags(editor.original, editor.draft));
+
   return (
     <>
       <Card title="Activity">
@@ -82,6 +86,7 @@ export function LastActivity({ tenant }: { tenant: Tenant }) {
 function activity(tenant: Tenant): Fact[] {
   const { sleepingSince, lastWake, scheduledSleep, scheduledWakeup } = tenant.status?.sleep ?? {};
   const { sleptLastSevenDays = 0, sleptLastThirtyDays = 0 } = sleepConfig(tenant).status ?? {};
+
   const waker = lastWake?.cause === 'Schedule' ? 'its schedule' : lastWake?.user;
   const woken = lastWake && (
     <>
@@ -89,6 +94,7 @@ function activity(tenant: Tenant): Fact[] {
       {waker && ` by ${waker}`}
     </>
   );
+
   return [
     [
       'State',

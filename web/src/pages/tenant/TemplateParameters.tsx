@@ -25,9 +25,10 @@ export function useTemplates(tenant: Tenant) {
 /** The fields for the parameters of the template and version that the draft names. */
 export function TemplateParameters({ tenant, editor }: { tenant: Tenant; editor: Editor<Tenant> }) {
   const { data, error } = useTemplates(tenant);
+  if (!data && !error) return <Loading />;
+
   const { templateRef, parameters } = editor.draft.spec ?? {};
   const template = data?.find(({ metadata }) => metadata.name === templateRef?.name);
-  if (!data && !error) return <Loading />;
   if (!template) {
     return (
       <Notice tone="neutral" title="The parameters cannot be shown">
@@ -37,6 +38,7 @@ export function TemplateParameters({ tenant, editor }: { tenant: Tenant; editor:
       </Notice>
     );
   }
+
   return (
     <ParameterFields
       parameters={parametersOf(template, templateRef?.version)}

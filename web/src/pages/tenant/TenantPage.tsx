@@ -32,6 +32,7 @@ export default function TenantPage() {
     { label: 'Tenant clusters', to: '/tenants' },
     { label: project, to: withSearch('/tenants', { project }) },
   ];
+
   return (
     <ObjectPage state={state} title={name} breadcrumbs={breadcrumbs}>
       {(tenant) => (

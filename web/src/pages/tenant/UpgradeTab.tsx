@@ -61,10 +61,12 @@ export function UpgradeProgress({ tenant }: { tenant: Tenant }) {
 
 export function UpgradeTab({ tenant }: { tenant: Tenant }) {
   const editor = useEditor(TENANTS, tenant);
+
   const props = { tenant, editor };
   const { name } = tenant.metadata;
   const isAsleep = tenantState(tenant) === 'Sleeping';
   const hasChart = runtimeOf(tenant) === 'helm';
+
   const preview = (
     <Stack gap="sm">
       {hasChart && <ChartChange {...props} />}
@@ -72,6 +74,7 @@ export function UpgradeTab({ tenant }: { tenant: Tenant }) {
       {editor.draft.spec?.templateRef?.name && <DefinitionPreview {...props} />}
     </Stack>
   );
+
   return (
     <>
       <UpgradeProgress tenant={tenant} />
@@ -111,18 +114,22 @@ function useKubernetesVersions({ tenant, editor }: FieldsProps) {
   const offer = (runtimeOf(tenant) === 'pod' ? host?.status?.pod : undefined) ?? host?.status;
   const offered = offer?.kubernetesVersions ?? [];
   const running = tenant.status?.kubernetesVersion?.replace(/^v/, '');
+
   const resolve = (pinned: string | undefined, annotated: unknown) => {
     const wanted = pinned ?? String(annotated ?? '');
     if (!wanted) return running ?? offer?.defaultKubernetesVersion;
     return selectVersion(offered, wanted, running) ?? wanted;
   };
+
   const stored = definitionOf(tenant).helmRelease?.values;
   const rendered = useDraftDefinition({ tenant, editor });
   const hasTemplate = Boolean(editor.draft.spec?.templateRef?.name);
   const parts = hasTemplate && rendered.isChanged ? rendered.data : undefined;
-  const pinned = pinnedVersion(
-    hasTemplate ? (parts?.['vcluster.yaml'] ?? stored) : definitionOf(editor.draft).helmRelease?.values,
-  );
+  const draftValues = hasTemplate
+    ? (parts?.['vcluster.yaml'] ?? stored)
+    : definitionOf(editor.draft).helmRelease?.values;
+  const pinned = pinnedVersion(draftValues);
+
   const before = resolve(pinnedVersion(stored), getIn(editor.original, KUBERNETES_VERSION));
   const after = resolve(pinned, definedVersion(parts) ?? getIn(editor.draft, KUBERNETES_VERSION));
   const isKnown = !hasTemplate || !rendered.isChanged || rendered.isCurrent;
@@ -132,11 +139,13 @@ function useKubernetesVersions({ tenant, editor }: FieldsProps) {
 function KubernetesVersion({ tenant, editor }: FieldsProps) {
   const { offered, running, pinned, before, after: value, error } = useKubernetesVersions({ tenant, editor });
   const hasEnded = useEndOfLife();
+
   const data = [...new Set([...offered, value ?? ''])].filter(Boolean).map((version) => {
     const blocker = upgradeBlocker(running, version);
     const note = version === running ? 'current' : (blocker ?? (hasEnded(version) && 'end of life'));
     return { value: version, label: note ? `${version} (${note})` : version, disabled: blocker !== undefined };
   });
+
   const cluster = hostOf(tenant);
   const source = tenant.spec?.templateRef?.name
     ? 'The template sets the version.'
@@ -146,10 +155,12 @@ function KubernetesVersion({ tenant, editor }: FieldsProps) {
   const offer = hasOther
     ? `The versions that connected cluster ${cluster} offers.`
     : `Connected cluster ${cluster} offers no newer version.`;
+
   const choose = (version: string | null) => {
     const isUnchanged = version === before;
     editor.set(KUBERNETES_VERSION, isUnchanged ? getIn(editor.original, KUBERNETES_VERSION) : version);
   };
+
   return (
     <Select
       label="Kubernetes version"
@@ -168,8 +179,10 @@ export function KubernetesChange({ tenant, editor }: FieldsProps) {
   const { running, before, after: to, isKnown } = useKubernetesVersions({ tenant, editor });
   const from = running ?? before;
   if (!isKnown) return null;
-  if (from === to)
+
+  if (from === to) {
     return <Notice tone="neutral">The Kubernetes version {from ? `stays ${from}` : 'is not chosen yet'}.</Notice>;
+  }
   if (!running) return <Notice title={`Kubernetes ${to}`}>It has not run yet, and starts with this version.</Notice>;
   return (
     <Notice tone="warning" title={`Kubernetes ${from} → ${to}`}>
@@ -187,22 +200,27 @@ export function TemplateVersion({ tenant, editor }: FieldsProps) {
   const { data: templates = [] } = useTemplates(tenant);
   const { name = '', version } = editor.draft.spec?.templateRef ?? {};
   const find = (wanted: string) => templates.find(({ metadata }) => metadata.name === wanted);
+
   const choose = (nextName: string, nextVersion: string | undefined) => {
     const template = find(nextName);
     if (!template) return;
+
     const { templateRef, parameters } = editor.original.spec ?? {};
     const isOriginal = nextName === templateRef?.name;
     const fallback = isOriginal ? templateRef?.version : versionsOf(template)[0];
     editor.set('spec.templateRef.name', nextName);
     editor.set('spec.templateRef.version', nextVersion ?? fallback);
+
     const typed = nextName === name ? editor.draft.spec?.parameters : undefined;
     const declared = parametersOf(template, nextVersion ?? fallback);
     editor.set('spec.parameters', carryOver(parameters ?? '', typed ?? '', declared) || undefined);
   };
+
   const template = find(name);
   const choices = template && versionsOf(template).length > 0 ? versionChoices(template) : [];
   const isOffered = !version || choices.some(({ items }) => items.some(({ value }) => value === version));
   const { status, reason } = findCondition(tenant, 'TemplateSynced') ?? {};
+
   return (
     <>
       <Group grow align="start">

@@ -40,9 +40,22 @@ export function Workload({ tenant }: { tenant: Tenant }) {
   const use = useCan(tenantAction('use', tenant));
   const isMember = useCan({ verb: 'get', resource: PROJECTS, name: projectOf(tenant) }).allowed;
   const { isUp, census, error } = useCensus(tenant, use.allowed);
+
   let absence = isUp && !error ? 'Counting' : 'Unknown';
   if (tenantState(tenant) === 'Sleeping') absence = 'Asleep';
   else if (use.reason || census) absence = 'Not available';
+
+  let problems = <Loading />;
+  if (census) {
+    problems = <Problems tenant={tenant} census={census} />;
+  } else if (error) {
+    problems = (
+      <Feed>
+        <FeedItem icon={TriangleAlert} tone="warning" title={error.message} />
+      </Feed>
+    );
+  }
+
   return (
     <>
       <div className={classes.figures} role="group" aria-label="Key figures">
@@ -52,15 +65,7 @@ export function Workload({ tenant }: { tenant: Tenant }) {
       <div className={classes.columns}>
         {isUp && (
           <Card title="Problems" flush>
-            {census ? (
-              <Problems tenant={tenant} census={census} />
-            ) : error ? (
-              <Feed>
-                <FeedItem icon={TriangleAlert} tone="warning" title={error.message} />
-              </Feed>
-            ) : (
-              <Loading />
-            )}
+            {problems}
           </Card>
         )}
         <Quotas tenant={tenant} census={census} isMember={isMember} />
@@ -88,6 +93,7 @@ function Figures({ tenant, census, absence }: Props & { absence: string }) {
       note={tally ? `${tally.ready.toLocaleString('en')} ready` : absence}
     />
   );
+
   const resource = (label: string, names: string[], format: (amount: number) => string) => {
     const sum = (amount: (name: string) => number | undefined) => names.reduce((all, n) => all + (amount(n) ?? 0), 0);
     const requested = sum((name) => census?.used.get(`requests.${name}`));
@@ -105,7 +111,9 @@ function Figures({ tenant, census, absence }: Props & { absence: string }) {
       </Figure>
     );
   };
+
   const number = (amount: number) => amount.toLocaleString('en', { maximumFractionDigits: 2 });
+
   return (
     <>
       {objects('Workloads', 'deployments.apps', census?.workloads)}
@@ -173,8 +181,10 @@ function Quotas({ tenant, census, isMember }: Props & { isMember: boolean }) {
     staleTime: 0,
     refetchInterval: QUOTA_INTERVAL_MS,
   });
+
   const groups = quotasOf(tenant, data, census?.pods && census.used);
   const link = isMember && <AppLink to={paths.project(projectOf(tenant), 'quotas')}>Project quotas</AppLink>;
+
   return (
     <Card title="Quota" actions={link}>
       <div className={classes.quotas}>

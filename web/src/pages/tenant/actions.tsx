@@ -114,6 +114,7 @@ export function DeleteMenuItem({ tenant, onDeleted }: { tenant: Tenant; onDelete
 export function TenantMenuItems({ tenant }: { tenant: Tenant }) {
   const go = useGo();
   const change = { requires: tenantAction('patch', tenant), disabledReason: terminatingReason(tenant) };
+
   return (
     <>
       <ActionMenuItem

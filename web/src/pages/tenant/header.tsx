@@ -69,12 +69,14 @@ function LinkIfAllowed({ to, requires, children }: { to: string; requires: Actio
 
 function TemplateFact({ tenant }: { tenant: Tenant }) {
   const name = tenant.spec?.templateRef?.name;
-  if (!name)
+  if (!name) {
     return (
       <Text c="dimmed" inherit>
         None
       </Text>
     );
+  }
+
   const outdated = outdatedReason(tenant);
   return (
     <Group gap={6}>
@@ -98,8 +100,10 @@ function TemplateFact({ tenant }: { tenant: Tenant }) {
 export function HeaderActions({ tenant }: { tenant: Tenant }) {
   const go = useGo();
   const [search, setSearch] = useSearchParams();
+
   const { name } = tenant.metadata;
   const canMove = !isSpace(tenant) && !isExternal(tenant);
+
   return (
     <>
       {!isExternal(tenant) && <SleepButton tenant={tenant} />}

@@ -36,8 +36,10 @@ export function typedValues(declared: Parameter[], text: string): string {
   const values = readValues(text);
   const typed = declared.reduce((tree, { variable = '', type, defaultValue }) => {
     const value = values?.get(variable) || defaultValue || '';
-    const number = value ? Number(value) : undefined;
-    return setIn(tree, variable.split('.'), type === 'boolean' ? isTrue(value) : type === 'number' ? number : value);
+    const path = variable.split('.');
+    if (type === 'boolean') return setIn(tree, path, isTrue(value));
+    if (type === 'number') return setIn(tree, path, value ? Number(value) : undefined);
+    return setIn(tree, path, value);
   }, {});
   return toYaml(typed);
 }
@@ -56,6 +58,7 @@ export function renderInput(template: Template, manifest: Tenant): RenderInput |
   const { spec } = template;
   const holder = spec?.versions?.length ? spec.versions.find(({ version }) => version === selected) : spec;
   if (!holder) return undefined;
+
   const { cluster, namespace } = clusterRef ?? {};
   return {
     source: holder.template ?? {},

@@ -31,9 +31,11 @@ export function quotasOf(tenant: Tenant, project: Project | undefined, counted: 
     const fraction = (amount ?? 0) / parseQuantity(limit);
     return { project: projectOf(tenant), resource, label: quotaLabel(resource), used, limit, fraction };
   });
+
   const shared = (project ? usageOf(project) : []).filter(({ resource }) => !/^\w+instances\b/.test(resource));
   const { user, team } = tenant.spec?.owner ?? {};
   const isOwners = ({ owner }: QuotaUsage) => Boolean(owner) && owner?.user === user && owner?.team === team;
+
   return [
     { scope: 'This tenant cluster', limits: own },
     { scope: `Everything that ${user ?? team} owns in the project`, limits: shared.filter(isOwners) },

@@ -61,34 +61,43 @@ export function pinnedVersion(values = ''): string | undefined {
 export function changeCommands(from: Tenant, to: Tenant): string | undefined {
   const paths = ['spec.templateRef', 'spec.parameters', KUBERNETES_VERSION, CHART_VERSION, INLINE_CHART_VERSION];
   const rest = (tenant: Tenant) => paths.reduce((left, path) => setIn(left, path, undefined), tenant);
+  if (!isEqual(rest(from), rest(to))) return undefined;
+
   const before = from.spec?.templateRef ?? {};
   const after = to.spec?.templateRef ?? {};
   const isSwitch = before.name !== after.name;
+  if (isSwitch && !after.name) return undefined;
+
   // The CLI drops the old parameters when the template changes.
   const old = readValues(isSwitch ? '' : (from.spec?.parameters ?? ''));
   const values = readValues(String(to.spec?.parameters ?? ''));
+  if (!old || !values) return undefined;
+
   const version = getIn(to, KUBERNETES_VERSION);
   const isUpgrade = version !== getIn(from, KUBERNETES_VERSION);
   const chart = requestedChartVersion(to);
   const isChartUpgrade = chart !== requestedChartVersion(from);
-  if (!isEqual(rest(from), rest(to)) || !old || !values) return undefined;
-  if ((isSwitch && !after.name) || (isUpgrade && !version) || (isChartUpgrade && !chart)) return undefined;
-  const flags = [
-    isSwitch ? ['--template', after.name] : [],
-    after.version && (isSwitch || after.version !== before.version) ? ['--template-version', after.version] : [],
-    [...values].flatMap(([name, value]) => (old.get(name) === value ? [] : ['--set', `${name}=${value}`])),
-    [...old.keys()].flatMap((name) => (values.has(name) ? [] : ['--unset', name])),
-    after.syncOnce ? ['--sync'] : [],
-  ].flat();
-  const upgrades = [
-    isUpgrade ? ['--kubernetes', String(version)] : [],
-    isChartUpgrade ? ['--chart-version', chart] : [],
-  ].flat();
-  const commands = [
-    flags.length > 0 && tenantCommand('update', from, ...flags),
-    upgrades.length > 0 && tenantCommand('upgrade', from, ...upgrades),
-  ];
-  return commands.filter(Boolean).join('\n') || undefined;
+  if ((isUpgrade && !version) || (isChartUpgrade && !chart)) return undefined;
+
+  const flags: (string | undefined)[] = [];
+  if (isSwitch) flags.push('--template', after.name);
+  if (after.version && (isSwitch || after.version !== before.version)) flags.push('--template-version', after.version);
+  for (const [name, value] of values) {
+    if (old.get(name) !== value) flags.push('--set', `${name}=${value}`);
+  }
+  for (const name of old.keys()) {
+    if (!values.has(name)) flags.push('--unset', name);
+  }
+  if (after.syncOnce) flags.push('--sync');
+
+  const upgrades: (string | undefined)[] = [];
+  if (isUpgrade) upgrades.push('--kubernetes', String(version));
+  if (isChartUpgrade) upgrades.push('--chart-version', chart);
+
+  const commands: string[] = [];
+  if (flags.length > 0) commands.push(tenantCommand('update', from, ...flags));
+  if (upgrades.length > 0) commands.push(tenantCommand('upgrade', from, ...upgrades));
+  return commands.join('\n') || undefined;
 }
 
 /**

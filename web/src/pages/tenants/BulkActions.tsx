@@ -80,12 +80,14 @@ export function BulkActions(props: Props) {
 function BulkButton({ action, tenants, onDone }: Props & { action: BulkAction }) {
   const targets = tenants.filter(action.appliesTo);
   const denial = useDenialOfAll(targets.map((tenant) => tenantAction(action.verb, tenant)));
+
   const ask = () => {
     const count = plural(targets.length, 'tenant cluster');
     const named = targets.slice(0, MAX_NAMED);
     const skipped = tenants.length - targets.length;
     const danger = action.verb === 'delete';
     const run = bulkRun(targets, action.run);
+
     confirm({
       title: action.cli === 'sleep' ? `Put ${count} to sleep?` : `${action.label} ${count}?`,
       body: (
@@ -118,6 +120,7 @@ function BulkButton({ action, tenants, onDone }: Props & { action: BulkAction })
       },
     });
   };
+
   return (
     <ActionButton
       variant="default"

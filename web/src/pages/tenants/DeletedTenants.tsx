@@ -46,6 +46,7 @@ const COLUMNS: Column<DeletedTenant>[] = [
 /** A drawer with the deleted tenant clusters that the user can restore. */
 export function DeletedTenants({ onClose }: { onClose: () => void }) {
   const [restoring, setRestoring] = useState<DeletedTenant>();
+
   const restore = (deleted: DeletedTenant) => (
     <ActionButton
       variant="default"
@@ -57,6 +58,7 @@ export function DeletedTenants({ onClose }: { onClose: () => void }) {
       Restore
     </ActionButton>
   );
+
   return (
     <Drawer opened onClose={onClose} closeOnEscape={!restoring} title="Recently deleted" size="min(780px, 92vw)">
       <DataTable
@@ -87,14 +89,17 @@ function RestoreDialog({ deleted, onClose }: { deleted: DeletedTenant; onClose: 
       onClose();
     },
   });
+
   const error = mutation.error && ApiError.from(mutation.error);
   const isAboutName =
     error?.message.includes('already exists') || error?.causes.some(({ field }) => field.endsWith('.name'));
+  const renaming = name === original ? [] : ['--as', name];
+
   const submit = (event: FormEvent) => {
     event.preventDefault();
     if (!mutation.isPending) mutation.mutate();
   };
-  const renaming = name === original ? [] : ['--as', name];
+
   return (
     <Modal opened onClose={onClose} title={`Restore ${original}?`} size={500}>
       <form onSubmit={submit}>

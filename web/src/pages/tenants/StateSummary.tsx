@@ -23,6 +23,7 @@ export function StateSummary({ tenants, loading }: { tenants: Tenant[]; loading:
     }
     return result;
   }, [tenants]);
+
   return (
     <div className={classes.summary} role="group" aria-label="Tenant clusters by state">
       {TILES.map(({ label, column, tone, icon: Icon }) => {

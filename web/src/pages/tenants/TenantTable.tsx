@@ -27,8 +27,10 @@ function useReaches(pixels: number): number {
 export function TenantTable({ filter }: { filter?: TenantFilter }) {
   const { project, template, cluster } = filter ?? {};
   const list = useList(TENANTS);
-  const clusters = useList(CLUSTERS, { enabled: useCan({ verb: 'list', resource: CLUSTERS }).allowed }).items;
+  const mayListClusters = useCan({ verb: 'list', resource: CLUSTERS }).allowed;
+  const clusters = useList(CLUSTERS, { enabled: mayListClusters }).items;
   const reached = useReaches(BREAKPOINTS[0]) + useReaches(BREAKPOINTS[1]) + useReaches(BREAKPOINTS[2]);
+
   const items = useMemo(
     () => list.items.filter((tenant) => matchesFilter(tenant, { project, template, cluster })),
     [list.items, project, template, cluster],
@@ -39,15 +41,14 @@ export function TenantTable({ filter }: { filter?: TenantFilter }) {
     // The template's column stays, because it shows the version.
     return all.map((column) => (template && column.id === 'template' ? { ...column, facet: false } : column));
   }, [clusters, reached, project, template, cluster]);
-  const cli = command(
-    'hanse',
-    'create',
-    'NAME',
-    ...(project ? ['--project', project] : []),
-    ...(template ? ['--template', template] : []),
-    ...(cluster ? ['--cluster', cluster] : []),
-  );
+
+  const flags: string[] = [];
+  if (project) flags.push('--project', project);
+  if (template) flags.push('--template', template);
+  if (cluster) flags.push('--cluster', cluster);
+  const cli = command('hanse', 'create', 'NAME', ...flags);
   const create = <CreateTenantButton variant="default" project={project} template={template} />;
+
   return (
     <DataTable
       label="Tenant clusters"

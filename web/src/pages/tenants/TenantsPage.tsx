@@ -17,6 +17,7 @@ const DeletedTenants = lazy(async () => ({ default: (await import('./DeletedTena
 export default function TenantsPage() {
   const { items, loading } = useList(TENANTS);
   const [params, update] = useSearchParams();
+
   const projects = decodeFilter(params.project);
   const actions = (
     <>
@@ -30,6 +31,7 @@ export default function TenantsPage() {
       <CreateTenantButton project={projects.length === 1 ? projects[0] : undefined} />
     </>
   );
+
   return (
     <Page title="Tenant clusters" actions={actions}>
       <CutOffNotice tenants={items} />

@@ -32,8 +32,14 @@ function timeColumn(id: string, header: string, time: (tenant: Tenant) => string
  */
 export function tenantColumns(clusters: Cluster[], reached: number): Column<Tenant>[] {
   const isWide = reached > 0;
+
+  let templateWidth = 172;
+  if (reached > 2) templateWidth = 236;
+  else if (isWide) templateWidth = 196;
+
   const byName = new Map(clusters.map((cluster) => [cluster.metadata.name, cluster]));
   const clusterOf = (tenant: Tenant) => byName.get(hostOf(tenant) ?? '');
+
   return [
     { id: 'name', header: 'Name', width: reached > 1 ? 160 : undefined, value: (tenant) => tenant.metadata.name },
     {
@@ -56,7 +62,7 @@ export function tenantColumns(clusters: Cluster[], reached: number): Column<Tena
     {
       id: 'template',
       header: 'Template',
-      width: reached > 2 ? 236 : isWide ? 196 : 172,
+      width: templateWidth,
       facet: true,
       value: ({ spec }) => spec?.templateRef?.name,
       cell: (tenant) =>

@@ -40,8 +40,10 @@ function menu(entry: KubernetesVersion) {
 export default function VersionsPage() {
   const [params, update] = useSearchParams();
   const list = useList(VERSIONS);
+
   const shown = params.create ? NEW_VERSION : list.items.find(({ metadata }) => metadata.name === params.edit);
   const close = () => update({ create: undefined, edit: undefined });
+
   const add = (
     <ActionButton
       icon={Plus}
@@ -51,6 +53,7 @@ export default function VersionsPage() {
       Add version
     </ActionButton>
   );
+
   return (
     <Page title="Kubernetes versions" description="The releases that agents and nodes download." actions={add}>
       <DataTable

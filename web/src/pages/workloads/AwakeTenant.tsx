@@ -24,37 +24,50 @@ interface Props {
 export function AwakeTenant({ tenant, subject, requires, beforeReady, children }: Props) {
   const permission = useCan(requires);
   const state = tenantState(tenant);
+
   // A failed health check makes a running tenant cluster "Pending" for a moment. That must not end an open shell.
   const [wasUp, setWasUp] = useState(false);
   const isUp = state === 'Ready' || (state === 'Pending' && wasUp);
   if (isUp !== wasUp) setWasUp(isUp);
+
   if (permission.loading) return <Loading />;
   if (permission.allowed && (isUp || (beforeReady && state !== 'Sleeping'))) return children;
-  const wake = (
-    <ActionButton
-      variant="default"
-      icon={Sun}
-      requires={tenantAction('patch', tenant)}
-      onClick={() => wakeTenant(tenant)}
-    >
-      Wake up to see {subject}
-    </ActionButton>
-  );
-  return (
-    <Card>
-      {!permission.allowed ? (
+
+  if (!permission.allowed) {
+    return (
+      <Card>
         <EmptyState icon={Lock} title={`You do not have access to the ${subject}`}>
           Ask the owner of this tenant cluster to share it with you.
         </EmptyState>
-      ) : state === 'Sleeping' ? (
+      </Card>
+    );
+  }
+
+  if (state === 'Sleeping') {
+    const wake = (
+      <ActionButton
+        variant="default"
+        icon={Sun}
+        requires={tenantAction('patch', tenant)}
+        onClick={() => wakeTenant(tenant)}
+      >
+        Wake up to see {subject}
+      </ActionButton>
+    );
+    return (
+      <Card>
         <EmptyState icon={Moon} title="This tenant cluster is asleep" action={wake}>
           Its control plane is stopped. Opening this page does not wake it.
         </EmptyState>
-      ) : (
-        <EmptyState icon={CircleDashed} title="This tenant cluster is not running">
-          {sentence(waitingFor(tenant) ?? state).replace(/\.?$/, '.')} Its {subject} are shown while it runs.
-        </EmptyState>
-      )}
+      </Card>
+    );
+  }
+
+  return (
+    <Card>
+      <EmptyState icon={CircleDashed} title="This tenant cluster is not running">
+        {sentence(waitingFor(tenant) ?? state).replace(/\.?$/, '.')} Its {subject} are shown while it runs.
+      </EmptyState>
     </Card>
   );
 }

@@ -20,20 +20,18 @@ const COMPONENTS = [
 export function ControlPlaneLogsTab({ tenant }: { tenant: Tenant }) {
   const [params, update] = useSearchParams();
   const { tail, follow } = useLogOptions();
+
   const chosen = COMPONENTS.find(({ value }) => value === params.component)?.value ?? 'kube-apiserver';
   // All components of a vCluster write to one log.
   const component = runtimeOf(tenant) === 'helm' ? undefined : chosen;
+
   const { name } = tenant.metadata;
-  const flags = [
-    '--project',
-    projectOf(tenant),
-    component && '--component',
-    component,
-    '--tail',
-    tail,
-    follow && '--follow',
-  ];
+  const flags = ['--project', projectOf(tenant)];
+  if (component) flags.push('--component', component);
+  flags.push('--tail', tail);
+  if (follow) flags.push('--follow');
   const requires = { ...tenantAction('get', tenant), subresource: 'log' };
+
   return (
     <AwakeTenant tenant={tenant} subject="logs" requires={requires} beforeReady>
       <Stack gap="xs">

@@ -34,6 +34,7 @@ export function CreateDrawer({ tenant, api, kinds, kind, namespace = 'default' }
   const [source, setSource] = useState(initial);
   // After a failure, the next attempt skips the objects that exist by then.
   const [created, setCreated] = useState<Creation[]>([]);
+
   const mutation = useMutation({
     mutationFn: async () => {
       const all = planCreation(source, [...COMMON_KINDS, ...kinds.others], namespace);
@@ -45,10 +46,12 @@ export function CreateDrawer({ tenant, api, kinds, kind, namespace = 'default' }
         });
         setCreated((earlier) => [...earlier, next]);
       }
+
       notifySuccess(`Created ${all.length === 1 ? all[0]?.title : plural(all.length, 'object')}.`);
       close();
     },
   });
+
   const cli = `${tenantCommand('connect', tenant)} && ${command('kubectl', 'create', '-f', 'FILE')}`;
   return (
     <Drawer

@@ -15,6 +15,7 @@ export function EditDrawer(props: Omit<Subject, 'object'>) {
   const { kind, resource, namespace, name } = props;
   const [, update] = useSearchParams();
   const { data, error } = useObject(resource, name, { namespace });
+
   // The edit must outlive an interruption of the watch.
   const [object, setObject] = useState(data);
   if (data && data !== object) setObject(data);
@@ -23,13 +24,17 @@ export function EditDrawer(props: Omit<Subject, 'object'>) {
     () => isEditable(object) && text(object, 'metadata', 'namespace') === (namespace ?? ''),
     [object, namespace],
   );
+
   const title = `Edit ${kind.kind} ${name}`;
   const close = () => update({ view: undefined });
   if (object && canEdit) return <Form subject={{ ...props, object }} title={title} onClose={close} />;
-  const tooLarge = <EmptyState title="This object is too large to edit here">Use kubectl.</EmptyState>;
+
+  let body = <Loading />;
+  if (object) body = <EmptyState title="This object is too large to edit here">Use kubectl.</EmptyState>;
+  else if (error) body = <ErrorState error={error} />;
   return (
     <Drawer opened onClose={close} title={title} size="min(960px, 92vw)">
-      {object ? tooLarge : error ? <ErrorState error={error} /> : <Loading />}
+      {body}
     </Drawer>
   );
 }

@@ -59,6 +59,7 @@ export function ObjectActions({ subject }: { subject: Subject }) {
   const { kind, resource, namespace, name } = subject;
   const { open, close } = useDrawer();
   const button = (verb: string) => ({ variant: 'default', size: 'xs', requires: { verb, resource, namespace, name } });
+
   return (
     <Group gap={6}>
       {kind.verbs.includes('patch') && kind !== EVENTS && (
@@ -105,10 +106,12 @@ function ScaleDialog({ subject, close }: { subject: Subject; close: () => void }
       close();
     },
   });
+
   const submit = (event: FormEvent) => {
     event.preventDefault();
     mutation.mutate();
   };
+
   return (
     <Modal opened onClose={close} title={`Scale ${subject.name}`} size={500}>
       <form onSubmit={submit}>

@@ -1,5 +1,5 @@
 import { Checkbox, Drawer, Stack, Switch, Tabs, Text } from '@mantine/core';
-import { useMemo, useState } from 'react';
+import { useMemo, useState, type ReactNode } from 'react';
 import { ApiError } from '@/api/client';
 import { useObject } from '@/api/live';
 import { apiPath, type Tenant } from '@/api/resources';
@@ -32,16 +32,20 @@ interface Props {
 export function ObjectDrawer({ tenant, api, kinds, reference }: Props) {
   const { close } = useDrawer();
   const [params] = useSearchParams();
+
   const parsed = parseReference(reference);
   const kind = parsed && kinds.find(parsed.kindId);
   const isValid = parsed && kind && kind.namespaced === (parsed.namespace !== '');
   const named = isValid && {
-    ...{ tenant, api, kind },
+    tenant,
+    api,
+    kind,
     resource: resourceOf(kind, api),
     namespace: parsed.namespace || undefined,
     name: parsed.name,
   };
   if (named && params.view === 'edit') return <EditDrawer {...named} />;
+
   const title = (
     <>
       <Text span display="block" size="xs" c="dimmed" fw={400}>
@@ -51,6 +55,12 @@ export function ObjectDrawer({ tenant, api, kinds, reference }: Props) {
       {parsed?.name}
     </>
   );
+
+  let body: ReactNode;
+  if (named) body = <LiveObject {...named} />;
+  else if (kinds.loading) body = <Loading />;
+  else body = <ErrorState error={new ApiError(404, 'This is not a valid name of an object in this tenant cluster.')} />;
+
   return (
     <Drawer
       opened
@@ -60,13 +70,7 @@ export function ObjectDrawer({ tenant, api, kinds, reference }: Props) {
       closeOnClickOutside={params.view !== 'terminal'}
       classNames={{ content: classes.drawer, body: classes.drawerBody }}
     >
-      {named ? (
-        <LiveObject {...named} />
-      ) : kinds.loading ? (
-        <Loading />
-      ) : (
-        <ErrorState error={new ApiError(404, 'This is not a valid name of an object in this tenant cluster.')} />
-      )}
+      {body}
     </Drawer>
   );
 }
@@ -75,6 +79,7 @@ function LiveObject(props: Omit<Subject, 'object'>) {
   const { kind, resource, namespace, name } = props;
   const [params, update] = useSearchParams();
   const { data, error, stale } = useObject(resource, name, { namespace });
+
   // The last state of a deleted pod stays, so that the output of its log and its shell does too.
   const [last, setLast] = useState(data);
   if (data && data !== last) setLast(data);
@@ -82,13 +87,12 @@ function LiveObject(props: Omit<Subject, 'object'>) {
   if (!object) return error ? <ErrorState error={error} /> : <Loading />;
 
   const subject = { ...props, object };
-  const views = [
-    'Overview',
-    ...(kind === PODS ? ['Logs', 'Terminal'] : []),
-    'YAML',
-    ...(kind === EVENTS ? [] : ['Events']),
-  ];
+  const views = ['Overview'];
+  if (kind === PODS) views.push('Logs', 'Terminal');
+  views.push('YAML');
+  if (kind !== EVENTS) views.push('Events');
   const view = views.map((label) => label.toLowerCase()).find((id) => id === params.view) ?? 'overview';
+
   return (
     <Tabs
       value={view}
@@ -131,9 +135,11 @@ function PodLogs({ subject }: { subject: Subject }) {
   const [params, update] = useSearchParams();
   const { tail, follow } = useLogOptions();
   const container = useContainer(object);
+
   const restarted = (container?.restarts ?? 0) > 0;
   const previous = restarted && params.previous === 'true';
   const words = ['logs', '-c', container?.name, '--tail', tail, follow && '--follow', previous && '--previous'];
+
   return (
     <Stack gap="xs" h="100%">
       <LogViewer

@@ -32,6 +32,7 @@ export function ObjectSummary({ subject }: { subject: Subject }) {
     ['Labels', tags(pairs(object, 'metadata', 'labels'))],
     ['Annotations', tags(annotations(object))],
   ];
+
   return (
     <Stack>
       {Boolean(at(object, 'metadata', 'deletionTimestamp')) && (
@@ -121,28 +122,28 @@ export function ObjectEvents({ subject: { api, kind, namespace, name } }: { subj
   // Events about a node do not have its UID.
   const fieldSelector = `${fieldEquals('involvedObject.kind', kind.kind)},${fieldEquals('involvedObject.name', name)}`;
   const { items, loading, error } = useList(resourceOf(EVENTS, api), { namespace, query: { fieldSelector } });
+
   if (loading) return <Loading />;
   if (error) return <ErrorState error={error} />;
   if (items.length === 0) return <EmptyState title="No recent events">Events are kept for one hour.</EmptyState>;
+
   const timed = items.map((event) => ({ event, time: lastSeen(event) }));
+  const latest = timed.toSorted((a, b) => b.time.localeCompare(a.time)).slice(0, MAX_EVENTS);
   return (
     <Card flush>
       <Feed>
-        {timed
-          .sort((a, b) => b.time.localeCompare(a.time))
-          .slice(0, MAX_EVENTS)
-          .map(({ event, time }, index) => (
-            <FeedItem
-              key={index}
-              icon={text(event, 'type') === 'Warning' ? TriangleAlert : Info}
-              tone={text(event, 'type') === 'Warning' ? 'warning' : 'neutral'}
-              title={text(event, 'reason')}
-              note={count(event, 'count') > 1 && `${count(event, 'count')} times`}
-              time={time}
-            >
-              {plainMessage(text(event, 'message'))}
-            </FeedItem>
-          ))}
+        {latest.map(({ event, time }, index) => (
+          <FeedItem
+            key={index}
+            icon={text(event, 'type') === 'Warning' ? TriangleAlert : Info}
+            tone={text(event, 'type') === 'Warning' ? 'warning' : 'neutral'}
+            title={text(event, 'reason')}
+            note={count(event, 'count') > 1 && `${count(event, 'count')} times`}
+            time={time}
+          >
+            {plainMessage(text(event, 'message'))}
+          </FeedItem>
+        ))}
       </Feed>
     </Card>
   );

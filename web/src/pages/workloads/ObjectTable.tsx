@@ -44,26 +44,28 @@ export function StatusBadge({ status }: { status: string }) {
 
 function toColumn(kind: Kind, { name, time }: Heading): Column<Row> {
   const value = (row: Row) => row.cells.get(name);
-  const isStatus = name === 'Status' || (kind === EVENTS && name === 'Type');
   // The prefix keeps the tenant's column names apart from the page's own search parameters.
   const column = { id: `by-${name.toLowerCase()}`, header: name, value, wideOnly: WIDE_ONLY.includes(name) };
-  const width = FLEXIBLE.includes(name)
-    ? undefined
-    : (WIDTHS.get(name) ?? (kind.label === kind.kind ? undefined : 116));
+  const defaultWidth = kind.label === kind.kind ? undefined : 116;
+  const width = FLEXIBLE.includes(name) ? undefined : (WIDTHS.get(name) ?? defaultWidth);
+
   if (time) return { ...column, width, unsearchable: true, cell: (row) => <Age time={value(row)} /> };
-  if (isStatus)
+  const isStatus = name === 'Status' || (kind === EVENTS && name === 'Type');
+  if (isStatus) {
     return { ...column, width, facet: true, essential: true, cell: (row) => <StatusBadge status={value(row) ?? ''} /> };
+  }
   return { ...column, width };
 }
 
 function columnsOf(kind: Kind, shown: Heading[], withNamespace: boolean): Column<Row>[] {
   const [first, ...rest] = shown.map((heading) => toColumn(kind, heading));
-  const name: Column<Row> = { id: 'name', header: 'Name', value: (row) => row.name };
   const namespace: Column<Row>[] = withNamespace
     ? [{ id: 'in', header: 'Namespace', width: 130, value: (row) => row.namespace }]
     : [];
   // The name of an event means nothing.
   if (kind === EVENTS && first) return [first, ...namespace, ...rest];
+
+  const name: Column<Row> = { id: 'name', header: 'Name', value: (row) => row.name };
   const age: Column<Row> = {
     id: 'age',
     header: 'Age',
@@ -89,6 +91,7 @@ export function ObjectTable({ api, kind, namespace, toolbar, query }: Props) {
   const drawer = useDrawer();
   const list = useTableRows(resourceOf(kind, api), { namespace, query });
   const items = useMemo(() => rows(list.items), [list.items]);
+
   const definitions = list.items[0]?.columns;
   const withNamespace = kind.namespaced && !namespace;
   const bare = query !== undefined;
@@ -96,10 +99,12 @@ export function ObjectTable({ api, kind, namespace, toolbar, query }: Props) {
     const shown = shownHeadings(kind.id, headings(definitions)).filter(({ name }) => !bare || name !== 'IP');
     return columnsOf(kind, shown, withNamespace);
   }, [kind, definitions, withNamespace, bare]);
+
   const open = (row: Row, view?: string) =>
     drawer.open({ kindId: kind.id, namespace: row.namespace, name: row.name }, view);
   const noun = kind.label === kind.kind ? `${kind.kind} objects` : kind.label.toLowerCase();
   const next = namespace ? 'Choose another namespace, or create one' : 'Create one';
+
   return (
     <>
       {list.stale && (

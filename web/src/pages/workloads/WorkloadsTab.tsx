@@ -38,11 +38,13 @@ function Browser({ tenant }: { tenant: Tenant }) {
   const [params, update] = useSearchParams();
   const api = tenantApi(projectOf(tenant), tenant.metadata.name);
   const kinds = useKinds(api);
+
   const kindId = params.kind ?? PODS.id;
   const kind = kinds.find(kindId);
   const namespace = isSegment(params.namespace ?? '') ? params.namespace : undefined;
   const base = paths.tenant(projectOf(tenant), tenant.metadata.name, 'workloads');
   const unknown = new ApiError(404, `This tenant cluster has no kind "${kindId}".`);
+
   return (
     <>
       <KindLinks kinds={kinds} active={kindId} link={(id) => withSearch(base, { kind: id, namespace })} />
@@ -106,9 +108,11 @@ function NamespaceSelect({ api, value }: { api: string; value?: string }) {
   const [, update] = useSearchParams();
   const [search, setSearch] = useState('');
   const { items, error } = useTableRows(resourceOf(NAMESPACES, api));
+
   // A user who may not list namespaces can still type the name of one.
   const typed = error && /^[a-z0-9-]+$/.test(search) ? search : '';
   const names = new Set([...items.map(({ metadata }) => metadata.name), value ?? '', typed].filter(isSegment));
+
   return (
     <Select
       aria-label="Namespace"

@@ -80,6 +80,7 @@ function combine(all: Totals[], merge = (a: number, b: number) => a + b): Totals
 /** Returns a pod's requests or limits as the scheduler counts them (KEP-753 and KEP-2837). */
 function podAmounts(pod: unknown, field: 'requests' | 'limits'): Totals {
   const of = (container: unknown) => amounts(container, 'resources', field);
+
   let sidecars = combine([]);
   let peak = combine([]);
   for (const container of list(pod, 'spec', 'initContainers')) {
@@ -87,6 +88,7 @@ function podAmounts(pod: unknown, field: 'requests' | 'limits'): Totals {
     if (text(container, 'restartPolicy') === 'Always') sidecars = during;
     peak = combine([peak, during], Math.max);
   }
+
   const running = combine([sidecars, ...list(pod, 'spec', 'containers').map(of)]);
   const own = new Map([...combine([running, peak], Math.max), ...of(at(pod, 'spec'))]);
   return combine([own, amounts(pod, 'spec', 'overhead')]);
@@ -157,14 +159,17 @@ function workloadProblem(kindId: string, object: unknown, rejections: Map<string
 function podProblem(pod: unknown, now: number): Problem | undefined {
   const found = (title: string, message = '', tone: Problem['tone'] = 'danger') =>
     problem('pods', pod, title, message, tone);
+
   if (at(pod, 'metadata', 'deletionTimestamp')) return undefined;
   if (text(pod, 'status', 'phase') === 'Failed') {
     // A controller replaces its failed pods, and reports when it gives up.
     const isOwned = list(pod, 'metadata', 'ownerReferences').length > 0;
     return isOwned ? undefined : found('has failed', text(pod, 'status', 'message'));
   }
+
   const scheduled = condition(pod, 'PodScheduled');
   if (scheduled?.reason === 'Unschedulable') return found('waits for a node', scheduled.message, 'warning');
+
   for (const status of ['initContainerStatuses', 'containerStatuses'].flatMap((field) => list(pod, 'status', field))) {
     const name = text(status, 'name');
     const reason = text(status, 'state', 'waiting', 'reason');
@@ -180,6 +185,7 @@ function podProblem(pod: unknown, now: number): Problem | undefined {
     if (STARTING.includes(reason)) continue;
     return found('cannot start', `${reason}: ${text(status, 'state', 'waiting', 'message') || `container ${name}`}`);
   }
+
   const ready = condition(pod, 'Ready');
   const since = Date.parse(ready?.lastTransitionTime || timestamp(pod, 'metadata', 'creationTimestamp'));
   const isSlow = ready?.status !== 'True' && now - since > SLOW_START_MS;
@@ -205,28 +211,33 @@ export function takeCensus(lists: Lists, now: number): Census {
   const { pods, nodes, events = [] } = lists;
   const inOrder = events.toSorted((a, b) => text(a, 'lastTimestamp').localeCompare(text(b, 'lastTimestamp')));
   const rejections = new Map(inOrder.map((event) => [eventKey(event), text(event, 'message')]));
-  const workloads = WORKLOAD_KINDS.flatMap((id) => (lists[id] ?? []).map((object) => [id, object] as const));
-  const active = workloads.filter(([id, object]) => id !== 'jobs.batch' || isActiveJob(object));
+
+  const workloads = WORKLOAD_KINDS.flatMap((id) => (lists[id] ?? []).map((object) => ({ id, object })));
+  const active = workloads.filter(({ id, object }) => id !== 'jobs.batch' || isActiveJob(object));
   const unfinished = pods?.filter((pod) => !['Succeeded', 'Failed'].includes(text(pod, 'status', 'phase')));
   const isReady = (object: unknown) => holds(object, 'Ready');
-  const used = (['requests', 'limits'] as const).flatMap((field) => {
+
+  const used = new Map<string, number>();
+  for (const field of ['requests', 'limits'] as const) {
     const totals = combine((unfinished ?? []).map((pod) => podAmounts(pod, field)));
-    return RESOURCES.map((name) => [`${field}.${name}`, totals.get(name) ?? 0] as const);
-  });
+    for (const name of RESOURCES) used.set(`${field}.${name}`, totals.get(name) ?? 0);
+  }
+
   const problems = [
-    ...workloads.flatMap(([id, object]) => workloadProblem(id, object, rejections) ?? []),
+    ...workloads.flatMap(({ id, object }) => workloadProblem(id, object, rejections) ?? []),
     ...podProblems(pods ?? [], now),
     ...(nodes ?? [])
       .filter((node) => !isReady(node))
       .map((node) => problem('nodes', node, 'is not ready', condition(node, 'Ready')?.message ?? '', 'warning')),
   ];
+
   return {
     workloads: WORKLOAD_KINDS.some((id) => lists[id])
-      ? { ready: active.filter(([id, object]) => isAvailable(id, object)).length, total: active.length }
+      ? { ready: active.filter(({ id, object }) => isAvailable(id, object)).length, total: active.length }
       : undefined,
     pods: unfinished && tally(unfinished, isReady),
     nodes: nodes && tally(nodes, isReady),
-    used: new Map(used),
+    used,
     allocatable: combine((nodes ?? []).filter(isReady).map((node) => amounts(node, 'status', 'allocatable'))),
     problems: problems.toSorted((a, b) => Number(a.tone === 'warning') - Number(b.tone === 'warning')),
   };

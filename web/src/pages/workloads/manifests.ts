@@ -16,6 +16,7 @@ function example(kindId: string, name: string): object | undefined {
   const task = { name: 'task', image: 'busybox', command: ['echo', 'hello'], resources: RESOURCES };
   const job = { template: { spec: { restartPolicy: 'Never', containers: [task] } } };
   const selected = { selector: { matchLabels: labels }, template: { metadata: { labels }, spec: server } };
+
   return new Map<string, object>([
     ['pods', { spec: server }],
     ['deployments.apps', { spec: { replicas: 1, ...selected } }],
@@ -62,17 +63,20 @@ export function planCreation(source: string, kinds: Kind[], fallback: string): C
   });
   if (manifests.length === 0) throw new Error('Enter at least one manifest.');
   if (manifests.length > MAX_MANIFESTS) throw new Error(`Create at most ${MAX_MANIFESTS} objects at once.`);
+
   return manifests.map((manifest, index) => {
     const apiVersion = text(manifest, 'apiVersion');
     const name = text(manifest, 'kind');
     const [, group = '', version] = /^(?:([a-z0-9.-]+)\/)?([a-z0-9-]+)$/.exec(apiVersion) ?? [];
     if (!version || !name) throw new Error(`Manifest ${index + 1} needs an apiVersion and a kind.`);
+
     const kind = kinds.find((each) => each.group === group && each.kind === name);
     if (!kind) {
       throw new Error(
         `This tenant cluster has no kind ${name} in ${apiVersion}. Create a custom kind before its objects.`,
       );
     }
+
     return {
       kind: { ...kind, version },
       namespace: kind.namespaced ? text(manifest, 'metadata', 'namespace') || fallback : undefined,

@@ -189,12 +189,15 @@ function shallow(value: unknown, depth: number, hidden: Hidden, budget: { values
     budget.isCut = true;
     return note;
   };
+
   if (typeof value === 'string' && value.length > MAX_STRING) return cut('(too large)');
   if (typeof value !== 'object' || value === null) return value;
   if (depth >= MAX_DEPTH) return cut('(nested too deeply)');
+
   const size = Array.isArray(value) ? value.length : Object.keys(value).length;
   if (size > budget.values) return cut('(too large)');
   budget.values -= size;
+
   if (Array.isArray(value)) return value.map((item) => shallow(item, depth + 1, hidden, budget));
   const members = Object.entries(value).filter(([name]) => !hidden(name, depth));
   return new Map(members.map(([name, item]) => [text(name), shallow(item, depth + 1, hidden, budget)]));

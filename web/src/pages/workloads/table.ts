@@ -51,15 +51,18 @@ function toRow(object: TableRow): Row {
   const values = list(object.cells);
   const columns = headings(object.columns);
   const now = object.received ?? 0;
+
   const cells = new Map<string, string>();
   columns.forEach((column, index) => {
     const value = text(values[index]);
     cells.set(column.name, column.time ? ageToTime(value, now) : value.replace(/^<(none|unset)>$/, ''));
   });
+
   // These two also contain an age.
   const restarts = cells.get('Restarts');
   if (restarts) cells.set('Restarts', restarts.replace(/ \(\w+ ago\)$/, ''));
   if (cells.get('Status') === 'Running') cells.delete('Duration');
+
   const name = text(object, 'metadata', 'name');
   const namespace = text(object, 'metadata', 'namespace');
   return {

@@ -54,15 +54,18 @@ async function read(api: string, kinds: Kind[], cancel: AbortSignal): Promise<Co
       return [kind.id, undefined] as const;
     }
   };
+
   // The quota `count/pods` includes finished pods, of which only the number is read.
   const [allPods, ...lists] = await Promise.all([
     kinds.includes(PODS) ? readList(api, PODS, { limit: 1 }, signal).catch(() => undefined) : undefined,
     ...kinds.map(readKind),
   ]);
   if (lists.length > 0 && lists.every(([, items]) => !items)) throw new Error('The tenant cluster does not respond.');
+
   const census = takeCensus(Object.fromEntries(lists), Date.now());
   if (allPods) census.used.set('count/pods', allPods.total);
   if (census.pods) census.used.set('pods', census.pods.total);
+
   const denied = KINDS.filter((kind) => !kinds.includes(kind)).map(({ label }) => label.toLowerCase());
   if (denied.length > 0) gaps.push(`You may not list the ${denied.join(', ')} of the whole tenant cluster.`);
   return { ...census, gaps: gaps.toSorted() };
@@ -81,6 +84,7 @@ function censusQuery(tenant: Tenant, kinds: Kind[]) {
 export function useCensus(tenant: Tenant, mayUse: boolean) {
   const api = apiOf(tenant);
   const isUp = mayUse && tenantState(tenant) === 'Ready';
+
   // Asking first keeps denied requests out of the audit log.
   const permissions = useCanEach(isUp ? KINDS.map((kind) => ({ verb: 'list', resource: resourceOf(kind, api) })) : []);
   const kinds = KINDS.filter((_, index) => permissions[index]?.allowed);
@@ -91,6 +95,7 @@ export function useCensus(tenant: Tenant, mayUse: boolean) {
     gcTime: INTERVAL_MS,
     refetchInterval: INTERVAL_MS,
   });
+
   return { isUp, census: isUp && !error ? data : undefined, error: isUp ? error : null };
 }
 
@@ -98,15 +103,18 @@ export function useCensus(tenant: Tenant, mayUse: boolean) {
 export function useOwnProblems(tenants: readonly Tenant[]) {
   const { user, team } = useSelf();
   const teams = [team, ...(user?.teams ?? [])].map((each) => each?.name);
-  const isOwn = ({ spec }: Tenant) =>
-    spec?.owner?.user
-      ? spec.owner.user === user?.name
-      : Boolean(spec?.owner?.team) && teams.includes(spec?.owner?.team);
+  const isOwn = ({ spec }: Tenant) => {
+    const owner = spec?.owner;
+    if (owner?.user) return owner.user === user?.name;
+    return Boolean(owner?.team) && teams.includes(owner?.team);
+  };
+
   const lastUse = ({ status, metadata }: Tenant) => status?.sleep?.lastActivity ?? metadata.creationTimestamp ?? '';
   const own = tenants
     .filter((tenant) => isOwn(tenant) && tenantState(tenant) === 'Ready')
     .toSorted((a, b) => lastUse(b).localeCompare(lastUse(a)))
     .slice(0, MAX_OWN);
+
   // Every built-in role may list these.
   const kinds = KINDS.filter(({ namespaced }) => namespaced);
   const queries = own.map((tenant) => ({ ...censusQuery(tenant, kinds), refetchInterval: OWN_INTERVAL_MS }));

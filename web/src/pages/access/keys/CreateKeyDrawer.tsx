@@ -33,7 +33,10 @@ export function CreateKeyDrawer({ owner, onClose }: { owner?: Subject; onClose: 
     metadata: { name: '' },
     spec: { ...(initial && toOwner(initial)), ttl: 30 * DAY },
   });
+
   const subject = fromOwner(editor.draft.spec);
+  const noActivity = ['metadata', 'labels', NO_ACTIVITY_LABEL];
+
   const setOwner = (next: Subject | undefined) => {
     const { user, team } = next ? toOwner(next) : { user: undefined, team: undefined };
     editor.set('spec.user', user);
@@ -44,11 +47,12 @@ export function CreateKeyDrawer({ owner, onClose }: { owner?: Subject; onClose: 
     description: 'The key acts as this user or team.',
     error: editor.errorAt('spec.user') ?? editor.errorAt('spec.team'),
   };
-  const noActivity = ['metadata', 'labels', NO_ACTIVITY_LABEL];
+
   const onSaved = (key: AccessKey) => {
     onClose();
     showKey(key);
   };
+
   return (
     <FormDrawer
       title="Create an access key"
@@ -102,15 +106,20 @@ function Lifetime({ editor, path, label }: { editor: Editor<AccessKey>; path: st
 function ScopeFields({ editor }: { editor: Editor<AccessKey> }) {
   const projects = useList(PROJECTS).items.map(({ metadata }) => metadata.name);
   const tenants = useList(TENANTS).items.map((tenant) => `${projectOf(tenant)}/${tenant.metadata.name}`);
+
   const set = (part: string, entries: object[]) =>
     editor.set(`spec.scope.${part}`, entries.length > 0 ? entries : undefined);
-  const toTenant = (value: string) => ({ project: value.split('/')[0], virtualCluster: value.split('/')[1] });
+  const toTenant = (value: string) => {
+    const [project, virtualCluster] = value.split('/');
+    return { project, virtualCluster };
+  };
   const shared = {
     searchable: true,
     limit: MAX_OPTIONS,
     nothingFoundMessage: 'Nothing matches',
     placeholder: editor.draft.spec?.scope ? undefined : 'No restriction',
   };
+
   return (
     <>
       <MultiSelect

@@ -105,6 +105,7 @@ export function KeyTable({ owner, sessions = false, toolbar }: KeyTableProps) {
   const [creating, closeDrawer] = useCreating();
   const { foreign, ...list } = useKeys(owner);
   const context = { all: list.items, current: useSelf().accessKey };
+
   const wanted = owner && subjectKey(owner);
   const columns = useMemo(() => keyColumns(sessions, !wanted), [sessions, wanted]);
   const items = useMemo(() => {
@@ -112,11 +113,13 @@ export function KeyTable({ owner, sessions = false, toolbar }: KeyTableProps) {
     return list.items.filter((key) => Boolean(sessionType(key)) === sessions && isOwned(fromOwner(key.spec)));
   }, [list.items, sessions, wanted]);
   const shown = items.find(({ metadata }) => metadata.name === params.key);
+
   const create = owner && !sessions && (
     <CreateButton secondary resource={foreign ? ACCESS_KEYS : OWNED_ACCESS_KEYS}>
       Create access key
     </CreateButton>
   );
+
   return (
     <>
       <DataTable
@@ -159,6 +162,7 @@ function KeyDetails({ accessKey: key, onClose }: { accessKey: AccessKey; onClose
     spec,
     status,
   } = key;
+
   const time = (value?: string | null) => value && <Age time={value} relative />;
   const optional: Fact[] = [
     ['Purpose', spec?.description || spec?.displayName],
@@ -174,6 +178,7 @@ function KeyDetails({ accessKey: key, onClose }: { accessKey: AccessKey; onClose
     ...keyLimits(key),
     ...optional.filter(([, value]) => value),
   ];
+
   return (
     <Drawer
       opened

@@ -73,8 +73,10 @@ export function revokeKeys(keys: AccessKey[], context: KeyContext, onDone?: () =
   const names = keys.map(({ metadata }) => metadata.name);
   const noun = keys.every(sessionType) ? 'session' : 'access key';
   const what = keys.length === 1 ? `${noun} ${names[0]}` : plural(keys.length, noun);
+
   // Once this browser's session has ended, it can revoke nothing else.
-  const signsOut = (key: AccessKey) => Number(endingWith([key.metadata.name], context.all).has(context.current ?? ''));
+  const signsOut = (key: AccessKey) => endingWith([key.metadata.name], context.all).has(context.current ?? '');
+
   confirm({
     title: `Revoke ${what}?`,
     body: (
@@ -87,11 +89,13 @@ export function revokeKeys(keys: AccessKey[], context: KeyContext, onDone?: () =
     danger: true,
     cli: keys.length === 1 ? command('hanse', 'key', 'delete', ...names) : undefined,
     run: async () => {
-      for (const key of keys.toSorted((a, b) => signsOut(a) - signsOut(b))) {
+      const ordered = [...keys.filter((key) => !signsOut(key)), ...keys.filter(signsOut)];
+      for (const key of ordered) {
         await remove(keyResource(key), key).catch((error) => {
           if (ApiError.from(error).code !== 404) throw error;
         });
       }
+
       notifySuccess(`Revoked ${what}.`);
       onDone?.();
     },
@@ -137,6 +141,7 @@ function RotateDialog({ accessKey: key, close }: { accessKey: AccessKey; close: 
       showKey(rotated);
     },
   });
+
   return (
     <DialogForm
       title={`Rotate access key ${key.metadata.name}`}
@@ -164,6 +169,7 @@ export function KeyMenuItems({ accessKey: key, all }: { accessKey: AccessKey; al
   const context = { all, current: useSelf().accessKey };
   const target = { resource: keyResource(key), name: key.metadata.name };
   const disabled = key.spec?.disabled;
+
   return (
     <>
       {!sessionType(key) && (

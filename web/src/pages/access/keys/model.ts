@@ -70,6 +70,7 @@ export function createKeyCommand(key: AccessKey): string {
     Object.keys(spec?.scope ?? {}).every((part) => ['projects', 'virtualClusters'].includes(part));
   // Only the response contains the secret, so the command must print it.
   if (!expressible) return kubectlApply(key).replace('apply -f', 'create -o yaml -f');
+
   return command(
     'hanse',
     'key',

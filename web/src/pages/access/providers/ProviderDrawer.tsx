@@ -18,12 +18,15 @@ function hideSecret(provider: IdentityProvider): IdentityProvider {
 /** The form that edits a provider or, without one, creates it. */
 export function ProviderDrawer({ provider, onClose }: { provider?: IdentityProvider; onClose: () => void }) {
   const editor = useEditor(IDENTITY_PROVIDERS, provider ?? NEW_PROVIDER);
-  const base = `${useLoginMethods().externalUrl}/auth/${editor.draft.metadata.name || 'NAME'}`;
+  const { externalUrl } = useLoginMethods();
+  const base = `${externalUrl}/auth/${editor.draft.metadata.name || 'NAME'}`;
+
   const onSaved = ({ metadata }: IdentityProvider) => {
     onClose();
     if (provider) notifySuccess(`Saved ${metadata.name}.`);
     else testProvider(metadata.name);
   };
+
   return (
     <FormDrawer
       title={provider ? `Identity provider ${provider.metadata.name}` : 'Add an identity provider'}
@@ -77,6 +80,7 @@ function MappingFields({ editor }: { editor: Editor<IdentityProvider> }) {
     const field = editor.list(path);
     return { ...field, placeholder: field.value.length === 0 ? placeholder : undefined };
   };
+
   return (
     <>
       <Divider label="Who may sign in" labelPosition="left" mt={4} />

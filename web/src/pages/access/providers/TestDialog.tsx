@@ -28,6 +28,7 @@ function TestDialog({ name, close }: { name: string; close: () => void }) {
     gcTime: 0,
     refetchOnWindowFocus: false,
   });
+
   const loginUrl = data?.succeeded ? safeUrl(data.loginURL) : undefined;
   return (
     <Modal opened onClose={close} title={`Test of ${name}`} size={620}>

@@ -29,6 +29,7 @@ export function RoleFields({ editor }: { editor: Editor<Role> }) {
   const type = roleType(editor.draft);
   const template = editor.draft.spec?.clusterRoleTemplate;
   const rules = listOf(template?.rules);
+
   return (
     <>
       {editor.isNew && <TextInput label="Name" required data-autofocus {...editor.text('metadata.name')} />}
@@ -68,6 +69,7 @@ function RuleFields({ editor, index }: { editor: Editor<Role>; index: number }) 
     ...editor.list(`${path}.${field}`),
     onChange: (values: string[]) => editor.set(`${path}.${field}`, values),
   });
+
   return (
     <Fieldset legend={`Rule ${index + 1}`} p="sm" pt={4} miw={0}>
       <Stack gap={8}>

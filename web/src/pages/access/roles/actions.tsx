@@ -22,6 +22,7 @@ export function RoleMenuItems({ role, onDeleted }: { role: Role; onDeleted?: () 
         onDeleted?.();
       },
     });
+
   return (
     <ActionMenuItem
       icon={Trash2}

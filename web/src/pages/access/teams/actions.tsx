@@ -71,10 +71,13 @@ interface AddMemberProps {
 
 export function AddMemberDialog({ to, existing, close }: AddMemberProps) {
   const [chosen, setChosen] = useState<Subject>();
-  const kind = to.kind === 'Team' ? 'User' : 'Team';
-  const [team = 'TEAM', user = 'USER'] = to.kind === 'Team' ? [to.name, chosen?.name] : [chosen?.name, to.name];
   const [missing, setMissing] = useState(false);
+
+  const kind = to.kind === 'Team' ? 'User' : 'Team';
+  const team = to.kind === 'Team' ? to.name : (chosen?.name ?? 'TEAM');
+  const user = to.kind === 'Team' ? (chosen?.name ?? 'USER') : to.name;
   const adding = useMutation({ mutationFn: () => setMember(team, user, true), onSuccess: close });
+
   return (
     <DialogForm
       title={to.kind === 'Team' ? `Add a member to ${team}` : `Add ${user} to a team`}

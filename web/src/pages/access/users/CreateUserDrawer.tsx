@@ -56,12 +56,15 @@ async function setUp(name: string, { teams, method }: Setup): Promise<void> {
 
 export function CreateUserDrawer({ onClose }: { onClose: () => void }) {
   const editor = useEditor<User>(USERS, { metadata: { name: '' }, spec: {} });
-  const allTeams = useList(TEAMS, { enabled: useCan({ verb: 'list', resource: TEAMS }).allowed }).items;
+  const mayListTeams = useCan({ verb: 'list', resource: TEAMS }).allowed;
+  const allTeams = useList(TEAMS, { enabled: mayListTeams }).items;
   const mayInvite = useCan({ verb: 'create', resource: RESET_CODES });
   const maySet = useCan({ verb: 'impersonate', resource: USERS });
+
   const [teams, setTeams] = useState<string[]>([]);
   const [chosen, setChosen] = useState<string>();
   const method = chosen ?? (mayInvite.allowed ? 'invite' : 'none');
+
   const setName = ({ currentTarget: { value } }: ChangeEvent<HTMLInputElement>) => {
     editor.set('metadata.name', value);
     editor.set('spec.username', value || undefined);
@@ -70,6 +73,7 @@ export function CreateUserDrawer({ onClose }: { onClose: () => void }) {
     onClose();
     void setUp(user.metadata.name, { teams, method });
   };
+
   return (
     <FormDrawer
       title="Create a user"

@@ -74,6 +74,7 @@ export function UserMenuItems({ user, onDeleted }: { user: User; onDeleted?: () 
   const isSelf = useSelf().user?.name === name;
   const disabled = user.spec?.disabled;
   const on = (verb: string, subresource?: string) => ({ verb, resource: USERS, name, subresource });
+
   return (
     <>
       <ActionMenuItem

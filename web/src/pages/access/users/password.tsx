@@ -60,6 +60,7 @@ export function PasswordLinkDialog({ user, close }: { user: string; close: () =>
 export function PasswordDialog({ user, close }: { user: string; close: () => void }) {
   const isSelf = useSelf().user?.name === user;
   const [values, setValues] = useState({ currentPassword: '', password: '', repeated: '' });
+
   const change = useMutation({
     gcTime: 0,
     mutationFn: async () => {
@@ -68,19 +69,23 @@ export function PasswordDialog({ user, close }: { user: string; close: () => voi
       // The server takes an empty password to mean that nothing should change.
       if (!body.password) throw invalid('password', 'enter a password');
       if (repeated !== body.password) throw invalid('repeated', 'the passwords do not match');
+
       await write(apiPath(USERS, { name: user, subresource: 'profile' }), { body });
       notifySuccess(isSelf ? 'Changed your password.' : `Set the password of ${user}.`);
       close();
     },
   });
+
   const causes = change.error ? ApiError.from(change.error).causes.filter(({ field }) => field in values) : [];
+  const messageOf = (field: string) => causes.find((cause) => cause.field === field)?.message ?? '';
   const bind = (field: keyof typeof values) => ({
     value: values[field],
-    error: sentence(causes.find((cause) => cause.field === field)?.message.replace(/^Invalid value: /, '') ?? ''),
+    error: sentence(messageOf(field).replace(/^Invalid value: /, '')),
     autoComplete: field === 'currentPassword' ? 'current-password' : 'new-password',
     onChange: ({ currentTarget }: { currentTarget: HTMLInputElement }) =>
       setValues({ ...values, [field]: currentTarget.value }),
   });
+
   return (
     <DialogForm
       title={isSelf ? 'Change your password' : `Set the password of ${user}`}

@@ -25,6 +25,7 @@ export function ConnectionTest({ provider }: { provider: NodeProvider }) {
   const test = isRunning ? undefined : status?.lastTest;
   const passed = test?.checks?.filter(({ result }) => result === 'Passed') ?? [];
   const others = test?.checks?.filter(({ result }) => result !== 'Passed') ?? [];
+
   const start = () => runCommand(NODE_PROVIDERS, provider, 'test');
   return (
     <Card title="Connection test" flush>

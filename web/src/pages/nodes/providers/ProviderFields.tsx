@@ -139,18 +139,25 @@ function Terraform({ editor }: Props) {
 }
 
 function Module({ editor, path, label, description }: Props & { path: string; label: string; description: string }) {
-  const has = (key: string) => getIn(editor.draft, `${path}.${key}`) !== undefined;
-  const written = has('git') ? 'Git' : has('inline') ? 'Inline' : undefined;
+  let written: string | undefined;
+  if (getIn(editor.draft, `${path}.git`) !== undefined) written = 'Git';
+  else if (getIn(editor.draft, `${path}.inline`) !== undefined) written = 'Inline';
+
   // The draft does not tell the source while its fields are empty.
   const [chosen, setChosen] = useState(written ?? 'None');
   const source = written ?? chosen;
+
   const choose = (next: string | null) => {
     if (!next || next === source) return;
     setChosen(next);
+
     // An empty source makes the server reject a module that was chosen and then left blank.
-    editor.set(path, { Git: { git: { repository: '' } }, Inline: { inline: '' } }[next]);
+    if (next === 'Git') editor.set(path, { git: { repository: '' } });
+    else if (next === 'Inline') editor.set(path, { inline: '' });
+    else editor.set(path, undefined);
   };
   const text = (key: string) => editor.text(`${path}.${key}`);
+
   return (
     <Stack gap="sm" role="group" aria-label={label}>
       <Select

@@ -12,6 +12,7 @@ export function Quarantine({ provider }: { provider: NodeProvider }) {
   const { name } = provider.metadata;
   const machines = provider.status?.quarantined;
   if (!machines?.length) return null;
+
   const giveBack = (id: string, claimUID: string) =>
     confirm({
       title: 'Return this machine to service?',
@@ -20,6 +21,7 @@ export function Quarantine({ provider }: { provider: NodeProvider }) {
       cli: command('hanse', 'provider', 'return', name, id),
       run: () => runCommand(NODE_PROVIDERS, provider, 'returnmachines', { claimUIDs: [claimUID] }),
     });
+
   return (
     <Card title="Quarantined machines">
       <Stack>

@@ -21,10 +21,12 @@ export function TypeFields({ editor, kind }: Props) {
   const [chosen, setChosen] = useState(0);
   const index = Math.min(chosen, types.length - 1);
   const path = ['spec', kind, 'nodeTypes'];
+
   const add = () => {
     editor.set([...path, types.length], newType(types));
     setChosen(types.length);
   };
+
   return (
     <Stack gap="sm" mt={8} role="group" aria-label="Node types">
       <Title order={2}>Node types</Title>

@@ -46,6 +46,7 @@ function ArgoCd({ project: { metadata, spec, status } }: { project: Project }) {
     namespace: projectNamespace(metadata.name),
     query: { labelSelector: IMPORT_LABEL },
   });
+
   const synced = status?.conditions?.find(({ type }) => type === 'ArgoCDSynced');
   const isSynced = synced?.status === 'True';
   const tone = synced?.status === 'False' ? 'warning' : 'info';
@@ -54,6 +55,7 @@ function ArgoCd({ project: { metadata, spec, status } }: { project: Project }) {
       {name}
     </AppLink>
   ));
+
   return (
     <Card
       title="Argo CD"

@@ -53,11 +53,13 @@ export function Webhooks({ project }: { project: Project }) {
   const list = useList(WEBHOOKS, { namespace });
   const [params, update] = useSearchParams();
   const [asked, setAsked] = useState<Webhook>();
+
   const edited = list.items.find(({ metadata }) => metadata.name === params.edit);
   const tested = list.items.find(
     ({ metadata, status }) =>
       asked && metadata.uid === asked.metadata.uid && status?.observedTest === asked.status?.requestedTest,
   );
+
   const close = () => update({ create: undefined, edit: undefined });
   const sendTest = async (webhook: Webhook) => setAsked(await runCommand(WEBHOOKS, webhook, 'test'));
   const add = (
@@ -70,6 +72,7 @@ export function Webhooks({ project }: { project: Project }) {
       Add webhook
     </ActionButton>
   );
+
   return (
     <>
       {tested && <TestResult webhook={tested} />}
@@ -135,9 +138,11 @@ function NewWebhook({ namespace, onClose }: { namespace: string; onClose: () => 
 
 function WebhookForm({ webhook, onClose }: { webhook: Webhook; onClose: () => void }) {
   const editor = useEditor(WEBHOOKS, webhook);
+
   const secret = editor.text('spec.secret').value;
   const { tone, message = '' } = deliveryState(webhook);
   const retry = webhook.status?.nextRetryTime;
+
   return (
     <FormDrawer
       title={editor.isNew ? 'Add a webhook' : `Webhook ${webhook.metadata.name}`}

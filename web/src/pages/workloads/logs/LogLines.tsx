@@ -21,6 +21,7 @@ interface Props {
 export function LogLines({ label, lines: latest, filter, wrap, timestamps }: Props) {
   const scroller = useRef<HTMLDivElement>(null);
   const lastTop = useRef(0);
+
   // While the user reads further up, the lines stay as they are. Dropping old ones would move the text.
   const [held, setHeld] = useState<LogLine[]>();
   const lines = held ?? latest;
@@ -31,16 +32,19 @@ export function LogLines({ label, lines: latest, filter, wrap, timestamps }: Pro
     getItemKey: (index) => lines[index]?.number ?? index,
     overscan: 20,
   });
+
   const total = virtualizer.getTotalSize();
   const height = virtualizer.scrollRect?.height;
   useLayoutEffect(() => {
     if (!held && scroller.current) scroller.current.scrollTop = scroller.current.scrollHeight;
   }, [held, lines, total, height]);
+
   const onScroll = ({ currentTarget: { scrollTop, scrollHeight, clientHeight } }: UIEvent) => {
     if (scrollHeight - scrollTop - clientHeight < LINE_HEIGHT) setHeld(undefined);
     else if (scrollTop < lastTop.current) setHeld(lines);
     lastTop.current = scrollTop;
   };
+
   const items = virtualizer.getVirtualItems();
   return (
     <>

@@ -51,21 +51,25 @@ export function LogViewer({ label, path, query, fileName, height, children }: Pr
   const toggle = (name: string, on: boolean) => ({ pressed: on, onClick: () => update({ [name]: on ? '' : 'true' }) });
 
   let body: ReactNode;
-  if (lines.length > 0) body = <LogLines key={url + find} {...{ label, lines, wrap, timestamps }} filter={find} />;
-  else if (log.error) body = <ErrorState error={log.error} />;
-  else if (log.status === 'loading') body = <Loading />;
-  else if (log.lines.length > 0)
+  if (lines.length > 0) {
+    body = <LogLines key={url + find} {...{ label, lines, wrap, timestamps }} filter={find} />;
+  } else if (log.error) {
+    body = <ErrorState error={log.error} />;
+  } else if (log.status === 'loading') {
+    body = <Loading />;
+  } else if (log.lines.length > 0) {
     body = (
       <EmptyState icon={SearchX} title="No line matches">
         Change the search, or load more lines.
       </EmptyState>
     );
-  else
+  } else {
     body = (
       <EmptyState icon={ScrollText} title="The log is empty">
         {follow ? 'New lines appear here.' : 'Turn on Follow to wait for new lines.'}
       </EmptyState>
     );
+  }
 
   return (
     <div className={classes.frame} style={{ height }}>
@@ -146,18 +150,21 @@ function Status({
 }) {
   if (status === 'loading' || (status === 'streaming' && !follow)) return <Badge>Loading</Badge>;
   if (status === 'streaming') return <Badge tone="success">Following</Badge>;
+
   const reason = error && lines.length > 0 && (
     <Text size="xs" c="dimmed" truncate>
       {sentence(error.message)}
     </Text>
   );
-  if (status === 'retrying')
+  if (status === 'retrying') {
     return (
       <>
         <Badge tone="warning">Reconnecting</Badge>
         {reason}
       </>
     );
+  }
+
   return (
     <>
       {status === 'failed' ? (

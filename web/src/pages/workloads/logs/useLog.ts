@@ -24,6 +24,7 @@ async function read(url: string, timestamped: boolean, signal: AbortSignal, repo
     batch = undefined;
     if (!signal.aborted) report({ lines: buffer.lines(), status, error });
   };
+
   for (let failures = 0; !signal.aborted; failures++) {
     try {
       const response = await send(url, { signal });
@@ -37,9 +38,11 @@ async function read(url: string, timestamped: boolean, signal: AbortSignal, repo
     } catch (thrown) {
       const error = ApiError.from(thrown);
       // 409 means that the tenant cluster is asleep, which this server may believe for a moment after it has woken.
-      if (error.code >= 400 && error.code < 500 && ![409, 429].includes(error.code)) return publish('failed', error);
+      const isPermanent = error.code >= 400 && error.code < 500 && ![409, 429].includes(error.code);
+      if (isPermanent) return publish('failed', error);
       publish('retrying', error);
     }
+
     await delay(retryDelay(failures + 2));
   }
 }
@@ -50,6 +53,7 @@ export function useLog(url: string, timestamped: boolean): [LogState, () => void
   const [latest, setLatest] = useState<{ key: string; state: LogState }>();
   // A stream from a server that vanished never ends by itself.
   const lost = useStore(connection).state === 'lost';
+
   const key = `${attempt} ${url}`;
   useEffect(() => {
     if (lost) return undefined;
@@ -57,6 +61,7 @@ export function useLog(url: string, timestamped: boolean): [LogState, () => void
     void read(url, timestamped, abort.signal, (state) => setLatest({ key, state }));
     return () => abort.abort();
   }, [key, url, timestamped, lost]);
+
   const state = latest?.key === key ? latest.state : LOADING;
   return [lost ? { ...state, status: 'retrying' } : state, () => setAttempt(attempt + 1)];
 }

@@ -29,9 +29,11 @@ export function PodTerminal({ subject }: { subject: Subject }) {
   const { resource, namespace, name, object } = subject;
   const container = useContainer(object);
   const [session, setSession] = useState<Session>();
+
   const target = { namespace, name, subresource: 'exec' };
   const active = session !== undefined && !session.ending;
   const change = (changes: Partial<Session>) => setSession((current) => current && { ...current, ...changes });
+
   const start = (
     <ActionButton
       icon={SquareTerminal}
@@ -42,6 +44,7 @@ export function PodTerminal({ subject }: { subject: Subject }) {
       {session ? 'Start a new shell' : 'Start a shell'}
     </ActionButton>
   );
+
   return (
     <Stack gap="xs" h="100%">
       <Group gap="xs">

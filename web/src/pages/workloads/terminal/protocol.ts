@@ -57,6 +57,7 @@ function ending(body: string): Ending {
   } catch {
     return { ok: false, message: text(body) };
   }
+
   if (text(status, 'status') === 'Success') return { ok: true, message: 'The shell exited with code 0.' };
   const cause = list(status, 'details', 'causes').find((entry) => text(entry, 'reason') === 'ExitCode');
   const message = text(status, 'message');

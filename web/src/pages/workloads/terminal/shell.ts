@@ -25,11 +25,13 @@ function createTerminal(element: HTMLElement): Terminal {
     minimumContrastRatio: 4.5,
     theme: { background: '#0e1014', foreground: '#e4e7ec', selectionBackground: '#3f6ae480' },
   });
+
   // Hyperlinks (OSC 8) hide their target behind any text, so they are ignored.
   terminal.parser.registerOscHandler(8, () => true);
   for (const final of 'bILMSTZ') terminal.parser.registerCsiHandler({ final }, ([count]) => Number(count) > MAX_REPEAT);
   // Shift+Tab is left to the browser, so that the keyboard can leave the terminal.
   terminal.attachCustomKeyEventHandler((event) => !(event.key === 'Tab' && event.shiftKey));
+
   terminal.open(element);
   // Escape belongs to the shell, and must not close the drawer.
   terminal.textarea?.setAttribute('data-mantine-stop-propagation', 'true');
@@ -71,6 +73,7 @@ export function openShell(element: HTMLElement, path: string, container: string,
     terminal.write('\u001b[?25l');
     events.onEnd(ending, wasOpen);
   };
+
   socket.onopen = () => {
     wasOpen = true;
     send(resizeFrame(terminal.cols, terminal.rows));
@@ -81,13 +84,16 @@ export function openShell(element: HTMLElement, path: string, container: string,
     const message = decodeFrame(data);
     if (!message) return;
     if ('ending' in message) return end(message.ending);
+
     const { length } = message.output;
     pending += length;
-    if (pending > MAX_PENDING_BYTES)
+    if (pending > MAX_PENDING_BYTES) {
       return end({ ok: false, message: 'The shell wrote more than this page can show.' });
+    }
     terminal.write(message.output, () => (pending -= length));
   };
   socket.onclose = () => end();
+
   return () => {
     disconnect();
     observer.disconnect();
