@@ -2,6 +2,7 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     reject_unoptimized_rocksdb();
+
     let files = [
         "proto/mvcc.proto",
         "proto/etcd.proto",
@@ -14,6 +15,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for file in files {
         println!("cargo::rerun-if-changed={file}");
     }
+
     let descriptors = protox::compile(files, ["proto"])?;
     // These are large and rare, and would enlarge every command and outcome.
     tonic_prost_build::configure()

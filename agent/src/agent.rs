@@ -1,31 +1,30 @@
 //! Agent startup: wires the components together and spawns the background tasks.
 
 use crate::config::AgentConfig;
-use crate::election::Election;
 use crate::error::AgentError;
 use crate::executor::{AppliedIntent, Executor, IntentInbox};
 use crate::external::ExternalTenants;
 use crate::helm::{Helm, find_program};
+use crate::identity::re_enrolment::ReEnrolment;
+use crate::identity::server_list::KnownServers;
 use crate::intent_store::IntentStore;
 use crate::isolation::{self, Isolation};
-use crate::leadership::{DataPaths, Leadership};
 use crate::metrics::{self, RequestMetrics, StoreCallMetrics, StoreServiceMetrics};
 use crate::paths::Layout;
-use crate::ports::PortAllocator;
+use crate::process::ports::PortAllocator;
 use crate::process::{self, MAX_LOG_BYTES, MAX_ROTATED_LOGS, ProcessError};
 use crate::proxy::api_proxy::{ApiProxy, Targets, status_response};
 use crate::proxy::{cluster_api, egress, node_relay};
-use crate::re_enrolment::ReEnrolment;
-use crate::records::{Records, StateFiles};
-use crate::replica::{self, Replica};
+use crate::replica::election::Election;
+use crate::replica::leadership::{DataPaths, Leadership};
+use crate::replica::lifecycle::{self, Replica};
+use crate::replica::records::{Records, StateFiles};
+use crate::replica::self_upgrade::SelfUpgrade;
 use crate::runtimes::TenantRuntime;
 use crate::runtimes::combined::CombinedRuntime;
 use crate::runtimes::disabled::DisabledRuntime;
 use crate::runtimes::process::{ProcessRuntime, Releases};
 use crate::runtimes::vcluster::HelmRuntime;
-use crate::self_upgrade::SelfUpgrade;
-use crate::server_list::KnownServers;
-use crate::tenant::nodes::SampleSources;
 use crate::tenant::render::{CLUSTER_NETWORKS, HostInfo};
 use crate::tenant::{Host, StatusCache};
 use crate::tools::{KubeTools, ToolSearch};
@@ -140,7 +139,7 @@ pub struct Agent {
     servers: Arc<KnownServers>,
     state: StateFiles,
     applied: AppliedIntent,
-    registry: Registry,
+    metrics_registry: Registry,
     requests: RequestMetrics,
     // Held for the lifetime of the agent.
     _lock: File,
@@ -159,6 +158,7 @@ impl AgentEvents for Agent {
     async fn request(&self, _server: &str, head: RequestHead, body: Body) -> http::Response<Body> {
         let target = metrics::target_label(&head.target);
         let started = self.host.clock.mono();
+
         let response = if let Target::Logs { id } = &head.target {
             let read = match self.proxy.authenticate(&head) {
                 Ok(_reader) => self.runtime.logs(id, &head).await,
@@ -176,6 +176,7 @@ impl AgentEvents for Agent {
             }
             self.proxy.request(head, body).await
         };
+
         let elapsed = self.host.clock.mono().saturating_sub(started);
         self.requests.record(target, response.status(), elapsed);
         response
@@ -184,6 +185,7 @@ impl AgentEvents for Agent {
     async fn upgrade(&self, _server: &str, head: RequestHead) -> UpgradeOutcome {
         let target = metrics::target_label(&head.target);
         let started = self.host.clock.mono();
+
         if let Target::Tenant { id } | Target::TenantWithToken { id } = &head.target {
             self.host.await_tenant(id).await;
         }
@@ -192,6 +194,7 @@ impl AgentEvents for Agent {
             UpgradeOutcome::Switched { response, .. } => response.status(),
             UpgradeOutcome::NotSwitched(response) => response.status(),
         };
+
         let elapsed = self.host.clock.mono().saturating_sub(started);
         self.requests.record(target, status, elapsed);
         outcome
@@ -293,7 +296,7 @@ impl Agent {
             stop.await;
             return Ok(());
         };
-        let pod = replica::pod_name()?;
+        let pod = lifecycle::pod_name()?;
         let leadership = self.host.leadership.clone();
         let replica = Replica {
             host: &self.host,
@@ -309,17 +312,21 @@ impl Agent {
     async fn start_online(config: &AgentConfig, deps: &Deps) -> Result<(Arc<Self>, Dialer), AgentError> {
         raise_open_file_limit();
         // Check everything local before using the network.
-        let tools = match config.is_in_cluster() || config.helm.is_some() {
-            true => Vec::new(),
-            false => ToolSearch::from_env(config.kube_tools.clone()).find_all(&config.additional_kube_tools)?,
+        let tools = if config.is_in_cluster() || config.helm.is_some() {
+            Vec::new()
+        } else {
+            ToolSearch::from_env(config.kube_tools.clone()).find_all(&config.additional_kube_tools)?
         };
+
         files::private_dir(&config.data_dir)?;
-        let state = replica::open_state(config, &deps.clock).await?;
+        let state = lifecycle::open_state(config, &deps.clock).await?;
         let lock = lock(&config.data_dir)?;
+
         let settings = Settings::default();
         let servers = Arc::new(KnownServers::open(state.clone(), config).await?);
         let addresses = servers.current().enrolment_addresses();
         let credentials = identity::load_or_enrol(config, &state, &addresses, &settings, &deps.clock).await?;
+
         let agent = Self::start(config, deps, tools, &credentials.ca.signer, lock, servers, state).await?;
         agent.serve_metrics(config).await?;
         let dialer = agent.connect(config, deps, credentials, settings)?;
@@ -330,15 +337,21 @@ impl Agent {
     async fn serve_metrics(&self, config: &AgentConfig) -> Result<(), AgentError> {
         let Some(endpoint) = &config.metrics else { return Ok(()) };
         let host = Arc::clone(&self.host);
-        export_process(&self.registry, &config.cluster, host.clock.wall());
-        register_callback(&self.registry, "host", move || {
+        export_process(&self.metrics_registry, &config.cluster, host.clock.wall());
+        register_callback(&self.metrics_registry, "host", move || {
             [
                 metrics::tenant_families(&host.status_cache.all(), host.leadership.is_leader()),
                 host.helm.metric_families(),
             ]
             .concat()
         });
-        Ok(metrics_endpoint::start(endpoint, &self.registry, &self.host.clock, &self.host.supervisor).await?)
+        Ok(metrics_endpoint::start(
+            endpoint,
+            &self.metrics_registry,
+            &self.host.clock,
+            &self.host.supervisor,
+        )
+        .await?)
     }
 
     fn connect(
@@ -363,10 +376,11 @@ impl Agent {
         };
         let events = Arc::new(WeakEventHandler(Arc::downgrade(self)));
         let dialer = match self.state.shared {
-            Some(_) => Dialer::start_replica(dialer, &replica::pod_name()?, tunnel_deps, events),
+            Some(_) => Dialer::start_replica(dialer, &lifecycle::pod_name()?, tunnel_deps, events),
             None => Dialer::start(dialer, tunnel_deps, events),
         };
         let dialer = dialer.map_err(AgentError::Tunnel)?;
+
         let stop = || deps.supervisor.shutdown_token().phase(TaskKind::BestEffort.phase());
         let known_servers = Arc::clone(&self.servers);
         let dialer_handle = dialer.clone();
@@ -375,6 +389,7 @@ impl Agent {
             known_servers.follow(dialer_handle, stopped).await;
             Ok(())
         });
+
         let renewal = ReEnrolment {
             config: config.clone(),
             state: self.state.clone(),
@@ -395,11 +410,13 @@ impl Agent {
             }
             Ok(())
         });
+
         let servers = Arc::clone(&self.servers);
         let tunnel = dialer.clone();
-        register_callback(&self.registry, "tunnel", move || {
+        register_callback(&self.metrics_registry, "tunnel", move || {
             metrics::tunnel_families(&servers.current(), &tunnel.connections())
         });
+
         self.attach(Arc::new(dialer.clone()));
         Ok(dialer)
     }
@@ -419,7 +436,7 @@ impl Agent {
     ) -> Result<Arc<Self>, AgentError> {
         files::private_dir(&config.data_dir)?;
         let lock = lock(&config.data_dir)?;
-        let state = replica::open_state(config, &deps.clock).await?;
+        let state = lifecycle::open_state(config, &deps.clock).await?;
         let servers = Arc::new(KnownServers::open(state.clone(), config).await?);
         Self::start(config, deps, tools, ca, lock, servers, state).await
     }
@@ -434,12 +451,14 @@ impl Agent {
         state: StateFiles,
     ) -> Result<Arc<Self>, AgentError> {
         let intent_store = IntentStore::open(Layout::new(&config.data_dir).intent_store(), &config.cluster)?;
-        let registry = Registry::new();
+        let metrics_registry = Registry::new();
         let uplink = Arc::new(DeferredUplink {
             inner: OnceLock::new(),
-            calls: StoreCallMetrics::new(&registry),
+            calls: StoreCallMetrics::new(&metrics_registry),
         });
-        let (host, releases) = open_host(config, deps, tools, uplink.clone(), &registry, &state).await?;
+
+        let (host, releases) = open_host(config, deps, tools, uplink.clone(), &metrics_registry, &state).await?;
+
         let inbox = Arc::new(IntentInbox::default());
         let runtime = choose_runtime(config, host.clone(), releases)?;
         let external = ExternalTenants::start(&host, config.helm.is_some());
@@ -457,6 +476,7 @@ impl Agent {
             "executor",
             async move { Ok(executor.run().await?) },
         );
+
         let verifier = Verifier::new(ca).map_err(AgentError::Tunnel)?;
         let kubernetes = config.kubernetes.as_ref();
         let cluster_api = kubernetes.map(|kubernetes| cluster_api::start(kubernetes, &config.cluster, &host));
@@ -472,10 +492,11 @@ impl Agent {
             servers,
             state,
             applied,
-            requests: RequestMetrics::new(&registry),
-            registry,
+            requests: RequestMetrics::new(&metrics_registry),
+            metrics_registry,
             _lock: lock,
         });
+
         agent.spawn_reports(config.cluster.clone(), deps.version.clone());
         agent.spawn_rotation();
         crate::apps::start(&agent.host, config.kubernetes.is_some());
@@ -504,14 +525,17 @@ impl Agent {
         let external = self.external.clone();
         let runtime = self.runtime.clone();
         let chart_version = self.runtime.default_chart_version().map(str::to_owned);
+
         self.host.spawn_for_leader("reports", async move {
             if is_replica {
-                replica::wait_for_status(&host, &*runtime, &applied).await;
+                lifecycle::wait_for_status(&host, &*runtime, &applied).await;
             }
             let mut changes = host.status_cache.changes();
+
             loop {
                 let intent = applied.borrow_and_update().clone().unwrap_or_default();
                 changes.mark_unchanged();
+
                 let versions = runtime.versions();
                 let available = versions.iter().flat_map(|all| &all.available);
                 let mut report = AgentReport {
@@ -519,7 +543,11 @@ impl Agent {
                     version: version.clone(),
                     can_upgrade: host.self_upgrade.is_enabled(),
                     upgrade_error: host.self_upgrade.error(),
-                    runtime: chart_version.as_ref().map_or(Runtime::Process, |_| Runtime::Helm),
+                    runtime: if chart_version.is_some() {
+                        Runtime::Helm
+                    } else {
+                        Runtime::Process
+                    },
                     pod: runtime.pod_offer(),
                     default_chart_version: chart_version.clone().unwrap_or_default(),
                     kubernetes_versions: available.map(Version::to_string).collect(),
@@ -538,12 +566,17 @@ impl Agent {
                 };
                 report.truncate_messages();
                 uplink.report(Bytes::from(serde_json::to_vec(&report)?));
+
+                // Each regional registry gets the same report, with the position of its own intent.
                 let mut by_group = BTreeMap::new();
-                for (group, position) in &intent.merged {
-                    (report.intent_generation, report.intent_epoch, report.intent_revision) = *position;
+                for (group, &(generation, epoch, revision)) in &intent.merged {
+                    report.intent_generation = generation;
+                    report.intent_epoch = epoch;
+                    report.intent_revision = revision;
                     by_group.insert(*group, Bytes::from(serde_json::to_vec(&report)?));
                 }
                 uplink.report_to_registries(by_group);
+
                 host.clock.sleep(MIN_REPORT_INTERVAL).await;
                 tokio::select! {
                     () = host.clock.sleep(REPORT_INTERVAL) => {}
@@ -579,7 +612,7 @@ async fn open_host(
     deps: &Deps,
     tools: Vec<KubeTools>,
     uplink: Arc<dyn Uplink>,
-    registry: &Registry,
+    metrics_registry: &Registry,
     state: &StateFiles,
 ) -> Result<(Arc<Host>, Option<Releases>), AgentError> {
     let isolation = Isolation::open(config, &*deps.clock).await?;
@@ -587,16 +620,24 @@ async fn open_host(
     for dir in [layout.sockets(), layout.tenants()] {
         files::private_dir(&dir)?;
     }
+
     let ports = PortAllocator::open(layout.ports(), config.listen_address, config.ports)?;
     let (info, releases) = load_releases(config, &isolation, tools, &*deps.clock).await?;
+
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let dir = layout.releases();
-    let shared = state.shared.clone();
+    let leadership = if state.shared.is_some() {
+        Leadership::follower()
+    } else {
+        Leadership::sole()
+    };
     let host = Arc::new(Host {
         info,
-        leadership: shared.as_ref().map_or(Leadership::sole(), |_| Leadership::follower()),
+        leadership,
         data_paths: DataPaths::default(),
-        releases: Records { dir, shared },
+        releases: Records {
+            dir: layout.releases(),
+            shared: state.shared.clone(),
+        },
         ports,
         egress: Arc::new(egress::Policy {
             allow: config.egress.allow.clone(),
@@ -611,12 +652,12 @@ async fn open_host(
             deps.rng.clone(),
         )),
         isolation,
-        real_nodes: egress::NodeDirectory::default(),
-        gpu_samples: SampleSources::default(),
+        real_nodes: Arc::default(),
+        gpu_samples: Arc::default(),
         uplink,
         targets: Arc::new(Targets::default()),
-        store_metrics: StoreServiceMetrics::new(registry),
-        lost_audit_events: crate::metrics::lost_audit_events(registry),
+        store_metrics: StoreServiceMetrics::new(metrics_registry),
+        lost_audit_events: crate::metrics::lost_audit_events(metrics_registry),
         status_cache: StatusCache::default(),
         certificate_lifetime: Duration::from_secs(config.tenant_certificate_lifetime_seconds),
         role_definitions: watch::Sender::default(),
@@ -631,8 +672,8 @@ async fn open_host(
             .unwrap_or_default(),
         applied_policy: tokio::sync::Mutex::default(),
         storage_meter: tokio::sync::OnceCell::new(),
-        write_pauses: crate::metrics::write_pauses(registry),
-        limit_failures: crate::metrics::limit_failures(registry),
+        write_pauses: crate::metrics::write_pauses(metrics_registry),
+        limit_failures: crate::metrics::limit_failures(metrics_registry),
         self_upgrade: SelfUpgrade::from_env(&deps.version)?,
         clock: deps.clock.clone(),
         rng: deps.rng.clone(),
@@ -676,17 +717,16 @@ async fn load_releases(
         read_only: status.read_only,
         restricts_ports: status.read_only && hanse_os::sandbox::can_restrict_ports(),
     };
+
     if config.is_in_cluster() || config.helm.is_some() {
         // Under `pod`, a NetworkPolicy does this, and the egress proxy checks it for each tenant.
-        let restricts_ports = true;
-        return Ok((
-            HostInfo {
-                restricts_ports,
-                ..host
-            },
-            None,
-        ));
+        let host = HostInfo {
+            restricts_ports: true,
+            ..host
+        };
+        return Ok((host, None));
     }
+
     let releases = Releases::load(&host, tools, isolation, clock).await?;
     Ok((releases.local_default().cloned().unwrap_or(host), Some(releases)))
 }
@@ -743,29 +783,34 @@ fn lock(data_dir: &Path) -> Result<File, AgentError> {
 /// Returns an error if the records cannot be read or a process cannot be stopped.
 pub async fn stop_all(data_dir: &Path, grace: Duration, clock: &dyn Clock) -> Result<usize, AgentError> {
     let layout = Layout::new(data_dir);
-    let stop = async |tenant: String| -> Result<usize, ProcessError> {
-        let run = layout.tenant(&tenant).run();
-        let records = process::load_all(&run)?;
-        let mut alive = 0;
-        for record in &records {
-            alive += usize::from(record.is_alive()?);
-        }
-        process::stop_records(&run, records, grace, clock).await?;
-        Ok(alive)
-    };
-    let all = files::list_names(&layout.tenants())?.into_iter().map(|tenant| {
-        let stop = &stop;
-        async move {
-            stop(tenant.clone())
-                .await
-                .map_err(|source| AgentError::Process { tenant, source })
-        }
-    });
+    let layout = &layout;
+    let all = files::list_names(&layout.tenants())?
+        .into_iter()
+        .map(|tenant| async move {
+            let run = layout.tenant(&tenant).run();
+            let stopped = stop_recorded(&run, grace, clock).await;
+            stopped.map_err(|source| AgentError::Process { tenant, source })
+        });
+
     // Try every tenant, even if another one fails.
     let outcomes = futures::future::join_all(all).await;
     let stopped = outcomes.into_iter().sum::<Result<usize, AgentError>>()?;
     isolation::release_all(data_dir, clock).await?;
     Ok(stopped)
+}
+
+/// Stops the processes whose records are in `run`, and returns how many were running.
+async fn stop_recorded(run: &Path, grace: Duration, clock: &dyn Clock) -> Result<usize, ProcessError> {
+    let records = process::load_all(run)?;
+    let mut alive = 0;
+    for record in &records {
+        if record.is_alive()? {
+            alive += 1;
+        }
+    }
+
+    process::stop_records(run, records, grace, clock).await?;
+    Ok(alive)
 }
 
 /// Raises the soft limit on open files to the hard limit. One tenant's connections could use up the usual 1024.

@@ -3,12 +3,12 @@
 //! The agent keeps no state about apps. The servers choose the tasks, and schedule retries. A task that leaves the
 //! intent is cancelled, and the next attempt recovers its release.
 
+use crate::connected_cluster::host_namespace::owner_uid;
 use crate::helm::data_guard::DataGuard;
 use crate::helm::{
     ChartSource, Destination, HelmError, MAX_CONCURRENT_RUNS, Reach, Release, ReleaseStatus, RemoteChart,
     UpgradeOptions,
 };
-use crate::host_namespace::owner_uid;
 use crate::proxy::api_proxy::check_policy;
 use crate::tenant::Host;
 use futures::future::{BoxFuture, FutureExt as _, join_all};
@@ -148,12 +148,14 @@ impl Runner {
             needs_leader: false,
         };
         let body = full_body(serde_json::to_vec(call)?);
+
         let response = self.host.uplink.store_call(head, body).await?;
         match response.status() {
             StatusCode::OK => {}
             StatusCode::GONE => return Ok(None),
             status => return Err(format!("the server returned {status}").into()),
         }
+
         let body = Limited::new(response.into_body(), MAX_JOB_BYTES).collect().await?;
         serde_json::from_slice(&body.to_bytes()).map_err(|_| "the job is not understood".into())
     }
@@ -176,6 +178,7 @@ impl Runner {
             return if job.content.is_some() { Err(refusal) } else { Ok(0) };
         }
         release.destination.guard = job.content.is_some().then(|| Arc::clone(guard));
+
         let instance = label_of(&task.namespace, &task.name);
         let labels = helm.labels(&release).await?;
         let is_own = labels
@@ -188,6 +191,7 @@ impl Runner {
         {
             return Ok(latest.revision);
         }
+
         match (job.content, is_own) {
             (None, Some(true)) => helm.uninstall(&release).await?,
             (None, Some(false) | None) => {}
@@ -229,7 +233,7 @@ impl Runner {
         check_policy(&job.identity).map_err(|status| AppResult::failure("Forbidden", status.message))?;
         let target = match &job.tenant {
             Some(tenant) => self.host.targets.get(tenant).filter(|target| target.is_open()),
-            None if self.has_cluster_api => self.host.cluster_access.get().map(|(_, target)| Arc::clone(target)),
+            None if self.has_cluster_api => self.host.cluster_access.get().map(|access| Arc::clone(&access.target)),
             None => {
                 let message = "this host is not a Kubernetes cluster; install the app in one of its tenant clusters";
                 return Err(AppResult {
@@ -255,22 +259,26 @@ impl Runner {
         instance: String,
     ) -> Result<u32, HelmError> {
         let helm = &self.host.helm;
-        let source = match content.manifests.is_empty() {
-            false => ChartSource::Manifests(content.manifests),
-            true => ChartSource::Remote(RemoteChart {
+        let source = if content.manifests.is_empty() {
+            ChartSource::Remote(RemoteChart {
                 repo: content.chart.repo_url,
                 name: content.chart.name,
                 version: content.chart.version,
                 username: content.chart.username,
                 password: content.chart.password,
                 insecure: content.chart.insecure_skip_tls_verify,
-            }),
+            })
+        } else {
+            ChartSource::Manifests(content.manifests)
         };
-        let reach = match content.trusted_source {
-            true => Reach::Any,
-            false => Reach::Public(self.host.egress.allow.clone()),
+        let reach = if content.trusted_source {
+            Reach::Any
+        } else {
+            Reach::Public(self.host.egress.allow.clone())
         };
+
         let chart = helm.fetch(&source, &reach).await?;
+
         let values: Vec<&str> = content.values.iter().map(String::as_str).collect();
         let mut options = UpgradeOptions {
             wait: content.wait,
@@ -283,6 +291,7 @@ impl Runner {
             .into(),
             ..UpgradeOptions::default()
         };
+
         // `--create-namespace` needs the permission even if the namespace exists, so it is not the first choice.
         let missing = format!("namespaces \"{}\" not found", release.namespace);
         match helm.upgrade(release, &chart, &values, &options).await {
@@ -292,6 +301,7 @@ impl Runner {
             }
             result => result?,
         }
+
         Ok(helm.status(release).await?.map_or(0, |latest| latest.revision))
     }
 }

@@ -1,5 +1,7 @@
 //! The agent's configuration file, `agent.toml`. Unknown keys are errors, and all validation errors are reported
 //! together.
+//!
+//! The doc comments of the fields are the text of `docs/reference/configuration.md`. `cargo xtask api-docs` updates it.
 
 mod helm;
 mod limits;
@@ -19,18 +21,19 @@ use hanse_crypto::renewal::{DEFAULT_LIFETIME_SECONDS, LIFETIME_ERROR, LIFETIME_S
 use hanse_telemetry::logging::Format;
 use hanse_telemetry::metrics_endpoint::MetricsConfig;
 use hanse_tunnel::address::{check_host_port, gateway_address};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 /// Contents of `agent.toml`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AgentConfig {
     /// Name of the connected cluster that this agent serves.
     pub cluster: String,
-    /// Directory for all of the agent's persistent state.
+    /// Directory for all of the agent's persistent state. The path must be absolute, and short enough for Unix sockets.
     pub data_dir: PathBuf,
     /// Region whose servers are preferred.
     #[serde(default)]
@@ -40,18 +43,19 @@ pub struct AgentConfig {
     /// Path of the enrolment token. It is read only if the agent has no certificate yet or has been revoked.
     #[serde(default)]
     pub enrolment_token_file: Option<PathBuf>,
-    /// Directory of the Kubernetes tools. Binaries are in the directory itself or in `bin/`, and kwok's stages in
-    /// `kwok-stages/`. If unset, `HANSE_KUBE_TOOLS`, the user's cache and `PATH` are searched in that order.
+    /// Directory of local Kubernetes programs, which are then the default version. Binaries are in the directory itself
+    /// or in `bin/`, and kwok's stages in `kwok-stages/`. If unset, `HANSE_KUBE_TOOLS`, the user's cache and `PATH` are
+    /// searched in that order.
     #[serde(default)]
     pub kube_tools: Option<PathBuf>,
-    /// Directories with further Kubernetes versions, each like `kube_tools`, which has the default version. Unless
-    /// `kube_tools` is set, the versions in the user's cache are offered too.
+    /// Directories with [further Kubernetes versions](docs/guides/kubernetes-versions.md#use-local-programs), each like
+    /// `kube_tools`. Unless `kube_tools` is set, the versions in the user's cache are offered too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub additional_kube_tools: Vec<PathBuf>,
     /// Address on which the tenant API servers listen. Keep it on loopback, because users connect through the tunnel.
     #[serde(default = "default_listen_address")]
     pub listen_address: IpAddr,
-    /// Ports for the tenants' processes.
+    /// Ports for the tenants' processes. A tenant needs five, and six after an upgrade.
     #[serde(default)]
     pub ports: PortRange,
     /// Simulated nodes.
@@ -66,35 +70,40 @@ pub struct AgentConfig {
     /// Access to the connected cluster's own Kubernetes API, if it has one.
     #[serde(default)]
     pub kubernetes: Option<KubernetesConfig>,
-    /// Runs tenants as vClusters in the connected cluster, instead of as processes.
+    /// Runs tenants as [vClusters](docs/guides/vclusters.md) in the connected cluster, instead of as processes. It
+    /// needs `[kubernetes]`, helm 4, and a route to pod addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub helm: Option<HelmConfig>,
-    /// Also runs tenants as Deployments of the upstream images in the connected cluster.
+    /// Also runs tenants as [Deployments](docs/guides/connected-clusters.md#run-control-planes-in-pods) of the upstream
+    /// images in the connected cluster. It needs `[helm]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodConfig>,
-    /// Makes this process one of several pods, which elect a leader and keep their state in Secrets.
+    /// Makes this process one of [several pods](docs/guides/connected-clusters.md#replicas), which elect a leader and
+    /// keep their state in Secrets. The chart sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<ReplicasConfig>,
-    /// Endpoint for Prometheus. Disabled if the section is absent.
+    /// Endpoint for [Prometheus](docs/guides/monitoring.md). Disabled if the section is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<MetricsConfig>,
-    /// Lifetime in seconds of the certificates that the agent issues for tenant control planes.
+    /// Lifetime in seconds of the [certificates](docs/guides/certificates.md) that the agent issues for tenant control
+    /// planes.
     #[serde(default = "default_certificate_lifetime")]
     pub tenant_certificate_lifetime_seconds: u64,
     /// Log output format.
     #[serde(default)]
     pub log_format: Format,
-    /// URL of a gateway, or of a load balancer in front of the gateways. It needs only TCP, and makes `servers`
-    /// optional.
+    /// `https://` URL of a gateway, or of a load balancer in front of the gateways. It [needs only
+    /// TCP](docs/guides/networking.md), and makes `[[server]]` optional.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// Bootstrap servers. Once connected, the agent receives the full server list and uses that instead.
+    /// Initial servers, at most 32. They are required without `url`. Once connected, the agent receives the full server
+    /// list and uses that instead.
     #[serde(rename = "server", default)]
     pub servers: Vec<ServerEntry>,
 }
 
 /// The pods of one agent.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicasConfig {
     /// Name of their Lease, and prefix of their Secrets. The Secret `NAME-state` must exist.
@@ -102,21 +111,23 @@ pub struct ReplicasConfig {
 }
 
 /// Credentials for the connected cluster's own Kubernetes API.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KubernetesConfig {
-    /// Path of a kubeconfig with a client certificate or token. Its user must be allowed to impersonate users and
-    /// groups, and to create ClusterRoles and ClusterRoleBindings.
+    /// Absolute path of a kubeconfig with a client certificate or token. It is required without `in_cluster`. Its user
+    /// must be allowed to impersonate users and groups, and to create ClusterRoles and ClusterRoleBindings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubeconfig: Option<PathBuf>,
     /// Uses the service account of the agent's pod instead of a kubeconfig. Such an agent runs no tenant processes,
-    /// because they would end with the pod and could read its token.
+    /// because they would end with the pod and could read its token. It therefore runs tenants only with `[helm]`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
     pub in_cluster: bool,
     /// Context to use. Defaults to the kubeconfig's current context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<String>,
-    /// Service in the agent's namespace that leads to port 8443 of its pod. vClusters reach their store through it.
+    /// Service in the agent's namespace that leads to port 8443 of its pod. vClusters reach the tenant store through
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_service: Option<String>,
     /// Limits of every vCluster and space.
@@ -148,19 +159,19 @@ impl AgentConfig {
 }
 
 /// A server to stay connected to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ServerEntry {
     /// Server name, as it appears in the server's certificate.
     pub name: String,
     /// Region of the server.
     pub region: String,
-    /// Address of its tunnel endpoint (UDP), as `host:port`.
+    /// Address of its tunnel endpoint (UDP), as `host:port`. The host is a DNS name or an IP address.
     pub address: String,
 }
 
 /// Inclusive range of ports that the agent may allocate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PortRange {
     /// First port.
@@ -180,30 +191,31 @@ impl Default for PortRange {
 }
 
 /// Simulated nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SimulationConfig {
-    /// Allows `kubectl exec` in a simulated pod to run the command on this host. The command runs as the tenant's
-    /// user, and never as root. It can use the host's files and network, so enable this only on development hosts.
+    /// Allows `kubectl exec` in a simulated pod to run the command on this host, also for any local user who connects
+    /// to kwok. The command runs as the tenant's user, and never as root. It can use the host's files and network, so
+    /// enable this only on development hosts.
     #[serde(default)]
     pub exec_on_host: bool,
 }
 
 /// Isolation of tenants' processes. The limits apply to all processes of one tenant together.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct IsolationConfig {
-    /// Refuses to start the agent if any part of the isolation is unavailable.
+    /// Refuses to start the agent unless tenants and helm are fully [isolated](docs/guides/agents.md#isolate-tenants).
     pub required: bool,
     /// Runs each tenant as its own user, if the agent is root.
     pub separate_users: bool,
-    /// Directory for the programs, files and sockets that those users open.
+    /// Directory for the programs, files and sockets that the tenants' users open. Its path has at most 40 bytes.
     pub directory: PathBuf,
-    /// Memory limit, in MiB.
+    /// Memory limit per tenant, in MiB.
     pub memory_mib: u32,
-    /// CPU limit, in thousandths of a CPU.
+    /// CPU limit per tenant, in thousandths of a CPU.
     pub cpu_millis: u32,
-    /// Maximum number of processes and threads.
+    /// Maximum number of processes and threads per tenant.
     pub max_tasks: u32,
     /// User and group IDs for tenants.
     pub uids: UidRange,
@@ -255,7 +267,7 @@ impl IsolationConfig {
 }
 
 /// Inclusive range of user IDs that the agent may allocate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UidRange {
     /// First ID.
@@ -280,6 +292,7 @@ impl Validate for AgentConfig {
         if let Err(error) = check_subdomain(&self.cluster) {
             errors.add("cluster", error.to_string());
         }
+
         errors.require(self.data_dir.is_absolute(), "data_dir", "must be an absolute path");
         let longest = Layout::new(&self.data_dir).socket("any").as_os_str().len();
         if longest > SOCKET_PATH_MAX {
@@ -292,6 +305,7 @@ impl Validate for AgentConfig {
                 ),
             );
         }
+
         if !self.region.is_empty()
             && let Err(error) = check_label(&self.region)
         {
@@ -371,6 +385,7 @@ impl AgentConfig {
             errors.add("url", error);
         }
         errors.require(self.servers.len() <= MAX_SERVERS, "server", "has more than 32 entries");
+
         let mut names = BTreeSet::new();
         for (n, server) in self.servers.iter().enumerate().take(MAX_SERVERS) {
             for (key, value) in [("name", &server.name), ("region", &server.region)] {

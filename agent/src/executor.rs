@@ -3,7 +3,7 @@
 use crate::error::AgentError;
 use crate::external::ExternalTenants;
 use crate::intent_store::{AcceptOutcome, HighWaterMark, IntentPosition, IntentStore};
-use crate::records::StateFiles;
+use crate::replica::records::StateFiles;
 use crate::runtimes::TenantRuntime;
 use crate::tenant::Host;
 use crate::tenant::render::check_tenant;
@@ -127,7 +127,9 @@ impl Executor {
 
     async fn follow(&mut self) -> Result<(), AgentError> {
         let (exited_tx, mut exited_rx) = mpsc::channel::<String>(EXIT_CHANNEL_CAPACITY);
-        if let Some(intent) = self.intent_store.last().filter(|_| self.shared.is_none()).cloned() {
+        if self.shared.is_none()
+            && let Some(intent) = self.intent_store.last().cloned()
+        {
             tracing::info!(
                 epoch = intent.epoch,
                 revision = intent.revision,
@@ -135,6 +137,7 @@ impl Executor {
             );
             self.remove_orphans(&intent, &exited_tx).await?;
         }
+
         let host = self.host.clone();
         let mut is_pending = true;
         let mut search_at = Duration::ZERO;
@@ -145,6 +148,7 @@ impl Executor {
                     Err(error) => tracing::warn!(error = error_chain(&error), "cannot apply the latest intent yet"),
                 }
             }
+
             let applied = self.applied.borrow().clone();
             let search_delay = search_at.saturating_sub(host.clock.mono());
             let search = host.leadership.lead(async {
@@ -163,7 +167,8 @@ impl Executor {
                         tracing::warn!(error = error_chain(&error), "cannot list the tenants of this host");
                         false
                     });
-                    search_at = host.clock.mono() + if is_done { ORPHAN_INTERVAL } else { RETRY_DELAY };
+                    let delay = if is_done { ORPHAN_INTERVAL } else { RETRY_DELAY };
+                    search_at = host.clock.mono() + delay;
                 }
                 Some(tenant) = exited_rx.recv() => {
                     self.workers.remove(&tenant);
@@ -253,6 +258,7 @@ impl Executor {
             }
             changed
         });
+
         for tenant in &intent.tenants {
             self.set_desired(&tenant.tenant, Some(tenant), exited_tx);
         }
@@ -261,6 +267,7 @@ impl Executor {
                 worker.send_if_modified(|desired| desired.take().is_some());
             }
         }
+
         // Remove the reports of unassigned tenants that never got a worker.
         for report in self.host.status_cache.all() {
             let wanted = intent.tenants.iter().any(|wanted| wanted.tenant == report.tenant);
@@ -268,6 +275,7 @@ impl Executor {
                 self.host.status_cache.remove(&report.tenant);
             }
         }
+
         self.applied.send_replace(Some(Arc::clone(intent)));
     }
 
@@ -282,29 +290,31 @@ impl Executor {
             });
             return;
         }
-        let (sender, receiver) = watch::channel(desired.cloned());
-        match check_tenant(tenant) {
-            Ok(()) => {
-                let runtime = self.runtime.clone();
-                let external = self.external.clone();
-                let is_external = desired.is_some_and(|intent| intent.external.is_some());
-                self.workers.insert(tenant.to_owned(), sender);
-                let set_desired = exited_tx.clone();
-                let tenant = tenant.to_owned();
-                self.host
-                    .supervisor
-                    .spawn(TaskKind::Session, format!("tenant {tenant}"), async move {
-                        match is_external {
-                            true => external.run(&tenant, receiver).await,
-                            false => runtime.run(&tenant, receiver).await,
-                        }
-                        // The executor exits before its workers only when the agent shuts down.
-                        let _executor_gone = set_desired.send(tenant).await.is_err();
-                        Ok(())
-                    });
-            }
-            Err(error) => self.host.status_cache.set(failure_report(tenant, &error)),
+
+        if let Err(error) = check_tenant(tenant) {
+            self.host.status_cache.set(failure_report(tenant, &error));
+            return;
         }
+
+        let (sender, receiver) = watch::channel(desired.cloned());
+        self.workers.insert(tenant.to_owned(), sender);
+
+        let is_external = desired.is_some_and(|intent| intent.external.is_some());
+        let runtime = self.runtime.clone();
+        let external = self.external.clone();
+        let exited_tx = exited_tx.clone();
+        let tenant = tenant.to_owned();
+        let name = format!("tenant {tenant}");
+        self.host.supervisor.spawn(TaskKind::Session, name, async move {
+            if is_external {
+                external.run(&tenant, receiver).await;
+            } else {
+                runtime.run(&tenant, receiver).await;
+            }
+            // The executor exits before its workers only when the agent shuts down.
+            let _executor_gone = exited_tx.send(tenant).await.is_err();
+            Ok(())
+        });
     }
 }
 

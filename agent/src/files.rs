@@ -27,7 +27,7 @@ pub(crate) fn file_error(what: &'static str, path: &Path) -> impl FnOnce(io::Err
     move |source| AgentError::File { what, path, source }
 }
 
-/// Runs blocking disk I/O while another thread takes over the runtime's tasks. The agent may have only one worker
+/// Runs blocking disk I/O while another thread takes over the async runtime's tasks. The agent may have only one worker
 /// thread.
 #[expect(
     clippy::disallowed_methods,

@@ -8,7 +8,7 @@
 
 use crate::error::AgentError;
 use crate::files;
-use crate::records::StateFiles;
+use crate::replica::records::StateFiles;
 use hanse_api::fleet::intent::{Intent, RegionalPosition};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -112,14 +112,21 @@ impl HighWaterMark {
         if (intent.epoch, intent.revision) <= self.position {
             return self;
         }
-        if intent.revision.saturating_sub(self.position.1) >= RESTORE_GAP {
+
+        let (_epoch, revision) = self.position;
+        if intent.revision.saturating_sub(revision) >= RESTORE_GAP {
             self.forgotten = [self.vclusters, self.forgotten].concat();
         }
         self.forgotten
             .retain(|old| intent.tenants.iter().all(|new| new.tenant != *old));
         self.forgotten.truncate(Self::MAX_FORGOTTEN);
-        self.regional
-            .retain(|group, (at, _)| intent.registries.get(group).is_some_and(|current| *current <= at.0));
+
+        self.regional.retain(|group, ((generation, _, _), _)| {
+            intent
+                .registries
+                .get(group)
+                .is_some_and(|current| *current <= *generation)
+        });
         Self {
             position: (intent.epoch, intent.revision),
             vclusters: vclusters(intent),
@@ -140,9 +147,10 @@ impl HighWaterMark {
             };
             let position = (scope.generation, intent.epoch, intent.revision);
             let before = self.regional.entry(scope.group).or_default();
-            if position > before.0 {
+            let (old_position, old_vclusters) = &*before;
+            if position > *old_position {
                 let listed = vclusters(intent);
-                let is_new = |id: &&String| !before.1.contains(id) && !self.vclusters.contains(id);
+                let is_new = |id: &&String| !old_vclusters.contains(id) && !self.vclusters.contains(id);
                 self.forgotten.extend(listed.iter().filter(is_new).cloned());
                 self.forgotten
                     .retain(|id| scope.absent.iter().all(|(moved, _)| moved != id));
@@ -208,11 +216,16 @@ impl IntentStore {
             )));
         }
         let intent = parse(bytes, &self.cluster).map_err(malformed)?;
+
         let group = intent.regional.as_ref().map(|scope| scope.group);
-        let old = group.map_or(self.management.as_ref(), |group| self.regional.intents.get(&group));
+        let old = match group {
+            Some(group) => self.regional.intents.get(&group),
+            None => self.management.as_ref(),
+        };
         if !supersedes(&intent, old) {
             return Ok(AcceptOutcome::Stale);
         }
+
         let mut intents = self.regional.intents.clone();
         if let Some(group) = group {
             intents.insert(group, intent);
@@ -228,6 +241,7 @@ impl IntentStore {
             files::write_atomic(&self.path, bytes)?;
             self.management = Some(intent);
         }
+
         self.last = self
             .management
             .clone()
@@ -247,6 +261,7 @@ impl IntentStore {
             mark = mark.raised_to_all(management, &intents);
         }
         self.mark_forgotten(&mark)?;
+
         let new = RegionalIntents { intents, mark };
         if is_changed || new.mark.forgotten != self.regional.mark.forgotten {
             let text = serde_json::json!(new).to_string();
@@ -261,12 +276,14 @@ impl IntentStore {
         let Some(intent) = &self.management else {
             return Ok(false);
         };
+
         let mark = state.update([HighWaterMark::FILE], |[text]| {
             let mark = HighWaterMark::parse(text.as_deref(), state)?.raised_to_all(intent, &self.regional.intents);
             *text = Some(serde_json::json!(mark).to_string());
             Ok(mark)
         });
         let mark = mark.await?;
+
         self.mark_forgotten(&mark)?;
         self.regional.mark = mark;
         Ok(self.regional.mark.position == (intent.epoch, intent.revision))
@@ -407,7 +424,7 @@ mod tests {
 
     #[tokio::test]
     async fn new_pod_recognizes_a_stale_intent_and_a_restore() {
-        let state = crate::records::tests::shared_state();
+        let state = crate::replica::records::tests::shared_state();
         let mut first: Intent = serde_json::from_slice(&intent(1, 5)).unwrap();
         first.tenants.push(TenantIntent::default());
         first.tenants[0].helm = Some(Box::default());
@@ -427,7 +444,7 @@ mod tests {
 
     #[tokio::test]
     async fn new_pod_is_behind_until_it_has_the_regional_intent() {
-        let state = crate::records::tests::shared_state();
+        let state = crate::replica::records::tests::shared_state();
         let mut management: Intent = decode(&intent(1, 5)).unwrap();
         let mut regional = management.clone();
         management.registries.insert(0, 0);

@@ -127,6 +127,7 @@ pub(crate) fn tenant_families(reports: &[TenantReport], is_leader: bool) -> Vec<
     let reports = if is_leader { reports } else { &[] };
     let count =
         |matches: &dyn Fn(&TenantReport) -> bool| reports.iter().filter(|report| matches(report)).count() as u64;
+
     let mut families = vec![
         gauge_value("hanse_agent_leader", "1 if this replica of the agent leads.", is_leader),
         gauge_value(
@@ -145,6 +146,7 @@ pub(crate) fn tenant_families(reports: &[TenantReport], is_leader: bool) -> Vec<
             count(&|report| report.failed_config.is_some()),
         ),
     ];
+
     for state in [Starting, Ready, Unhealthy, Stopping, Sleeping, Failed] {
         let help = "Number of control planes on this host, by state.";
         let gauge = gauge_value("hanse_agent_tenants", help, count(&|report| report.state == state));

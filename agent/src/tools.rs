@@ -208,6 +208,7 @@ fn collect(
             searched: searched.to_owned(),
         });
     };
+
     let kwok = find(KWOK).and_then(|program| {
         let dir = stages(&program)?;
         find_kwok(program, &dir)

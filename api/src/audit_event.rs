@@ -3,6 +3,7 @@
 use crate::kinds::KindName;
 use crate::status::{Details, Reason};
 use crate::time::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -45,7 +46,7 @@ impl std::fmt::Display for FieldChange {
 }
 
 /// Level of detail of an event. Each level includes the previous ones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum AuditLevel {
     /// No event is recorded.
     None,
@@ -59,7 +60,7 @@ pub enum AuditLevel {
 }
 
 /// Stage of a request at which an event is created.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum AuditStage {
     /// The request was allowed and has not run yet.
     RequestReceived,

@@ -95,6 +95,7 @@ impl AuditFilter {
         let object = event.object_ref.clone().unwrap_or_default();
         let with_subresource = format!("{}/{}", object.resource, object.subresource);
         let acting = event.impersonated_user.as_ref().unwrap_or(&event.user);
+
         self.since.is_none_or(|since| at >= since)
             && self.until.is_none_or(|until| at <= until)
             && among(&self.project, project_of(event).as_slice())

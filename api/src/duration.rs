@@ -50,6 +50,7 @@ fn scaled(number: &str, scale: u128) -> Option<u128> {
     if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
         return None;
     }
+
     let digits = |text: &str| {
         if text.is_empty() {
             Some(0)
@@ -57,6 +58,7 @@ fn scaled(number: &str, scale: u128) -> Option<u128> {
             text.parse::<u128>().ok()
         }
     };
+
     let fraction = &fraction[..fraction.len().min(MAX_FRACTION_DIGITS)];
     let divisor = 10_u128.pow(u32::try_from(fraction.len()).ok()?);
     digits(whole)?

@@ -70,7 +70,7 @@ macro_rules! constants {
     ($($(#[$doc:meta])* $name:ident: $writer:ident $type:tt = $class:ident $arguments:tt;)*) => {
         $($(#[$doc])* pub const $name: KindName = $class $arguments;)*
 
-        /// All kinds, in the order of the registry.
+        /// All kinds, in the order of the table of kinds.
         pub static ALL: &[KindName] = &[$($name,)* AUDIT_EVENTS, AUDIT_CHAINS];
 
         /// Returns the kinds that are declared as stored and served.
@@ -87,7 +87,7 @@ pub const STORAGE_ACCESS_KEYS: KindName = KindName {
     ..ACCESS_KEYS
 };
 
-/// Returns the kinds whose properties pass `test`, in the order of the registry.
+/// Returns the kinds whose properties pass `test`, in the order of the table of kinds.
 pub fn with(test: fn(Traits) -> bool) -> Vec<&'static KindName> {
     ALL.iter().filter(|kind| test(kind.traits)).collect()
 }

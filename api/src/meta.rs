@@ -64,7 +64,9 @@ impl<Spec, Stat> Object<Spec, Stat> {
     #[must_use]
     pub fn created(mut self, uid: String, now: hanse_meta::Timestamp) -> Self {
         let meta = &mut self.metadata;
-        (meta.uid, meta.generation, meta.creation_timestamp) = (uid, 1, Some(now));
+        meta.uid = uid;
+        meta.generation = 1;
+        meta.creation_timestamp = Some(now);
         self
     }
 

@@ -75,6 +75,7 @@ pub fn finalizers_for(existing: &[&str], policy: Option<Propagation>) -> Vec<Str
         Some(Propagation::Orphan) => Some(FINALIZER_ORPHAN),
         None => own,
     };
+
     let policies: Vec<&str> = existing.iter().copied().filter(|f| is_policy(f)).collect();
     if wanted.is_some_and(|wanted| policies == [wanted]) || (wanted.is_none() && policies.is_empty()) {
         return existing.iter().map(|f| (*f).to_owned()).collect();
@@ -97,6 +98,7 @@ pub fn validate(references: &Value) -> Vec<Cause> {
             format!("Too many: {}: must have at most {MAX_OWNERS} items", items.len()),
         )];
     }
+
     let mut causes = Vec::new();
     let mut read = Vec::with_capacity(items.len());
     for item in items {
@@ -106,22 +108,23 @@ pub fn validate(references: &Value) -> Vec<Cause> {
             Err(error) => causes.push(invalid("", format!("Invalid value: {error}"))),
         }
     }
-    causes.extend(
-        read.iter()
-            .flat_map(|reference| validate_reference(reference, &invalid)),
-    );
+
+    for reference in &read {
+        causes.extend(validate_reference(reference, &invalid));
+    }
+
     let name = |reference: &OwnerReference| format!("{}/{}", reference.kind, reference.name);
     let mut controllers = read.iter().filter(|r| r.controller == Some(true));
     if let Some(first) = controllers.next().map(name) {
-        let more = controllers.map(|more| {
-            format!(
+        for more in controllers {
+            let message = format!(
                 "Invalid value: {}: Only one reference can have Controller set to true. Found \"true\" in references for \
                  {first} and {}",
                 to_json(&read),
                 name(more)
-            )
-        });
-        causes.extend(more.map(|message| invalid("", message)));
+            );
+            causes.push(invalid("", message));
+        }
     }
     causes
 }
@@ -138,13 +141,21 @@ fn validate_reference(reference: &OwnerReference, invalid: &dyn Fn(&str, String)
         let message = format!("Invalid value: {:?}: version must not be empty", reference.api_version);
         causes.push(invalid(".apiVersion", message));
     }
+
     let texts = [
         ("kind", &reference.kind),
         ("name", &reference.name),
         ("uid", &reference.uid),
     ];
-    let missing = texts.into_iter().filter(|(_, text)| text.is_empty());
-    causes.extend(missing.map(|(key, _)| invalid(&format!(".{key}"), "Invalid value: \"\": must not be empty".into())));
+    for (key, text) in texts {
+        if text.is_empty() {
+            causes.push(invalid(
+                &format!(".{key}"),
+                "Invalid value: \"\": must not be empty".into(),
+            ));
+        }
+    }
+
     if (group, version, reference.kind.as_str()) == ("", "v1", "Event") {
         let message = format!(
             "Invalid value: {}: /v1, Kind=Event is disallowed from being an owner",
@@ -272,6 +283,7 @@ pub fn decide_action(input: &GcInput<'_>) -> GcAction {
         DeletionState::Terminating => return GcAction::Keep,
         DeletionState::Live => {}
     }
+
     let uids = |wanted: &[OwnerState]| {
         let of_state = input.owners.iter().filter(|(_, state)| wanted.contains(state));
         of_state.map(|(uid, _)| uid.clone()).collect::<Vec<String>>()
@@ -280,6 +292,7 @@ pub fn decide_action(input: &GcInput<'_>) -> GcAction {
     if input.owners.is_empty() || any(OwnerState::Unknown) {
         return GcAction::Keep;
     }
+
     if any(OwnerState::Present) {
         // Removing the reference to a waiting owner unblocks that owner's deletion.
         let stale = uids(&[OwnerState::Absent, OwnerState::WaitingForDependents]);
@@ -289,6 +302,7 @@ pub fn decide_action(input: &GcInput<'_>) -> GcAction {
             GcAction::RemoveOwners(stale)
         };
     }
+
     if any(OwnerState::WaitingForDependents) && input.has_dependents {
         return GcAction::Delete {
             policy: Propagation::Foreground,

@@ -152,6 +152,7 @@ impl FromStr for Quantity {
         if fraction.contains('.') || integer.len() + fraction.len() == 0 {
             return Err(QuantityError::Malformed);
         }
+
         let digits = format!("{integer}{fraction}");
         let digits = digits.trim_start_matches('0');
         if digits.is_empty() {
@@ -160,16 +161,26 @@ impl FromStr for Quantity {
         if text.starts_with('-') {
             return Err(QuantityError::Negative);
         }
+
         let precision = if twos > 0 { BINARY_DIGITS } else { DECIMAL_DIGITS };
         let (kept, dropped) = digits.split_at(digits.len().min(precision));
         let kept: u128 = kept.parse().map_err(|_| QuantityError::Malformed)?;
-        let mantissa = (kept + u128::from(dropped.bytes().any(|digit| digit != b'0'))) << twos;
+        // Digits beyond the precision round the number up.
+        let rounded = if dropped.bytes().any(|digit| digit != b'0') {
+            kept + 1
+        } else {
+            kept
+        };
+        let mantissa = rounded << twos;
+
+        // The 9 converts to billionths.
         let exponent = i128::from(tens) + 9 + dropped.len() as i128 - fraction.len() as i128;
         let power = u32::try_from(exponent.unsigned_abs()).ok();
         let power = power.and_then(|power| 10_u128.checked_pow(power));
-        let billionths = match exponent >= 0 {
-            true => power.and_then(|power| mantissa.checked_mul(power)).unwrap_or(u128::MAX),
-            false => power.map_or(1, |power| mantissa.div_ceil(power)),
+        let billionths = if exponent >= 0 {
+            power.and_then(|power| mantissa.checked_mul(power)).unwrap_or(u128::MAX)
+        } else {
+            power.map_or(1, |power| mantissa.div_ceil(power))
         };
         Ok(Self(billionths).min(Self::SATURATED))
     }

@@ -45,6 +45,8 @@ fn make_structural(schema: &mut Value) {
     {
         map.remove("format");
     }
+
+    // A structural schema has one type, so an optional value is described by its type other than null.
     if let Some(Value::Array(types)) = map.get("type")
         && let Some(first) = types.iter().find(|t| *t != "null").cloned()
     {
@@ -63,6 +65,7 @@ fn make_structural(schema: &mut Value) {
         map.insert("type".into(), "string".into());
         map.insert("enum".into(), values.into());
     }
+
     if let Some(Value::Object(properties)) = map.get_mut("properties") {
         properties.values_mut().for_each(make_structural);
     }
@@ -71,6 +74,7 @@ fn make_structural(schema: &mut Value) {
             make_structural(inner);
         }
     }
+
     if map.get("properties").is_some() {
         map.remove("additionalProperties");
     }

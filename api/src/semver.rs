@@ -1,4 +1,7 @@
 //! Semantic versions, and ranges of them in the syntax of Helm and Sprig, such as `^1.2` or `>= 1.2, < 2`.
+//!
+//! The `semver` crate implements the ranges of Cargo, which have no `||`, `!=` or hyphen, and in which `1.2` means
+//! `^1.2`. It also rejects the leading `v` and the incomplete versions that Helm accepts.
 
 use std::cmp::Ordering;
 
@@ -54,15 +57,14 @@ pub fn is_range(text: &str) -> bool {
     !is_exact && satisfies(text, "0.0.0").is_ok()
 }
 
-/// Returns the highest of `versions` that satisfies `constraint`. In the tags of a registry, `_` stands for `+`.
+/// Returns the highest of `versions` that satisfies `constraint`. In the tags of an image registry, `_` stands for `+`.
 pub fn highest<'a>(constraint: &str, versions: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let matching = versions.filter_map(|text| {
         let plain = text.split('_').next()?;
-        satisfies(constraint, plain)
-            .ok()?
-            .then_some((Version::parse(plain)?, text))
+        let version = Version::parse(plain)?;
+        (satisfies(constraint, plain) == Ok(true)).then_some((version, text))
     });
-    let highest = matching.max_by(|a, b| a.0.compare(&b.0).then(a.1.cmp(b.1)));
+    let highest = matching.max_by(|(a, a_text), (b, b_text)| a.compare(b).then(a_text.cmp(b_text)));
     highest.map(|(_, text)| text)
 }
 
@@ -77,6 +79,7 @@ pub fn satisfies(constraint: &str, version: &str) -> Result<bool, String> {
     }
     let version = Version::parse(version).filter(|version| version.given > 0);
     let version = version.ok_or("invalid semantic version")?;
+
     let mut is_satisfied = false;
     for alternative in constraint.split("||") {
         let terms = parse_terms(alternative).ok_or("invalid version constraint")?;

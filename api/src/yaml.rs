@@ -41,6 +41,7 @@ pub(crate) fn parse_within(text: &str, max_bytes: usize, nodes: &mut usize) -> R
             format_bytes(max_bytes as u64)
         )));
     }
+
     let available = std::mem::take(nodes);
     check_merges(text)?;
     let options = serde_saphyr::options! {
@@ -61,7 +62,10 @@ pub(crate) fn parse_within(text: &str, max_bytes: usize, nodes: &mut usize) -> R
             "not valid YAML, or too large once its aliases are expanded: {message}"
         ))
     })?;
-    *nodes = available.saturating_sub(documents.iter().map(|document| count_nodes(&document.0)).sum());
+
+    let used: usize = documents.iter().map(|Verbatim(document)| count_nodes(document)).sum();
+    *nodes = available.saturating_sub(used);
+
     let checked = documents.into_iter().map(|Verbatim(document)| {
         check_shape(&document, MAX_DEPTH).map_err(|error| InvalidYaml(error.message))?;
         Ok(document)
@@ -97,6 +101,7 @@ impl Cost {
         } else {
             0
         };
+
         self.descendants = self.descendants.saturating_add(nodes);
         self.copies_if_merged = self
             .copies_if_merged
@@ -118,6 +123,7 @@ pub fn check_merges(text: &str) -> Result<(), InvalidYaml> {
     if !text.contains("<<") && !text.contains('!') {
         return Ok(());
     }
+
     let mut current = Cost::default();
     let mut parents = Vec::new();
     let mut anchors = HashMap::<usize, Cost>::new();
@@ -141,6 +147,7 @@ pub fn check_merges(text: &str) -> Result<(), InvalidYaml> {
             Event::Alias(anchor) => (0, anchors.get(&anchor).copied().unwrap_or_default()),
             _ => continue,
         };
+
         anchors.insert(anchor, child);
         current.push(child);
         if current.copies > MAX_MERGE_COPIES {

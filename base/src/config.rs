@@ -110,6 +110,7 @@ fn parse<T: DeserializeOwned + Validate>(text: &str, mut errors: ConfigErrors) -
 fn collect_parse_errors<T: DeserializeOwned>(text: &str, first: toml::de::Error, errors: &mut ConfigErrors) {
     /// Maximum number of errors reported at once.
     const MAX_ERRORS: usize = 50;
+
     let mut lines: Vec<&str> = text.lines().collect();
     let mut error = first;
     let mut blanked = Vec::new();
@@ -120,30 +121,36 @@ fn collect_parse_errors<T: DeserializeOwned>(text: &str, first: toml::de::Error,
         let remaining = lines.join("\n");
         let at = error.span().and_then(|span| remaining.get(..span.start));
         let at = at.map(|before| before.matches('\n').count());
+
         // Stop at errors that the blanking itself caused: a missing field, or text that is no longer TOML.
         let caused_by_blanking = blanked.iter().any(|key| message == format!("missing field `{key}`"));
         if caused_by_blanking || (!found.is_empty() && remaining.parse::<toml::Table>().is_err()) {
             break;
         }
         found.push((at, message));
+
         let Some((at, line)) = at.and_then(|at| Some((at, *lines.get(at)?))) else {
             break;
         };
         if line.trim().is_empty() {
             break;
         }
+
         let key = line.split(['=', ']']).next().unwrap_or_default();
         blanked.push(key.trim_matches([' ', '[']).to_owned());
-        let section = line.trim_start().starts_with('[');
-        let body = lines.iter().skip(at + 1);
-        let body = body.take_while(|next| section && !next.trim_start().starts_with('['));
-        let size = 1 + body.count();
-        lines.iter_mut().skip(at).take(size).for_each(|line| *line = "");
+        let mut size = 1;
+        if line.trim_start().starts_with('[') {
+            let following = lines.iter().skip(at + 1);
+            size += following.take_while(|next| !next.trim_start().starts_with('[')).count();
+        }
+        lines[at..at + size].fill("");
+
         match toml::from_str::<T>(&lines.join("\n")) {
             Ok(_) => break,
             Err(next) => error = next,
         }
     }
+
     found.sort();
     for (at, message) in found {
         errors.add(at.map(|at| format!("line {}", at + 1)).unwrap_or_default(), message);

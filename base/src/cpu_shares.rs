@@ -146,6 +146,7 @@ impl Shares {
         if let Some(customer) = customers.get(name) {
             return Arc::clone(customer);
         }
+
         customers.retain(|_, customer| Arc::strong_count(customer) > 1 || *customer.full_at.lock() > now);
         let customer = Arc::new(Customer {
             started: Semaphore::new(MAX_STARTED),
@@ -200,6 +201,7 @@ where
         for limit in limits {
             permits.push(Arc::clone(limit).acquire_owned().await);
         }
+
         let waker = Waker::from(Arc::clone(&wakeup));
         let payer = payer.cloned();
         // The thread owns the permits and the charge, so that a caller cannot avoid them by hanging up.
@@ -212,11 +214,12 @@ where
             }
             (work, poll)
         });
+
         work = match turn.await.map_err(tokio::task::JoinError::try_into_panic) {
             Ok((_, Poll::Ready(output))) => return output,
             Ok((work, Poll::Pending)) => work,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down.
+            // The async runtime is shutting down.
             Err(Err(_)) => return std::future::pending().await,
         };
         drop(polling);
@@ -230,7 +233,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     #[tokio::test]
-    async fn busy_customer_blocks_neither_the_runtime_nor_other_customers() {
+    async fn busy_customer_blocks_neither_the_async_runtime_nor_other_customers() {
         let shares = Shares::new(1);
         let running = Arc::new(AtomicUsize::new(0));
         let (release, released) = std::sync::mpsc::channel::<()>();

@@ -1,4 +1,7 @@
 //! Rate limiter for one byte stream, such as a snapshot transfer or a backup download.
+//!
+//! It paces a sender, which may catch up on a short delay. To admit or reject operations, use the token buckets of
+//! `hanse-shares`.
 
 use std::time::Duration;
 

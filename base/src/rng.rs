@@ -24,11 +24,13 @@ pub trait Rng: Send + Sync + 'static {
 
     /// Returns a version 4 UUID (RFC 9562).
     fn uuid(&self) -> String {
-        let mut b = [0; 16];
-        self.fill(&mut b);
-        b[6] = (b[6] & 0x0f) | 0x40;
-        b[8] = (b[8] & 0x3f) | 0x80;
-        let hex = HEXLOWER.encode(&b);
+        let mut bytes = [0; 16];
+        self.fill(&mut bytes);
+        // These bits hold the version and the variant.
+        bytes[6] = (bytes[6] & 0x0f) | 0x40;
+        bytes[8] = (bytes[8] & 0x3f) | 0x80;
+
+        let hex = HEXLOWER.encode(&bytes);
         format!(
             "{}-{}-{}-{}-{}",
             &hex[..8],

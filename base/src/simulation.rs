@@ -86,7 +86,7 @@ pub fn spawn_thread<F: Future<Output = ()> + 'static>(
 ///
 /// # Errors
 ///
-/// Returns an error if `work` panics or the runtime shuts down.
+/// Returns an error if `work` panics or the async runtime shuts down.
 pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
     let Some(simulator) = simulator() else {
         return tokio::task::spawn_blocking(work).await;
@@ -100,7 +100,7 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
 ///
 /// # Errors
 ///
-/// Returns an error if `work` panics or the runtime shuts down.
+/// Returns an error if `work` panics or the async runtime shuts down.
 pub fn spawn_blocking<T, F>(work: F) -> impl Future<Output = Result<T, JoinError>> + Send + use<T, F>
 where
     T: Send + 'static,

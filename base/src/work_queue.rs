@@ -70,6 +70,7 @@ impl<K: Ord + Clone> WorkQueue<K> {
         if *due > now {
             return None;
         }
+
         let (_, key) = self.order.pop_first()?;
         if let Some(entry) = self.entries.get_mut(&key) {
             entry.due = None;
@@ -115,21 +116,26 @@ impl<K: Ord + Clone> WorkQueue<K> {
         if !entry.running {
             return;
         }
+
         entry.running = false;
         self.running -= 1;
-        self.failing -= usize::from(entry.failures > 0);
+        if entry.failures > 0 {
+            self.failing -= 1;
+        }
         update(entry);
-        self.failing += usize::from(entry.failures > 0);
+        if entry.failures > 0 {
+            self.failing += 1;
+        }
+
         // A wake during the run must not shorten the backoff of a key that keeps failing or making changes, or the key
         // would spin.
         let rerun = std::mem::take(&mut entry.rerun);
-        let run_now = rerun && entry.failures == 0 && entry.consecutive_changes == 0;
-        let next = if run_now || (rerun && next.is_none()) {
+        let idle = entry.failures == 0 && entry.consecutive_changes == 0;
+        let next = if rerun && (idle || next.is_none()) {
             Some(now)
         } else {
             next
         };
-        let idle = entry.failures == 0 && entry.consecutive_changes == 0;
         match next {
             Some(at) => self.wake(key.clone(), at),
             None if idle => {

@@ -63,12 +63,14 @@ impl Setup {
         let wait = format!("--failover-after={}s", self.failover_seconds);
         access.hanse(&["placement-policy", "create", POLICY, &wait]).await?;
         access.hanse(&["server", "leader-preference", LEADER]).await?;
+
         let client = access.client(LEADER)?;
         let path = format!("/apis/hanse.dev/v1/servers/{LEADER}-1");
         eventually("the leaders to move", async || {
             let server: Value = serde_json::from_str(&get(&client, &path).await?)?;
             let groups = server["status"]["groups"].as_array().context("there are no groups")?;
             let leads = Vec::from_iter(groups.iter().map(|group| group["role"] == "Leader"));
+
             // Of the regions' default groups, it leads only its own.
             let (built_in, defaults) = leads.split_at(leads.len().min(2));
             let own = defaults.iter().filter(|leads| **leads).count();
@@ -113,6 +115,7 @@ impl Setup {
         if let Err(error) = &outcome {
             preface += &format!("- **The run has failed:** {error:#}\n");
         }
+
         outcome.and(curves.write(&self.out, &name.replace(" --", "-"), &preface))
     }
 }

@@ -83,6 +83,7 @@ pub fn run(options: &Options) -> Result<Targets> {
     ensure!(awake <= tenants, "--awake must not exceed --tenants");
     ensure!(awake > 0 || claims == 0, "--awake=0 needs --claims=0");
     ensure!(options.agents >= REGIONS.len(), "--agents must be at least 3");
+
     let mut curves = Curves::new("tenants");
     raise_file_limit()?;
     let outcome = options.setup.run(options.rtt, async |lab| {
@@ -93,6 +94,7 @@ pub fn run(options: &Options) -> Result<Targets> {
             (region, LightAgent { intent, start_time })
         });
         let agents = Vec::from_iter(agents);
+
         let servers = REGIONS.iter().map(|region| access.server_pid(region));
         let mut fleet = Fleet {
             options,
@@ -102,11 +104,13 @@ pub fn run(options: &Options) -> Result<Targets> {
             agents: &agents,
             curves: &mut curves,
         };
+
         tokio::select! {
             failed = try_join_all(REGIONS.map(|region| run_agents(&access, region, &agents))) => failed.map(drop),
             measured = fleet.measure(lab) => measured,
         }
     });
+
     let size = format!(
         "{tenants} tenant clusters in {} projects, of which the last {awake} are awake, with {claims} node claims.\n\
          - {} agents, on which a start takes {:?}. The round-trip time is {:?}",
@@ -154,6 +158,7 @@ async fn run_agents(access: &Access, region: &'static str, agents: &[(&'static s
         let address = address(region)?;
         servers.all.push(ServerAddress { name, address });
     }
+
     let client = access.client(region)?;
     let address = address(region)?;
     let agents = agents.to_vec();
@@ -186,6 +191,7 @@ impl Fleet<'_> {
         let options = self.options;
         self.prepare().await?;
         self.measure_idle(0).await;
+
         let asleep = options.tenants - options.awake;
         let step = options.step.get();
         for first in (0..asleep).step_by(step) {
@@ -193,6 +199,7 @@ impl Fleet<'_> {
             self.create_asleep(first..end).await?;
             self.measure_idle(end).await;
         }
+
         let mut times = Vec::new();
         for _ in 0..LISTS {
             let started = Instant::now();
@@ -202,6 +209,7 @@ impl Fleet<'_> {
         let title = format!("List of up to {PAGE_SIZE} (ms)");
         let time = median_time(times)?;
         self.curves.add(&title, "median", asleep, time.as_secs_f64() * 1000.0);
+
         if options.awake > 0 {
             self.create_awake(asleep..options.tenants).await?;
             self.measure_idle(options.tenants).await;
@@ -219,13 +227,16 @@ impl Fleet<'_> {
                 .body(json!({ "spec": { "unusable": true } }).to_string().into_bytes())?;
             client.request_text(request).await?;
         }
+
         concurrently((0..self.options.projects.get()).map(|n| create_project(client, format!("team-{n}")))).await?;
+
         let node_type = json!({ "name": "gpu", "resources": { "cpu": "8", "memory": "32Gi", "nvidia.com/gpu": "1" } });
         let simulated = json!({ "provisioningSeconds": 0, "gpuStartupSeconds": 0, "nodeTypes": [node_type] });
         let provider = json!({ "metadata": { "name": "bench" }, "spec": { "simulated": simulated } });
         create(client, &format!("{API}/nodeproviders"), provider).await?;
+
         let clusters = self.agents.len() + REGIONS.len();
-        wait_for_status(client, ("clusters", ""), clusters, |status| status["online"] == true).await
+        wait_for_status(client, "clusters", "", clusters, |status| status["online"] == true).await
     }
 
     async fn measure_idle(&mut self, tenants: usize) {
@@ -265,13 +276,14 @@ impl Fleet<'_> {
             self.create(n, &batch, json!({ "sleepmode.loft.sh/force": "true" }), spec)
         }))
         .await?;
+
         let mut add = |series| {
             self.curves
                 .add(CREATION, series, numbers.end, per_thousand(started, count))
         };
         add("stored");
         let is_asleep = |status: &Value| status["phase"] == "Sleeping" && status["appliedTemplate"].is_object();
-        wait_for_status(&self.client, (TENANTS, &batch), count, is_asleep).await?;
+        wait_for_status(&self.client, TENANTS, &batch, count, is_asleep).await?;
         add(ASLEEP);
         Ok(())
     }
@@ -284,24 +296,30 @@ impl Fleet<'_> {
             // These quantities add up to `claims`.
             let pool = json!({ "name": "gpu", "quantity": (claims + index) / count });
             let nodes = json!({ "enabled": true, "autoNodes": [{ "provider": "bench", "static": [pool] }] });
-            let values = (claims > 0).then(|| json!({ "privateNodes": nodes }).to_string());
-            let spec = json!({ "template": { "helmRelease": { "values": values.unwrap_or_default() } } });
+            let values = if claims > 0 {
+                json!({ "privateNodes": nodes }).to_string()
+            } else {
+                String::new()
+            };
+            let spec = json!({ "template": { "helmRelease": { "values": values } } });
             self.create(n, "awake", json!({}), spec)
         }))
         .await?;
+
         let mut add = |series, count| {
             self.curves
                 .add(CREATION, series, numbers.end, per_thousand(started, count))
         };
         let is_ready = |status: &Value| status["phase"] == "Ready";
-        wait_for_status(&self.client, (TENANTS, "awake"), count, is_ready).await?;
+        wait_for_status(&self.client, TENANTS, "awake", count, is_ready).await?;
         add("awake and ready", count);
+
         if claims > 0 {
             let is_initialized = |status: &Value| {
                 let mut conditions = status["conditions"].as_array().into_iter().flatten();
                 conditions.any(|condition| condition["type"] == INITIALIZED && condition["status"] == "True")
             };
-            wait_for_status(&self.client, ("nodeclaims", ""), claims, is_initialized).await?;
+            wait_for_status(&self.client, "nodeclaims", "", claims, is_initialized).await?;
             add("node claims", claims);
         }
         Ok(())
@@ -317,9 +335,11 @@ impl Fleet<'_> {
             }
             options.awake.saturating_sub(hosted.len())
         };
+
         let lost = without_host();
         let title = options.setup.failover_title();
         ensure!(lost > 0, "no tenant cluster runs in {LEADER}; raise --awake");
+
         let lost_at = options.setup.lose_region(lab, LEADER).await?;
         let mut add = |series: String| {
             self.curves
@@ -334,8 +354,9 @@ impl Fleet<'_> {
             .await?;
             add(format!("{moved} {ON_NEW_HOST}"));
         }
+
         let is_ready = |status: &Value| status["phase"] == "Ready" && status["placement"]["region"] != LEADER;
-        wait_for_status(&self.client, (TENANTS, "awake"), options.awake, is_ready).await?;
+        wait_for_status(&self.client, TENANTS, "awake", options.awake, is_ready).await?;
         add(format!("{lost} ready"));
         Ok(())
     }

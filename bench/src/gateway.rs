@@ -167,8 +167,10 @@ fn impersonating(user: UserInfo) -> Result<Headers> {
         ("uid".to_owned(), Vec::from_iter(user.uid)),
         ("group".to_owned(), user.groups.unwrap_or_default()),
     ];
-    let extra = user.extra.into_iter().flatten();
-    attributes.extend(extra.map(|(key, values)| (format!("extra-{}", key.replace('/', "%2f")), values)));
+    for (key, values) in user.extra.into_iter().flatten() {
+        attributes.push((format!("extra-{}", key.replace('/', "%2f")), values));
+    }
+
     let mut headers = Headers::new();
     for (name, values) in attributes {
         for value in values {
@@ -294,9 +296,9 @@ async fn run_interleaved(routes: &[Route], workload: Workload<'_>) -> Result<Vec
         let mut rng = SmallRng::seed_from_u64(number as u64);
         for iteration in 0..WARM_UP_REQUESTS + each {
             if iteration == WARM_UP_REQUESTS {
-                clients
-                    .iter_mut()
-                    .for_each(|route_client| route_client.latencies.clear());
+                for route_client in &mut clients {
+                    route_client.latencies.clear();
+                }
             }
             // Shuffle, so that background work left by one route does not always slow down the same other route.
             order.shuffle(&mut rng);
@@ -309,10 +311,9 @@ async fn run_interleaved(routes: &[Route], workload: Workload<'_>) -> Result<Vec
 
     let mut found = vec![Vec::new(); routes.len()];
     for latencies in try_join_all((0..workload.workers).map(worker)).await? {
-        found
-            .iter_mut()
-            .zip(latencies)
-            .for_each(|(all, latencies)| all.extend(latencies));
+        for (all, of_worker) in found.iter_mut().zip(latencies) {
+            all.extend(of_worker);
+        }
     }
     Ok(found)
 }
@@ -355,6 +356,7 @@ async fn tables(routes: &[Route], processes: &Processes, namespace: &str, reques
         maps.create(&PostParams::default(), &config_map(&format!("listed-{number}")))
             .await?;
     }
+
     let workloads = |workers| {
         RequestKind::ALL.map(|kind| Workload {
             namespace,
@@ -372,6 +374,7 @@ async fn tables(routes: &[Route], processes: &Processes, namespace: &str, reques
         &CONCURRENCY.map(workloads).concat(),
     )
     .await?;
+
     if std::thread::available_parallelism()?.get() > 1 {
         let _partition = CpuPartition::isolate(&processes.proxies, &processes.tenants)?;
         println!("\nthe same, with Hanse and nginx on a dedicated CPU\n");
@@ -380,31 +383,46 @@ async fn tables(routes: &[Route], processes: &Processes, namespace: &str, reques
     Ok(())
 }
 
+/// What one route costs for one workload.
+#[derive(Clone, Copy)]
+struct RouteCost {
+    p50: f64,
+    p99: f64,
+    cpu_micros: f64,
+}
+
 async fn table(routes: &[Route], processes: &[u32], pauses: &PauseDetector, workloads: &[Workload<'_>]) -> Result<()> {
     println!("| request | concurrency | route | p50 | p99 | added p50 | added p99 | added µs of CPU |");
     println!("|---|---|---|---|---|---|---|---|");
+
     for &workload in workloads {
         let found = run_interleaved(routes, workload).await?;
-        let quantiles = found.into_iter().map(|latencies| {
-            let adjusted = latencies
-                .into_iter()
-                .map(|(started, elapsed)| pauses.subtract_pauses(started, elapsed));
-            let mut latencies: Vec<Duration> = adjusted.collect();
-            latencies.sort_unstable();
-            [50, 99].map(|q| percentile(&latencies, q))
-        });
+
+        // The first route is the baseline.
         let mut baseline = None;
-        for (route, [p50, p99]) in routes.iter().zip(quantiles) {
-            let cost = cpu_per_request(route, processes, workload).await?.as_secs_f64() * 1e6;
-            let [baseline_p50, baseline_p99, baseline_cost] = *baseline.get_or_insert([p50, p99, cost]);
+        for (route, samples) in routes.iter().zip(found) {
+            let mut latencies: Vec<Duration> = samples
+                .into_iter()
+                .map(|(started, elapsed)| pauses.subtract_pauses(started, elapsed))
+                .collect();
+            latencies.sort_unstable();
+
+            let cost = RouteCost {
+                p50: percentile(&latencies, 50),
+                p99: percentile(&latencies, 99),
+                cpu_micros: cpu_per_request(route, processes, workload).await?.as_secs_f64() * 1e6,
+            };
+            let baseline = *baseline.get_or_insert(cost);
             println!(
-                "| {} | {} | {} | {p50:.2} | {p99:.2} | {:.2} | {:.2} | {:.0} |",
+                "| {} | {} | {} | {:.2} | {:.2} | {:.2} | {:.2} | {:.0} |",
                 workload.kind.title(),
                 workload.workers,
                 route.name,
-                p50 - baseline_p50,
-                p99 - baseline_p99,
-                cost - baseline_cost
+                cost.p50,
+                cost.p99,
+                cost.p50 - baseline.p50,
+                cost.p99 - baseline.p99,
+                cost.cpu_micros - baseline.cpu_micros
             );
         }
     }
@@ -464,6 +482,7 @@ async fn measure(installation: &Installation, context: &str, requests: usize) ->
         .create(&PostParams::default(), &namespace)
         .await
         .context("create a namespace")?;
+
     let outcome = tables(&routes, &processes, NAMESPACE, requests).await;
     drop(nginx_guard);
     outcome

@@ -118,12 +118,14 @@ impl LightAgent {
     async fn send_reports(self, dialer: Dialer, deps: TunnelDeps) {
         // Real agents do not report in step.
         sleep(REPORT_INTERVAL.mul_f64(deps.rng.unit())).await;
+
         let mut intents = self.intent.subscribe();
         // For each tenant and host epoch, the time at which it is ready and the task for its nodes.
         let mut running = BTreeMap::<(String, u64), (Instant, JoinSet<()>)>::new();
         loop {
             let intent = intents.borrow_and_update().clone();
             let now = Instant::now();
+
             let mut previous = std::mem::take(&mut running);
             let mut tenants = Vec::new();
             let mut next = now + REPORT_INTERVAL;
@@ -139,6 +141,7 @@ impl LightAgent {
                 running.insert(key, (ready_at, task));
             }
             drop(previous);
+
             let report = AgentReport {
                 version: hanse_base::version().to_owned(),
                 kubernetes_versions: vec![KUBERNETES_VERSION.to_owned()],
@@ -150,6 +153,7 @@ impl LightAgent {
                 ..AgentReport::default()
             };
             dialer.report(json!(report).to_string().into());
+
             sleep(MIN_REPORT_INTERVAL).await;
             tokio::select! {
                 () = sleep_until(next) => {}
@@ -206,13 +210,16 @@ async fn report_nodes(dialer: &Dialer, tenant: &str, epoch: u64) -> Result<Infal
         ensure!(response.status().is_success(), "{path}: {}", response.status());
         Ok(response)
     };
+
     let mut server = HeaderValue::from_static("");
     let mut kept = empty_body();
     let mut is_kept = false;
+
     let response = call(WATCH_PATH, server.clone(), Vec::new()).await?;
     let chunks = response.into_body().into_data_stream();
     let chunks = futures::TryStreamExt::map_err(chunks, std::io::Error::other);
     let mut lines = chunks.into_async_read().lines();
+
     loop {
         let line = tokio::select! {
             line = lines.try_next() => line?.context("the watch has ended")?,
@@ -221,6 +228,7 @@ async fn report_nodes(dialer: &Dialer, tenant: &str, epoch: u64) -> Result<Infal
         if line.trim().is_empty() {
             continue;
         }
+
         let intent: NodesIntent = serde_json::from_str(&line)?;
         let nodes = intent.nodes.into_iter().filter_map(|node| {
             Some(NodeReport {
@@ -236,9 +244,11 @@ async fn report_nodes(dialer: &Dialer, tenant: &str, epoch: u64) -> Result<Infal
             nodes: nodes.collect(),
             ..NodesReport::default()
         };
+
         let response = call(REPORT_PATH, server.clone(), serde_json::to_vec(&report)?).await?;
         let (mut head, body) = response.into_parts();
         server = head.headers.remove(StoreHead::SERVER_HEADER).unwrap_or(server);
-        (kept, is_kept) = (body, head.status == StatusCode::ACCEPTED);
+        kept = body;
+        is_kept = head.status == StatusCode::ACCEPTED;
     }
 }

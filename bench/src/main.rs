@@ -47,7 +47,7 @@ fn main() -> anyhow::Result<()> {
 }
 
 fn run(benchmark: Benchmark) -> anyhow::Result<Targets> {
-    // Each benchmark builds its own runtime, because the threading affects what it measures.
+    // Each benchmark builds its own async runtime, because the threading affects what it measures.
     match benchmark {
         Benchmark::Store(options) => store::run(options),
         Benchmark::Api(options) => api::command::run(options),

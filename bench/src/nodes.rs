@@ -60,13 +60,16 @@ pub fn run(options: &Options) -> Result<Targets> {
     println!("{}", machine());
     let mut targets = Targets::default();
     let mut rng = StdRng::seed_from_u64(1);
+
     for shapes in [10, 100, 1000] {
         time_plan(&mut rng, options, shapes, false, &mut targets)?;
     }
+
     // The planner packs up to 10 different pods exactly, so only the larger cases measure its heuristic.
     for pods in [6, 10, 12, 14] {
         compare_costs(&mut rng, options.cases, pods, &mut targets)?;
     }
+
     // Each replica needs a node of its own, so fewer shapes would exceed the limit on nodes.
     for shapes in [50, 200, 1000] {
         time_plan(&mut rng, options, shapes, true, &mut targets)?;
@@ -121,6 +124,7 @@ fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32, has_rules: bool, 
             .properties
             .insert(ZONE.to_owned(), ZONES[index % ZONES.len()].to_owned());
     }
+
     for index in 0..shapes {
         let mut pod = random_shape(rng, 3);
         // A tenant cluster has at most 1,000 nodes, so only a tenth of the shapes may ask for GPUs.
@@ -134,18 +138,26 @@ fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32, has_rules: bool, 
                 values: vec![ZONES[0].to_owned()],
             }]);
         }
-        let count = options.pods / shapes + u32::from(index < options.pods % shapes);
-        match has_rules {
-            true => scenario.set_replicas(index, pod, count),
-            false => scenario.set_pending(&format!("s{index}"), pod, count),
+
+        // The first shapes share the remainder.
+        let mut count = options.pods / shapes;
+        if index < options.pods % shapes {
+            count += 1;
+        }
+        if has_rules {
+            scenario.set_replicas(index, pod, count);
+        } else {
+            scenario.set_pending(&format!("s{index}"), pod, count);
         }
     }
+
     let mut times = Vec::new();
     for _ in 0..RUNS {
         let started = Instant::now();
         std::hint::black_box(scenario.plan());
         times.push(started.elapsed());
     }
+
     let plan = scenario.plan();
     let blocked = plan.status.waiting.iter().filter(|pods| pods.is_blocked);
     let blocked: u32 = blocked.map(|pods| pods.count).sum();
@@ -154,12 +166,14 @@ fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32, has_rules: bool, 
     } else {
         ""
     };
+
     let median = median_time(times)?;
     targets.at_most(
         &format!("Plan for {shapes} shapes{rules} (s)"),
         median.as_secs_f64(),
         1.0,
     );
+
     println!(
         "{} pods of {shapes} shapes{rules} on {} types: median {median:.1?}, {} nodes, \
          {blocked} pods without a node",
@@ -179,14 +193,19 @@ fn compare_costs(rng: &mut StdRng, cases: u32, pods: usize, targets: &mut Target
         for index in 0..pods {
             scenario.set_pending(&format!("s{index}"), random_shape(rng, 12), 1);
         }
+
         let plan = scenario.plan();
         let is_complete = plan.status.waiting.iter().all(|pods| !pods.is_blocked);
         ensure!(is_complete, "a pod got no node: {:?}", plan.status.waiting);
+
         let ratio = cost_of(&plan) as f64 / scenario.optimal_cost().context("there is no optimum")? as f64;
         sum += ratio;
         worst = worst.max(ratio);
-        misses += u32::from(ratio > MAX_COST_RATIO);
+        if ratio > MAX_COST_RATIO {
+            misses += 1;
+        }
     }
+
     let mean = sum / f64::from(cases);
     println!("cost of {pods} pods over the optimum: mean {mean:.3}, worst {worst:.3}, {misses} of {cases} missed");
     targets.at_most(
@@ -205,9 +224,11 @@ async fn time_launches(launches: usize) -> Result<Duration> {
     installation.hanse("connect train")?;
     let tenant = installation.client("hanse_train_default").await?;
     let management = installation.client(MANAGEMENT).await?;
+
     let mut times = Vec::new();
     for index in 0..launches {
         let before = count_launches(&management).await?;
+
         // The host port gives each pod a node of its own.
         let container = json!({
             "name": "main",
@@ -217,6 +238,7 @@ async fn time_launches(launches: usize) -> Result<Duration> {
         });
         let spec = json!({ "containers": [container], "tolerations": [{ "operator": "Exists" }] });
         let pod = json!({ "metadata": { "name": format!("job-{index}") }, "spec": spec });
+
         post(&tenant, PODS, pod).await?;
         let started = Instant::now();
         while count_launches(&management).await? == before {
@@ -225,6 +247,7 @@ async fn time_launches(launches: usize) -> Result<Duration> {
         }
         times.push(started.elapsed());
     }
+
     installation.finish()?;
     median_time(times)
 }

@@ -85,12 +85,14 @@ async fn preload(admin: &mut Connection, projects: usize) -> Result<String> {
         .send(post(format!("{API}/users"), &ann))
         .await
         .context("create the user")?;
+
     let key = json!({ "metadata": { "name": "ann" }, "spec": { "user": "ann" } });
     let key = admin
         .send(post(KEYS.into(), &key))
         .await
         .context("create the access key")?;
     let key: Value = serde_json::from_slice(&key)?;
+
     let creates = (0..projects).map(|project| {
         let mut admin = admin.clone();
         async move {
@@ -104,6 +106,7 @@ async fn preload(admin: &mut Connection, projects: usize) -> Result<String> {
             let name = format!("team-{project}");
             let body = json!({ "metadata": { "name": name }, "spec": spec });
             admin.send(post(format!("{API}/projects"), &body)).await?;
+
             for tenant in 0..TENANTS_PER_PROJECT {
                 let body =
                     json!({ "metadata": { "name": format!("t-{tenant}") }, "spec": { "owner": { "user": user } } });
@@ -113,11 +116,13 @@ async fn preload(admin: &mut Connection, projects: usize) -> Result<String> {
             anyhow::Ok(())
         }
     });
+
     let creates = iter(creates).buffer_unordered(PRELOAD_CONCURRENCY);
     creates
         .try_for_each(|()| async { Ok(()) })
         .await
         .context("preload the data")?;
+
     key["spec"]["key"]
         .as_str()
         .map(str::to_owned)
@@ -142,16 +147,22 @@ async fn run_with_priority<T: Send + 'static>(
             );
         }
     };
+
     std::thread::spawn(move || {
-        let mut runtime = Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(threads).on_thread_start(on_start).enable_all();
-        let outcome = runtime.build().context("build the runtime").and_then(|runtime| {
-            let done = runtime.spawn(work);
-            runtime.block_on(done).context("the load failed")?
-        });
+        let outcome = Builder::new_multi_thread()
+            .worker_threads(threads)
+            .on_thread_start(on_start)
+            .enable_all()
+            .build()
+            .context("build the runtime")
+            .and_then(|runtime| {
+                let done = runtime.spawn(work);
+                runtime.block_on(done).context("the load failed")?
+            });
         // The receiver is gone if the program is exiting.
         sender.send(outcome).ok();
     });
+
     done.await.context("the load thread exited without a result")?
 }
 
@@ -177,6 +188,7 @@ async fn start_fixture(options: &Options, projects: usize) -> Result<Fixture> {
         token: TOKEN.to_owned(),
         prefix: "/kubernetes/management",
     };
+
     servers
         .wait_ready(async |_| {
             let mut connection = Connection::open(&admin).await?;
@@ -184,6 +196,7 @@ async fn start_fixture(options: &Options, projects: usize) -> Result<Fixture> {
             Ok(())
         })
         .await?;
+
     let token = preload(&mut Connection::open(&admin).await?, projects).await?;
     let ann = Target { token, ..admin.clone() };
     Ok(Fixture {
@@ -236,6 +249,7 @@ async fn flood(caller: Target, count: usize, path: String, window: Window) -> Re
 pub async fn run(options: Options) -> Result<Targets> {
     let busy = start_fixture(&options, options.projects).await?;
     let idle = start_fixture(&options, 1).await?;
+
     let window = Window::from_seconds(options.seconds);
     let tenants = "virtualclusterinstances";
     let own_tenants = Some((r#""uid":""#, TENANTS_PER_PROJECT));
@@ -245,11 +259,13 @@ pub async fn run(options: Options) -> Result<Targets> {
         &format!("list of {TENANTS_PER_PROJECT} visible out of {many} tenants"),
         &measure_client(&busy.ann, window, &all, own_tenants).await?,
     );
+
     let inside = format!("{API}/namespaces/p-team-0/{tenants}");
     show(
         "the same list, in their namespace",
         &measure_client(&busy.ann, window, &inside, own_tenants).await?,
     );
+
     let one = format!("{inside}/t-0");
     let alone = measure_client(&busy.ann, window, &one, None).await?;
     show("quiet get, alone", &alone);

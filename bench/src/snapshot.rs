@@ -47,25 +47,34 @@ pub fn run(options: &Options) -> Result<Targets> {
     let runtime = tokio::runtime::Runtime::new()?;
     let etcd = runtime.block_on(load(&installation, &context, options.megabytes))?;
     installation.hanse("sleep bench")?;
+
     let mut runs = Vec::new();
     for run in 1..=options.runs {
         let times = measure(&installation, &etcd, options.servers)?;
-        println!("run {run}: seconds for Hanse and etcd to save, and then to restore: {times:.2?}");
+        let all = [times.save, times.etcd_save, times.restore, times.etcd_restore];
+        println!("run {run}: seconds for Hanse and etcd to save, and then to restore: {all:.2?}");
         runs.push(times);
     }
-    let mut median = |column: usize| {
-        runs.sort_by(|a, b| a[column].total_cmp(&b[column]));
-        runs[runs.len() / 2][column]
+
+    let median = |time: fn(&Times) -> f64| {
+        let mut sorted = Vec::from_iter(runs.iter().map(time));
+        sorted.sort_by(f64::total_cmp);
+        sorted[sorted.len() / 2]
     };
+
     println!(
         "\n{}\n\n| Median | Hanse | etcd | Ratio |\n|---|---|---|---|",
         table::machine()
     );
     let mut targets = Targets::default();
-    for (name, hanse, etcd) in [("Snapshot", median(0), median(1)), ("Restore", median(2), median(3))] {
+    for (name, hanse, etcd) in [
+        ("Snapshot", median(|run| run.save), median(|run| run.etcd_save)),
+        ("Restore", median(|run| run.restore), median(|run| run.etcd_restore)),
+    ] {
         println!("| {name} | {hanse:.2} s | {etcd:.2} s | {:.2} |", hanse / etcd);
         targets.at_most(&format!("{name} (time relative to etcd)"), hanse / etcd, 1.0);
     }
+
     drop(etcd);
     installation.finish()?;
     Ok(targets)
@@ -92,12 +101,14 @@ pub(crate) async fn fill(client: kube::Client, megabytes: usize) -> Result<()> {
 /// Fills the tenant cluster, and returns an etcd with the same keys and values.
 async fn load(installation: &Installation, context: &str, megabytes: usize) -> Result<StoreCluster> {
     fill(installation.client(context).await?, megabytes).await?;
+
     let programs = StorePrograms {
         etcd: tool("etcd"),
         hanse: hanse_binary(),
         data: installation.scratch_path(""),
     };
     let etcd = StoreCluster::start(StoreKind::Etcd, &programs, 1).await?;
+
     let socket = installation.store_sockets().pop().context("no API server is running")?;
     let mut source = KvClient::connect(socket).await?;
     let target = &KvClient::new(etcd.channel(0)?);
@@ -107,12 +118,14 @@ async fn load(installation: &Installation, context: &str, megabytes: usize) -> R
         limit: 100,
         ..RangeRequest::default()
     };
+
     loop {
         let page = source.range(range.clone()).await?.into_inner().kvs;
         let Some(last) = page.last() else {
             return Ok(etcd);
         };
         range.key = [&last.key[..], &[0]].concat().into();
+
         let puts = stream::iter(page).map(|kv| async move {
             let put = PutRequest {
                 key: kv.key,
@@ -125,23 +138,39 @@ async fn load(installation: &Installation, context: &str, megabytes: usize) -> R
     }
 }
 
-/// Returns the seconds that Hanse and etcd take for a snapshot, followed by those for a restore.
-fn measure(installation: &Installation, etcd: &StoreCluster, members: u8) -> Result<[f64; 4]> {
+/// The seconds that Hanse and etcd take in one run.
+struct Times {
+    save: f64,
+    etcd_save: f64,
+    restore: f64,
+    etcd_restore: f64,
+}
+
+/// Takes and restores one snapshot with each system.
+fn measure(installation: &Installation, etcd: &StoreCluster, members: u8) -> Result<Times> {
     let dir = tempfile::tempdir_in(installation.scratch_path(""))?;
     let hanse = |line: &str| seconds(installation.hanse_command().args(line.split(' ')));
     let peer = |name: &str, line: String| seconds(Command::new(tool(name)).current_dir(&dir).args(line.split(' ')));
+
     let etcd_save = peer(
         "etcdctl",
         format!("--endpoints={} snapshot save etcd.db", etcd.urls()[0]),
     )?;
     let save = hanse("snapshot create bench measured")?;
+
     let restores = (0..members).map(|n| peer("etcdutl", format!("snapshot restore etcd.db --data-dir=member-{n}")));
     let etcd_restore = restores.sum::<Result<f64>>()?;
     let restore = hanse("snapshot restore bench measured --yes --skip-safety-snapshot")?;
+
     hanse("snapshot delete bench measured --yes")?;
     // Otherwise, the compactions that follow a restore would slow down etcd's next run.
     std::thread::sleep(std::time::Duration::from_secs_f64(restore));
-    Ok([save, etcd_save, restore, etcd_restore])
+    Ok(Times {
+        save,
+        etcd_save,
+        restore,
+        etcd_restore,
+    })
 }
 
 fn seconds(command: &mut Command) -> Result<f64> {

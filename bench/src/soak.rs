@@ -41,6 +41,7 @@ pub async fn run(options: Options) -> Result<()> {
         (0.5..=240.0).contains(&options.minutes) && (5.0..=3600.0).contains(&options.kill_interval),
         "--minutes takes 0.5 to 240, --kill-interval 5 to 3600"
     );
+
     let plan = Plan {
         duration: Duration::from_secs_f64(options.minutes * 60.0),
         kill_interval: Duration::from_secs_f64(options.kill_interval),
@@ -52,6 +53,7 @@ pub async fn run(options: Options) -> Result<()> {
         data: options.data,
     };
     let report = soak::run(&plan, &tools).await?;
+
     print!("\n{}", report.table());
     if let Some(path) = options.out {
         let text = format!("{:#}\n", report.json());

@@ -79,13 +79,16 @@ type Figures = Vec<(String, f64)>;
 /// Returns an error if a system does not start or a workload fails. The results so far are kept.
 pub fn run(options: &Options) -> Result<Targets> {
     let mut curves = Curves::new("ms round trip");
-    let seconds = options.seconds;
-    let wakes = options.wakes;
-    let (name, size) = match options.groups {
-        true => ("wan --groups", format!("; moves of {} MB", options.megabytes)),
-        false => ("wan", format!(" and of {wakes} wakes; one creation and one failover")),
+    let (name, details) = if options.groups {
+        ("wan --groups", format!("; moves of {} MB", options.megabytes))
+    } else {
+        (
+            "wan",
+            format!(" and of {} wakes; one creation and one failover", options.wakes),
+        )
     };
-    let size = format!("Medians of {seconds} s of requests{size}");
+    let size = format!("Medians of {} s of requests{details}", options.seconds);
+
     for rtt in &options.rtt {
         let millis = usize::try_from(rtt.as_millis())?;
         let mut add = |system: &str, region: &str, figures: Figures| {
@@ -99,12 +102,16 @@ pub fn run(options: &Options) -> Result<Targets> {
             if options.groups {
                 return Box::pin(groups::measure(&access, options, &mut add)).await;
             }
-            for region in options.regions.iter().filter(|_| !options.no_baseline) {
-                add(BASELINE, region, baseline(&access, region, options).await?);
+
+            if !options.no_baseline {
+                for region in &options.regions {
+                    add(BASELINE, region, baseline(&access, region, options).await?);
+                }
             }
             for region in &options.regions {
                 add(HANSE, region, tenant(&access, region, options).await?);
             }
+
             let lost = options.regions.first().context("--regions is empty")?;
             add(HANSE, lost, fail_over(lab, lost, *rtt, &options.setup).await?);
             Ok(())
@@ -120,13 +127,16 @@ async fn tenant(access: &Access, region: &str, options: &Options) -> Result<Figu
     let client = access.tenant_client(region, PROJECT, region)?;
     let metadata = json!({ "name": region, "labels": { region: "true" } });
     let object = json!({ "metadata": metadata, "spec": { "region": region, "template": {} } });
+
     let started = Instant::now();
     post(&management, &format!("{API}/namespaces/p-{PROJECT}/{TENANTS}"), object).await?;
-    wait_for_status(&management, (TENANTS, region), 1, |status| status["phase"] == "Ready").await?;
+    wait_for_status(&management, TENANTS, region, 1, |status| status["phase"] == "Ready").await?;
     poll(async || get(&client, OBJECT).await).await?;
     let mut figures = vec![(CREATE.to_owned(), started.elapsed().as_secs_f64())];
+
     sleep(SETTLE_TIME).await;
     figures.extend(time_requests(&client, options).await?);
+
     let mut times = Vec::new();
     for _ in 0..options.wakes.get() {
         access.hanse(&["sleep", region, "--project", PROJECT]).await?;
@@ -166,6 +176,7 @@ async fn baseline(access: &Access, region: &str, options: &Options) -> Result<Fi
             .run_in(region, async move || etcd.launch(n).map(|()| etcd))
             .await?;
     }
+
     let member = REGIONS.iter().position(|name| *name == region);
     let member = member.context("unknown region")?;
     let options = options.clone();
@@ -175,13 +186,16 @@ async fn baseline(access: &Access, region: &str, options: &Options) -> Result<Fi
         let leader = etcd.leader().await?;
         let mut leader = MaintenanceClient::new(etcd.channel(leader)?);
         leader.move_leader(MoveLeaderRequest { target_id }).await?;
+
         let (server, time) = start_api_server(&etcd, member, "/readyz").await?;
         let mut figures = time_requests(&server.client, &options).await?;
         figures.push((CREATE.to_owned(), time.as_secs_f64()));
         drop(server);
+
         let mut times = Vec::new();
         for _ in 0..options.wakes.get() {
-            times.push(start_api_server(&etcd, member, READY_AGAIN).await?.1);
+            let (_, time) = start_api_server(&etcd, member, READY_AGAIN).await?;
+            times.push(time);
         }
         figures.push((WAKE.to_owned(), median_time(times)?.as_secs_f64()));
         Ok(figures)
@@ -236,10 +250,14 @@ impl ClientOperation<Client> for Operation {
 
 async fn time_requests(client: &Client, options: &Options) -> Result<Figures> {
     let window = Window::from_seconds(options.seconds.get().into());
-    let reads = options.clients.iter().filter(|_| !options.groups);
-    let reads = reads.map(|clients| (Operation::Read, clients.get()));
+    let mut workloads = Vec::new();
+    if !options.groups {
+        workloads.extend(options.clients.iter().map(|clients| (Operation::Read, clients.get())));
+    }
+    workloads.push((Operation::Write, 1));
+
     let mut figures = Figures::new();
-    for (operation, clients) in reads.chain([(Operation::Write, 1)]) {
+    for (operation, clients) in workloads {
         let stats = closed_loop(&[], vec![client.clone(); clients], window, operation).await?;
         figures.push((operation.title(clients, "ms"), stats.p50));
         if stats.errors > 0 {

@@ -12,6 +12,21 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
 
+/// Returns how often the informer has reported each name as added.
+fn count_additions(output: &[Value]) -> BTreeMap<String, usize> {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    let added = output.iter().filter(|line| line["event"] == "add");
+    for name in added.filter_map(|line| line["name"].as_str()) {
+        *counts.entry(name.to_owned()).or_default() += 1;
+    }
+    counts
+}
+
+/// Returns true if `request` reads all objects: as a list, or as a watch that begins with them.
+fn is_list(request: &str) -> bool {
+    !request.contains("watch=true") || request.contains("sendInitialEvents=true")
+}
+
 /// A running informer.
 #[derive(Debug)]
 pub struct Informer {
@@ -32,6 +47,7 @@ impl Informer {
         command.args(["--dial", &installation.gateways().join(",")]);
         let mut child = command.stdout(Stdio::piped()).spawn().context("start the informer")?;
         let stdout = BufReader::new(child.stdout.take().context("capture the informer's stdout")?);
+
         let output: Arc<Mutex<Vec<Value>>> = Arc::default();
         let sink = output.clone();
         // The thread ends when the process exits.
@@ -41,6 +57,7 @@ impl Informer {
                 sink.lock().unwrap_or_else(PoisonError::into_inner).push(line);
             }
         });
+
         let informer = Self { child, output };
         informer
             .wait_until("cache sync", |output| {
@@ -67,37 +84,32 @@ impl Informer {
     ///
     /// Returns an error if an object does not arrive or any of these checks fails.
     pub async fn check_resumed(&self, names: &[String], min_resumes: usize) -> Result<()> {
-        let added = |output: &[Value]| {
-            let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-            let added = output.iter().filter(|line| line["event"] == "add");
-            for name in added.filter_map(|line| line["name"].as_str()) {
-                *counts.entry(name.to_owned()).or_default() += 1;
-            }
-            counts
-        };
         let all = |output: &[Value]| {
-            let counts = added(output);
+            let counts = count_additions(output);
             names.iter().all(|name| counts.contains_key(name))
         };
         self.wait_until("all objects", all).await?;
+
         let output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
         // Other names may exist in several namespaces.
-        let mut duplicates = added(&output);
+        let mut duplicates = count_additions(&output);
         duplicates.retain(|name, count| *count > 1 && names.contains(name));
         ensure!(
             duplicates.is_empty(),
             "the informer saw duplicate objects: {duplicates:?}"
         );
+
         let succeeded = output.iter().filter(|line| line["status"] == 200);
         let requests: Vec<&str> = succeeded.filter_map(|line| line["request"].as_str()).collect();
-        let is_list = |request: &&&str| !request.contains("watch=true") || request.contains("sendInitialEvents=true");
-        let lists: Vec<_> = requests.iter().filter(is_list).collect();
+        let lists = Vec::from_iter(requests.iter().filter(|request| is_list(request)));
         ensure!(lists.len() == 1, "the informer listed again: {lists:?}");
+
         let resumes = requests.len() - 1;
         ensure!(
             resumes >= min_resumes,
             "the informer resumed its watch too few times: {requests:?}"
         );
+
         println!(
             "the informer resumed its watch {resumes} times, saw all {} objects once, and listed once",
             names.len()

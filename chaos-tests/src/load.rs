@@ -57,6 +57,7 @@ impl WriteLoad {
         let history: Arc<Mutex<WriteHistory>> = Arc::default();
         let (count_tx, count) = watch::channel(0);
         let (stop, stopped) = watch::channel(false);
+
         let prefix = prefix.to_owned();
         let task_history = history.clone();
         let task = tokio::spawn(async move {
@@ -69,6 +70,7 @@ impl WriteLoad {
                     Ok(WriteOutcome::Failed(reason)) => Err(reason),
                     Err(_) => Err(format!("no response within {ATTEMPT_TIMEOUT:?}")),
                 };
+
                 if record_attempt(&task_history, result) {
                     number += 1;
                     count_tx.send_replace(number);
@@ -76,6 +78,7 @@ impl WriteLoad {
                 tokio::time::sleep(interval).await;
             }
         });
+
         Self {
             title: title.to_owned(),
             history,
@@ -102,12 +105,9 @@ impl WriteLoad {
         if reached {
             return Ok(());
         }
+
         let history = self.history();
-        let last = history
-            .failures
-            .last()
-            .map(|(_, reason)| reason.as_str())
-            .unwrap_or("none");
+        let last = history.failures.last().map_or("none", |(_, reason)| reason.as_str());
         bail!(
             "{}: did not get {count} more acknowledgements within {TIMEOUT:?}; last failure: {last}",
             self.title

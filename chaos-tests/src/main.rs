@@ -100,6 +100,7 @@ fn run_schedule(arguments: Arguments, seed: u64, command: &str) -> Result<Outcom
         arguments.rounds.unwrap_or(1),
         arguments.duration(),
     );
+
     let out = arguments
         .out
         .unwrap_or_else(|| PathBuf::from(format!("target/chaos/{name}-{seed}")));
@@ -116,6 +117,7 @@ fn run_schedule(arguments: Arguments, seed: u64, command: &str) -> Result<Outcom
         command: Some(command.to_owned()),
         ..RunOptions::new(name, schedule, &out)
     };
+
     let runtime = tokio::runtime::Runtime::new().context("start the async runtime")?;
     let outcome = runtime.block_on(runner::run(options));
     // After an interruption, a checker may still be running.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// Proxy that forwards traffic until [`PartitionProxy::cut`] is called. It lives as long as the runtime.
+/// Proxy that forwards traffic until [`PartitionProxy::cut`] is called. It lives as long as the async runtime.
 #[derive(Debug)]
 pub struct PartitionProxy(watch::Sender<bool>);
 

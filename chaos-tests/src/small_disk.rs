@@ -40,6 +40,7 @@ pub struct SmallDiskRun {
 /// Returns an error if `unshare` cannot mount the file system, or the list of remaining files cannot be read.
 pub fn run_on(mount_point: &Path, size: u64, used: u64, command: &Command) -> Result<SmallDiskRun> {
     let list = tempfile::NamedTempFile::new().context("create a temporary file")?;
+
     let mut shell = Command::new(hanse_testkit::tool("unshare"));
     shell
         .args(["--mount", "sh", "-c", SCRIPT, COMMAND_TIMEOUT_SECONDS])
@@ -52,12 +53,14 @@ pub fn run_on(mount_point: &Path, size: u64, used: u64, command: &Command) -> Re
             None => shell.env_remove(name),
         };
     }
+
     let output = shell.stdin(Stdio::null()).output().context("run unshare")?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.code() != Some(MOUNT_FAILED) && !stderr.starts_with("unshare:"),
         "cannot mount a file system: {stderr}"
     );
+
     let leftovers = std::fs::read_to_string(list.path()).context("read the list of leftover files")?;
     let leftovers = leftovers.lines().map(str::to_owned).collect();
     Ok(SmallDiskRun { output, leftovers })

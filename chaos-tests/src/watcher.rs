@@ -41,6 +41,7 @@ impl Watcher {
         let api: Api<ConfigMap> = Api::namespaced(client, "default");
         let list = api.list(&ListParams::default()).await?;
         let mut version = list.metadata.resource_version.unwrap_or_default();
+
         let history: Arc<Mutex<WatchHistory>> = Arc::default();
         let task_history = history.clone();
         let task = tokio::spawn(async move {
@@ -74,6 +75,7 @@ impl Watcher {
             Ok(())
         })
         .await?;
+
         let history = history();
         if let Some(error) = &history.error {
             bail!("the watch could not be resumed: {error}");
@@ -83,6 +85,7 @@ impl Watcher {
             duplicates.is_empty(),
             "the watch delivered duplicate objects: {duplicates:?}"
         );
+
         println!(
             "the watch reconnected {} times and delivered all {} objects once",
             history.reconnects,
@@ -105,32 +108,30 @@ async fn watch_once(
     history: &Mutex<WatchHistory>,
 ) -> std::ops::ControlFlow<()> {
     use std::ops::ControlFlow::{Break, Continue};
+
     let params = WatchParams::default().timeout(WATCH_TIMEOUT_SECONDS);
     let Ok(stream) = api.watch(&params, version).await else {
         return Continue(());
     };
+
     let mut stream = std::pin::pin!(stream);
     while let Ok(Some(event)) = stream.try_next().await {
         let mut history = history.lock().unwrap_or_else(PoisonError::into_inner);
         match event {
             WatchEvent::Added(object) => {
                 *version = object.metadata.resource_version.clone().unwrap_or_default();
-                *history
-                    .added
-                    .entry(object.metadata.name.unwrap_or_default())
-                    .or_default() += 1;
+                let name = object.metadata.name.unwrap_or_default();
+                *history.added.entry(name).or_default() += 1;
             }
             WatchEvent::Modified(object) | WatchEvent::Deleted(object) => {
                 *version = object.metadata.resource_version.unwrap_or_default();
             }
             WatchEvent::Bookmark(bookmark) => *version = bookmark.metadata.resource_version,
-            WatchEvent::Error(status) => {
-                if status.code == 410 {
-                    history.error = Some(format!("{status:?}"));
-                    return Break(());
-                }
-                return Continue(());
+            WatchEvent::Error(status) if status.code == 410 => {
+                history.error = Some(format!("{status:?}"));
+                return Break(());
             }
+            WatchEvent::Error(_) => return Continue(()),
         }
     }
     Continue(())

@@ -70,9 +70,10 @@ impl App {
             .map(BaseUrl::parse)
             .transpose()?
             .map(|url| url.to_string());
-        let hint = match cfg!(feature = "server") {
-            true => "log in with `hanse login URL`, or run `hanse up` to start a local installation and log in to it",
-            false => "log in with `hanse login URL`",
+        let hint = if cfg!(feature = "server") {
+            "log in with `hanse login URL`, or run `hanse up` to start a local installation and log in to it"
+        } else {
+            "log in with `hanse login URL`"
         };
         match requested_server {
             Some(server) => logins.find(&server).cloned().ok_or_else(|| {

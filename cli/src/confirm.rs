@@ -26,6 +26,14 @@ impl ConfirmArgs {
         app.output.confirm(warning, noun, name)
     }
 
+    /// Like [`Self::ask`], but shows `warning` even if the flag is set.
+    pub(crate) fn show_and_ask(self, app: &App, warning: &str, noun: &str, name: &str) -> Result<()> {
+        if self.yes {
+            app.output.note(warning);
+        }
+        self.ask(app, warning, noun, name)
+    }
+
     /// Sends a request with an empty confirmation code. If the server refuses it because of a loss, shows that, asks,
     /// and sends it again with the server's code.
     pub(crate) async fn send<T, F: Future<Output = Result<T>>>(
@@ -41,10 +49,7 @@ impl ConfirmArgs {
                 break;
             };
             let warning = with_losses(&format!("{kind} {name} can lose:"), &refusal.losses);
-            match self.yes {
-                true => app.output.note(&warning),
-                false => app.output.confirm(&warning, &kind.to_string(), name)?,
-            }
+            self.show_and_ask(app, &warning, &kind.to_string(), name)?;
             result = request(refusal.code).await;
         }
         result

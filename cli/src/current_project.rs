@@ -32,28 +32,42 @@ pub(crate) enum Need {
     Current,
 }
 
+/// Returns the project of each name that was given as `PROJECT/NAME`, and `None` for each name without one.
+fn project_prefixes<'a>(given: &[&Arg], matches: &'a ArgMatches) -> Vec<Option<&'a str>> {
+    let mut prefixes = Vec::new();
+    for arg in given {
+        let value_names = arg.get_value_names().unwrap_or_default();
+        if !value_names.iter().any(|name| name == TENANT || name == NAME) {
+            continue;
+        }
+
+        for value in matches.get_raw(arg.get_id().as_str()).into_iter().flatten() {
+            let (project, _name) = split_name(value.to_str().unwrap_or_default());
+            prefixes.push(project);
+        }
+    }
+    prefixes
+}
+
 /// Returns what the parsed command line says about its project. Fails if it names two projects for one object.
 pub(crate) fn need(mut command: &Command, mut matches: &ArgMatches) -> Result<Need> {
     while let Some((name, inner)) = matches.subcommand()
         && let Some(subcommand) = command.find_subcommand(name)
     {
-        (command, matches) = (subcommand, inner);
+        command = subcommand;
+        matches = inner;
     }
     let Some(flag) = command.get_arguments().find(|arg| arg.get_id() == FLAG) else {
         return Ok(Need::Nothing);
     };
+
     let is_given = |arg: &&Arg| matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine);
     let given = Vec::from_iter(command.get_arguments().filter(is_given));
-    let is_name = |arg: &&&Arg| {
-        arg.get_value_names()
-            .is_some_and(|all| all.iter().any(|v| v == TENANT || v == NAME))
-    };
-    let values = given
-        .iter()
-        .filter(is_name)
-        .filter_map(|arg| matches.get_raw(arg.get_id().as_str()));
-    let prefixes = Vec::from_iter(values.flatten().map(|name| split_name(name.to_str()?).0));
-    if let Some(project) = matches.get_one::<String>(FLAG).filter(|_| given.contains(&flag)) {
+    let prefixes = project_prefixes(&given, matches);
+
+    if given.contains(&flag)
+        && let Some(project) = matches.get_one::<String>(FLAG)
+    {
         return match prefixes.iter().flatten().find(|prefix| *prefix != project) {
             Some(other) => Err(Error::usage(format!(
                 "the name is in project {other}, but --project is {project}"
@@ -61,9 +75,13 @@ pub(crate) fn need(mut command: &Command, mut matches: &ArgMatches) -> Result<Ne
             None => Ok(Need::Named(project.clone())),
         };
     }
-    if let Some(Some(project)) = prefixes.first().filter(|_| !prefixes.contains(&None)) {
+
+    if !prefixes.contains(&None)
+        && let Some(Some(project)) = prefixes.first()
+    {
         return Ok(Need::Named((*project).to_owned()));
     }
+
     let is_excluded = given
         .iter()
         .any(|arg| command.get_arg_conflicts_with(arg).contains(&flag));
@@ -81,9 +99,12 @@ pub(crate) fn need(mut command: &Command, mut matches: &ArgMatches) -> Result<Ne
 
 /// Makes `project` the default of every `--project` flag.
 pub(crate) fn with_default(command: Command, project: &str) -> Command {
-    let set = |arg: Arg| match arg.get_id() == FLAG {
-        true => arg.default_value(project.to_owned()),
-        false => arg,
+    let set = |arg: Arg| {
+        if arg.get_id() == FLAG {
+            arg.default_value(project.to_owned())
+        } else {
+            arg
+        }
     };
     command
         .mut_args(set)

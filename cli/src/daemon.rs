@@ -17,13 +17,13 @@ pub(crate) struct ProcessArgs {
     pub(crate) pid_file: Option<PathBuf>,
 }
 
-/// Builds a runtime with one worker thread per CPU.
-pub(crate) fn runtime() -> Result<Runtime> {
-    build_runtime(&mut Builder::new_multi_thread())
+/// Builds an async runtime with one worker thread per CPU.
+pub(crate) fn async_runtime() -> Result<Runtime> {
+    build_async_runtime(&mut Builder::new_multi_thread())
 }
 
-/// Builds a runtime with the settings that all long-running processes share.
-pub(crate) fn build_runtime(builder: &mut Builder) -> Result<Runtime> {
+/// Builds an async runtime with the settings that all long-running processes share.
+pub(crate) fn build_async_runtime(builder: &mut Builder) -> Result<Runtime> {
     builder
         .enable_all()
         .thread_stack_size(hanse_base::cpu_shares::STACK_BYTES)

@@ -75,9 +75,10 @@ pub(crate) fn parse_valid_name(text: &str) -> Result<String, NameError> {
 
 /// Parses a label selector. An empty one would select everything.
 pub(crate) fn parse_selector(text: &str) -> Result<String, &'static str> {
-    match text.contains(char::is_alphanumeric) {
-        true => Ok(text.to_owned()),
-        false => Err("expected a label selector, such as team=blue"),
+    if text.contains(char::is_alphanumeric) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected a label selector, such as team=blue")
     }
 }
 

@@ -136,7 +136,7 @@ impl Logins {
     pub(crate) fn save(&self) -> Result<()> {
         let text = toml::to_string(&self.content).map_err(|e| Error::failed(format!("cannot write logins: {e}")))?;
         if let Some(dir) = self.path.parent() {
-            files::create_dir(dir, false)?;
+            files::create_dir(dir)?;
         }
         files::write(&self.path, text.as_bytes(), files::PRIVATE)
     }

@@ -13,7 +13,7 @@
 //! - [`logins`]: stored credentials.
 //! - [`browser`]: opens pages in the user's browser.
 //! - [`kubeconfig`]: kubeconfig contexts.
-//! - [`daemon`], [`signal`]: runtimes and signals of the long-running processes.
+//! - [`daemon`], [`signal`]: async runtimes and signals of the long-running processes.
 //! - [`output`]: tables, JSON and YAML documents, and progress messages.
 //! - [`suggest`]: "did you mean" hints.
 //!

@@ -29,11 +29,13 @@ pub(crate) fn read<K: Resource>(file: &Path) -> Result<(String, Value)> {
     } else {
         files::read_required(file)?
     };
+
     let invalid = |problem: String| Error::usage(format!("{} is not a valid manifest: {problem}", file.display()));
     let manifest: Value = serde_saphyr::from_str(&text).map_err(|error| invalid(error.to_string()))?;
     if manifest["kind"] != K::KIND.kind {
         return Err(invalid(format!("its kind must be {}", K::KIND.kind)));
     }
+
     let name = manifest["metadata"]["name"].as_str().unwrap_or_default().to_owned();
     check_subdomain(&name).map_err(|reason| invalid(format!("metadata.name: {reason}")))?;
     Ok((name, manifest))
@@ -79,9 +81,10 @@ impl ManifestArgs {
         for warning in warnings {
             app.output.note(&format!("warning: {}", sanitize(warning)));
         }
-        match self.dry_run {
-            true => app.output.line(&format!("{name} would be {outcome} (dry run)")),
-            false => app.output.line(&format!("{name} {outcome}")),
+        if self.dry_run {
+            app.output.line(&format!("{name} would be {outcome} (dry run)"))
+        } else {
+            app.output.line(&format!("{name} {outcome}"))
         }
     }
 }

@@ -89,11 +89,13 @@ where
 /// Shows an object of any kind: its name and age, the fields of its spec and status, and its conditions.
 pub(crate) fn describe(app: &App, object: &Served<AnyObject>, format: Format) -> Result<()> {
     let now = app.clock.wall();
+
     let mut status = object.document()["status"].clone();
     let listed = status.as_object_mut().and_then(|fields| fields.remove("conditions"));
     let listed: Vec<Condition> = listed
         .and_then(|all| hanse_api::json::decode(&all).ok())
         .unwrap_or_default();
+
     let mut text = format!("Name: {}\nAge:  {}\n", object.name(), age(&object.metadata, now));
     for (title, part) in [("Spec", &object.document()["spec"]), ("Status", &status)] {
         if part.as_object().is_some_and(|fields| !fields.is_empty()) {
@@ -103,6 +105,7 @@ pub(crate) fn describe(app: &App, object: &Served<AnyObject>, format: Format) ->
             }
         }
     }
+
     text.push_str(&conditions(&listed, now, app.output.out));
     app.output.show(format, object, &text)
 }
@@ -142,7 +145,9 @@ pub(crate) async fn delete_owner<K: Resource>(app: &App, api: Api<K>, name: &str
             let instances: Api<VirtualClusterInstance> = api.client.api_of(kind.instances());
             let mut owned = instances.list().await?;
             owned.retain(|instance| instance.spec.owner.as_ref().is_some_and(is_it));
-            losses.extend((!owned.is_empty()).then(|| format!("{kind}s that lose their owner: {}", name_list(&owned))));
+            if !owned.is_empty() {
+                losses.push(format!("{kind}s that lose their owner: {}", name_list(&owned)));
+            }
         }
         let heading = format!("this deletes {noun} {name} with all access keys and memberships, and cannot be undone");
         confirm.ask(app, &with_losses(&heading, &losses), noun, name)?;

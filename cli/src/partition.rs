@@ -121,12 +121,14 @@ pub(crate) async fn show_or_regional(
     let Either::Right(tenants) = read_or_regional(app, Box::pin(command), wanted).await? else {
         return Ok(());
     };
+
     let headers = ["NAME", "PROJECT", "CLUSTER", "PHASE", "STATUS AGE", "MESSAGE"];
     let table = Table::of(&headers, tenants, |tenant| {
         let phase = format!("{:?}", tenant.phase);
         let old = age(Duration::from_secs(tenant.age_seconds));
         vec![tenant.name, tenant.project, tenant.cluster, phase, old, tenant.message]
     });
+
     app.output
         .note("this server can show only the regional tenant clusters of its own region:");
     app.output.print(&table.render(app.output.out))

@@ -64,12 +64,10 @@ pub(crate) fn region(vci: &VirtualClusterInstance) -> &str {
 
 /// Describes what the tenant cluster is waiting for: the first condition that is not true, or else the status message.
 pub(crate) fn waiting_for(vci: &VirtualClusterInstance) -> String {
-    let obstacle = vci
-        .status
-        .conditions
-        .iter()
-        .find(|c| c.kind == UNBLOCKED && !c.is_true());
-    if let Some(obstacle) = obstacle.filter(|_| is_degraded(vci)) {
+    let conditions = &vci.status.conditions;
+    if is_degraded(vci)
+        && let Some(obstacle) = conditions.iter().find(|c| c.kind == UNBLOCKED && !c.is_true())
+    {
         return format!("{}; {}", vci.status.message, obstacle.message);
     }
     if is_degraded(vci) || phase(vci) == "Terminating" && !vci.status.message.is_empty() {
@@ -78,6 +76,7 @@ pub(crate) fn waiting_for(vci: &VirtualClusterInstance) -> String {
     if !vci.status.store.restore_command.is_empty() {
         return format!("a restore of its data, with `{}`", vci.status.store.restore_command);
     }
+
     let never_delaying = [
         "Isolated",
         "Relocated",
@@ -87,12 +86,22 @@ pub(crate) fn waiting_for(vci: &VirtualClusterInstance) -> String {
         "VersionSupported",
     ];
     let is_unmet = |c: &&Condition| !c.is_true() && !never_delaying.contains(&&*c.kind);
-    let unmet = vci.status.conditions.iter().find(is_unmet).into_iter();
-    let mut texts = unmet.flat_map(|c| [&c.message, &c.kind]).chain([&vci.status.message]);
-    texts
-        .find(|text| !text.is_empty())
-        .map_or(phase(vci), String::as_str)
-        .to_owned()
+    if let Some(unmet) = conditions.iter().find(is_unmet) {
+        let text = if unmet.message.is_empty() {
+            &unmet.kind
+        } else {
+            &unmet.message
+        };
+        if !text.is_empty() {
+            return text.clone();
+        }
+    }
+
+    if vci.status.message.is_empty() {
+        phase(vci).to_owned()
+    } else {
+        vci.status.message.clone()
+    }
 }
 
 /// Checks that the project exists. The error lists the existing projects.
@@ -131,15 +140,14 @@ pub(crate) async fn add_summaries(
     struct Summaries {
         items: Vec<Served<VirtualClusterInstance>>,
     }
-    let api = management.api::<VirtualClusterInstance>();
-    let projects = management.api::<Project>();
-    if !api
-        .within(project.map(project_namespace).as_deref())
-        .is_denied("list", None)
-        .await
-    {
+
+    let namespace = project.map(project_namespace);
+    let api = management.api::<VirtualClusterInstance>().within(namespace.as_deref());
+    if !api.is_denied("list", None).await {
         return Ok(());
     }
+
+    let projects = management.api::<Project>();
     let names = match project {
         Some(project) => vec![project.to_owned()],
         None => Vec::from_iter(projects.list().await?.iter().map(|project| project.name().to_owned())),
@@ -154,6 +162,7 @@ pub(crate) async fn add_summaries(
             Err(error) => return Err(error),
         }
     }
+
     // The sort is stable, so a whole object stays before its summary.
     let key = |vci: &Served<VirtualClusterInstance>| format!("{}/{}", vci.namespace(), vci.name());
     tenants.sort_by_key(key);
@@ -220,22 +229,21 @@ impl<'a> Instance<'a> {
         if let Some(found) = found {
             return Ok(found);
         }
+
         let kind = self.kind;
         let project = self.project;
         let name = self.name;
-        let error = Error::not_found(format!("there is no {kind} {name:?} in project {project:?}"));
         let existing = name_list(&list_in(self.api(), Some(project)).await?);
         let everywhere = self.api().within(None).untyped().list().await.unwrap_or_default();
         let elsewhere = everywhere.iter().find(|other| other.name() == name);
-        Err(
-            error.with_hint(match elsewhere.map(|other| objects::project(&other.metadata)) {
-                Some(other) => format!("did you mean {other}/{name}?"),
-                None if existing.is_empty() => {
-                    format!("check the name and your access with `{} list -A`", kind.command())
-                }
-                None => format!("the {kind}s are: {existing}; write PROJECT/NAME for another project"),
-            }),
-        )
+        let hint = match elsewhere.map(|other| objects::project(&other.metadata)) {
+            Some(other) => format!("did you mean {other}/{name}?"),
+            None if existing.is_empty() => {
+                format!("check the name and your access with `{} list -A`", kind.command())
+            }
+            None => format!("the {kind}s are: {existing}; write PROJECT/NAME for another project"),
+        };
+        Err(Error::not_found(format!("there is no {kind} {name:?} in project {project:?}")).with_hint(hint))
     }
 
     /// Like [`Api::try_update_with`]. Fails if the object is being deleted.
@@ -290,10 +298,12 @@ impl<'a> Instance<'a> {
             project: project.to_owned(),
             name: name.to_owned(),
         };
+
         let failure = |class, state: &str, hint: &str| {
             Err(Error::new(class, format!("tenant cluster {name} {state}")).with_hint(hint))
         };
         let is_revoked = |c: &Condition| !c.is_true() && c.reason == "AgentRevoked";
+
         let wait = Wait::new(step, timeout, |waited, status| {
             format!("tenant cluster {name} is not ready after {waited}: {status}")
         });

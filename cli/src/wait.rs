@@ -95,6 +95,7 @@ impl<'a> Wait<'a> {
                 }
                 Err(error) => Err(error),
             };
+
             let left = self.deadline.saturating_sub(self.clock.mono());
             match self.report(progress)? {
                 Progress::Done(outcome) => return Ok(outcome),

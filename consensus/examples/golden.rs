@@ -70,6 +70,7 @@ async fn fill(node: &Node, access: &Access) {
         )
         .await;
     }
+
     store.lease_grant(access, 77, 1_000_000_000).await.unwrap();
     txn(
         node,
@@ -77,6 +78,7 @@ async fn fill(node: &Node, access: &Access) {
         vec![put("/leased/a", "1", 77), put("/leased/b", "2", 77), delete("/keys/03")],
     )
     .await;
+
     let large = vec![b'L'; 20_000];
     let revision = txn(
         node,
@@ -84,6 +86,7 @@ async fn fill(node: &Node, access: &Access) {
         vec![put("/large", large, 0), put("/\u{0}odd\u{ff}", vec![0, 255, 10], 0)],
     )
     .await;
+
     store.compact(access, revision - 6).await.unwrap();
     txn(node, access, vec![put("/keys/01", "after the compaction", 0)]).await;
     txn(node, access, vec![delete("/keys/02"), delete("/leased/b")]).await;
@@ -94,6 +97,7 @@ async fn restore(node: &Node) {
     let tenants = node.tenants();
     for (access, steps) in describe::restored().into_iter().zip([3, 2]) {
         fill(node, &access).await;
+
         let key = |key: &str| pb::KeyValue {
             key: key.to_owned().into(),
             create_revision: 2,
@@ -109,6 +113,7 @@ async fn restore(node: &Node) {
             }),
             Action::End(RestoreEnd { keys: 2 }),
         ];
+
         for (step, action) in (0u64..).zip(actions).take(steps) {
             let action = Some(action);
             let command = RestoreSpace { id: 5, step, action };
@@ -126,6 +131,7 @@ async fn first_run(dir: &Path) {
             .await
             .unwrap();
     }
+
     let tenants = node.tenants();
     let limits = StoreLimits {
         bytes: 64 << 20,
@@ -134,11 +140,13 @@ async fn first_run(dir: &Path) {
     };
     let spaces = hanse_state::LocalKeySpaces::shared(node.tenants());
     spaces.create("gold", 3, limits).await.unwrap();
+
     for access in describe::spaces() {
         fill(node, &access).await;
     }
     tenants.drop_space("gone").await.unwrap();
     restore(node).await;
+
     // A store handle keeps the engine open.
     drop((tenants, spaces));
     server.stop().await;
@@ -151,8 +159,10 @@ async fn second_run(dir: &Path) -> String {
     for n in 0..5 {
         txn(&server.node, &silver, vec![put("/second", format!("{n}"), 0)]).await;
     }
+
     let alarm = AlarmType::Nospace.into();
     server.node.tenants().set_alarm(&silver, 7, alarm, true).await.unwrap();
+
     let text = describe(&server.node).await;
     server.stop().await;
     text
@@ -179,10 +189,12 @@ async fn main() {
         std::fs::remove_dir_all(&dir).unwrap();
     }
     std::fs::create_dir_all(&dir).unwrap();
+
     let data = dir.join("data");
     first_run(&data).await;
     let text = second_run(&data).await;
     tidy(&data);
+
     std::fs::write(dir.join("expected.txt"), &text).unwrap();
     println!("{text}");
 }

@@ -504,6 +504,7 @@ pub fn rejection_to_pb(rejection: &MembershipRejection) -> pb::change_reply::Rej
         needed: to_u64(needed),
         ..with_id(reason, 0)
     };
+
     match rejection {
         MembershipRejection::NoSuchMember { id } => with_id(Reason::NoSuchMember, *id),
         MembershipRejection::IdUsed { id } => with_id(Reason::IdUsed, *id),
@@ -547,6 +548,7 @@ pub fn rejection_from_pb(message: pb::change_reply::Rejected) -> MembershipRejec
     let voters = count(message.voters);
     let present = count(message.present);
     let needed = count(message.needed);
+
     match reason {
         Reason::NoSuchMember => MembershipRejection::NoSuchMember { id },
         Reason::IdUsed => MembershipRejection::IdUsed { id },

@@ -148,6 +148,7 @@ impl Settings {
             enable_leader_restore: Some(false),
             ..openraft::Config::default()
         };
+
         config.validate().map_err(|error| ConsensusError::Config {
             field: "consensus",
             reason: error.to_string(),
@@ -235,7 +236,8 @@ impl NodeConfig {
     ///
     /// Returns [`ConsensusError::Config`] with the name of the first invalid field.
     pub fn validate(&self) -> Result<(), ConsensusError> {
-        let invalid = |field, invalid: String| Err(ConsensusError::Config { field, reason: invalid });
+        let invalid = |field, reason: String| Err(ConsensusError::Config { field, reason });
+
         let Some(me) = self.members.get(&self.id) else {
             return invalid(
                 "members",
@@ -251,6 +253,7 @@ impl NodeConfig {
                 ),
             );
         }
+
         for (id, member) in &self.members {
             if member.name.is_empty() || member.address.rsplit_once(':').is_none() {
                 return invalid(
@@ -259,16 +262,16 @@ impl NodeConfig {
                 );
             }
         }
-        if let Some((id, address)) = self
-            .addresses
-            .iter()
-            .find(|(_, address)| address.rsplit_once(':').is_none())
-        {
-            return invalid(
-                "addresses",
-                format!("{address:?} of member {id} is not of the form host:port"),
-            );
+
+        for (id, address) in &self.addresses {
+            if address.rsplit_once(':').is_none() {
+                return invalid(
+                    "addresses",
+                    format!("{address:?} of member {id} is not of the form host:port"),
+                );
+            }
         }
+
         self.settings.to_raft_config(String::new()).map(|_| ())
     }
 }

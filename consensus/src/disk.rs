@@ -193,20 +193,30 @@ impl DiskMonitor {
         let Some((disk, limit)) = self.watched.get() else {
             return false;
         };
+
         match disk.free() {
             Ok(free) => self.local_free.store(free, Ordering::Relaxed),
             Err(error) => tracing::warn!(%error, "cannot determine the free space of the data directory's disk"),
         }
         let local_free = self.local_free.load(Ordering::Relaxed);
-        let others = others.iter().map(|free| if *free == 0 { UNKNOWN } else { *free });
-        let mut free: Vec<u64> = others.chain(is_voter.then_some(local_free)).collect();
+
+        let mut free: Vec<u64> = others
+            .iter()
+            .map(|free| if *free == 0 { UNKNOWN } else { *free })
+            .collect();
+        if is_voter {
+            free.push(local_free);
+        }
         free.sort_unstable();
+        // A majority of the voters has at least this much.
         let of_majority = free.iter().nth_back(voters / 2).copied();
         let min_free = of_majority.or(free.first().copied()).unwrap_or(local_free);
+
         let previous = self.threshold.load(Ordering::Relaxed);
         let current = threshold(*limit, previous, min_free);
         self.min_free.store(min_free, Ordering::Relaxed);
         self.threshold.store(current, Ordering::Relaxed);
+
         if current > previous {
             let free_mib = min_free >> 20;
             let local_free_mib = local_free >> 20;
@@ -218,6 +228,7 @@ impl DiskMonitor {
         } else if current < previous {
             tracing::info!(free_mib = min_free >> 20, "a majority has enough free disk space again");
         }
+
         // The gap between the two limits keeps all servers running if their disks fill at the same rate.
         local_free < limit / 2 && of_majority.is_some_and(|free| free >= current)
     }
@@ -225,12 +236,14 @@ impl DiskMonitor {
     /// Decides for each of `groups` whether a majority of its voters has space. `replies` includes this server's.
     fn refresh_named(&self, groups: &[pb::GroupStatus], replies: &[pb::StatusReply]) {
         let Some((_, limit)) = self.watched.get() else { return };
+
         let mut spaces = self.named_groups.lock();
         let previous = std::mem::take(&mut *spaces);
         for status in groups {
             let Some(voters) = status.membership.as_ref().and_then(|all| all.configs.last()) else {
                 continue;
             };
+
             let group = GroupId(status.group);
             let rejected = previous.get(&group).is_some_and(|space| *space != DiskSpace::Enough);
             let threshold = limit.saturating_add(if rejected { limit / 4 } else { 0 });
@@ -294,11 +307,13 @@ impl DiskMonitor {
                 () = stop.cancelled() => return Ok(()),
                 () = peers.clock().sleep(POLL_INTERVAL) => {}
             }
+
             let (members, voters) = members();
             let mut replies = fetch_statuses(peers, &members).await;
             replies.push(own_status());
             self.refresh_named(&named, &replies);
             replies.pop();
+
             replies.retain(|reply| voters.contains(&reply.id) && has_reached(reply, &earlier));
             let others: Vec<u64> = replies.iter().map(|reply| reply.free_bytes).collect();
             if self.refresh(&others, voters.contains(&peers.me()), voters.len()) {

@@ -99,6 +99,7 @@ impl Group {
         if !self.leadership.borrow().is_local {
             return since_recorded;
         }
+
         let metrics = self.raft.metrics();
         let observed = metrics.borrow_watched();
         // With a single voter, openraft updates this time only on writes.
@@ -123,18 +124,25 @@ impl Group {
         let is_leader = self.is_leader();
         let elected = Duration::from_millis(self.last_contact_millis.load(Ordering::Relaxed));
         let since_election = self.clock().mono().saturating_sub(elected);
+
         let metrics = self.raft.metrics();
         let observed = metrics.borrow_watched();
         let Some(quorum) = observed.last_quorum_acked.filter(|_| is_leader) else {
             return BTreeSet::new();
         };
-        let lost = observed.heartbeat.iter().flatten().filter(|(id, acked)| {
+
+        let mut lost = BTreeSet::new();
+        for (id, acked) in observed.heartbeat.iter().flatten() {
             let silence = acked.as_ref().map_or(since_election, |at| at.elapsed());
-            let limit = self.peers.round_trips().timeout(Some(**id), LOST_AFTER);
-            **id != self.me && silence > quorum.elapsed() + limit
-        });
-        let infos = lost.filter_map(|(id, _)| observed.membership_config.get_node(id));
-        infos.map(|info| info.member.name.clone()).collect()
+            let limit = self.peers.round_trips().timeout(Some(*id), LOST_AFTER);
+            if *id != self.me
+                && silence > quorum.elapsed() + limit
+                && let Some(info) = observed.membership_config.get_node(id)
+            {
+                lost.insert(info.member.name.clone());
+            }
+        }
+        lost
     }
 
     /// Publishes leadership changes until Raft stops.
@@ -181,6 +189,7 @@ impl Group {
         let leader = leader.filter(|id| *id != self.me || is_local);
         let member = |id| Some(Arc::new(members.get_node(&id)?.member.clone()));
         let candidate = Some(vote.leader_id.voted_for).filter(|id| !vote.committed && *id != self.me);
+
         let latest = Leadership {
             leader,
             member: leader.and_then(member),
@@ -188,24 +197,33 @@ impl Group {
             term: vote.leader_id.term,
             is_local,
         };
+
         self.leadership.send_if_modified(|published| {
-            let changed = *published != latest;
-            if changed {
-                let term = latest.term;
-                let leader = latest.leader;
-                tracing::info!(group = %self.id, term, ?leader, is_local, "leadership changed");
-                if is_local && !published.is_local {
-                    // A quorum has just voted for this server.
-                    self.record_contact();
-                }
-                *published = latest;
+            if *published == latest {
+                return false;
             }
-            changed
+
+            let term = latest.term;
+            let leader = latest.leader;
+            tracing::info!(group = %self.id, term, ?leader, is_local, "leadership changed");
+            if is_local && !published.is_local {
+                // A quorum has just voted for this server.
+                self.record_contact();
+            }
+
+            *published = latest;
+            true
         });
     }
 
+    /// Returns the latest membership in the local log.
+    pub(crate) fn membership(&self) -> ClusterMembership {
+        let (membership, _) = self.membership_with_log_id();
+        membership
+    }
+
     /// Returns the latest membership in the local log, and the ID of its entry.
-    pub(crate) fn membership(&self) -> (ClusterMembership, Option<LogId>) {
+    pub(crate) fn membership_with_log_id(&self) -> (ClusterMembership, Option<LogId>) {
         let metrics = self.raft.metrics();
         let observed = metrics.borrow_watched();
         let stored = &observed.membership_config;
@@ -236,6 +254,7 @@ impl Group {
         if observed.state != ServerState::Leader {
             return BTreeMap::new();
         }
+
         let voters: BTreeSet<NodeId> = observed
             .membership_config
             .voter_ids()

@@ -97,46 +97,62 @@ pub fn stored_specs(engine: &SharedEngine) -> Result<Vec<GroupSpec>, ConsensusEr
     let Some(bytes) = stored.map_err(StoreError::from)? else {
         return Ok(Vec::new());
     };
+
     let record: pb::GroupsRecord = codec::decode("group list", bytes)?;
     codec::check_format("group list", record.format)?;
-    let spec = |group: pb::groups_record::Group| {
-        let voters = group.voters.into_iter().collect();
-        let learner = group.learner;
-        let named = GroupMembers::Named { voters, learner };
-        GroupSpec {
-            id: GroupId(group.id),
-            name: group.name,
-            members: if group.mirror { GroupMembers::Mirror } else { named },
-            founder: group.founder,
-            generation: u16::try_from(group.generation).unwrap_or(u16::MAX),
-        }
-    };
-    Ok(record.groups.into_iter().map(spec).collect())
+    Ok(record.groups.into_iter().map(spec_from_pb).collect())
 }
 
 /// Returns the batch that replaces [`stored_specs`].
 pub(crate) fn save_specs<'a>(specs: impl Iterator<Item = &'a GroupSpec>) -> WriteBatch {
-    let group = |spec: &GroupSpec| {
-        let (voters, learner) = match spec.members.clone() {
-            GroupMembers::Mirror => (Vec::new(), None),
-            GroupMembers::Named { voters, learner } => (voters.into_iter().collect(), learner),
-        };
-        pb::groups_record::Group {
-            id: spec.id.0,
-            name: spec.name.clone(),
-            mirror: spec.members == GroupMembers::Mirror,
-            voters,
-            learner,
-            founder: spec.founder,
-            generation: spec.generation.into(),
+    let record = pb::GroupsRecord {
+        format: codec::FORMAT,
+        groups: specs.map(spec_to_pb).collect(),
+    };
+
+    let mut batch = WriteBatch::new();
+    batch.put(
+        Cf::Meta,
+        meta_key(GroupId::MANAGEMENT, GROUPS_KEY),
+        record.encode_to_vec(),
+    );
+    batch
+}
+
+fn spec_from_pb(group: pb::groups_record::Group) -> GroupSpec {
+    let members = if group.mirror {
+        GroupMembers::Mirror
+    } else {
+        GroupMembers::Named {
+            voters: group.voters.into_iter().collect(),
+            learner: group.learner,
         }
     };
-    let format = codec::FORMAT;
-    let groups = specs.map(group).collect();
-    let record = pb::GroupsRecord { format, groups }.encode_to_vec();
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Meta, meta_key(GroupId::MANAGEMENT, GROUPS_KEY), record);
-    batch
+
+    GroupSpec {
+        id: GroupId(group.id),
+        name: group.name,
+        members,
+        founder: group.founder,
+        generation: u16::try_from(group.generation).unwrap_or(u16::MAX),
+    }
+}
+
+fn spec_to_pb(spec: &GroupSpec) -> pb::groups_record::Group {
+    let (voters, learner) = match spec.members.clone() {
+        GroupMembers::Mirror => (Vec::new(), None),
+        GroupMembers::Named { voters, learner } => (voters.into_iter().collect(), learner),
+    };
+
+    pb::groups_record::Group {
+        id: spec.id.0,
+        name: spec.name.clone(),
+        mirror: spec.members == GroupMembers::Mirror,
+        voters,
+        learner,
+        founder: spec.founder,
+        generation: spec.generation.into(),
+    }
 }
 
 /// Returns true if this server has been part of a cluster, and so already knows the membership.
@@ -210,6 +226,7 @@ impl Discovery {
         let tls = Tls::from_settings(&self.settings, &self.tls, &self.name)?;
         let (contacts, config) = self.contacts_with_temporary_ids();
         let peers = Peers::new(&config, tls, Arc::clone(clock));
+
         loop {
             let mut any_responded = false;
             for (id, member) in &contacts {
@@ -221,6 +238,7 @@ impl Discovery {
                     return Ok(found);
                 }
             }
+
             if clock.mono() >= deadline {
                 return Err(if any_responded {
                     let address = self.address.clone();

@@ -79,6 +79,7 @@ pub(crate) fn families(replica: &Replica, metrics: &GroupMetrics) -> Vec<MetricF
         .as_ref()
         .map_or(0, |id| id.index);
     let snapshots = group.snapshot_receiver.spool().metrics();
+
     let mut families = group.machine.metric_families();
     families.extend([
         gauge_value(
@@ -97,6 +98,7 @@ pub(crate) fn families(replica: &Replica, metrics: &GroupMetrics) -> Vec<MetricF
             u64::from(group.machine.level()),
         ),
     ]);
+
     families.extend(collect(&[&metrics.commit, &metrics.failed, &metrics.leader_changes]));
     families.extend(collect(&[
         &replica.reader.metrics.reads,

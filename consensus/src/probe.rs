@@ -117,13 +117,15 @@ impl Prober {
 
     async fn request(&self, id: NodeId, member: &Member) -> Result<ProbeResponse, BoxError> {
         let peers = &self.0;
-        let clock = self.0.clock();
+        let clock = peers.clock();
         let mut client = peers.client(id, member, TrafficClass::Control)?;
+
         let sent_at = clock.wall();
         let start = clock.mono();
         let call = request_status(&mut client);
         let reply = timeout(clock.as_ref(), peers.settings().status_timeout, call).await?;
         let reply = reply.map_err(|status| root_cause(&status))?.into_inner();
+
         peers.learn_keys(&member.name, &reply);
         Ok(ProbeResponse::new(reply, sent_at, clock.mono().saturating_sub(start)))
     }

@@ -110,7 +110,7 @@ impl Future for InFlightProposal {
 
 impl Drop for InFlightProposal {
     fn drop(&mut self) {
-        // Without a runtime, the process is exiting.
+        // Without an async runtime, the process is exiting.
         if let Some(outcome) = self.outcome.take()
             && Handle::try_current().is_ok()
         {
@@ -203,7 +203,7 @@ impl ReplicatedStore {
         self.check_space(space)?;
         self.machine().check_level(&op)?;
         self.check_disks(space, epoch, &op)?;
-        // The timestamp is left at 0, because the leader sets it.
+
         let flow_controlled = needs_permit(&op);
         let class = match op {
             Op::RestoreSpace(_) | Op::ChangeSpace(_) => WriteClass::Admin,
@@ -219,21 +219,24 @@ impl ReplicatedStore {
             }
             _ => 0,
         };
+
+        // The timestamp is left at 0, because the leader sets it.
         let command = Machine::command(0, space, epoch, op).encode_to_vec();
         let permit = if flow_controlled {
+            let flow_control = &self.replica.group.flow_control;
             Some(
-                self.replica
-                    .group
-                    .flow_control
+                flow_control
                     .acquire(space, command.len().max(read_weight), class)
                     .await?,
             )
         } else {
             None
         };
+
         let timer = self.metrics.commit.start_timer();
         let outcome = self.propose(command.into(), permit).await;
         timer.observe_duration();
+
         let Outcome { result: response } = outcome.inspect_err(|_| self.metrics.failed.inc())?;
         match response {
             Some(CommandResult::Error(rejection)) => Err(StoreError::from_command_error(rejection)),

@@ -227,11 +227,13 @@ pub(crate) fn member_statuses(
             .max_by_key(|status| status.term)
             .map(|status| status.applied_index)
     };
+
     let name = |id: u64| {
         members
             .get(&id)
             .map_or_else(|| id.to_string(), |member| member.name.clone())
     };
+
     let progress = |status: &pb::GroupStatus| GroupProgress {
         group: status.group,
         role: status.role.clone(),
@@ -245,6 +247,7 @@ pub(crate) fn member_statuses(
         revision: status.revision,
         lag: leader_applied(status.group).map(|applied| applied.saturating_sub(status.applied_index)),
     };
+
     let status = |(id, member): (&NodeId, &Member)| {
         let response = responses.get(id).and_then(Option::as_ref);
         MemberStatus {
@@ -259,6 +262,7 @@ pub(crate) fn member_statuses(
             extra: response.map(|reply| reply.extra.to_vec()).unwrap_or_default(),
         }
     };
+
     members.iter().map(status).collect()
 }
 
@@ -268,15 +272,18 @@ fn group_status(replica: &Replica) -> pb::GroupStatus {
     let leads_quorum = group.is_leader() && group.has_leader();
     let metrics = group.raft.metrics();
     let observed = metrics.borrow_watched();
+
     let matched: BTreeMap<u64, u64> = observed
         .replication
         .iter()
         .flatten()
         .filter_map(|(id, matched)| matched.as_ref().map(|matched| (*id, matched.index)))
         .collect();
+
     let leader = group.leadership.borrow().leader;
     let changed_at = *observed.membership_config.log_id();
     let committed_at = changed_at.filter(|_| changed_at == *observed.committed_membership_config.log_id());
+
     pb::GroupStatus {
         group: group.id.0,
         role: role_name(role(observed.state)).to_owned(),

@@ -48,6 +48,7 @@ impl ApiServer {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
         // Another test in this process may already have installed it.
         let _first = provider.install_default().is_ok();
+
         let now = SystemClock::shared().wall();
         let ca = Ca::generate("soak", 1, now)?;
         let spec = LeafSpec {
@@ -57,6 +58,7 @@ impl ApiServer {
             ..LeafSpec::default()
         };
         let leaf = ca.issue(&spec, now)?;
+
         let address = loopback(lease_port());
         // Several API servers may share one cluster directory.
         let path_for = |name: &str| dir.join(format!("kube-apiserver-{}-{name}", address.port()));
@@ -68,6 +70,7 @@ impl ApiServer {
         let cert = file("tls.crt", &leaf.cert)?;
         let key = file("tls.key", &leaf.key)?;
         let tokens = file("tokens", &format!("{TOKEN},admin,admin,system:masters\n"))?;
+
         let log = path_for("log");
         let output = File::create(&log).context("open a log")?;
         let mut command = Command::new(program);
@@ -89,11 +92,13 @@ impl ApiServer {
             .stdin(Stdio::null())
             .stdout(output.try_clone().context("duplicate the log file handle")?)
             .stderr(output);
+
         let mut config = kube::Config::new(format!("https://{address}").parse()?);
         config.root_cert = Some(load_certs(ca.cert_pem())?.iter().map(|cert| cert.to_vec()).collect());
         config.auth_info.token = Some(TOKEN.to_owned().into());
         config.default_retry = false;
         let client = Client::try_from(config).context("make a client")?;
+
         let child = command
             .spawn()
             .with_context(|| format!("start {}", program.display()))?;

@@ -47,6 +47,7 @@ impl HanseServers {
             .prefix("hanse-servers-")
             .tempdir_in(data)
             .context("create the data directory")?;
+
         let now = SystemClock::shared().wall();
         let ca = Ca::generate("bench", 1, now)?;
         let ports = Vec::from_iter((0..count * PORTS_PER_SERVER).map(|_| lease_port()));
@@ -57,6 +58,7 @@ impl HanseServers {
             members: members(&ports),
             url: format!("https://{}", loopback(ports[0])),
         };
+
         let mut servers = Self {
             ca_pem: ca.cert_pem().to_owned(),
             servers: Vec::new(),
@@ -66,6 +68,7 @@ impl HanseServers {
             let config = shared.write_config(n, ports)?;
             let log = root.join(format!("server-{n}.log"));
             let output = File::create(&log).context("open a log")?;
+
             let mut command = Command::new(program);
             command.args(["server", "--config"]).arg(config).stdin(Stdio::null());
             command
@@ -74,6 +77,7 @@ impl HanseServers {
             let child = command
                 .spawn()
                 .with_context(|| format!("start {}", program.display()))?;
+
             let gateway = loopback(ports[0]);
             // Register the server immediately, so that a later error kills it.
             servers.servers.push(Server { gateway, log, child });
@@ -174,6 +178,7 @@ impl SharedConfig<'_> {
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).context("restrict the file's permissions")?;
             Ok::<_, anyhow::Error>(path)
         };
+
         let spec = LeafSpec {
             common_name: name(n),
             ips: vec!["127.0.0.1".parse()?],
@@ -184,6 +189,7 @@ impl SharedConfig<'_> {
             ..LeafSpec::default()
         };
         let leaf = self.ca.issue(&spec, SystemClock::shared().wall())?;
+
         let files = [
             ("ca", write("ca.pem", self.ca.cert_pem())?),
             ("ca_key", write("ca-key.pem", &self.ca.key_pair().key)?),
@@ -191,8 +197,7 @@ impl SharedConfig<'_> {
             ("key", write("key.pem", &leaf.key)?),
             ("seal_key", write("seal.key", &"s".repeat(32))?),
         ];
-        let (_, key) = TOKEN.split_once('.').context("malformed access key")?;
-        let (id, secret) = key.split_once('.').context("malformed access key")?;
+
         let mut text = format!(
             "name = '{}'\nid = {}\nregion = '{}'\ndata_dir = '{}'\n[tls]\n",
             name(n),
@@ -203,6 +208,7 @@ impl SharedConfig<'_> {
         for (key, file) in files {
             writeln!(text, "{key} = '{}'", file.display()).ok();
         }
+
         let [gateway, raft, tunnel] = [0, 1, 2].map(|index| loopback(ports[index]));
         writeln!(
             text,
@@ -210,6 +216,9 @@ impl SharedConfig<'_> {
             self.url
         )
         .ok();
+
+        let (_, key) = TOKEN.split_once('.').context("malformed access key")?;
+        let (id, secret) = key.split_once('.').context("malformed access key")?;
         let hash = sha256_hex(secret.as_bytes());
         writeln!(
             text,
@@ -217,6 +226,7 @@ impl SharedConfig<'_> {
             self.members
         )
         .ok();
+
         write("server.toml", &text)
     }
 }

@@ -60,6 +60,7 @@ impl KubeCluster {
             dir: dir.path().to_owned(),
             owned: Some(dir),
         };
+
         let mut start = cluster.script("start");
         start
             .arg(std::path::absolute(hanse_binary())?)

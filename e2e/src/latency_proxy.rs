@@ -96,17 +96,10 @@ impl Links {
         let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
         let inode = inode(&table, source.port(), target.port())?;
         let name = format!("socket:[{inode}]");
+
         let pids = self.pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let owns_socket = |pid: u32| {
-            let files = std::fs::read_dir(format!("/proc/{pid}/fd"))
-                .into_iter()
-                .flatten()
-                .flatten();
-            files
-                .filter_map(|file| std::fs::read_link(file.path()).ok())
-                .any(|link| link.as_os_str() == name.as_str())
-        };
-        pids.iter().position(|pid| pid.is_some_and(owns_socket))
+        pids.iter()
+            .position(|pid| pid.is_some_and(|pid| owns_socket(pid, &name)))
     }
 }
 
@@ -121,7 +114,16 @@ fn inode(table: &str, local_port: u16, remote_port: u16) -> Option<u64> {
     })
 }
 
-/// Listens on `address` and relays connections to member `to` at `target`, for as long as the runtime lives.
+/// Returns true if the process `pid` has a file descriptor that links to `socket`.
+fn owns_socket(pid: u32, socket: &str) -> bool {
+    let Ok(files) = std::fs::read_dir(format!("/proc/{pid}/fd")) else {
+        return false;
+    };
+    let mut links = files.flatten().filter_map(|file| std::fs::read_link(file.path()).ok());
+    links.any(|link| link.as_os_str() == socket)
+}
+
+/// Listens on `address` and relays connections to member `to` at `target`, for as long as the async runtime lives.
 ///
 /// # Errors
 ///
@@ -130,37 +132,45 @@ pub async fn relay(links: Arc<Links>, to: usize, address: SocketAddr, target: So
     let listener = TcpListener::bind(address)
         .await
         .with_context(|| format!("listen on {address}"))?;
+
     tokio::spawn(async move {
         while let Ok((incoming, source)) = listener.accept().await {
-            let links = links.clone();
-            tokio::spawn(async move {
-                let dialed_at = Instant::now();
-                let from = links.dialer(source, address);
-                // Simulate the round trip of the TCP handshake, which the kernel completed immediately.
-                tokio::time::sleep_until(dialed_at + links.delay(from, to) * 2).await;
-                // If the member is down, the dialer sees its connection close, as behind a load balancer.
-                let Ok(outgoing) = TcpStream::connect(target).await else {
-                    return;
-                };
-                if incoming
-                    .set_nodelay(true)
-                    .and_then(|()| outgoing.set_nodelay(true))
-                    .is_err()
-                {
-                    return;
-                }
-                let (in_read, in_write) = incoming.into_split();
-                let (out_read, out_write) = outgoing.into_split();
-                links.add_connection((from, to));
-                tokio::join!(
-                    copy_delayed(&links, (from, to), in_read, out_write),
-                    copy_delayed(&links, (from, to), out_read, in_write),
-                );
-                links.remove_connection((from, to));
-            });
+            tokio::spawn(relay_connection(links.clone(), incoming, source, to, address, target));
         }
     });
     Ok(())
+}
+
+/// Relays the connection that `source` has made to `address`, until it closes.
+async fn relay_connection(
+    links: Arc<Links>,
+    incoming: TcpStream,
+    source: SocketAddr,
+    to: usize,
+    address: SocketAddr,
+    target: SocketAddr,
+) {
+    let dialed_at = Instant::now();
+    let from = links.dialer(source, address);
+    // Simulate the round trip of the TCP handshake, which the kernel completed immediately.
+    tokio::time::sleep_until(dialed_at + links.delay(from, to) * 2).await;
+
+    // If the member is down, the dialer sees its connection close, as behind a load balancer.
+    let Ok(outgoing) = TcpStream::connect(target).await else {
+        return;
+    };
+    if incoming.set_nodelay(true).is_err() || outgoing.set_nodelay(true).is_err() {
+        return;
+    }
+
+    let (in_read, in_write) = incoming.into_split();
+    let (out_read, out_write) = outgoing.into_split();
+    links.add_connection((from, to));
+    tokio::join!(
+        copy_delayed(&links, (from, to), in_read, out_write),
+        copy_delayed(&links, (from, to), out_read, in_write),
+    );
+    links.remove_connection((from, to));
 }
 
 /// Copies one direction with a delay, until either end closes.
@@ -179,12 +189,14 @@ async fn copy_delayed(
                 break;
             }
         }
+
         // The end of the stream is delayed like the data.
         sender
             .send((Instant::now() + links.delay(from, to), Vec::new()))
             .await
             .ok();
     };
+
     let writer = async move {
         while let Some((due, bytes)) = chunks.recv().await {
             if due > Instant::now() {
@@ -195,6 +207,7 @@ async fn copy_delayed(
             }
         }
     };
+
     tokio::join!(reader, writer);
 }
 

@@ -91,6 +91,7 @@ impl Machines {
             command = Command::new("unshare");
             command.args(["--mount", "sh"]);
         }
+
         command.args(["-ec", &script]).arg(hanse_testkit::hanse_binary());
         command
             .env_clear()
@@ -143,12 +144,14 @@ impl Machines {
         let socket = UnixDatagram::bind(self.path("notify"))?;
         socket.set_nonblocking(true)?;
         self.spawn(name, &format!("{args} --start"))?;
+
         let log = self.path(&format!("{name}.log"));
         let mut message = [0; 7];
         let Background(child) = self.processes.get_mut(name).context("no such process")?;
         let waited = eventually(name, || {
             socket.recv(&mut message).is_ok() || !matches!(child.try_wait(), Ok(None))
         });
+
         ensure!(
             waited.is_ok() && &message == b"READY=1",
             "{name} is not ready:\n{}",

@@ -45,11 +45,14 @@ impl S3Server {
         // SeaweedFS also binds 127.0.0.1, and names Unix sockets after its ports, so the block is not enough.
         let ip = block.ip(9, 1);
         let ports = COMPONENTS.map(|name| (name, lease_port()));
-        let address = SocketAddr::from((ip, ports[0].1));
+        let [(_, s3_port), ..] = ports;
+        let address = SocketAddr::from((ip, s3_port));
+
         let dir = tempfile::tempdir()?;
         let key = json!({ "accessKey": Self::ACCESS_KEY, "secretKey": Self::SECRET_KEY });
         let config = json!({ "identities": [{ "name": "test", "credentials": [key], "actions": ["Admin"] }] });
         fs::write(dir.path().join("s3.json"), config.to_string())?;
+
         let options = "-logtostderr server -dir=. -master.peers=none -master.telemetry=false -volume.max=64 \
                        -master.volumeSizeLimitMB=256 -volume.minFreeSpace=0 -s3 -s3.config=s3.json -s3.port.iceberg=0";
         let process = Command::new(tool("weed"))
@@ -68,6 +71,7 @@ impl S3Server {
             dir,
             _block: block,
         };
+
         eventually("the bucket", || server.request("PUT", ""))
             .and_then(|_| eventually("a write", || server.curl(&["-X", "PUT", "-d", "ready"], "/ready")))
             .with_context(|| tail(&server.dir.path().join("log")))?;
@@ -110,7 +114,8 @@ impl S3Server {
     /// Returns an error if the SeaweedFS shell fails.
     pub fn enforce_quota(&self) -> Result<()> {
         let script = "s3.bucket.quota -name=hanse -op=set -sizeMB=1\ns3.bucket.quota.enforce -apply\n";
-        let master = format!("-master={}:{}", self.address.ip(), self.ports[1].1);
+        let [_, (_, master_port), ..] = self.ports;
+        let master = format!("-master={}:{master_port}", self.address.ip());
         Command::new(tool("weed"))
             .env_clear()
             .env("TMPDIR", self.dir.path())

@@ -135,24 +135,30 @@ impl StoreCluster {
             StoreKind::Etcd => &programs.etcd,
             StoreKind::Hanse => &programs.hanse,
         };
+
         let mut members = Vec::new();
         for (n, ports) in ports.chunks(3).enumerate() {
             let address = |port| SocketAddr::from((hosts[n], port));
-            let mut advertised_port = ports[1];
+            let client_address = address(ports[0]);
+            let peer_address = address(ports[1]);
+
+            let mut advertised_address = peer_address;
             if let Some(links) = &links {
-                advertised_port = ports[2];
-                relay(links.clone(), n, address(advertised_port), address(ports[1])).await?;
+                advertised_address = address(ports[2]);
+                relay(links.clone(), n, advertised_address, peer_address).await?;
             }
+
             members.push(Member {
                 name: format!("m{n}"),
-                client_url: format!("http://{}", address(ports[0])),
-                listen_peer_url: format!("http://{}", address(ports[1])),
-                peer_url: format!("http://{}", address(advertised_port)),
+                client_url: format!("http://{client_address}"),
+                listen_peer_url: format!("http://{peer_address}"),
+                peer_url: format!("http://{advertised_address}"),
                 program: program.clone(),
                 child: None,
                 excluded: false,
             });
         }
+
         Ok(Self {
             kind,
             members,
@@ -172,6 +178,7 @@ impl StoreCluster {
             .iter()
             .map(|m| format!("{}={}", m.name, m.peer_url))
             .collect();
+
         let member = &self.members[n];
         let mut command = Command::new(&member.program);
         if self.kind == StoreKind::Hanse {
@@ -190,6 +197,7 @@ impl StoreCluster {
             command.args([flag, value]);
         }
         command.arg("--data-dir").arg(self.dir.path().join(&member.name));
+
         let log = self.dir.path().join(format!("{}.log", member.name));
         let log = File::options()
             .create(true)
@@ -200,6 +208,7 @@ impl StoreCluster {
             .stdin(Stdio::null())
             .stdout(log.try_clone().context("duplicate the log file handle")?)
             .stderr(log);
+
         let child = command
             .spawn()
             .with_context(|| format!("start {}", member.program.display()))?;
@@ -425,6 +434,7 @@ impl StoreCluster {
             .await
             .context("read the current revision")?;
         let revision = reply.into_inner().header.context("response without a header")?.revision;
+
         let mut hashes = Vec::new();
         for n in 0..self.members.len() {
             let request = pb::HashKvRequest { revision };

@@ -26,12 +26,10 @@ impl Gateway {
     pub async fn app_call(&self, cluster: &str, call: AppCall) -> Result<Option<AppJob>, StatusCode> {
         let deps = &self.state.deps;
         let task = &call.task;
-        if check_subdomain(&task.namespace)
-            .and(check_subdomain(&task.name))
-            .is_err()
-        {
+        if check_subdomain(&task.namespace).is_err() || check_subdomain(&task.name).is_err() {
             return Ok(None);
         }
+
         let instances = deps.objects.api::<AppInstance>().within(&task.namespace);
         // The read is linearizable, so the permissions that are then read from the local replica are current too.
         let Some(mut instance) = instances.get_readable(&task.name).await.map_err(unavailable)? else {
@@ -42,6 +40,7 @@ impl Gateway {
         else {
             return Ok(None);
         };
+
         let action = if operation.uninstall { "uninstall" } else { "deploy" };
         let result = match call.result {
             Some(result) => result,
@@ -50,15 +49,20 @@ impl Gateway {
                 let budget = self.state.proxy_recorder.reserve(&format!("apps of {cluster}"));
                 budget.map_err(|_wait| StatusCode::TOO_MANY_REQUESTS)?;
                 match Box::pin(build_app_job(&self.state.context, &instance)).await {
-                    Ok(job) => return self.audit_job(cluster, task, action, &job).await.map(|()| Some(job)),
+                    Ok(job) => {
+                        self.audit_job(cluster, task, action, &job).await?;
+                        return Ok(Some(job));
+                    }
                     Err(failure) => failure,
                 }
             }
         };
+
         let outcome = if result.is_success() { "success" } else { "failure" };
         record_result(&mut instance.status, result, deps.clock.wall());
         let update = instance.update().map_err(unavailable)?;
         deps.objects.commit(vec![update]).await.map_err(unavailable)?;
+
         self.state
             .metrics
             .app_operations
@@ -70,10 +74,13 @@ impl Gateway {
     /// Records the identity and the secrets that an agent receives. helm's requests do not pass through the gateway.
     async fn audit_job(&self, cluster: &str, task: &AppTask, action: &str, job: &AppJob) -> Result<(), StatusCode> {
         let deps = &self.state.deps;
-        let secrets: Vec<String> = (job.content.iter())
+        let secrets: Vec<String> = job
+            .content
+            .iter()
             .flat_map(|content| content.chart.secrets())
             .map(|secret| format!("{}/{}", secret.project, secret.name))
             .collect();
+
         let object = ObjectReference::new(&APP_INSTANCES, &task.namespace, &task.name);
         let user = AuditUser::agent(cluster);
         let mut event = AuditEvent::new(deps.rng.uuid(), user, action, object, deps.clock.wall());

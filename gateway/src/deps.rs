@@ -142,7 +142,7 @@ pub struct GatewayDeps {
     pub server: String,
     /// Region of this server.
     pub region: String,
-    /// Object registry, backed by the management group's store.
+    /// The registry of the management group.
     pub objects: Objects,
     /// The regional registries that this server runs.
     pub registries: Registries,

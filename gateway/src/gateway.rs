@@ -40,7 +40,7 @@ use hanse_k8s::TunnelClusterApi;
 use hanse_oidc::config::watch_providers;
 use hanse_resources::cleanup;
 use hanse_resources::context::{Context, Inspector, LatestSamples};
-use hanse_resources::kinds::REGISTRY;
+use hanse_resources::kinds::SERVED_KINDS;
 use hanse_resources::template_metrics::TemplateMetrics;
 use hanse_shares::Meter;
 use hanse_state::objects::{ObjectKey, Op, Stored, StoredObject};
@@ -67,16 +67,19 @@ impl Gateway {
     pub fn new(deps: GatewayDeps) -> Self {
         let login_metrics = LoginMetrics::new(&deps.metrics);
         let context = start_context(&deps, login_metrics.clone());
+
         let management_flow = FlowController::new(deps.limits.requests, deps.clock.clone());
         let shutdown = deps.supervisor.shutdown_token();
         let adjust_limit = management_flow.clone().adjust_limit(shutdown.phase(Phase::Controllers));
         deps.supervisor
             .spawn(TaskKind::Controller, "flow control", adjust_limit);
+
         let recorder = start_audit(&deps);
         let limiter = Arc::new(Limiter::new(&deps, Arc::clone(&context.authorizer)));
         let abort_stalled = Arc::clone(&limiter).abort_stalled_responses(shutdown.phase(Phase::Controllers));
         deps.supervisor
             .spawn(TaskKind::Controller, "stalled responses", abort_stalled);
+
         let state = GatewayState {
             service_accounts: ServiceAccountVerifier::new(context.backend.clone(), context.authorizer.rbac().clone()),
             sleep: SleepTracker::start(&deps, context.authenticator.delegations().clone()),
@@ -202,39 +205,51 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
     } = deps;
     let backend = Backend {
         objects: objects.clone(),
-        registry: &REGISTRY,
+        served_kinds: &SERVED_KINDS,
         clock: clock.clone(),
         rng: rng.clone(),
         sealer: deps.sealer.clone(),
     };
+
     let (changes, generation) = watch_permissions(objects, clock, rng, supervisor);
     let rbac = RbacCache::new(objects.clone(), generation);
     if let Some(oidc) = &deps.oidc {
         watch_providers(oidc, &backend, supervisor);
     }
+
     let stop = supervisor.shutdown_token().phase(Phase::Controllers);
     let subject_index = SubjectIndex::new(&deps.metrics);
     let index_task = subject_index.clone().run(objects.clone(), clock.clone(), stop.clone());
     supervisor.spawn(TaskKind::Controller, "subject index", index_task);
+
     let freshness = Freshness::new(clock.clone(), deps.limits.staleness, &deps.metrics);
     let freshness_task = freshness.clone().run(objects.clone(), stop.clone());
     supervisor.spawn(TaskKind::Controller, "replica freshness", freshness_task);
+
     let region = deps.region.clone();
     let file = deps.confirmation_file.clone();
     let autonomy_task = freshness
         .clone()
         .follow_region(objects.clone(), region, file, stop.clone());
     supervisor.spawn(TaskKind::Controller, "regional autonomy", autonomy_task);
+
     let activity = ActivityTracker::new(objects.clone());
     let activity_task = activity.clone().run(clock.clone(), stop);
     supervisor.spawn(TaskKind::Controller, "access key activity", activity_task);
 
     let id_tokens = deps.oidc.clone().map(|oidc| oidc as Arc<dyn IdTokenVerifier>);
-    let homes = Delegations::new(objects.clone(), deps.registries.clone());
-    let authenticator = Authenticator::new(&backend, rbac.clone(), activity.clone(), freshness, homes, id_tokens);
+    let delegations = Delegations::new(objects.clone(), deps.registries.clone());
+    let authenticator = Authenticator::new(
+        &backend,
+        rbac.clone(),
+        activity.clone(),
+        freshness,
+        delegations,
+        id_tokens,
+    );
     let authorizer = Authorizer::new(&backend, authenticator.clone(), rbac, subject_index.clone(), changes);
     Context {
-        caches: Arc::new(Caches::new(backend.registry)),
+        caches: Arc::new(Caches::new(backend.served_kinds)),
         backend,
         authorizer: Arc::new(authorizer),
         authenticator: Arc::new(authenticator),
@@ -285,6 +300,7 @@ fn start_audit(deps: &GatewayDeps) -> Recorder {
     // This phase begins after requests have finished and before the store shuts down.
     let stop = shutdown.phase(Phase::Controllers);
     supervisor.spawn(TaskKind::Controller, "audit", writer.run(stop.clone()));
+
     let sink_names = audit_sinks.names();
     let meter = Meter::registered("audit-events", metrics);
     let retention_task = retention::run(
@@ -296,6 +312,7 @@ fn start_audit(deps: &GatewayDeps) -> Recorder {
         stop,
     );
     supervisor.spawn(TaskKind::Controller, "audit retention", retention_task);
+
     sinks::start(audit_sinks, objects, clock, rng, metrics, supervisor, &shutdown);
     recorder
 }

@@ -39,17 +39,16 @@ impl Gzip {
     /// Compresses `response` if it is large and the request `headers` accept gzip.
     pub(crate) fn compress(&self, headers: &HeaderMap, response: Response) -> Response {
         // A watch has no known length, and is never compressed.
-        let is_large = response
-            .body()
-            .size_hint()
-            .exact()
-            .is_some_and(|bytes| bytes > THRESHOLD);
+        let length = response.body().size_hint().exact();
+        let is_large = length.is_some_and(|bytes| bytes > THRESHOLD);
         if !is_large || !accepts_gzip(headers) || response.headers().contains_key(CONTENT_ENCODING) {
             return response;
         }
+
         let (mut head, body) = response.into_parts();
         head.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         head.headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
+
         let compressor = Compressor {
             permits: Arc::clone(&self.0),
             body,
@@ -86,10 +85,16 @@ impl Compressor {
         let mut is_last = false;
         while size < CHUNK_SIZE && !is_last {
             match self.body.frame().await.transpose()? {
-                Some(frame) => chunks.extend(frame.into_data().inspect(|data| size += data.len())),
+                Some(frame) => {
+                    if let Ok(data) = frame.into_data() {
+                        size += data.len();
+                        chunks.push(data);
+                    }
+                }
                 None => is_last = true,
             }
         }
+
         let _permit = self.permits.acquire().await?;
         let mut encoder = self.encoder;
         let work = move || {
@@ -100,6 +105,7 @@ impl Compressor {
             Ok::<_, std::io::Error>((std::mem::take(encoder.get_mut()), Some(encoder)))
         };
         let (compressed, encoder) = tokio::task::spawn_blocking(work).await??;
+
         let permits = Arc::clone(&self.permits);
         let body = self.body;
         let rest = encoder.map(|encoder| Self { permits, body, encoder });

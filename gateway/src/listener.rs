@@ -134,6 +134,7 @@ async fn serve_connection(
     let Some((stream, peer)) = accepted.map_err(|e| e.to_string())? else {
         return Ok(());
     };
+
     let trusted = state.deps.trusted_proxies.clone();
     let request_state = Arc::clone(&state);
     let service = service_fn(move |mut request: http::Request<Incoming>| {
@@ -150,6 +151,7 @@ async fn serve_connection(
             response.map(|response| response.map(|body| OpenResponse { body, _share: share }))
         }
     });
+
     let drain = state.shutdown.phase(Phase::Drain);
     // Draining has two steps: stop accepting requests, then close the connection after twice the grace period for
     // streams.
@@ -158,8 +160,11 @@ async fn serve_connection(
         state.deps.clock.sleep(state.deps.limits.drain * 2).await;
     };
     let mut force_close = force_close.boxed();
+
     let shutdown = state.shutdown.clone();
-    if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
+    let (_, session) = stream.get_ref();
+    let is_http2 = session.alpn_protocol() == Some(b"h2");
+    if is_http2 {
         let (stream, cork) = Cork::pair(stream);
         let serving = http2().serve_connection(TokioIo::new(stream), service);
         tokio::pin!(serving);
@@ -226,12 +231,14 @@ async fn accept_tls(
     let clock = state.deps.clock.as_ref();
     let limit = state.deps.limits.handshake;
     let deadline = clock.mono() + limit;
+
     let hello = timeout(clock, limit, async {
         let peer = read_proxy_header(state, &mut stream, peer).await?;
         connection.charge_to(&Holder::source(peer));
         ClientHello::read(&mut stream).await.map(|hello| (hello, peer))
     });
     let (hello, peer) = hello.await.map_err(std::io::Error::other)??;
+
     if let Some(passthrough) = state.passthrough.get()
         && let Some(name) = hello.server_name()
         && let Some(tenant) = passthrough.tenant(&name)
@@ -244,10 +251,12 @@ async fn accept_tls(
             () = state.drain().then(|()| clock.sleep(state.deps.limits.drain)) => Ok(None),
         };
     }
+
     let Some(accepted) = hello.accepted else {
         stream.write_all(&hello.alert).await?;
         return Err(std::io::Error::other("the client sent no valid TLS ClientHello"));
     };
+
     let handshake = TcpHandshake::from_parts(accepted, stream);
     let is_tunnel = handshake
         .client_hello()
@@ -256,6 +265,7 @@ async fn accept_tls(
     if is_tunnel {
         return state.deps.hub.accept_tcp(handshake, peer).await.map(|()| None);
     }
+
     let stream = timeout(clock, deadline.saturating_sub(clock.mono()), handshake.into_stream(tls)).await;
     Ok(Some((stream.map_err(std::io::Error::other)??, peer)))
 }
@@ -269,6 +279,7 @@ async fn read_proxy_header(state: &GatewayState, stream: &mut TcpStream, peer: I
     if stream.peek(&mut first).await? == 0 || !proxy_protocol::begins_header(first[0]) {
         return Ok(peer);
     }
+
     let source = proxy_protocol::read_header(stream).await?;
     if state.deps.trusted_proxies.trusts_header_of(peer) {
         return Ok(source.unwrap_or(peer));

@@ -31,6 +31,7 @@ impl GatewayMetrics {
         let counter = |name, help| register(registry, counter(name, help));
         let counter_vec = |name, help, labels: &[&'static str]| register(registry, counter_vec(name, help, labels));
         let gauge = |name, help| register(registry, gauge(name, help));
+
         let duration = histogram_vec(
             "hanse_gateway_request_duration_seconds",
             "Time until the response headers are ready.",

@@ -138,12 +138,15 @@ pub(crate) async fn session_cookie(State(state): State<Arc<GatewayState>>, reque
     };
     head.headers.remove(COOKIE);
     head.headers.remove(UI_HEADER);
+
     let Some(mut bearer) = bearer else {
         return next.run(Request::from_parts(head, body)).await;
     };
+
     bearer.set_sensitive(true);
     head.headers.insert(AUTHORIZATION, bearer);
     head.extensions.insert(FromCookie);
+
     let mut response = next.run(Request::from_parts(head, body)).await;
     let headers = response.headers_mut();
     // The browser's cache outlives the session, and would serve a later navigation.
@@ -169,14 +172,15 @@ pub(crate) async fn observe(
         Route::Login(login_route) => Some(login_route.clone()),
         _ => None,
     };
+
     let id = state.deps.rng.uuid();
     let now = state.deps.clock.wall();
-    let registry = state.context.backend.registry;
+    let served_kinds = state.context.backend.served_kinds;
     let audit = Arc::new(AuditContext::new(
         id,
         &request,
         route.audit_destination(request.method()),
-        registry,
+        served_kinds,
         client,
         now,
     ));
@@ -184,6 +188,7 @@ pub(crate) async fn observe(
         route,
         audit: Arc::clone(&audit),
     });
+
     let started = state.deps.clock.mono();
     let _gauge_guard = GaugeGuard::new(&state.metrics.in_flight);
     let span = (!is_public).then(|| start_span(&mut request, label, &audit));
@@ -200,6 +205,7 @@ pub(crate) async fn observe(
             internal_error().into_response()
         }
     };
+
     if !is_public {
         response = audit_response(&state, &audit, response).await;
     }
@@ -212,6 +218,7 @@ pub(crate) async fn observe(
             .headers_mut()
             .insert(CONNECTION, HeaderValue::from_static("close"));
     }
+
     let elapsed = state.deps.clock.mono().saturating_sub(started);
     let method = &audit.method;
     let code = response.status().as_u16();
@@ -303,21 +310,20 @@ pub(crate) async fn login(
         .as_ref()
         .is_some_and(|observed| observed.route == Route::Login(LoginRoute::Info));
     let oidc = state.deps.oidc.as_deref().filter(|oidc| is_info || oidc.is_enabled());
-    let (
-        Some(oidc),
-        Some(Observed {
-            route: Route::Login(login_route),
-            audit,
-        }),
-    ) = (oidc, observed)
-    else {
+
+    let (Some(oidc), Some(Observed { route, audit })) = (oidc, observed) else {
         return Ok(next.run(request).await);
     };
+    let Route::Login(login_route) = route else {
+        return Ok(next.run(request).await);
+    };
+
     let login = admit_login(&state, audit.source, request).await?;
     let _share = login.share;
     let request = Request::from_parts(login.head, login.body);
     let result = serve_login(&state, oidc, request, login_route.clone(), Arc::clone(&audit)).await;
     let response = count_rejected_login(&state, &audit, &login_route, result)?;
+
     if changes_cookie(response.headers()) {
         state.metrics.sessions.with_label_values(&["oidc"]).inc();
     }
@@ -332,6 +338,7 @@ pub(crate) async fn authenticate(
 ) -> Result<Response, ApiError> {
     let Observed { route, audit } = take(request.extensions_mut())?;
     let permit: AnonymousPermit = take(request.extensions_mut())?;
+
     let is_regional = partition::admit_regional(&state, &route, &audit);
     let is_current = is_regional && matches!(route, Route::Tenant { .. });
     let authenticator = &state.context.authenticator;
@@ -343,6 +350,7 @@ pub(crate) async fn authenticate(
         }
         Err(status) => return Err(failed_login(&state, request.headers(), &audit, status).into()),
     };
+
     let principal = impersonate(&state, &mut identity, request.headers(), &route).await;
     let audited_as = principal.as_ref().unwrap_or(&identity.principal);
     audit.set_user(&identity.principal, &identity.key, audited_as);
@@ -351,11 +359,13 @@ pub(crate) async fn authenticate(
     let account = state.limiter.account(&identity, audited_as, route.project(), eviction);
     let account = account.await?;
     permit.release()?;
+
     if let Some(connection) = request.extensions().get::<Arc<Connection>>() {
         connection.charge_to(&account.holder);
     }
     let in_flight = admit_account(&state, &account, &audit)?;
     let principal = principal?;
+
     let freshness = authenticator.freshness();
     let started = state.deps.clock.mono();
     let stale_age = freshness.stale_age();
@@ -369,10 +379,13 @@ pub(crate) async fn authenticate(
         may_be_stale: stale_age.is_some(),
     });
     let mut response = next.run(request).await;
+
     // A request that may have read the replica is marked even if the quorum has returned meanwhile.
     let elapsed = state.deps.clock.mono().saturating_sub(started);
     let age = stale_age.map(|age| age.saturating_add(elapsed));
-    if let Some(age) = age.or_else(|| freshness.stale_age()).filter(|_| !is_current) {
+    if let Some(age) = age.or_else(|| freshness.stale_age())
+        && !is_current
+    {
         state.metrics.stale_responses.inc();
         partition::mark_stale(response.headers_mut(), age);
     }
@@ -503,10 +516,12 @@ async fn audit_response(state: &GatewayState, audit_context: &AuditContext, resp
     if policy.is_empty() || matches!(code, 401 | 403) {
         return response;
     }
+
     state.limiter.charge_if_anonymous(audit_context);
     let Some(event) = audit_context.response_event(policy, code, state.deps.clock.wall()) else {
         return response;
     };
+
     if !matches!(audit_context.method, Method::GET | Method::HEAD) {
         // The change has already happened, so an audit failure must not make it look failed.
         state.recorder_for(audit_context).record_or_log(event).await;
@@ -538,6 +553,7 @@ pub(crate) async fn serve_login(
     {
         return endpoints::render_rejection(&login_route, request.headers(), status);
     }
+
     let limit = state.deps.limits.request;
     let source = audit_context.source;
     let quota = QuotaHook::for_login(&state.limiter);
@@ -550,6 +566,7 @@ pub(crate) async fn serve_login(
         rbac: state.context.authorizer.rbac(),
         source,
     };
+
     let result = timeout(
         state.deps.clock.as_ref(),
         limit,

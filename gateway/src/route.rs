@@ -100,6 +100,7 @@ impl Route {
         let (project, rest) = split_segment(path.strip_prefix("/kubernetes/project/")?);
         let (kind, rest) = split_segment(rest.strip_prefix('/')?);
         let (name, rest) = split_segment(rest.strip_prefix('/')?);
+
         let project = decode_label(project)?;
         let name = decode_label(name)?;
         let rest = rest.to_owned();

@@ -94,6 +94,7 @@ fn endpoints() -> Vec<Endpoint> {
             )
         },
     ];
+
     all.extend(login_endpoints());
     all.extend(["/node/hanse/{architecture}", "/node/failure"].map(|pattern| Endpoint {
         access: Access::Session,

@@ -87,8 +87,9 @@ impl Gateway {
             owner: None,
             sent_revisions: BTreeMap::new(),
         };
-        let lines = stream::unfold((subscription, true), |(mut subscription, first)| async move {
-            let line = subscription.next(first).await?;
+
+        let lines = stream::unfold((subscription, true), |(mut subscription, is_first)| async move {
+            let line = subscription.next(is_first).await?;
             Some((line, (subscription, false)))
         });
         Some(lines.take_until(async move { eviction.wait().await }).boxed())
@@ -98,9 +99,10 @@ impl Gateway {
 impl Subscription {
     /// Returns the kind and the namespace of the requested secrets.
     fn source(&self) -> (&'static KindName, &str) {
-        match self.shared {
-            true => (&SHARED_SECRETS, PLATFORM_NAMESPACE),
-            false => (&PROJECT_SECRETS, &self.namespace),
+        if self.shared {
+            (&SHARED_SECRETS, PLATFORM_NAMESPACE)
+        } else {
+            (&PROJECT_SECRETS, self.namespace.as_str())
         }
     }
 
@@ -124,29 +126,26 @@ impl Subscription {
 
     /// Returns the next line, or `None` when the server drains or is cut off, the tenant cluster has moved or a
     /// delivery cannot be audited. The agent then subscribes again, on any server.
-    async fn next(&mut self, first: bool) -> Option<Bytes> {
-        let mut refresh = first;
+    async fn next(&mut self, is_first: bool) -> Option<Bytes> {
+        let mut refresh = is_first;
         loop {
-            if !(self.is_hosted)()
-                || self
-                    .state
-                    .context
-                    .authenticator
-                    .is_expired_for(self.tenant_cluster())
-                    .await
-            {
+            let authenticator = &self.state.context.authenticator;
+            if !(self.is_hosted)() || authenticator.is_expired_for(self.tenant_cluster()).await {
                 return None;
             }
+
             if refresh {
                 self.owner = self.owner().await;
                 self.pending = self.requested.iter().cloned().collect();
             }
+
             while let Some(secret) = self.pending.pop() {
                 let (revision, data) = self.read(&secret).await.unzip();
                 let revision = revision.unwrap_or(0);
                 if self.sent_revisions.get(&secret) == Some(&revision) {
                     continue;
                 }
+
                 if data.is_some() {
                     // A tenant can cause deliveries at will. The secret and the owner's permissions may change while it
                     // waits for its budget, so they are read again afterwards.
@@ -164,6 +163,7 @@ impl Subscription {
                         return None;
                     }
                 }
+
                 self.sent_revisions.insert(secret.clone(), revision);
                 tracing::info!(
                     tenant = self.tenant,
@@ -176,6 +176,7 @@ impl Subscription {
                 line.push(b'\n');
                 return Some(line.into());
             }
+
             self.changed().await?;
             self.state.deps.clock.sleep(DEBOUNCE).await;
             refresh = true;
@@ -191,6 +192,7 @@ impl Subscription {
             InstanceKind::Tenant => "hanse.dev/tenants",
             InstanceKind::Space => "hanse.dev/spaces",
         };
+
         let (kind, namespace) = self.source();
         let project = project_of_namespace(&self.namespace).unwrap_or_default();
         let mut object = ObjectReference::new(kind, namespace, secret);
@@ -199,6 +201,7 @@ impl Subscription {
         let mut event = AuditEvent::new(deps.rng.uuid(), user, "deliver", object, deps.clock.wall());
         event.source_ips = Vec::from_iter(replicas.map(|session| session.source_ip()));
         event.annotate(recipients, format!("{project}/{}", self.tenant));
+
         let registry = match self.tenant_cluster() {
             Some((project, name)) => self.state.delegations().registry_of(project, name).await,
             None => deps.objects.clone(),
@@ -209,6 +212,7 @@ impl Subscription {
             Ok(Err(error)) => error.to_string(),
             Err(elapsed) => elapsed.to_string(),
         };
+
         tracing::warn!(
             error,
             secret,
@@ -222,6 +226,7 @@ impl Subscription {
         let instances = self.state.context.backend.objects.api_of(self.kind.instances());
         let instance = instances.local().within(&self.namespace).get(&self.tenant).await.ok()?;
         let access = access(&instance.object);
+
         let authorizer = &self.state.context.authorizer;
         if let Some(grantor) = access.grantors.get(REGISTRATION) {
             authorizer
@@ -248,6 +253,7 @@ impl Subscription {
         Box::pin(authorizer.authorize_in_project(owner, project, "use", &target))
             .await
             .ok()?;
+
         let key = ObjectKey::new(kind, namespace, secret);
         let stored = backend.objects.get_local(&key).await.ok()??;
         let ProjectSecret { metadata, spec, .. } = backend.unseal(kind, &stored).ok()?;

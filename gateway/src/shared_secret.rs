@@ -35,13 +35,15 @@ impl Gateway {
     ) -> ApiResult<Option<BTreeMap<String, String>>> {
         let backend = &self.state.context.backend;
         let key = ObjectKey::new(kind, namespace, name);
-        let stored = match local {
-            true => backend.objects.get_local(&key).await?,
-            false => backend.objects.get(&key).await?,
+        let stored = if local {
+            backend.objects.get_local(&key).await?
+        } else {
+            backend.objects.get(&key).await?
         };
         let Some(stored) = stored else {
             return Ok(None);
         };
+
         let mut data = backend.unseal::<ProjectSecret>(kind, &stored)?.spec.data;
         for (key, value) in &mut data {
             let bytes = STANDARD.decode(&*value).ok();

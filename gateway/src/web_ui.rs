@@ -76,6 +76,7 @@ impl WebUi {
             Some(file) => file.respond(request),
             None => response::failure(&unknown_path()),
         };
+
         let headers = response.headers_mut();
         for (name, value) in SECURITY_HEADERS {
             headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
@@ -99,6 +100,7 @@ impl WebFile {
     fn respond(&self, request: &HeaderMap) -> Response {
         let gzip = self.gzip.as_ref().filter(|_| accepts_gzip(request));
         let selected = gzip.unwrap_or(&self.plain);
+
         // RFC 9110, section 13.1.2: the comparison is weak.
         let is_cached = list_items(request, header::IF_NONE_MATCH)
             .any(|tag| tag == "*" || tag.trim_start_matches("W/") == selected.etag);
@@ -107,6 +109,7 @@ impl WebFile {
         } else {
             response::with_body(StatusCode::OK, self.media_type, body::full(selected.content))
         };
+
         let headers = response.headers_mut();
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(self.cache_control));
         headers.insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));

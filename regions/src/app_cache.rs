@@ -73,6 +73,7 @@ impl AppCache {
         let operation = instance.and_then(|instance| instance.status.operation.as_ref());
         let position = operation.map(|operation| (operation.cluster.clone(), operation.request_time));
         let positions = self.operations.set(key, position);
+
         AppChange::Instance {
             key: key.clone(),
             destination: self.by_destination.set(key, instance.and_then(destination_key)).pop(),
@@ -93,6 +94,7 @@ impl AppCache {
             let instance = self.instances.object(key)?;
             Some((key, instance.status.operation.as_ref()?, destination_key(instance)?))
         });
+
         let mut tasks = Vec::<AppTask>::new();
         let mut busy = BTreeSet::new();
         for (key, operation, destination) in operations {

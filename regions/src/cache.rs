@@ -185,16 +185,21 @@ impl ManagementCache {
             Some(_) => self.configs.insert(key.clone(), delta.config()),
             None => self.configs.remove(key),
         };
+
         let before = self.catalog_in_use();
         self.by_version.set(key, tenant.and_then(version_in_use));
         let release = tenant.and_then(|tenant| tenant.status.helm.as_ref());
         self.by_host_namespace.set(key, release.map(|r| r.namespace.clone()));
+
         if let Some(store) = self.stores.object(key) {
             self.loads.get_mut().remove(&store.spec.cluster);
         }
         self.index_activity(key);
+
         let mut changes = vec![Change::Tenant(key.clone())];
-        changes.extend((before != self.catalog_in_use()).then_some(Change::Versions));
+        if before != self.catalog_in_use() {
+            changes.push(Change::Versions);
+        }
         changes
     }
 
@@ -224,6 +229,7 @@ impl ManagementCache {
         self.groups.index(key, store);
         self.by_tenant.set(key, store.map(|store| store.spec.tenant.clone()));
         let clusters = self.by_cluster.set(key, store.map(|store| store.spec.cluster.clone()));
+
         self.index_activity(key);
         for cluster in &clusters {
             self.loads.get_mut().remove(cluster);
@@ -235,6 +241,7 @@ impl ManagementCache {
         let freed = self
             .placement
             .update(key, self.tenants.object(key), self.stores.object(key));
+
         let is_fast_asleep = self
             .placed(key)
             .is_some_and(|(tenant, _)| tenant.object.status.sleep.is_stopped());
@@ -304,6 +311,7 @@ impl ManagementCache {
         if self.most_agents_lost() {
             self.observing_since = now;
         }
+
         let mut changes = Vec::new();
         for cluster in connected {
             if !self.sessions.get(cluster).is_some_and(|p| p.connected) {
@@ -317,6 +325,7 @@ impl ManagementCache {
                 changes.push(Change::SessionState(cluster.clone()));
             }
         }
+
         for (cluster, session) in &mut self.sessions {
             if session.connected && !connected.contains(cluster) {
                 *session = SessionState {
@@ -338,7 +347,8 @@ impl ManagementCache {
 
     /// Restarts the waits for lost agents, because this server was paused or its clock has jumped.
     pub fn restart_waits(&mut self, now: Timestamp) -> Vec<Change> {
-        (self.observing_since, self.started) = (now, self.started.min(now));
+        self.observing_since = now;
+        self.started = self.started.min(now);
         let mut changes = Vec::new();
         for (cluster, session) in self.sessions.iter_mut().filter(|(_, session)| !session.connected) {
             session.since = session.since.min(now);
@@ -365,7 +375,9 @@ impl ManagementCache {
         for (key, cluster) in self.clusters.iter() {
             if !cluster.object.status.phase.is_empty() && !self.is_revoked(&key.name) && self.covers(&key.name) {
                 expected += 1;
-                lost += usize::from(!self.session_state(&key.name).connected);
+                if !self.session_state(&key.name).connected {
+                    lost += 1;
+                }
             }
         }
         (lost, expected)
@@ -441,9 +453,10 @@ impl ManagementCache {
     pub fn scope_of_cluster(&self, cluster: &str) -> Scope {
         if self.registry.is_some() {
             // A regional registry has only the fleet lease.
-            return match self.covers(cluster) {
-                true => Scope::Fleet,
-                false => Scope::Region(self.region_of_cluster(cluster).unwrap_or_default().to_owned()),
+            return if self.covers(cluster) {
+                Scope::Fleet
+            } else {
+                Scope::Region(self.region_of_cluster(cluster).unwrap_or_default().to_owned())
             };
         }
         self.clusters
@@ -540,9 +553,10 @@ impl Cache for ManagementCache {
             })
             .store(AGENT_KEYS, |c| &mut c.agent_keys, |key| Change::Cluster(key.name))
             .on(REGIONS, |c, delta| {
-                match c.regions.apply_and_compare(delta, |region| region.spec.clone()) {
-                    true => [Change::Region(delta.key.name.clone())],
-                    false => [Change::RegionStatus(delta.key.name.clone())],
+                if c.regions.apply_and_compare(delta, |region| region.spec.clone()) {
+                    [Change::Region(delta.key.name.clone())]
+                } else {
+                    [Change::RegionStatus(delta.key.name.clone())]
                 }
             })
             .on(REGIONAL_REGISTRIES, |c, delta| {
@@ -600,7 +614,8 @@ impl Cache for ManagementCache {
     }
 
     fn inherit(&mut self, old: &mut Self) {
-        (self.started, self.observing_since) = (old.started, old.observing_since);
+        self.started = old.started;
+        self.observing_since = old.observing_since;
         self.groups.probes = std::mem::take(&mut old.groups.probes);
         self.sessions = std::mem::take(&mut old.sessions);
         self.tenant_domain = old.tenant_domain.take();

@@ -114,8 +114,15 @@ impl Coordinators {
                 () = self.deps.clock.sleep(TICK) => {}
             }
         }
+
+        self.release_all().await;
+    }
+
+    /// Stops all controllers, and releases each lease once its controllers have stopped.
+    async fn release_all(&mut self) {
         let leases = self.held.clone().into_iter();
         let ended = Vec::from_iter(leases.filter_map(|(scope, held)| Some((self.end_tenure(&scope)?, scope, held))));
+
         let writer = &self.writer;
         let clock = &self.deps.clock;
         let objects = &self.deps.objects;
@@ -125,6 +132,7 @@ impl Coordinators {
             if timeout(clock.as_ref(), SHUTDOWN_TIMEOUT, ended).await.is_err() {
                 tracing::warn!(%scope, "controllers did not stop in time; fencing rejects their late writes");
             }
+
             let released = if objects.store().has_leader() {
                 writer.release(&scope, held).await
             } else {
@@ -151,6 +159,7 @@ impl Coordinators {
             tracing::warn!(%scope, "another server took over the lease");
             self.end_tenure(&scope);
         }
+
         let mut work = Vec::new();
         let lost_servers = (self.deps.lost_servers)();
         for scope in self.scopes() {
@@ -169,6 +178,7 @@ impl Coordinators {
                 LeaseAction::Acquire => work.push((scope, observed, None)),
             }
         }
+
         let writer = &self.writer;
         let written = join_all(work.into_iter().map(|(scope, observed, held)| async move {
             let written = match held {
@@ -178,6 +188,7 @@ impl Coordinators {
             (scope, held, written)
         }))
         .await;
+
         for (scope, held, written) in written {
             self.handle_lease_write(scope, held, written);
         }
@@ -197,8 +208,10 @@ impl Coordinators {
                 preference(cache, scope, &self.deps.server),
             )
         });
+
         if let Some(adopted) = watcher.adopt(&self.deps.server) {
-            (observed.held, observed.is_adopted) = (Some(adopted), true);
+            observed.held = Some(adopted);
+            observed.is_adopted = true;
             self.handle_lease_write(scope.clone(), held, Ok(adopted));
         }
         observed.holder_is_lost = observed.lease.as_ref().is_some_and(|(holder, _)| lost.contains(holder));
@@ -208,16 +221,13 @@ impl Coordinators {
     /// Returns the fleet scope, every region, and any scope that this server still holds after its region was deleted.
     fn scopes(&self) -> Vec<Scope> {
         let mut scopes: Vec<Scope> = self.held.keys().cloned().collect();
-        let regions = self.deps.cache.read(|cache| {
-            cache
-                .regions
-                .iter()
-                .filter(|_| cache.registry.is_none())
-                .map(|(a, _)| Scope::Region(a.name.clone()))
-                .collect::<Vec<_>>()
-        });
         scopes.push(Scope::Fleet);
-        scopes.extend(regions);
+        self.deps.cache.read(|cache| {
+            if cache.registry.is_none() {
+                scopes.extend(cache.regions.iter().map(|(key, _)| Scope::Region(key.name.clone())));
+            }
+        });
+
         scopes.sort();
         scopes.dedup();
         scopes.truncate(MAX_SCOPES);
@@ -232,7 +242,10 @@ impl Coordinators {
                 }
             }
             (None, Ok(held)) => {
-                let registry = self.deps.cache.read(|cache| Some(cache.registry.as_ref()?.0));
+                let registry = self
+                    .deps
+                    .cache
+                    .read(|cache| cache.registry.as_ref().map(|(group, _)| *group));
                 tracing::info!(%scope, registry, fencing_token = held.token, "lease acquired; starting its controllers");
                 self.end_tenure(&scope);
                 self.start_tenure(scope, held);
@@ -293,6 +306,7 @@ fn preference(cache: &ManagementCache, scope: &Scope, me: &str) -> LeasePreferen
     if is_drained(cache, me) {
         return LeasePreference::LastResort;
     }
+
     let lease = cache.leases.get_by_name(scope.lease_name());
     if lease.is_some_and(|lease| is_drained(cache, &lease.object.spec.holder)) {
         return LeasePreference::Successor;
@@ -301,6 +315,7 @@ fn preference(cache: &ManagementCache, scope: &Scope, me: &str) -> LeasePreferen
     if region.is_some() && cache.region_of_server(me) == region {
         return LeasePreference::Local;
     }
+
     let others = cache
         .servers
         .iter()

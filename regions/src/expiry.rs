@@ -166,23 +166,19 @@ async fn is_orphaned(objects: &Objects, spec: &AccessKeySpec) -> Result<bool, Ob
     let Some(binding) = &spec.binding else {
         return Ok(false);
     };
+
     let key_of = |subject: Owner| {
         let (kind, name) = subject.kind_and_name();
         ObjectKey::new(kind, "", name)
     };
     let mut required = vec![(key_of(spec.owner()), &binding.owner_uid)];
-    required.extend(
-        binding
-            .creator
-            .iter()
-            .map(|creator| (key_of(creator.subject()), &creator.uid)),
-    );
-    required.extend(
-        binding
-            .parent
-            .iter()
-            .map(|parent| (ObjectKey::new(&ACCESS_KEYS, "", &parent.name), &parent.uid)),
-    );
+    if let Some(creator) = &binding.creator {
+        required.push((key_of(creator.subject()), &creator.uid));
+    }
+    if let Some(parent) = &binding.parent {
+        required.push((ObjectKey::new(&ACCESS_KEYS, "", &parent.name), &parent.uid));
+    }
+
     for (key, uid) in required {
         let is_replaced = |found: StoredObject| {
             json::from_slice::<ExpiryFields>(&found.value).is_ok_and(|object| object.metadata.uid != *uid)
@@ -220,6 +216,7 @@ async fn delete_expired(ctx: &StepCtx, step: &DeleteExpired) -> Result<usize, St
                 });
             }
         }
+
         let count = ops.len();
         if count > 0 {
             let result = match ctx.commit(ops.clone()).await {

@@ -74,30 +74,26 @@ pub(crate) fn fleet_families(cache: &ManagementCache) -> Vec<MetricFamily> {
         &["phase"],
     );
     for phase in [Phase::Pending, Phase::Ready, Phase::Sleeping, Phase::Failed] {
-        let matches = cache
+        let in_phase = cache
             .tenants
             .iter()
-            .map(|(_, tenant)| tenant.object.status.phase == phase);
-        tenants
-            .with_label_values(&[&format!("{phase:?}")])
-            .set(matches.map(i64::from).sum());
+            .filter(|(_, tenant)| tenant.object.status.phase == phase);
+        let count = i64::try_from(in_phase.count()).unwrap_or(i64::MAX);
+        tenants.with_label_values(&[&format!("{phase:?}")]).set(count);
     }
+
     let addons = metrics::gauge_vec(
         "hanse_tenant_addons_failing",
         "Number of tenant clusters whose condition AddonsReady is false, by its reason.",
         &["reason"],
     );
     for (_, tenant) in cache.tenants.iter() {
-        if let Some(failed) = tenant
-            .object
-            .status
-            .conditions
-            .find(ADDONS_READY)
-            .filter(|c| c.is_false())
-        {
+        let conditions = &tenant.object.status.conditions;
+        if let Some(failed) = conditions.find(ADDONS_READY).filter(|c| c.is_false()) {
             addons.with_label_values(&[failed.reason.as_str()]).inc();
         }
     }
+
     let mut families = metrics::collect(&[&tenants, &addons]);
     families.extend(key_families(cache));
     for (key, cluster) in cache.clusters.iter() {
@@ -135,6 +131,7 @@ fn key_families(cache: &ManagementCache) -> Vec<MetricFamily> {
         "Number of tenant clusters with their state in the store, by the phase of their newest encryption key.",
         &["phase"],
     );
+
     let mut authorities = Vec::new();
     for (key, _) in cache.stores.iter() {
         // An external tenant cluster has its own CA.
@@ -153,6 +150,7 @@ fn key_families(cache: &ManagementCache) -> Vec<MetricFamily> {
                 .inc();
         }
     }
+
     authorities.sort_unstable();
     for (seconds, key) in authorities.into_iter().take(MAX_EXPORTED_CAS) {
         let project = project_of_namespace(&key.namespace).unwrap_or_default();

@@ -102,14 +102,11 @@ impl Regions {
     ///
     /// A regional registry gets only the controllers that keep its tenant clusters running.
     pub fn start(deps: RegionsDeps, mut manager: Manager) -> Self {
-        let objects = &deps.objects;
-        let clock = &deps.clock;
-        let rng = &deps.rng;
-        let supervisor = &deps.supervisor;
-        let mut cache = ManagementCache::new(clock.wall());
+        let mut cache = ManagementCache::new(deps.clock.wall());
         cache.tenant_domain.clone_from(&deps.tenant_domain);
         cache.registry = manager.registry().map(|it| (it.group, it.region.clone()));
         let cache = manager.cache(cache);
+
         register_regional_controllers(&deps, &mut manager, &cache);
         let reservations = register_common_fleet_controllers(&deps, &mut manager, &cache);
         if manager.registry().is_none() {
@@ -117,10 +114,16 @@ impl Regions {
             register_deletion_controllers(&deps, &mut manager, &cache);
             register_store_groups(&deps, &mut manager, &cache);
         }
+
         let nodes = deps.nodes.clone();
         let has_calls = Arc::new(move |tenant: &hanse_controller::ObjectRef| nodes.has_calls(tenant));
         crate::sync::register(&mut manager, &cache, &deps.metrics, has_calls, deps.inspector.clone());
         spawn_agent_tasks(&deps, &cache);
+
+        let objects = &deps.objects;
+        let clock = &deps.clock;
+        let rng = &deps.rng;
+        let supervisor = &deps.supervisor;
         let reports = Reports::new(objects.clone(), Arc::clone(&cache), Arc::clone(clock), Arc::clone(rng));
         let regions = Self {
             objects: objects.clone(),
@@ -131,6 +134,7 @@ impl Regions {
             cache: Arc::clone(&cache),
         };
         regions.export_metrics(&deps.metrics);
+
         let coordinator_deps = CoordinatorDeps {
             controllers: manager.start(objects, clock, rng, supervisor),
             cache,
@@ -145,6 +149,7 @@ impl Regions {
             supervisor: supervisor.clone(),
         };
         let coordinators = Coordinators::new(coordinator_deps, Arc::clone(&regions.tenures));
+
         let stop = supervisor.shutdown_token().phase(Phase::Controllers);
         supervisor.spawn(TaskKind::Controller, "coordinators", async move {
             coordinators.run(stop).await;
@@ -178,6 +183,7 @@ impl Regions {
         crate::agents::upgrades::export_metrics(registry, &self.cache);
         crate::tenants::upgrades::export_metrics(registry, &self.cache);
         crate::tenants::versions::export_metrics(registry, &self.cache);
+
         let regions = self.clone();
         register_callback(registry, "regions", move || {
             let mut families = regions.cache.read(fleet_families);
@@ -217,12 +223,13 @@ impl Regions {
 
 /// Registers the controllers of the clusters and tenants in the scope of each lease.
 fn register_regional_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<SharedCache<ManagementCache>>) {
-    let cache = Arc::clone(cache);
-    let server = deps.server.clone();
-    let inspector = deps.inspector.clone();
     let metrics = LifecycleMetrics::default();
     let exported = metrics.clone();
     register_callback(&deps.metrics, "lifecycle", move || exported.families());
+
+    let cache = Arc::clone(cache);
+    let server = deps.server.clone();
+    let inspector = deps.inspector.clone();
     let is_management = manager.registry().is_none();
     manager.on_every_lease(move |tenure| {
         tenure.run(&cache, IntentCompiler { scope: tenure.scope() });
@@ -232,6 +239,7 @@ fn register_regional_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
         };
         tenure.run(&cache, lifecycle);
         tenure.run(&cache, StoreUsages { scope: tenure.scope() });
+
         if is_management {
             let templates = Templates {
                 inspector: inspector.clone(),
@@ -240,12 +248,14 @@ fn register_regional_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
             };
             tenure.run(&cache, templates);
         }
+
         let health = AgentHealth {
             scope: tenure.scope(),
             server: server.clone(),
             token: tenure.ctx.fence.token,
         };
         tenure.run(&cache, health);
+
         let sleep = Sleep {
             inspector: inspector.clone(),
             scope: tenure.scope(),
@@ -261,12 +271,13 @@ fn register_common_fleet_controllers(
     manager: &mut Manager,
     cache: &Arc<SharedCache<ManagementCache>>,
 ) -> SharedReservations {
+    let metrics = FailoverMetrics::default();
+    metrics.register(&deps.metrics, cache);
+
     let cache = Arc::clone(cache);
     let server = deps.server.clone();
     let inspector = deps.inspector.clone();
-    let metrics = FailoverMetrics::default();
     let reservations = SharedReservations::default();
-    metrics.register(&deps.metrics, &cache);
     let shared = Arc::clone(&reservations);
     let no_cache = manager.cache(NoCache);
     manager.on_fleet_lease(move |tenure| {
@@ -298,6 +309,7 @@ fn register_fleet_controllers(
         external_url: deps.external_url.clone(),
         reservations,
     };
+
     let locations = manager.cache(Locations::default());
     manager.on_fleet_lease(move |tenure| {
         tenure.run(&locations, ResidencyStatus);
@@ -316,13 +328,14 @@ fn register_fleet_controllers(
 
 /// Registers the controllers that delete inactive and ownerless objects, and retained data.
 fn register_deletion_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<SharedCache<ManagementCache>>) {
+    let metrics = DeletionMetrics::default();
+    metrics.register(&deps.metrics);
+
+    let fleet = Arc::clone(cache);
     let cache = Arc::clone(cache);
     let server = deps.server.clone();
     let inspector = deps.inspector.clone();
-    let metrics = DeletionMetrics::default();
-    metrics.register(&deps.metrics);
     let deletions = metrics.auto_deletions.clone();
-    let fleet = Arc::clone(&cache);
     manager.on_every_lease(move |tenure| {
         let auto_deletion = AutoDeletion {
             inspector: inspector.clone(),
@@ -332,7 +345,9 @@ fn register_deletion_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
         };
         tenure.run(&cache, auto_deletion);
     });
+
     GarbageCollector::new(Arc::clone(&deps.api_server)).register(manager);
+
     let retained = manager.cache(RetentionCache::default());
     retained.export_gauges(&deps.metrics, "retention", RetentionCache::gauges);
     let server = deps.server.clone();
@@ -360,6 +375,7 @@ fn register_store_groups(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<
         }
         tenure.run(&shared, Migrations { scope, ended });
     });
+
     let cache = Arc::clone(cache);
     let clock = Arc::clone(&deps.clock);
     let tenants = Arc::clone(&deps.tenants);
@@ -391,6 +407,7 @@ fn spawn_agent_tasks(deps: &RegionsDeps, cache: &Arc<SharedCache<ManagementCache
         ),
         clock: Arc::clone(&clock),
     };
+
     let supervisor = &deps.supervisor;
     let stop = supervisor.shutdown_token().phase(Phase::Agents);
     let stop_tracking = stop.clone();

@@ -42,10 +42,12 @@ impl SpaceCache {
         let space = self.instances.object(&delta.key);
         self.templates.index(key, space);
         self.by_uid.set(key, space.map(|space| space.metadata.uid.clone()));
-        match space.is_some_and(|space| host(space).is_none()) {
-            true => self.unplaced.insert(key.clone()),
-            false => self.unplaced.remove(key),
-        };
+        if space.is_some_and(|space| host(space).is_none()) {
+            self.unplaced.insert(key.clone());
+        } else {
+            self.unplaced.remove(key);
+        }
+
         let mut hosts = self.by_host.set(key, space.and_then(host).map(str::to_owned));
         self.derived
             .apply_with(delta, |space| (bundle(&space).digest(), delta.config()));
@@ -81,15 +83,16 @@ impl SpaceCache {
         let reserved = &space.status.reserved_quota;
         let project_name = meta.namespace.as_deref().and_then(project_of_namespace);
         let project = project_name.and_then(|name| projects.get_by_name(name));
-        let quota = project.map_or_else(
-            || reserved.clone(),
-            |project| {
+        let quota = match project {
+            Some(project) => {
                 let limited = project.object.spec.quotas.compute_limits().names().into_iter();
                 limited
                     .map(|name| (name.clone(), reserved.get(&name).copied().unwrap_or_default()))
                     .collect()
-            },
-        );
+            }
+            None => reserved.clone(),
+        };
+
         let derived = self
             .by_uid
             .get(&meta.uid)

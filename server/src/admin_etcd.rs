@@ -50,6 +50,7 @@ pub(crate) fn open(
 ) {
     let server_key = tls.key.clone();
     let stores = node.stores();
+
     let etcd_listener = EtcdListener {
         socket: listener.into(),
         tls: Some(tls),
@@ -107,6 +108,7 @@ fn issue_endorsed(ca: &Ca, server_key: &str, identity: &Identity, now: Timestamp
         ..LeafSpec::default()
     };
     let (key, csr) = pki::generate_csr(&spec.common_name)?;
+
     // The draft has the key and the expiry of the final certificate.
     let draft = pki::load_certs(&ca.sign_csr(&csr, &spec, now)?)?.swap_remove(0);
     spec.uris.push(endorsement(server_key, identity, &draft)?);
@@ -121,11 +123,13 @@ impl ClientAuthorizer for TenantCertAuthorizer {
         let Identity::Operator { project, tenant } = &identity else {
             return Err(format!("{identity} is not an operator certificate").into());
         };
+
         if !is_endorsed(&self.server_key, &identity, certificate)? {
             return Err(
                 "the certificate was not issued for this server: run `hanse server etcd-cert` on its host".into(),
             );
         }
+
         let namespace = project_namespace(project);
         let stores = || self.objects.api::<TenantStore>().within(&namespace);
         // Read locally first, because an emergency endpoint must work without a quorum. A store that was just created
@@ -136,11 +140,13 @@ impl ClientAuthorizer for TenantCertAuthorizer {
         };
         let found = found.map_err(|error| error_chain(&error))?;
         let store = found.ok_or_else(|| format!("tenant cluster {project}/{tenant} has no store"))?;
+
         if predates(certificate, store.metadata.creation_timestamp)? {
             return Err(
                 format!("the certificate is older than tenant cluster {project}/{tenant}; issue a new one").into(),
             );
         }
+
         tracing::info!(project, tenant, "an administrator connected to a tenant's store");
         Ok(Access::tenant(store.object.spec.tenant))
     }
@@ -191,6 +197,7 @@ pub fn issue_credentials(
              configuration and restart it";
         return Err(ServerError::component("the admin etcd endpoint", cause));
     };
+
     let identity = Identity::Operator {
         project: project.to_owned(),
         tenant: tenant.to_owned(),
@@ -198,9 +205,11 @@ pub fn issue_credentials(
     let keyring = Keyring::load(&config.tls)?;
     let ca = keyring.ca()?;
     let ca_pem = keyring.ca_pem();
+
     let cause = |error| ServerError::component("issuing the certificate", error);
     let server_key = files::read_secret("the server's key", &config.tls.key)?;
     let pair = issue_endorsed(&ca, &server_key, &identity, now).map_err(cause)?;
+
     let url = format!("https://{}", advertised_address(config, store.listen));
     Ok(EtcdCredentials { url, ca_pem, pair })
 }

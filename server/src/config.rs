@@ -3,6 +3,8 @@
 //!
 //! A setting is inherited by joining servers and must be the same on all, unless `shared_settings` lists it as an
 //! exception.
+//!
+//! The doc comments of the fields are the text of `docs/reference/configuration.md`. `cargo xtask api-docs` updates it.
 
 mod storage;
 
@@ -16,13 +18,14 @@ use hanse_net::http_client::OutboundConfig;
 use hanse_providers::IsolationConfig;
 use hanse_telemetry::logging::Format;
 use hanse_telemetry::metrics_endpoint::MetricsConfig;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 /// Contents of `server.toml`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ServerConfig {
     /// Server name. It must be a DNS label and unique among all servers.
@@ -31,7 +34,7 @@ pub struct ServerConfig {
     pub id: u64,
     /// Region of this server. It must be a DNS label.
     pub region: String,
-    /// Directory for all of the server's data.
+    /// Directory for all of the server's data, including the Raft log and the store.
     pub data_dir: PathBuf,
     /// Log output format.
     #[serde(default)]
@@ -45,45 +48,50 @@ pub struct ServerConfig {
     pub gateway: GatewaySection,
     /// Raft replication between servers.
     pub raft: RaftSection,
-    /// QUIC endpoint for agents.
+    /// QUIC endpoint for agents and joining servers.
     pub tunnel: TunnelSection,
-    /// etcd endpoint through which administrators access tenant stores. Disabled if the section is absent.
+    /// Endpoint for the [etcd access of administrators to tenant stores](docs/guides/etcd.md#access-a-tenants-store).
+    /// Disabled if the section is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreSection>,
-    /// Endpoint for Prometheus. Disabled if the section is absent.
+    /// Endpoint for [Prometheus](docs/guides/monitoring.md). Disabled if the section is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<MetricsConfig>,
-    /// Initial members. The list must be the same on each of them. Later changes are recorded in the Raft log.
+    /// Initial members, including this server. The list must be the same on each of them. Later changes are recorded in
+    /// the Raft log.
     #[serde(rename = "member", default)]
     pub members: Vec<MemberConfig>,
-    /// The initial administrator.
+    /// The initial administrator, and other objects that a new installation starts with.
     #[serde(default)]
     pub bootstrap: BootstrapSection,
-    /// Identity providers for user login. The list must be the same on every server.
+    /// Identity providers for user login, at most 32. The list must be the same on every server.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub oidc: Vec<OidcIssuer>,
     /// Retention and sinks of the audit log.
     #[serde(default)]
     pub audit: AuditSettings,
-    /// Retention of old revisions.
+    /// [Retention](docs/reference/retention.md#histories) of old revisions.
     #[serde(default)]
     pub history: HistorySection,
-    /// Default storage for snapshots, and the storage for scheduled backups.
+    /// [Default storage](docs/guides/snapshots.md#set-up-the-storage) for snapshots, and the storage for scheduled
+    /// backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<StorageSection>,
-    /// Storage inside this server's region, for the snapshots and backups of regional store groups.
+    /// [Storage inside this server's region](docs/guides/snapshots.md#storage-of-a-region), for the snapshots and
+    /// backups of regional store groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub regional_storage: Option<StorageSection>,
-    /// Destinations that URLs from project members may reach.
+    /// [Destinations](docs/guides/networking.md#allowed-destinations) that URLs from project members may reach, such as
+    /// webhooks and the buckets of projects.
     #[serde(default, skip_serializing_if = "OutboundConfig::is_empty")]
     pub outbound: OutboundConfig,
-    /// The sandbox of OpenTofu.
+    /// The [sandbox](docs/guides/node-providers.md#sandbox) of OpenTofu.
     #[serde(default, skip_serializing_if = "IsolationConfig::is_default")]
     pub isolation: IsolationConfig,
 }
 
 /// Time for which old revisions stay readable and watchable. The value of each group's leader applies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HistorySection {
     /// Retention for management objects, in seconds.
@@ -103,7 +111,7 @@ impl Default for HistorySection {
 }
 
 /// Paths of keys and certificates. Key files must be readable only by their owner.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
     /// The installation's CA certificate, in PEM format.
@@ -116,11 +124,13 @@ pub struct TlsConfig {
     pub key: PathBuf,
     /// Key that encrypts (seals) secrets at rest: 32 random bytes, the same on every server.
     pub seal_key: PathBuf,
-    /// File that the server writes when the CA or the seal key is rotated, and then reads instead of `ca`, `ca_key`
-    /// and `seal_key`. The default is `key` with the extension `.keyring`.
+    /// [File](docs/guides/certificates.md#save-the-keyring) that the server writes when the CA or the seal key is
+    /// rotated, and then reads instead of `ca`, `ca_key` and `seal_key`. The default is `key` with the extension
+    /// `.keyring`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyring: Option<PathBuf>,
-    /// Certificate chain in PEM that the gateway serves for the DNS names in it. It is reloaded when it changes.
+    /// [Public certificate chain](docs/guides/certificates.md#serve-a-public-certificate) in PEM that the gateway
+    /// serves for the DNS names in it. It and its key are reloaded when they change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub public_cert: Option<PathBuf>,
     /// Private key of `public_cert`, in PEM format.
@@ -138,10 +148,11 @@ impl TlsConfig {
 }
 
 /// Lifetimes of the certificates of servers and agents.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct CertificatesSection {
-    /// Lifetime in seconds. A certificate is renewed when half of it has passed.
+    /// [Lifetime](docs/guides/certificates.md#set-the-lifetimes) in seconds. A certificate is renewed when half of it
+    /// has passed.
     pub lifetime_seconds: u64,
     /// Time in seconds after its expiry for which an agent's certificate is still renewed. After that, the agent needs
     /// a new enrolment token.
@@ -158,45 +169,50 @@ impl Default for CertificatesSection {
 }
 
 /// Settings of the HTTPS gateway.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GatewaySection {
-    /// Address to listen on.
+    /// Address on which HTTPS is served.
     pub listen: SocketAddr,
-    /// HTTPS base URL that clients use, for example that of the load balancer.
+    /// `https://` base URL that clients use, for example that of the load balancer.
     pub external_url: String,
-    /// Domain in which tenant clusters may have host names. All of its subdomains must resolve to the gateways.
+    /// Domain in which tenant clusters may have [host names](docs/guides/host-names.md), with an optional port. All of
+    /// its subdomains must resolve to the gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
     pub tenant_domain: Option<hanse_api::tenants::host_name::TenantDomain>,
-    /// Default values of the agent chart for newly connected clusters. Every user can read them.
+    /// [Default values](docs/guides/connected-clusters.md#set-defaults-for-all-clusters) of the agent chart for newly
+    /// connected clusters. Every user can read them.
     #[serde(default, skip_serializing_if = "serde_json::Map::is_empty")]
     pub agent_values: serde_json::Map<String, serde_json::Value>,
-    /// The builds of `hanse` that machines download instead of this one, by architecture.
+    /// The [builds of `hanse` that machines download](docs/guides/kubernetes-versions.md#serve-hanse-from-a-mirror)
+    /// instead of the server's own, by architecture.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_binaries: BTreeMap<String, hanse_api::nodes::join::NodeBinary>,
-    /// Lifetime in seconds of the access key issued by an identity provider login. The user's groups are refreshed when
-    /// it expires.
+    /// Lifetime in seconds of the access key that a login issues, from 60 to one year. With an identity provider, the
+    /// user's groups are refreshed when it expires.
     #[serde(default = "default_session_ttl_seconds")]
     pub session_ttl_seconds: u64,
     /// Allows login by password. No user has a password until one is set explicitly.
     #[serde(default = "default_password_logins")]
     pub password_logins: bool,
-    /// Maximum invalid credentials and failed logins per minute from one address. Further attempts get status 429.
-    /// Clients behind a load balancer share one limit, unless it is in `trusted_proxies`.
+    /// Maximum invalid credentials and failed logins per minute from one address, from 1 to 60000. Further attempts get
+    /// status 429. Clients behind a load balancer share one limit, unless it is in `trusted_proxies`.
     #[serde(default = "default_failed_logins")]
     pub failed_logins_per_minute: u32,
-    /// Maximum identity provider login requests per minute from one address. Further requests get status 429.
+    /// Maximum identity provider login requests per minute from one address, from 1 to 60000. Further requests get
+    /// status 429.
     #[serde(default = "default_login_requests")]
     pub login_requests_per_minute: u32,
     /// Load balancers and reverse proxies that may state a client's address.
     #[serde(default, skip_serializing_if = "TrustedProxies::is_empty")]
     pub trusted_proxies: TrustedProxies,
-    /// Seconds for which this server keeps serving from its replica after it has lost contact with a quorum. A revoked
-    /// credential works here for that long at most.
+    /// Seconds for which this server keeps serving from its replica after it has [lost contact with a
+    /// quorum](docs/guides/partitions.md), from 5 to 86400. A revoked credential works here for that long at most.
     #[serde(default = "default_max_staleness_seconds")]
     pub max_staleness_seconds: u64,
-    /// Seconds for which this server keeps serving after SIGTERM while `/readyz` fails. It must exceed the time that
-    /// the load balancer needs to notice.
+    /// Seconds for which this server [keeps serving](docs/guides/upgrade-hanse.md#before-you-begin) after SIGTERM while
+    /// `/readyz` fails, at most 300. It must exceed the time that the load balancer needs to notice.
     #[serde(default)]
     pub shutdown_delay_seconds: u64,
 }
@@ -222,12 +238,12 @@ pub(crate) const fn default_session_ttl_seconds() -> u64 {
 }
 
 /// Settings of Raft replication.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RaftSection {
-    /// Address to listen on.
+    /// Address on which the server listens for other servers.
     pub listen: SocketAddr,
-    /// Heartbeat interval in milliseconds. It must be at most a third of the election timeout.
+    /// Heartbeat interval in milliseconds. It must be at least 10, and at most a third of `election_ms`.
     #[serde(default = "default_heartbeat_ms")]
     pub heartbeat_ms: u64,
     /// Minimum election timeout in milliseconds. It must exceed the longest round trip between servers.
@@ -239,23 +255,28 @@ pub struct RaftSection {
     /// Maximum snapshot bandwidth to one server in MiB per second, to protect other traffic between regions. 0 means no
     /// limit.
     #[serde(default, skip_serializing_if = "is_zero")]
+    #[schemars(!skip_serializing_if)]
     pub snapshot_mib_per_second: u32,
-    /// Minimum combined write bandwidth of throttled tenants, in KiB per second. They get more while the disks do not
-    /// stall. 0 selects the default of 512. Higher values slow other tenants down; see `docs/bench/noisy-neighbour.md`.
+    /// Minimum combined write bandwidth of [throttled tenants](docs/reference/limits.md#tune-throttling), in KiB per
+    /// second. They get more while the disks do not stall. 0 selects the default of 512. Higher values [slow other
+    /// tenants down](docs/bench/noisy-neighbour.md).
     #[serde(default, skip_serializing_if = "is_zero")]
+    #[schemars(!skip_serializing_if)]
     pub throttled_tenants_min_kib_per_second: u32,
-    /// Whether this server may bootstrap a cluster. `hanse server init` and `join` set it to `existing`.
+    /// Whether this server may form a new cluster, which `existing` prevents. `hanse server init` and `join` set it to
+    /// `existing`.
     #[serde(default)]
     pub initial_cluster_state: InitialClusterState,
-    /// Lets this server rejoin automatically under a new ID if it has lost log entries. Otherwise it stops, and an
-    /// administrator must add it again.
+    /// Lets this server [rejoin automatically](docs/guides/servers.md#recover-from-data-loss-on-one-server) under a new
+    /// ID if it has lost log entries. Otherwise it stops, and an administrator must add it again.
     // `Clone::clone` returns the value itself, so the key is omitted when it is true.
     #[serde(default = "default_rejoin", skip_serializing_if = "Clone::clone")]
+    #[schemars(!skip_serializing_if)]
     pub rejoin: bool,
 }
 
 /// State of the cluster when a server first starts, like etcd's `--initial-cluster-state`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum InitialClusterState {
     /// The configured members bootstrap a new cluster.
@@ -283,7 +304,7 @@ const fn default_election_ms() -> u64 {
 }
 
 /// Settings of the QUIC endpoint for agents.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TunnelSection {
     /// UDP address to listen on.
@@ -291,7 +312,7 @@ pub struct TunnelSection {
 }
 
 /// Settings of the administrators' etcd endpoint. `hanse server etcd-cert` issues client certificates for it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StoreSection {
     /// Address to listen on.
@@ -299,7 +320,7 @@ pub struct StoreSection {
 }
 
 /// One server of the installation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MemberConfig {
     /// Raft member ID.
@@ -314,36 +335,41 @@ pub struct MemberConfig {
     pub raft: String,
     /// `host:port` (UDP) of its tunnel endpoint.
     pub tunnel: String,
-    /// SHA-256 of its public key, in lower-case hex. It overrides the key in the store, unless it has been revoked.
+    /// [SHA-256 of its public key](docs/guides/certificates.md#replace-a-servers-key), in lower-case hex. It overrides
+    /// the key in the store, unless it has been revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_sha256: Option<String>,
 }
 
 /// The initial administrator's access key, and the local connected cluster. Only hashes of secrets are stored here.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct BootstrapSection {
-    /// Public ID of the key.
+    /// Public ID of the administrator's access key. `hanse server init` and `hanse server admin-key` write it, together
+    /// with `admin_key_sha256`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin_key_id: Option<String>,
     /// SHA-256 of the key's secret, in lower-case hex.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin_key_sha256: Option<String>,
-    /// True if the catalog of Kubernetes versions is filled with the supported ones, once per installation.
+    /// Fills the [catalog of Kubernetes versions](docs/guides/kubernetes-versions.md#maintain-the-catalog) with the
+    /// supported ones, once per installation. `hanse server init` sets it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
     pub kubernetes_versions: bool,
-    /// Connected cluster to register in this server's region.
+    /// Connected cluster to create in this server's region. The [chart](docs/guides/install-kubernetes.md) writes this
+    /// section.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<BootstrapCluster>,
 }
 
 /// A connected cluster that the server creates if it is missing, with an enrolment token for its agent.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BootstrapCluster {
     /// Name of the cluster.
     pub name: String,
-    /// Public ID of the token.
+    /// Public ID of the enrolment token for the cluster's agent.
     pub token_id: String,
     /// SHA-256 of the token's secret, in lower-case hex.
     pub token_sha256: String,
@@ -374,9 +400,11 @@ impl Validate for ServerConfig {
                 errors.add(key, format!("{name:?}: {reason}"));
             }
         }
+
         let is_pair = self.tls.public_cert.is_some() == self.tls.public_key.is_some();
         errors.require(is_pair, "tls.public_key", "must be set together with tls.public_cert");
         self.isolation.validate(&self.private_paths(), errors);
+
         errors.require(self.id > 0, "id", "must be 1 or more");
         errors.require(self.raft.heartbeat_ms >= 10, "raft.heartbeat_ms", "must be 10 or more");
         let valid_election_timeout = self.raft.election_ms >= self.raft.heartbeat_ms.saturating_mul(3);
@@ -385,12 +413,14 @@ impl Validate for ServerConfig {
             "raft.election_ms",
             "must be three times raft.heartbeat_ms or more",
         );
+
         let https = self.gateway.external_url.starts_with("https://");
         errors.require(https, "gateway.external_url", "must begin with https://");
         for (architecture, binary) in &self.gateway.node_binaries {
             let rule = "must be named amd64 or arm64, and have an HTTP(S) url and a sha256 in lower-case hex";
             errors.require(binary.is_valid(architecture), "gateway.node_binaries", rule);
         }
+
         let valid_ttl = (60..=MAX_SESSION_TTL_SECONDS).contains(&self.gateway.session_ttl_seconds);
         errors.require(
             valid_ttl,
@@ -405,6 +435,7 @@ impl Validate for ServerConfig {
             "gateway.max_staleness_seconds",
             "must be from 5 to 86400 (a day)",
         );
+
         for (key, rate) in [
             ("failed_logins_per_minute", self.gateway.failed_logins_per_minute),
             ("login_requests_per_minute", self.gateway.login_requests_per_minute),
@@ -412,6 +443,7 @@ impl Validate for ServerConfig {
             let in_range = (1..=60_000).contains(&rate);
             errors.require(in_range, &format!("gateway.{key}"), "must be from 1 to 60000");
         }
+
         let in_range = LIFETIME_SECONDS.contains(&self.certificates.lifetime_seconds);
         errors.require(in_range, "certificates.lifetime_seconds", LIFETIME_ERROR);
         for (key, seconds) in [
@@ -420,6 +452,7 @@ impl Validate for ServerConfig {
         ] {
             errors.require((5..=86_400).contains(&seconds), key, "must be from 5 to 86400 (a day)");
         }
+
         if let Some(metrics) = &self.metrics {
             metrics.validate(errors);
         }
@@ -427,7 +460,9 @@ impl Validate for ServerConfig {
         self.validate_bootstrap(errors);
         self.validate_oidc(errors);
         for (name, section) in [("storage", &self.storage), ("regional_storage", &self.regional_storage)] {
-            section.iter().for_each(|s| s.validate(name, &self.data_dir, errors));
+            if let Some(section) = section {
+                section.validate(name, &self.data_dir, errors);
+            }
         }
         for (key, message) in self.audit.validate() {
             errors.add(format!("audit.{key}"), message);
@@ -468,12 +503,14 @@ impl ServerConfig {
                 );
             }
         }
+
         let mut keys = self.members.iter().filter_map(|m| m.key_sha256.as_deref());
         errors.require(
             keys.all(is_sha256),
             "member.key_sha256",
             "must be 64 lower-case hex digits",
         );
+
         let ids: BTreeSet<_> = self.members.iter().map(|m| m.id).collect();
         errors.require(
             ids.len() == self.members.len(),
@@ -494,11 +531,13 @@ impl ServerConfig {
             "oidc",
             "at most 32 entries are allowed",
         );
+
         for issuer in &self.oidc {
             for (key, message) in issuer.validate() {
                 errors.add(format!("oidc {:?}: {key}", issuer.id), message);
             }
         }
+
         let ids: BTreeSet<_> = self.oidc.iter().map(|o| &o.id).collect();
         errors.require(ids.len() == self.oidc.len(), "oidc", "two entries have the same id");
         // An ID token identifies only its issuer, so two entries with the same issuer would make the user ambiguous.
@@ -524,6 +563,7 @@ impl ServerConfig {
                 "must be 64 lower-case hex digits",
             );
         }
+
         let id = &self.bootstrap.admin_key_id;
         let hash = &self.bootstrap.admin_key_sha256;
         let both_or_neither = id.is_some() == hash.is_some();

@@ -195,15 +195,15 @@ pub fn free_space(path: &Path) -> Result<u64, ServerError> {
 ///
 /// Returns an error if less than [`MIN_FREE_SPACE`] is free or the file system cannot be queried.
 pub fn check_free_space(path: &Path) -> Result<(), ServerError> {
-    let description = "the data directory";
     let free = free_space(path)?;
     if free >= MIN_FREE_SPACE {
         return Ok(());
     }
+
     let has = free >> 20;
     let needs = MIN_FREE_SPACE >> 20;
     Err(file_error(
-        description,
+        "the data directory",
         path,
         format!("its disk has {has} MiB free and a server needs {needs} MiB: free some space"),
     ))

@@ -23,6 +23,7 @@ pub(crate) async fn start(
     supervisor: &Supervisor,
 ) -> Result<(), ServerError> {
     metrics::export_process(registry, &config.name, clock.wall());
+
     let node = node.clone();
     metrics::register_callback(registry, "raft", move || {
         let mut families = peer_families(&node);
@@ -38,6 +39,7 @@ pub(crate) async fn start(
         ));
         families
     });
+
     let Some(endpoint) = &config.metrics else { return Ok(()) };
     let started = metrics_endpoint::start(endpoint, registry, clock, supervisor).await;
     started.map_err(|error| ServerError::component("the metrics endpoint", error))
@@ -65,19 +67,22 @@ pub(crate) fn export_tunnel(registry: &Registry, hub: Hub) {
             "1 for each agent that is connected to this server over TCP",
             &["cluster"],
         );
+
         let agents = hub.agent_transports();
         for (cluster, _) in agents.iter().filter(|(_, used)| **used == Transport::Tcp) {
             over_tcp.with_label_values(&[cluster]).set(1);
         }
+
         for (peer, used) in [
             ("agent", Vec::from_iter(agents.into_values())),
             ("node", hub.node_transports()),
         ] {
             for transport in [Transport::Quic, Transport::Tcp] {
-                let count = used.iter().map(|used| i64::from(*used == transport)).sum();
-                sessions.with_label_values(&[peer, transport.name()]).set(count);
+                let count = used.iter().filter(|used| **used == transport).count();
+                sessions.with_label_values(&[peer, transport.name()]).set(count as i64);
             }
         }
+
         metrics::collect(&[&sessions, &over_tcp])
     });
 }
@@ -111,10 +116,12 @@ fn peer_families(node: &Node) -> Vec<MetricFamily> {
     let round_trips = node.round_trips().current();
     let mut families = Vec::new();
     let groups = Vec::from_iter(node.stores().borrow().keys().copied());
-    for (group, voters) in groups
-        .into_iter()
-        .filter_map(|id| Some((id, node.group_membership(id)?.voters)))
-    {
+    for group in groups {
+        let Some(membership) = node.group_membership(group) else {
+            continue;
+        };
+
+        let voters = membership.voters;
         let reachable = voters
             .iter()
             .filter(|id| **id == node.id() || round_trips.contains_key(id));
@@ -125,26 +132,27 @@ fn peer_families(node: &Node) -> Vec<MetricFamily> {
         ];
         families.extend(gauges.map(|family| with_label(family, "group", &node.group_name(group))));
     }
+
     // A server that rejoins may briefly have two IDs.
     let mut peers = BTreeMap::<String, Option<Duration>>::new();
     for (id, member) in node.members().into_iter().filter(|(id, _)| *id != node.id()) {
         let time = peers.entry(member.name).or_default();
         *time = time.or(round_trips.get(&id).copied());
     }
+
     for (name, time) in peers {
+        if let Some(time) = time {
+            let help = "Shortest recent round-trip time to a peer.";
+            let round_trip = metrics::seconds_value("hanse_raft_peer_round_trip_seconds", help, time);
+            families.push(with_label(round_trip, "peer", &name));
+        }
+
         let up = gauge_value(
             "hanse_raft_peer_up",
             "1 if a peer responds to this server.",
             time.is_some(),
         );
-        let help = "Shortest recent round-trip time to a peer.";
-        let round_trip = time.map(|time| metrics::seconds_value("hanse_raft_peer_round_trip_seconds", help, time));
-        families.extend(
-            round_trip
-                .into_iter()
-                .chain([up])
-                .map(|family| with_label(family, "peer", &name)),
-        );
+        families.push(with_label(up, "peer", &name));
     }
     families
 }

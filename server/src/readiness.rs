@@ -37,6 +37,7 @@ pub fn await_agents(
     let done = CancellationToken::new();
     // The guard makes the server ready however the task ends.
     let guard = done.clone().drop_guard();
+
     let node = node.clone();
     let clock = Arc::clone(clock);
     let stop = supervisor.shutdown_token();
@@ -48,6 +49,7 @@ pub fn await_agents(
         }
         Ok(())
     });
+
     done
 }
 

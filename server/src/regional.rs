@@ -69,6 +69,7 @@ impl RegionalRegistries<'_> {
         metrics::register_callback(registry, "registries", move || {
             exported.all().iter().flat_map(|(_, one)| one.families()).collect()
         });
+
         let mut changes = Changes::new(self.management, self.clock, &[STORE_GROUPS]);
         let votes = |group: &StoreGroup| group.spec.is_regional() && group.spec.voters.iter().any(|v| v == self.server);
         loop {
@@ -120,6 +121,7 @@ impl RegionalRegistries<'_> {
         let id = group.status.id;
         let name = group.metadata.name.clone();
         tracing::info!(group = name, "starting a regional registry");
+
         let supervisor = Supervisor::default();
         let metrics = Registry::new();
         let regional = Regional {
@@ -128,9 +130,11 @@ impl RegionalRegistries<'_> {
             management: self.management.clone(),
         };
         let (objects, regions) = (self.start)(regional, Arc::clone(&store), &supervisor, &metrics);
+
         self.registries.insert(id, objects);
         self.hosts.regional.insert(id, Arc::clone(regions.cache()));
         self.regions.insert(id, regions);
+
         let shutdown = supervisor.shutdown_token();
         let stop = self.supervisor.shutdown_token().phase(Phase::Drain);
         self.supervisor
@@ -141,6 +145,7 @@ impl RegionalRegistries<'_> {
                 supervisor.shut_down(STOP_PHASE_TIMEOUT).await;
                 failure.map_or(Ok(()), |failure| Err(failure.into()))
             });
+
         Running {
             name,
             store,

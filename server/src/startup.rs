@@ -101,6 +101,7 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
     let clock = SystemClock::shared();
     hanse_telemetry::traces::init("hanse-server", &file_config.name, Arc::clone(&clock))
         .map_err(|error| ServerError::component("tracing", error))?;
+
     let context = ProcessContext {
         outbound: Guard::new(file_config.outbound.clone(), Arc::clone(&clock)),
         clock,
@@ -111,12 +112,15 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
         providers: Arc::new(hanse_providers::build),
         wrap_registry: Arc::new(|store| store),
     };
+
     let _lock = files::lock_data_dir(&file_config.data_dir)?;
     files::check_free_space(&file_config.data_dir)?;
     files::check_recovery_complete(&file_config.data_dir)?;
+
     let mut config = server_config::effective_config(file_config.clone())?;
     founding::check_can_start(&config)?;
     let secrets = read_secrets(&config, &context.clock)?;
+
     let (gateway_listener, node, engine) = match bind_and_start(&config, &context, &secrets).await {
         Err(error) if recovery::is_data_loss(&error) => {
             let Some(record) = recover_from_data_loss(&config, &context, &secrets, error).await? else {
@@ -127,6 +131,7 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
         }
         started => started?,
     };
+
     let mut manager = Manager::default();
     let objects = open_registry(node.management(), &config.name, &secrets, &context);
     let startup = Startup::new(&config, &context, &secrets, &node, &objects, &mut manager);
@@ -176,9 +181,11 @@ async fn recover_from_data_loss(
     loss: ServerError,
 ) -> Result<Option<RejoinRecord>, ServerError> {
     let own = config.own_member().map(|member| member.raft.clone());
+
     // The configuration does not name the servers that joined later.
     let mut members = config.initial_members();
     members.extend(secrets.member_keys.known_members().unwrap_or_default());
+
     let mut local = server_config::local_member(config);
     local.others = members.values().filter(|member| member.name != config.name).count();
     let request = Rejoin {
@@ -189,6 +196,7 @@ async fn recover_from_data_loss(
         tls: tls_pem(secrets),
         settings: settings(config, secrets),
     };
+
     let stop = context.supervisor.shutdown_token();
     recovery::recover(&local, &request, &context.clock, &stop, loss).await
 }
@@ -211,11 +219,13 @@ async fn start_node(
     let engine = files::open_engine(&config.data_dir)?;
     let node_config = node_config(config, secrets);
     let node = start_consensus(node_config, context, &engine, Some(listener)).await?;
+
     let sync = secrets
         .member_keys
         .clone()
         .run(node.clone(), Arc::clone(&context.clock));
     spawn_until_shutdown(context, "member keys", sync);
+
     let disk = files::DataDisk(config.data_dir.clone());
     node.watch_disk(disk, files::LOW_FREE_SPACE, &context.supervisor);
     Ok((node, engine))
@@ -418,8 +428,11 @@ impl<'a> Startup<'a> {
             self.rng,
         ));
         spawn_until_shutdown(self.context, "key rotation", Arc::clone(&rotation).run());
+
         let mut digests = shared_settings::digests(&shared_settings::extract(self.config)?);
-        digests.extend(storage.directory_id.clone().map(|id| (DIRECTORY_SETTING.into(), id)));
+        if let Some(id) = &storage.directory_id {
+            digests.insert(DIRECTORY_SETTING.into(), id.clone());
+        }
         let (health, sampler) = health::sampler(self.config, self.metrics.clone(), Arc::clone(self.clock));
         spawn_until_shutdown(self.context, "health sampler", sampler);
         status::report_extra(
@@ -430,8 +443,10 @@ impl<'a> Startup<'a> {
             Arc::clone(self.clock),
             rotation.reporter(Arc::clone(hub)),
         );
+
         let check = status::watch_settings(self.node.clone(), self.metrics.clone(), Arc::clone(self.clock));
         spawn_until_shutdown(self.context, "settings check", check);
+
         let ca_expires = load_certs(&self.secrets.ca_pem).and_then(|mut certs| cert_expiry(&certs.swap_remove(0)));
         let ca_expires = ca_expires.map_err(|error| ServerError::component("loading the CA", error))?;
         certificates::export_expiry(
@@ -493,6 +508,7 @@ impl<'a> Startup<'a> {
     async fn open_admin_etcd(&self) -> Result<(), ServerError> {
         let Some(store) = &self.config.store else { return Ok(()) };
         let listener = bind(store.listen, "the admin etcd endpoint", "store.listen").await?;
+
         let tls = ListenerTls {
             cert: self.secrets.cert_pem.clone(),
             key: self.secrets.key_pem.clone(),
@@ -500,6 +516,7 @@ impl<'a> Startup<'a> {
             revoked: None,
             renewing: Some(self.secrets.certificate.clone()),
         };
+
         let objects = self.objects.clone();
         let supervisor = self.supervisor;
         admin_etcd::open(self.config, listener, tls, self.node, objects, supervisor, self.clock);
@@ -529,6 +546,7 @@ impl<'a> Startup<'a> {
             clock: Arc::clone(self.clock),
             rng: Arc::clone(self.rng),
         };
+
         let backups = Arc::new(LiveBackups::new(
             self.node,
             engine,
@@ -537,6 +555,7 @@ impl<'a> Startup<'a> {
             importer,
         ));
         backups.serve_members();
+
         let deps = hanse_storage::StorageDeps {
             sealer: self.secrets.sealer.clone(),
             clock: Arc::clone(self.clock),
@@ -544,6 +563,7 @@ impl<'a> Startup<'a> {
             supervisor: self.supervisor.clone(),
         };
         let storage = storage::start(self.config, &self.context.outbound, deps).await?;
+
         // It has no author, because these statuses are not audited.
         let objects = Objects::new(Arc::clone(self.objects.store()));
         let reports = missing_data::report(self.node.clone(), objects.clone(), Arc::clone(self.clock));
@@ -572,6 +592,7 @@ impl<'a> Startup<'a> {
         let spaces = Arc::clone(&self.key_spaces);
         let calls = Arc::<hanse_etcd::GrpcMetrics>::default();
         let quota = hanse_quota::QuotaStore::new(self.node.tenants(), spaces, objects, directory, clock, self.metrics);
+
         let shared = Arc::clone(&calls);
         let sealer = self.secrets.sealer.clone();
         let rng = Arc::clone(self.rng);
@@ -582,6 +603,7 @@ impl<'a> Startup<'a> {
         };
         let services = TenantEtcd::start(&self.router, Box::new(build));
         spawn_until_shutdown(self.context, "etcd services", Arc::clone(&services).release_replicas());
+
         let metrics_node = self.node.clone();
         let data_dir = self.config.data_dir.clone();
         metrics::register_callback(self.metrics, "store", move || {
@@ -598,6 +620,7 @@ impl<'a> Startup<'a> {
             version: hanse_base::version().to_owned(),
             settings: hanse_tunnel::Settings::default(),
         };
+
         let deps = TunnelDeps {
             clock: Arc::clone(self.clock),
             rng: Arc::clone(self.rng),
@@ -606,6 +629,7 @@ impl<'a> Startup<'a> {
         let hub = Hub::start(hub_config, deps.clone(), Arc::clone(&handlers) as _);
         let hub = hub.map_err(tunnel_error)?;
         crate::metrics::export_tunnel(self.metrics, hub.clone());
+
         let relay = PeerRelay {
             hub: hub.clone(),
             credentials,
@@ -621,10 +645,12 @@ impl<'a> Startup<'a> {
         let mut tls =
             hanse_gateway::tls_config(chain, key).map_err(|error| ServerError::component("the gateway", error))?;
         Arc::make_mut(&mut tls).cert_resolver = self.secrets.gateway_certificates();
+
         if let Some(public) = self.secrets.public.clone() {
             let reload = public.watch(self.metrics.clone(), Arc::clone(self.clock));
             spawn_until_shutdown(self.context, "public certificate", reload);
         }
+
         let gateway = gateway.clone();
         self.supervisor.spawn(TaskKind::Listener, "gateway", async move {
             Ok(gateway.serve(listener, tls).await?)
@@ -655,12 +681,14 @@ impl<'a> Startup<'a> {
         };
         let stop = |kind: TaskKind| self.supervisor.shutdown_token().phase(kind.phase());
         let clock = || Arc::clone(self.clock);
+
         let kind = TaskKind::BestEffort;
         let rng = Arc::clone(self.rng);
         let sweep = objects::run_server_cleanup(self.node.clone(), self.objects.clone(), clock(), rng, stop(kind));
         spawn(kind, "server cleanup", Box::pin(sweep));
         let progress = objects::log_join_progress(self.node.clone(), clock(), stop(kind));
         spawn(kind, "join progress", Box::pin(progress));
+
         let groups = StoreGroups {
             server: self.config.name.clone(),
             region: self.config.region.clone(),
@@ -671,6 +699,7 @@ impl<'a> Startup<'a> {
         let leaders = leader_placement::run(self.node.clone(), self.objects.clone(), clock(), groups.region.clone());
         spawn_until_shutdown(self.context, "leader placement", leaders);
         spawn_until_shutdown(self.context, "store groups", groups.run());
+
         let voters = voters::run(self.node.clone(), self.objects.clone(), clock());
         spawn_until_shutdown(self.context, "choice of voters", voters);
     }
@@ -680,6 +709,7 @@ impl<'a> Startup<'a> {
     fn spawn_bootstrap(&self) {
         self.spawn_membership_tasks();
         compaction::spawn(self.config.history, self.node, self.clock, self.supervisor);
+
         let seed = seed(self.config, &self.secrets.cert_pem);
         let node = self.node.clone();
         let objects = self.objects.clone();
@@ -697,6 +727,7 @@ impl<'a> Startup<'a> {
                         node.initialize(CLUSTER_START_TIMEOUT).await?;
                         founding::consume_permit(&data_dir)?;
                     }
+
                     while let Err(error) = bootstrap(&objects, clock.as_ref(), rng.as_ref(), &seed).await {
                         tracing::info!(error = error_chain(&error), "cannot create the initial objects yet");
                         clock.sleep(BOOTSTRAP_RETRY).await;
@@ -737,11 +768,13 @@ fn seed(config: &ServerConfig, cert_pem: &str) -> Seed {
     let own = config.own_member();
     let chain = load_certs(cert_pem).unwrap_or_default();
     let key_sha256 = chain.first().and_then(|cert| cert_key_sha256(cert).ok());
+
     let admin = config
         .bootstrap
         .admin_key_id
         .as_ref()
         .zip(config.bootstrap.admin_key_sha256.as_ref());
+
     Seed {
         server: config.name.clone(),
         server_spec: ServerSpec {

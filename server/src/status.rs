@@ -77,12 +77,14 @@ pub(crate) async fn servers(node: &Node, objects: &Objects) -> Vec<Server> {
         tracing::warn!(%error, "cannot list the servers");
         Vec::new()
     });
+
     let mut mirrored = Vec::from(GROUPS.map(|group| group.0));
     let is_mirrored = |group: &StoreGroup| group.status.established && !group.spec.is_regional();
     match objects.api().local().select(is_mirrored).await {
         Ok(groups) => mirrored.extend(groups.iter().map(|group| group.status.id)),
         Err(error) => tracing::warn!(%error, "cannot list the store groups"),
     }
+
     let live = node.cluster_status().await;
     let membership = node.membership();
     let describe = |server: Stored<Server>| with_live_status(server.object, &live, &membership, &mirrored);
@@ -151,38 +153,51 @@ struct StatusExtra {
     keyring: KeyReport,
 }
 
-/// The number and total size of the key spaces of each group, and the monotonic time until which they are reused.
-type SharedTotals = parking_lot::Mutex<(BTreeMap<GroupId, (u64, u64)>, Duration)>;
+/// The number and total size of the key spaces of a group.
+#[derive(Clone, Copy, Default)]
+struct GroupTotals {
+    tenants: u64,
+    bytes: u64,
+}
+
+/// The totals of each group, which are reused for a while.
+#[derive(Default)]
+struct CachedTotals {
+    groups: BTreeMap<GroupId, GroupTotals>,
+    /// Monotonic time at which they are counted again.
+    expires: Duration,
+}
+
+type SharedTotals = parking_lot::Mutex<CachedTotals>;
 
 /// Describes this server's replicas of store groups.
 fn replicas(node: &Node, totals: &SharedTotals, clock: &SharedClock) -> Vec<ReplicaStatus> {
     let stores = node.stores().borrow().clone().split_off(&GroupId::TENANTS);
+
     let mut totals = totals.lock();
     let began = clock.mono();
-    if began >= totals.1 {
-        let counted = BTreeMap::from_iter(stores.iter().map(|(id, store)| {
+    if began >= totals.expires {
+        let mut groups = BTreeMap::new();
+        for (id, store) in &stores {
             let spaces = store.machine().tenants();
-            (
-                *id,
-                (
-                    spaces.len() as u64,
-                    spaces.iter().map(|(_, space)| space.live_bytes).sum(),
-                ),
-            )
-        }));
+            let tenants = spaces.len() as u64;
+            let bytes = spaces.iter().map(|(_, space)| space.live_bytes).sum();
+            groups.insert(*id, GroupTotals { tenants, bytes });
+        }
+
         // Counting visits every key space, so it gets about 1 % of the time.
-        *totals = (
-            counted,
-            began + SAMPLE_LIFETIME.min(clock.mono().saturating_sub(began) * 100),
-        );
+        let expires = began + SAMPLE_LIFETIME.min(clock.mono().saturating_sub(began) * 100);
+        *totals = CachedTotals { groups, expires };
     }
+
     let described = stores.into_iter().map(|(id, store)| {
         let ClusterMembership { members, voters, .. } = node.group_membership(id).unwrap_or_default();
         let names = |votes: bool| {
             let matching = members.iter().filter(|(id, _)| voters.contains(id) == votes);
             Vec::from_iter(matching.map(|(_, info)| info.member.name.clone()))
         };
-        let (tenants, bytes) = totals.0.get(&id).copied().unwrap_or_default();
+
+        let GroupTotals { tenants, bytes } = totals.groups.get(&id).copied().unwrap_or_default();
         ReplicaStatus {
             group: id.0,
             name: node.group_name(id),
@@ -211,12 +226,14 @@ pub(crate) fn report_extra(
     let round_trips = node.round_trips();
     let own = node.clone();
     let totals = SharedTotals::default();
+
     node.set_status_extra(move || {
         let agents = connected_agents(hub.as_ref())
             .into_iter()
             .take(MAX_REPORTED_AGENTS)
             .collect();
         let in_micros = |(id, time): (NodeId, Duration)| (id, u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+
         let disk = health.borrow().disk;
         let extra = StatusExtra {
             replicas: replicas(&own, &totals, &clock),

@@ -271,6 +271,7 @@ impl StoreError {
             text: text.to_owned(),
             ..CommandError::default()
         };
+
         match self {
             Self::Compacted { compact_revision } => CommandError {
                 code: 1,
@@ -333,6 +334,7 @@ impl StoreError {
         } = encoded;
         let level = |n: i64| u32::try_from(n).unwrap_or(u32::MAX);
         let group = |n: i64| GroupId(u32::try_from(n).unwrap_or(u32::MAX));
+
         match code {
             1 => Self::Compacted {
                 compact_revision: first,

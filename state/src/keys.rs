@@ -160,13 +160,16 @@ pub(crate) fn space_meta_key(group: GroupId, space: &KeySpace) -> Vec<u8> {
 pub(crate) fn version_key(space_prefix: &[u8], key: &[u8], revision: i64) -> Vec<u8> {
     let mut out = Vec::with_capacity(space_prefix.len() + key.len() + 12);
     out.extend_from_slice(space_prefix);
+
     for &byte in key {
         out.push(byte);
         if byte == 0 {
             out.push(0xff);
         }
     }
+
     out.extend_from_slice(&[0, 0]);
+    // The revision is inverted, so that the newest version of a key sorts first.
     out.extend_from_slice(&(!revision.cast_unsigned()).to_be_bytes());
     out
 }
@@ -180,10 +183,12 @@ pub(crate) fn split_version_key(rest: &[u8]) -> Option<(Bytes, i64)> {
         return None;
     }
     let revision = (!revision).cast_signed();
+
     // Fast path: almost no key has an escaped byte, and startup decodes every key.
     if !escaped.contains(&0) {
         return Some((Bytes::copy_from_slice(escaped), revision));
     }
+
     let mut key = Vec::with_capacity(escaped.len());
     let mut bytes = escaped.iter();
     while let Some(&byte) = bytes.next() {

@@ -92,6 +92,7 @@ impl LocalStore {
             queue,
             deps: deps.clone(),
         });
+
         let shutdown = deps.supervisor.shutdown_token();
         let committer = Committer {
             machine: machine.clone(),
@@ -103,6 +104,7 @@ impl LocalStore {
             .spawn(TaskKind::Apply, format!("local store {group}"), async {
                 Ok(task.await?)
             });
+
         let maintenance = MaintenanceTask {
             machine,
             queue: store.queue.downgrade(),
@@ -206,6 +208,7 @@ impl Committer {
                 return Err(error);
             }
         };
+
         let (done, receiver) = oneshot::channel();
         let batch = std::mem::take(&mut staged.batch);
         let submitted = self.writer.submit(
@@ -216,6 +219,7 @@ impl Committer {
             }),
         );
         submitted.await;
+
         self.in_flight.push_back(Box::pin(async move {
             let stopped = || EngineError::Stopped("the log writer has stopped".to_owned());
             let result = receiver.await.unwrap_or_else(|_| Err(stopped()));

@@ -179,6 +179,7 @@ pub(crate) const MAX_EXPORTED_SPACES: usize = 100;
 pub(crate) fn space_metrics(mut spaces: Vec<(String, SpaceUsage)>) -> Vec<MetricFamily> {
     spaces.retain(|(_, usage)| usage.keys > 0);
     spaces.sort_by(|(a, x), (b, y)| y.bytes.cmp(&x.bytes).then_with(|| a.cmp(b)));
+
     let bytes = gauge_vec(
         "hanse_store_keyspace_bytes",
         "Size of a key space's keys and history in bytes. The smallest key spaces are summed as \"others\".",
@@ -189,6 +190,7 @@ pub(crate) fn space_metrics(mut spaces: Vec<(String, SpaceUsage)>) -> Vec<Metric
         "Number of keys in a key space, including deleted keys that have not been pruned.",
         &["keyspace"],
     );
+
     for (rank, (tenant, usage)) in spaces.iter().enumerate() {
         let label = if rank >= MAX_EXPORTED_SPACES {
             "others".to_owned()
@@ -200,6 +202,7 @@ pub(crate) fn space_metrics(mut spaces: Vec<(String, SpaceUsage)>) -> Vec<Metric
         bytes.with_label_values(&[&label]).add(usage.bytes as i64);
         keys.with_label_values(&[&label]).add(usage.keys as i64);
     }
+
     let mut families = collect(&[&bytes, &keys]);
     families.push(gauge_value(
         "hanse_store_keyspaces",

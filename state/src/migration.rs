@@ -202,6 +202,7 @@ impl<'a> Migration<'a> {
         let tenant = self.tenant;
         let number = self.number;
         let (mut source, mut target) = try_join(self.source.describe(tenant), self.target.describe(tenant)).await?;
+
         if source.migration() < number {
             source = self.change(self.source, Action::Pin(Step {})).await?;
         }
@@ -209,6 +210,7 @@ impl<'a> Migration<'a> {
             tracing::info!(tenant, number, bytes = source.bytes, "copying the key space");
             target = self.change(self.target, Action::Prepare(source.clone())).await?;
         }
+
         let mut pages = 0;
         while !self.is(&target, Ownership::Active) {
             let cursor = self.cursor(&source, &target)?;
@@ -223,16 +225,19 @@ impl<'a> Migration<'a> {
                     "the data changes faster than it is copied; try again under less load",
                 ));
             }
+
             let page = self.read_page(cursor).await?;
             let caught_up = page.caught_up;
             target = self.change(self.target, Action::AddPage(page)).await?;
             pages += 1;
+
             // The target has just committed, so it is unlikely to keep the sealed source waiting.
             if caught_up && !sealed && target.floor(number).is_some() {
                 source = self.change(self.source, Action::Seal(Step {})).await?;
                 tracing::info!(tenant, number, revision = source.revision, "sealed the key space");
             }
         }
+
         tracing::info!(tenant, number, "the target group serves the key space");
         Ok(Progress::Activated)
     }
@@ -261,10 +266,12 @@ impl<'a> Migration<'a> {
             cursor: Some(cursor),
             max_bytes: self.page_bytes,
         };
+
         let original = self.source.export(self.tenant, request.clone());
         if phase != Phase::Verify {
             return original.await;
         }
+
         let (original, copy) = try_join(original, self.target.export(self.tenant, request)).await?;
         if original != copy {
             return Err(rejected("the copy has a different hash than the original; try again"));
@@ -281,6 +288,7 @@ impl<'a> Migration<'a> {
         if self.is(&source, Ownership::Moved) {
             return Ok(Progress::Activated);
         }
+
         if is_planted(Bug::AbortNeedsTarget) {
             self.change(self.target, Action::Abort(Step {})).await?;
         }
@@ -296,6 +304,7 @@ impl<'a> Migration<'a> {
             }
             self.change(self.source, Action::Unseal(Step {})).await?;
         }
+
         tracing::info!(tenant = self.tenant, number = self.number, %reason, "aborted the migration");
         Ok(Progress::Aborted { reason })
     }

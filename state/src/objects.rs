@@ -205,9 +205,11 @@ impl Op {
             };
             return Ok((mod_revision_equals(key, revision), read));
         };
+
         if scope.kind.namespaced == scope.namespace.is_empty() || scope.namespace.contains('/') {
             return Err(ObjectError::InvalidKey(scope.to_string()));
         }
+
         let prefix = prefix(&scope.kind, Some(&scope.namespace));
         let range_end = Bytes::from(keys::prefix_end(&prefix));
         let next = revision.saturating_add(1);
@@ -219,6 +221,7 @@ impl Op {
                 compare::TargetUnion::CreateRevision(next),
             )
         };
+
         // An empty range compares as revision 0.
         let compare = pb::Compare {
             result: compare::CompareResult::Less.into(),
@@ -227,6 +230,7 @@ impl Op {
             target_union: Some(union),
             range_end: range_end.clone(),
         };
+
         let read = pb::RangeRequest {
             key: prefix.into(),
             range_end,
@@ -518,6 +522,7 @@ impl Objects {
             }
             None => prefix.clone(),
         };
+
         let req = pb::RangeRequest {
             key: key.into(),
             range_end: keys::prefix_end(&prefix).into(),
@@ -527,6 +532,7 @@ impl Objects {
             ..Default::default()
         };
         let response = self.store.range(&self.access, req).await?;
+
         let now = response.header.unwrap_or_default().revision;
         let items = response
             .kvs
@@ -568,11 +574,13 @@ impl Objects {
         if let Some(hook) = &self.hook {
             return hook.commit(self.without_hook(), ops).await;
         }
+
         let mut txn = pb::TxnRequest::default();
         for op in &ops {
             if matches!(op, Op::Update { .. } | Op::Delete { .. }) && op.revision() <= 0 {
                 return Err(ObjectError::MissingRevision(op.key().to_string()));
             }
+
             let (compare, read) = op.condition()?;
             let key = read.key.clone();
             if !matches!(op, Op::Overwrite { .. }) {
@@ -599,16 +607,20 @@ impl Objects {
                 Op::Require { .. } | Op::RequireNone { .. } => {}
             }
         }
+
         if self.dry_run {
             txn.success.clear();
         }
-        let response = match Some(self.audit_events(&ops).await?).filter(|events| !events.is_empty()) {
-            Some(_) if self.access != Access::registry() => {
-                return Err(Status::new(Reason::InternalError, "this key space has no audit log").into());
-            }
-            Some(events) => self.store.txn_audited(txn, events).await?,
-            None => self.store.txn(&self.access, txn).await?,
+
+        let events = self.audit_events(&ops).await?;
+        let response = if events.is_empty() {
+            self.store.txn(&self.access, txn).await?
+        } else if self.access == Access::registry() {
+            self.store.txn_audited(txn, events).await?
+        } else {
+            return Err(Status::new(Reason::InternalError, "this key space has no audit log").into());
         };
+
         if response.succeeded {
             return Ok(response.header.unwrap_or_default().revision);
         }

@@ -145,7 +145,7 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// Returns an error if the key space was dropped, or the write fails.
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError>;
-    /// Executes one step of restoring a tenant's key space from a backup (see `mvcc::restore`). Returns
+    /// Executes one step of restoring a tenant's key space from a backup (see `mvcc::stage::restore`). Returns
     /// the revision assigned to the step's keys.
     ///
     /// # Errors

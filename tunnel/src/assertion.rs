@@ -197,12 +197,14 @@ impl Signer {
             // An assertion must not be reused after the certificate in it has expired.
             cache_key.extend(renewing.current().expires.as_millis().to_be_bytes());
         }
+
         let cached = self.cache.lock().get(&cache_key);
         // After the clock was set back, a cached expiry can be so late that agents reject it.
         let usable = now.plus(MIN_REMAINING_TTL)..=now.plus(SHARED_TTL);
         if let Some((_, assertion)) = cached.filter(|(not_after, _)| usable.contains(not_after)) {
             return Ok(assertion);
         }
+
         claims.not_after = now.plus(SHARED_TTL);
         let assertion = self.sign(&claims)?;
         self.cache.lock().put(cache_key, (claims.not_after, assertion.clone()));
@@ -221,21 +223,24 @@ impl Signer {
             .key
             .sign(&self.random, &signed_bytes(&claims))
             .map_err(|error| TunnelError::credentials("signing an identity assertion")(error.to_string()))?;
-        let assertion = WireAssertion {
+
+        let chain = match &self.renewing {
+            Some(renewing) => renewing
+                .current()
+                .certified
+                .cert
+                .iter()
+                .map(|cert| cert.to_vec())
+                .collect(),
+            None => self.chain.clone(),
+        };
+        let wire = WireAssertion {
             claims,
             signature: signature.as_ref().to_vec(),
-            chain: match &self.renewing {
-                Some(renewing) => renewing
-                    .current()
-                    .certified
-                    .cert
-                    .iter()
-                    .map(|cert| cert.to_vec())
-                    .collect(),
-                None => self.chain.clone(),
-            },
-        }
-        .encode_to_vec();
+            chain,
+        };
+        let assertion = wire.encode_to_vec();
+
         if assertion.len() > MAX_LEN {
             return Err(TunnelError::TooLarge {
                 what: "the identity assertion",
@@ -344,6 +349,7 @@ impl Verifier {
                 limit: MAX_LEN,
             });
         }
+
         let cached = self.assertions.lock().get(assertion);
         let verified = match cached {
             Some(verified) => verified,
@@ -360,6 +366,7 @@ impl Verifier {
         if wire.chain.is_empty() || wire.chain.len() > MAX_CHAIN_LEN {
             return Err(invalid("it carries no certificate, or too many"));
         }
+
         let server = self.verify_chain(&wire.chain, now)?;
         let leaf = CertificateDer::from(wire.chain[0].as_slice());
         EndEntityCert::try_from(&leaf)
@@ -368,6 +375,7 @@ impl Verifier {
                 cert.verify_signature(webpki::aws_lc_rs::ECDSA_P256_SHA256, &message, &wire.signature)
             })
             .map_err(|error| invalid(format!("its signature is invalid: {error}")))?;
+
         let verified = Arc::new(VerifiedAssertion {
             claims: decode(&wire.claims)?,
             server,
@@ -385,6 +393,7 @@ impl Verifier {
         if let Some((_, server)) = cached.filter(|(checked, _)| fresh(*checked)) {
             return Ok(server);
         }
+
         let certs: Vec<CertificateDer<'_>> = chain.iter().map(|cert| CertificateDer::from(cert.as_slice())).collect();
         let since_epoch = Duration::from_millis(u64::try_from(now.as_millis()).unwrap_or(0));
         self.chains
@@ -396,6 +405,7 @@ impl Verifier {
                 KeyUsage::server_auth(),
             )
             .map_err(|error| invalid(format!("its certificate is invalid: {error}")))?;
+
         let Identity::Server(server) = Identity::from_cert(&certs[0])? else {
             return Err(invalid("its certificate is not a server's"));
         };
@@ -408,6 +418,7 @@ fn check_claims(claims: &Claims, expected: Expected<'_>, now: Timestamp) -> Resu
     if claims.principal.user.is_empty() {
         return Err(invalid("it names no user"));
     }
+
     if claims.cluster != expected.cluster {
         return Err(invalid(format!(
             "it is for cluster {:?}, not for {:?}",
@@ -420,6 +431,7 @@ fn check_claims(claims: &Claims, expected: Expected<'_>, now: Timestamp) -> Resu
     if !claims.request_id.is_empty() && claims.request_id != expected.request_id {
         return Err(invalid("it is for another request"));
     }
+
     if now > claims.not_after.plus(LEEWAY) {
         return Err(invalid(
             "it has expired; check the clocks of agent and server if this happens often",

@@ -314,7 +314,7 @@ impl<R: RecvHalf> Backlogs<R> {
                 of_connection.add(&stream.holder.clone(), 1, stream);
             }
             crowded.extend(of_connection.shed());
-            for (holder, stream) in of_connection.into_grants() {
+            for (holder, stream) in of_connection.into_entries() {
                 of_process.add(&holder, 1, stream);
             }
         }

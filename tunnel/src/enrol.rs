@@ -51,7 +51,7 @@ impl EnrolmentToken {
     ///
     /// Returns an error if `text` is not a well-formed token.
     pub fn parse(text: &str) -> Result<Self, TunnelError> {
-        let invalid = |invalid| TunnelError::Token { reason: invalid };
+        let invalid = |reason| TunnelError::Token { reason };
         let parts: Vec<&str> = text.trim().split('.').collect();
         let &[prefix, id, secret, pin] = parts.as_slice() else {
             return Err(invalid("it must have four parts"));
@@ -59,13 +59,8 @@ impl EnrolmentToken {
         if prefix != TOKEN_PREFIX {
             return Err(invalid("it does not begin with het1"));
         }
-        let is_valid_part = |part: &str| {
-            (1..=PART_MAX).contains(&part.len())
-                && part
-                    .bytes()
-                    .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'))
-        };
-        if !is_valid_part(id) || !is_valid_part(secret) {
+
+        if !is_token_part(id) || !is_token_part(secret) {
             return Err(invalid(
                 "its ID or secret is empty, too long or contains invalid characters",
             ));
@@ -73,6 +68,7 @@ impl EnrolmentToken {
         if pin.len() != 64 || !pin.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)) {
             return Err(invalid("its checksum is not 64 lower-case hex digits"));
         }
+
         Ok(Self {
             text: text.trim().to_owned(),
             ca_pin: pin.to_owned(),
@@ -246,6 +242,7 @@ async fn exchange(
         handshake_timeout: settings.handshake_timeout.max(limit),
         ..settings.clone()
     };
+
     let conn = timeout(
         &**clock,
         connect_limit,
@@ -257,9 +254,11 @@ async fn exchange(
         reason: "no response; check the address and firewalls; if UDP is blocked, use the gateway's https:// URL"
             .into(),
     })??;
+
     let response = timeout(&**clock, limit, send_request(&conn, &request)).await;
     conn.close(Code::None, "enrolment finished");
     let response = response.map_err(TunnelError::deadline("the server's enrolment response"))??;
+
     if response.retryable {
         return Err(TunnelError::NotDialed {
             peer: conn.peer().to_owned(),
@@ -291,9 +290,8 @@ fn verify_response(
     key_pem: &str,
     expected: &Identity,
 ) -> Result<(), TunnelError> {
-    let identity_error = |identity_error: &str| TunnelError::Identity {
-        reason: identity_error.into(),
-    };
+    let identity_error = |reason: &str| TunnelError::Identity { reason: reason.into() };
+
     let credentials = Credentials::from_pem(&response.cert_pem, key_pem, &response.ca_pem)?;
     if pki::sha256_hex(&credentials.ca.signer) != token.ca_pin() {
         return Err(identity_error(
@@ -309,6 +307,12 @@ fn verify_response(
         return Err(identity_error("the issued certificate is for another key"));
     }
     Ok(())
+}
+
+/// Returns true if `part` can be the ID or the secret of a token.
+fn is_token_part(part: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    (1..=PART_MAX).contains(&part.len()) && part.bytes().all(is_allowed)
 }
 
 /// Closes the connection of a client whose network has used up its share of the enrolments.
@@ -340,6 +344,7 @@ pub(crate) async fn serve(
     let received = eviction.run(timeout(&**clock, limit, receive)).await;
     let received = received.map_err(|over_share| reject(conn, &over_share))?;
     let (request, mut writer, _guard) = received.map_err(TunnelError::deadline("an enrolment"))??;
+
     let response = match decide(&request, events, nodes).await {
         Ok(response) => response,
         Err(rejection) => {
@@ -351,6 +356,7 @@ pub(crate) async fn serve(
         }
     };
     wire::put(Kind::EnrolResponse, &response, writer.buffer())?;
+
     let send_response = async {
         writer.finish().await?;
         // Keep the connection open until the peer has received the response.
@@ -401,6 +407,7 @@ async fn decide(
     if request.is_node {
         return Ok(decide_node(&token, &request.csr_pem, nodes).await);
     }
+
     if request.newcomer.is_empty() {
         let enrolled = events.enrol(token.text(), &request.csr_pem).await?;
         return Ok(EnrolResponse {
@@ -410,6 +417,7 @@ async fn decide(
             ..Default::default()
         });
     }
+
     let newcomer = request.newcomer.clone();
     let admitted = events.admit(token.text(), &request.csr_pem, newcomer).await?;
     Ok(EnrolResponse {

@@ -251,6 +251,7 @@ impl Decoder {
             self.data_left -= bytes.len();
             return Ok(Some(Item::Data(bytes)));
         }
+
         let Some((kind, len)) = self.header(buffer)? else {
             return Ok(None);
         };
@@ -259,6 +260,7 @@ impl Decoder {
             self.data_left = len;
             return self.next(buffer);
         }
+
         if buffer.len() < HEADER_LEN + len {
             return Ok(None);
         }
@@ -267,9 +269,10 @@ impl Decoder {
     }
 
     fn header(&self, buffer: &BytesMut) -> Result<Option<(Kind, usize)>, TunnelError> {
-        let Some((&[kind, a, b, c, d], _)) = buffer.split_first_chunk::<HEADER_LEN>() else {
+        let Some((&[kind, length @ ..], _)) = buffer.split_first_chunk::<HEADER_LEN>() else {
             return Ok(None);
         };
+
         let Some(known) = Kind::from_number(kind) else {
             return Err(TunnelError::malformed("frame", format!("unknown kind {kind}")));
         };
@@ -279,7 +282,8 @@ impl Decoder {
                 format!("{} is not allowed on this stream", known.name()),
             ));
         }
-        let len = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
+
+        let len = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
         if len > known.limit() {
             return Err(TunnelError::TooLarge {
                 what: known.name(),

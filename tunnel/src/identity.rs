@@ -63,15 +63,18 @@ impl Identity {
             .strip_prefix(SCHEME)
             .ok_or_else(|| invalid("is not a hanse:// URI"))?;
         let (role, name) = rest.split_once('/').ok_or_else(|| invalid("has no name"))?;
+
         if role == "operator" {
             let (project, tenant) = name.split_once('/').ok_or_else(|| invalid("names no tenant cluster"))?;
             for part in [project, tenant] {
                 check_label(part).map_err(|reason| invalid(&reason.to_string()))?;
             }
-            let project = project.to_owned();
-            let tenant = tenant.to_owned();
-            return Ok(Self::Operator { project, tenant });
+            return Ok(Self::Operator {
+                project: project.to_owned(),
+                tenant: tenant.to_owned(),
+            });
         }
+
         check_subdomain(name).map_err(|reason| invalid(&reason.to_string()))?;
         match role {
             "server" => Ok(Self::Server(name.to_owned())),
@@ -168,12 +171,11 @@ pub fn authorize_connection(
     alpn: Option<&[u8]>,
     cert: Option<&CertificateDer<'_>>,
 ) -> Result<(Protocol, Option<String>), TunnelError> {
-    let rejected = |rejected: &str| TunnelError::Identity {
-        reason: rejected.into(),
-    };
+    let rejected = |reason: &str| TunnelError::Identity { reason: reason.into() };
     let protocol = alpn
         .and_then(Protocol::from_alpn)
         .ok_or_else(|| rejected("no supported protocol was negotiated"))?;
+
     match (protocol, cert) {
         (Protocol::Enrol, None) => Ok((protocol, None)),
         (Protocol::Enrol, Some(_)) => Err(rejected(

@@ -197,23 +197,27 @@ impl Listener {
         let mut tcp_tls = tls.clone();
         tcp_tls.alpn_protocols = vec![TCP_ALPN.to_vec()];
         let tls = QuicServerConfig::try_from(tls).map_err(credentials_error("preparing the QUIC listener"))?;
+
         let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls));
         let mut transport = transport(settings, settings.control, INITIAL_STREAMS, false);
         transport.receive_window(VarInt::from_u32(UNAUTHENTICATED_WINDOW));
         config.transport_config(Arc::new(transport));
         config.max_incoming(settings.handshakes_max.saturating_mul(2));
+
+        // The key is derived from the server's own, so that a restarted server can reset its earlier connections.
         let master = hmac::Key::new(hmac::HMAC_SHA256, credentials.key.secret_der());
         let reset_key = hmac::sign(&master, b"hanse tunnel, stateless resets, version 1");
         let reset_key = hmac::Key::new(hmac::HMAC_SHA256, reset_key.as_ref());
         let mut endpoint = quinn::EndpointConfig::new(Arc::new(reset_key));
         endpoint.cid_generator(move || Box::new(ConnectionIds(Arc::clone(&rng))));
+
         let bind_error = |source| TunnelError::Bind {
             address: address.to_string(),
             source,
         };
         let socket = Arc::new(udp_socket(address).and_then(ServerSocket::new).map_err(bind_error)?);
-        let runtime = Arc::new(quinn::TokioRuntime);
-        let endpoint = quinn::Endpoint::new_with_abstract_socket(endpoint, Some(config), socket.clone(), runtime);
+        let async_runtime = Arc::new(quinn::TokioRuntime);
+        let endpoint = quinn::Endpoint::new_with_abstract_socket(endpoint, Some(config), socket.clone(), async_runtime);
         Ok(Self {
             endpoint: endpoint.map_err(bind_error)?,
             socket,
@@ -291,31 +295,31 @@ impl IncomingConn {
             .0
             .await
             .map_err(|error| TunnelError::lost(&remote.to_string(), describe(&error)))?;
+
         let alpn = alpn(&connection);
         let cert = peer_cert(&connection);
-        match authorize_connection(alpn.as_deref(), cert.as_ref()) {
-            Ok((protocol, cluster)) => {
-                let peer = match &cluster {
-                    Some(claim) if protocol == Protocol::Node => {
-                        connection.set_receive_window(VarInt::from_u32(NODE_WINDOW));
-                        Identity::Node(claim.clone()).to_string()
-                    }
-                    Some(cluster) => {
-                        connection.set_receive_window(VarInt::from_u32(CONNECTION_WINDOW));
-                        Identity::Agent(cluster.clone()).to_string()
-                    }
-                    None => remote.to_string(),
-                };
-                Ok((Conn::new(connection, peer, INITIAL_STREAMS), protocol, cluster))
-            }
+        let (protocol, name) = match authorize_connection(alpn.as_deref(), cert.as_ref()) {
+            Ok(authorized) => authorized,
             Err(error) => {
-                connection.close(
-                    VarInt::from_u32(Code::PolicyDenied.number()),
-                    error.to_string().as_bytes(),
-                );
-                Err(error)
+                let code = VarInt::from_u32(Code::PolicyDenied.number());
+                connection.close(code, error.to_string().as_bytes());
+                return Err(error);
             }
-        }
+        };
+
+        // Only an authenticated peer gets a larger receive window.
+        let peer = match &name {
+            Some(claim) if protocol == Protocol::Node => {
+                connection.set_receive_window(VarInt::from_u32(NODE_WINDOW));
+                Identity::Node(claim.clone()).to_string()
+            }
+            Some(cluster) => {
+                connection.set_receive_window(VarInt::from_u32(CONNECTION_WINDOW));
+                Identity::Agent(cluster.clone()).to_string()
+            }
+            None => remote.to_string(),
+        };
+        Ok((Conn::new(connection, peer, INITIAL_STREAMS), protocol, name))
     }
 }
 
@@ -476,22 +480,20 @@ impl Conn {
             .accept_bi()
             .await
             .map_err(|error| TunnelError::lost(&self.peer, describe(&error)))?;
+
         let in_use = self.in_use.fetch_add(1, Ordering::Relaxed) + 1;
         let allowed = self.allowed.load(Ordering::Relaxed);
         if in_use.saturating_mul(4) > allowed.saturating_mul(3) && allowed < streams_max {
             self.set_stream_limit(allowed.saturating_mul(2).min(streams_max));
         }
+
         let guard = StreamGuard(Arc::clone(&self.in_use));
-        Ok((
-            (
-                QuicSend {
-                    inner: send,
-                    closed: false,
-                },
-                self.streams.track(RawRecv { inner: recv }),
-            ),
-            guard,
-        ))
+        let send = QuicSend {
+            inner: send,
+            closed: false,
+        };
+        let recv = self.streams.track(RawRecv { inner: recv });
+        Ok(((send, recv), guard))
     }
 
     /// Lets `backlogs` keep the streams that are not being read from blocking the others.

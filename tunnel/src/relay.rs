@@ -62,15 +62,18 @@ pub(crate) async fn dial_after(
         recv.backlog().charge_to(holder);
         let mut writer = FrameWriter::new(send, conn.peer());
         let mut reader = FrameReader::new(recv, Grammar::Dial, conn.peer(), Code::Cancelled);
+
         *writer.buffer() = frames;
         wire::put(Kind::Dial, head, writer.buffer())?;
         writer.flush().await?;
+
         let (_, bytes) = reader.message(&[Kind::Dialed]).await?;
         Ok::<_, TunnelError>((wire::read::<Dialed>(Kind::Dialed, bytes)?, writer, reader))
     };
     let (dialed, writer, reader) = timeout(clock, limit, exchange)
         .await
         .map_err(TunnelError::deadline(conn.peer()))??;
+
     if dialed.connected {
         Ok(raw(writer, reader))
     } else if dialed.unavailable {
@@ -108,6 +111,7 @@ pub(crate) async fn serve<S: SendHalf, R: RecvHalf>(
         unavailable: error.is_some_and(DialError::retryable),
     };
     wire::put(Kind::Dialed, &dialed, writer.buffer())?;
+
     let Ok(Upstream { io, until }) = connected else {
         return writer.finish().await;
     };

@@ -445,6 +445,7 @@ impl RequestHead {
         check_name(kind, "the request id", &wire.request_id)?;
         check_name(kind, "the project", &wire.project)?;
         check_name(kind, "the tenant", &wire.tenant)?;
+
         let method = Method::from_bytes(wire.method.as_bytes())
             .map_err(|_bad| TunnelError::malformed(kind.name(), "invalid method"))?;
         let path_and_query: http::uri::PathAndQuery = wire
@@ -454,6 +455,7 @@ impl RequestHead {
         if !path_and_query.as_str().starts_with('/') {
             return Err(TunnelError::malformed(kind.name(), "the path does not start with /"));
         }
+
         Ok(Self {
             request_id: wire.request_id,
             target: Target::from_wire(wire.tenant),
@@ -489,6 +491,7 @@ impl StoreHead {
         if wire.tenant.is_empty() || !wire.path.starts_with('/') {
             return Err(TunnelError::malformed(kind.name(), "tenant or path is missing"));
         }
+
         let headers = header_map(kind, wire.headers)?;
         Ok(Self {
             tenant: wire.tenant,
@@ -520,6 +523,7 @@ pub(crate) fn read_response(bytes: Bytes) -> Result<http::Response<()>, TunnelEr
         .ok()
         .and_then(|status| StatusCode::from_u16(status).ok())
         .ok_or_else(|| TunnelError::malformed(kind.name(), "invalid status code"))?;
+
     let mut response = http::Response::new(());
     *response.status_mut() = status;
     *response.headers_mut() = header_map(kind, wire.headers)?;

@@ -86,6 +86,7 @@ fn build_and_run(options: &Options, summary: &mut Summary) -> Result<()> {
         criterion.args(["--package=hanse-bench", "--features=micro", "--bench=micro", "--"]);
         return step::run_visibly("the benchmark", criterion.args(&options.args));
     }
+
     let hanse = build::under_test(Profile::Release)?;
     let status = record::run_with_summary(prepare(&hanse, options.benchmark)?.args(&options.args), summary)?;
     ensure!(status.success(), "the benchmark failed ({status})");
@@ -107,6 +108,7 @@ fn prepare(hanse: &Path, benchmark: Benchmark) -> Result<Command> {
         Benchmark::Soak => drop(programs::informer()?),
         _ => {}
     }
+
     let subcommand = benchmark.to_possible_value().context("the benchmark has no name")?;
     let mut command = Command::new(build::binary("hanse-bench", Profile::Release)?);
     command.current_dir(cargo::root()).env("HANSE_BIN", hanse);

@@ -36,9 +36,12 @@ pub(crate) fn command(subcommand: &str, profile: Profile) -> Result<Command> {
         Profile::Release => command.args(["--profile=release", cargo::UNIFY_FEATURES]),
         Profile::Lto => command.arg("--profile=release-lto"),
     };
+
     match profile {
         Profile::Dev => rocksdb::ensure()?,
-        Profile::Release | Profile::Lto => drop(command.envs(rocksdb::optimized()?)),
+        Profile::Release | Profile::Lto => {
+            command.envs(rocksdb::optimized()?);
+        }
     }
     Ok(command)
 }
@@ -77,6 +80,7 @@ fn variant(name: &str, profile: Profile, selection: &[&str]) -> Result<PathBuf> 
     build.args(selection).args(["--bin=hanse", "--target-dir"]).arg(&out);
     // The dependencies are shared, but the binary never replaces the one that `up` has linked into PATH.
     build.env("CARGO_BUILD_BUILD_DIR", &target);
+
     let step = Step::start("hanse", &format!("building the variant {name}"));
     step.run(&mut build)?;
     step.finish("built");

@@ -81,16 +81,20 @@ pub(crate) fn require_root() -> Result<()> {
 fn prepare(arguments: &Arguments) -> Result<Command> {
     let out = arguments.out.as_deref().map(std::path::absolute).transpose();
     let out = out.context("resolve --out")?;
+
     if arguments.scenario.needs_namespaces() {
         packages::install_chaos_packages()?;
     }
     tools::kubernetes::ensure_all()?;
+
     // Only the dev profile has the switches for clock skew and slow disks.
     let hanse = build::under_test(Profile::Dev)?;
     let mut runner = Command::new(build::binary("hanse-chaos-tests", Profile::Dev)?);
     runner.env("HANSE_BIN", hanse);
     runner.current_dir(cargo::root()).args(arguments.schedule_args());
-    runner.args(arguments.keep_logs.then_some("--keep-logs"));
+    if arguments.keep_logs {
+        runner.arg("--keep-logs");
+    }
     if let Some(out) = out {
         runner.arg("--out").arg(out);
     }

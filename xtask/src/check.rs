@@ -39,6 +39,7 @@ pub(crate) fn tidy() -> Result<()> {
         step.finish("ok");
         return Ok(());
     }
+
     drop(step);
     for finding in &findings {
         eprintln!("{finding}");

@@ -28,6 +28,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         "select the tests, such as `cargo xtask deflake -p hanse-consensus membership`"
     );
     let mut runners = test::commands(&options.selection)?;
+
     let threads = thread::available_parallelism().map_or(1, usize::from) * usize::from(options.load);
     let runs = usize::from(options.runs);
     let done = AtomicBool::new(false);
@@ -35,6 +36,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         for _ in 0..threads {
             scope.spawn(|| while !std::hint::black_box(done.load(Ordering::Relaxed)) {});
         }
+
         let outcome = (1..=runs).try_for_each(|run| {
             step::begin_stage(run, runs, &format!("Running the tests beside {threads} busy threads"));
             let outcome = runners.iter_mut().try_for_each(test::run_tests);
@@ -43,6 +45,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         done.store(true, Ordering::Relaxed);
         outcome
     })?;
+
     eprintln!("deflake: all {runs} runs passed");
     Ok(())
 }

@@ -26,9 +26,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         return clusters.remove(name);
     }
     clusters.remove_all()?;
+
     let target = cargo::target_dir()?;
     let built = ["debug/hanse", "release/hanse"].map(|file| target.join(file));
     let binary = on_path("hanse").into_iter().chain(built).find(|file| file.is_file());
     let mut down = clusters.command(binary.context("hanse is neither on PATH nor built")?);
-    Err(down.arg("down").args(options.delete.then_some("--delete")).exec()).context("run hanse down")
+    down.arg("down");
+    if options.delete {
+        down.arg("--delete");
+    }
+    Err(down.exec()).context("run hanse down")
 }

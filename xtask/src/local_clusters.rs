@@ -38,6 +38,7 @@ impl LocalClusters {
                 .filter(|value| !value.is_empty())
                 .map(PathBuf::from)
         };
+
         let data = variable("XDG_DATA_HOME").filter(|dir| dir.is_absolute());
         let data = data.or_else(|| Some(variable("HOME")?.join(".local/share")));
         let home = variable("HANSE_HOME").or_else(|| Some(data?.join("hanse")));
@@ -79,10 +80,12 @@ impl LocalClusters {
             .context("unset HANSE_KUBE_TOOLS")?
             .join("bin/kubectl");
         let programs = [hanse.to_owned(), kubectl, programs::etcd()?, programs::helm()?];
+
         self.configure_servers(hanse, layout)?;
         let shared = self.home.join("kubernetes");
         copy_packages(&vcluster, &shared).with_context(|| format!("fill {}", shared.display()))?;
         dist::write_image(hanse, &shared.join("images/hanse.tar"))?;
+
         for name in names {
             let step = Step::start("Kubernetes cluster", &format!("starting {name}"));
             let dir = shared.join("clusters").join(name);
@@ -90,6 +93,7 @@ impl LocalClusters {
             for part in ["images", "charts"] {
                 cache::relink(&dir.join(part), &shared.join(part))?;
             }
+
             step.run(
                 self.script("start", &dir)
                     .args(&programs)
@@ -107,6 +111,7 @@ impl LocalClusters {
         if !self.home.join("installation.toml").exists() {
             step.run(self.command(hanse).args(["up", "--no-tenant"]).args(layout))?;
         }
+
         let versions = toml::Value::from(vcluster_images::kubernetes_versions()?);
         let values =
             format!("{AGENT_VALUES}vcluster.kubernetesVersions = {versions}\npod.kubernetesVersions = {versions}\n");

@@ -22,27 +22,29 @@ pub(crate) fn ensure(address_block: u8) -> Result<()> {
     let is_built = ["debug/hanse", "release/hanse"]
         .iter()
         .any(|file| target.join(file).exists());
+
     let mut results = Vec::new();
     if !is_built {
         results.extend([check_disk(&target), check_disk(&cache::root()?), warn_about_memory()]);
     }
+
     // An existing installation has its addresses, and may be running.
     if !LocalClusters::of_user()?.home().join("installation.toml").exists() {
         results.push(check_address(
             (Ipv4Addr::new(127, address_block, 0, 1), LOAD_BALANCER_PORT).into(),
         ));
     }
+
     results.extend([
         packages::install_build_packages(),
         go::ensure().map(drop),
         node::npm(&cargo::root()).map(drop),
     ]);
-    let problems = String::from_iter(
-        results
-            .into_iter()
-            .filter_map(Result::err)
-            .map(|error| format!("\n- {error:#}")),
-    );
+
+    let mut problems = String::new();
+    for error in results.into_iter().filter_map(Result::err) {
+        problems += &format!("\n- {error:#}");
+    }
     ensure!(problems.is_empty(), "this machine is not ready:{problems}");
     Ok(())
 }

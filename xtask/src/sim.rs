@@ -34,9 +34,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let args = arguments.to_words();
     eprintln!("sim: cargo xtask sim {}", args.join(" "));
 
-    let (profile, name) = match options.release {
-        true => (Profile::Release, "release"),
-        false => (Profile::Dev, "dev"),
+    let (profile, name) = if options.release {
+        (Profile::Release, "release")
+    } else {
+        (Profile::Dev, "dev")
     };
     options.record.run("sim", &args, name, |summary| {
         packages::install_build_packages()?;

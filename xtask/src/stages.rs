@@ -27,10 +27,12 @@ pub(crate) fn run(stages: Vec<Stage<'_>>) -> Result<()> {
     let began = Instant::now();
     let mut summary = String::new();
     let mut failed = Vec::new();
+
     for (number, Stage { name, action }) in (1..).zip(stages) {
         step::begin_stage(number, total, &name);
         let started = Instant::now();
         let outcome = action();
+
         let result = if outcome.is_ok() { "ok" } else { "FAILED" };
         summary += &format!("  {name:<24}{result:<8}{:>12}\n", step::elapsed(started.elapsed()));
         if let Err(error) = outcome {
@@ -38,6 +40,7 @@ pub(crate) fn run(stages: Vec<Stage<'_>>) -> Result<()> {
             failed.push(name);
         }
     }
+
     eprintln!("\n{summary}  {:<32}{:>12}\n", "Total", step::elapsed(began.elapsed()));
     ensure!(failed.is_empty(), "these stages failed: {}", failed.join(", "));
     Ok(())

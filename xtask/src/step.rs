@@ -98,24 +98,19 @@ impl Step {
             .with_context(|| format!("start `{command_line}`"))?;
         // `command` still owns the write ends of the pipe. Close them, or the read below never ends.
         command.stdout(Stdio::null()).stderr(Stdio::null());
+
         let tail = self.follow(reader)?;
         let status = child.wait().with_context(|| format!("wait for `{command_line}`"))?;
         if status.success() {
             return Ok(());
         }
-        let log = self
-            .log
-            .borrow()
-            .as_ref()
-            .map(|p| format!("\nfull output: {}", p.display()));
-        bail!(
-            "`{command_line}` failed ({status}); its last lines:\n{}{}",
-            tail.into_iter()
-                .map(|l| format!("    {l}"))
-                .collect::<Vec<_>>()
-                .join("\n"),
-            log.unwrap_or_default()
-        )
+
+        let last_lines = Vec::from_iter(tail.iter().map(|line| format!("    {line}"))).join("\n");
+        let log = match self.log.borrow().as_deref() {
+            Some(path) => format!("\nfull output: {}", path.display()),
+            None => String::new(),
+        };
+        bail!("`{command_line}` failed ({status}); its last lines:\n{last_lines}{log}")
     }
 
     /// Copies `output` to the log until it ends, and returns its last lines.

@@ -40,16 +40,15 @@ impl Options {
     /// Returns the selection as arguments of `cargo nextest run`.
     pub(crate) fn nextest_args(&self) -> Vec<String> {
         let mut args = Vec::from_iter(self.package.iter().map(|name| format!("--package={name}")));
-        args.push(
-            if args.is_empty() {
-                "--workspace"
-            } else {
-                cargo::UNIFY_FEATURES
-            }
-            .to_owned(),
-        );
+        if self.package.is_empty() {
+            args.push("--workspace".to_owned());
+        } else {
+            args.push(cargo::UNIFY_FEATURES.to_owned());
+        }
+
         // By default, Cargo also builds the examples, which no test runs and which clippy checks.
         args.push(if self.lib { "--lib" } else { "--tests" }.to_owned());
+
         args.extend(self.name.clone());
         if !self.harness_args.is_empty() {
             args.push("--".to_owned());
@@ -102,9 +101,16 @@ pub(crate) fn commands(options: &Options) -> Result<Vec<Command>> {
     if !options.selects_any(&WEB) {
         return Ok(vec![rust_command(options)?]);
     }
+
     ensure!(options.package.len() == 1, "select `web` without other packages");
+
+    let mut sets = vec![Set::Unit];
+    if !options.lib {
+        sets.push(Set::Journeys);
+    }
+
     let mut commands = Vec::new();
-    for set in [Set::Unit].into_iter().chain((!options.lib).then_some(Set::Journeys)) {
+    for set in sets {
         if set.has_file(options.name.as_deref().unwrap_or_default())? {
             let mut command = set.command()?;
             command.args(&options.name).args(&options.harness_args);

@@ -86,11 +86,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if let Some(dir) = tools {
         link_if_missing("kubectl", &dir.join("bin/kubectl"));
     }
+
     let mut up = Command::new(&binary);
     up.arg("up").args(options.hanse_args());
     if !needs_root {
         return Err(up.exec()).with_context(|| format!("start {}", binary.display()));
     }
+
     link_if_missing("helm", &helm);
     let mut next_steps = String::new();
     if options.real_nodes {
@@ -108,6 +110,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             options.with_kubernetes.join(", ")
         );
     }
+
     ensure!(up.status().context("run hanse up")?.success(), "hanse up failed");
     print!("{next_steps}");
     Ok(())
@@ -121,6 +124,7 @@ fn add_real_nodes(options: &Options) -> Result<&'static str> {
     for name in ["hanse", "tofu"] {
         on_path(name).with_context(|| format!("real nodes need {name} on PATH; add its directory, shown above"))?;
     }
+
     let tools = local_node::ensure_with_addons()?;
     let mut setup = LocalClusters::of_user()?.command(cargo::root().join("deploy/examples/nodes/local/setup.sh"));
     let step = Step::start(
@@ -129,6 +133,7 @@ fn add_real_nodes(options: &Options) -> Result<&'static str> {
     );
     step.run(setup.arg(tools).args(options.layout_args()))?;
     step.finish("added");
+
     Ok(
         "\nThe template `production` has real nodes. Their pods can become root on this machine.\n\n  \
         hanse create shop --template production\n  \
@@ -155,11 +160,13 @@ fn link_into_path(name: &str, program: &Path) -> Result<PathBuf> {
         .into_iter()
         .find(|dir| path.contains(dir) && dir.is_dir())
         .context("neither ~/.cargo/bin nor ~/.local/bin is on PATH")?;
+
     let link = dir.join(name);
     // An existing link comes from this or another checkout and may be replaced. An installed file may not.
     if link.symlink_metadata().is_ok_and(|metadata| !metadata.is_symlink()) {
         bail!("{} already exists", link.display());
     }
+
     cache::relink(&link, program)?;
     match on_path(name) {
         Some(first) if first != link => bail!("{} comes first on PATH", first.display()),

@@ -25,15 +25,18 @@ pub(crate) fn build() -> Result<()> {
     let target = cargo::target_dir()?;
     let stamp = target.join("web.stamp");
     let sources = digest(&web, &build_inputs(&web)?)?;
+
     // The output is part of the stamp, because it may have been deleted or built from other sources by hand.
     let state = || anyhow::Ok(format!("{sources} {}", digest(&web, &list_files(&web.join("dist"))?)?));
     if fs::read_to_string(&stamp).ok() == Some(state()?) {
         progress::print("web UI: up to date");
         return Ok(());
     }
+
     let mut build = script(&web, "build")?;
     let step = Step::start("web UI", "building");
     step.run(&mut build)?;
+
     fs::create_dir_all(&target).with_context(|| format!("create {}", target.display()))?;
     fs::write(&stamp, state()?).with_context(|| format!("write {}", stamp.display()))?;
     step.finish("built into web/dist");
@@ -75,6 +78,7 @@ pub(crate) fn install_packages(dir: &Path) -> Result<()> {
     if modules.is_symlink() || fs::read_to_string(&stamp).is_ok_and(|installed| installed == lock) {
         return Ok(());
     }
+
     let mut install = node::npm(dir)?;
     let step = Step::start("npm packages", "installing with npm ci");
     step.run(install.args(["ci", "--include=dev", "--no-audit", "--no-fund"]))?;

@@ -1,4 +1,4 @@
-//! The configuration of containerd. An image's own settings, such as a runtime for GPUs, are kept.
+//! The configuration of containerd. An image's own settings, such as a container runtime for GPUs, are kept.
 
 use hanse_api::nodes::setup::{Containerd, ImageRegistry, ImageServer};
 use toml::{Table, Value};
@@ -10,7 +10,7 @@ pub(crate) const CNI_DIR: &str = "/opt/cni/bin";
 const CRI: &str = "io.containerd.grpc.v1.cri";
 const RUNC: &str = "io.containerd.runc.v2";
 
-/// Returns the directory that has one subdirectory per registry.
+/// Returns the directory that has one subdirectory per image registry.
 pub(crate) fn hosts_dir(settings: &Containerd) -> &str {
     match settings.config_path.as_str() {
         "" => "/etc/containerd/certs.d",
@@ -37,6 +37,7 @@ fn set(table: &mut Table, path: &[&str], key: &str, value: impl Into<Value>) {
 pub(crate) fn configure(config: &mut Table, settings: &Containerd) {
     let version = config.get("version").and_then(Value::as_integer).unwrap_or(2).max(2);
     set(config, &[], "version", version);
+
     // Docker's package disables the CRI. Short names belong to format version 1.
     if let Some(Value::Array(disabled)) = config.get_mut("disabled_plugins") {
         disabled.retain(|name| {
@@ -44,6 +45,7 @@ pub(crate) fn configure(config: &mut Table, settings: &Containerd) {
                 .is_some_and(|name| name.contains('.') && !name.contains(".cri"))
         });
     }
+
     within(config, &["plugins"], |plugins| {
         if let Some(legacy) = plugins.remove("cri") {
             plugins.entry(CRI).or_insert(legacy);
@@ -52,6 +54,7 @@ pub(crate) fn configure(config: &mut Table, settings: &Containerd) {
             2 => (CRI, CRI),
             _ => ("io.containerd.cri.v1.runtime", "io.containerd.cri.v1.images"),
         };
+
         within(plugins, &[runtime, "containerd", "runtimes"], |runtimes| {
             set(runtimes, &["runc"], "runtime_type", RUNC);
             for handler in runtimes.iter_mut().filter_map(|(_, handler)| handler.as_table_mut()) {
@@ -60,12 +63,14 @@ pub(crate) fn configure(config: &mut Table, settings: &Containerd) {
                 }
             }
         });
+
         // Debian's package names another directory.
         within(plugins, &[runtime, "cni"], |cni| {
             if !cni.contains_key("bin_dirs") {
                 set(cni, &[], "bin_dir", CNI_DIR);
             }
         });
+
         match settings.pause_image.as_str() {
             "" => {}
             image if version == 2 => set(plugins, &[images], "sandbox_image", image),
@@ -79,7 +84,7 @@ pub(crate) fn configure(config: &mut Table, settings: &Containerd) {
     });
 }
 
-/// Returns the `hosts.toml` of a registry. containerd tries the hosts in the order of the file.
+/// Returns the `hosts.toml` of an image registry. containerd tries the hosts in the order of the file.
 pub(crate) fn hosts(registry: &ImageRegistry) -> String {
     let mut fallback = host_settings(&registry.fallback);
     if !registry.fallback.server.is_empty() {

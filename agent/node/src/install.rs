@@ -16,7 +16,6 @@ use hanse_os::fs::{FileMode, write_atomic};
 use hanse_tunnel::TunnelDeps;
 use std::fs;
 use std::io::{self, Read as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -29,25 +28,21 @@ const MODULES: [&str; 2] = ["overlay", "br_netfilter"];
 const SYSCTLS: [&str; 2] = ["net/ipv4/ip_forward", "net/bridge/bridge-nf-call-iptables"];
 /// Time after which a download that fails is not repeated.
 const RETRY_PERIOD: Duration = Duration::from_secs(30);
-/// Minimum and maximum delay before a download is repeated.
-const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(8));
+/// Minimum delay before a download is repeated.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+/// Maximum delay before a download is repeated.
+const MAX_BACKOFF: Duration = Duration::from_secs(8);
 
 /// Returns the absolute path of an executable. A bare name is looked up on `PATH`, and among the installed programs.
 pub(crate) fn find_program(program: impl AsRef<Path>) -> Result<PathBuf, NodeError> {
     let program = program.as_ref();
-    let candidates = if program.components().count() > 1 {
-        vec![program.to_owned()]
-    } else {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let dirs = std::env::split_paths(&path).chain([PathBuf::from(BIN_DIR)]);
-        dirs.map(|dir| dir.join(program)).collect()
-    };
-    let is_executable = |path: &PathBuf| {
-        let metadata = path.metadata();
-        metadata.is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
-    };
-    let found = candidates.into_iter().find(is_executable);
-    let found = found.ok_or_else(|| NodeError::MissingProgram(program.display().to_string()))?;
+    let is_bare_name = program.components().count() == 1;
+    let mut found = which::which(program);
+    if found.is_err() && is_bare_name {
+        found = which::which(Path::new(BIN_DIR).join(program));
+    }
+
+    let found = found.map_err(|_missing| NodeError::MissingProgram(program.display().to_string()))?;
     std::path::absolute(&found).map_err(NodeError::file("resolve", &found))
 }
 
@@ -72,6 +67,7 @@ impl Installer<'_> {
         let clock = &*self.deps.clock;
         find_program("iptables")?;
         configure_kernel(clock).await?;
+
         let kubelet = match chosen {
             Some(kubelet) => kubelet,
             None => self.kubelet().await?,
@@ -82,20 +78,18 @@ impl Installer<'_> {
         {
             self.unpack(CNI_PLUGINS, Path::new(CNI_DIR)).await?;
         }
-        let has_containerd = !self.node.setup.containerd.is_disabled;
-        if has_containerd && find_program(RUNC).is_err() {
+
+        if self.node.setup.containerd.is_disabled {
+            return Ok(kubelet);
+        }
+
+        if find_program(RUNC).is_err() {
             self.download(RUNC, &Path::new(BIN_DIR).join(RUNC)).await?;
         }
-        if has_containerd
-            && find_program(CONTAINERD)
-                .and(find_program("containerd-shim-runc-v2"))
-                .is_err()
-        {
+        if find_program(CONTAINERD).is_err() || find_program("containerd-shim-runc-v2").is_err() {
             self.unpack(CONTAINERD, Path::new(BIN_DIR)).await?;
         }
-        if has_containerd {
-            self.start_containerd().await?;
-        }
+        self.start_containerd().await?;
         Ok(kubelet)
     }
 
@@ -129,9 +123,10 @@ impl Installer<'_> {
             name,
             version: self.node.kubernetes_version.clone(),
         })?;
+
         let clock = &self.deps.clock;
         let began = clock.mono();
-        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         while let Err(error) = download(artifact, target, clock, |_| ()).await {
             if !error.retryable() || clock.mono().saturating_sub(began) >= RETRY_PERIOD {
                 return Err(error.into());
@@ -139,6 +134,7 @@ impl Installer<'_> {
             tracing::warn!(%error, "will retry a download");
             clock.sleep(backoff.next(&*self.deps.rng)).await;
         }
+
         tracing::info!(
             "downloaded {name} in {:.2} s",
             clock.mono().saturating_sub(began).as_secs_f64()
@@ -160,6 +156,7 @@ impl Installer<'_> {
         let program = find_program(CONTAINERD)?;
         let checked = run_command(&program.to_string_lossy(), &["--version"], clock).await;
         checked.map_err(|error| NodeError::Containerd(error.to_string()))?;
+
         let path = Path::new(containerd::CONFIG);
         let update = || -> io::Result<()> {
             let text = if path.exists() {
@@ -167,7 +164,7 @@ impl Installer<'_> {
             } else {
                 String::new()
             };
-            // The file may contain passwords of registries, which the full error would quote.
+            // The file may contain passwords of image registries, which the full error would quote.
             let parsed = text.parse::<toml::Table>();
             let mut config = parsed.map_err(|error| io::Error::other(error.message().to_owned()))?;
             containerd::configure(&mut config, settings);
@@ -175,14 +172,14 @@ impl Installer<'_> {
             write_atomic(path, config.to_string().as_bytes(), FileMode::Exact(0o600))
         };
         update().map_err(NodeError::file("update", path))?;
+
         for (name, registry) in &settings.registries {
             let path = format!("{}/{name}/hosts.toml", containerd::hosts_dir(settings));
             write_file(path, &containerd::hosts(registry))?;
         }
-        if run_command("systemctl", &["cat", CONTAINERD_UNIT], clock)
-            .await
-            .is_err()
-        {
+
+        let has_unit = run_command("systemctl", &["cat", CONTAINERD_UNIT], clock).await.is_ok();
+        if !has_unit {
             write_file(Path::new(UNIT_DIR).join(CONTAINERD_UNIT), &containerd_unit(&program))?;
         }
         // This also reloads the units.

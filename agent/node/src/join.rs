@@ -17,8 +17,10 @@ use hanse_tunnel::{EnrolledNode, EnrolmentToken, Settings, TunnelDeps, TunnelErr
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Minimum and maximum delay between two rounds of attempts.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+/// Minimum delay between two rounds of attempts.
+const MIN_BACKOFF: Duration = Duration::from_millis(500);
+/// Maximum delay between two rounds of attempts.
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Options of [`join`].
 #[derive(Clone, Debug)]
@@ -52,6 +54,7 @@ pub async fn join(options: &JoinOptions, token: &str, deps: &TunnelDeps) -> Resu
         None if options.systemd => None,
         None => Some(find_program("kubelet").map_err(|_| NodeError::NoSystemd)?),
     };
+
     let dir = DataDir::new(&options.data_dir)?;
     dir.create(kubelet::DROP_IN_DIR)?;
     let _lock = dir.lock("join.lock")?;
@@ -65,8 +68,10 @@ pub async fn join(options: &JoinOptions, token: &str, deps: &TunnelDeps) -> Resu
         Ok(_) | Err(NodeError::NotJoined(_)) => {}
         Err(error) => return Err(error),
     }
+
     let enrolled = enrol(options, &token, &load_or_generate_key(&dir)?, deps).await?;
     let node: NodeBootstrap = serde_json::from_slice(&enrolled.join_info)?;
+
     let setup = &node.setup;
     run_user_commands(&dir, "preInstallCommands", &setup.pre_install_commands, &*deps.clock).await?;
     let kubelet = match kubelet {
@@ -77,12 +82,16 @@ pub async fn join(options: &JoinOptions, token: &str, deps: &TunnelDeps) -> Resu
             kubelet
         }
         chosen => {
-            let dir = &dir;
-            let node = &node;
-            Box::pin(Installer { dir, node, deps }.run(chosen)).await?
+            let installer = Installer {
+                dir: &dir,
+                node: &node,
+                deps,
+            };
+            Box::pin(installer.run(chosen)).await?
         }
     };
     run_user_commands(&dir, "preJoinCommands", &setup.pre_join_commands, &*deps.clock).await?;
+
     let state = State {
         kubelet,
         url: options
@@ -109,12 +118,14 @@ fn write_files(
         systemd,
         has_resolved: Path::new(kubelet::RESOLVED_CONF).exists(),
     };
+
     dir.write(CA, &enrolled.ca_pem)?;
     dir.write(CERT, &enrolled.cert_pem)?;
     dir.write(SERVERS, serde_json::to_vec(&node.servers)?)?;
     for (name, content) in kubelet::files(dir, &node, machine) {
         dir.write(name, content)?;
     }
+
     Ok(State {
         claim: claim.to_owned(),
         kubelet_args: kubelet::args(dir, &node, machine),
@@ -143,7 +154,7 @@ async fn enrol(
 ) -> Result<EnrolledNode, NodeError> {
     let settings = Settings::default();
     let began = deps.clock.mono();
-    let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     let mut last_error = TunnelError::NotConnected {
         peer: "any server".into(),
     };
@@ -159,6 +170,7 @@ async fn enrol(
                 }
             }
         }
+
         if deps.clock.mono().saturating_sub(began) >= options.timeout {
             return Err(NodeError::Enrolment(last_error));
         }

@@ -36,6 +36,7 @@ pub(crate) fn files(dir: &DataDir, node: &NodeBootstrap, machine: Machine) -> [(
         "contexts": [{ "name": "bootstrap", "context": { "cluster": "tenant", "user": "bootstrap" } }],
         "current-context": "bootstrap",
     });
+
     let taints = node.taints.iter();
     let taints: Vec<Value> = taints
         .map(|taint| json!({ "key": taint.key, "value": taint.value, "effect": taint.effect }))
@@ -60,6 +61,7 @@ pub(crate) fn files(dir: &DataDir, node: &NodeBootstrap, machine: Machine) -> [(
         // The API server verifies kubelets against the tenant's CA.
         "serverTLSBootstrap": true,
     });
+
     for (field, value) in &node.setup.kubelet_config {
         config[field] = value.clone();
     }
@@ -71,6 +73,7 @@ pub(crate) fn files(dir: &DataDir, node: &NodeBootstrap, machine: Machine) -> [(
             reserved[name] = json!(amount);
         }
     }
+
     [
         (TENANT_CA, node.ca_pem.clone()),
         (BOOTSTRAP_KUBECONFIG, format!("{kubeconfig:#}\n")),
@@ -89,6 +92,7 @@ pub(crate) fn args(dir: &DataDir, node: &NodeBootstrap, machine: Machine) -> Vec
         path("cert-dir", "kubelet-pki"),
         format!("--hostname-override={}", node.name),
     ];
+
     let labels = node.labels.iter().filter(|(key, _)| kubelet_may_set(key));
     let labels = Vec::from_iter(labels.map(|(key, value)| format!("{key}={value}")));
     if !labels.is_empty() {

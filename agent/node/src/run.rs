@@ -63,6 +63,7 @@ pub async fn run(options: &RunOptions, deps: &TunnelDeps) -> Result<(), NodeErro
     let dir = DataDir::new(&options.data_dir)?;
     let state = dir.state()?;
     let _lock = dir.lock(RUN_LOCK)?;
+
     let list: ServerList = serde_json::from_str(&dir.read(SERVERS)?)?;
     let config = DialerConfig {
         servers: servers(&list, &state),
@@ -77,9 +78,11 @@ pub async fn run(options: &RunOptions, deps: &TunnelDeps) -> Result<(), NodeErro
         servers: sender,
         clock: Arc::clone(&deps.clock),
     });
+
     let listener = listen(options.listen).await?;
     let dialer = Dialer::start(config, deps.clone(), events)?;
     tracing::info!(node = state.name, address = %options.listen, "forwarding to the API server");
+
     let shutdown = deps.supervisor.shutdown_token();
     let mut revoked = dialer.revoked();
     tokio::select! {
@@ -133,10 +136,13 @@ fn add_local_address(ip: Ipv4Addr) -> io::Result<()> {
         &2_u16.to_ne_bytes(),     // IFA_LOCAL
         &ip.octets(),
     ];
+
     let socket = rustix::net::socket(AddressFamily::NETLINK, SocketType::RAW, None)?;
     rustix::io::write(&socket, &request.concat())?;
+
     let mut response = [0_u8; 20];
     rustix::io::read(&socket, &mut response)?;
+    // The response is an NLMSG_ERROR: a header of 16 bytes, and then 0 or a negated errno.
     let [.., a, b, c, d] = response;
     match i32::from_ne_bytes([a, b, c, d]) {
         0 => Ok(()),
@@ -197,6 +203,7 @@ async fn forward(listener: TcpListener, dialer: &Dialer, deps: &TunnelDeps) -> I
             tracing::warn!(limit = MAX_CONNECTIONS, "too many connections to the API server");
             continue;
         };
+
         let dialer = dialer.clone();
         let clock = Arc::clone(&deps.clock);
         deps.supervisor.spawn(TaskKind::Session, "API connection", async move {

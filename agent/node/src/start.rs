@@ -39,15 +39,18 @@ pub async fn start(data_dir: &Path, hanse: &Path, clock: &dyn Clock) -> Result<S
     if !state.systemd {
         return detach(&dir, hanse, &args, clock).await;
     }
+
     let node = Vec::from_iter([text(hanse)].into_iter().chain(args));
     let kubelet = Vec::from_iter([text(&state.kubelet)].into_iter().chain(state.all_kubelet_args()));
     for (name, content) in systemd::units(&node, &kubelet) {
         write_file(Path::new(UNIT_DIR).join(name), &content)?;
     }
+
     // The first also reloads the units, and the second makes `finish` count restarts from zero.
     for verb in ["enable", "reset-failed", "restart"] {
         run_command("systemctl", &[verb, NODE_UNIT, KUBELET_UNIT], clock).await?;
     }
+
     let logs = format!("`journalctl -u {NODE_UNIT} -u {KUBELET_UNIT}`");
     if is_listening(clock).await {
         Ok(logs)
@@ -88,6 +91,7 @@ async fn check_kubelet(clock: &dyn Clock) -> Result<(), NodeError> {
     if restarts.trim().parse().unwrap_or(0) < MAX_RESTARTS {
         return Ok(());
     }
+
     let log = run_command(
         "journalctl",
         &["--output=cat", "--lines=1000", "--unit", KUBELET_UNIT],
@@ -114,10 +118,12 @@ async fn detach(dir: &DataDir, hanse: &Path, args: &[String], clock: &dyn Clock)
         Err(NodeError::Locked(_)) => return Ok(logs),
         Err(error) => return Err(error),
     }
+
     let mut command = Command::new(hanse);
     command.args(args).current_dir("/").process_group(0);
     append_output(command.stdin(Stdio::null()).as_std_mut(), &path).map_err(NodeError::file("open", &path))?;
     let mut child = command.spawn().map_err(NodeError::file("run", hanse))?;
+
     let started = tokio::select! {
         started = is_listening(clock) => started,
         _exited = child.wait() => false,

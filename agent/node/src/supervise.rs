@@ -16,8 +16,10 @@ use tokio::process::Command;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for one list of commands from `vcluster.yaml`.
 const USER_COMMANDS_TIMEOUT: Duration = Duration::from_secs(1800);
-/// Minimum and maximum delay before the kubelet is restarted.
-const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+/// Minimum delay before the kubelet is restarted.
+const MIN_RESTART_BACKOFF: Duration = Duration::from_millis(500);
+/// Maximum delay before the kubelet is restarted.
+const MAX_RESTART_BACKOFF: Duration = Duration::from_secs(10);
 /// Run time after which the backoff is reset.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// Size in bytes above which the log is rotated. One older file is kept.
@@ -50,13 +52,15 @@ pub(crate) async fn run_user_commands(
     clock: &dyn Clock,
 ) -> Result<(), NodeError> {
     let script = commands.join("\n");
-    let pending = format!("{field}.sh");
     let done = format!("{field}.done");
     if commands.is_empty() || dir.read_optional(&done)?.as_ref() == Some(&script) {
         return Ok(());
     }
+
     // Unlike an argument, a file keeps their secrets out of the list of processes.
+    let pending = format!("{field}.sh");
     dir.write(&pending, &script)?;
+
     let has_bash = std::path::Path::new("/bin/bash").exists();
     let mut shell = Command::new(if has_bash { "/bin/bash" } else { "/bin/sh" });
     shell
@@ -64,6 +68,7 @@ pub(crate) async fn run_user_commands(
         .arg(dir.path(&pending))
         .stdin(Stdio::null())
         .kill_on_drop(true);
+
     let reason = match timeout(clock, USER_COMMANDS_TIMEOUT, shell.status()).await {
         Ok(Ok(status)) if status.success() => return dir.write(&done, &script),
         Ok(Ok(status)) => status.to_string(),
@@ -78,7 +83,7 @@ pub(crate) async fn kubelet(state: &State, deps: &TunnelDeps) -> Infallible {
     if state.systemd {
         return std::future::pending().await;
     }
-    let mut backoff = Backoff::new(RESTART_BACKOFF.0, RESTART_BACKOFF.1);
+    let mut backoff = Backoff::new(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF);
     loop {
         let began = deps.clock.mono();
         let mut command = Command::new(&state.kubelet);

@@ -3,26 +3,30 @@
 use hanse_api::name::check_subdomain;
 use hanse_api::tenants::kubernetes_version::{MAX_VERSIONS, Version};
 use hanse_base::config::ConfigErrors;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
 /// Settings of the `helm` runtime.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HelmConfig {
-    /// Source of the chart for tenants that name none: the URL of a chart repository or an OCI registry, or a directory
-    /// with packaged charts (`NAME-VERSION.tgz`) or an unpacked one (`NAME/`).
+    /// Source of the chart for tenants that name none: the URL of a chart repository or an `oci://` registry, or a
+    /// directory with packaged charts (`NAME-VERSION.tgz`) or the default version unpacked (`NAME/`).
     pub chart_repository: String,
     /// Name of the chart.
     pub chart_name: String,
     /// Chart version of a new tenant that requests none.
     pub chart_version: String,
-    /// Kubernetes versions that tenants can run, the default first. Each needs an image with the tag `vVERSION`.
+    /// Kubernetes versions that tenants can run, the default first. Each needs a Kubernetes image with the tag
+    /// `vVERSION`, and is written without the `v`.
     pub kubernetes_versions: Vec<String>,
-    /// Path of a YAML file with default values for all tenants. It is read when the agent starts.
+    /// Path of a YAML file with default values for all tenants. It is read when the agent starts. A change upgrades
+    /// every running tenant cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub values_file: Option<PathBuf>,
-    /// Time in seconds that a control plane has to become ready. An upgrade that takes longer is rolled back.
+    /// Time in seconds that a control plane has to become ready, from 10 to 3600. An upgrade that takes longer is
+    /// rolled back.
     pub ready_timeout_seconds: u64,
 }
 

@@ -2,6 +2,7 @@
 
 use hanse_api::access::quota::Amounts;
 use hanse_api::quantity::Quantity;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -10,20 +11,26 @@ const DEFAULT_WRITE_KIB_PER_SECOND: NonZeroU32 = NonZeroU32::new(512).unwrap();
 const DEFAULT_PROJECT_MIB: NonZeroU32 = NonZeroU32::new(1024).unwrap();
 
 /// Limits of every vCluster and space.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsConfig {
-    /// Maintains the admission policy, which needs Kubernetes 1.30.
+    /// Maintains the [admission policy](docs/reference/shared-nodes.md#admission-policy) of vClusters and spaces, which
+    /// needs Kubernetes 1.30.
     pub admission_policy: bool,
     /// Maximum grace period of a pod, in seconds.
     pub max_grace_period_seconds: u32,
-    /// Limits that replace or add to the default ones, by resource, as in `secrets` or `jobs.batch`.
+    /// Limits on the objects in one namespace, by resource, as in `secrets` or `jobs.batch`. An entry replaces a
+    /// [default](docs/reference/shared-nodes.md#storage-limits), or allows another resource.
     pub objects: BTreeMap<String, ObjectLimit>,
-    /// Total size of the objects in all namespaces of one project, in MiB of JSON.
+    /// [Total size](docs/reference/shared-nodes.md#storage-limits) of the objects in all namespaces of one project, in
+    /// MiB of JSON.
     pub project_mib: NonZeroU32,
-    /// Average rate at which one project may write objects, in KiB of JSON per second.
+    /// Average rate at which one project may [write objects](docs/reference/shared-nodes.md#storage-limits), in KiB of
+    /// JSON per second.
     pub write_kib_per_second: NonZeroU32,
-    /// The most that the cluster adds to a pod of a vCluster, by resource name.
+    /// The most that the cluster [adds to a pod of a vCluster](docs/guides/quotas.md#on-shared-nodes), by resource
+    /// name. The values are quantities, such as `64Mi`, which is the default for memory.
+    #[schemars(with = "BTreeMap<String, String>")]
     pub pod_overhead: Amounts,
     /// What the admission policy allows in addition to its defaults.
     pub allow: AllowList,
@@ -48,7 +55,7 @@ impl Default for LimitsConfig {
 }
 
 /// What one namespace may store of one resource.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ObjectLimit {
     /// Maximum number of objects.
@@ -58,7 +65,7 @@ pub struct ObjectLimit {
 }
 
 /// Additions to the allow-list of the admission policy.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct AllowList {
     /// Keys of the taints that pods may tolerate.
@@ -80,7 +87,7 @@ pub struct AllowList {
 }
 
 /// A feature of Kubernetes that the admission policy rejects by default.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Feature {
     /// Pods that bypass the scheduler.
     NodeName,

@@ -3,21 +3,23 @@
 use super::helm::validate_hosted;
 use hanse_api::name::check_subdomain;
 use hanse_base::config::ConfigErrors;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Settings of the `pod` runtime.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct PodConfig {
     /// Prefix of the images, as in `REPOSITORY/kube-apiserver:vVERSION`.
     pub image_repository: String,
-    /// Name of a Secret in the agent's namespace with credentials for that registry.
+    /// Name of a Secret in the agent's namespace with credentials for `image_repository`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_pull_secret: Option<String>,
     /// Kubernetes versions that tenants can run, the default first. Empty for those of the catalog.
     pub kubernetes_versions: Vec<String>,
-    /// Time in seconds that a control plane has to become ready. An upgrade that takes longer is rolled back.
+    /// Time in seconds that a control plane has to become ready, from 10 to 3600. An upgrade that takes longer is
+    /// rolled back.
     pub ready_timeout_seconds: u64,
     /// PriorityClass of the pods. Empty for the cluster's default.
     pub priority_class_name: String,

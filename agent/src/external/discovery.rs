@@ -40,6 +40,7 @@ pub(super) async fn run(host: Arc<Host>, inventory: watch::Sender<Inventory>) {
     let services = host.watch(&client, Selection::of(None).labels(SERVICE_SELECTOR));
     let mut token_watch = snapshots::of(secrets, read_token);
     let mut service_watch = snapshots::of(services, read_service);
+
     let mut tokens = None;
     let mut services = None;
     loop {
@@ -48,6 +49,7 @@ pub(super) async fn run(host: Arc<Host>, inventory: watch::Sender<Inventory>) {
             Some(all) = service_watch.next() => services = Some(all),
             else => return,
         }
+
         if let (Some(tokens), Some(services)) = (&tokens, &services) {
             let found = Ok(tokens.iter().filter_map(|token| vcluster_of(token, services)).collect());
             if *inventory.borrow() != found {
@@ -73,15 +75,18 @@ fn read_service(service: &Service) -> Option<(ExternalRelease, SocketAddr)> {
     if service.labels().get("release") != Some(&name) {
         return None;
     }
+
     let ports = spec.ports.as_ref()?;
     let https = ports.iter().find(|port| port.name.as_deref() == Some("https"));
     let port = u16::try_from(https.or(ports.first())?.port).ok()?;
+
     let release = ExternalRelease {
         namespace: service.namespace()?,
         name,
         service_uid: service.uid()?,
     };
-    Some((release, SocketAddr::new(spec.cluster_ip.as_ref()?.parse().ok()?, port)))
+    let ip = spec.cluster_ip.as_ref()?.parse().ok()?;
+    Some((release, SocketAddr::new(ip, port)))
 }
 
 /// Returns the vCluster that owns `token`, or else the only one in its namespace.

@@ -27,9 +27,10 @@ pub struct ExternalTenants {
 impl ExternalTenants {
     /// Starts to look for vClusters, if the agent has the rights of the `helm` runtime.
     pub(crate) fn start(host: &Arc<Host>, has_rights: bool) -> Self {
-        let (sender, inventory) = watch::channel(Err(match has_rights {
-            true => "the agent has not been able to list the Secrets and Services of its cluster yet",
-            false => "the agent may not read Secrets; install its chart with rbac.workloads=true",
+        let (sender, inventory) = watch::channel(Err(if has_rights {
+            "the agent has not been able to list the Secrets and Services of its cluster yet"
+        } else {
+            "the agent may not read Secrets; install its chart with rbac.workloads=true"
         }));
         if has_rights {
             let shutdown = host.supervisor.shutdown_token();

@@ -31,7 +31,9 @@ where
                 false
             }
             Event::Listed(object) => {
-                extracts.extend(extract(&object).map(|value| (key(&object), value)));
+                if let Some(value) = extract(&object) {
+                    extracts.insert(key(&object), value);
+                }
                 false
             }
             Event::Synced => true,
@@ -43,6 +45,7 @@ where
         };
         has_changed.then(|| extracts.values().cloned().collect())
     };
+
     events.filter_map(move |event| future::ready(apply(event))).boxed()
 }
 

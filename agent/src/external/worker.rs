@@ -2,7 +2,7 @@
 
 use super::discovery::Inventory;
 use super::snapshots;
-use crate::host_namespace;
+use crate::connected_cluster::host_namespace;
 use crate::tenant::Host;
 use crate::tenant::api_tasks::ApiTasks;
 use crate::tenant::health::{Health, Origin};
@@ -36,6 +36,7 @@ pub(super) async fn run(
     let Some(release) = desired.borrow().as_ref().and_then(|intent| intent.external.clone()) else {
         return;
     };
+
     let client = || stream::once(host.cluster_client()).boxed();
     let mut namespaces = client().flat_map(|client| {
         let is_managed = |namespace: &Namespace| Some(host_namespace::owner_uid(namespace).is_some());
@@ -46,6 +47,7 @@ pub(super) async fn run(
         let secret = Selection::of(Some(&release.namespace)).named(&credentials_secret(&release));
         snapshots::of(host.watch(&client, secret), read_credentials)
     });
+
     let mut observed = Observed::default();
     let mut tasks = None;
     loop {
@@ -53,17 +55,20 @@ pub(super) async fn run(
             return;
         };
         intent.pki.clone_from(&observed.credentials);
+
         let address = locate(&intent.tenant, &release, &inventory.borrow_and_update(), &observed);
         let health = address.and_then(|address| connect(host, &intent, &desired, address, &mut tasks));
         if health.is_err() {
             tasks = None;
             host.targets.remove(&intent.tenant);
         }
+
         let report = report(&intent, health);
         if report.state != TenantState::Starting {
             host.data_paths.set_up(&intent.tenant);
         }
         host.status_cache.set(report);
+
         let probed = future::OptionFuture::from(tasks.as_mut().map(|tasks| tasks.health.changed()));
         tokio::select! {
             changed = desired.changed() => if changed.is_err() { return },
@@ -114,6 +119,7 @@ fn locate(
         );
         return Err((TenantState::Failed, message));
     };
+
     match (observed.is_managed, &observed.credentials) {
         (None, _) => Err(waiting("the agent is reading the vCluster's namespace")),
         // It is a tenant already, or it is in a space, whose users must not choose the agent's peers.

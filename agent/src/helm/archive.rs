@@ -65,17 +65,20 @@ fn repack(chart: &[u8], nesting: u8, budget: &mut u64) -> io::Result<Vec<u8>> {
         )));
     }
     *budget -= size;
+
     let mut files = Vec::new();
     for entry in tar::Archive::new(GzDecoder::new(chart)).entries()? {
         let mut entry = entry?;
         if !entry.header().entry_type().is_file() {
             continue;
         }
+
         let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         // helm would read these as the paths of other files.
         if path.contains(['\\', '\0']) || path.split('/').any(|part| matches!(part, "" | "." | "..")) {
             return Err(io::Error::other("it has a file whose path is not in canonical form"));
         }
+
         let mut content = Vec::new();
         entry.read_to_end(&mut content)?;
         if path.ends_with("values.schema.json") {
@@ -90,6 +93,7 @@ fn repack(chart: &[u8], nesting: u8, budget: &mut u64) -> io::Result<Vec<u8>> {
         }
         files.push((path, content));
     }
+
     pack(&files)
 }
 

@@ -115,16 +115,10 @@ impl Invocation {
     }
 
     async fn execute(&self, helm: &Helm, dir: &Path, ports: Vec<u16>) -> Result<String, HelmError> {
-        let access = JobAccess {
-            read: self.chart.iter().cloned().collect(),
-            write: vec![dir.to_owned()],
-            ports,
-            runs_plugins: false,
-            memory_bytes: Some(MAX_MEMORY_BYTES),
-        };
         for (name, content) in &self.files {
             write_new(&dir.join(name), content.as_bytes())?;
         }
+
         let mut command = Command::new(&helm.program);
         command
             .args(&self.flags)
@@ -136,13 +130,22 @@ impl Invocation {
             .envs(ENVIRONMENT)
             .env("HOME", dir)
             .env("TMPDIR", dir);
+
         let _group = start_group(&mut command)?;
+        let access = JobAccess {
+            read: self.chart.iter().cloned().collect(),
+            write: vec![dir.to_owned()],
+            ports,
+            runs_plugins: false,
+            memory_bytes: Some(MAX_MEMORY_BYTES),
+        };
         let finished = process::output(&mut command, &[], |command| helm.sandbox.spawn(command, &access));
         let finished = tokio::select! {
             finished = timeout(&*helm.clock, self.timeout, finished) => finished,
             error = watch_files(helm, dir) => return Err(error),
         };
         let output = finished.map_err(|elapsed| HelmError::Timeout(elapsed.0))??;
+
         match output.status.code() {
             Some(0) if output.is_cut => Err(HelmError::ChartInvalid(format!(
                 "its output exceeds {}",

@@ -27,7 +27,7 @@ pub(crate) struct DataGuard(Mutex<BTreeSet<String>>);
 impl DataGuard {
     /// Fails with 404 if the object at `uri` holds data, unless it is a hook or its annotation allows the deletion.
     pub(super) async fn admit_delete(&self, target: &Arc<ApiTarget>, user: &Principal, uri: &Uri) -> ApiResult<()> {
-        let Some((object, claims)) = data_object(uri.path()) else {
+        let Some(object) = data_object(uri.path()) else {
             return Ok(());
         };
         if let Some(found) = read(target, user, uri.path(), "PartialObjectMetadata").await? {
@@ -35,7 +35,7 @@ impl DataGuard {
             if annotations["hanse.dev/prune"] == "true" || annotations["helm.sh/hook"].is_string() {
                 return Ok(());
             }
-            if let Some(path) = claims {
+            if let Some(path) = object.claims_path {
                 let claims = read(target, user, &path, "PartialObjectMetadataList").await?;
                 if claims.is_some_and(|claims| owns_none(&found["metadata"]["uid"], &claims)) {
                     return Ok(());
@@ -43,7 +43,7 @@ impl DataGuard {
             }
             let mut kept = self.0.lock();
             if kept.len() < MAX_NAMED {
-                kept.insert(object);
+                kept.insert(object.description);
             }
         }
         Err(Box::new(Status::new(
@@ -70,10 +70,12 @@ async fn read(target: &Arc<ApiTarget>, user: &Principal, path: &str, kind: &str)
         .header(http::header::ACCEPT, accept)
         .body(empty_body());
     let request = request.map_err(|error| Box::new(Status::new(Reason::BadRequest, error.to_string())))?;
+
     let response = forward_as(target, user, request).await?;
     if response.status() == StatusCode::NOT_FOUND {
         return Ok(None);
     }
+
     let body = Limited::new(response.into_body(), MAX_METADATA_BYTES)
         .collect()
         .await
@@ -92,9 +94,16 @@ fn owns_none(uid: &Value, claims: &Value) -> bool {
     is_complete && uid.is_string() && owners.all(|owner| owner["uid"] != *uid)
 }
 
-/// Describes the object at `path`, if its kind can hold data. If it does so only by owning volume claims, also returns
-/// the path that lists those.
-fn data_object(path: &str) -> Option<(String, Option<String>)> {
+/// An object whose kind can hold data.
+struct DataObject {
+    /// Its kind and name.
+    description: String,
+    /// The path that lists volume claims, if it holds data only by owning some.
+    claims_path: Option<String>,
+}
+
+/// Returns the object at `path`, if its kind can hold data.
+fn data_object(path: &str) -> Option<DataObject> {
     let segments = Vec::from_iter(path.split('/'));
     let (group, rest) = match segments.as_slice() {
         ["", "api", _, rest @ ..] => ("", rest),
@@ -110,13 +119,20 @@ fn data_object(path: &str) -> Option<(String, Option<String>)> {
         [plural, name] => (*plural, (*name).to_owned(), String::new()),
         _ => return None,
     };
+
     let singular = plural.strip_suffix('s').unwrap_or(plural);
-    if let Some((_, kind)) = DATA_KINDS
-        .iter()
-        .find(|(of, kind)| *of == group && kind.eq_ignore_ascii_case(singular))
-    {
-        return Some((format!("{kind} {name}"), None));
+    let is_kind = |of: &str, kind: &str| of == group && kind.eq_ignore_ascii_case(singular);
+    if let Some((_, kind)) = DATA_KINDS.iter().find(|(of, kind)| is_kind(of, kind)) {
+        return Some(DataObject {
+            description: format!("{kind} {name}"),
+            claims_path: None,
+        });
     }
-    let claims = format!("/api/v1{scope}/persistentvolumeclaims?limit={MAX_CLAIMS}");
-    may_own_claims(group, singular).then(|| (format!("{plural}.{group} {name}"), Some(claims)))
+    if !may_own_claims(group, singular) {
+        return None;
+    }
+    Some(DataObject {
+        description: format!("{plural}.{group} {name}"),
+        claims_path: Some(format!("/api/v1{scope}/persistentvolumeclaims?limit={MAX_CLAIMS}")),
+    })
 }

@@ -21,20 +21,22 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// Maximum sizes of a repository's index, of a chart archive, and of a registry's other responses.
+/// Maximum sizes of a repository's index, of a chart archive, and of an OCI registry's other responses.
 const MAX_INDEX_BYTES: usize = 32 << 20;
 const MAX_CHART_BYTES: usize = 16 << 20;
 const MAX_JSON_BYTES: usize = 1 << 20;
 /// Maximum number of YAML nodes in an index.
 const MAX_INDEX_NODES: usize = 2_000_000;
 const MAX_REDIRECTS: usize = 5;
+/// Number of tags that are requested from an OCI registry.
+const MAX_TAGS: usize = 1000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CHART_MEDIA_TYPES: [&str; 2] = [
     "application/vnd.cncf.helm.chart.content.v1.tar+gzip",
     "application/tar+gzip",
 ];
 
-/// A chart in a repository or registry.
+/// A chart in a repository or an OCI registry.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct RemoteChart {
     /// URL with the scheme `https`, `http` or `oci`, without the chart's name.
@@ -47,7 +49,7 @@ pub struct RemoteChart {
     pub username: String,
     /// Password for the repository.
     pub password: String,
-    /// Skips the verification of certificates, and allows registries and credentials without TLS.
+    /// Skips the verification of certificates, and allows OCI registries and credentials without TLS.
     pub insecure: bool,
 }
 
@@ -83,8 +85,12 @@ fn unavailable(message: impl fmt::Display) -> HelmError {
 /// Returns the archive of `chart`.
 pub(super) async fn download(chart: &RemoteChart, reach: &Reach, clock: &SharedClock) -> Result<Vec<u8>, HelmError> {
     let base = base_url(chart)?;
-    let credentials = format!("{}:{}", chart.username, chart.password);
-    let authorization = (credentials != ":").then(|| format!("Basic {}", STANDARD.encode(credentials)));
+    let authorization = if chart.username.is_empty() && chart.password.is_empty() {
+        None
+    } else {
+        let credentials = format!("{}:{}", chart.username, chart.password);
+        Some(format!("Basic {}", STANDARD.encode(credentials)))
+    };
     let mut download = Download {
         chart,
         reach,
@@ -92,8 +98,9 @@ pub(super) async fn download(chart: &RemoteChart, reach: &Reach, clock: &SharedC
         base,
         authorization,
     };
+
     let (url, digest) = if chart.repo.starts_with("oci://") {
-        download.find_in_registry().await?
+        download.find_in_oci_registry().await?
     } else {
         download.find_in_index().await?
     };
@@ -119,10 +126,12 @@ fn base_url(chart: &RemoteChart) -> Result<Url, HelmError> {
     if !(chart.range().is_some() || is_word(&chart.version)) {
         return invalid("the chart's version must be exact, a range such as ^1.2, or empty for the latest");
     }
+
     let repo = chart.repo.trim_end_matches('/');
-    let text = repo
-        .strip_prefix("oci://")
-        .map_or_else(|| format!("{repo}/"), |rest| format!("https://{rest}/"));
+    let text = match repo.strip_prefix("oci://") {
+        Some(rest) => format!("https://{rest}/"),
+        None => format!("{repo}/"),
+    };
     match Url::parse(&text) {
         Ok(url) if matches!(url.scheme(), "http" | "https") && !url.authority().contains('@') => Ok(url),
         _ => invalid("the chart's repository must be an https, http or oci URL without credentials"),
@@ -153,32 +162,43 @@ impl Download<'_> {
     }
 
     /// Returns the URL and the digest of the archive, as the OCI Distribution Specification describes.
-    async fn find_in_registry(&mut self) -> Result<(Url, String), HelmError> {
+    async fn find_in_oci_registry(&mut self) -> Result<(Url, String), HelmError> {
         let repository = format!("{}{}", self.base.path().trim_start_matches('/'), self.chart.name);
         self.log_in(&repository).await?;
-        let mut tag = self.chart.version.replace('+', "_");
-        if let Some(range) = self.chart.range() {
-            let list = self.json(&format!("/v2/{repository}/tags/list?n=1000")).await?;
-            let tags = list["tags"].as_array().map_or(&[][..], Vec::as_slice);
-            let tags = Vec::from_iter(tags.iter().filter_map(Value::as_str));
-            let exact = tags.iter().copied().find(|tag| *tag == range);
-            exact
-                .or_else(|| highest(range, tags.iter().copied()).filter(|_| tags.len() < 1000))
-                .ok_or_else(|| unavailable(format!("its latest version in the range {range} is not known")))?
-                .clone_into(&mut tag);
-        }
+
+        let tag = match self.chart.range() {
+            Some(range) => self.find_tag(&repository, range).await?,
+            None => self.chart.version.replace('+', "_"),
+        };
+
         let manifest = self.json(&format!("/v2/{repository}/manifests/{tag}")).await?;
         let mut layers = manifest["layers"].as_array().into_iter().flatten();
         let layer = layers.find(|layer| CHART_MEDIA_TYPES.iter().any(|known| layer["mediaType"] == *known));
         let digest = layer.and_then(|layer| layer["digest"].as_str());
         let digest = digest.ok_or_else(|| unavailable("the artifact is not a Helm chart"))?;
-        Ok((
-            self.url(&format!("/v2/{repository}/blobs/{digest}"))?,
-            digest.to_owned(),
-        ))
+        let url = self.url(&format!("/v2/{repository}/blobs/{digest}"))?;
+        Ok((url, digest.to_owned()))
     }
 
-    /// Gets a token for `repository`, if the registry asks for one. Public registries do so for anonymous users too.
+    /// Returns the tag of `repository` that is named `range`, or else the highest one in that range.
+    async fn find_tag(&self, repository: &str, range: &str) -> Result<String, HelmError> {
+        let list = self.json(&format!("/v2/{repository}/tags/list?n={MAX_TAGS}")).await?;
+        let tags = list["tags"].as_array().into_iter().flatten();
+        let tags = Vec::from_iter(tags.filter_map(Value::as_str));
+        if tags.contains(&range) {
+            return Ok(range.to_owned());
+        }
+
+        // A full page may lack the highest version.
+        match highest(range, tags.iter().copied()) {
+            Some(tag) if tags.len() < MAX_TAGS => Ok(tag.to_owned()),
+            _ => Err(unavailable(format!(
+                "its latest version in the range {range} is not known"
+            ))),
+        }
+    }
+
+    /// Gets a token for `repository`, if the OCI registry asks for one. Public ones do so for anonymous users too.
     async fn log_in(&mut self, repository: &str) -> Result<(), HelmError> {
         let mut response = self.send(&self.url("/v2/")?, None, MAX_JSON_BYTES).await;
         let lacks_tls = matches!(&response, Err(error) if error.stage == FailureStage::Handshake);
@@ -186,6 +206,7 @@ impl Download<'_> {
             response = self.send(&self.url("/v2/")?, None, MAX_JSON_BYTES).await;
         }
         let response = response.map_err(unavailable)?;
+
         let challenge = response
             .headers()
             .get(WWW_AUTHENTICATE)
@@ -193,10 +214,11 @@ impl Download<'_> {
         let Some(url) = challenge.and_then(|challenge| token_url(challenge, repository)) else {
             return Ok(());
         };
+
         let response = self.send(&url, self.authorization.as_deref(), MAX_JSON_BYTES).await;
         let body = successful(&url, response.map_err(unavailable)?)?;
-        let grant: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let token = grant["token"].as_str().or(grant["access_token"].as_str());
+        let issued: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let token = issued["token"].as_str().or(issued["access_token"].as_str());
         let token = token.ok_or_else(|| unavailable("the registry issued no token"))?;
         self.authorization = Some(format!("Bearer {token}"));
         Ok(())
@@ -243,6 +265,7 @@ impl Download<'_> {
         if scheme == "http" && authorization.is_some() && !self.chart.insecure {
             return Err(rejected("credentials are not sent without TLS"));
         }
+
         let addresses = match self.reach {
             Reach::Any => Vec::new(),
             Reach::Public(allow) => egress::resolve_download(allow, host, port).await.ok_or_else(|| {
@@ -251,6 +274,7 @@ impl Download<'_> {
                 ))
             })?,
         };
+
         let trust = if self.chart.insecure || scheme == "http" {
             Trust::Insecure
         } else {
@@ -258,6 +282,7 @@ impl Download<'_> {
         };
         let client = Client::for_download(&trust, CONNECT_TIMEOUT, host, &addresses, self.clock.clone());
         let client = client.map_err(|error| rejected(&error.to_string()))?;
+
         let mut request = Request::get(url.as_str())
             .header(USER_AGENT, "hanse-agent")
             .header(ACCEPT, "application/vnd.oci.image.manifest.v1+json, */*");
@@ -322,27 +347,24 @@ fn find_entry(index: &[u8], chart: &RemoteChart) -> Result<IndexEntry, HelmError
     // The parser's message would quote a response that the user may not be able to request.
     let index: Index = serde_saphyr::from_slice_with_options(index, options)
         .map_err(|_| unavailable("the repository's index.yaml is invalid or too large"))?;
+
     let entries = index.entries.get(&chart.name);
     let entries = entries.ok_or_else(|| unavailable(format!("the repository has no chart {}", chart.name)))?;
+
     let versions = || entries.iter().map(|entry| entry.version.as_str());
-    let newest = highest("*", versions()).unwrap_or("unknown");
-    let wanted = match chart
-        .range()
-        .filter(|range| versions().all(|version| version != *range))
-    {
-        Some(range) => highest(range, versions()).unwrap_or(range),
-        None => &chart.version,
+    let wanted = match chart.range() {
+        Some(range) if versions().all(|version| version != range) => highest(range, versions()).unwrap_or(range),
+        _ => &chart.version,
     };
-    let entry = entries
-        .iter()
-        .find(|entry| entry.version.trim_start_matches('v') == wanted.trim_start_matches('v'));
-    let missing = || {
-        unavailable(format!(
+    let is_wanted = |entry: &&IndexEntry| entry.version.trim_start_matches('v') == wanted.trim_start_matches('v');
+    let Some(entry) = entries.iter().find(is_wanted) else {
+        let newest = highest("*", versions()).unwrap_or("unknown");
+        return Err(unavailable(format!(
             "{} has no version {wanted}, and its latest is {newest}",
             chart.name
-        ))
+        )));
     };
-    entry.cloned().ok_or_else(missing)
+    Ok(entry.clone())
 }
 
 #[cfg(test)]

@@ -157,6 +157,7 @@ fn new_identity(clock: &dyn Clock) -> Result<(TlsAcceptor, String), BoxError> {
         ..LeafSpec::default()
     };
     let leaf = ca.issue(&spec, clock.wall())?;
+
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?

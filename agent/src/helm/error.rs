@@ -72,6 +72,7 @@ impl HelmError {
         let text = text
             .trim_start_matches("Error: ")
             .trim_start_matches("UPGRADE FAILED: ");
+
         let has = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
         let message = one_line(text);
         if text.starts_with("another operation (install/upgrade/rollback)") || has(&["has no deployed releases"]) {

@@ -20,6 +20,7 @@ impl Default for HelmMetrics {
         for result in ["success", "failure"] {
             runs.with_label_values(&[result]).reset();
         }
+
         Self {
             pending: metrics::gauge(
                 "hanse_agent_helm_pending_runs",

@@ -336,6 +336,7 @@ impl Helm {
             }
             invocation = invocation.flag("labels", format!("{key}={value}"));
         }
+
         let mut result = self.run(&invocation).await;
         if result == Err(HelmError::Busy) && options.recover && self.recover(release).await? {
             result = self.run(&invocation).await;
@@ -455,8 +456,10 @@ impl Helm {
         let _pending = GaugeGuard::new(&self.metrics.pending);
         let _permit = self.permits.acquire().await.map_err(io::Error::other)?;
         let dir = self.temporary_dir()?;
+
         let started = self.clock.mono();
         let result = Box::pin(invocation.run(self, dir.path())).await;
+
         // Every installation begins by asking for a release that does not exist.
         let has_failed = result.as_ref().is_err_and(|error| !error.is_not_found());
         self.metrics

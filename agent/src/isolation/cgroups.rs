@@ -39,9 +39,10 @@ impl Cgroup {
             &read(Path::new("/proc/self/mountinfo"))?,
         );
         let parent = match own.ok_or(AgentError::NoCgroups("no cgroup file system is mounted"))? {
-            Self::V2(own) => Self::V2(delegate(&own, std::process::id())?),
+            Self::V2(own) => Self::V2(enable_controllers(&own, std::process::id())?),
             own @ Self::V1(_) => own,
         };
+
         let probe = parent.child(probe);
         let created = probe.create(limits);
         created.and(probe.remove())?;
@@ -110,7 +111,10 @@ impl Cgroup {
     }
 
     fn create(&self, limits: &IsolationConfig) -> Result<(), AgentError> {
-        self.dirs().iter().try_for_each(|dir| create_dir(dir))?;
+        for dir in self.dirs() {
+            create_dir(dir)?;
+        }
+
         let bytes = u64::from(limits.memory_mib) << 20;
         let quota = u64::from(limits.cpu_millis) * CPU_PERIOD_MICROS / 1000;
         let (swap, pids) = match self {
@@ -133,6 +137,7 @@ impl Cgroup {
                 (memory.join("memory.swappiness"), pids)
             }
         };
+
         // Without this, a tenant at its memory limit would go on to fill the host's swap space.
         if swap.exists() {
             write(&swap, 0)?;
@@ -202,12 +207,14 @@ fn load(record: &Path) -> Result<Option<Cgroup>, AgentError> {
     let Some(bytes) = files::read_optional(record)? else {
         return Ok(None);
     };
+
     let corrupt = |reason: String| AgentError::Corrupt {
         path: record.to_owned(),
         reason,
         consequence: "the tenant gets a new cgroup",
     };
     let cgroup: Cgroup = serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
+
     let name = |dir: &PathBuf| dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     if !cgroup.dirs().iter().all(|dir| name(dir).starts_with(PREFIX)) {
         return Err(corrupt("it names a cgroup that no agent created".into()));
@@ -217,17 +224,16 @@ fn load(record: &Path) -> Result<Option<Cgroup>, AgentError> {
 
 /// Enables the controllers for the children of the cgroup v2 subtree that is delegated to process `pid`, whose cgroup
 /// is `own`. Returns the root of that subtree.
-fn delegate(own: &Path, pid: u32) -> Result<PathBuf, AgentError> {
+fn enable_controllers(own: &Path, pid: u32) -> Result<PathBuf, AgentError> {
     let parent = own.parent().filter(|_| own.ends_with(AGENT_CGROUP)).unwrap_or(own);
     let available = read(&parent.join("cgroup.controllers"))?;
-    if !CONTROLLERS
-        .iter()
-        .all(|name| available.split_whitespace().any(|found| found == *name))
-    {
+    let is_available = |name: &str| available.split_whitespace().any(|found| found == name);
+    if !CONTROLLERS.into_iter().all(is_available) {
         return Err(AgentError::NoCgroups(
             "the memory, cpu and pids controllers are not all enabled",
         ));
     }
+
     // Only the root of the hierarchy, which has no `cgroup.type`, may have both processes and limited children.
     if parent.join("cgroup.type").exists() {
         if read(&parent.join(PROCS))?.lines().any(|other| other != pid.to_string()) {
@@ -238,6 +244,7 @@ fn delegate(own: &Path, pid: u32) -> Result<PathBuf, AgentError> {
         create_dir(&parent.join(AGENT_CGROUP))?;
         write(&parent.join(AGENT_CGROUP).join(PROCS), pid)?;
     }
+
     let enable = CONTROLLERS.map(|name| format!("+{name}")).join(" ");
     write(&parent.join("cgroup.subtree_control"), enable)?;
     Ok(parent.to_owned())
@@ -298,14 +305,14 @@ mod tests {
         for (controllers, procs) in [("cpuset memory pids\n", "7\n"), ("cpu memory pids\n", "7\n8\n")] {
             write(&own.join("cgroup.controllers"), controllers).unwrap();
             write(&own.join(PROCS), procs).unwrap();
-            assert!(matches!(delegate(own, 7), Err(AgentError::NoCgroups(_))));
+            assert!(matches!(enable_controllers(own, 7), Err(AgentError::NoCgroups(_))));
             assert!(!own.join(AGENT_CGROUP).exists());
         }
         write(&own.join(PROCS), "7\n").unwrap();
-        assert_eq!(delegate(own, 7).unwrap(), own);
+        assert_eq!(enable_controllers(own, 7).unwrap(), own);
         assert_eq!(text("hanse-agent/cgroup.procs"), "7");
         assert_eq!(text("cgroup.subtree_control"), "+memory +cpu +pids");
-        assert_eq!(delegate(&own.join(AGENT_CGROUP), 7).unwrap(), own);
+        assert_eq!(enable_controllers(&own.join(AGENT_CGROUP), 7).unwrap(), own);
         let cgroup = Cgroup::V2(own.to_owned()).child("t");
         let cgroup = cgroup.ensure(&own.join("record"), &IsolationConfig::default()).unwrap();
         assert_eq!(

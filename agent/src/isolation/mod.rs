@@ -65,6 +65,7 @@ impl Isolation {
         let data_dir = data_dir.map_err(files::file_error("resolve", &config.data_dir))?;
         let agent_id = short_hash(&data_dir.to_string_lossy());
         let settings = &config.isolation;
+
         let mut missing = Vec::new();
         let mut note = |what: &str, error: &(dyn std::error::Error + 'static)| {
             missing.push(format!("{what} ({})", error_chain(error)));
@@ -73,15 +74,19 @@ impl Isolation {
         let cgroups = Cgroup::open_parent(&format!("{agent_id}-probe"), settings);
         let cgroups = cgroups.inspect_err(|error| note("resource limits", error)).ok();
         let read_only = check_read_only().inspect_err(|error| note("a read-only file system", error));
+
         // The tenants of the `helm` runtime are pods, which need none of these.
         if settings.required && config.helm.is_none() && !missing.is_empty() {
             return Err(AgentError::IsolationRequired {
                 missing: missing.join(", "),
             });
         }
-        for missing in missing.into_iter().filter(|_| !config.is_in_cluster()) {
-            tracing::warn!(missing, "tenants are not fully isolated; see the agents guide");
+        if !config.is_in_cluster() {
+            for missing in missing {
+                tracing::warn!(missing, "tenants are not fully isolated; see the agents guide");
+            }
         }
+
         let jobs = detect_job_sandbox(&data_dir, settings.required)?;
         let status = TenantIsolation {
             own_user: own_user.is_ok(),
@@ -89,19 +94,23 @@ impl Isolation {
             read_only: read_only.is_ok(),
             exec_on_host: config.simulation.exec_on_host,
         };
+
         let mut layout = Layout::new(&config.data_dir);
-        let shared = status
-            .own_user
-            .then(|| shared_dir::locate(&settings.directory, &agent_id));
-        let shared = shared.transpose()?;
+        let shared = if status.own_user {
+            Some(shared_dir::locate(&settings.directory, &agent_id)?)
+        } else {
+            None
+        };
         if shared_dir_of(layout.root())? != shared {
             until_exited(clock, || shared_dir::release(layout.root())).await?;
         }
+
         let mut shared_lock = None;
         if let Some(shared) = shared {
             shared_lock = Some(shared_dir::open(&shared, &data_dir)?);
             layout = layout.with_shared_dir(&shared);
         }
+
         Ok(Self {
             config: settings.clone(),
             layout,
@@ -164,23 +173,30 @@ impl Isolation {
     pub fn prepare(&self, tenant: &str, running: &[ProcessRecord]) -> Result<Sandbox, AgentError> {
         let dir = self.layout.tenant(tenant);
         files::private_dir(dir.root())?;
-        let user = self
-            .status
-            .own_user
-            .then(|| shared_dir::prepare(&dir, self.config.uids));
-        let user = user.transpose()?;
+        let user = if self.status.own_user {
+            Some(shared_dir::prepare(&dir, self.config.uids)?)
+        } else {
+            None
+        };
         dir.all().iter().try_for_each(|dir| files::private_dir(dir))?;
-        let name = format!("{}-{}", self.agent_id, short_hash(tenant));
-        let cgroup = self.cgroups.as_ref().map(|parent| parent.child(&name));
-        let cgroup = cgroup.map(|cgroup| cgroup.ensure(&dir.cgroup_record(), &self.config));
-        let cgroup = cgroup.transpose()?;
+
+        let cgroup = match &self.cgroups {
+            Some(parent) => {
+                let name = format!("{}-{}", self.agent_id, short_hash(tenant));
+                Some(parent.child(&name).ensure(&dir.cgroup_record(), &self.config)?)
+            }
+            None => None,
+        };
+
         let sandbox = Sandbox {
             user,
             oom_kills: cgroup.as_ref().map_or(0, Cgroup::oom_kills),
             cgroup,
             memory_mib: self.config.memory_mib,
         };
-        running.iter().try_for_each(|record| sandbox.admit(record))?;
+        for record in running {
+            sandbox.admit(record)?;
+        }
         Ok(sandbox)
     }
 
@@ -210,6 +226,7 @@ fn detect_job_sandbox(data_dir: &Path, is_required: bool) -> Result<JobSandbox, 
         (Err(error), _) => error.to_string(),
         (Ok(()), Some(open)) => format!("helm can read {}; move data_dir out of it", open.display()),
     };
+
     let missing = format!("a sandbox for helm ({reason})");
     if is_required {
         return Err(AgentError::IsolationRequired { missing });
@@ -244,10 +261,15 @@ impl Sandbox {
         let Some(pid) = record.pid.filter(|_| is_alive()) else {
             return Ok(());
         };
+
         if self.user.is_some() && process::real_uid(pid) != self.user {
             return kill_if(pid, is_alive);
         }
-        let added = self.cgroup.as_ref().map_or(Ok(()), |cgroup| cgroup.add(pid));
+
+        let Some(cgroup) = &self.cgroup else {
+            return Ok(());
+        };
+        let added = cgroup.add(pid);
         if added.is_err() {
             kill_if(pid, is_alive)?;
         }

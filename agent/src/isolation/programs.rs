@@ -45,6 +45,7 @@ pub(super) fn install_version(
         link_or_copy(source, &target, access).map_err(file_error("install", &target))?;
         Ok(target)
     };
+
     let kwok = tools.kwok.map(|kwok| -> Result<Kwok, AgentError> {
         let stages: Result<_, _> = kwok.stages.iter().map(|stage| add(stage, READ)).collect();
         Ok(Kwok {
@@ -83,11 +84,13 @@ fn link_or_copy(source: &Path, target: &Path, access: u32) -> io::Result<()> {
     {
         return Ok(());
     }
+
     let temporary = target.with_added_extension("tmp");
     match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _removed => {}
     }
+
     // Linking fails across file systems.
     if !is_usable(&original) || fs::hard_link(&source, &temporary).is_err() {
         let mut copy = File::create_new(&temporary)?;

@@ -53,13 +53,18 @@ pub(super) fn open(shared: &Path, data_dir: &Path) -> Result<File, AgentError> {
     trusted_dir(shared)?;
     let lock = lock(shared, FlockOperation::LockShared).map_err(file_error("lock", shared))?;
     files::write_if_changed(&shared.join(OWNER_FILE), data_dir.as_os_str().as_bytes())?;
+
     let tenants = trusted_dir(&shared.join("tenants"))?;
     // An earlier agent may have had a data directory with the same path.
     let known = files::list_names(&layout.tenants())?;
     let known = Vec::from_iter(known.iter().map(|name| layout.tenant(name).readable().to_owned()));
-    let present = files::list_names(&tenants)?.into_iter().map(|name| tenants.join(name));
-    let unknown = present.filter(|dir| !known.contains(dir));
-    unknown.for_each(|dir| log_failure(&dir, remove_if_unused(&dir)));
+    for name in files::list_names(&tenants)? {
+        let dir = tenants.join(name);
+        if !known.contains(&dir) {
+            log_failure(&dir, remove_if_unused(&dir));
+        }
+    }
+
     let directory = shared.parent().unwrap_or(shared);
     for name in files::list_names(directory)? {
         let other = directory.join(&name);
@@ -104,6 +109,7 @@ pub(super) fn release(data_dir: &Path) -> Result<(), AgentError> {
     let Some(shared) = shared_dir_of(data_dir)? else {
         return Ok(());
     };
+
     // A copy of a data directory has a link to the shared directory of the original.
     let original = owner(&shared).and_then(|owner| owner.canonicalize().ok());
     let is_own = original.is_none() || original == data_dir.canonicalize().ok();
@@ -114,9 +120,11 @@ pub(super) fn release(data_dir: &Path) -> Result<(), AgentError> {
     if is_own && is_trusted && name.starts_with(AGENT_PREFIX) {
         users::release(Path::new(CLAIMS_DIR), &shared)?;
     }
+
     for tenant in files::list_names(&layout.tenants())? {
-        let mut links = layout.tenant(&tenant).links().map(|(link, _target)| link).into_iter();
-        links.try_for_each(|link| files::remove_dir(&link))?;
+        for (link, _target) in layout.tenant(&tenant).links() {
+            files::remove_dir(&link)?;
+        }
     }
     files::remove_file(&layout.shared_link())
 }
@@ -136,6 +144,7 @@ pub(super) fn prepare(dir: &TenantDir, range: UidRange) -> Result<u32, AgentErro
             uid
         }
     };
+
     for (link, target) in dir.links() {
         replace_with_link(&link, &target)?;
     }

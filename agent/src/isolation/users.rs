@@ -130,9 +130,12 @@ pub(super) fn release(claims: &Path, dir: &Path) -> Result<(), AgentError> {
             owner: format!("user {uid}"),
         });
     }
+
     files::remove_dir(dir)?;
-    uids.iter()
-        .try_for_each(|uid| files::remove_file(&claims.join(uid.to_string())))
+    for uid in &uids {
+        files::remove_file(&claims.join(uid.to_string()))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

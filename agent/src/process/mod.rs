@@ -7,8 +7,11 @@
 //!
 //! The process does not get its own session, because calling `setsid` after the fork requires `unsafe`, which this
 //! workspace forbids. A background process group receives no signal when the agent's session ends.
+//!
+//! [`ports`] allocates the ports on which the processes listen.
 
 mod owner;
+pub mod ports;
 mod record;
 mod spawn;
 mod stop;
@@ -65,8 +68,11 @@ impl ProcessSpec {
             text.push_str(part);
             text.push('\0');
         };
+
         add(&self.program.to_string_lossy());
-        self.args.iter().for_each(|arg| add(arg));
+        for arg in &self.args {
+            add(arg);
+        }
         for (name, value) in &self.env {
             add(name);
             add(value);
@@ -74,7 +80,10 @@ impl ProcessSpec {
         add(&self.dir.to_string_lossy());
         add(&self.inputs);
         add(if self.read_only { "read-only" } else { "writable" });
-        self.connect_ports.iter().for_each(|port| add(&port.to_string()));
+        for port in &self.connect_ports {
+            add(&port.to_string());
+        }
+
         sha256_hex(text.as_bytes())
     }
 }

@@ -115,6 +115,7 @@ pub fn spawn(
         stop_rank: spec.stop_rank,
     };
     record.save(run)?;
+
     let mut command = Command::new(&spec.program);
     command
         .args(&spec.args)
@@ -124,6 +125,7 @@ pub fn spawn(
         .current_dir(&spec.dir)
         .process_group(0)
         .stdin(Stdio::null());
+
     let path = log.join(format!("{}.log", spec.name));
     let redirected = append_output(command.as_std_mut(), &path).and_then(|()| pipe_output(&mut command, spec, run));
     redirected.map_err(|error| ProcessError::File {
@@ -131,6 +133,7 @@ pub fn spawn(
         path,
         source: error.into(),
     })?;
+
     let child = match spawn_restricted(&mut command, user, spec.read_only, &spec.connect_ports) {
         Ok(child) => child,
         Err(source) => {
@@ -139,6 +142,7 @@ pub fn spawn(
             return Err(ProcessError::Spawn { program, source });
         }
     };
+
     record.pid = child.id().and_then(|pid| i32::try_from(pid).ok());
     if let Some(pid) = record.pid {
         record.start_ticks = procfs::stat(pid)
@@ -231,6 +235,7 @@ pub fn adopt(record: ProcessRecord) -> Result<Option<Process>, ProcessError> {
     let Some(pid) = record.pid.and_then(Pid::from_raw) else {
         return Ok(None);
     };
+
     // Open the pidfd before checking liveness. In the other order, the PID could be reused in between.
     let pidfd = match pidfd_open(pid, PidfdFlags::NONBLOCK) {
         Ok(pidfd) => pidfd,
@@ -240,6 +245,7 @@ pub fn adopt(record: ProcessRecord) -> Result<Option<Process>, ProcessError> {
     if !record.is_alive()? {
         return Ok(None);
     }
+
     #[expect(
         deprecated,
         reason = "the replacement is `unsafe`, and an `OwnedFd` already meets its safety requirement"

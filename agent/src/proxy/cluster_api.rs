@@ -5,8 +5,8 @@ use super::api_proxy::{ApiEndpoint, ApiTarget, ClientIdentity, DeferredTarget, T
 use crate::config::KubernetesConfig;
 use crate::error::AgentError;
 use crate::files;
-use crate::tenant::Host;
 use crate::tenant::roles::RoleReconciler;
+use crate::tenant::{ClusterClient, Host};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_base::backoff::Backoff;
@@ -36,6 +36,7 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 pub fn start(config: &KubernetesConfig, cluster: &str, host: &Arc<Host>) -> Arc<DeferredTarget> {
     let owner = format!("connected cluster {cluster:?}");
     let target = Arc::new(DeferredTarget::new(&owner, "its kubeconfig is being read"));
+
     let deferred = Arc::clone(&target);
     let config = config.clone();
     let host = Arc::clone(host);
@@ -71,6 +72,7 @@ async fn connect_and_reconcile(
             }
         }
     };
+
     let reconciler = RoleReconciler {
         role_names: host.cluster_roles.subscribe(),
         definitions: host.role_definitions.subscribe(),
@@ -96,7 +98,11 @@ async fn connect(config: &KubernetesConfig, owner: &str, host: &Host) -> Result<
     let target = ApiTarget::from_endpoint("", endpoint, host.clock.clone(), host.supervisor.clone())?;
     target.open();
     let target = Arc::new(target);
-    let _first = host.cluster_access.set((client.clone(), Arc::clone(&target))).is_ok();
+    let access = ClusterClient {
+        client: client.clone(),
+        target: Arc::clone(&target),
+    };
+    let _first = host.cluster_access.set(access).is_ok();
     Ok((target, client))
 }
 
@@ -119,6 +125,7 @@ async fn read_access(config: &KubernetesConfig) -> Result<(Config, Option<Proxy>
         let access = Config::incluster().map_err(|error| unusable(config, error.to_string()))?;
         return Ok((access, None));
     };
+
     let invalid = |error: kube::config::KubeconfigError| unusable(config, error.to_string());
     let kubeconfig = Kubeconfig::read_from(file).map_err(invalid)?;
     let options = KubeConfigOptions {
@@ -129,6 +136,7 @@ async fn read_access(config: &KubernetesConfig) -> Result<(Config, Option<Proxy>
     let mut access = Config::from_custom_kubeconfig(kubeconfig, &options)
         .await
         .map_err(invalid)?;
+
     let proxy = choose_proxy(&access.cluster_url, proxy_url, Proxy::from_env());
     let proxy = proxy.map_err(|reason| unusable(config, reason.to_owned()))?;
     // Overrule kube's own choice, so that both clients take the same route.
@@ -139,7 +147,8 @@ async fn read_access(config: &KubernetesConfig) -> Result<(Config, Option<Proxy>
 /// Chooses the proxy for `server` as kubectl does: the kubeconfig's `proxy-url`, or else that of the environment.
 fn choose_proxy(server: &Uri, proxy_url: Option<String>, mut proxy: Proxy) -> Result<Option<Proxy>, &'static str> {
     if let Some(url) = proxy_url.filter(|url| !url.is_empty()) {
-        (proxy.url, proxy.no_proxy) = (url, String::new());
+        proxy.url = url;
+        proxy.no_proxy = String::new();
     }
     let Ok(selected) = proxy.select(server) else {
         return Err("the proxy in proxy-url or HTTPS_PROXY must have the form http://host:port");
@@ -171,10 +180,12 @@ fn endpoint_from_config(owner: &str, config: &Config, proxy: Option<Proxy>) -> R
     if config.accept_invalid_certs {
         return Err("insecure-skip-tls-verify is not supported".to_owned());
     }
+
     let roots = config.root_cert.as_ref().filter(|roots| !roots.is_empty());
     let roots = roots.ok_or("the cluster has no certificate-authority")?;
     let roots = roots.iter().map(|cert| CertificateDer::from(cert.clone())).collect();
     let (identity, token) = credentials(&config.auth_info)?;
+
     let name = config.tls_server_name.as_ref().unwrap_or(&host).clone();
     Ok(ApiEndpoint {
         server_name: ServerName::try_from(name).map_err(|error| error.to_string())?,
@@ -189,7 +200,7 @@ fn endpoint_from_config(owner: &str, config: &Config, proxy: Option<Proxy>) -> R
 /// Extracts a client certificate or a token. Credential plugins are not supported.
 fn credentials(user: &AuthInfo) -> Result<(Option<ClientIdentity>, Option<Token>), String> {
     use secrecy::ExposeSecret as _;
-    let text = |error: AgentError| error.to_string();
+
     let cert = pem(
         user.client_certificate_data.as_deref(),
         user.client_certificate.as_deref(),
@@ -198,13 +209,16 @@ fn credentials(user: &AuthInfo) -> Result<(Option<ClientIdentity>, Option<Token>
     let key = pem(key, user.client_key.as_deref())?;
     if let (Some(cert), Some(key)) = (cert, key) {
         let chain = load_certs(&cert).map_err(|error| error.to_string())?;
-        return Ok((Some((chain, load_key(&key).map_err(|error| error.to_string())?)), None));
+        let key = load_key(&key).map_err(|error| error.to_string())?;
+        return Ok((Some((chain, key)), None));
     }
+
     if let Some(file) = &user.token_file {
         return Ok((None, Some(Token::from_file(file.into()))));
     }
     if let Some(token) = &user.token {
-        return Ok((None, Some(Token::fixed(token.expose_secret()).map_err(text)?)));
+        let token = Token::fixed(token.expose_secret()).map_err(|error| error.to_string())?;
+        return Ok((None, Some(token)));
     }
     Err(
         "the user needs a client certificate with its key, a token or a tokenFile, such as those of a service account"

@@ -1,7 +1,7 @@
 //! Requests for the logs of a control plane. They support the Kubernetes pod log options that apply here, and others
 //! are rejected by name.
 
-use crate::plan::Component;
+use crate::tenant::component::Component;
 use crate::tenant::render::check_tenant;
 use hanse_api::{ApiResult, Reason, Status};
 use hanse_tunnel::{Body, RequestHead};
@@ -47,6 +47,7 @@ impl LogOptions {
             lines: None,
             follow: false,
         };
+
         for option in query.split('&').filter(|option| !option.is_empty()) {
             let (name, value) = option.split_once('=').unwrap_or((option, ""));
             let invalid = |allowed: &str| format!("{name}: Invalid value: {value:?}: {allowed}");
@@ -54,10 +55,10 @@ impl LogOptions {
                 "container" if value == "audit" => options.component = None,
                 "container" => {
                     let names = Component::ALL.map(Component::name).join(", ");
-                    options.component = Some(
-                        Component::from_name(value)
-                            .ok_or_else(|| invalid(&format!("supported values: {names}, audit")))?,
-                    );
+                    let Some(component) = Component::from_name(value) else {
+                        return Err(invalid(&format!("supported values: {names}, audit")));
+                    };
+                    options.component = Some(component);
                 }
                 "tailLines" => {
                     options.lines = Some(value.parse().map_err(|_| invalid("must be a non-negative integer"))?)
@@ -90,8 +91,10 @@ pub(super) fn admit(tenant: &str, head: &RequestHead) -> ApiResult<(LogOptions, 
     }
     // The ID becomes part of a path.
     check_tenant(tenant).map_err(|error| reject(Reason::BadRequest, error.to_string()))?;
+
     let query = head.path_and_query.query().unwrap_or_default();
     let options = LogOptions::from_query(query).map_err(|message| reject(Reason::BadRequest, message))?;
+
     let permit = acquire_reader_permit(tenant).ok_or_else(|| {
         let message = format!("the limit of {MAX_READERS} concurrent log readers of this tenant cluster was reached");
         reject(Reason::TooManyRequests, message)

@@ -30,7 +30,8 @@ pub(super) const CANARY_PORT: u16 = 10259;
 /// Time for which the leader keeps replaced pods after it has switched from them, so that the other agents can too.
 pub(super) const FOLLOWER_DELAY: Duration = Duration::from_secs(3);
 /// Shortest and longest interval between attempts to connect to that port. The first is also their timeout.
-const CANARY_INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const MIN_CANARY_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_CANARY_INTERVAL: Duration = Duration::from_secs(60);
 /// Time after which a tenant's report says that its NetworkPolicy has no effect.
 const EXPOSURE_DELAY: Duration = Duration::from_secs(30);
 const UNVERIFIED_POLICY: &str = "the network isolation of this control plane is still being checked; try again in a \
@@ -58,6 +59,14 @@ pub(super) struct Connection<P> {
     pub(super) canary: Arc<Mutex<Canary>>,
 }
 
+/// What is known about the NetworkPolicy of a tenant.
+#[derive(Default)]
+struct PolicyState {
+    verdict: Verdict,
+    /// Monotonic time of the last change of `verdict`.
+    since: Duration,
+}
+
 /// The connections to the pods of one tenant.
 pub(super) struct Traffic<'a, P> {
     pub(super) host: &'a Arc<Host>,
@@ -72,8 +81,8 @@ pub(super) struct Traffic<'a, P> {
     /// The agent's client certificate, and the time at which it is renewed.
     pub(super) admin: Option<(KeyPair, Duration)>,
     replicas: Arc<Replicas>,
-    /// The verdict on the NetworkPolicy, which outlives the pods, and the time of its last change.
-    policy: (Verdict, Duration),
+    /// The verdict on the NetworkPolicy, which outlives the pods.
+    policy: PolicyState,
 }
 
 impl<'a, P> Traffic<'a, P> {
@@ -87,7 +96,7 @@ impl<'a, P> Traffic<'a, P> {
             draining: None,
             admin: None,
             replicas: Arc::default(),
-            policy: Default::default(),
+            policy: PolicyState::default(),
         }
     }
 
@@ -130,8 +139,9 @@ impl<'a, P> Traffic<'a, P> {
         for standby in self.standby.drain(..) {
             standby.tasks.target.close();
         }
-        (self.serving, self.admin) = (None, None);
-        self.policy = Default::default();
+        self.serving = None;
+        self.admin = None;
+        self.policy = PolicyState::default();
         self.host.targets.remove(self.tenant);
         self.stop_draining();
     }
@@ -159,6 +169,7 @@ impl<'a, P> Traffic<'a, P> {
         for connection in self.serving.iter_mut().chain(&mut self.standby) {
             health.push(connection.tasks.health.changed());
         }
+
         let is_drained = tokio::select! {
             Some(Ok(())) = health.next() => false,
             () = self.replicas.changed.notified() => false,
@@ -207,9 +218,12 @@ impl Traffic<'_, String> {
             canary.observed(pod.and_then(|pod| pod.scheduler_run), observed_at);
             canary.verdict
         }));
-        let verdict = self.policy.0.next(&verdicts);
-        if verdict != self.policy.0 {
-            self.policy = (verdict, self.host.clock.mono());
+        let verdict = self.policy.verdict.next(&verdicts);
+        if verdict != self.policy.verdict {
+            self.policy = PolicyState {
+                verdict,
+                since: self.host.clock.mono(),
+            };
         }
 
         let refusal = match verdict {
@@ -224,13 +238,13 @@ impl Traffic<'_, String> {
 
     /// Returns true if the tenant's NetworkPolicy is known to be enforced.
     pub(super) fn is_isolated(&self) -> bool {
-        self.policy.0 == Verdict::Enforced
+        self.policy.verdict == Verdict::Enforced
     }
 
     /// Accepts another agent's proof of that, unless this one has its own verdict.
     pub(super) fn assume_isolated(&mut self) {
-        if self.policy.0 == Verdict::Unknown {
-            self.policy.0 = Verdict::Enforced;
+        if self.policy.verdict == Verdict::Unknown {
+            self.policy.verdict = Verdict::Enforced;
         }
     }
 
@@ -245,12 +259,12 @@ impl Traffic<'_, String> {
     /// Returns true if the tenant has real nodes, from which an unenforced NetworkPolicy has long cut it off.
     pub(super) fn is_cut_off(&self, now: Duration) -> bool {
         let has_nodes = !self.host.real_nodes.of(self.tenant).lock().is_empty();
-        has_nodes && self.policy.0 == Verdict::Exposed && now >= self.policy.1 + EXPOSURE_DELAY
+        has_nodes && self.policy.verdict == Verdict::Exposed && now >= self.policy.since + EXPOSURE_DELAY
     }
 
     /// Returns the first time after `now` at which the verdict or its report may change without an event.
     pub(super) fn policy_deadline(&self, now: Duration) -> Option<Duration> {
-        let report = (self.policy.0 == Verdict::Exposed).then_some(self.policy.1 + EXPOSURE_DELAY);
+        let report = (self.policy.verdict == Verdict::Exposed).then_some(self.policy.since + EXPOSURE_DELAY);
         let confirmations = self.connections().filter_map(|pod| pod.canary.lock().confirm_at);
         confirmations.chain(report).filter(|at| *at > now).min()
     }
@@ -276,13 +290,16 @@ impl Traffic<'_, String> {
         } else {
             Origin::Started
         };
+
         let clock = host.clock.clone();
         let supervisor = host.supervisor.clone();
         let target = ApiTarget::replica(self.tenant, address, keys(intent)?, clock, supervisor, &self.replicas)?;
         target.set_readiness(false, pod.is_ready);
+
         let admin = self.admin.as_ref().map(|(admin, _)| admin);
         let tasks = ApiTasks::start_with(host, intent, admin, address, origin, target.clone())?;
         tasks.spawn(host, "heartbeats", self.replicas.clone().monitor(target).map(Ok));
+
         let canary = Arc::<Mutex<Canary>>::default();
         let check = check_policy(pod.ip, canary.clone(), self.replicas.clone(), host.clock.clone());
         tasks.spawn(host, "network policy check", check.map(Ok));
@@ -304,11 +321,13 @@ impl Traffic<'_, String> {
             (None, _) if self.standby.is_empty() => return self.host.targets.remove(self.tenant),
             (None, next) => next.unwrap_or_default(),
         };
+
         let next = self.standby.remove(next);
         if let Some(mut previous) = self.serving.take() {
             previous.tasks.stop_reconcilers();
             self.standby.insert(0, previous);
         }
+
         // The previous target is closed when its pod is gone.
         next.tasks.serve(self.host, &self.desired);
         self.serving = Some(next);
@@ -318,12 +337,11 @@ impl Traffic<'_, String> {
 /// Tells `canary` whether the pod at `ip` accepts a connection that its NetworkPolicy forbids. That policy is
 /// all that stops the connections that bypass the egress selector (docs/design/0031-tenant-egress.md).
 async fn check_policy(ip: IpAddr, canary: Arc<Mutex<Canary>>, replicas: Arc<Replicas>, clock: SharedClock) {
-    let (shortest, longest) = CANARY_INTERVAL;
-    let mut interval = shortest;
+    let mut interval = MIN_CANARY_INTERVAL;
     let started = clock.mono();
     loop {
         let before = *canary.lock();
-        let connect = timeout(&*clock, shortest, TcpStream::connect((ip, CANARY_PORT)));
+        let connect = timeout(&*clock, MIN_CANARY_INTERVAL, TcpStream::connect((ip, CANARY_PORT)));
         let is_open = matches!(connect.await, Ok(Ok(_)));
         let now = clock.mono();
         canary
@@ -331,13 +349,13 @@ async fn check_policy(ip: IpAddr, canary: Arc<Mutex<Canary>>, replicas: Arc<Repl
             .probed(before.run, is_open, now.saturating_sub(started), now);
         let after = *canary.lock();
         if after != before || after.verdict == Verdict::Unknown {
-            interval = shortest;
+            interval = MIN_CANARY_INTERVAL;
         }
         // An exposed tenant may have got its first node, which changes its report.
         if after != before || after.verdict == Verdict::Exposed {
             replicas.changed.notify_one();
         }
         clock.sleep(interval).await;
-        interval = longest.min(interval * 2);
+        interval = MAX_CANARY_INTERVAL.min(interval * 2);
     }
 }

@@ -6,8 +6,8 @@
 mod namespace;
 
 use self::namespace::{SPACE_LABEL, Unfinished};
-use crate::host_limits::NamespaceLimits;
-use crate::host_namespace::{self, Owner, OwnerKind};
+use crate::connected_cluster::host_limits::NamespaceLimits;
+use crate::connected_cluster::host_namespace::{self, Owner, OwnerKind};
 use crate::tenant::Host;
 use crate::tenant::health::Health;
 use crate::tenant::objects::{self, ObjectSyncer};
@@ -66,6 +66,7 @@ pub(crate) fn start(cluster: &str, host: &Arc<Host>) {
     let cluster = cluster.to_owned();
     let host = Arc::clone(host);
     let shutdown = supervisor.shutdown_token().phase(TaskKind::BestEffort.phase());
+
     let work = async move {
         let client = host.cluster_client().await;
         let passes = Semaphore::new(MAX_CONCURRENT_PASSES);
@@ -76,9 +77,11 @@ pub(crate) fn start(cluster: &str, host: &Arc<Host>) {
             passes,
         });
         shared.wait_for_permission().await;
+        // This announces that spaces are supported.
         shared.host.status_cache.update_spaces(|_reports| {});
         shared.host.leadership.lead(Arc::clone(&shared).dispatch()).await;
     };
+
     supervisor.spawn(TaskKind::BestEffort, "spaces", async move {
         shutdown.run_until_cancelled(work).await;
         Ok(())
@@ -146,6 +149,7 @@ impl Shared {
         let bindings = changes(&self, SPACE_LABEL, space_of_binding);
         let mut changed = futures::stream::select(namespaces, bindings);
         let mut policies = changes(&self, "", namespace_of_policy);
+
         let mut intents = self.host.spaces.subscribe();
         let mut workers = BTreeMap::new();
         intents.mark_changed();
@@ -157,7 +161,9 @@ impl Shared {
                 },
                 Some(namespace) = policies.next() => {
                     let affected = workers.values().filter(|worker| worker.desired.borrow().namespace == namespace);
-                    affected.for_each(|worker| worker.drifted.notify_one());
+                    for worker in affected {
+                        worker.drifted.notify_one();
+                    }
                 }
                 else => return,
             }
@@ -185,6 +191,7 @@ impl Shared {
         let (desired, receiver) = watch::channel(intent.clone());
         let stop = CancellationToken::new();
         let drifted = Arc::new(Notify::new());
+
         let stopped = stop.clone();
         let work = Arc::clone(self).maintain(receiver, Arc::clone(&drifted));
         self.host
@@ -230,6 +237,7 @@ impl Shared {
 
             let result = self.pass(limits, &intent).await;
             self.report(&intent, result.as_ref().err());
+
             // The syncers know their owner only by its ID and the digest of its objects.
             contents.send_modify(|owner| {
                 *owner = Some(TenantIntent {
@@ -243,6 +251,7 @@ impl Shared {
             } else if result.is_ok() && !intent.deleting && syncers.is_none() {
                 syncers = Some(self.start_syncers(&intent, &contents.subscribe()));
             }
+
             let delay = if result.is_ok() {
                 backoff.reset();
                 RESYNC_INTERVAL
@@ -316,8 +325,10 @@ impl Shared {
                     "the state of a space has changed"
                 );
             }
-            (report.space, report.digest) = (intent.space.clone(), intent.digest());
-            (report.state, report.message) = (state, message.to_owned());
+            report.space.clone_from(&intent.space);
+            report.digest = intent.digest();
+            report.state = state;
+            report.message = message.to_owned();
         });
     }
 
@@ -330,10 +341,11 @@ impl Shared {
             ready: true,
             ..Health::default()
         });
+
         let inventory = self.inventory(intent);
         let objects = ObjectSyncer::new(host, &intent.space, desired, &health)
             .run_with(self.objects_client(intent), move |_epoch| inventory.clone());
-        let [project_secrets, shared_secrets] = [false, true].map(|shared| {
+        let sync_secrets = |shared: bool| {
             let syncer = SecretSyncer {
                 scope: SecretScope {
                     namespace: Some(intent.namespace.clone()),
@@ -347,7 +359,10 @@ impl Shared {
                 rng: host.rng.clone(),
             };
             syncer.run(client.clone())
-        });
+        };
+        let project_secrets = sync_secrets(false);
+        let shared_secrets = sync_secrets(true);
+
         let work = Box::pin(futures::future::try_join3(objects, project_secrets, shared_secrets));
         let stop = CancellationToken::new();
         let stopped = stop.clone();

@@ -3,14 +3,13 @@
 //! A space sleeps under a ResourceQuota that allows no pods. Its workloads keep their replicas, so there is no state to
 //! restore, and no autoscaler, operator or user can start a pod meanwhile.
 
-use crate::applier::{Applier, ApplyError, Content, Entry, Goal, Ownership};
-use crate::host_limits::{ACTIVE_PODS, Desired, LimitsError, NamespaceLimits, ResourceQuota};
-use crate::host_namespace::{self, LABEL_CLUSTER, NamespaceError, Owner, OwnerKind};
-use crate::tenant::roles;
+use crate::connected_cluster::host_limits::{ACTIVE_PODS, Desired, LimitsError, NamespaceLimits, ResourceQuota};
+use crate::connected_cluster::host_namespace::{self, LABEL_CLUSTER, NamespaceError, Owner, OwnerKind};
 use hanse_api::access::TENANT_ROLES;
 use hanse_api::fleet::intent::SpaceIntent;
 use hanse_api::quantity::Quantity;
 use hanse_api::tenants::space::{RESERVED_NAME_PREFIX, role_group};
+use hanse_applier::{Applier, ApplyError, Content, Entry, Goal, Ownership, rbac};
 use hanse_base::clock::SharedClock;
 use hanse_base::supervisor::error_chain;
 use hanse_k8s::{ApiClient, ApiError, Selection, optional};
@@ -118,6 +117,7 @@ pub(super) async fn reconcile(
         intent,
         path: format!("/api/v1/namespaces/{name}"),
     };
+
     if intent.deleting {
         if host_namespace::delete(client, name, owner).await? {
             return Ok(());
@@ -132,9 +132,11 @@ pub(super) async fn reconcile(
             "deleting its namespace{separator}{blockers}"
         )));
     }
+
     let namespace = host_namespace::ensure(client, name, owner).await?;
     space.apply_metadata(&namespace).await?;
     limits.ensure(&desired_limits(intent)).await?;
+
     // Users can change the role bindings, so nothing that restricts users may depend on them.
     if intent.sleeping {
         space.sleep().await?;
@@ -176,6 +178,7 @@ impl Space<'_> {
             self.intent.namespace
         );
         let name = format!("{RESERVED_NAME_PREFIX}isolation");
+
         let mut has_own = false;
         let find = |policy: Value| {
             let spec = &policy["spec"];
@@ -185,9 +188,10 @@ impl Space<'_> {
             ControlFlow::Continue(())
         };
         self.api.for_each(&Selection::at(policies), find).await?;
-        let goal = match has_own {
-            true => Goal::Absent(Ownership::Name),
-            false => Goal::Applied(Content::Access),
+        let goal = if has_own {
+            Goal::Absent(Ownership::Name)
+        } else {
+            Goal::Applied(Content::Access)
         };
 
         let unmanaged = json!({"matchExpressions": [{"key": LABEL_CLUSTER, "operator": "DoesNotExist"}]});
@@ -225,6 +229,7 @@ impl Space<'_> {
         if optional(self.api.get::<Value>(&quota).await)?.is_none() {
             return Ok(());
         }
+
         self.forbid(&[]).await?;
         self.clock.sleep(QUOTA_PROPAGATION).await;
         for (prefix, resource) in WORKLOADS {
@@ -234,6 +239,7 @@ impl Space<'_> {
                 tracing::warn!(collection, %error, "cannot make the workloads of a space start at once");
             }
         }
+
         Ok(self.api.delete_with(&quota, &json!({})).await?)
     }
 
@@ -247,7 +253,7 @@ impl Space<'_> {
 
     fn binding(&self, role: &str) -> Entry {
         let SpaceIntent { space, namespace, .. } = self.intent;
-        let mut binding = roles::binding(&role_group(space, role), role);
+        let mut binding = rbac::binding(&role_group(space, role), role);
         binding["kind"] = "RoleBinding".into();
         binding["metadata"] = json!({
             "name": format!("{RESERVED_NAME_PREFIX}{role}"),

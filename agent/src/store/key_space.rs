@@ -258,6 +258,7 @@ impl KeySpace {
         if let Some(refusal) = take_refusal(&mut response) {
             return Err(refusal.into());
         }
+
         let (parts, body) = response.into_parts();
         let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?;
         let status = body.trailers().unwrap_or(&parts.headers);
@@ -266,6 +267,7 @@ impl KeySpace {
             let message = percent_decode(message.unwrap_or(b"the call failed")).decode_utf8_lossy();
             return Err(message.into());
         }
+
         let frame = body.to_bytes();
         Ok(R::decode(message(&frame).ok_or("the response is empty")?)?)
     }

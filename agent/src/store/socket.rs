@@ -182,6 +182,7 @@ pub(crate) fn listen(path: &Path) -> Result<UnixListener, AgentError> {
             format!("the path is longer than {SOCKET_PATH_MAX} bytes; choose a shorter data_dir"),
         )));
     }
+
     if let Some(dir) = path.parent() {
         // The directory's mode protects the socket between bind and chmod.
         files::private_dir(dir)?;
@@ -199,12 +200,13 @@ async fn accept(
     shutdown: CancellationToken,
 ) -> Result<(), hanse_base::BoxError> {
     loop {
-        let stream = tokio::select! {
+        let (stream, _address) = tokio::select! {
             () = stop.cancelled() => return Ok(()),
             () = shutdown.cancelled() => return Ok(()),
-            accepted = listener.accept() => accepted?.0,
+            accepted = listener.accept() => accepted?,
         };
         let Some(connection) = forwarder.admit() else { continue };
+
         let name = format!("store connection of {}", forwarder.tenant);
         let stop = stop.clone();
         let shutdown = shutdown.clone();
@@ -267,10 +269,12 @@ impl Connection {
             .timer(TokioTimer::new())
             .keep_alive_interval(keep_alive)
             .auto_date_header(false);
+
         let service = service_fn(move |request| {
             let forwarder = forwarder.clone();
             async move { Ok::<_, Infallible>(forward_call(&forwarder, request).await) }
         });
+
         let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
         let result = tokio::select! {
             result = connection.as_mut() => result,
@@ -290,6 +294,7 @@ async fn forward_call(forwarder: &Arc<Forwarder>, request: Request<Incoming>) ->
     if request.method() != Method::POST {
         return status_only(UNIMPLEMENTED, "only gRPC calls are served here");
     }
+
     let (parts, body) = request.into_parts();
     let head = StoreHead {
         tenant: forwarder.tenant.clone(),
@@ -299,6 +304,7 @@ async fn forward_call(forwarder: &Arc<Forwarder>, request: Request<Incoming>) ->
         needs_leader: false,
     };
     let body: Body = body.map_err(|error| TunnelError::Body(error.into())).boxed_unsync();
+
     let call = match forwarder.current_startup() {
         Some(startup) => futures::FutureExt::boxed(startup.call(head, body)),
         None => forwarder.uplink.store_call(head, body),
@@ -323,6 +329,7 @@ fn forward_response(forwarder: &Arc<Forwarder>, response: Response<Body>) -> Res
     if parts.status != StatusCode::OK && !parts.headers.contains_key(GRPC_STATUS) {
         return status_only(UNAVAILABLE, "the store responded without a gRPC status");
     }
+
     parts.version = http::Version::HTTP_2;
     forwarder.update_fenced(&parts.headers);
     // A status in the headers is valid only if they end the stream (gRPC "Trailers-Only"). The tunnel signals the end

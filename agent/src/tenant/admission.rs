@@ -3,9 +3,9 @@
 //!
 //! This module names the object that has rejected a request, and finds webhooks that do not work.
 
-use crate::applier::ApplyError;
 use futures::future::join_all;
 use hanse_api::fleet::intent::printable_prefix;
+use hanse_applier::ApplyError;
 use hanse_k8s::{ApiClient, ApiError, MAX_IDENTIFIER_CHARS, Metadata, Resource, Selection, optional};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -119,9 +119,10 @@ async fn list(api: &ApiClient) -> Result<Vec<Configuration>, ApiError> {
         let limit = all.len() + MAX_OBJECTS;
         let keep = |listed: Listed| {
             all.push(Configuration::new(kind, listed));
-            match all.len() < limit {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+            if all.len() < limit {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
             }
         };
         optional(api.for_each(&Selection::at(kind.path), keep).await)?;

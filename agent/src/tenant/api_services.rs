@@ -2,8 +2,8 @@
 //!
 //! This needs a running API server. For one that starts, the module `store::start_blockers` does the same.
 
-use crate::applier::ApplyError;
 use crate::store::start_blockers::BUILT_IN_API_SERVICES;
+use hanse_applier::ApplyError;
 use hanse_k8s::{ApiClient, Metadata, Selection};
 use serde::Deserialize;
 use serde::de::IgnoredAny;

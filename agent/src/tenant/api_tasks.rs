@@ -2,7 +2,7 @@
 //! requests, the reconcilers of what the agent maintains inside the tenant. Only the leader runs those.
 
 use super::health::{self, Health, Origin, Probe};
-use super::nodes::NodeSyncer;
+use super::nodes::NodeTask;
 use super::repair::Repairer;
 use super::simulated_nodes::DesiredNodes;
 use super::{Host, deprecated_apis, objects, secret_sync};
@@ -82,6 +82,7 @@ impl ApiTasks {
             leadership: host.leadership.clone(),
             blockers,
         };
+
         let tasks = Self {
             address,
             admin: pki.admin.clone(),
@@ -170,6 +171,20 @@ impl ApiTasks {
     ) -> Option<Arc<ApiTarget>> {
         let tenant = self.target.tenant();
         let repairer = Repairer::new(host, tenant, desired, &self.health, &self.client);
+        self.reconcile(host, "repair", repairer.run());
+
+        // An external tenant gets nothing else. Its administrators need not be members of the project.
+        let is_external = desired
+            .borrow()
+            .as_ref()
+            .is_some_and(|intent| intent.external.is_some());
+        if is_external {
+            return host.targets.switch(self.target.clone());
+        }
+
+        let object_syncer = objects::ObjectSyncer::new(host, tenant, desired, &self.health);
+        self.reconcile(host, "objects", object_syncer.run(self.client.clone()));
+
         let secret_syncer = secret_sync::SecretSyncer {
             scope: secret_sync::SecretScope::default(),
             tenant: tenant.to_owned(),
@@ -179,23 +194,15 @@ impl ApiTasks {
             clock: host.clock.clone(),
             rng: host.rng.clone(),
         };
-        self.reconcile(host, "repair", repairer.run());
-        // An external tenant gets nothing else. Its administrators need not be members of the project.
-        if desired
-            .borrow()
-            .as_ref()
-            .is_some_and(|intent| intent.external.is_some())
-        {
-            return host.targets.switch(self.target.clone());
-        }
-        let object_syncer = objects::ObjectSyncer::new(host, tenant, desired, &self.health);
-        self.reconcile(host, "objects", object_syncer.run(self.client.clone()));
         self.reconcile(host, "secrets", secret_syncer.run(self.client.clone()));
+
         let api = ApiClient::new(self.client.clone(), host.clock.clone());
         let recorder = deprecated_apis::run(self.key_space.clone(), api, desired.clone());
         self.reconcile(host, "deprecated APIs", recorder);
-        let node_syncer = NodeSyncer::new(host, tenant, desired, &self.health);
-        self.while_serving(host, "nodes", node_syncer.run(self.client_without_retries.clone()));
+
+        let node_task = NodeTask::new(host, tenant, desired, &self.health);
+        self.while_serving(host, "nodes", node_task.run(self.client_without_retries.clone()));
+
         host.targets.switch(self.target.clone())
     }
 

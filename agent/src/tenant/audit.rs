@@ -126,9 +126,10 @@ pub(crate) fn is_event(line: &str) -> bool {
 /// Returns either the redacted events or the other lines of a container's log, which mixes both.
 pub(crate) fn separate(log: impl AsyncRead + Unpin, wants_events: bool) -> impl Stream<Item = io::Result<String>> {
     lines(log).try_filter_map(move |line| {
-        std::future::ready(Ok(match wants_events {
-            true => redact(&line),
-            false => (!is_event(&line)).then_some(line),
+        std::future::ready(Ok(if wants_events {
+            redact(&line)
+        } else {
+            (!is_event(&line)).then_some(line)
         }))
     })
 }
@@ -136,18 +137,23 @@ pub(crate) fn separate(log: impl AsyncRead + Unpin, wants_events: bool) -> impl 
 /// Returns the line to log for a line of the API server, which lacks its newline if it was cut.
 fn redact(line: &str) -> Option<String> {
     // An earlier agent may have read the start of the line.
-    line.strip_prefix(EVENT_START)?;
+    if !line.starts_with(EVENT_START) {
+        return None;
+    }
+
     let has_long_head = line.find(STATUS_FIELD).is_some_and(|length| length > MAX_HEAD_BYTES);
     // Readers such as jq stop at an event that is nested too deeply. This parser accepts 128 levels.
     let is_too_deep = || line.matches(['{', '[']).count() > 128 && serde_json::from_str::<Value>(line).is_err();
     if has_long_head || line.len() > MAX_INTACT_BYTES || !line.ends_with('\n') || is_too_deep() {
         return shorten(line);
     }
+
     // At every level, the error of an invalid patch repeats the whole object.
-    let level = line.split_once(r#""level":"#)?.1;
+    let (_, level) = line.split_once(r#""level":"#)?;
     if !(level.starts_with(r#""Metadata""#) && line.contains(r#""status":"Failure""#)) {
         return Some(line.to_owned());
     }
+
     let mut event: Value = serde_json::from_str(line).ok()?;
     let status = event.get_mut("responseStatus")?.as_object_mut()?;
     status.retain(|field, _| field != "message" && field != "details");
@@ -165,10 +171,12 @@ fn shorten(line: &str) -> Option<String> {
     };
     let mut event: Value = serde_json::from_str(&[head, tail].concat()).ok()?;
     clip(&mut event);
+
     let code = rest.split_once(r#""code":"#).and_then(|(_, code)| code.get(..3));
     if let Some(code) = code.and_then(|code| code.parse::<u16>().ok()) {
         event["responseStatus"] = json!({ "code": code });
     }
+
     event["annotations"]["audit.k8s.io/truncated"] = json!("true");
     Some(format!("{event}\n"))
 }
@@ -203,12 +211,16 @@ pub(crate) fn prune(layout: &Layout, now: Timestamp) -> Result<(), AgentError> {
     let mut retained = Vec::new();
     for name in files::list_names(&layout.audit_logs())? {
         let path = layout.audit_logs().join(&name);
-        if let (Some((tenant, _)), Ok(file)) = (name.rsplit_once(".log"), fs::metadata(&path))
+        if let Some((tenant, _)) = name.rsplit_once(".log")
+            && let Ok(file) = fs::metadata(&path)
             && !layout.tenant(tenant).root().exists()
         {
-            retained.push((now.since(Timestamp::from_millis(file.mtime() * 1000)), file.len(), path));
+            let age = now.since(Timestamp::from_millis(file.mtime() * 1000));
+            retained.push((age, file.len(), path));
         }
     }
+
+    // The newest logs come first, so the limit on bytes removes the oldest.
     retained.sort();
     let mut total = 0;
     for (age, bytes, path) in retained {

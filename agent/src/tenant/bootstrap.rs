@@ -1,11 +1,11 @@
 //! The objects that the agent keeps in every tenant cluster: the standard roles and their bindings, the default service
 //! account and the simulated nodes.
 
-use super::roles::{RBAC_VERSION, binding};
 use super::simulated_nodes::{self, DesiredNodes};
-use crate::applier::{ApplyError, Entry, Goal, Ownership};
 use futures::future::{join, join_all};
 use hanse_api::access::{CLUSTER_ADMIN, GROUP_TENANT_ADMINS, GROUP_TENANT_ROLE_PREFIX, TENANT_ROLES};
+use hanse_applier::rbac::{RBAC_VERSION, binding};
+use hanse_applier::{ApplyError, Entry, Goal, Ownership};
 use hanse_k8s::ApiClient;
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kube::{Api, Client};

@@ -72,6 +72,7 @@ pub(crate) fn ensure(
     let config = &intent.control_plane;
     let service_ip = super::settings::kubernetes_service_ip(config);
     let domain = config.cluster_domain();
+
     let exists = |name: &str| matches!(dir.read(name), Ok(Some(_)));
     let authority = sha256_hex(pki.ca.cert.as_bytes());
     let from_intent = [
@@ -90,6 +91,7 @@ pub(crate) fn ensure(
     {
         return Ok(());
     }
+
     let owner = format!("tenant {tenant}");
     let ca = Ca::load(&pki.ca.cert, &pki.ca.key).map_err(AgentError::keys(&owner))?;
     let front_proxy_ca = front_proxy::derive_ca(&pki.ca).map_err(AgentError::keys(&owner))?;

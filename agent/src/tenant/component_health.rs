@@ -1,6 +1,6 @@
 //! The health endpoints of a tenant's controller manager and scheduler.
 
-use crate::plan::Component;
+use crate::tenant::component::Component;
 use hanse_base::clock::{Clock, timeout};
 use kube::Client;
 use std::time::Duration;

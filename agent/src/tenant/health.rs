@@ -8,8 +8,8 @@
 
 use super::{bootstrap, simulated_nodes};
 use crate::error::AgentError;
-use crate::leadership::Leadership;
 use crate::proxy::api_proxy::ApiTarget;
+use crate::replica::leadership::Leadership;
 use crate::store::start_blockers;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -133,7 +133,8 @@ impl Probe {
                 self.target.open();
             }
 
-            if health.serving && std::mem::take(&mut needs_bootstrap) {
+            if health.serving && needs_bootstrap {
+                needs_bootstrap = false;
                 if !self.has_admin_binding(client).await {
                     // Publish early, so that the other components can start meanwhile.
                     let early = Health {
@@ -365,6 +366,7 @@ fn build_client(
     let uri: http::Uri = format!("https://{address}")
         .parse()
         .map_err(|e: http::uri::InvalidUri| malformed(e.to_string()))?;
+
     let mut config = kube::Config::new(uri);
     let roots = load_certs(&pki.ca.cert).map_err(AgentError::keys(&format!("tenant {tenant}")))?;
     config.root_cert = Some(roots.iter().map(|cert| cert.to_vec()).collect());
@@ -375,6 +377,7 @@ fn build_client(
     config.write_timeout = Some(BOOTSTRAP_TIMEOUT);
     config.auth_info.client_certificate_data = Some(STANDARD.encode(&pki.admin.cert));
     config.auth_info.client_key_data = Some(STANDARD.encode(&pki.admin.key).into());
+
     let fault = |source| AgentError::Kube {
         tenant: tenant.to_owned(),
         what: "get a client",

@@ -6,11 +6,12 @@ pub(crate) mod api_tasks;
 pub(crate) mod audit;
 mod bootstrap;
 pub(crate) mod certificates;
+pub mod component;
 pub(crate) mod component_health;
 mod deprecated_apis;
 pub mod health;
 pub(crate) mod network;
-pub(crate) mod nodes;
+mod nodes;
 pub(crate) mod objects;
 pub mod render;
 pub(crate) mod renewal;
@@ -22,13 +23,13 @@ pub mod simulated_nodes;
 
 use crate::helm::Helm;
 use crate::isolation::Isolation;
-use crate::leadership::{DataPaths, Leadership};
 use crate::metrics::StoreServiceMetrics;
-use crate::ports::PortAllocator;
+use crate::process::ports::PortAllocator;
 use crate::proxy::api_proxy::{ApiTarget, Targets};
 use crate::proxy::egress;
-use crate::records::Records;
-use crate::self_upgrade::SelfUpgrade;
+use crate::replica::leadership::{DataPaths, Leadership};
+use crate::replica::records::Records;
+use crate::replica::self_upgrade::SelfUpgrade;
 use crate::store::key_space::KeySpace;
 use futures::stream::BoxStream;
 use hanse_api::fleet::intent::{AppTask, ApplyResult, SpaceIntent, SpaceReport, TenantReport};
@@ -39,6 +40,7 @@ use hanse_base::clock::SharedClock;
 use hanse_base::rng::SharedRng;
 use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_k8s::{ApiClient, Event, Selection, Watcher};
+use hanse_tenant_nodes::{NodeDirectory, SampleSources};
 use hanse_tunnel::Uplink;
 use render::HostInfo;
 use serde::de::DeserializeOwned;
@@ -69,9 +71,9 @@ pub struct Host {
     /// Destinations that the tenants' API servers may connect to.
     pub egress: Arc<egress::Policy>,
     /// The real nodes of each tenant, to which its API server may also connect.
-    pub(crate) real_nodes: egress::NodeDirectory,
+    pub(crate) real_nodes: Arc<NodeDirectory>,
     /// What the GPUs of those nodes are doing.
-    pub(crate) gpu_samples: nodes::SampleSources,
+    pub(crate) gpu_samples: Arc<SampleSources>,
     /// Connection to the store.
     pub uplink: Arc<dyn Uplink>,
     /// API servers that the proxy can forward to.
@@ -90,16 +92,16 @@ pub struct Host {
     pub role_definitions: watch::Sender<roles::RoleDefinitions>,
     /// Roles in the connected cluster itself that ClusterAccess objects refer to.
     pub cluster_roles: watch::Sender<BTreeSet<String>>,
-    /// A client of the connected cluster's own API and its proxy target, once the agent has read its credentials.
-    pub cluster_access: tokio::sync::SetOnce<(kube::Client, Arc<ApiTarget>)>,
+    /// Access to the connected cluster's own API, once the agent has read its credentials.
+    pub cluster_access: tokio::sync::SetOnce<ClusterClient>,
     /// The spaces of the latest intent.
     pub spaces: watch::Sender<Vec<SpaceIntent>>,
     /// Limits of every vCluster and space.
     pub(crate) limits: crate::config::LimitsConfig,
-    /// The time at which their admission policy is applied again, and the PriorityClasses that it does not allow.
-    pub(crate) applied_policy: tokio::sync::Mutex<(Duration, Vec<String>)>,
+    /// The last application of their admission policy.
+    pub(crate) applied_policy: tokio::sync::Mutex<AppliedPolicy>,
     /// What their namespaces store and write, once there is one.
-    pub(crate) storage_meter: tokio::sync::OnceCell<Arc<crate::storage_meter::StorageMeter>>,
+    pub(crate) storage_meter: tokio::sync::OnceCell<Arc<crate::connected_cluster::storage_meter::StorageMeter>>,
     /// Number of times that the writes of a namespace were paused.
     pub(crate) write_pauses: hanse_telemetry::metrics::IntCounter,
     /// Number of failed attempts to maintain those limits.
@@ -114,6 +116,23 @@ pub struct Host {
     pub startup_permits: Arc<Semaphore>,
 }
 
+/// The two ways to reach the connected cluster's own API.
+pub struct ClusterClient {
+    /// The client for the agent's own requests.
+    pub client: kube::Client,
+    /// The target for proxied requests.
+    pub target: Arc<ApiTarget>,
+}
+
+/// The admission policy of the namespaces of vClusters and spaces, as it was last applied.
+#[derive(Default)]
+pub(crate) struct AppliedPolicy {
+    /// Monotonic time at which it is applied again.
+    pub(crate) expires_at: Duration,
+    /// The PriorityClasses that it does not allow.
+    pub(crate) reserved_classes: Vec<String>,
+}
+
 /// Number of objects in a page, and the delays after failures, for watches of the connected cluster.
 const WATCH_PAGE_OBJECTS: usize = 50;
 const WATCH_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
@@ -124,9 +143,12 @@ const TARGET_LAG: Duration = Duration::from_secs(5);
 impl Host {
     /// Waits briefly until a follower admits requests to `tenant`, which the leader may already have reported as ready.
     pub(crate) async fn await_tenant(&self, tenant: &str) {
-        let limit = || match self.status_cache.contains(tenant) {
-            true => TARGET_LAG,
-            false => INTENT_LAG,
+        let limit = || {
+            if self.status_cache.contains(tenant) {
+                TARGET_LAG
+            } else {
+                INTENT_LAG
+            }
         };
         if !self.leadership.is_leader() {
             self.targets.wait_open(tenant, &*self.clock, limit).await;
@@ -161,7 +183,7 @@ impl Host {
 
     /// Waits for a client of the connected cluster's own API. Never returns if the agent has no access to it.
     pub async fn cluster_client(&self) -> kube::Client {
-        self.cluster_access.wait().await.0.clone()
+        self.cluster_access.wait().await.client.clone()
     }
 
     /// Returns a client of the key space of `tenant`, which the servers accept only at the host epoch `epoch`.

@@ -5,12 +5,13 @@ use super::Host;
 use super::render::RenderedTenant;
 use crate::error::AgentError;
 use crate::files;
-use crate::plan::Component;
-use crate::proxy::egress::{Egress, NodeAccess, Selector, SimulatedKubelet, TenantInfo, UNSUPPORTED_HOST};
+use crate::proxy::egress::{Egress, NodeAccess, Selector, SimulatedKubelet, TenantInfo};
 use crate::proxy::simulated_pods;
 use crate::store::socket;
+use crate::tenant::component::Component;
 use hanse_api::fleet::intent::TenantIntent;
 use hanse_base::supervisor::{TaskKind, error_chain};
+use hanse_tenant_nodes::{ClusterRanges, UNSUPPORTED_HOST};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,6 +40,7 @@ impl Network {
                 .phase(TaskKind::Session.phase())
                 .child_token(),
         };
+
         for selector in Selector::ALL {
             let path = selector.socket(&host.info.layout.socket(tenant));
             let listener = socket::listen(&path)?;
@@ -46,6 +48,7 @@ impl Network {
             let serve = network.egress.clone().serve(listener, selector);
             network.spawn(host, format!("egress of {tenant}"), serve);
         }
+
         let listener = bind(host, host.ports.get(tenant, POD_PORT)?).or_else(|error| {
             tracing::warn!(
                 tenant,
@@ -98,7 +101,7 @@ pub(crate) fn egress_info(host: &Host, intent: &TenantIntent, refusal: Option<&'
         services: Some(super::settings::service_cidr(&intent.control_plane)),
         nodes: intent.private_nodes.then(|| NodeAccess {
             nodes: host.real_nodes.of(&intent.tenant),
-            ranges: super::settings::ranges(&intent.control_plane),
+            ranges: ClusterRanges::of(&intent.control_plane),
             uplink: host.uplink.clone(),
             epoch: intent.epoch,
             refusal,

@@ -1,15 +1,16 @@
 //! Renders a tenant's files and process specs. These are pure functions of the intent and the host information.
 
+use super::component::Component;
 use super::settings;
 use crate::error::AgentError;
 use crate::paths::{Layout, TenantDir};
-use crate::plan::{Component, DesiredState};
 use crate::process::ProcessSpec;
 use crate::proxy::egress;
 use crate::tools::KubeTools;
 use hanse_api::fleet::intent::{TenantIntent, TenantPki};
 use hanse_api::name::check_subdomain;
 use hanse_crypto::pki::sha256_hex;
+use hanse_tenant_nodes::{DEFAULT_POD_CIDR, DEFAULT_SERVICE_CIDR};
 use ipnet::IpNet;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 /// Address ranges that exist only inside a tenant.
-pub const CLUSTER_NETWORKS: [IpNet; 2] = [settings::DEFAULT_SERVICE_CIDR, settings::DEFAULT_POD_CIDR];
+pub const CLUSTER_NETWORKS: [IpNet; 2] = [DEFAULT_SERVICE_CIDR, DEFAULT_POD_CIDR];
 /// Nodes with this label are simulated; others, such as private nodes, are left alone.
 pub const SIMULATED_LABEL: &str = hanse_api::nodes::labels::SIMULATED;
 /// Pod annotation: time for which a Job's pod runs on a simulated node, such as `90s` or `2h`.
@@ -45,7 +46,7 @@ const NO_VOLUME_BINDER: &str = ",-persistentvolume-binder-controller";
 const NO_PORTWORX: &str = "--feature-gates=InTreePluginPortworxUnregister=true";
 /// Makes Go collect garbage at 1.5 times the live heap instead of twice. This reduced kube-apiserver from 295 MB to 250
 /// MB, without slowing a tenant's startup.
-const GOGC_ENV: (&str, &str) = ("GOGC", "50");
+const GOGC: &str = "50";
 
 /// Properties of the host that a tenant's processes depend on.
 #[derive(Clone, Debug)]
@@ -81,6 +82,17 @@ pub struct TenantPorts {
     pub controller_manager: u16,
     /// The health endpoints of kube-scheduler.
     pub scheduler: u16,
+}
+
+/// Desired state of a tenant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DesiredState {
+    /// Host epoch for requests to the store.
+    pub epoch: u64,
+    /// Digest of the required files.
+    pub files: String,
+    /// Digest of each component's process spec.
+    pub components: BTreeMap<Component, String>,
 }
 
 /// The files and processes that a tenant needs on this host.
@@ -147,17 +159,13 @@ pub(crate) fn render_with(
         tenant: intent.tenant.clone(),
     })?;
     if intent.simulated_nodes > 0 && host_info.tools.kwok.is_none() {
+        let searched = host_info.tools.apiserver.parent().unwrap_or(Path::new("/"));
         return Err(AgentError::ToolsNotFound {
             missing: "kwok with its stages (for simulated nodes)".into(),
-            searched: host_info
-                .tools
-                .apiserver
-                .parent()
-                .unwrap_or(Path::new("/"))
-                .display()
-                .to_string(),
+            searched: searched.display().to_string(),
         });
     }
+
     let context = RenderContext {
         intent,
         host_info,
@@ -167,15 +175,19 @@ pub(crate) fn render_with(
     let files = context.files(pki);
     // The certificates are written with the files, and one has the host name.
     let digest = digest(&files) + intent.host_name.as_str();
+
     let mut specs = BTreeMap::from([
         (Component::ApiServer, context.apiserver()),
         (Component::ControllerManager, context.controller_manager()),
         (Component::Scheduler, context.scheduler()),
     ]);
-    specs.extend(context.kwok().map(|spec| (Component::Kwok, spec)));
+    if let Some(spec) = context.kwok() {
+        specs.insert(Component::Kwok, spec);
+    }
     for spec in specs.values_mut() {
         spec.inputs = context.inputs(&files, &spec.name);
     }
+
     let components = specs
         .iter()
         .map(|(component, spec)| (*component, spec.digest()))
@@ -224,6 +236,7 @@ impl RenderContext<'_> {
             .into_iter()
             .map(|(name, text)| (self.wiring.dir.pki().join(name), text.clone()))
             .collect();
+
         for user in ["controller-manager", "scheduler", "kwok"] {
             files.insert(self.kubeconfig_path(user), self.kubeconfig(user));
         }
@@ -309,6 +322,7 @@ impl RenderContext<'_> {
             let metadata = json!({ "name": "simulated" });
             json!({ "apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec })
         };
+
         let log = self.pod_log_path();
         let mut documents = vec![
             // kwok cannot authenticate the clients of its port, so profiling is off. The other options repeat its
@@ -331,6 +345,7 @@ impl RenderContext<'_> {
                 }] }),
             ),
         ];
+
         if self.host_info.exec_on_host {
             let mut local = json!({
                 "workDir": "/",
@@ -341,6 +356,7 @@ impl RenderContext<'_> {
             }
             documents.push(kind("ClusterExec", json!({ "execs": [{ "local": local }] })));
         }
+
         documents
             .iter()
             .map(|document| format!("---\n{document:#}\n"))
@@ -351,7 +367,7 @@ impl RenderContext<'_> {
         let env = vec![
             ("PATH".to_owned(), "/usr/local/bin:/usr/bin:/bin".to_owned()),
             ("HOME".to_owned(), self.wiring.dir.home().display().to_string()),
-            (GOGC_ENV.0.to_owned(), GOGC_ENV.1.to_owned()),
+            ("GOGC".to_owned(), GOGC.to_owned()),
         ];
         ProcessSpec {
             name: component.name().to_owned(),
@@ -414,10 +430,12 @@ impl RenderContext<'_> {
             "--requestheader-extra-headers-prefix=X-Remote-Extra-".to_owned(),
             "--profiling=false".to_owned(),
         ];
+
         if self.intent.private_nodes {
             args.push("--enable-bootstrap-token-auth=true".to_owned());
         }
         args.extend(settings::api_server_args(self.intent, &self.wiring.dir));
+
         self.spec(
             Component::ApiServer,
             &self.host_info.tools.apiserver,
@@ -440,6 +458,14 @@ impl RenderContext<'_> {
     }
 
     fn controller_manager(&self) -> ProcessSpec {
+        let mut controllers = CONTROLLERS.to_owned();
+        if !self.intent.private_nodes {
+            controllers.push_str(NO_REAL_NODES);
+        }
+        if !self.host_info.read_only {
+            controllers.push_str(NO_VOLUME_BINDER);
+        }
+
         let mut args = vec![
             format!("--kubeconfig={}", self.kubeconfig_path("controller-manager").display()),
             format!("--service-account-private-key-file={}", self.pki_path("sa.key")),
@@ -453,13 +479,9 @@ impl RenderContext<'_> {
             format!("--node-monitor-grace-period={NODE_GRACE_PERIOD}"),
             "--node-monitor-period=30s".to_owned(),
             NO_FLEX_VOLUME.to_owned(),
-            [
-                CONTROLLERS,
-                if self.intent.private_nodes { "" } else { NO_REAL_NODES },
-                if self.host_info.read_only { "" } else { NO_VOLUME_BINDER },
-            ]
-            .concat(),
+            controllers,
         ];
+
         if self.intent.private_nodes {
             args.extend([
                 "--allocate-node-cidrs=true".to_owned(),
@@ -467,8 +489,11 @@ impl RenderContext<'_> {
             ]);
         }
         args.extend(self.health_args(self.ports.controller_manager));
-        args.extend(self.host_info.portworx.then(|| NO_PORTWORX.to_owned()));
+        if self.host_info.portworx {
+            args.push(NO_PORTWORX.to_owned());
+        }
         args.extend_from_slice(&self.intent.control_plane.controller_manager_args);
+
         self.spec(
             Component::ControllerManager,
             &self.host_info.tools.controller_manager,
@@ -493,12 +518,11 @@ impl RenderContext<'_> {
     }
 
     fn kwok(&self) -> Option<ProcessSpec> {
-        let kwok = self
-            .host_info
-            .tools
-            .kwok
-            .as_ref()
-            .filter(|_| self.intent.simulated_nodes > 0 || self.intent.private_nodes)?;
+        let kwok = self.host_info.tools.kwok.as_ref()?;
+        if self.intent.simulated_nodes == 0 && !self.intent.private_nodes {
+            return None;
+        }
+
         let address = self.host_info.address;
         let mut args = vec![
             format!("--kubeconfig={}", self.kubeconfig_path("kwok").display()),
@@ -512,6 +536,7 @@ impl RenderContext<'_> {
             // kwok has a new identity after each start, and would run no pod until its previous leases had expired.
             "--node-lease-duration-seconds=0".to_owned(),
         ];
+
         let configs = kwok.stages.iter().cloned().chain([self.kwok_config_path()]);
         args.extend(configs.map(|path| format!("--config={}", path.display())));
         Some(self.spec(Component::Kwok, &kwok.program, args, vec![self.ports.kubelet]))

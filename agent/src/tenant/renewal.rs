@@ -35,6 +35,7 @@ pub(crate) fn renew(
     let keys = || AgentError::keys(&owner);
     let ca = Ca::load(&pki.ca.cert, &pki.ca.key).map_err(keys())?;
     let front_proxy_ca = front_proxy::derive_ca(&pki.ca).map_err(keys())?;
+
     let client_go = lifetime.max(MIN_CLIENT_GO_LIFETIME);
     let mut next = lifetime / 2;
     for (name, ca, lifetime) in [
@@ -52,12 +53,14 @@ pub(crate) fn renew(
             // The file is missing or damaged. The next attempt replaces it.
             certificates::invalidate(dir)?;
         }
+
         let (expires, cert) = parsed.map_err(keys())?;
         match time_until_renewal(expires, lifetime, now) {
             Duration::ZERO => dir.write(name, &ca.renew(&cert, lifetime, now).map_err(keys())?)?,
             wait => next = next.min(wait),
         }
     }
+
     let admin = issue_admin(tenant, pki, lifetime, now)?;
     Ok(Renewed { admin, next })
 }

@@ -6,9 +6,10 @@
 //! Managed objects carry a label. A ClusterRole without the label belongs to the cluster and is only bound. Removing
 //! the label from an object stops the agent from modifying it.
 
-use crate::applier::{Applier, ApplyError, Entry, Goal, Ownership, Scope};
 use hanse_api::access::{CLUSTER_ADMIN, GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ROLE_PREFIX, LABEL_CLUSTER_ROLE};
 use hanse_api::fleet::intent::TenantRole;
+use hanse_applier::rbac::{RBAC_VERSION, binding};
+use hanse_applier::{Applier, ApplyError, Entry, Goal, Ownership, Scope};
 use hanse_base::backoff::Backoff;
 use hanse_base::clock::{SharedClock, timeout};
 use hanse_base::rng::SharedRng;
@@ -23,14 +24,10 @@ use tokio::sync::watch;
 
 /// Interval between checks for changes made inside a connected cluster.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
-/// Minimum and maximum backoff after a failure, such as a rejection by a webhook.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(500), RESYNC_INTERVAL);
+/// Backoff after a failure, such as a rejection by a webhook.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), RESYNC_INTERVAL);
 /// Timeout of one reconciliation.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(30);
-/// API group of roles and bindings.
-const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
-/// Their API version.
-pub(super) const RBAC_VERSION: &str = "rbac.authorization.k8s.io/v1";
 
 /// Role definitions by name, as provided by platform administrators.
 pub type RoleDefinitions = Arc<BTreeMap<String, TenantRole>>;
@@ -69,7 +66,7 @@ impl RoleReconciler {
     /// Runs until the future is dropped. Failures are logged and retried.
     pub(crate) async fn run(mut self, client: Client) -> Infallible {
         let api = ApiClient::new(client, self.clock.clone());
-        let mut backoff = Backoff::new(RETRY_BACKOFF.0, RETRY_BACKOFF.1);
+        let mut backoff = RETRY_BACKOFF;
         loop {
             let mut role_names = self.role_names.borrow_and_update().clone();
             role_names.insert(CLUSTER_ADMIN.to_owned());
@@ -141,17 +138,6 @@ fn managed(markers: RoleMarkers, mut body: Value) -> Entry {
         value: "true",
     };
     Entry::new(body, Goal::Exact(ownership))
-}
-
-/// Builds a binding of `group` to `role`, named after the group.
-pub(crate) fn binding(group: &str, role: &str) -> Value {
-    json!({
-        "apiVersion": RBAC_VERSION,
-        "kind": "ClusterRoleBinding",
-        "metadata": { "name": group },
-        "roleRef": { "apiGroup": RBAC_GROUP, "kind": "ClusterRole", "name": role },
-        "subjects": [{ "apiGroup": RBAC_GROUP, "kind": "Group", "name": group }],
-    })
 }
 
 /// Builds a role in the form that the API server returns, which has no empty lists.

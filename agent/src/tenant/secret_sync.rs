@@ -43,7 +43,8 @@ const REJECTED_MESSAGE: &str = "the values do not fit the type of this Secret, o
 /// Maximum number of labelled Secrets per tenant.
 const MAX_SYNCED_SECRETS: usize = 1000;
 /// Minimum and maximum backoff after a failure.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
+const RETRY_MIN: Duration = Duration::from_millis(200);
+const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Duration of a session.
 const SESSION_SECONDS: u32 = 290;
 /// Timeout for updating one Secret.
@@ -94,9 +95,10 @@ impl SecretScope {
 
     /// Returns the label selector. A Secret with both labels gets the project secret, so syncers never compete.
     fn selector(&self) -> String {
-        match self.shared {
-            true => format!("{LABEL_SHARED_SECRET},!{LABEL_PROJECT_SECRET}"),
-            false => LABEL_PROJECT_SECRET.to_owned(),
+        if self.shared {
+            format!("{LABEL_SHARED_SECRET},!{LABEL_PROJECT_SECRET}")
+        } else {
+            LABEL_PROJECT_SECRET.to_owned()
         }
     }
 
@@ -144,7 +146,7 @@ impl SecretSyncer {
     ///
     /// Currently never fails. Sync errors are logged and retried.
     pub async fn run(mut self, client: Client) -> Result<(), AgentError> {
-        let mut backoff = Backoff::new(RETRY_BACKOFF.0, RETRY_BACKOFF.1);
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         while self.health.wait_for(|health| health.ready).await.is_ok() {
             let Some(epoch) = self.epoch() else {
                 // The tenant may be assigned here again before its removal completes.
@@ -153,11 +155,13 @@ impl SecretSyncer {
                 }
                 continue;
             };
+
             let started_at = self.clock.mono();
             let Err(cause) = self.run_session(&client, epoch).await;
-            if self.clock.mono().saturating_sub(started_at) > RETRY_BACKOFF.1 {
+            if self.clock.mono().saturating_sub(started_at) > RETRY_MAX {
                 backoff.reset();
             }
+
             match cause {
                 // Both are routine.
                 SyncError::WatchClosed | SyncError::EpochChanged => {
@@ -185,12 +189,13 @@ impl SecretSyncer {
             .with("allowWatchBookmarks", true);
         let api = ApiClient::new(client.clone(), self.clock.clone());
         let mut events = api.changes(&secrets).await.map_err(kube::Error::from)?;
+
         let mut state = SyncState {
             scope: self.scope.clone(),
             ..SyncState::default()
         };
         let mut subscription: Option<Subscription> = None;
-        let mut backoff = Backoff::new(RETRY_BACKOFF.0, RETRY_BACKOFF.1);
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let mut retry_at: Option<Duration> = None;
 
         loop {
@@ -210,9 +215,11 @@ impl SecretSyncer {
             }
 
             let requested = state.requested();
-            if subscription.as_ref().map_or(!requested.is_empty(), |subscription| {
-                subscription.requested != requested
-            }) {
+            let is_current = match &subscription {
+                Some(subscription) => subscription.requested == requested,
+                None => requested.is_empty(),
+            };
+            if !is_current {
                 subscription = None;
                 if !requested.is_empty() {
                     subscription = Some(self.subscribe(epoch, requested).await?);
@@ -313,23 +320,23 @@ impl SyncState {
         match event {
             Change::Applied(object) => {
                 let key = key(&object);
+                let (namespace, name) = &key;
                 if self.targets.len() >= MAX_SYNCED_SECRETS && !self.targets.contains_key(&key) {
                     tracing::warn!(
-                        namespace = key.0,
-                        name = key.1,
+                        namespace,
+                        name,
                         "too many Secrets request project secrets; ignoring this one"
                     );
                     return;
                 }
+
                 let target = SyncTarget {
                     secret: object.labels().get(self.scope.label()).cloned().unwrap_or_default(),
                     version: object.resource_version().unwrap_or_default(),
                 };
                 // Only a forged API server sends longer ones.
-                if [&key.0, &key.1, &target.secret, &target.version]
-                    .iter()
-                    .all(|text| text.len() <= MAX_IDENTIFIER_CHARS)
-                {
+                let identifiers = [namespace, name, &target.secret, &target.version];
+                if identifiers.iter().all(|text| text.len() <= MAX_IDENTIFIER_CHARS) {
                     self.targets.insert(key, target);
                 }
             }
@@ -402,16 +409,15 @@ fn desired_secret(
     secret: &str,
     values: &Option<BTreeMap<String, ByteString>>,
 ) -> Option<Secret> {
-    if old
-        .labels()
-        .get(scope.label())
-        .is_none_or(|requested| requested != secret)
-    {
+    let requested = old.labels().get(scope.label())?;
+    if requested != secret {
         return None;
     }
+
     let Some(values) = values else {
         return with_error_annotation(old, scope.not_found_message());
     };
+
     let mut new = old.clone();
     new.data = Some(values.clone()).filter(|values| !values.is_empty());
     if old.annotations().contains_key(ERROR_ANNOTATION) {

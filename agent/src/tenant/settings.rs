@@ -1,36 +1,22 @@
 //! The effect of a tenant's `vcluster.yaml` on its processes. The servers have validated the settings.
 
 use crate::paths::TenantDir;
-use crate::proxy::egress::ClusterRanges;
 use hanse_api::fleet::intent::{ControlPlaneConfig, TenantIntent};
 use hanse_api::tenants::encryption::PROVIDER_CONFIG_FLAG;
 use hanse_api::tenants::issuer::{self, IN_CLUSTER, KEYS_PATH};
 use hanse_crypto::pki::sha256_hex;
-use ipnet::{IpNet, Ipv4Net};
+use hanse_tenant_nodes::ClusterRanges;
+use ipnet::IpNet;
 use serde_json::json;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// Address range of Services, unless the tenant has its own. It is not routed on a host with simulated nodes.
-pub(super) const DEFAULT_SERVICE_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16));
-/// Address range of pods, unless the tenant has its own. Each node gets a /24 of it.
-pub(super) const DEFAULT_POD_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16));
-/// Namespaces in which the add-ons of real nodes run.
-pub(super) const ADDON_NAMESPACES: [&str; 3] = ["kube-system", "local-path-storage", "metallb-system"];
 /// Number of hexadecimal digits of the digest in the name of a configuration file.
 const NAME_DIGEST_LENGTH: usize = 16;
 
 /// Returns the address range of a tenant's Services.
 pub(super) fn service_cidr(config: &ControlPlaneConfig) -> IpNet {
-    config.service_cidr.parse().unwrap_or(DEFAULT_SERVICE_CIDR)
-}
-
-/// Returns the address ranges of a tenant's pods and Services.
-pub(super) fn ranges(config: &ControlPlaneConfig) -> ClusterRanges {
-    ClusterRanges {
-        pods: config.pod_cidr.parse().unwrap_or(DEFAULT_POD_CIDR),
-        services: service_cidr(config),
-    }
+    ClusterRanges::of(config).services
 }
 
 /// Returns the address of the `kubernetes` Service, which is the first one of the range.
@@ -85,32 +71,30 @@ fn issuer_args(intent: &TenantIntent) -> Vec<String> {
     let mut issuers = vec![IN_CLUSTER, intent.issuer.as_str()];
     issuers.retain(|url| !url.is_empty());
     issuers.sort_by_key(|url| *url != signing);
-    let args = issuers.iter().map(|url| format!("--service-account-issuer={url}"));
-    args.chain([
-        format!("--api-audiences={IN_CLUSTER}"),
-        // The default is the port on the host, which pods cannot reach.
-        format!("--service-account-jwks-uri={IN_CLUSTER}{KEYS_PATH}"),
-    ])
-    .collect()
+
+    let mut args = Vec::from_iter(issuers.iter().map(|url| format!("--service-account-issuer={url}")));
+    args.push(format!("--api-audiences={IN_CLUSTER}"));
+    // The default is the port on the host, which pods cannot reach.
+    args.push(format!("--service-account-jwks-uri={IN_CLUSTER}{KEYS_PATH}"));
+    args
 }
 
 /// Returns the arguments that follow the agent's own. Kubernetes merges repeated lists, such as `--feature-gates`.
 pub(super) fn api_server_args(intent: &TenantIntent, dir: &TenantDir) -> Vec<String> {
     let config = &intent.control_plane;
-    let encryption = encryption_file(intent, dir).map(|(path, _)| format!("{PROVIDER_CONFIG_FLAG}={}", path.display()));
-    let admission = admission_file(config, dir);
-    let admission = admission.map(|(path, _)| format!("--admission-control-config-file={}", path.display()));
-    let audit = audit_policy_file(intent, dir).map(|(path, _)| {
-        [
-            format!("--audit-policy-file={}", path.display()),
-            "--audit-log-path=-".to_owned(),
-        ]
-    });
-    admission
-        .into_iter()
-        .chain(audit.into_iter().flatten())
-        .chain(issuer_args(intent))
-        .chain(config.api_server_args.clone())
-        .chain(encryption)
-        .collect()
+
+    let mut args = Vec::new();
+    if let Some((path, _)) = admission_file(config, dir) {
+        args.push(format!("--admission-control-config-file={}", path.display()));
+    }
+    if let Some((path, _)) = audit_policy_file(intent, dir) {
+        args.push(format!("--audit-policy-file={}", path.display()));
+        args.push("--audit-log-path=-".to_owned());
+    }
+    args.extend(issuer_args(intent));
+    args.extend_from_slice(&config.api_server_args);
+    if let Some((path, _)) = encryption_file(intent, dir) {
+        args.push(format!("{PROVIDER_CONFIG_FLAG}={}", path.display()));
+    }
+    args
 }

@@ -1,10 +1,10 @@
 //! The fixed simulated nodes of a tenant. Those of node claims belong to the module `nodes`.
 
 use super::render::SIMULATED_LABEL;
-use crate::applier::{ApplyError, Entry, Goal, Ownership};
 use futures::stream::{self, TryStreamExt};
 use hanse_api::fleet::intent::TenantIntent;
 use hanse_api::nodes::labels::{CLAIM_UID, SIMULATED_ROLE};
+use hanse_applier::{ApplyError, Entry, Goal, Ownership};
 use hanse_k8s::{ApiClient, Metadata, Selection};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -64,9 +64,10 @@ pub(super) async fn reconcile(api: &ApiClient, desired: &DesiredNodes) -> Result
     let mut present = BTreeMap::new();
     let keep = |node: ListedNode| {
         present.insert(node.metadata.name, gpus(node.status.as_ref()));
-        match present.len() < MAX_LISTED_NODES {
-            true => ControlFlow::Continue(()),
-            false => ControlFlow::Break(()),
+        if present.len() < MAX_LISTED_NODES {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
         }
     };
     let listed = api.for_each(&Selection::at(path()), keep).await;
@@ -146,6 +147,7 @@ fn node(name: &str, gpus: u32) -> Node {
     if gpus == 0 {
         resources.remove(GPU_RESOURCE);
     }
+
     let mut labels: BTreeMap<String, String> = [
         (SIMULATED_LABEL, "true"),
         (SIMULATED_ROLE, ""),
@@ -158,6 +160,7 @@ fn node(name: &str, gpus: u32) -> Node {
     if gpus > 0 {
         labels.insert("nvidia.com/gpu.present".into(), "true".into());
     }
+
     Node {
         metadata: ObjectMeta {
             name: Some(name.to_owned()),

@@ -2,8 +2,8 @@
 
 use crate::support::keys::tenant_keys;
 use bytes::Bytes;
-use hanse_agent::leadership::Leadership;
 use hanse_agent::proxy::api_proxy::{ApiTarget, Targets};
+use hanse_agent::replica::leadership::Leadership;
 use hanse_agent::tenant::health::{Health, Origin, Probe};
 use hanse_agent::tenant::simulated_nodes::DesiredNodes;
 use hanse_base::clock::{Clock, SystemClock};

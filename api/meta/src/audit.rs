@@ -155,6 +155,7 @@ pub fn export(object: &Value) -> Value {
         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         annotations.insert(format!("{EXPORT_ANNOTATION_PREFIX}{field}"), text.into());
     }
+
     if let Some(event) = event.as_object_mut() {
         event.insert("annotations".into(), annotations.into());
     }
@@ -250,6 +251,7 @@ impl Verifier {
         if link.name() != name {
             return Err(ChainError::OutOfOrder(link.sequence));
         }
+
         let version = object["metadata"]["resourceVersion"].as_str();
         if version.is_some_and(|version| version != link.revision.to_string()) {
             return Err(ChainError::Changed(link.sequence));
@@ -273,6 +275,7 @@ impl Verifier {
                 return Err(ChainError::OutOfOrder(link.sequence));
             }
         }
+
         if (self.digest)(link.hash_input(event).as_bytes()) != link.hash {
             return Err(ChainError::Changed(link.sequence));
         }
@@ -282,7 +285,9 @@ impl Verifier {
         if link.revision < self.revision || link.at < self.at {
             return Err(ChainError::OutOfOrder(link.sequence));
         }
-        (self.revision, self.at) = (link.revision, link.at);
+
+        self.revision = link.revision;
+        self.at = link.at;
         self.last = Some(link.head());
         self.count += 1;
         Ok(())

@@ -1,4 +1,4 @@
-//! Basic API types that the runtime and the storage crates need. `hanse-api` re-exports them.
+//! Basic API types that the crates of `base/` and the storage crates need. `hanse-api` re-exports them.
 //!
 //! They are in a separate crate so that a change to a resource does not recompile the storage crates. Like `hanse-api`,
 //! this crate has no I/O, clock, randomness or async runtime.

@@ -78,16 +78,18 @@ pub fn qualified_name_errors(text: &str) -> Vec<String> {
         }
         Some((prefix, name)) => (Some(prefix), name),
     };
+
     let mut errors = Vec::new();
     match prefix {
         Some("") => errors.push("prefix part must be non-empty".to_owned()),
-        Some(prefix) => errors.extend(
-            check_subdomain(prefix)
-                .err()
-                .map(|reason| format!("prefix part {reason}")),
-        ),
+        Some(prefix) => {
+            if let Err(reason) = check_subdomain(prefix) {
+                errors.push(format!("prefix part {reason}"));
+            }
+        }
         None => {}
     }
+
     if name.is_empty() {
         errors.push("name part must be non-empty".to_owned());
     } else if name.len() > LABEL_MAX {

@@ -272,14 +272,9 @@ impl Status {
         } else {
             format!("[{}]", errors.join(", "))
         };
-        let qualified = qualify(group, kind);
-        let mut status = Self::for_object(
-            Reason::Invalid,
-            format!("{qualified} {name:?} is invalid: {errors}"),
-            group,
-            kind,
-            name,
-        );
+        let message = format!("{} {name:?} is invalid: {errors}", qualify(group, kind));
+
+        let mut status = Self::for_object(Reason::Invalid, message, group, kind, name);
         status.details.get_or_insert_default().causes = causes;
         status
     }

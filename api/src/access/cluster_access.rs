@@ -129,6 +129,7 @@ pub fn validate(access: &ClusterAccess) -> Vec<Cause> {
             ));
         }
     }
+
     for (i, role) in local.cluster_roles.iter().enumerate() {
         if !is_role_name(&role.name) {
             let field = format!("spec.localClusterAccessTemplate.spec.clusterRoles[{i}].name");
@@ -138,6 +139,7 @@ pub fn validate(access: &ClusterAccess) -> Vec<Cause> {
             ));
         }
     }
+
     if local.cluster_roles.len() > MAX_CUSTOM_ROLES {
         let field = "spec.localClusterAccessTemplate.spec.clusterRoles";
         errors.push(Cause::invalid(

@@ -53,10 +53,12 @@ pub fn decide(principal: &Principal, action: &Action<'_>, target: &Target<'_>, r
         );
         return Decision { allowed: false, reason };
     }
+
     if writes_status(verb, target) && allowed_globally(principal, verb, target, roles).is_none() {
         let reason = "the status is written by the server; only a management role allows writing it".to_owned();
         return Decision { allowed: false, reason };
     }
+
     let allowed_by = allowed_globally(principal, verb, target, roles)
         .or_else(|| roles.project.allows(verb, target))
         .or_else(|| allowed_by_cluster_access(verb, target, roles))
@@ -65,6 +67,7 @@ pub fn decide(principal: &Principal, action: &Action<'_>, target: &Target<'_>, r
             let allowed_by = roles.object.allows(principal, verb, target).filter(|_| is_named);
             allowed_by.map(str::to_owned)
         });
+
     match allowed_by {
         Some(reason) => Decision { allowed: true, reason },
         None => Decision {
@@ -130,7 +133,17 @@ fn allowed_globally(principal: &Principal, verb: &str, target: &Target<'_>, role
     if principal.is_in(GROUP_ADMINS) {
         return Some(format!("member of {GROUP_ADMINS}"));
     }
-    let allowed_for_all_users = || match *target {
+    if let Some(reason) = allowed_for_all_users(principal, verb, target) {
+        return Some(reason.to_owned());
+    }
+
+    let role = roles.management.iter().find(|role| role.allows(verb, target))?;
+    Some(format!("management role {}{}", role.name, team_suffix(&role.team)))
+}
+
+/// Returns the reason if the request needs no role.
+fn allowed_for_all_users(principal: &Principal, verb: &str, target: &Target<'_>) -> Option<&'static str> {
+    match *target {
         Target::Path(path) if matches!(verb, "get" | "head") && is_discovery(path) => {
             Some("discovery is open to every caller")
         }
@@ -187,11 +200,7 @@ fn allowed_globally(principal: &Principal, verb: &str, target: &Target<'_>, role
             is_own.then_some("every user may read their own user and teams")
         }
         _ => None,
-    };
-    allowed_for_all_users().map(str::to_owned).or_else(|| {
-        let role = roles.management.iter().find(|r| r.allows(verb, target))?;
-        Some(format!("management role {}{}", role.name, team_suffix(&role.team)))
-    })
+    }
 }
 
 /// Returns the caller's cluster roles in a tenant cluster. The caller must already be authorized to access it.

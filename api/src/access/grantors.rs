@@ -254,8 +254,10 @@ impl Grantors {
             };
             is_in_scope && record.via.is_none() && record.by.name() == request.grantor
         };
+
         let (taken, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut self.0).into_iter().partition(is_taken);
         self.0 = kept;
+
         for record in &taken {
             if scope == GrantScope::Tokens {
                 // A certificate that was obtained with a token outlasts its service account.
@@ -276,11 +278,12 @@ impl Grantors {
         let names = Vec::from_iter(own.filter_map(|record| record.grant.strip_prefix(prefix)));
         let fits = names.len() < MAX_TOKEN_RECORDS || names.contains(&name);
         let grant = format!("{prefix}{}", if fits { name } else { "*" });
-        match self
+
+        let existing = self
             .0
             .iter_mut()
-            .find(|record| record.by == *by && record.grant == grant)
-        {
+            .find(|record| record.by == *by && record.grant == grant);
+        match existing {
             Some(record) => widen(&mut record.issued, issued),
             None => self.push(grant, by, issued),
         }
@@ -322,6 +325,7 @@ impl Grantors {
 
     /// Returns the grantors who may have obtained any of `tokens`.
     pub fn of_tokens(&self, tokens: &Tokens) -> Vec<Grantor> {
+        // Follow the exchanges backwards, to all tokens with which these may have been obtained.
         let mut exchanges = Vec::from_iter(self.0.iter().filter_map(Record::exchange));
         let mut pending = vec![tokens.clone()];
         let mut sources = Vec::new();
@@ -330,6 +334,7 @@ impl Grantors {
             pending.extend(found.map(|(presented, _)| presented));
             sources.push(next);
         }
+
         let is_source = |held: Tokens| sources.iter().any(|source| source.overlaps(&held));
         let covers = |record: &&Record| record.tokens().is_some_and(is_source);
         self.0.iter().filter(covers).map(|record| record.by.clone()).collect()

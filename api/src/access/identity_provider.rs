@@ -71,6 +71,7 @@ pub fn validate(provider: &IdentityProvider) -> Vec<Cause> {
         let text = format!("Invalid value: {:?}: {reason}", provider.metadata.name);
         errors.push(Cause::invalid("metadata.name", text));
     }
+
     for (field, text, max) in [
         ("displayName", &spec.display_name, MAX_TEXT_BYTES),
         ("issuerUrl", &spec.issuer_url, MAX_TEXT_BYTES),
@@ -87,6 +88,7 @@ pub fn validate(provider: &IdentityProvider) -> Vec<Cause> {
             errors.push(Cause::invalid(format!("spec.{field}"), reason));
         }
     }
+
     for (field, names) in [
         ("scopes", &spec.scopes),
         ("groups", &spec.groups),
@@ -98,13 +100,14 @@ pub fn validate(provider: &IdentityProvider) -> Vec<Cause> {
             let reason = format!("Too many: {}: must have at most {MAX_LIST_ITEMS} items", names.len());
             errors.push(Cause::invalid(format!("spec.{field}"), reason));
         }
-        let malformed =
+
+        // The name of a group is up to the provider.
+        if matches!(field, "groups" | "allowedGroups") {
+            continue;
+        }
+        let is_malformed =
             |text: &String| text.is_empty() || text.len() > MAX_TEXT_BYTES || text.contains(char::is_whitespace);
-        let malformed = names
-            .iter()
-            .position(malformed)
-            .filter(|_| field != "groups" && field != "allowedGroups");
-        if let Some(index) = malformed {
+        if let Some(index) = names.iter().position(is_malformed) {
             let reason = format!("Invalid value: {:.100?}: must be a name without spaces", names[index]);
             errors.push(Cause::invalid(format!("spec.{field}[{index}]"), reason));
         }

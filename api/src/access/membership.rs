@@ -113,6 +113,7 @@ impl ProjectRole {
                 PolicyRule::new(READ_VERBS, &[HANSE_GROUP], &["nodepoolsets"]),
             ]
         };
+
         match self {
             Self::Admin => vec![PolicyRule::new(&["*"], &["*"], &["*"])],
             Self::User => {
@@ -150,6 +151,7 @@ impl ProjectRole {
             "projects/members",
             "projects/nodetypes",
         ];
+
         let mut rules = vec![on(&["get"], &resources)];
         if matches!(self, Self::Admin | Self::Viewer) {
             rules.push(on(&["get"], &["projects/tenants"]));
@@ -173,19 +175,30 @@ impl Membership {
         let spec = spec.into();
         let mut roles = Vec::new();
         let mut teams = Vec::new();
+
         let owner = spec.owner.cloned().unwrap_or_default();
         if owner.is(principal) {
             roles.push(ProjectRole::Admin);
-            teams.push(if owner.user == principal.user { "" } else { &owner.team }.to_owned());
+            let team = if owner.user == principal.user {
+                ""
+            } else {
+                owner.team.as_str()
+            };
+            teams.push(team.to_owned());
         }
+
         for member in spec.members {
-            let is_subject = match member.kind.as_str() {
-                "User" => includes_principal(std::slice::from_ref(&member.name), &[], principal),
-                _ => includes_principal(&[], std::slice::from_ref(&member.name), principal),
+            let is_user = member.kind == "User";
+            let names = std::slice::from_ref(&member.name);
+            let is_subject = if is_user {
+                includes_principal(names, &[], principal)
+            } else {
+                includes_principal(&[], names, principal)
             };
             if !is_subject {
                 continue;
             }
+
             let role = match member.cluster_role.as_str() {
                 PROJECT_ADMIN => Some(ProjectRole::Admin),
                 PROJECT_USER => Some(ProjectRole::User),
@@ -194,9 +207,10 @@ impl Membership {
             };
             if let Some(role) = role.filter(|r| !roles.contains(r)) {
                 roles.push(role);
-                teams.push(if member.kind == "User" { "" } else { &member.name }.to_owned());
+                teams.push(if is_user { String::new() } else { member.name.clone() });
             }
         }
+
         Self {
             project: project.to_owned(),
             roles,
@@ -234,18 +248,23 @@ impl Membership {
         let in_namespace = namespace_of(target).is_some_and(|n| n == project_namespace(&self.project));
         let targets_project = matches!(target, Target::Resource { group, resource, namespace: None, .. }
             if (*group, *resource) == (PROJECTS.group, PROJECTS.plural));
+
         let found = self.roles.iter().enumerate().find(|(_, role)| {
-            let rules = match (in_namespace, targets_project) {
-                (true, _) => role.namespace_rules(self.template_optional),
-                (false, true) => role.project_rules(&self.project),
-                (false, false) => Vec::new(),
+            let rules = if in_namespace {
+                role.namespace_rules(self.template_optional)
+            } else if targets_project {
+                role.project_rules(&self.project)
+            } else {
+                return false;
             };
             rules.iter().any(|r| r.allows(verb, target))
         });
+
         let Some((index, role)) = found else {
             let is_listed = targets_project && self.access_list_rules.iter().any(|rule| rule.allows(verb, target));
             return is_listed.then(|| format!("the access list of project {} names the caller", self.project));
         };
+
         let team = team_suffix(self.teams.get(index).map_or("", String::as_str));
         Some(format!("role {} in project {}{team}", role.name(), self.project))
     }

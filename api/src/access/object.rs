@@ -167,6 +167,7 @@ impl ObjectAccess {
             rules: items(roles, "rules"),
         };
         let extra_rules: Vec<RoleRule> = items(spec, "extraAccessRules");
+
         let mut access = Self::from_non_cluster_spec(spec).with_roles(&extra_rules, &roles);
         access.is_orphaned = is_default(&access.owner) && !spec["owner"].is_null();
         access.template_rules = if is_rendered { roles.rules.len() } else { 0 };
@@ -222,6 +223,7 @@ impl ObjectAccess {
         if default.is_empty() || default == CLUSTER_ADMIN {
             return None;
         }
+
         let weaker: Vec<&str> = TENANT_ROLES
             .iter()
             .copied()
@@ -311,20 +313,23 @@ impl ObjectAccess {
         if self.owner.is(principal) {
             return Some("it belongs to the caller");
         }
+
         let (verb, subresource) = match target {
             Target::Resource { subresource, .. } => (verb, *subresource),
             Target::Tenant { .. } | Target::Space { .. } | Target::Cluster { .. } => ("use", None),
             Target::Path(_) => return None,
         };
+
         let has = |list: &[String], wanted: &str| list.iter().any(|x| x == "*" || x == wanted);
-        let entry = |e: &&AccessEntry| {
-            includes_principal(&e.users, &e.teams, principal)
-                && has(&e.verbs, verb)
-                && subresource.is_none_or(|s| has(&e.subresources, s))
+        let allows = |entry: &AccessEntry| {
+            includes_principal(&entry.users, &entry.teams, principal)
+                && has(&entry.verbs, verb)
+                && subresource.is_none_or(|name| has(&entry.subresources, name))
         };
-        if self.entries.iter().any(|e| entry(&e)) {
+        if self.entries.iter().any(allows) {
             return Some("its access list names the caller");
         }
+
         let is_get_or_use = matches!(verb, "get" | "use") && subresource.is_none();
         (is_get_or_use && self.matching_roles(principal).next().is_some()).then_some("its access rules name the caller")
     }
@@ -337,6 +342,7 @@ impl ObjectAccess {
         if self.matching_roles(principal).next().is_some() {
             verbs.extend(["get", "use"]);
         }
+
         if self.owner.is(principal) || verbs.contains("*") {
             return BTreeSet::from(["*"]);
         }

@@ -55,6 +55,7 @@ pub fn validate_client(client: &OidcClient) -> Vec<Cause> {
         );
         errors.push(Cause::invalid("spec.clientId", text));
     }
+
     // A valid secret has already been replaced by its hash, so any remaining secret is invalid.
     if !spec.client_secret.is_empty() {
         let text = format!(
@@ -66,6 +67,7 @@ pub fn validate_client(client: &OidcClient) -> Vec<Cause> {
         let text = "Required value: a random secret, or `public: true` for a client that cannot keep a secret";
         errors.push(Cause::invalid("spec.clientSecret", text));
     }
+
     if spec.redirect_uris.is_empty() || spec.redirect_uris.len() > MAX_REDIRECT_URIS {
         let text = format!("Invalid value: must have 1 to {MAX_REDIRECT_URIS} redirect URIs");
         errors.push(Cause::invalid("spec.redirectURIs", text));

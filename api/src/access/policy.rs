@@ -95,6 +95,7 @@ impl PolicyRule {
                 && self.matches_resource(kind.plural, None)
                 && self.matches_name(Some(name))
         };
+
         match target {
             Target::Resource {
                 group,

@@ -244,6 +244,7 @@ pub fn validate(project: &Project) -> Vec<Cause> {
             format!("Invalid value: {:?}: {reason}", project.metadata.name),
         ));
     }
+
     for (i, member) in project.spec.members.iter().enumerate() {
         if !matches!(member.kind.as_str(), "User" | "Team") {
             errors.push(Cause::not_supported(
@@ -255,6 +256,7 @@ pub fn validate(project: &Project) -> Vec<Cause> {
             ));
         }
     }
+
     errors.extend(validate_invitations(&project.spec.invitations));
     errors.extend(project.spec.quotas.validate());
     errors.extend(validate_allowed_templates(&project.spec.allowed_templates));
@@ -315,6 +317,7 @@ fn validate_allowed_templates(entries: &[AllowedTemplate]) -> Vec<Cause> {
             let path = format!("spec.allowedTemplates[{i}].{field}");
             errors.push(Cause::invalid(&path, format!("Invalid value: {value:?}: {reason}")));
         };
+
         if !entry.is_for_tenants() && entry.kind != "SpaceTemplate" {
             reject("kind", &entry.kind, "must be VirtualClusterTemplate or SpaceTemplate");
         }

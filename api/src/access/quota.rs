@@ -187,28 +187,41 @@ fn validate(field: &str, limits: &BTreeMap<String, String>, level: Level) -> Vec
         let message = format!("Too many: {}: must have at most {MAX_LIMITS} limits", limits.len());
         return vec![Cause::invalid(field, message)];
     }
-    let error = |(name, text): (&String, &String)| {
-        let is_enforced = is_compute(name)
-            || (level != Level::Tenant && names::is_instance_count(names::canonical(name)))
-            || (level == Level::Project && names::is_node_limit(names::canonical(name)));
-        let message = if is_enforced {
-            format!("Invalid value: {text:?}: {}", check_limit(name, text).err()?)
-        } else if names::is_node_limit(names::canonical(name)) {
-            format!("Invalid value: {name:?}: machines are limited per project; set it in spec.quotas.project")
-        } else {
-            let instances = match level {
-                Level::Project => "virtualclusterinstances[.active][.template=NAME], nodeclaims, gpu.hanse.dev/MODEL, ",
-                Level::User => "virtualclusterinstances[.active][.template=NAME], ",
-                Level::Tenant => "",
-            };
-            format!(
-                "Invalid value: {name:?}: cannot be enforced; use {instances}{}",
-                names::COMPUTE_EXAMPLES
-            )
-        };
-        Some(Cause::invalid(format!("{field}[{name}]"), message))
+
+    let mut errors = Vec::new();
+    for (name, text) in limits {
+        if let Some(message) = limit_problem(name, text, level) {
+            errors.push(Cause::invalid(format!("{field}[{name}]"), message));
+        }
+    }
+    errors
+}
+
+/// Returns the message of the error if `text` is not a valid limit on `name` at `level`.
+fn limit_problem(name: &str, text: &str, level: Level) -> Option<String> {
+    let is_node_limit = names::is_node_limit(names::canonical(name));
+    let is_enforced = is_compute(name)
+        || (level != Level::Tenant && names::is_instance_count(names::canonical(name)))
+        || (level == Level::Project && is_node_limit);
+    if is_enforced {
+        let reason = check_limit(name, text).err()?;
+        return Some(format!("Invalid value: {text:?}: {reason}"));
+    }
+    if is_node_limit {
+        return Some(format!(
+            "Invalid value: {name:?}: machines are limited per project; set it in spec.quotas.project"
+        ));
+    }
+
+    let instances = match level {
+        Level::Project => "virtualclusterinstances[.active][.template=NAME], nodeclaims, gpu.hanse.dev/MODEL, ",
+        Level::User => "virtualclusterinstances[.active][.template=NAME], ",
+        Level::Tenant => "",
     };
-    limits.iter().filter_map(error).collect()
+    Some(format!(
+        "Invalid value: {name:?}: cannot be enforced; use {instances}{}",
+        names::COMPUTE_EXAMPLES
+    ))
 }
 
 fn check_limit(name: &str, text: &str) -> Result<(), String> {

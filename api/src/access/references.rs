@@ -40,6 +40,7 @@ pub fn remove_references(kind: &KindName, object: &mut Value, subject: &Subject)
         Subject::User(name) => ("User", "user", "users", name.as_str()),
         Subject::Team(name) => ("Team", "team", "teams", name.as_str()),
     };
+
     let delete_if = |is_owned| if is_owned { Cleanup::Delete } else { Cleanup::Keep };
     if [PASSWORDS, SIGN_OUTS].contains(kind) {
         return delete_if(one == "user" && object["metadata"]["name"] == name);
@@ -47,28 +48,28 @@ pub fn remove_references(kind: &KindName, object: &mut Value, subject: &Subject)
     if kind.traits.subjects == Subjects::Credential {
         return delete_if(object["spec"][one] == name);
     }
+
     let mut changed = false;
     for list in RENDERED_RULES {
         changed |= remove_from_rules(object.pointer_mut(list), many, name);
     }
+
     let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else {
         return Cleanup::Keep;
     };
     changed |= remove_owner(kind, spec, one, name);
-    for version in spec
-        .get_mut("versions")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-    {
+    let versions = spec.get_mut("versions").and_then(Value::as_array_mut);
+    for version in versions.into_iter().flatten() {
         changed |= remove_from_rules(version.pointer_mut("/template/access/rules"), many, name);
     }
+
     if let Some(instance) = spec.get_mut("instance").filter(|_| *kind == DELETED_VIRTUAL_CLUSTERS) {
         changed |= remove_references(&VIRTUAL_CLUSTER_INSTANCES, instance, subject) == Cleanup::Update;
     }
     if let Some(project) = spec.get_mut("project").filter(|_| *kind == DELETED_PROJECTS) {
         changed |= remove_references(&PROJECTS, project, subject) == Cleanup::Update;
     }
+
     for list in RULE_LISTS {
         changed |= remove_from_rules(spec.pointer_mut(list), many, name);
     }
@@ -80,6 +81,7 @@ pub fn remove_references(kind: &KindName, object: &mut Value, subject: &Subject)
         changed |= remove_items(spec.get_mut("members"), is_subject);
         changed |= remove_items(spec.get_mut("invitations"), is_subject);
     }
+
     if let Some(local) = spec.pointer_mut(LOCAL_ACCESS) {
         changed |= remove_items(local.get_mut("users"), |entry| entry[one] == name);
         changed |= remove_items(local.get_mut(many), |item| item == name);

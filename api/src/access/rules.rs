@@ -21,6 +21,7 @@ pub fn rules(principal: &Principal, namespace: &str, roles: &Roles) -> Vec<Polic
             paths(&["*"], vec!["*".to_owned()]),
         ];
     }
+
     let mut rules: Vec<PolicyRule> = target::SELF_RESOURCES
         .iter()
         .map(|(group, resource)| PolicyRule::new(&["*"], &[group], &[resource]))
@@ -33,6 +34,7 @@ pub fn rules(principal: &Principal, namespace: &str, roles: &Roles) -> Vec<Polic
         &[PLACEMENT_POLICIES.plural, KUBERNETES_VERSIONS.plural],
     ));
     rules.push(PolicyRule::new(&["get", "list", "watch"], &[LOFT_GROUP], &["apps"]));
+
     let readable = ["users", "users/permissions", "users/accesskeys"];
     rules.push(PolicyRule::new(&["get"], &[LOFT_GROUP], &readable).named(&principal.user));
     let writable = ["users/profile", "users/signout"];
@@ -40,8 +42,10 @@ pub fn rules(principal: &Principal, namespace: &str, roles: &Roles) -> Vec<Polic
     let team_resources = ["teams", "teams/permissions", "teams/accesskeys"];
     let teams = principal.teams();
     rules.extend(teams.map(|team| PolicyRule::new(&["get"], &[LOFT_GROUP], &team_resources).named(team)));
+
     rules.extend(roles.management.iter().flat_map(|role| role.rules.iter().cloned()));
     rules.extend(roles.project.rules(namespace));
+
     let discovery_urls = target::DISCOVERY_PATHS
         .iter()
         .flat_map(|root| [(*root).to_owned(), format!("{root}/*")]);

@@ -245,6 +245,7 @@ impl Scope {
                 _ => true,
             };
         }
+
         if let Some(namespace) = namespace {
             let Some(project) = project_of_namespace(namespace) else {
                 return false;
@@ -257,6 +258,7 @@ impl Scope {
                 || (is_space_get && name.is_some_and(|n| self.includes_space(project, n)))
                 || (is_tenant_get && name.is_some_and(|n| self.includes_tenant_cluster(project, n)));
         }
+
         match (group, resource, name) {
             (LOFT_GROUP, "projects", Some(name)) => {
                 let includes_tenant = self.virtual_clusters.iter().any(|v| matches_name(&v.project, name));

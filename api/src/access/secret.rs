@@ -75,17 +75,13 @@ pub fn validate(spec: &SecretSpec) -> Vec<Cause> {
     let mut bytes = 0;
     for (key, value) in &spec.data {
         let field = format!("spec.data[{key}]");
-        let is_valid_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        if key.is_empty()
-            || key.len() > MAX_KEY_LEN
-            || !key.chars().all(is_valid_char)
-            || matches!(key.as_str(), "." | "..")
-        {
+        if !is_valid_key(key) {
             let reason = format!(
                 "Invalid value: {key:?}: a name is at most {MAX_KEY_LEN} letters, digits, '-', '_' or '.', and not '.' or '..'"
             );
             errors.push(Cause::invalid(&field, reason));
         }
+
         // Never include the value in an error message.
         match STANDARD.decode(value) {
             Ok(plain) => bytes += plain.len(),
@@ -95,6 +91,7 @@ pub fn validate(spec: &SecretSpec) -> Vec<Cause> {
             )),
         }
     }
+
     if bytes > MAX_SECRET_BYTES {
         let message = format!(
             "Too long: may not be more than {}",
@@ -103,6 +100,11 @@ pub fn validate(spec: &SecretSpec) -> Vec<Cause> {
         errors.push(Cause::too_long("spec.data", message));
     }
     errors
+}
+
+fn is_valid_key(key: &str) -> bool {
+    let is_valid_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    (1..=MAX_KEY_LEN).contains(&key.len()) && key.chars().all(is_valid_char) && !matches!(key, "." | "..")
 }
 
 #[cfg(test)]

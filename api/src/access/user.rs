@@ -259,6 +259,7 @@ pub fn validate_user(user: &User) -> Vec<Cause> {
             format!("Invalid value: {:?}: {reason}", user.metadata.name),
         ));
     }
+
     errors.extend(validate_groups("spec.groups", &user.spec.groups));
     errors.extend(validate_groups("spec.ssoGroups", &user.spec.sso_groups));
     for (i, group) in user.spec.sso_groups.iter().enumerate() {

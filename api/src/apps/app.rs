@@ -148,7 +148,7 @@ pub struct AppChart {
 }
 
 impl AppChart {
-    /// Returns it with a repository and a plain name, if its name is the URL of a chart in a registry.
+    /// Returns it with a repository and a plain name, if its name is the URL of a chart in an OCI registry.
     #[must_use]
     pub fn normalized(&self) -> Self {
         let mut chart = self.clone();
@@ -156,7 +156,8 @@ impl AppChart {
             && self.name.starts_with("oci://")
             && let Some((registry, name)) = self.name.rsplit_once('/')
         {
-            (chart.repo_url, chart.name) = (registry.to_owned(), name.to_owned());
+            chart.repo_url = registry.to_owned();
+            chart.name = name.to_owned();
         }
         chart
     }

@@ -64,6 +64,7 @@ pub fn parse(definition: &Definition, kind: DestinationKind) -> Result<Entries, 
             let message = format!("must be a list of at most {MAX_ENTRIES} entries");
             return Err(vec![Cause::invalid(list, message)]);
         }
+
         for index in 0..count {
             let path = format!("{list}[{index}]");
             let mut check = Checker {
@@ -74,9 +75,15 @@ pub fn parse(definition: &Definition, kind: DestinationKind) -> Result<Entries, 
                 "charts" => from_chart(definition.charts[index].clone(), &mut check, &mut nodes),
                 _ => from_app(definition.apps[index].clone(), &mut check, &mut nodes),
             };
+
             check.release_name(&spec.release_name);
             check.depends_on(&spec.depends_on);
-            order.push((path.clone(), spec.release_name.clone(), spec.depends_on.clone()));
+            order.push(OrderEntry {
+                path: path.clone(),
+                release: spec.release_name.clone(),
+                depends_on: spec.depends_on.clone(),
+            });
+
             check.namespace(namespace_field, &namespace);
             let is_confined = kind != DestinationKind::Space || namespace.is_empty();
             check.require(
@@ -92,6 +99,7 @@ pub fn parse(definition: &Definition, kind: DestinationKind) -> Result<Entries, 
             );
         }
     }
+
     if causes.is_empty() {
         causes = check_order(&order);
     }
@@ -102,23 +110,39 @@ pub fn parse(definition: &Definition, kind: DestinationKind) -> Result<Entries, 
     }
 }
 
-/// Returns the errors in `dependsOn`, given the path, the release name and the dependencies of each entry.
-fn check_order(entries: &[(String, String, Vec<String>)]) -> Vec<Cause> {
+/// The part of an entry that determines the order of installation.
+struct OrderEntry {
+    /// Path of the entry, relative to the definition.
+    path: String,
+    release: String,
+    depends_on: Vec<String>,
+}
+
+/// Returns the errors in `dependsOn`.
+fn check_order(entries: &[OrderEntry]) -> Vec<Cause> {
     let depends_on = |name: &str| {
-        let entry = entries.iter().find(|(_, release, _)| release == name);
-        entry.map(|(_, _, names)| names.as_slice()).unwrap_or_default()
+        let entry = entries.iter().find(|entry| entry.release == name);
+        entry.map(|entry| entry.depends_on.as_slice()).unwrap_or_default()
     };
-    let check_name = |name: &String| match entries.iter().filter(|(_, release, _)| release == name).count() {
+    let check_name = |name: &String| match entries.iter().filter(|entry| entry.release == *name).count() {
         0 => Some(format!("no entry of charts or apps has the release name {name:?}")),
         1 => None,
         _ => Some(format!("several entries have the release name {name:?}; rename one")),
     };
-    let causes = entries.iter().filter_map(|(path, release, names)| {
-        let cycle = || is_in_cycle(release, depends_on).then(|| format!("forms a cycle that leads back to {release}"));
-        let message = names.iter().find_map(check_name).or_else(cycle)?;
-        Some(Cause::invalid(format!("{path}.dependsOn"), message))
-    });
-    causes.collect()
+
+    let mut causes = Vec::new();
+    for entry in entries {
+        let field = format!("{}.dependsOn", entry.path);
+        if let Some(message) = entry.depends_on.iter().find_map(check_name) {
+            causes.push(Cause::invalid(field, message));
+        } else if is_in_cycle(&entry.release, depends_on) {
+            causes.push(Cause::invalid(
+                field,
+                format!("forms a cycle that leads back to {}", entry.release),
+            ));
+        }
+    }
+    causes
 }
 
 /// Returns the errors in the `charts` and `apps` of `definition`.
@@ -131,8 +155,9 @@ fn from_chart(entry: ChartEntry, check: &mut Checker<'_>, nodes: &mut usize) -> 
     check.timeout(&entry.timeout);
     mapping(&entry.values, "values", check, nodes);
     if let Some(field) = entry.other.keys().next() {
-        check.require(false, field, "is not a known field");
+        check.reject(field, "is not a known field");
     }
+
     let chart = entry.chart.normalized();
     let spec = AppInstanceSpec {
         release_name: or_default(entry.release_name, &chart.name),
@@ -160,7 +185,7 @@ fn from_app(entry: AppEntry, check: &mut Checker<'_>, nodes: &mut usize) -> (App
         "must be the name of an app",
     );
     if let Some(field) = entry.other.keys().next() {
-        check.require(false, field, "is not a known field");
+        check.reject(field, "is not a known field");
     }
     let spec = AppInstanceSpec {
         release_name: or_default(entry.release_name, &entry.name),
@@ -187,8 +212,8 @@ fn mapping(text: &str, field: &str, check: &mut Checker<'_>, nodes: &mut usize) 
     match yaml::parse_within(text, MAX_TEXT_BYTES, nodes).as_deref() {
         Ok([]) => {}
         Ok([Value::Object(mapping)]) => return mapping.clone(),
-        Ok(_) => check.require(false, field, "must be a single YAML mapping"),
-        Err(reason) => check.require(false, field, &reason.0),
+        Ok(_) => check.reject(field, "must be a single YAML mapping"),
+        Err(reason) => check.reject(field, &reason.0),
     }
     Map::new()
 }

@@ -85,9 +85,12 @@ pub fn record_result(status: &mut AppInstanceStatus, mut result: AppResult, now:
             .collect();
     }
     if result.is_success() {
-        (status.revision, status.deploy_attempts) = (result.revision, 0);
+        status.revision = result.revision;
+        status.deploy_attempts = 0;
     } else {
         status.deploy_attempts = status.deploy_attempts.saturating_add(1);
     }
-    (status.operation, status.result, status.last_deploy_time) = (None, Some(result), Some(now));
+    status.operation = None;
+    status.result = Some(result);
+    status.last_deploy_time = Some(now);
 }

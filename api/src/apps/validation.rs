@@ -38,10 +38,14 @@ pub(super) struct Checker<'a> {
 }
 
 impl Checker<'_> {
+    pub(super) fn reject(&mut self, field: &str, message: &str) {
+        self.causes
+            .push(Cause::invalid(format!("{}.{field}", self.path), message));
+    }
+
     pub(super) fn require(&mut self, is_valid: bool, field: &str, message: &str) {
         if !is_valid {
-            self.causes
-                .push(Cause::invalid(format!("{}.{field}", self.path), message));
+            self.reject(field, message);
         }
     }
 
@@ -87,6 +91,7 @@ impl Checker<'_> {
             "version",
             "must be a version such as 1.2.3, a range such as ^1.2, or empty for the latest",
         );
+
         let is_url = matches!(
             chart.repo_url.split_once("://"),
             Some(("https" | "http" | "oci", rest))
@@ -97,6 +102,7 @@ impl Checker<'_> {
             "repoURL",
             "must be an https, http or oci URL without credentials or a query",
         );
+
         let message = "would be stored unsealed; put it in a project secret, and set passwordRef";
         self.require(chart.password.is_empty(), "password", message);
         for (field, reference) in [
@@ -120,6 +126,7 @@ fn check_definition(path: &str, definition: &AppDefinition, causes: &mut Vec<Cau
     let has_chart = config.chart != AppChart::default();
     let message = "must have either a chart or manifests; bash scripts are not supported";
     check.require(has_chart == config.manifests.is_empty(), "config", message);
+
     for (field, text) in [
         ("config.manifests", &config.manifests),
         ("config.values", &config.values),
@@ -128,12 +135,10 @@ fn check_definition(path: &str, definition: &AppDefinition, causes: &mut Vec<Cau
     }
     check.namespace("defaultNamespace", &definition.default_namespace);
     check.timeout(&definition.timeout);
+
     if has_chart {
-        Checker {
-            path: &format!("{path}.config.chart"),
-            causes,
-        }
-        .chart(&config.chart);
+        let path = format!("{path}.config.chart");
+        Checker { path: &path, causes }.chart(&config.chart);
     }
 }
 
@@ -143,6 +148,7 @@ pub fn validate_app(spec: &AppSpec) -> Vec<Cause> {
     // A script or a deprecated field is stored and reported, so that a catalog can be imported as a whole.
     let is_deprecated = spec.other.contains_key("helm") || spec.other.contains_key("manifests");
     let is_unsupported = |config: &ReleaseConfig| !config.is_installable() && (config.bash.is_some() || is_deprecated);
+
     let config = &spec.definition.config;
     if (spec.versions.is_empty() || *config != ReleaseConfig::default()) && !is_unsupported(config) {
         check_definition("spec", &spec.definition, &mut causes);
@@ -152,6 +158,7 @@ pub fn validate_app(spec: &AppSpec) -> Vec<Cause> {
             check_definition(&format!("spec.versions[{index}]"), &version.definition, &mut causes);
         }
     }
+
     if spec
         .recommended_app
         .iter()
@@ -175,9 +182,11 @@ pub fn validate_instance(old: Option<&AppInstance>, instance: &AppInstance) -> V
             "must not contain a dot, which is reserved for the apps of templates",
         ));
     }
+
     if let Some(definition) = &spec.template {
         check_definition("spec.template", definition, &mut causes);
     }
+
     let mut check = Checker {
         path: "spec",
         causes: &mut causes,
@@ -189,14 +198,11 @@ pub fn validate_instance(old: Option<&AppInstance>, instance: &AppInstance) -> V
         .as_ref()
         .is_none_or(|app| check_subdomain(&app.name).is_ok());
     check.require(names_app, "templateRef.name", "must be the name of an app");
+
     check.release_name(release_name(instance));
     check.depends_on(&spec.depends_on);
     match spec.destination.get() {
-        None => check.require(
-            false,
-            "destination",
-            "set exactly one of virtualCluster, space and cluster",
-        ),
+        None => check.reject("destination", "set exactly one of virtualCluster, space and cluster"),
         Some((kind, to)) => {
             let field = |name: &str| match kind {
                 DestinationKind::Tenant => format!("destination.virtualCluster.{name}"),
@@ -207,6 +213,7 @@ pub fn validate_instance(old: Option<&AppInstance>, instance: &AppInstance) -> V
                 &field("name"),
                 "must be a valid name",
             );
+
             check.namespace(&field("namespace"), &to.namespace);
             let is_confined = kind != DestinationKind::Space || to.namespace.is_empty();
             check.require(
@@ -214,10 +221,12 @@ pub fn validate_instance(old: Option<&AppInstance>, instance: &AppInstance) -> V
                 &field("namespace"),
                 "must be empty, because a space is one namespace",
             );
+
             let message = "must be vCluster; to install on the host, use a space or the cluster as the destination";
             check.require(matches!(to.target.as_str(), "" | "vCluster"), &field("target"), message);
         }
     }
+
     if let Some(old) = old {
         let message = "cannot be changed; uninstall the app and install it again";
         check.require(old.spec.destination == spec.destination, "destination", message);

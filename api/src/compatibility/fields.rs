@@ -547,10 +547,12 @@ fn property_findings(provider: &Value) -> Vec<Finding> {
     } else {
         return Vec::new();
     };
+
     let mut maps = select(provider, "spec.properties");
     for kind in ["terraform", "kubeVirt", "metal3"] {
         maps.extend(select(provider, &format!("spec.{kind}.nodeTypes[].properties")));
     }
+
     let finding = |key: &&str| {
         let (path, _) = maps.iter().find(|(_, properties)| !is_unset(&properties[*key]))?;
         Some(Finding::new(format!("{path}[{key}]"), Lost, reason))

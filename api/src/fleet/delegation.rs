@@ -54,7 +54,8 @@ pub struct RegionalRegistrySpec {
 impl RegionalRegistrySpec {
     /// Starts a new generation. It is derived from the time, so that it is also new after a restore from a backup.
     pub fn raise(&mut self, now: Timestamp) {
-        (self.generation, self.holder) = (now.as_millis().unsigned_abs().max(self.generation + 1), 0);
+        self.generation = now.as_millis().unsigned_abs().max(self.generation + 1);
+        self.holder = 0;
     }
 }
 

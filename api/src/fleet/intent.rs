@@ -330,29 +330,29 @@ pub struct AgentReport {
 impl AgentReport {
     /// Cuts the texts that a tenant or a space can influence, so that none of them can make the report too large.
     pub fn truncate_messages(&mut self) {
-        let tenants = self.tenants.iter_mut().flat_map(|tenant| {
+        let truncate = |text: &mut String| *text = printable_prefix(text, MAX_MESSAGE_BYTES);
+
+        for tenant in &mut self.tenants {
             let results = tenant
                 .objects
                 .iter_mut()
                 .chain(&mut tenant.failed_config)
                 .chain(&mut tenant.encryption);
-            results
-                .flat_map(|result| [&mut result.error, &mut result.retained])
-                .chain([
-                    &mut tenant.message,
-                    &mut tenant.kubernetes_version,
-                    &mut tenant.obstacle,
-                ])
-        });
-        let spaces = self.spaces.iter_mut().flatten().flat_map(|space| {
-            space
-                .objects
-                .iter_mut()
-                .flat_map(|result| [&mut result.error, &mut result.retained])
-                .chain([&mut space.message])
-        });
-        for text in tenants.chain(spaces) {
-            *text = printable_prefix(text, MAX_MESSAGE_BYTES);
+            for result in results {
+                truncate(&mut result.error);
+                truncate(&mut result.retained);
+            }
+            truncate(&mut tenant.message);
+            truncate(&mut tenant.kubernetes_version);
+            truncate(&mut tenant.obstacle);
+        }
+
+        for space in self.spaces.iter_mut().flatten() {
+            if let Some(result) = &mut space.objects {
+                truncate(&mut result.error);
+                truncate(&mut result.retained);
+            }
+            truncate(&mut space.message);
         }
     }
 }

@@ -304,6 +304,7 @@ pub fn agent_key(
         status: (),
     });
     object.metadata.generation += 1;
+
     let spec = &mut object.spec;
     spec.revoked_at = revoked_at;
     let previous = std::mem::replace(&mut spec.key_sha256, key_sha256.unwrap_or_default());

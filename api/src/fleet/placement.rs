@@ -108,10 +108,11 @@ pub fn rules(
     lookup: impl Fn(&str) -> Option<PlacementPolicySpec>,
 ) -> Result<Rules, PlacementError> {
     let mut rules = Rules::default();
-    let mut is_enabled = true;
-    let mut seconds = DEFAULT_FAILOVER_AFTER_SECONDS;
+    let mut fails_over = true;
+    let mut failover_seconds = DEFAULT_FAILOVER_AFTER_SECONDS;
     let mut fails_back = true;
     let mut failback_seconds = DEFAULT_FAILBACK_AFTER_SECONDS;
+
     for (owner, selected) in [
         ("project", &project.placement_policy),
         ("tenant cluster", &tenant.placement_policy),
@@ -124,6 +125,7 @@ pub fn rules(
                 "the PlacementPolicy {name:?} does not exist; create it, or change the {owner}'s spec.placementPolicy"
             ))
         })?;
+
         if !policy.allowed_regions.is_empty() {
             let mut allowed = policy.allowed_regions;
             allowed.retain(|region| rules.allows_region(region));
@@ -137,16 +139,18 @@ pub fn rules(
         if !policy.preferred_regions.is_empty() {
             rules.preferred_regions = policy.preferred_regions;
         }
+
         rules.backing_store = rules.backing_store.or(policy.backing_store);
         rules.has_explicit_wait |= policy.failover.after_seconds.is_some();
         rules.discard_volumes = policy.discard_volumes.unwrap_or(rules.discard_volumes);
-        is_enabled = policy.failover.enabled.unwrap_or(is_enabled);
-        seconds = policy.failover.after_seconds.unwrap_or(seconds);
+        fails_over = policy.failover.enabled.unwrap_or(fails_over);
+        failover_seconds = policy.failover.after_seconds.unwrap_or(failover_seconds);
         fails_back = policy.failback.enabled.unwrap_or(fails_back);
         failback_seconds = policy.failback.after_seconds.unwrap_or(failback_seconds);
     }
+
     rules.failback_after = fails_back.then(|| Duration::from_secs(failback_seconds.into()));
-    rules.failover_after = is_enabled.then(|| Duration::from_secs(seconds.into()));
+    rules.failover_after = fails_over.then(|| Duration::from_secs(failover_seconds.into()));
     Ok(rules)
 }
 
@@ -235,6 +239,7 @@ impl Candidate {
         let meta = &cluster.metadata;
         let region = cluster.spec.region.clone();
         let preference = rules.preferred_regions.iter().position(|name| *name == region);
+
         let (versions, _) = cluster.status.versions_of(facts.runtime);
         let available = Version::parse_all(versions);
         let downloads = &cluster.status.kubernetes_downloads;
@@ -242,6 +247,7 @@ impl Candidate {
         let has_minor = offered.is_some_and(|version| kubernetes_version::resolve(version, None, &available).is_ok());
         let is_exact = facts.version.is_none()
             || offered.is_some_and(|version| kubernetes_version::choose(version, None, &available).is_ok());
+
         Self {
             cluster: meta.name.clone(),
             online: cluster.status.online,
@@ -272,6 +278,7 @@ impl Candidate {
         if self.allowed && self.runtime_problem.is_some() {
             return self.runtime_problem;
         }
+
         let checks = [
             (
                 !self.allowed,

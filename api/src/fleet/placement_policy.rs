@@ -75,19 +75,21 @@ pub struct FailbackPolicy {
 
 /// Validates a placement policy and returns all errors. It does not check that the regions exist.
 pub fn validate(policy: &PlacementPolicy) -> Vec<Cause> {
-    let name = &policy.metadata.name;
-    let spec = &policy.spec;
     let mut errors = Vec::new();
+    let name = &policy.metadata.name;
     if let Err(reason) = name::check_label(name) {
         errors.push(Cause::invalid(
             "metadata.name",
             format!("Invalid value: {name:?}: {reason}"),
         ));
     }
+
+    let spec = &policy.spec;
     let allowed = &spec.allowed_regions;
     let preferred = &spec.preferred_regions;
     errors.extend(validate_regions("spec.allowedRegions", allowed, &[]));
     errors.extend(validate_regions("spec.preferredRegions", preferred, allowed));
+
     let min = MIN_FAILOVER_AFTER_SECONDS;
     let max = MAX_FAILOVER_AFTER_SECONDS;
     for (field, seconds) in [

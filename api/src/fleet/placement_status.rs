@@ -46,7 +46,8 @@ pub struct PlacementStatus {
 impl PlacementStatus {
     /// Removes the request for a move, and its confirmation.
     pub fn end_request(&mut self) {
-        (self.requested_cluster, self.loss_confirmed) = (String::new(), false);
+        self.requested_cluster = String::new();
+        self.loss_confirmed = false;
     }
 }
 

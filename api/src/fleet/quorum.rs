@@ -19,6 +19,7 @@ pub fn check_region_loss(region: &str, servers: &[Server], also_lost: &[String])
     let voters = || servers.iter().filter(|server| server.status.role == MemberRole::Voter);
     let total = voters().count();
     let needed = total / 2 + 1;
+
     let mut remaining = 0;
     let mut remedies = Vec::new();
     for server in voters().filter(|server| server.spec.region != region) {
@@ -34,6 +35,7 @@ pub fn check_region_loss(region: &str, servers: &[Server], also_lost: &[String])
             remedies.push(remedy);
         }
     }
+
     if remaining >= needed {
         return Ok(());
     }

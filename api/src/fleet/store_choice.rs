@@ -52,6 +52,7 @@ impl<'a> StoreChoice<'a> {
         if !must_be_regional && request.group == BUILT_IN_NAME {
             return Ok(None);
         }
+
         let found = groups.find(|group| {
             ["", group.name()].contains(&request.group)
                 && request.class.is_none_or(|class| class == group.spec.class)
@@ -86,7 +87,9 @@ mod tests {
     fn only_a_tenant_without_a_request_falls_back_to_the_built_in_group() {
         let all = [("eu", StoreClass::MultiRegion), ("eu-local", StoreClass::Regional)].map(|(name, class)| {
             let mut group = StoreGroup::default();
-            (group.metadata.name, group.spec.class, group.spec.region) = (name.into(), class, "eu".into());
+            group.metadata.name = name.into();
+            group.spec.class = class;
+            group.spec.region = "eu".into();
             group
         });
         for (is_bound, class, group, region, expected) in [

@@ -191,7 +191,8 @@ pub fn restore_notice(command: &str) -> String {
 pub fn complete_promotion(group: &mut StoreGroup, region: &str) {
     let spec = &mut group.spec;
     spec.voters = vec![std::mem::take(&mut spec.learner)];
-    (spec.region, spec.promote_learner) = (region.to_owned(), false);
+    spec.region = region.to_owned();
+    spec.promote_learner = false;
     group.status.promotions += 1;
     group.metadata.generation += 1;
 }
@@ -201,17 +202,22 @@ pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
     let mut status = group.status.clone();
     let id = Some(status.id).filter(|id| *id != 0);
     let progress = |server: &Server| server.status.groups.iter().find(|g| Some(g.group) == id).cloned();
+
+    // The leader, or else the replica that is furthest ahead, has the best view of the group.
     let replicas = servers.iter().filter_map(|server| Some((server, progress(server)?)));
     let best = replicas.max_by_key(|(_, p)| (p.role == "Leader", p.term, p.applied_index));
     let view = best.as_ref().and_then(|(server, _)| server.status.replica(status.id));
     let view = view.cloned().unwrap_or_default();
+
     let member = |server: &Server| {
         let name = &server.metadata.name;
         let progress = progress(server);
-        let role = match (view.voters.contains(name), view.learners.contains(name)) {
-            (true, _) => MemberRole::Voter,
-            (_, true) => MemberRole::Learner,
-            _ => MemberRole::None,
+        let role = if view.voters.contains(name) {
+            MemberRole::Voter
+        } else if view.learners.contains(name) {
+            MemberRole::Learner
+        } else {
+            MemberRole::None
         };
         (role != MemberRole::None || group.spec.has_member(name)).then(|| StoreGroupMember {
             server: name.clone(),
@@ -236,7 +242,9 @@ pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
         .map(|(server, _)| server.metadata.name.clone())
         .unwrap_or_default();
 
-    (status.tenants, status.bytes, status.redundant) = (view.tenants, view.bytes, view.voters.len() >= 3);
+    status.tenants = view.tenants;
+    status.bytes = view.bytes;
+    status.redundant = view.voters.len() >= 3;
 
     let problems = [
         (id.is_none(), "waiting for its ID"),
@@ -247,6 +255,7 @@ pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
     let problem = problems.into_iter().find(|(applies, _)| *applies);
     status.message = problem.map(|(_, text)| text.to_owned()).unwrap_or_default();
     status.ready = problem.is_none();
+
     if status.ready && !status.restore_command.is_empty() {
         status.message = format!("it {}", restore_notice(&status.restore_command));
     }
@@ -257,39 +266,42 @@ pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
 pub fn validate(old: Option<&StoreGroup>, new: &StoreGroup) -> Vec<Cause> {
     let spec = &new.spec;
     let before = old.unwrap_or(new);
-    let is_reserved = old.is_none() && [BUILT_IN_NAME, "management"].contains(&new.name());
-    let repeats = BTreeSet::from_iter(&spec.voters).len() < spec.voters.len();
-    let names_servers = !spec.voters.is_empty() || !spec.learner.is_empty();
-    let changes_servers = (&before.spec.voters, &before.spec.learner) != (&spec.voters, &spec.learner);
-    let can_promote = old.is_some() && before.status.established && !spec.learner.is_empty();
-    let immutable = "field is immutable; create another group, and move the tenant clusters to it";
-    let too_many = format!("must name at most {MAX_VOTERS} servers, each once");
-    let bad_name = name::check_label(new.name()).err();
-
     let mut causes = Vec::new();
-    let mut reject = |fails: bool, field: &str, rule: &str| {
-        causes.extend(fails.then(|| Cause::invalid(field, format!("Invalid value: {rule}"))));
+    let mut reject_if = |fails: bool, field: &str, rule: &str| {
+        if fails {
+            causes.push(Cause::invalid(field, format!("Invalid value: {rule}")));
+        }
     };
 
-    if let Some(reason) = bad_name {
-        reject(true, "metadata.name", &format!("{:?}: {reason}", new.name()));
+    if let Err(reason) = name::check_label(new.name()) {
+        reject_if(true, "metadata.name", &format!("{:?}: {reason}", new.name()));
     }
-    reject(is_reserved, "metadata.name", "a built-in group has this name");
-    reject(old.is_none() && spec.region.is_empty(), "spec.region", "must be set");
-    reject(before.spec.class != spec.class, "spec.class", immutable);
-    reject(before.spec.region != spec.region, "spec.region", immutable);
-    reject(repeats || spec.voters.len() > MAX_VOTERS, "spec.voters", &too_many);
-    reject(
+    let is_reserved = old.is_none() && [BUILT_IN_NAME, "management"].contains(&new.name());
+    reject_if(is_reserved, "metadata.name", "a built-in group has this name");
+
+    let immutable = "field is immutable; create another group, and move the tenant clusters to it";
+    reject_if(old.is_none() && spec.region.is_empty(), "spec.region", "must be set");
+    reject_if(before.spec.class != spec.class, "spec.class", immutable);
+    reject_if(before.spec.region != spec.region, "spec.region", immutable);
+
+    let repeats = BTreeSet::from_iter(&spec.voters).len() < spec.voters.len();
+    let too_many = format!("must name at most {MAX_VOTERS} servers, each once");
+    reject_if(repeats || spec.voters.len() > MAX_VOTERS, "spec.voters", &too_many);
+    let names_servers = !spec.voters.is_empty() || !spec.learner.is_empty();
+    reject_if(
         names_servers && !spec.is_regional(),
         "spec",
         "only a regional group has voters and a learner of its own",
     );
-    reject(
+
+    let changes_servers = (&before.spec.voters, &before.spec.learner) != (&spec.voters, &spec.learner);
+    reject_if(
         spec.promote_learner && changes_servers,
         "spec",
         "cannot change until the learner is promoted; wait, or run `hanse store-group promote NAME --abort`",
     );
-    reject(
+    let can_promote = old.is_some() && before.status.established && !spec.learner.is_empty();
+    reject_if(
         spec.promote_learner && !can_promote,
         "spec.promoteLearner",
         "the group has no learner",

@@ -70,7 +70,9 @@ impl StoreStatus {
 
     /// Ends the move without a change of group.
     pub fn fail(&mut self, reason: &str, now: Timestamp) {
-        (self.migration, self.error, self.failed_at) = (None, reason.to_owned(), Some(now));
+        self.migration = None;
+        self.error = reason.to_owned();
+        self.failed_at = Some(now);
     }
 }
 

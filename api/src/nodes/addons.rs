@@ -33,7 +33,7 @@ pub struct Addons {
 }
 
 impl Addons {
-    /// Returns the reference under which nodes pull a default image. `image` must start with its registry's host.
+    /// Returns the reference under which nodes pull a default image. `image` must start with its image registry's host.
     pub fn mirrored(&self, image: &str) -> String {
         match image.split_once('/') {
             Some((_, path)) if !self.registry.is_empty() => format!("{}/{path}", self.registry),

@@ -54,6 +54,7 @@ pub fn node_type(provider: &NodeProvider, declared: &ProviderNodeType) -> NodeTy
     }
     properties.insert(labels::NODE_TYPE.into(), name.clone());
     properties.retain(|key, value| is_node_label(key, value));
+
     match gpus::physical(&properties, &resources) {
         0 => properties.remove(labels::GPU_MODEL),
         count => properties.insert(labels::GPU_COUNT.into(), count.to_string()),
@@ -62,9 +63,14 @@ pub fn node_type(provider: &NodeProvider, declared: &ProviderNodeType) -> NodeTy
         None => properties.remove(labels::SIMULATED),
         Some(_) => properties.insert(labels::SIMULATED.into(), "true".into()),
     };
+
     let quarantined = provider.status.quarantined.iter();
-    let quarantined = quarantined.map(|machine| u32::from(machine.node_type == name && !machine.is_claimed));
-    let max_capacity = declared.max_capacity.map(|all| all.saturating_sub(quarantined.sum()));
+    let quarantined = quarantined
+        .filter(|machine| machine.node_type == name && !machine.is_claimed)
+        .count();
+    let quarantined = u32::try_from(quarantined).unwrap_or(u32::MAX);
+    let max_capacity = declared.max_capacity.map(|all| all.saturating_sub(quarantined));
+
     NodeType {
         api_version: format!("{}/{}", NODE_TYPES.group, NODE_TYPES.version),
         kind: NODE_TYPES.kind.to_owned(),

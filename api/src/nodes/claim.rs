@@ -243,9 +243,10 @@ pub struct Allocation {
 impl Allocation {
     /// Returns the name of the node type for display. It always shows whether the node is simulated.
     pub fn type_label(&self) -> String {
-        match self.properties.contains_key(super::labels::SIMULATED) && !self.node_type.starts_with("simulated.") {
-            true => format!("{} (simulated)", self.node_type),
-            false => self.node_type.clone(),
+        if self.properties.contains_key(super::labels::SIMULATED) && !self.node_type.starts_with("simulated.") {
+            format!("{} (simulated)", self.node_type)
+        } else {
+            self.node_type.clone()
         }
     }
 }

@@ -74,6 +74,7 @@ pub fn describe(all: &[Devices]) -> String {
 
 /// Parses a semantic version that has no suffix.
 pub fn parse_version(text: &str) -> Option<[u64; 3]> {
-    let number = |part: &str| part.parse::<u64>().ok().filter(|number| number.to_string() == part);
-    text.split('.').map(number).collect::<Option<Vec<_>>>()?.try_into().ok()
+    let version = semver::Version::parse(text).ok()?;
+    let has_suffix = !version.pre.is_empty() || !version.build.is_empty();
+    (!has_suffix).then_some([version.major, version.minor, version.patch])
 }

@@ -42,21 +42,25 @@ pub(super) fn of_type(provider: &NodeProviderSpec, declared: &ProviderNodeType) 
         .filter(|(key, _)| affects_machine(key))
         .map(|(key, value)| (key.clone(), value.clone()))
         .partition(|(key, _)| key.contains("image"));
+
     let shared = provider.terraform.as_ref().and_then(|own| own.node_template.as_ref());
     let module = declared.node_template.as_ref().or(shared).map(|module| {
         let git = module.git.as_ref();
         let git = git.map(|git| [&git.repository, &git.branch, &git.tag, &git.commit, &git.sub_path]);
         (&module.inline, git)
     });
+
     let shared = provider
         .kube_virt
         .as_ref()
         .and_then(|own| own.virtual_machine_template.as_ref());
     let template = declared.virtual_machine_template.as_ref().or(shared);
+
     let mut resources = declared.resources.clone();
     for devices in &declared.devices {
         resources.insert(devices.resource(), devices.count.to_string());
     }
+
     let aspects = [
         ("image", digest(&image)),
         ("module", digest(&module)),
@@ -96,13 +100,17 @@ pub fn check_skew<'a>(
     if running.is_none_or(|running| running.has_minor_of(target)) {
         return Ok(target);
     }
+
     let mut old = kubelets
         .filter(|(_, own)| own.minors_behind(target) > Some(MAX_KUBELET_SKEW))
         .fuse();
     let named = old.by_ref().take(MAX_NAMED_NODES);
     let names = Vec::from_iter(named.map(|(name, version)| format!("{name} ({version})"))).join(", ");
+    if names.is_empty() {
+        return Ok(target);
+    }
+
     let more = match old.count() {
-        _ if names.is_empty() => return Ok(target),
         0 => String::new(),
         count => format!(" and {count} more"),
     };

@@ -184,12 +184,14 @@ impl Findings {
         if !self.at_most(field, requirements.len(), MAX_ENTRIES) {
             return;
         }
+
         for (i, Requirement { key, operator, values }) in requirements.iter().enumerate() {
             self.key(&format!("{field}[{i}].{key_field}"), key);
             let field = format!("{field}[{i}].values");
             if !self.at_most(&field, values.len(), MAX_ENTRIES) {
                 continue;
             }
+
             let is_integer = matches!(values.as_slice(), [value] if value.parse::<i64>().is_ok());
             match operator {
                 Operator::In | Operator::NotIn if values.is_empty() => {

@@ -5,6 +5,7 @@ use super::setup::NodeSetup;
 use super::{Labels, ResourceList};
 use crate::Artifact;
 use crate::fleet::server_list::ServerList;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -46,7 +47,7 @@ pub struct NodeBootstrap {
 }
 
 /// A build of `hanse` that machines download instead of the servers' own.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeBinary {
     /// URL of the binary.

@@ -78,6 +78,7 @@ pub(super) fn open_keys(provider: &NodeProvider) -> Vec<String> {
     let Some(first) = types.first().filter(|_| provider.spec.terraform.is_some()) else {
         return Vec::new();
     };
+
     let is_open = |key: &&String| {
         let mut values = types.iter().map(|own| own.properties.get(*key).or(shared.get(*key)));
         values.all(|value| value.is_some_and(|value| value == ANY))
@@ -85,6 +86,7 @@ pub(super) fn open_keys(provider: &NodeProvider) -> Vec<String> {
             && !is_counted(provider, key)
             && listed(provider, key).is_none_or(|values| values == [ANY])
     };
+
     let inherited = shared.keys().filter(|key| !first.properties.contains_key(*key));
     first
         .properties
@@ -117,10 +119,11 @@ pub fn resolve<'a>(node_type: &'a NodeType, own: &Labels, requirements: &[Requir
         let unmet = lists.find(|r| !r.matches(&node_type.spec.properties));
         if let Some(value) = own.get(key).or_else(|| unmet?.values.first()) {
             let labels = &mut resolved.to_mut().spec.properties;
-            match is_node_label(key, value) {
-                true => labels.insert(key.clone(), value.clone()),
-                false => labels.remove(key),
-            };
+            if is_node_label(key, value) {
+                labels.insert(key.clone(), value.clone());
+            } else {
+                labels.remove(key);
+            }
         }
     }
     resolved

@@ -43,9 +43,9 @@ pub struct Containerd {
     pub is_disabled: bool,
     /// Image of pod sandboxes. If it is empty, containerd's own setting stays.
     pub pause_image: String,
-    /// Directory of the registries' `hosts.toml` files. Empty for the default.
+    /// Directory of the image registries' `hosts.toml` files. Empty for the default.
     pub config_path: String,
-    /// Settings by the name of a registry, which is a valid file name.
+    /// Settings by the name of an image registry, which is a valid file name.
     pub registries: BTreeMap<String, ImageRegistry>,
 }
 
@@ -55,11 +55,11 @@ pub struct Containerd {
 pub struct ImageRegistry {
     /// The mirrors, in the order in which they are tried.
     pub hosts: Vec<ImageServer>,
-    /// The server that is tried last. Without a URL, it is the registry itself.
+    /// The server that is tried last. Without a URL, it is the image registry itself.
     pub fallback: ImageServer,
 }
 
-/// A server that has the images of a registry.
+/// A server that has the images of an image registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ImageServer {

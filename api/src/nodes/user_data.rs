@@ -42,6 +42,7 @@ pub(super) fn check(findings: &mut Findings, spec: &NodeClaimSpec) {
     let mut others = spec.properties.clone();
     others.retain(|key, _| !is_user_data(spec, key));
     findings.member_properties("spec.properties", &others);
+
     for (key, value) in spec.properties.iter().filter(|(key, _)| is_user_data(spec, key)) {
         let field = entry("spec.properties", key);
         if value.len() > MAX_BYTES {
@@ -51,6 +52,7 @@ pub(super) fn check(findings: &mut Findings, spec: &NodeClaimSpec) {
             findings.required(&field, "set OpenSSH public keys, one per line, and not their names");
         }
     }
+
     let field = "spec.userDataSecret";
     findings.reference(field, &spec.user_data_secret);
     if spec.user_data_secret.is_empty() {
@@ -75,11 +77,13 @@ pub fn render(spec: &NodeClaimSpec, secret: Option<&str>, boundary: &str) -> Str
     if keys.is_empty() {
         return own.to_owned();
     }
+
     let keys = json!(Vec::from_iter(key_lines(keys)));
     let config = format!("#cloud-config\nssh_authorized_keys: {keys}\n");
     if own.is_empty() {
         return config;
     }
+
     // cloud-init tells the format of plain text by its first line. An archive has its own headers.
     let is_archive = own.starts_with("Content-Type:") || own.starts_with("MIME-Version:");
     let own = if is_archive { own.to_owned() } else { part("plain", own) };
@@ -93,12 +97,13 @@ pub fn render(spec: &NodeClaimSpec, secret: Option<&str>, boundary: &str) -> Str
 /// Returns a part of a MIME archive. cloud-init corrupts text outside ASCII unless it is encoded.
 fn part(subtype: &str, text: &str) -> String {
     let header = format!("Content-Type: text/{subtype}; charset=utf-8");
-    match text.is_ascii() {
-        true => format!("{header}\n\n{text}"),
-        false => format!(
+    if text.is_ascii() {
+        format!("{header}\n\n{text}")
+    } else {
+        format!(
             "{header}\nContent-Transfer-Encoding: base64\n\n{}",
             STANDARD.encode(text)
-        ),
+        )
     }
 }
 

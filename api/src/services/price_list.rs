@@ -81,6 +81,7 @@ pub fn validate(list: &PriceList) -> Vec<Cause> {
         let message = format!("Too many: must have at most {MAX_GPU_MODELS} models");
         errors.push(Cause::invalid("spec.gpuHour", message));
     }
+
     let mut check = |field: &str, price: &str| {
         if parse_price(price).is_none() {
             let rule = "must be a number such as \"0.25\", from 0 to 999999999 and with at most six decimals";

@@ -120,7 +120,9 @@ impl RestoreStatus {
             RestorePhase::Completed => "the data is restored",
             RestorePhase::Failed => "the restore has failed",
         };
-        (self.phase, self.phase_started_at, self.message) = (phase, now, message.to_owned());
+        self.phase = phase;
+        self.phase_started_at = now;
+        self.message = message.to_owned();
         self.percent = if phase == RestorePhase::Completed { 100 } else { 0 };
         self.finished_at = (!self.is_active()).then_some(now);
     }

@@ -112,7 +112,6 @@ pub fn name_prefix(tenant: &str, now: Timestamp) -> String {
 /// Records what a restore needs to know about the tenant cluster that a snapshot is taken of. `written` is its
 /// stored document.
 pub fn record_source(status: &mut SnapshotStatus, tenant: &VirtualClusterInstance, written: &Value) {
-    let spec = &tenant.spec;
     let source = &tenant.status;
     // The target of an upgrade that is pending or was rolled back would make the snapshot too new to restore.
     let is_upgrading = source.conditions.iter().any(|c| c.reason == "Upgrading");
@@ -124,6 +123,8 @@ pub fn record_source(status: &mut SnapshotStatus, tenant: &VirtualClusterInstanc
     status.service_cidr.clone_from(&source.service_cidr);
     status.pod_cidr.clone_from(&source.pod_cidr);
     status.cluster_domain.clone_from(&source.cluster_domain);
+
+    let spec = &tenant.spec;
     let mut kept = VciSpec {
         parameters: spec.parameters.clone(),
         settings: spec.settings.clone(),
@@ -205,6 +206,7 @@ pub fn validate(old: Option<&Snapshot>, new: &Snapshot) -> Vec<Cause> {
         let message = format!("Invalid value: must be one line of at most {MAX_DESCRIPTION_BYTES} bytes");
         errors.push(Cause::invalid("spec.description", message));
     }
+
     let Some(old) = old else {
         return errors;
     };

@@ -70,6 +70,7 @@ impl BucketUrl {
         if url.len() > MAX_LENGTH {
             return Err(InvalidUrl(format!("must have at most {MAX_LENGTH} characters")));
         }
+
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
         let (service, account, path) = match base.split_once("://") {
             Some(("s3", path)) => (Service::S3, "", path),
@@ -80,12 +81,14 @@ impl BucketUrl {
             },
             _ => return Err(InvalidUrl(FORMS.into())),
         };
+
         let path = path.trim_end_matches('/');
         if !is_valid_path(path) {
             return Err(InvalidUrl(
                 "must name a bucket and an optional prefix of letters, digits, '.', '_', '-' and '/'".into(),
             ));
         }
+
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         let mut parsed = Self {
             service,
@@ -95,10 +98,9 @@ impl BucketUrl {
             region: None,
             endpoint: None,
         };
-        query
-            .split_terminator('&')
-            .try_for_each(|parameter| parsed.set(parameter))
-            .map_err(|rule| InvalidUrl(rule.into()))?;
+        for parameter in query.split_terminator('&') {
+            parsed.set(parameter).map_err(|rule| InvalidUrl(rule.into()))?;
+        }
         Ok(parsed)
     }
 

@@ -196,6 +196,7 @@ pub fn validate(webhook: &Webhook) -> Vec<Cause> {
         let message = format!("Too long: must have at most {MAX_URL_BYTES} bytes");
         errors.push(Cause::invalid("spec.url", message));
     }
+
     if spec.secret.keys().is_none() {
         let message = "Invalid value: must be whsec_ and 24 to 64 bytes in base64; generate one with \
                        `echo whsec_$(openssl rand -base64 32)`";

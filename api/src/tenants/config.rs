@@ -41,7 +41,7 @@ pub use shared::SharedConfig;
 use self::objects::ObjectBundle;
 use self::reader::Reader;
 use super::sleep::AutoSleep;
-use super::virtual_cluster_instance::{definition, template_name};
+use super::virtual_cluster_instance::{definition, definition_path, template_name};
 use super::{Definition, VirtualClusterInstance};
 use crate::apps::embedded;
 use crate::compatibility::{Finding, Impact};
@@ -107,6 +107,7 @@ impl TenantConfig {
             errors.push(Cause::invalid("helmRelease.values", format!("Invalid value: {reason}")));
             Value::Null
         }));
+
         let mut config = Self {
             kubernetes_version: control_plane::version(&mut values),
             control_plane: control_plane::settings(&mut values),
@@ -122,7 +123,10 @@ impl TenantConfig {
             nodes.addons = addons::read(&mut values, &config.control_plane);
             nodes.setup = private_nodes::setup::read(&mut values, &nodes.addons.registry);
         }
-        (config.resource_quota, config.limit_range) = policies::quota_and_limit_range(&mut values);
+        let (resource_quota, limit_range) = policies::quota_and_limit_range(&mut values);
+        config.resource_quota = resource_quota;
+        config.limit_range = limit_range;
+
         let mut deploy = deploy::read(&mut values);
         if let Err(reason) = objects::parse_manifests(&definition.objects) {
             errors.push(Cause::invalid("objects", format!("Invalid value: {reason}")));
@@ -137,12 +141,14 @@ impl TenantConfig {
             }
         }
         config.deploy = Arc::new(deploy);
+
         unsupported::reject_unenforced(&mut values);
         config.helm = helm::HelmSettings::read(definition, &values, &config);
         // The chart interprets the same settings, with other bounds.
         if config.private_nodes.is_some() {
             config.size = size::read(&mut values);
         }
+
         let in_definition = unsupported::in_definition(definition, &config.sleep);
         config.unsupported = unsupported::most_serious([in_definition, unsupported::in_values(&mut values)].concat());
         errors.append(&mut values.errors);
@@ -218,6 +224,7 @@ impl TenantConfig {
         if vci.status.helm.is_some() {
             return [findings, helm::unsupported_fields(vci, self)].concat();
         }
+
         if vci.spec.settings.chart_version.is_some() {
             findings.push(Finding::new(
                 "spec.chartVersion",
@@ -225,7 +232,8 @@ impl TenantConfig {
                 unsupported::NO_CHART,
             ));
         }
-        let prefix = admission::definition_path(vci);
+
+        let prefix = definition_path(vci);
         for [path, ..] in network::changes(&vci.status, &self.control_plane) {
             let reason = "it cannot change once it is in use";
             findings.push(Finding::new(reader::field(path), Impact::Lost, reason).below(prefix));

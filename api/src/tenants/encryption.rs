@@ -62,7 +62,9 @@ impl EncryptionKeys {
         let inactive = self.keys.keys().filter(|name| self.active.as_ref() != Some(*name));
         let inactive = Vec::from_iter(inactive.cloned());
         self.keys.retain(|name, _| !inactive.contains(name));
-        self.generation += u64::from(!inactive.is_empty());
+        if !inactive.is_empty() {
+            self.generation += 1;
+        }
         inactive
     }
 
@@ -74,6 +76,10 @@ impl EncryptionKeys {
 
     /// Returns the `EncryptionConfiguration` of kube-apiserver, or `None` if there is no key.
     pub fn configuration(&self) -> Option<String> {
+        if self.is_empty() {
+            return None;
+        }
+
         let mut keys = Vec::from_iter(&self.keys);
         // The first key of the first provider encrypts.
         keys.sort_by_key(|(name, _)| self.active.as_ref() != Some(*name));
@@ -82,12 +88,13 @@ impl EncryptionKeys {
         if self.active.is_none() {
             providers.reverse();
         }
+
         let config = json!({
             "apiVersion": "apiserver.config.k8s.io/v1",
             "kind": "EncryptionConfiguration",
             "resources": [{ "resources": ["secrets"], "providers": providers }],
         });
-        (!self.is_empty()).then(|| config.to_string())
+        Some(config.to_string())
     }
 
     /// Returns the text by which an agent confirms these keys. The names keep apart the generations that a restored

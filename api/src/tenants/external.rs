@@ -86,6 +86,7 @@ pub fn validate(vci: &VirtualClusterInstance) -> Vec<Cause> {
     if !is_external(vci) {
         return Vec::new();
     }
+
     let is_managed = |key: &&String| match key.as_str() {
         // Clients send these without being asked.
         sleep::LAST_ACTIVITY | sleep::TIMEZONE => false,
@@ -128,6 +129,7 @@ pub fn validate_change(old: &VirtualClusterInstance, new: &VirtualClusterInstanc
     let after = &new.status;
     let [old_version, new_version] = [old, new].map(|vci| &definition(vci).helm_release.chart.version);
     let read_only = "only the server writes it";
+
     let checks = [
         (
             is_external(old) != is_external(new),

@@ -1,6 +1,6 @@
 //! Carries out requests for a tenant cluster (docs/design/0071-regional-autonomy.md#requests).
 //!
-//! Only its home, the registry that runs it, decides its runtime state. Everyone else calls [`submit`].
+//! Only its home, the registry that runs it, decides its operating state. Everyone else calls [`submit`].
 
 use super::VirtualClusterInstance;
 use super::loss::REQUEST_REJECTED;

@@ -17,9 +17,10 @@ pub fn public_url(external_url: &str, tenant: &str) -> String {
 /// private nodes does not use a `public` issuer on a loopback address.
 pub fn signing<'a>(public: &'a str, config: &ControlPlaneConfig, has_private_nodes: bool) -> &'a str {
     let is_reachable = !(has_private_nodes && is_loopback(public));
-    match !public.is_empty() && config.public_issuer.unwrap_or(is_reachable) {
-        true => public,
-        false => IN_CLUSTER,
+    if !public.is_empty() && config.public_issuer.unwrap_or(is_reachable) {
+        public
+    } else {
+        IN_CLUSTER
     }
 }
 

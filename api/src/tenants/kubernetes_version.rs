@@ -118,6 +118,7 @@ pub fn choose(requested: &str, running: Option<Version>, available: &[Version]) 
         [] => VersionError(problem),
         _ => VersionError(format!("{problem} (available versions: {})", join(available))),
     };
+
     let selector = Selector::parse(requested).ok_or_else(|| reject(MALFORMED.to_owned()))?;
     if let Some(running) = running.filter(|running| selector.matches(*running)) {
         return Ok(running);
@@ -125,6 +126,7 @@ pub fn choose(requested: &str, running: Option<Version>, available: &[Version]) 
     if let Some(problem) = running.and_then(|running| upgrade_problem(running, selector.oldest())) {
         return Err(reject(problem));
     }
+
     if available.is_empty() {
         return Ok(selector.oldest());
     }
@@ -143,16 +145,20 @@ pub fn choose(requested: &str, running: Option<Version>, available: &[Version]) 
 ///
 /// Returns the reason if the request is malformed, a downgrade, or skips a minor version, or if no patch is offered.
 pub fn resolve(requested: &str, running: Option<Version>, available: &[Version]) -> Result<Version, VersionError> {
-    choose(requested, running, available).or_else(|error| {
-        let wanted = Selector::parse(requested).and(Version::parse(requested));
-        let wanted = wanted.filter(|wanted| !available.contains(wanted)).ok_or(error)?;
-        let minor = format!("{}.{}", wanted.major, wanted.minor);
-        let kept = choose(&minor, running, available)?;
-        let newest = choose(&minor, None, available).ok();
-        Ok(newest
-            .filter(|newest| kept < wanted && wanted < *newest)
-            .unwrap_or(kept))
-    })
+    let error = match choose(requested, running, available) {
+        Ok(version) => return Ok(version),
+        Err(error) => error,
+    };
+    // Only a request for one patch, without a suffix, can be replaced.
+    let wanted = Selector::parse(requested).and(Version::parse(requested));
+    let wanted = wanted.filter(|wanted| !available.contains(wanted)).ok_or(error)?;
+
+    let minor = format!("{}.{}", wanted.major, wanted.minor);
+    let kept = choose(&minor, running, available)?;
+    match choose(&minor, None, available) {
+        Ok(newest) if kept < wanted && wanted < newest => Ok(newest),
+        _ => Ok(kept),
+    }
 }
 
 /// Returns the start of the warning that [`resolve`] has replaced `requested`.
@@ -163,16 +169,18 @@ pub fn not_offered(requested: Version) -> String {
 const MALFORMED: &str = "must be a Kubernetes version such as 1.34 or 1.34.3";
 
 fn upgrade_problem(running: Version, target: Version) -> Option<String> {
-    let next_minor = u32::from(running.minor) + 1;
     if target < running {
         return Some(format!("the tenant cluster runs {running} and cannot be downgraded"));
     }
-    (target.major != running.major || u32::from(target.minor) > next_minor).then(|| {
-        let major = running.major;
-        format!(
+
+    let major = running.major;
+    let next_minor = u32::from(running.minor) + 1;
+    if target.major != major || u32::from(target.minor) > next_minor {
+        return Some(format!(
             "the tenant cluster runs {running} and cannot skip a minor version; upgrade to {major}.{next_minor} first"
-        )
-    })
+        ));
+    }
+    None
 }
 
 /// Formats versions as a list for a message.

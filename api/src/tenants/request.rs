@@ -1,4 +1,4 @@
-//! The changes of a tenant cluster's runtime state that do not come from its own controllers.
+//! The changes of a tenant cluster's operating state that do not come from its own controllers.
 //! [`super::home`] carries them out.
 
 use super::sleep_status::{ActivityInfo, SleepType, Wake};

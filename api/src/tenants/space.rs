@@ -148,10 +148,13 @@ pub fn validate(old: Option<&VirtualClusterInstance>, space: &VirtualClusterInst
                 field,
                 format!("Invalid value: {after:?}: field is immutable"),
             ));
-        } else if let (false, Err(reason)) = (after.is_empty(), check_label(after)) {
+        } else if !after.is_empty()
+            && let Err(reason) = check_label(after)
+        {
             errors.push(Cause::invalid(field, format!("Invalid value: {after:?}: {reason}")));
         }
     }
+
     if space.metadata.annotations.contains_key(DELETE_AFTER) {
         errors.push(Cause::invalid(
             format!("metadata.annotations[{DELETE_AFTER}]"),
@@ -164,8 +167,10 @@ pub fn validate(old: Option<&VirtualClusterInstance>, space: &VirtualClusterInst
         let message = "Forbidden: only a tenant cluster has load balancer addresses; remove this field";
         errors.push(Cause::forbidden("spec.withheldAddresses", message));
     }
+
     let rules = ObjectAccess::default().with_roles(&spec.extra_access_rules, &Definition::empty().access);
     errors.extend(check_roles("spec.extraAccessRules", &rules));
+
     let is_unchanged = old.is_some_and(|old| template_name(old).is_none() && definition(old) == definition(space));
     if template_name(space).is_none() && !is_unchanged {
         if !is_default(&definition(space).metadata) {
@@ -219,21 +224,21 @@ pub fn validate_definition(definition: &Definition, namespace: &str) -> Vec<Caus
     let access = ObjectAccess::default().with_roles(&[], &definition.access);
     errors.extend(check_roles("access", &access));
     errors.extend(embedded::validate(definition, DestinationKind::Space));
+
     if instance_metadata::of(definition).annotations.contains_key(DELETE_AFTER) {
         errors.push(Cause::invalid(
             format!("instanceTemplate.metadata.annotations[{DELETE_AFTER}]"),
             NO_AUTO_DELETION,
         ));
     }
+
     for (field, result) in [
         ("metadata", check_metadata(definition)),
         ("objects", check_objects(&definition.objects, namespace)),
     ] {
-        errors.extend(
-            result
-                .err()
-                .map(|reason| Cause::invalid(field, format!("Invalid value: {reason}"))),
-        );
+        if let Err(reason) = result {
+            errors.push(Cause::invalid(field, format!("Invalid value: {reason}")));
+        }
     }
     errors
 }

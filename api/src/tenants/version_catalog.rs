@@ -136,6 +136,7 @@ impl KubernetesVersionSpec {
             RUNC => "runc.sha256sum".to_owned(),
             _ => format!("{file}.sha256"),
         };
+
         let dir = match self.mirror.trim_end_matches('/') {
             "" => format!("https://{dir}"),
             mirror => format!("{mirror}/{dir}"),
@@ -246,6 +247,7 @@ pub fn validate(entry: &KubernetesVersion) -> Vec<Cause> {
             "must be a date such as 2027-06-28",
         ));
     }
+
     if !spec.mirror.is_empty() && !is_mirror(&spec.mirror) {
         // The value is not repeated, because it may contain a password.
         let rule = "must be an http or https URL without credentials or a query";

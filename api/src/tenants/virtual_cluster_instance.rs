@@ -381,6 +381,14 @@ pub fn definition(vci: &VirtualClusterInstance) -> &Definition {
     find_definition(vci).unwrap_or(Definition::empty())
 }
 
+/// Returns the path of a tenant cluster's definition.
+pub fn definition_path(vci: &VirtualClusterInstance) -> &'static str {
+    match template_name(vci) {
+        Some(_) => "status.virtualCluster",
+        None => "spec.template",
+    }
+}
+
 /// Stores the definition that was rendered from the template of a tenant cluster or a space, and returns the last one.
 pub fn replace_rendered(instance: &mut VirtualClusterInstance, definition: Definition) -> Definition {
     let rendered = match InstanceKind::of(instance) {
@@ -466,6 +474,7 @@ pub fn validate_update(old: &VirtualClusterInstance, new: &VirtualClusterInstanc
     let mut existing_errors = validate_roles(old);
     existing_errors.extend(delete_after(&old.metadata).err());
     errors.retain(|error| !existing_errors.contains(error));
+
     let before = &old.spec.cluster_ref;
     let after = &new.spec.cluster_ref;
     for (field, before, after) in [

@@ -70,17 +70,22 @@ pub fn values(
             vec![Cause::invalid("spec.templateRef", message)],
         ));
     }
+
     let source = templated_values(definition);
     let given = json!(parameters).to_string();
     let rendered = render_values(source.unwrap_or_default(), &definition.parameters, &given, built_ins);
     let (rendered, arguments) = rendered.map_err(about_app)?;
-    let mut documents = vec![
-        source.map_or_else(|| definition.config.values.clone(), |_| rendered),
-        arguments.to_string(),
-    ];
+
+    let own_values = if source.is_some() {
+        rendered
+    } else {
+        definition.config.values.clone()
+    };
+    let mut documents = vec![own_values, arguments.to_string()];
     // The schema of a chart may reject values that it does not know.
     if !definition.config.manifests.is_empty() {
-        documents.push(render_values("loft: {{ toJson .Values.loft }}", &[], "", built_ins)?.0);
+        let (loft, _) = render_values("loft: {{ toJson .Values.loft }}", &[], "", built_ins)?;
+        documents.push(loft);
     }
     Ok(documents)
 }

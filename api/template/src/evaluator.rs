@@ -72,6 +72,7 @@ impl<'a> Evaluator<'a, '_> {
     fn list(&mut self, list: &'a ListNode, dot: &Value) -> Result<Flow> {
         self.enter()?;
         let scope = self.variables.len();
+
         let mut flow = Flow::Next;
         for node in &list.nodes {
             flow = self.node(node, dot)?;
@@ -79,6 +80,7 @@ impl<'a> Evaluator<'a, '_> {
                 break;
             }
         }
+
         self.variables.truncate(scope);
         self.depth -= 1;
         Ok(flow)
@@ -118,6 +120,7 @@ impl<'a> Evaluator<'a, '_> {
         if !pipe.decl.is_empty() || matches!(value, Value::Nil) {
             return Ok(());
         }
+
         let value = match value {
             Value::Text(_) => value,
             other => functions::call(self.cx, "print", &[other])?,
@@ -142,9 +145,11 @@ impl<'a> Evaluator<'a, '_> {
     fn range(&mut self, branch: &'a BranchNode, dot: &Value) -> Result<Flow> {
         let scope = self.variables.len();
         let value = self.pipeline(&branch.pipe, dot)?;
+
         let mut is_empty = true;
         for (key, item) in elements(self.cx, &value)? {
             is_empty = false;
+            // With one variable, it gets the element. With two, the first gets the key.
             for (name, bound) in branch.pipe.decl.iter().rev().zip([item.clone(), key]) {
                 *self.variable(name)? = bound;
             }
@@ -152,6 +157,7 @@ impl<'a> Evaluator<'a, '_> {
                 break;
             }
         }
+
         let flow = match &branch.else_body {
             Some(list) if is_empty => self.list(list, dot)?,
             _ => Flow::Next,
@@ -180,6 +186,7 @@ impl<'a> Evaluator<'a, '_> {
     fn pipeline(&mut self, pipe: &'a PipeNode, dot: &Value) -> Result<Value> {
         self.line = pipe.pos.line;
         self.enter()?;
+
         let mut piped: Option<Value> = None;
         for command in &pipe.commands {
             piped = Some(match command.args.as_slice() {
@@ -188,6 +195,7 @@ impl<'a> Evaluator<'a, '_> {
                 _ => return Err("only a function takes arguments".into()),
             });
         }
+
         let value = piped.unwrap_or(Value::Nil);
         for name in &pipe.decl {
             if pipe.is_assign {
@@ -196,6 +204,7 @@ impl<'a> Evaluator<'a, '_> {
                 self.variables.push((name.as_str(), value.clone()));
             }
         }
+
         self.depth -= 1;
         Ok(value)
     }

@@ -65,6 +65,7 @@ pub(crate) fn resolve<'a>(
     };
     let collected = parse(cx, text, Scalars::Verbatim).and_then(|map| given.collect(cx, "", &map));
     collected.map_err(|error| vec![Cause::invalid(FIELD, error.0)])?;
+
     let mut arguments = Vec::new();
     for parameter in parameters {
         let field = field_of(&parameter.variable);
@@ -82,6 +83,7 @@ pub(crate) fn resolve<'a>(
             given.causes.push(Cause::required(field, "a value is required"));
             continue;
         }
+
         match convert(cx, parameter, text) {
             Ok(value) => arguments.push(Argument {
                 parameter,
@@ -91,6 +93,7 @@ pub(crate) fn resolve<'a>(
             Err(error) => given.causes.push(Cause::invalid(field, error.0)),
         }
     }
+
     if given.causes.is_empty() {
         Ok(arguments)
     } else {
@@ -112,17 +115,18 @@ impl Given<'_> {
             if self.causes.len() >= MAX_CAUSES {
                 break;
             }
+
             let path = format!("{prefix}{}", key.real());
-            if self.parameters.iter().any(|parameter| parameter.variable == path) {
+            let is_parameter = self.parameters.iter().any(|parameter| parameter.variable == path);
+            let is_section = self
+                .parameters
+                .iter()
+                .any(|parameter| is_below(&parameter.variable, &path));
+            if is_parameter {
                 if self.values.insert(path.clone(), value).is_some() {
                     self.causes.push(Cause::invalid(field_of(&path), "is set twice"));
                 }
-            } else if matches!(value, Value::Map(_) | Value::Nil)
-                && self
-                    .parameters
-                    .iter()
-                    .any(|parameter| is_below(&parameter.variable, &path))
-            {
+            } else if is_section && matches!(value, Value::Map(_) | Value::Nil) {
                 self.collect(cx, &format!("{path}."), &value)?;
             } else {
                 let names: Vec<&str> = self.parameters.iter().map(|p| p.variable.as_str()).collect();

@@ -50,11 +50,14 @@ fn compile(budget: &mut Budget, source: &str) -> Result<Pattern> {
     if source.len() > MAX_PATTERN_BYTES {
         return Err(format!("the regular expression is longer than {MAX_PATTERN_BYTES} bytes").into());
     }
+
     let source = with_ascii_classes(source);
     let sets_flag_i = |group: &str| group.chars().take_while(char::is_ascii_alphabetic).any(|c| c == 'i');
     let ignores_case = source.split('?').skip(1).any(sets_flag_i);
     let classes = source.matches('[').count() + source.matches("\\p").count() + source.matches("\\P").count();
     let cost = COMPILE_COST + source.len() * STEP + if ignores_case { classes * FOLD_COST } else { 0 };
+
+    // Larger size limits cost more of the budget, so the smallest one that fits is used.
     for size in SIZE_CLASSES {
         budget.charge(cost + size)?;
         let mut builder = RegexBuilder::new(&source);

@@ -34,6 +34,7 @@ impl Program {
         if source.split("else").skip(1).filter(continues).count() > MAX_ELSE_CHAINS {
             return Err(format!("a text may have at most {MAX_ELSE_CHAINS} `else if` branches").into());
         }
+
         let source = keep_space_after_comments(source);
         // The parser accepts a missing `end`, and stops silently at a surplus one. In both cases an action that is
         // appended does not become the last node.
@@ -44,6 +45,7 @@ impl Program {
         if balanced != Ok(true) {
             return Err("an {{ end }} is missing, or an {{ end }} or {{ else }} has no block".into());
         }
+
         for list in program.templates.values().chain([&program.root]) {
             let mut checker = Checker {
                 program: &program,
@@ -111,7 +113,9 @@ impl<'a> Checker<'a> {
                     if !self.program.templates.contains_key(short(&call.name)?) {
                         return Err(format!("template {:?} is not defined", call.name.as_str()).into());
                     }
-                    call.pipe.iter().try_for_each(|pipe| self.pipeline(pipe))?;
+                    if let Some(pipe) = &call.pipe {
+                        self.pipeline(pipe)?;
+                    }
                 }
                 Node::Break(position) | Node::Continue(position) => {
                     self.line = position.line;

@@ -78,6 +78,7 @@ impl<'a> BuiltIns<'a> {
         }
         let annotations = cx.new_map(annotations)?;
         let loft = cx.new_map([(Text::trusted("clusterAnnotations"), annotations)])?;
+
         let name_on_host = if self.name_on_host.is_empty() {
             self.name
         } else {
@@ -100,6 +101,7 @@ impl<'a> BuiltIns<'a> {
                 set_path(cx, &loft, path, value)?;
             }
         }
+
         cx.set(&values, Text::trusted(BUILT_INS), loft)?;
         cx.new_map([(Text::trusted("Values"), values)])
     }
@@ -138,6 +140,7 @@ fn check_yaml(cx: &mut Context, text: &Text) -> Result<bool> {
     if text.real() == text.masked() {
         return Ok(true);
     }
+
     cx.budget.charge(2 * text.real().len())?;
     let real = deployed_documents(text.real());
     if real.is_empty() {
@@ -238,6 +241,7 @@ impl Renderer<'_> {
         let program = Program::parse(text)?;
         self.cx.budget.charge(text.len() * PARSE_COST)?;
         let output = self.run(&program, None)?;
+
         self.rendered_bytes += output.real().len();
         check_size(self.rendered_bytes)?;
         if is_yaml && !check_yaml(&mut self.cx, &output)? {
@@ -257,10 +261,13 @@ impl Renderer<'_> {
         is_helm: bool,
     ) -> Option<String> {
         let beyond = |other: &TenantConfig| {
-            let of_chart = is_helm.then(|| rendered.helm.privileged_beyond(&other.helm));
-            of_chart.flatten().or_else(|| rendered.switches_beyond(other))
+            if is_helm && let Some(field) = rendered.helm.privileged_beyond(&other.helm) {
+                return Some(field);
+            }
+            rendered.switches_beyond(other)
         };
         let mut field = beyond(&TenantConfig::default())?;
+
         let given = Vec::from_iter(self.arguments.iter().map(|a| a.value.clone()));
         let built_ins = self.built_ins;
         for placeholder in PLACEHOLDERS {
@@ -278,6 +285,7 @@ impl Renderer<'_> {
             } else {
                 placeholder
             };
+
             self.rendered_bytes = 0;
             let result = self.render_all(serde_json::json!({ "helmRelease": definition.helm_release }));
             // Errors need the real values, to redact passwords.
@@ -309,6 +317,7 @@ impl Renderer<'_> {
         passwords.retain(|password| !password.is_empty());
         // One password may be a part of another.
         passwords.sort_by_key(|password| std::cmp::Reverse(password.len()));
+
         let causes = messages.into_iter().map(|(path, message)| {
             let mut message = format!("the template's {path}: {message}");
             // A single character never makes the message longer, whatever the passwords are.
@@ -340,6 +349,7 @@ pub fn render(
         built_ins: BuiltIns::of(tenant, cluster),
         rendered_bytes: 0,
     };
+
     let definition = renderer.render_all(selected.definition.to_value())?;
     let mut config = TenantConfig::parse(&definition);
     let mut errors = std::mem::take(&mut config.errors);
@@ -348,20 +358,23 @@ pub fn render(
     } else if errors.is_empty() {
         errors.extend(admission::check_network(tenant, &config));
     }
+
     let on_host = cluster.map(|cluster| hanse_api::fleet::placement::runtime_on(cluster, tenant, &config));
     let runtime = tenant.status.runtime.or(on_host);
     if errors.is_empty() {
         let message = "it can affect the host cluster, so it must not depend on a free-text parameter; use the \
                        default, or ask an administrator to give the parameter options or a validation";
-        let field = renderer.privileged_by_free_text(selected.definition, &config, runtime == Some(Runtime::Helm));
-        errors.extend(field.map(|field| Cause::invalid(field, message)));
+        let is_helm = runtime == Some(Runtime::Helm);
+        if let Some(field) = renderer.privileged_by_free_text(selected.definition, &config, is_helm) {
+            errors.push(Cause::invalid(field, message));
+        }
     }
+
     if !errors.is_empty() {
-        return Err(renderer.error(
-            errors
-                .iter()
-                .map(|cause| (cause.field.as_str(), cause.message.as_str())),
-        ));
+        let messages = errors
+            .iter()
+            .map(|cause| (cause.field.as_str(), cause.message.as_str()));
+        return Err(renderer.error(messages));
     }
     Ok(definition)
 }
@@ -391,6 +404,7 @@ pub(crate) fn render_values(
     let mut cx = Context::new();
     let arguments = parameters::resolve(&mut cx, declared, given);
     let arguments = arguments.map_err(|causes| TemplateError::new(PARAMETER_ERROR, causes))?;
+
     let mut values = serde_json::json!({});
     for argument in arguments.iter().filter(|argument| argument.is_set) {
         let slot = argument.parameter.variable.split('.').fold(&mut values, |parent, key| {
@@ -406,6 +420,7 @@ pub(crate) fn render_values(
             _ => Json::Null,
         };
     }
+
     let mut renderer = Renderer {
         cx,
         arguments,
@@ -433,6 +448,7 @@ pub fn preview(source: &str, parameters: &str, built_ins: BuiltIns<'_>) -> std::
     let values = parameters::parse(&mut cx, parameters, Scalars::Typed).map_err(|RenderError(message)| {
         TemplateError::new(PARAMETER_ERROR, vec![Cause::invalid(parameters::FIELD, message)])
     })?;
+
     let failed = |RenderError(message)| TemplateError::new(RENDER_ERROR, vec![Cause::invalid("spec.values", message)]);
     let program = Program::parse(source).map_err(failed)?;
     let data = built_ins.data(&mut cx, values).map_err(failed)?;

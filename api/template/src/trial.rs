@@ -57,14 +57,16 @@ pub fn check(old: Option<&TemplateSpec>, spec: &TemplateSpec, audience: Audience
     let mut added = versions(spec);
     added.retain(|(_, selected)| known.iter().all(|(_, other)| other != selected));
     added.sort_by_key(|(_, selected)| std::cmp::Reverse(parse_version(selected.version)));
-    let of_version = |(path, selected): (String, Selected<'_>)| {
-        Vec::from_iter(
+
+    let mut findings = Vec::new();
+    for (path, selected) in added.into_iter().take(MAX_VERSIONS) {
+        findings.extend(
             check_version(selected, audience)
                 .iter()
                 .map(|finding| finding.below(&path)),
-        )
-    };
-    added.into_iter().take(MAX_VERSIONS).flat_map(of_version).collect()
+        );
+    }
+    findings
 }
 
 /// Returns the versions that instances can use, each with the path of its definition.
@@ -90,24 +92,29 @@ fn check_version(selected: Selected<'_>, audience: Audience) -> Vec<Finding> {
     let reads_unknown = text.contains("clusterAnnotations") || text.contains("clusterRegion");
     let lacks_values = selected.parameters.iter().any(is_unknown) || reads_unknown;
     let is_constant = !lacks_values && !text.contains("loft");
+
+    // A definition that depends on nothing unknown is the same in every round, so the last one is enough.
+    let first_round = if is_constant { STAND_INS.len() - 1 } else { 0 };
     let mut instances = Vec::new();
     let mut failure = None;
-    for round in usize::from(is_constant) * (STAND_INS.len() - 1)..STAND_INS.len() {
+    for round in first_round..STAND_INS.len() {
         match render_stand_in(selected, &text, round) {
             Ok(rendered) => instances.push(instance(rendered, audience)),
             Err(error) => failure = Some(error),
         }
     }
-    let Some(last) = instances.last() else {
+    let Some((last, others)) = instances.split_last() else {
         let findings = failure.into_iter().flat_map(|error| error.causes);
         return findings.map(|cause| render_failure(&cause, is_constant)).collect();
     };
+
+    // An error is definite only if every rendering has it.
     let mut definite = errors(last);
     let document = expand(definition(last));
-    if lacks_values && instances.len() == 1 {
+    if lacks_values && others.is_empty() {
         definite.clear();
     }
-    for other in &instances[..instances.len() - 1] {
+    for other in others {
         let own = errors(other);
         let expanded = expand(definition(other));
         definite.retain(|error| {
@@ -116,6 +123,7 @@ fn check_version(selected: Selected<'_>, audience: Audience) -> Vec<Finding> {
         });
     }
     definite.truncate(MAX_CAUSES);
+
     let mut findings = Vec::from_iter(bounded(definite).into_iter().map(Finding::from));
     if audience.kind == InstanceKind::Tenant {
         for mut finding in admission::findings(last) {
@@ -130,15 +138,16 @@ fn check_version(selected: Selected<'_>, audience: Audience) -> Vec<Finding> {
 fn render_failure(cause: &Cause, is_constant: bool) -> Finding {
     let message = cause.message.trim_start_matches("the template's ");
     let (field, reason) = message.split_once(": ").unwrap_or(("helmRelease.values", message));
-    let (impact, message) = match is_constant {
-        true => (
+    let (impact, message) = if is_constant {
+        (
             Impact::Rejected,
             format!("cannot be rendered with the default parameters: {reason}"),
-        ),
-        false => (
+        )
+    } else {
+        (
             Impact::Lost,
             format!("was not checked, because example values do not render it: {reason}"),
-        ),
+        )
     };
     Finding {
         field: field.to_owned(),
@@ -195,6 +204,7 @@ fn render_stand_in(selected: Selected<'_>, actions: &str, round: usize) -> Resul
         .parameters
         .iter()
         .map(|parameter| argument(&mut cx, parameter, round));
+
     // Any word of an action can be the key of an annotation.
     let mut annotations = BTreeMap::new();
     if round > 0 && actions.contains("clusterAnnotations") {
@@ -205,6 +215,7 @@ fn render_stand_in(selected: Selected<'_>, actions: &str, round: usize) -> Resul
             }
         }
     }
+
     let name = if stand_in.is_empty() { "dev" } else { stand_in };
     let built_ins = BuiltIns {
         name,
@@ -230,6 +241,7 @@ fn instance(rendered: Definition, audience: Audience) -> VirtualClusterInstance 
     });
     instance.status.runtime = audience.runtime;
     instance.status.helm = (audience.runtime == Some(Runtime::Helm)).then(Box::default);
+
     instance_metadata::apply(&mut instance, Definition::empty(), &rendered);
     replace_rendered(&mut instance, rendered);
     instance
@@ -252,13 +264,13 @@ fn errors(instance: &VirtualClusterInstance) -> Vec<Cause> {
             errors.retain(|error| !error.message.contains("another namespace"));
             errors
         }
-        InstanceKind::Tenant if instance.status.helm.is_some() => [
-            helm::resolve(instance, &config, "").err().unwrap_or_default(),
-            rules::validate(instance),
-        ]
-        .concat(),
+        InstanceKind::Tenant if instance.status.helm.is_some() => {
+            let of_chart = helm::resolve(instance, &config, "").err().unwrap_or_default();
+            [of_chart, rules::validate(instance)].concat()
+        }
         InstanceKind::Tenant => [config.errors.clone(), rules::validate(instance)].concat(),
     };
+
     errors.extend(instance_metadata::validate(defined));
     errors.extend(sleep::validate_annotations(&BTreeMap::new(), instance, || {
         config.sleep.clone()
@@ -318,10 +330,12 @@ pub fn render_unplaced(
             .as_ref()
             .is_ok_and(|rendered| errors(&instance(rendered.clone(), audience)).is_empty())
     };
+
     let without_host = render(selected, tenant, None);
     if hosts.is_empty() || is_valid(&without_host) {
         return without_host;
     }
+
     let mut placed = tenant.clone();
     if placed.spec.cluster_ref.namespace.is_empty() {
         let project = project_of_namespace(tenant.namespace()).unwrap_or_default();

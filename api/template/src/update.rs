@@ -166,12 +166,14 @@ impl<'a> Target<'a> {
         let previous = replace_rendered(&mut updated, Definition::default());
         instance_metadata::apply(&mut updated, &previous, &definition);
         check_metadata(tenant, &updated, &definition)?;
+
         let reference = self.settled(tenant.spec.template_ref.clone().unwrap_or_default());
         let name = reference.name.clone();
         updated.spec.template_ref = Some(reference);
         if updated.spec != tenant.spec {
             updated.metadata.generation += 1;
         }
+
         updated.status.applied_template = Some(AppliedTemplate {
             name,
             version: self.selected.version.to_owned(),
@@ -202,6 +204,7 @@ fn check_metadata(
     let mut problems: Vec<String> = added.map(|e| format!("{}: {}", e.field, e.message)).collect();
     let syntax = instance_metadata::validate(definition).into_iter();
     problems.extend(syntax.map(|e| format!("{}: {}", e.field, e.message)));
+
     if problems.is_empty() {
         return Ok(());
     }

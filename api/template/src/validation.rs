@@ -29,10 +29,12 @@ pub fn validate(spec: &TemplateSpec) -> Vec<Cause> {
         let message = format!("must have at most {MAX_VERSIONS} items; remove versions that are no longer used");
         return vec![Cause::invalid("spec.versions", message)];
     }
+
     let mut cx = Context::new();
     // All versions share one budget for their regular expressions.
     cx.budget = Budget::new(4 * RENDER_BUDGET);
     let mut causes = check_version(&mut cx, "spec", &spec.template, &spec.parameters);
+
     let mut seen = BTreeSet::new();
     for (index, version) in spec.versions.iter().enumerate() {
         if causes.len() >= MAX_CAUSES {
@@ -40,10 +42,12 @@ pub fn validate(spec: &TemplateSpec) -> Vec<Cause> {
         }
         let path = format!("spec.versions[{index}]");
         let field = format!("{path}.version");
-        match parse_version(&version.version).map(|numbers| seen.insert(numbers)) {
-            None => causes.push(Cause::invalid(field, "must be a version such as 1.2.0 or 2.0.0-rc.1")),
-            Some(false) => causes.push(Cause::invalid(field, "duplicates an earlier version")),
-            Some(true) => {}
+        if let Some(parsed) = parse_version(&version.version) {
+            if !seen.insert(parsed) {
+                causes.push(Cause::invalid(field, "duplicates an earlier version"));
+            }
+        } else {
+            causes.push(Cause::invalid(field, "must be a version such as 1.2.0 or 2.0.0-rc.1"));
         }
         causes.extend(check_version(&mut cx, &path, &version.template, &version.parameters));
     }
@@ -55,6 +59,7 @@ fn check_version(cx: &mut Context, path: &str, definition: &Definition, paramete
         let message = format!("must have at most {MAX_PARAMETERS} items");
         return vec![Cause::invalid(format!("{path}.parameters"), message)];
     }
+
     let mut causes = Vec::new();
     for (index, parameter) in parameters.iter().enumerate() {
         let checked = check_variable(&parameter.variable, &parameters[..index]);
@@ -62,6 +67,7 @@ fn check_version(cx: &mut Context, path: &str, definition: &Definition, paramete
             causes.push(Cause::invalid(format!("{path}.parameters[{index}].{name}"), message));
         }
     }
+
     let mut parse = |source: Source<'_>| match Program::parse(source.text) {
         // A template's rules have no grantor, so users must not be able to choose whom they name.
         Ok(_) if source.path.starts_with("access.rules") && !source.path.ends_with(".clusterRole") => {
@@ -121,6 +127,7 @@ fn check_rules(cx: &mut Context, parameter: &Parameter) -> Result<(), FieldError
     if parameter.min.zip(parameter.max).is_some_and(|(min, max)| min > max) {
         return Err(("min", "must not be greater than max".into()));
     }
+
     for (name, source) in [
         ("validation", &parameter.validation),
         ("invalidation", &parameter.invalidation),
@@ -133,6 +140,7 @@ fn check_rules(cx: &mut Context, parameter: &Parameter) -> Result<(), FieldError
         }
         cx.pattern(source).map_err(|error| (name, error.0))?;
     }
+
     if parameter.options.len() > MAX_OPTIONS {
         return Err(("options", format!("must have at most {MAX_OPTIONS} items")));
     }

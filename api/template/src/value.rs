@@ -223,6 +223,7 @@ impl Context {
         if self.length(left) != self.length(right) {
             return Ok(false);
         }
+
         match (left, right) {
             (Value::Nil, Value::Nil) => Ok(true),
             (Value::Bool(a), Value::Bool(b)) => Ok(a == b),
@@ -242,8 +243,8 @@ impl Context {
             (Value::Map(_), Value::Map(_)) => {
                 let left = self.entries(left)?;
                 let right = self.entries(right)?;
-                for (a, b) in left.iter().zip(right.iter()) {
-                    if a.0 != b.0 || !self.equal(&a.1, &b.1, descend(depth)?)? {
+                for ((a_key, a), (b_key, b)) in left.iter().zip(right.iter()) {
+                    if a_key != b_key || !self.equal(a, b, descend(depth)?)? {
                         return Ok(false);
                     }
                 }

@@ -52,12 +52,22 @@ pub(crate) struct Version<'a> {
     prerelease: Vec<(u64, &'a str)>,
 }
 
-/// Parses a version such as `1.2.0` or `2.0.0-rc.1`.
+impl Version<'_> {
+    /// Returns true if each number equals that of `pattern`, where `None` is a wildcard.
+    fn matches(&self, pattern: [Option<u64>; 3]) -> bool {
+        let mut pairs = pattern.into_iter().zip(self.numbers);
+        pairs.all(|(wanted, number)| wanted.is_none_or(|wanted| wanted == number))
+    }
+}
+
+/// Parses a version such as `1.2.0` or `2.0.0-rc.1`. Unlike the `semver` crate, it accepts a leading `v`, and leading
+/// zeros in a pre-release.
 pub(crate) fn parse_version(text: &str) -> Option<Version<'_>> {
     let is_word = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric());
     if text.len() > MAX_VERSION_BYTES || !text.split(['.', '-', '+']).all(is_word) {
         return None;
     }
+
     let text = text.split('+').next()?;
     let (numbers, prerelease) = text.split_once('-').unwrap_or((text, ""));
     let [major, minor, patch] = parse_pattern(numbers)?;
@@ -87,6 +97,7 @@ pub fn select<'a>(spec: &'a TemplateSpec, pattern: &str) -> Result<Selected<'a>,
         let message = format!("{pattern:?} is not a version; use three numbers or wildcards, such as 1.2.0 or 1.x.x");
         return Err(error("VersionError", message));
     };
+
     if spec.versions.is_empty() {
         if wanted.iter().any(Option::is_some) {
             let message = format!("the template has no versions, so {pattern} matches none; leave the version empty");
@@ -98,21 +109,17 @@ pub fn select<'a>(spec: &'a TemplateSpec, pattern: &str) -> Result<Selected<'a>,
             parameters: &spec.parameters,
         });
     }
+
     let parsed = spec
         .versions
         .iter()
         .filter_map(|v| Some((parse_version(&v.version)?, v)));
     let mut versions: Vec<_> = parsed.collect();
-    versions.sort_by(|a, b| b.0.cmp(&a.0));
+    versions.sort_by(|(a, _), (b, _)| b.cmp(a));
+
     let found = versions.iter().find(|(version, _)| match &exact {
         Some(exact) => version == exact,
-        None => {
-            version.is_release
-                && wanted
-                    .iter()
-                    .zip(version.numbers)
-                    .all(|(want, n)| want.is_none_or(|w| w == n))
-        }
+        None => version.is_release && version.matches(wanted),
     });
     match found.or_else(|| versions.first().filter(|_| pattern.is_empty())) {
         Some(&(_, found)) => Ok(Selected {

@@ -70,15 +70,23 @@ fn scan(budget: &mut Budget, text: &str) -> Result<Vec<Item>> {
         budget.charge(STEP)?;
         let (event, _) = event.map_err(|error| format!("invalid YAML in line {}", error.marker().line()))?;
         let Some(item) = Item::of(event) else { continue };
+
         let size = NODE_BYTES + item.text.len();
         match item.kind {
             Kind::List | Kind::Map => open.push((item.anchor, expanded)),
-            Kind::End => anchor_sizes.extend(open.pop().map(|(anchor, start)| (anchor, expanded - start))),
-            Kind::Scalar => anchor_sizes.extend([(item.anchor, size)]),
+            Kind::End => {
+                if let Some((anchor, start)) = open.pop() {
+                    anchor_sizes.insert(anchor, expanded - start);
+                }
+            }
+            Kind::Scalar => {
+                anchor_sizes.insert(item.anchor, size);
+            }
             // An alias of a node that is still open would expand forever.
             Kind::Alias => expanded += anchor_sizes.get(&item.anchor).copied().unwrap_or(MAX_EXPANDED_BYTES),
             Kind::Document => {}
         }
+
         expanded += size;
         if expanded > MAX_EXPANDED_BYTES {
             return Err("the YAML is too large when its aliases are expanded".into());
@@ -183,6 +191,7 @@ fn same_nodes(budget: &mut Budget, real: &str, masked: &str, is_outermost: bool)
         (Err(error), _) | (_, Err(error)) if budget.is_spent() => return Err(error),
         _ => return Ok(false),
     };
+
     let node = |item: &Item| (item.kind, item.anchor, item.has_tag, item.is_merge_key());
     let mut key = "";
     for (real, masked) in real.iter().zip(masked.iter()) {

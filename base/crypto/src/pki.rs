@@ -128,6 +128,7 @@ impl Ca {
         ];
         params.distinguished_name.push(DnType::CommonName, common_name);
         set_validity(&mut params, DAY.saturating_mul(days), now)?;
+
         let cert = params.self_signed(key).map_err(pki_error(operation))?;
         Self::load(&cert.pem(), &key.serialize_pem())
     }
@@ -171,6 +172,7 @@ impl Ca {
         let (_, parsed) = X509Certificate::from_der(cert).map_err(pki_error(operation))?;
         let key = SubjectPublicKeyInfo::from_der(parsed.public_key().raw).map_err(pki_error(operation))?;
         let mut params = leaf_params(&cert_spec(cert)?, lifetime.min(self.max_leaf_lifetime), now)?;
+
         // The default serial number depends only on the key, and browsers reject one that an issuer uses twice.
         let unique = digest::digest(
             &digest::SHA256,
@@ -178,6 +180,7 @@ impl Ca {
         );
         let serial: Vec<u8> = unique.as_ref().iter().copied().take(SERIAL_LEN).collect();
         params.serial_number = Some(serial.into());
+
         let renewed = params.signed_by(&key, &self.issuer).map_err(pki_error(operation))?;
         Ok(renewed.pem())
     }
@@ -349,15 +352,18 @@ pub fn cert_spec(cert: &CertificateDer<'_>) -> Result<LeafSpec, PkiError> {
         server: usage.as_ref().is_some_and(|usage| usage.value.server_auth),
         ..LeafSpec::default()
     };
+
     let names = cert.subject_alternative_name().map_err(pki_error(operation))?;
     for name in names.iter().flat_map(|names| &names.value.general_names) {
         match name {
             GeneralName::DNSName(dns) => spec.dns.push((*dns).to_owned()),
             GeneralName::URI(uri) => spec.uris.push((*uri).to_owned()),
             GeneralName::IPAddress(bytes) => {
-                let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-                spec.ips
-                    .extend(v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)));
+                if let Ok(v4) = <[u8; 4]>::try_from(*bytes) {
+                    spec.ips.push(IpAddr::from(v4));
+                } else if let Ok(v6) = <[u8; 16]>::try_from(*bytes) {
+                    spec.ips.push(IpAddr::from(v6));
+                }
             }
             _ => {}
         }
@@ -386,7 +392,6 @@ pub fn generate_key_pair() -> Result<KeyPair, PkiError> {
 
 fn leaf_params(spec: &LeafSpec, lifetime: Duration, now: Timestamp) -> Result<CertificateParams, PkiError> {
     let operation = "setting the names of a certificate";
-    let mut params = CertificateParams::default();
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, spec.common_name.as_str());
     // rcgen keeps one value per attribute type, and has two ways to spell this type.
@@ -400,20 +405,18 @@ fn leaf_params(spec: &LeafSpec, lifetime: Duration, now: Timestamp) -> Result<Ce
     for (attribute, organization) in types.into_iter().zip(&spec.organizations) {
         name.push(attribute, organization.as_str());
     }
+
+    let mut params = CertificateParams::default();
     params.distinguished_name = name;
+    let alt_names = &mut params.subject_alt_names;
     for dns in &spec.dns {
-        params
-            .subject_alt_names
-            .push(SanType::DnsName(dns.as_str().try_into().map_err(pki_error(operation))?));
+        alt_names.push(SanType::DnsName(dns.as_str().try_into().map_err(pki_error(operation))?));
     }
-    params
-        .subject_alt_names
-        .extend(spec.ips.iter().copied().map(SanType::IpAddress));
+    alt_names.extend(spec.ips.iter().copied().map(SanType::IpAddress));
     for uri in &spec.uris {
-        params
-            .subject_alt_names
-            .push(SanType::URI(uri.as_str().try_into().map_err(pki_error(operation))?));
+        alt_names.push(SanType::URI(uri.as_str().try_into().map_err(pki_error(operation))?));
     }
+
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     if spec.client {
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);

@@ -89,6 +89,7 @@ impl RenewingCertificate {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
         let certified = CertifiedKey::from_der(load_certs(&pair.cert)?, load_key(&pair.key)?, &provider);
         let first = with_expiry(certified.map_err(key_error)?)?;
+
         let inner = Inner {
             ca,
             lifetime,

@@ -170,6 +170,7 @@ impl RevocationList {
             return;
         }
         state.stamp = stamp;
+
         let display_path = path.display();
         match load(path, authorities) {
             Ok(revoked) => {
@@ -189,16 +190,16 @@ impl RevocationList {
     fn generation(&self) -> u64 {
         let now = self.0.clock.mono();
         let due = self.0.next_check.load(Ordering::Relaxed);
-        let next = millis(now + RELOAD_INTERVAL);
-        let claim_check = || {
-            let swapped = self
+        if millis(now) >= due {
+            // Of several concurrent callers, only the one that advances the time reads the file.
+            let next = millis(now + RELOAD_INTERVAL);
+            let claimed = self
                 .0
                 .next_check
                 .compare_exchange(due, next, Ordering::Relaxed, Ordering::Relaxed);
-            swapped.is_ok()
-        };
-        if millis(now) >= due && claim_check() {
-            self.reload_if_changed();
+            if claimed.is_ok() {
+                self.reload_if_changed();
+            }
         }
         self.0.generation.load(Ordering::Acquire)
     }
@@ -239,10 +240,12 @@ impl RevocationCheck {
     /// Returns true if any of the certificates is revoked. The result is cached until the list changes.
     pub fn is_revoked(&self) -> bool {
         let generation = self.list.generation();
+        // The lowest bit is the cached result, and the others are the generation that it is for.
         let cached = self.cached.load(Ordering::Relaxed);
         if cached >> 1 == generation {
             return cached & 1 == 1;
         }
+
         let revoked = match &self.ids {
             None => true,
             Some(ids) => {
@@ -286,6 +289,7 @@ fn parse(bytes: &[u8], authorities: &[CertificateDer<'_>]) -> Result<HashSet<Cer
     if !bytes.trim_ascii_start().starts_with(b"-----BEGIN") {
         return parse_der(bytes, authorities);
     }
+
     let mut revoked = HashSet::new();
     let mut lists = 0;
     for list in CertificateRevocationListDer::pem_slice_iter(bytes) {
@@ -304,6 +308,7 @@ fn parse_der(der: &[u8], authorities: &[CertificateDer<'_>]) -> Result<HashSet<C
     if !rest.is_empty() {
         return Err("it has trailing data".to_owned());
     }
+
     let issuer = list.issuer().as_raw();
     let signed = authorities.iter().any(|authority| {
         X509Certificate::from_der(authority).is_ok_and(|(_, authority)| {
@@ -313,6 +318,7 @@ fn parse_der(der: &[u8], authorities: &[CertificateDer<'_>]) -> Result<HashSet<C
     if !signed {
         return Err(format!("it is signed by {}, which is not a trusted CA", list.issuer()));
     }
+
     // Reject other critical extensions. A delta CRL or an indirect CRL would be mistaken for a complete list.
     let unsupported = list.extensions().iter().find(|item| item.critical);
     let unsupported = unsupported.filter(|item| item.oid.to_id_string() != DISTRIBUTION_POINT_OID);
@@ -327,6 +333,7 @@ fn parse_der(der: &[u8], authorities: &[CertificateDer<'_>]) -> Result<HashSet<C
             extension.oid
         ));
     }
+
     let ids = list
         .iter_revoked_certificates()
         .map(|item| (issuer.to_vec(), item.raw_serial().to_vec()));

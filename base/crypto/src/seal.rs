@@ -108,6 +108,7 @@ impl Sealer {
     pub fn seal(&self, rng: &dyn Rng, plain: &[u8], aad: &[u8]) -> Result<Vec<u8>, SealError> {
         let mut nonce = [0; NONCE_LEN];
         rng.fill(&mut nonce);
+
         let mut body = plain.to_vec();
         self.keys
             .read()
@@ -115,6 +116,7 @@ impl Sealer {
             .ok_or(SealError::Seal)?
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(aad), &mut body)
             .map_err(|_| SealError::Seal)?;
+
         let mut sealed = Vec::with_capacity(1 + NONCE_LEN + body.len());
         sealed.push(VERSION);
         sealed.extend_from_slice(&nonce);

@@ -126,6 +126,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Cork<S> {
             if let Poll::Ready(result) = connection.as_mut().poll(context) {
                 return Poll::Ready(result.map_err(|error| io::Error::other(error.to_string())));
             }
+
             let mut state = self.0.lock();
             let buffered = state.buffer.len() - state.flushed;
             if buffered == 0 {

@@ -97,6 +97,7 @@ pub async fn download(
         if !actual.eq_ignore_ascii_case(&expected) {
             return Err(Problem::Mismatch { actual, expected });
         }
+
         tokio::fs::set_permissions(&temporary, Permissions::from_mode(0o755)).await?;
         tokio::fs::rename(&temporary, target).await?;
         hanse_os::fs::sync_parent_dir(target).map_err(Problem::File)
@@ -106,6 +107,7 @@ pub async fn download(
         Ok(Err(problem)) => problem,
         Err(elapsed) => transfer(elapsed),
     };
+
     // Cleanup is best effort: the download's error is the one to report.
     let _removed = tokio::fs::remove_file(&temporary).await.is_ok();
     let url = Url::parse(&artifact.url).ok();
@@ -189,6 +191,7 @@ async fn save(
         .mode(0o600)
         .open(path)
         .await?;
+
     let mut digest = Context::new(&SHA256);
     let mut size = 0_u64;
     loop {
@@ -204,6 +207,7 @@ async fn save(
         file.write_all(&chunk).await?;
         progress(size);
     }
+
     // Only `flush` returns the error of the last write.
     file.flush().await?;
     file.sync_all().await?;

@@ -86,12 +86,13 @@ impl Proxy {
         direct.enforce_http(false);
         direct.set_nodelay(true);
         direct.set_local_address(local);
+
         let Some(proxy) = self.select(&destination)? else {
             let connected = direct.oneshot(destination).await;
-            return Ok(connected
-                .map_err(|error| io::Error::other(error_chain(&error)))?
-                .into_inner());
+            let stream = connected.map_err(|error| io::Error::other(error_chain(&error)))?;
+            return Ok(stream.into_inner());
         };
+
         let mut tunnel = Tunnel::new(proxy.uri().clone(), direct);
         if let Some(credentials) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(credentials.clone());

@@ -70,6 +70,7 @@ fn parse_stat(text: &str) -> Option<Stat> {
     // `state` is field 3, the number of threads field 20, the start time field 22.
     let threads: u64 = fields.nth(16)?.parse().ok()?;
     let start_ticks = fields.nth(1)?.parse().ok()?;
+
     let state = match state {
         "Z" | "X" | "x" if threads > 1 => ProcessState::Exiting,
         "Z" | "X" | "x" => ProcessState::Exited,

@@ -27,7 +27,7 @@ impl Capacity {
     }
 }
 
-/// Identifies an entry within its holdings. Later entries have higher IDs.
+/// Identifies an entry within one [`Holdings`]. Later entries have higher IDs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId(u64);
 
@@ -139,7 +139,7 @@ pub struct Holdings<T> {
 }
 
 impl<T> Holdings<T> {
-    /// Creates an empty holdings.
+    /// Creates holdings without entries.
     pub fn new(capacity: Capacity) -> Self {
         Self {
             capacity,
@@ -154,8 +154,8 @@ impl<T> Holdings<T> {
         self.root.used
     }
 
-    /// Grants `amount`, if necessary at the expense of the newest entries of larger holders. Returns `None`, and evicts
-    /// nothing, if `holder` already has its share.
+    /// Adds an entry of `amount`, if necessary at the expense of the newest entries of larger holders. Returns `None`,
+    /// and evicts nothing, if `holder` already has its share.
     pub fn admit(&mut self, holder: &Holder, amount: u64, value: T) -> Option<Admitted<T>> {
         let (customer, members) = holder.parts().split_first()?;
 
@@ -185,8 +185,8 @@ impl<T> Holdings<T> {
         })
     }
 
-    /// Grants `amount` in any case, at the expense of the largest holder, which may be `holder`. Of equal entries, the
-    /// oldest is lost first.
+    /// Adds an entry of `amount` in any case, at the expense of the largest holder, which may be `holder`. Of equal
+    /// entries, the oldest is lost first.
     pub fn displace(&mut self, holder: &Holder, amount: u64, value: T) -> Admitted<T> {
         let evicted = self.shed_to(self.capacity.total.saturating_sub(amount));
         Admitted {
@@ -212,7 +212,7 @@ impl<T> Holdings<T> {
         self.shed_to(self.capacity.total)
     }
 
-    /// Ends an entry. Does nothing if it was evicted.
+    /// Removes an entry. Does nothing if it was evicted.
     pub fn release(&mut self, id: EntryId) {
         self.take(id);
     }
@@ -226,7 +226,7 @@ impl<T> Holdings<T> {
     }
 
     /// Returns the holders and values of the remaining entries, oldest first.
-    pub fn into_grants(self) -> impl Iterator<Item = (Holder, T)> {
+    pub fn into_entries(self) -> impl Iterator<Item = (Holder, T)> {
         self.entries.into_values().map(|entry| (entry.holder, entry.value))
     }
 
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn admission_evicts_the_newest_grant_and_displacement_the_oldest() {
+    fn admission_evicts_the_newest_entry_and_displacement_the_oldest() {
         let mut holdings = Holdings::new(Capacity::of(4));
         for number in 0..4 {
             holdings.admit(&holder(0, 0), 1, number).unwrap();
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn many_small_grants_lose_before_a_large_one_of_a_smaller_holder() {
+    fn many_small_entries_lose_before_a_large_one_of_a_smaller_holder() {
         let mut holdings = Holdings::new(Capacity::of(TOTAL));
         holdings.add(&holder(0, 0), 10, "large");
         for user in 0..30 {

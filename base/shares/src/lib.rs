@@ -4,7 +4,7 @@
 //! - [`Holder`]: who is charged. It is a project, or a network before login.
 //! - [`Holdings`]: decides who loses. It does no I/O.
 //! - [`excess`]: the same decision for records that are too many to list.
-//! - [`Pool`]: a holdings that tasks share. It tells them of an [`Eviction`], and has a [`Meter`].
+//! - [`Pool`]: [`Holdings`] that tasks share. It tells them of an [`Eviction`], and has a [`Meter`].
 //! - [`rate`]: the token bucket behind the limits on rates.
 
 mod division;

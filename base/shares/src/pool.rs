@@ -1,4 +1,4 @@
-//! A [`Holdings`] that tasks share.
+//! [`Holdings`] that tasks share.
 
 use crate::holder::Holder;
 use crate::holdings::{Admitted, Capacity, EntryId, Holdings};
@@ -76,7 +76,7 @@ struct Shared {
 }
 
 impl Shared {
-    /// Changes the holdings, and keeps the metric of its usage in step.
+    /// Changes the holdings, and keeps the metric of their usage in step.
     fn update<T>(&self, change: impl FnOnce(&mut Holdings<Eviction>) -> T) -> T {
         let mut holdings = self.holdings.lock();
         let before = holdings.used().cast_signed();
@@ -141,7 +141,7 @@ impl Pool {
             .update(|holdings| self.complete(holdings.displace(holder, amount, eviction.clone())))
     }
 
-    /// Notifies the evicted work. The holdings is still locked, so a share that has been dropped is never evicted later.
+    /// Notifies the evicted work. The holdings are still locked, so a dropped share is never evicted later.
     fn complete(&self, admitted: Admitted<Eviction>) -> Share {
         for (holder, eviction) in admitted.evicted {
             self.0.meter.evictions.inc();

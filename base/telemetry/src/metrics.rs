@@ -1,8 +1,9 @@
 //! Helpers for the `prometheus` crate: constructors, buckets, values that are read at scrape time, and text encoding.
 //!
-//! There is no global registry. A component that exists once per process takes a [`Registry`] and calls [`register`].
-//! A component that exists once per Raft group owns its metrics and returns them from a `metric_families` method. Its
-//! owner tells the groups apart with [`with_label`], and exports them with [`register_callback`] or [`encode`].
+//! There is no global metrics registry. A component that exists once per process takes a [`Registry`] and calls
+//! [`register`]. A component that exists once per Raft group owns its metrics and returns them from a `metric_families`
+//! method. Its owner tells the groups apart with [`with_label`], and exports them with [`register_callback`] or
+//! [`encode`].
 //!
 //! Metric and label names are literals, so the constructors treat an invalid one as a bug and panic.
 

@@ -15,6 +15,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::io;
@@ -40,12 +41,13 @@ const MIN_TOKEN_LEN: usize = 16;
 const ACCEPT_RETRY: Duration = Duration::from_millis(250);
 
 /// The section `[metrics]` of `server.toml` and `agent.toml`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MetricsConfig {
     /// TCP address on which `/metrics` is served over plain HTTP.
     pub listen: SocketAddr,
-    /// File with the bearer token that clients must send. It is read for each request, so it can be replaced.
+    /// File with the bearer token that clients must send. It is read for each request, so it can be replaced. It is
+    /// required unless `listen` is a loopback address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
 }
@@ -86,9 +88,13 @@ pub async fn start(
     clock: &SharedClock,
     supervisor: &Supervisor,
 ) -> Result<(), EndpointError> {
-    config.token_file.as_deref().map(read_token).transpose()?;
+    // An unusable token fails the start, and not only the first scrape.
+    if let Some(path) = config.token_file.as_deref() {
+        read_token(path)?;
+    }
     let listener = TcpListener::bind(config.listen).await;
     let listener = listener.map_err(|source| EndpointError::Listen(config.listen, source))?;
+
     let endpoint = Arc::new(Endpoint {
         registry: registry.clone(),
         token_file: config.token_file.clone(),
@@ -179,6 +185,7 @@ impl Endpoint {
             }
             _ => (StatusCode::NOT_FOUND, "only GET /metrics is served here\n".into()),
         };
+
         let mut response = Response::new(text);
         *response.status_mut() = status;
         let content_type = HeaderValue::from_static(metrics::CONTENT_TYPE);

@@ -70,10 +70,12 @@ impl Fuzzer {
         fs::create_dir_all(&directory)?;
         let file = directory.join(thread::current().name().context("name the test")?.replace("::", "-"));
         eprintln!("a failing input stays in {}", file.display());
+
         let (inputs, received) = mpsc::channel::<Vec<u8>>();
         let (finished, results) = mpsc::channel();
         let worker = move || received.iter().try_for_each(|input| finished.send(parse(&input)));
         thread::Builder::new().stack_size(STACK_BYTES).spawn(worker)?;
+
         let baseline = peak_mib()?;
         let mut count = 0;
         let mut slowest = Duration::ZERO;
@@ -82,14 +84,17 @@ impl Fuzzer {
             let start = cpu_time();
             inputs.send(input)?;
             let accepted = self.supervise(&results, start, baseline);
-            (count, slowest) = (count + 1, slowest.max(cpu_time() - start));
+            count += 1;
+            slowest = slowest.max(cpu_time() - start);
             accepted
         };
+
         if file.exists() {
             attempt(fs::read(&file)?)?;
         }
         let accepted: Result<Vec<bool>> = seeds.iter().map(|seed| attempt(seed.to_vec())).collect();
         ensure!(accepted?.contains(&true), "the parser accepts no seed");
+
         let seconds = env::var("HANSE_FUZZ_SECONDS").map_or(Ok(DEFAULT_SECONDS), |text| text.parse())?;
         let mut mutator = Mutator {
             seeds,
@@ -100,6 +105,7 @@ impl Fuzzer {
         while cpu_time() < end {
             attempt(mutator.generate())?;
         }
+
         eprintln!(
             "{count} inputs, at most {slowest:.0?} and {} MiB",
             peak_mib()?.saturating_sub(baseline)
@@ -165,6 +171,7 @@ impl<'a> Mutator<'a> {
             1 => input[at - 1] == b'\n',
             _ => !input[at - 1].is_ascii_alphanumeric() || !input.get(*at).is_some_and(u8::is_ascii_alphanumeric),
         };
+
         let start = (1..=at).rev().find(is_boundary).unwrap_or(0);
         let most = 1 << self.below(5);
         let end = (start + 1..=input.len()).filter(is_boundary).nth(self.below(most));
@@ -191,6 +198,7 @@ impl<'a> Mutator<'a> {
             .nth(self.below(TOKENS.split(' ').count()))
             .unwrap_or_default()
             .as_bytes();
+
         match self.below(10) {
             0 => Vec::new(),
             1 => [head, &[self.below(256) as u8], tail.get(1..).unwrap_or_default()].concat(),

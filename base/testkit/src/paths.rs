@@ -16,13 +16,9 @@ use std::path::{Path, PathBuf};
 #[track_caller]
 pub fn tool(name: &str) -> PathBuf {
     let kubernetes = variable("HANSE_KUBE_TOOLS").unwrap_or_else(|| cache_dir().join("kube-tools/current"));
-    let path = variable("PATH").unwrap_or_default();
     let dirs = [kubernetes.join("bin"), cache_dir().join("tools/bin")];
-    let mut candidates = dirs
-        .into_iter()
-        .chain(std::env::split_paths(&path))
-        .map(|dir| dir.join(name));
-    match candidates.find(|file| file.is_file()) {
+    let installed = dirs.into_iter().map(|dir| dir.join(name)).find(|file| file.is_file());
+    match installed.or_else(|| which::which(name).ok()) {
         Some(program) => program,
         None => panic!("{name} is not installed; run this through `cargo xtask test`, `e2e` or `bench`"),
     }
@@ -30,9 +26,7 @@ pub fn tool(name: &str) -> PathBuf {
 
 /// Returns the path of a program on `PATH` that a benchmark can do without, such as `nginx`. Tests use [`tool`].
 pub fn optional_tool(name: &str) -> Option<PathBuf> {
-    let path = variable("PATH")?;
-    let mut candidates = std::env::split_paths(&path).map(|dir| dir.join(name));
-    candidates.find(|file| file.is_file())
+    which::which(name).ok()
 }
 
 /// Returns the directory that contains the `node_modules` of the OpenID provider for login tests.

@@ -1,4 +1,4 @@
-//! Lets OpenTofu install a plugin without a registry.
+//! Lets OpenTofu install a plugin without a provider registry.
 
 use crate::command::Run as _;
 use crate::paths::tool;
@@ -21,13 +21,16 @@ pub fn mirror_tofu_plugin(dir: &Path, name: &str) -> Result<Vec<PathBuf>> {
         .split("provider[")
         .nth(1)
         .and_then(|rest| rest.split(']').next());
+
     let program = tool(&format!("terraform-provider-{name}")).canonicalize()?;
     // The program is in `VERSION/PLATFORM`.
     let package = program.parent().context("find the plugin's directory")?;
     let versions = program.ancestors().nth(3).context("find the plugin's versions")?;
-    let link = (dir.join(address.context("find the plugin's address")?)).join(package.strip_prefix(versions)?);
+    let address = address.context("find the plugin's address")?;
+    let link = dir.join(address).join(package.strip_prefix(versions)?);
     fs::create_dir_all(link.parent().unwrap_or(dir))?;
     std::os::unix::fs::symlink(package, link)?;
+
     let mirror = format!("filesystem_mirror {{\npath = \"{}\"\n}}", dir.display());
     fs::write(dir.join("tofurc"), format!("provider_installation {{\n{mirror}\n}}"))?;
     Ok(vec![dir.to_owned(), package.to_owned()])

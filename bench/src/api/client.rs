@@ -15,6 +15,13 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+/// Content type of a whole object.
+pub(super) const JSON: &str = "application/json";
+/// Content type of a JSON merge patch.
+pub(super) const MERGE: &str = "application/merge-patch+json";
+/// Content type of a server-side apply.
+pub(super) const APPLY: &str = "application/apply-patch+yaml";
+
 /// HTTP/2 receive windows. The stream window matches Go's client. Go's connection window is large enough never to fill,
 /// and so is this one.
 const STREAM_WINDOW: u32 = 4 << 20;
@@ -88,15 +95,18 @@ impl Connection {
             .with_root_certificates(roots)
             .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
+
         let stream = TcpStream::connect(target.address).await.context("connect")?;
         stream.set_nodelay(true).context("set TCP_NODELAY")?;
         let name = ServerName::from(target.address.ip());
         let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
         let stream = stream.context("TLS handshake")?;
+        let (_socket, session) = stream.get_ref();
         ensure!(
-            stream.get_ref().1.alpn_protocol() == Some(b"h2"),
+            session.alpn_protocol() == Some(b"h2"),
             "the server does not support HTTP/2"
         );
+
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
@@ -105,6 +115,7 @@ impl Connection {
             .context("HTTP/2 handshake")?;
         // If the connection ends, requests on it fail and report that.
         tokio::spawn(connection);
+
         Ok(Self {
             sender,
             base: format!("https://{}{}", target.address, target.prefix),

@@ -59,6 +59,7 @@ pub async fn run(options: Options) -> Result<Targets> {
         only: options.only,
     };
     plan.check()?;
+
     let programs = Programs {
         hanse: hanse_binary(),
         etcd: tool("etcd"),

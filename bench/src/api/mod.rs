@@ -13,6 +13,7 @@
 
 pub mod client;
 pub mod command;
+mod projects;
 mod report;
 mod systems;
 mod watch;
@@ -83,6 +84,7 @@ impl Plan {
             ensure!(fits, "--{name} takes {min} to {max}, not {value}");
             Ok(())
         }
+
         within("runs", self.runs, 1, 20)?;
         within("seconds", self.seconds, 0.5, 600.0)?;
         within("clients", self.clients, 1, 1000)?;
@@ -90,10 +92,12 @@ impl Plan {
         within("watchers", self.watchers, 1, 5000)?;
         within("rate", self.rate, 1, 1000)?;
         ensure!([1, 3].contains(&self.nodes), "--nodes takes 1 or 3, not {}", self.nodes);
+
         ensure!(
             self.clients <= self.objects,
             "--clients must not exceed --objects, because each client updates its own objects"
         );
+
         let events = self.watchers as f64 * f64::from(self.rate) * (self.seconds + 1.0);
         ensure!(
             events <= MAX_EVENTS,
@@ -130,6 +134,7 @@ pub struct Programs {
 /// Returns an error if the plan is invalid, a server fails to start, or a workload fails.
 pub async fn run(plan: &Plan, programs: &Programs) -> Result<Report> {
     plan.check()?;
+
     let workloads = plan.works();
     let line = |workload: &Workload| Comparison {
         title: workload.title.clone(),
@@ -142,6 +147,7 @@ pub async fn run(plan: &Plan, programs: &Programs) -> Result<Report> {
         lines: workloads.iter().map(line).collect(),
         ..Report::default()
     };
+
     let schema = systems::schema(programs).await?;
     for run in 0..plan.runs {
         for system in run_order(run) {
@@ -172,6 +178,7 @@ async fn bench_system(
 ) -> Result<()> {
     let window = Window::from_seconds(plan.seconds);
     let deployment = Deployment::start(system, programs, plan.nodes, schema).await?;
+
     let processes = deployment.pids();
     let empty = memory_mib(&processes);
     preload(&deployment, plan).await?;
@@ -184,6 +191,7 @@ async fn bench_system(
         System::Kubernetes => report.peer_rest.push(idle),
         System::Hanse => report.hanse_rest.push(idle),
     }
+
     for (line, workload) in report.lines.iter_mut().zip(workloads) {
         let stats = workload.run(&deployment, plan, window).await;
         let stats = stats.with_context(|| format!("{}, {}", workload.title, system.name()))?;
@@ -196,6 +204,7 @@ async fn bench_system(
             System::Hanse => line.hanse.push(stats),
         }
     }
+
     deployment.stop().await
 }
 
@@ -205,6 +214,7 @@ fn preface(plan: &Plan, programs: &Programs) -> Result<Vec<String>> {
     } else {
         format!("{} servers of each", plan.nodes)
     };
+
     Ok(vec![
         format!(
             "- {}, compared with {} on {}; {servers}.",

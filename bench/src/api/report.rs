@@ -39,6 +39,7 @@ impl Report {
         for line in &self.preface {
             text.push_str(&format!("{line}\n"));
         }
+
         text.push_str(
             "\n![rates](api.svg)\n\nEach cell shows Hanse / kube-apiserver with etcd, as medians of the runs. \
              Compare the ratios, not the absolute values. A paginated list counts as one request. The watch \
@@ -47,6 +48,7 @@ impl Report {
              processes during the measurement.\n\n",
         );
         text.push_str(&table::markdown(&self.lines));
+
         let memory = |idle: &[IdleMemory], field: fn(&IdleMemory) -> u64| mean(idle.iter().map(field));
         text.push_str(&format!(
             "\nIdle memory: {} / {} MiB after startup, {} / {} MiB after preloading the objects.\n",

@@ -2,6 +2,7 @@
 
 use super::Programs;
 use super::client::{ApiRequest, Connection, Target};
+use super::projects::PROJECTS;
 use anyhow::{Context as _, Result, ensure};
 use hanse_e2e::api_server::{self, ApiServer, crd_resource, create_if_absent};
 use hanse_e2e::hanse_servers::{self, HanseServers};
@@ -11,8 +12,8 @@ use serde_json::{Value, json};
 
 /// Path prefix of the management API.
 const MANAGEMENT_PREFIX: &str = "/kubernetes/management";
-/// Path at which Hanse and kube-apiserver serve projects.
-pub(super) const PROJECTS: &str = "/apis/management.loft.sh/v1/projects";
+/// Maximum number of connections. Additional clients share them.
+const MAX_CONNECTIONS: usize = 32;
 
 /// System under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +60,7 @@ impl Deployment {
                     data: programs.data.clone(),
                 };
                 let store = StoreCluster::start(store_cluster::StoreKind::Etcd, &stores, nodes).await?;
+
                 let mut servers = Vec::new();
                 for _ in 0..nodes {
                     let mut server = ApiServer::start(&programs.kube_apiserver, &store, &[])?;
@@ -68,6 +70,7 @@ impl Deployment {
                 Running::Kubernetes { servers, store }
             }
         };
+
         let deployment = Self { running };
         for target in deployment.targets() {
             let mut connection = Connection::open(&target).await?;
@@ -102,6 +105,19 @@ impl Deployment {
                 })
                 .collect(),
         }
+    }
+
+    /// Opens up to `count` connections, spread over the servers.
+    pub(super) async fn connections(&self, count: usize) -> Result<Vec<Connection>> {
+        let targets = self.targets();
+        let mut all = Vec::new();
+        for n in 0..count.min(MAX_CONNECTIONS) {
+            let target = targets
+                .get(n % targets.len().max(1))
+                .context("no server is available")?;
+            all.push(Connection::open(target).await?);
+        }
+        Ok(all)
     }
 
     /// Returns the PIDs of all its processes, including those of the store.
@@ -146,17 +162,20 @@ pub(super) async fn schema(programs: &Programs) -> Result<Value> {
     let servers = start_hanse(programs, 1).await?;
     let targets = targets(&servers);
     let mut connection = Connection::open(targets.first().context("no server is running")?).await?;
+
     let path = "/openapi/v3/apis/management.loft.sh/v1".to_owned();
     let document = connection
         .send(ApiRequest::get(path))
         .await
         .context("read the schemas")?;
     let document: Value = serde_json::from_slice(&document).context("read the schemas")?;
+
     let mut schema = document["components"]["schemas"]["sh.loft.management.v1.Project"].clone();
     ensure!(
         schema["properties"]["spec"].is_object(),
         "there is no schema of projects"
     );
+
     schema["properties"]["metadata"] = json!({ "type": "object" });
     if let Some(schema) = schema.as_object_mut() {
         schema.remove("x-kubernetes-group-version-kind");

@@ -1,9 +1,9 @@
 //! Watch workload: many clients watch all objects while some are updated at a fixed rate.
 
 use super::Plan;
-use super::client::{ApiRequest, Connection};
-use super::systems::{Deployment, PROJECTS};
-use super::workloads::{MERGE, connections, name, revision};
+use super::client::{ApiRequest, Connection, MERGE};
+use super::projects::{PROJECTS, name, revision};
+use super::systems::Deployment;
 use crate::measure::fan_out::{FanOut, WATCH_TIMEOUT, WatchRecorder};
 use crate::measure::{RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
@@ -22,11 +22,13 @@ const STAMP_PREFIX: &str = r#""displayName":"@"#;
 
 /// Runs the workload.
 pub(super) async fn run(deployment: &Deployment, plan: &Plan, window: Window) -> Result<RunStats> {
-    let watching = connections(deployment, plan.watchers).await?;
-    let writing = connections(deployment, WRITERS).await?;
+    let watching = deployment.connections(plan.watchers).await?;
+    let writing = deployment.connections(WRITERS).await?;
+
     let mut first = writing.first().context("no writer connection is open")?.clone();
     let list = first.send(ApiRequest::get(format!("{PROJECTS}?limit=1"))).await?;
     let from = revision(&list)?;
+
     let follow = |n: usize, watcher| follow(watching[n % watching.len()].clone(), from.clone(), watcher);
     let put = |n: usize, stamp: u64| {
         let mut connection = writing[n % writing.len()].clone();
@@ -38,6 +40,7 @@ pub(super) async fn run(deployment: &Deployment, plan: &Plan, window: Window) ->
         };
         async move { connection.send(call).await.map(|_| ()) }
     };
+
     let fan_out = FanOut {
         watchers: plan.watchers,
         rate: plan.rate,
@@ -51,6 +54,7 @@ async fn follow(mut connection: Connection, from: String, mut watcher: WatchReco
     let path = format!("{PROJECTS}?watch=true&resourceVersion={from}&timeoutSeconds={WATCH_TIMEOUT_SECONDS}");
     let mut stream = connection.watch(path).await.context("start the watch")?;
     watcher.mark_established();
+
     let mut decoder = EventDecoder::default();
     while !watcher.is_done() {
         let frame = tokio::time::timeout(WATCH_TIMEOUT, stream.frame()).await;
@@ -80,7 +84,9 @@ impl EventDecoder {
             data = &data[end + 1..];
             let stamp = stamp(&self.partial)?;
             self.partial.clear();
-            stamp.into_iter().for_each(&mut on_stamp);
+            if let Some(stamp) = stamp {
+                on_stamp(stamp);
+            }
         }
         self.partial.extend_from_slice(data);
         ensure!(
@@ -98,7 +104,7 @@ fn stamp(line: &[u8]) -> Result<Option<u64>> {
     let Some((_, rest)) = text.split_once(STAMP_PREFIX) else {
         return Ok(None);
     };
-    let digits = rest.split_once('"').context("malformed event")?.0;
+    let (digits, _) = rest.split_once('"').context("malformed event")?;
     Ok(Some(digits.parse().context("parse the timestamp of an event")?))
 }
 

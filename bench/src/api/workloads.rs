@@ -1,23 +1,17 @@
 //! Workloads. Both systems receive the same requests.
 
 use super::Plan;
-use super::client::{ApiRequest, Connection};
-use super::systems::{Deployment, PROJECTS};
+use super::client::{APPLY, ApiRequest, Connection, JSON};
+use super::projects::{PROJECTS, create, name, project, revision};
+use super::systems::Deployment;
 use super::watch;
 use crate::measure::{ClientOperation, RunStats, TargetRatios, Window, closed_loop};
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use hanse_base::rng::{Rng as _, SeededRng};
 use http::{Method, StatusCode};
-use serde::Deserialize;
-use serde_json::json;
 use std::collections::HashMap;
 
-pub(super) const JSON: &str = "application/json";
-pub(super) const MERGE: &str = "application/merge-patch+json";
-const APPLY: &str = "application/apply-patch+yaml";
-/// Maximum number of connections. Additional clients share them.
-const MAX_CONNECTIONS: usize = 32;
 /// Maximum number of clients in the list workloads, because each list keeps a server busy for a long time.
 const MAX_LIST_CLIENTS: usize = 4;
 /// Number of concurrent creates while preloading.
@@ -82,9 +76,6 @@ fn with_separators(number: usize) -> String {
 /// Returns all workloads of a plan. The create workload runs last, so that the others see the same number of objects in
 /// both systems.
 pub fn works(plan: &Plan) -> Vec<Workload> {
-    let clients = plan.clients;
-    let listers = plan.clients.min(MAX_LIST_CLIENTS);
-    let objects = with_separators(plan.objects);
     let workload = |what: String, operation, clients: usize| {
         let client = if clients == 1 { "client" } else { "clients" };
         Workload {
@@ -94,12 +85,17 @@ pub fn works(plan: &Plan) -> Vec<Workload> {
             aim: AIM,
         }
     };
+
     let watch = Workload {
         title: format!("{} watchers, {}/s", with_separators(plan.watchers), plan.rate),
         operation: ApiOperation::Watch,
         clients: plan.watchers,
         aim: WATCH_AIM,
     };
+
+    let clients = plan.clients;
+    let listers = plan.clients.min(MAX_LIST_CLIENTS);
+    let objects = with_separators(plan.objects);
     vec![
         workload("get".into(), ApiOperation::Get, clients),
         workload(format!("list of {objects}"), ApiOperation::List, listers),
@@ -115,63 +111,9 @@ pub fn works(plan: &Plan) -> Vec<Workload> {
     ]
 }
 
-/// Opens up to `count` connections, spread over the servers.
-pub(super) async fn connections(deployment: &Deployment, count: usize) -> Result<Vec<Connection>> {
-    let targets = deployment.targets();
-    let mut all = Vec::new();
-    for n in 0..count.min(MAX_CONNECTIONS) {
-        let target = targets
-            .get(n % targets.len().max(1))
-            .context("no server is available")?;
-        all.push(Connection::open(target).await?);
-    }
-    Ok(all)
-}
-
-/// Returns the name of a preloaded object. Number 0 is Hanse's built-in default project, so that both systems have the
-/// same count.
-pub(super) fn name(number: usize) -> String {
-    match number {
-        0 => "default".to_owned(),
-        _ => format!("bench-{number:06}"),
-    }
-}
-
-/// Builds a realistic project.
-fn project(name: &str, display: &str, revision: Option<&str>) -> String {
-    let member = |kind: &str, subject: &str, role: &str| json!({ "kind": kind, "name": subject, "clusterRole": format!("loft-management-project-{role}") });
-    let mut metadata = json!({
-        "name": name,
-        "labels": { "example.com/stage": "production", "example.com/owner": "payments" },
-        "annotations": { "example.com/contact": "payments@example.com, on call at any time" },
-    });
-    if let Some(revision) = revision {
-        metadata["resourceVersion"] = revision.into();
-    }
-    let members = [
-        member("Team", "payments", "admin"),
-        member("User", "ann", "user"),
-        member("User", "bob", "viewer"),
-    ];
-    json!({
-        "apiVersion": "management.loft.sh/v1", "kind": "Project", "metadata": metadata,
-        "spec": { "displayName": display, "members": members, "allowedClusters": [{ "name": "eu" }, { "name": "us" }] },
-    })
-    .to_string()
-}
-
-fn create(name: &str) -> ApiRequest {
-    ApiRequest {
-        method: Method::POST,
-        path: format!("{PROJECTS}?fieldManager=bench"),
-        content_type: JSON,
-        body: project(name, name, None),
-    }
-}
-
 /// Preloads the objects that all workloads use.
 pub(super) async fn preload(deployment: &Deployment, plan: &Plan) -> Result<()> {
-    let connections = connections(deployment, PRELOAD_CONCURRENCY).await?;
+    let connections = deployment.connections(PRELOAD_CONCURRENCY).await?;
     let creates = (0..plan.objects).map(|number| {
         let mut connection = connections[number % connections.len()].clone();
         async move {
@@ -209,29 +151,14 @@ struct RequestGenerator {
     objects: usize,
 }
 
-#[derive(Deserialize)]
-struct Object {
-    metadata: Metadata,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Metadata {
-    resource_version: String,
-}
-
-pub(super) fn revision(body: &[u8]) -> Result<String> {
-    let object: Object = serde_json::from_slice(body).context("decode the response")?;
-    Ok(object.metadata.resource_version)
-}
-
 impl Workload {
     /// Runs the workload once against one deployment.
     pub(super) async fn run(&self, deployment: &Deployment, plan: &Plan, window: Window) -> Result<RunStats> {
         if self.operation == ApiOperation::Watch {
             return watch::run(deployment, plan, window).await;
         }
-        let connections = connections(deployment, self.clients).await?;
+
+        let connections = deployment.connections(self.clients).await?;
         let client = |number: usize| Client {
             number,
             connection: connections[number % connections.len()].clone(),
@@ -240,6 +167,7 @@ impl Workload {
             sent: 0,
         };
         let clients: Vec<Client> = (0..self.clients).map(client).collect();
+
         let requests = RequestGenerator {
             operation: self.operation,
             clients: self.clients,
@@ -313,7 +241,7 @@ impl RequestGenerator {
     async fn update(&self, client: &mut Client) -> Result<()> {
         let number = self.owned_object(client);
         let name = name(number);
-        let display = format!("update {}", client.sent);
+
         let cached = match client.revisions.remove(&number) {
             Some(cached) => cached,
             None => {
@@ -321,6 +249,8 @@ impl RequestGenerator {
                 revision(&client.connection.send(ApiRequest::get(path)).await?)?
             }
         };
+
+        let display = format!("update {}", client.sent);
         let call = ApiRequest {
             method: Method::PUT,
             path: format!("{PROJECTS}/{name}?fieldManager=bench"),

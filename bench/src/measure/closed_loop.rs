@@ -51,8 +51,10 @@ where
         .into_iter()
         .map(|client| tokio::spawn(run_client(client, Arc::clone(&shared))))
         .collect();
+
     let pauses = PauseDetector::start();
     tokio::time::sleep(window.warm_up).await;
+
     let started = Instant::now();
     shared.phase.store(MEASURING, Ordering::Relaxed);
     let measurement = async {
@@ -62,28 +64,30 @@ where
         }
     };
     let ((), used) = measure_usage(servers, measurement).await;
+
     shared.phase.store(FINISHED, Ordering::Relaxed);
     let finished = Instant::now();
     let elapsed = finished - started - pauses.lost_time(started, finished);
+
     let mut latencies = Vec::new();
     let mut completions = Vec::new();
     let mut errors = 0;
     let mut first_error = None;
     for worker in workers {
-        let (samples, failed, last_error) = worker.await.context("a load generator task failed")?;
-        completions.extend(samples.iter().map(|(started, elapsed)| *started + *elapsed));
-        latencies.extend(
-            samples
-                .into_iter()
-                .map(|(started, elapsed)| pauses.subtract_pauses(started, elapsed)),
-        );
-        errors += failed;
-        first_error = first_error.or(last_error);
+        let result = worker.await.context("a load generator task failed")?;
+        for (started, latency) in result.latencies {
+            completions.push(started + latency);
+            latencies.push(pauses.subtract_pauses(started, latency));
+        }
+        errors += result.errors;
+        first_error = first_error.or(result.last_error);
     }
+
     ensure!(!latencies.is_empty(), "no request succeeded: {first_error:?}");
     if let Some(first_error) = first_error {
         eprintln!("    {errors} requests failed, one with: {first_error}");
     }
+
     let longest_gap = gaps(completions)
         .map(|(from, gap)| pauses.subtract_pauses(from, gap))
         .max();
@@ -107,8 +111,13 @@ struct Shared<A> {
     operation: A,
 }
 
-/// Result of one client: the start time and latency of each request, the number of errors, and the last error.
-type ClientResult = (Vec<(Instant, Duration)>, u64, Option<String>);
+/// Result of one client.
+struct ClientResult {
+    /// The start time and latency of each successful request.
+    latencies: Vec<(Instant, Duration)>,
+    errors: u64,
+    last_error: Option<String>,
+}
 
 async fn run_client<C, A: ClientOperation<C>>(mut client: C, shared: Arc<Shared<A>>) -> ClientResult {
     /// Keeps a server that fails requests immediately from consuming all CPU time.
@@ -121,7 +130,13 @@ async fn run_client<C, A: ClientOperation<C>>(mut client: C, shared: Arc<Shared<
         let result = shared.operation.execute(&mut client).await;
         let phase = shared.phase.load(Ordering::Relaxed);
         match (phase, result) {
-            (FINISHED, _) => return (latencies, errors, last_error),
+            (FINISHED, _) => {
+                return ClientResult {
+                    latencies,
+                    errors,
+                    last_error,
+                };
+            }
             (MEASURING, Ok(())) => latencies.push((started, started.elapsed())),
             (_, Ok(())) => {}
             (_, Err(error)) => {

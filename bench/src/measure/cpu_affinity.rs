@@ -25,11 +25,13 @@ impl CpuPartition {
     pub fn isolate(isolated: &[u32], others: &[u32]) -> Result<Self> {
         let all = sched_getaffinity(None).context("get the CPU affinity")?;
         ensure!(all.count() > 1, "there is only one processor");
+
         let last = (0..CpuSet::MAX_CPU).rfind(|cpu| all.is_set(*cpu)).unwrap_or_default();
         let mut one = CpuSet::new();
-        let mut rest = all;
         one.set(last);
+        let mut rest = all;
         rest.unset(last);
+
         let mut partition = Self {
             processes: [isolated, others].concat(),
             previous: HashMap::new(),

@@ -7,9 +7,12 @@ use std::path::Path;
 
 /// The palette of Okabe and Ito, which colour-blind readers can tell apart.
 const COLOURS: [&str; 7] = ["#0072b2", "#56b4e9", "#009e73", "#d55e00", "#e69f00", "#cc79a7", "#000"];
-/// Height of a chart with its title and labels, and the size of the area between its axes.
+/// Height of a chart with its title and labels.
 const CHART_HEIGHT: usize = 230;
-const AREA: (f64, f64) = (520.0, 150.0);
+/// Width of the area between the axes of a chart.
+const AREA_WIDTH: f64 = 520.0;
+/// Height of that area.
+const AREA_HEIGHT: f64 = 150.0;
 
 /// The points of each series, by its name.
 type Chart = BTreeMap<String, BTreeMap<usize, f64>>;
@@ -74,8 +77,8 @@ impl Curves {
                 "<g transform='translate(60 {})'>\n<text y='-16' font-size='14' font-weight='bold'>{title}</text>\n\
                  <text x='{}' y='{}' text-anchor='middle'>{}</text>\n{}</g>\n",
                 index * CHART_HEIGHT + 36,
-                AREA.0 / 2.0,
-                AREA.1 + 34.0,
+                AREA_WIDTH / 2.0,
+                AREA_HEIGHT + 34.0,
                 self.unit,
                 draw(chart),
             );
@@ -90,23 +93,28 @@ fn positions(chart: &Chart) -> BTreeSet<usize> {
 
 /// Draws the axes, which start at zero, the lines and the legend.
 fn draw(chart: &Chart) -> String {
-    let (width, height) = AREA;
     let max_x = positions(chart).into_iter().fold(1, usize::max);
     let highest = chart.values().flat_map(BTreeMap::values).copied().fold(1.0, f64::max);
     let magnitude = 10_f64.powf(highest.log10().floor());
     let max_y = (highest / magnitude).ceil() * magnitude;
+
+    let width = AREA_WIDTH;
+    let height = AREA_HEIGHT;
     let left = |x: usize| x as f64 / max_x as f64 * width;
     let top = |y: f64| height - y / max_y * height;
+
     let mut svg = String::new();
     for y in [0.0, max_y / 2.0, max_y] {
         let top = top(y);
         svg += &format!("<path d='M0 {top}h{width}' stroke='#ccc'/>");
         svg += &format!("<text x='-8' y='{top}' dy='4' text-anchor='end'>{y}</text>\n");
     }
+
     for x in positions(chart) {
         let left = left(x);
         svg += &format!("<text x='{left:.0}' y='{height}' dy='16' text-anchor='middle'>{x}</text>\n");
     }
+
     for (index, (name, points)) in chart.iter().enumerate() {
         let colour = COLOURS[index % COLOURS.len()];
         let row = 10 + index * 18;

@@ -88,6 +88,7 @@ impl FanOut {
         let established = Arc::new(AtomicUsize::new(0));
         let seconds = (window.warm_up + window.measured).as_secs_f64();
         let expected = ((seconds * f64::from(rate)) as usize).max(1);
+
         let mut tasks = JoinSet::new();
         for n in 0..watchers {
             let watcher = WatchRecorder {
@@ -98,6 +99,7 @@ impl FanOut {
             };
             tasks.spawn(follow(n, watcher));
         }
+
         let mut ended = None;
         eventually("all watches", async || {
             ended = tasks.try_join_next();
@@ -108,6 +110,7 @@ impl FanOut {
             ended.context("a watcher failed")??;
             bail!("a watcher ended before the first write");
         }
+
         let from = origin.elapsed() + window.warm_up;
         let (latencies, used) = measure_usage(servers, async {
             write(origin, rate, expected, put).await?;
@@ -130,6 +133,7 @@ where
 {
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate.max(1));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Burst);
+
     let mut puts = JoinSet::new();
     for n in 0..count {
         ticks.tick().await;
@@ -139,6 +143,7 @@ where
                 .context("a write failed, so events are missing")?;
         }
     }
+
     while let Some(done) = puts.join_next().await {
         done.context("a write task panicked")?
             .context("a write failed, so events are missing")?;

@@ -34,7 +34,8 @@ impl PauseLog {
     fn add(&mut self, (mut due, mut end): Pause) {
         self.per_cpu.push((due, end));
         while let Some((begin, last)) = self.merged.pop_if(|(_, last)| *last >= due) {
-            (due, end) = (due.min(begin), end.max(last));
+            due = due.min(begin);
+            end = end.max(last);
         }
         self.merged.push((due, end));
     }

@@ -66,7 +66,8 @@ pub(crate) async fn poll<T>(mut check: impl AsyncFnMut() -> Result<T>) -> Result
 /// Watches `resource` until `count` objects with the labels in `selector` have had a status for which `is_done` holds.
 pub(crate) async fn wait_for_status(
     client: &Client,
-    (resource, selector): (&str, &str),
+    resource: &str,
+    selector: &str,
     count: usize,
     is_done: impl Fn(&Value) -> bool,
 ) -> Result<()> {
@@ -85,6 +86,7 @@ pub(crate) async fn wait_for_status(
             } else {
                 pending = status;
             }
+
             if printed.elapsed() >= PROGRESS_INTERVAL {
                 println!("{} of {count} {resource} are done", done.len());
                 printed = Instant::now();
@@ -93,5 +95,6 @@ pub(crate) async fn wait_for_status(
         Ok(())
     })
     .await;
+
     watched.with_context(|| format!("{} of {count} {resource} are done; one had {pending}", done.len()))
 }

@@ -29,7 +29,7 @@ pub fn version(program: &Path, args: &[&str]) -> Result<String> {
 /// Renders a table with Hanse / baseline in each cell. The memory columns are omitted if no row has a memory target.
 pub fn markdown(lines: &[Comparison]) -> String {
     let memory = lines.iter().any(|line| line.aim.memory.is_some());
-    let columns = [
+    let mut columns = vec![
         "members",
         "workload",
         "per second",
@@ -38,11 +38,11 @@ pub fn markdown(lines: &[Comparison]) -> String {
         "p99 ms",
         "µs of CPU per response",
     ];
-    let mut columns = columns.to_vec();
     if memory {
         columns.extend(["MiB", "ratio"]);
     }
     columns.extend(["errors", "target"]);
+
     let mut text = format!("| {} |\n|{}\n", columns.join(" | "), "---|".repeat(columns.len()));
     for line in lines {
         let (ours, theirs, ratio) = line.throughput();
@@ -55,6 +55,7 @@ pub fn markdown(lines: &[Comparison]) -> String {
         } else {
             format!("{ours:.0} / {theirs:.0}")
         };
+
         let mut cells = vec![line.nodes.to_string(), line.title.clone(), rates, format!("{ratio:.2}")];
         cells.extend([pair(|f| f.p50), pair(|f| f.p99), pair(|f| f.server_micros)]);
         if memory {
@@ -81,13 +82,16 @@ pub struct Bar {
 
 /// Returns bars for Hanse's throughput relative to the baseline.
 pub fn rates(lines: &[Comparison]) -> Vec<Bar> {
-    let bar = |line: &Comparison| Bar {
-        label: match line.nodes {
-            1 => format!("1 member: {}", line.title),
-            nodes => format!("{nodes} members: {}", line.title),
-        },
-        ratio: line.throughput().2,
-        aim: line.aim.throughput,
+    let bar = |line: &Comparison| {
+        let (_ours, _theirs, ratio) = line.throughput();
+        Bar {
+            label: match line.nodes {
+                1 => format!("1 member: {}", line.title),
+                nodes => format!("{nodes} members: {}", line.title),
+            },
+            ratio,
+            aim: line.aim.throughput,
+        }
     };
     lines.iter().map(bar).collect()
 }
@@ -108,16 +112,19 @@ pub fn svg(bars: &[Bar], ours: &str, baseline: &str) -> String {
     const WIDTH: f64 = 430.0;
     const ROW: usize = 26;
     const TOP: usize = 46;
+
     let widest = bars.iter().map(|bar| bar.ratio).filter(|r| r.is_finite());
     let max_ratio = widest.fold(2.0, f64::max) * 1.05;
     let left = LEFT as f64;
     let x = |ratio: f64| left + ratio / max_ratio * WIDTH;
     let height = TOP + bars.len() * ROW + 20;
+
     let mut svg = svg_start(height, &format!("Throughput of {ours} as a multiple of {baseline}'s"));
     svg.push_str(&format!(
         "<text x=\"10\" y=\"20\" font-size=\"14\" font-weight=\"bold\">Throughput as a multiple of {baseline}'s \
          (tick: target)</text>\n"
     ));
+
     // Workloads that were not measured get no bar.
     for (n, bar) in bars.iter().enumerate().filter(|(_, bar)| bar.ratio.is_finite()) {
         let y = TOP + n * ROW;
@@ -144,6 +151,7 @@ pub fn svg(bars: &[Bar], ours: &str, baseline: &str) -> String {
             ));
         }
     }
+
     svg.push_str(&format!(
         "<line x1=\"{0:.1}\" x2=\"{0:.1}\" y1=\"{1}\" y2=\"{2}\" stroke=\"#555\" stroke-dasharray=\"4 3\"/>\n\
          <text x=\"{0:.1}\" y=\"{1}\" text-anchor=\"middle\" fill=\"#555\">{baseline}</text>\n</svg>\n",

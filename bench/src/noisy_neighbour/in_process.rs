@@ -44,9 +44,11 @@ async fn advertised_address(listener: &TcpListener, rtt_ms: u64) -> SocketAddr {
     if rtt_ms == 0 {
         return listen_address;
     }
+
     let free = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let relay_address = free.local_addr().unwrap();
     drop(free);
+
     let links = Links::new(Duration::from_millis(rtt_ms) / 2);
     relay(Arc::new(links), 0, relay_address, listen_address).await.unwrap();
     relay_address
@@ -55,6 +57,7 @@ async fn advertised_address(listener: &TcpListener, rtt_ms: u64) -> SocketAddr {
 async fn start_servers(options: &Options, dir: &Path, settings: Settings, supervisor: &Supervisor) -> Vec<Node> {
     let now = SystemClock::new().wall();
     let ca = Ca::generate("noisy-neighbour", 1, now).unwrap();
+
     let mut listeners = Vec::new();
     let mut members: BTreeMap<NodeId, Member> = BTreeMap::new();
     for id in 1..=options.servers {
@@ -64,11 +67,13 @@ async fn start_servers(options: &Options, dir: &Path, settings: Settings, superv
         members.insert(id, Member { name, address });
         listeners.push(listener);
     }
+
     let mut nodes = Vec::new();
     for ((id, member), listener) in members.clone().into_iter().zip(listeners) {
         let data_dir = dir.join(&member.name);
         std::fs::create_dir(&data_dir).unwrap();
         let engine = RocksEngine::open(&data_dir.join("db"), &RocksOptions::default()).unwrap();
+
         let config = NodeConfig {
             id,
             tls: certificate(&ca, &member.name, now),
@@ -89,6 +94,7 @@ async fn start_servers(options: &Options, dir: &Path, settings: Settings, superv
         };
         nodes.push(Node::start(config, deps).await.unwrap());
     }
+
     for formed in futures::future::join_all(nodes.iter().map(|node| node.initialize(STARTUP_TIMEOUT))).await {
         formed.unwrap();
     }
@@ -114,10 +120,13 @@ pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Te
         flow_control: limits,
         ..Settings::default()
     };
+
     let dir = tempfile::tempdir().unwrap();
     let supervisor = Supervisor::default();
     let mut nodes = start_servers(options, dir.path(), settings, &supervisor).await;
+    // The leader comes first, and the quiet tenant uses it.
     nodes.sort_by_key(|node| !node.leadership(GroupId::TENANTS).unwrap().borrow().is_local);
+
     let tenant = |name, index: usize| Tenant {
         name,
         transport: Transport::InProcess(nodes[index].tenants()),

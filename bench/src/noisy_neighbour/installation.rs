@@ -9,8 +9,8 @@ use hanse_e2e::{Installation, REGIONS};
 use hanse_state::pb::kv_client::KvClient;
 use tokio::runtime::{Builder, Runtime};
 
-/// Builds a one-thread runtime for clients with the given priority. The priorities approximate clients on separate
-/// machines.
+/// Builds a one-thread async runtime for clients with the given priority. The priorities approximate clients on
+/// separate machines.
 fn client_runtime(priority: SchedPriority) -> Result<Runtime> {
     let on_start = move || {
         if !priority.apply() {
@@ -27,15 +27,19 @@ fn client_runtime(priority: SchedPriority) -> Result<Runtime> {
 async fn tenant(installation: &Installation, name: String, region: &str, runtime: &Runtime) -> Result<Tenant> {
     let before = installation.store_sockets();
     installation.create_tenant(&name, region)?;
+
     // Only tenants of one group compete for a log.
-    if installation.store_group(&name)?.0 != REGIONS[0] {
+    let (group, _) = installation.store_group(&name)?;
+    if group != REGIONS[0] {
         installation.hanse(&["move", &name, "--store-group", REGIONS[0]])?;
     }
+
     let socket = installation
         .store_sockets()
         .into_iter()
         .find(|socket| !before.contains(socket));
     let socket = socket.with_context(|| format!("{name} has no API server"))?;
+
     let transport = Transport::Grpc(
         runtime.spawn(KvClient::connect(socket)).await??,
         runtime.handle().clone(),
@@ -47,25 +51,22 @@ async fn tenant(installation: &Installation, name: String, region: &str, runtime
 pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Tenant>)) -> Result<()> {
     let installation = Installation::up()?;
     installation.hanse(&["server", "leader-preference", REGIONS[0]])?;
+
     let quiet_runtime = client_runtime(SchedPriority::RealTime)?;
     let noisy_runtime = client_runtime(SchedPriority::Idle)?;
+
     let quiet = tenant(&installation, "quiet".to_owned(), REGIONS[0], &quiet_runtime).await?;
     let mut noisy = Vec::new();
     for n in 0..options.noisy {
-        noisy.push(
-            tenant(
-                &installation,
-                format!("noisy-{n}"),
-                REGIONS[options.server_index(n, REGIONS.len())],
-                &noisy_runtime,
-            )
-            .await?,
-        );
+        let region = REGIONS[options.server_index(n, REGIONS.len())];
+        noisy.push(tenant(&installation, format!("noisy-{n}"), region, &noisy_runtime).await?);
     }
+
     // This thread measures the latencies. Raise its priority only now, or the installation's processes would inherit
     // it.
     SchedPriority::RealTime.apply();
     work(quiet, noisy).await;
+
     quiet_runtime.shutdown_background();
     noisy_runtime.shutdown_background();
     installation.finish()

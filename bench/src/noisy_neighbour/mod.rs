@@ -105,6 +105,7 @@ async fn run_quiet_tenant(tenant: &Tenant, pauses: &PauseDetector, length: Durat
         latencies.push((started, started.elapsed()));
         sleep(QUIET_WRITE_INTERVAL).await;
     }
+
     let mut latencies: Vec<_> = latencies
         .into_iter()
         .map(|(started, elapsed)| pauses.subtract_pauses(started, elapsed))
@@ -147,14 +148,17 @@ impl RoundStats {
     }
 
     fn show(&self, name: &str) {
-        let [p50, p99] = [50, 99].map(|percent| {
+        let describe = |percent| {
             let alone = percentile_ms(&self.alone, percent);
             let contended = percentile_ms(&self.contended, percent);
             format!(
                 "p{percent} {contended:.2} ms, {:.2} times {alone:.2}",
                 contended / alone
             )
-        });
+        };
+        let p50 = describe(50);
+        let p99 = describe(99);
+
         let rate = self.rates.iter().sum::<f64>() / self.rates.len() as f64;
         let count = self.contended.len();
         let rejected = self.rejected;
@@ -162,6 +166,12 @@ impl RoundStats {
         let noisy = format!("{rate:.1} noisy writes/s, {rejected} rejected");
         println!("{name:8} {count:5} writes alongside {noisy}: {p50}; {p99}; excluding {paused:.1?} of pauses");
     }
+}
+
+/// What the noisy tenants achieved.
+struct NoiseStats {
+    writes_per_second: f64,
+    rejected: u64,
 }
 
 /// Tenants that write as fast as they are admitted.
@@ -174,19 +184,17 @@ struct NoisyTenants<'a> {
 }
 
 impl NoisyTenants<'_> {
-    /// Runs `future` while the tenants write. Returns its output, their writes per second, and the number of rejected
-    /// writes.
-    async fn run_during<T>(&self, future: impl Future<Output = T>) -> (T, f64, u64) {
+    /// Runs `future` while the tenants write, and returns its output with their statistics.
+    async fn run_during<T>(&self, future: impl Future<Output = T>) -> (T, NoiseStats) {
         let stop = AtomicBool::new(false);
         let written = AtomicU64::new(0);
         let rejected = AtomicU64::new(0);
+
         let write = async |tenant: &Tenant, writer: usize| {
             while !stop.load(Ordering::Relaxed) {
                 let n = written.load(Ordering::Relaxed);
-                if tenant
-                    .put(format!("k{writer}-{}", n % 1000), n, self.value.clone())
-                    .await
-                {
+                let key = format!("k{writer}-{}", n % 1000);
+                if tenant.put(key, n, self.value.clone()).await {
                     written.fetch_add(1, Ordering::Relaxed);
                 } else {
                     rejected.fetch_add(1, Ordering::Relaxed);
@@ -194,16 +202,23 @@ impl NoisyTenants<'_> {
                 }
             }
         };
+
         let writers = (0..self.writers).flat_map(|writer| self.tenants.iter().map(move |tenant| (tenant, writer)));
         let writers = futures::future::join_all(writers.map(|(tenant, writer)| write(tenant, writer)));
+
         let measured = async {
             let started = Instant::now();
             let done = future.await;
             stop.store(true, Ordering::Relaxed);
-            let rate = written.load(Ordering::Relaxed) as f64 / started.elapsed().as_secs_f64();
-            (done, rate, rejected.load(Ordering::Relaxed))
+            let stats = NoiseStats {
+                writes_per_second: written.load(Ordering::Relaxed) as f64 / started.elapsed().as_secs_f64(),
+                rejected: rejected.load(Ordering::Relaxed),
+            };
+            (done, stats)
         };
-        tokio::join!(writers, measured).1
+
+        let (_, outcome) = tokio::join!(writers, measured);
+        outcome
     }
 }
 
@@ -232,8 +247,9 @@ async fn measure(options: &Options, quiet_tenant: &Tenant, tenants: &[Tenant], t
         writers: PREFILL_WRITERS,
         value: None,
     };
-    let ((), rate, _) = fill.run_during(sleep(LOG_PREFILL_TIME)).await;
-    println!("before: {rate:.0} leases/s of one tenant");
+    let ((), filled) = fill.run_during(sleep(LOG_PREFILL_TIME)).await;
+    println!("before: {:.0} leases/s of one tenant", filled.writes_per_second);
+
     let mut large = vec![0; options.bytes];
     SystemRng::shared().fill(&mut large);
     let noise = NoisyTenants {
@@ -241,19 +257,21 @@ async fn measure(options: &Options, quiet_tenant: &Tenant, tenants: &[Tenant], t
         writers: options.writers,
         value: Some(Bytes::from(large)).filter(|large| !large.is_empty()),
     };
+
     let pauses = PauseDetector::start();
     let mut all = RoundStats::default();
     let quiet = async |length| run_quiet_tenant(quiet_tenant, &pauses, length).await;
     for round in 1..=options.rounds {
         quiet(COOL_DOWN).await;
         let alone = quiet(Duration::from_secs(options.alone_seconds)).await;
+
         let started = Instant::now();
-        let (contended, rate, rejected) = noise.run_during(quiet(Duration::from_secs(options.seconds))).await;
+        let (contended, noisy) = noise.run_during(quiet(Duration::from_secs(options.seconds))).await;
         let stats = RoundStats {
             alone,
             contended,
-            rates: vec![rate],
-            rejected,
+            rates: vec![noisy.writes_per_second],
+            rejected: noisy.rejected,
             paused: pauses.lost_time(started, Instant::now()),
         };
         stats.show(&format!("round {round}"));

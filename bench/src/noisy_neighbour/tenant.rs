@@ -28,7 +28,7 @@ fn lease(name: &str, n: u64) -> String {
 pub(crate) enum Transport {
     /// Direct calls, as from a tunnel. Each call is a task.
     InProcess(Arc<ReplicatedStore>),
-    /// gRPC calls, made on the given runtime.
+    /// gRPC calls, made on the given async runtime.
     Grpc(KvClient<Channel>, Handle),
 }
 
@@ -53,6 +53,7 @@ impl Tenant {
             success: vec![op],
             ..Default::default()
         };
+
         let rejection = match self.transport.clone() {
             Transport::InProcess(store) => {
                 let access = Access::tenant(&self.name);
@@ -63,6 +64,7 @@ impl Tenant {
                 runtime.spawn(async move { client.txn(txn).await }).await.unwrap().err()
             }
         };
+
         let Some(rejection) = rejection else { return true };
         assert_eq!(
             rejection.message(),

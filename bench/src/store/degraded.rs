@@ -47,26 +47,44 @@ impl Degradation {
     }
 }
 
-/// Title, number of clients and fault of each case.
-const CASES: [(&str, usize, Degradation); 6] = [
-    (
-        "leadership transfer every 500 ms, 1 client",
-        1,
-        Degradation::LeadershipTransfers,
-    ),
-    (
-        "leadership transfer every 500 ms, 64 clients",
-        64,
-        Degradation::LeadershipTransfers,
-    ),
-    (
-        "leadership transfer every 500 ms, members 50 ms apart, 64 clients",
-        64,
-        Degradation::WanLeadershipTransfers,
-    ),
-    ("one follower stopped, 64 clients", 64, Degradation::PausedFollower),
-    ("one link at 80 ms, 64 clients", 64, Degradation::SlowLink),
-    ("leader's disk 10x slower, 64 clients", 64, Degradation::SlowDisk),
+/// A fault and the number of clients.
+struct Case {
+    title: &'static str,
+    clients: usize,
+    degradation: Degradation,
+}
+
+const CASES: [Case; 6] = [
+    Case {
+        title: "leadership transfer every 500 ms, 1 client",
+        clients: 1,
+        degradation: Degradation::LeadershipTransfers,
+    },
+    Case {
+        title: "leadership transfer every 500 ms, 64 clients",
+        clients: 64,
+        degradation: Degradation::LeadershipTransfers,
+    },
+    Case {
+        title: "leadership transfer every 500 ms, members 50 ms apart, 64 clients",
+        clients: 64,
+        degradation: Degradation::WanLeadershipTransfers,
+    },
+    Case {
+        title: "one follower stopped, 64 clients",
+        clients: 64,
+        degradation: Degradation::PausedFollower,
+    },
+    Case {
+        title: "one link at 80 ms, 64 clients",
+        clients: 64,
+        degradation: Degradation::SlowLink,
+    },
+    Case {
+        title: "leader's disk 10x slower, 64 clients",
+        clients: 64,
+        degradation: Degradation::SlowDisk,
+    },
 ];
 
 /// Results of one case.
@@ -87,7 +105,7 @@ pub(super) struct DegradedReport {
 impl DegradedReport {
     /// Adds the targets of the leadership transfers to `targets`. The other cases have none.
     pub(super) fn check_targets(&self, targets: &mut Targets) {
-        for (title, _, degradation) in CASES {
+        for Case { title, degradation, .. } in CASES {
             if !degradation.moves_leader() {
                 continue;
             }
@@ -104,10 +122,12 @@ impl DegradedReport {
 /// Runs the cases whose title contains `only` on both stores.
 pub(super) async fn run_all(programs: &StorePrograms, window: Window, only: &str) -> Result<DegradedReport> {
     let mut table = DegradedReport::default();
-    for (title, clients, degradation) in CASES.into_iter().filter(|(title, ..)| title.contains(only)) {
+    for case in CASES.into_iter().filter(|case| case.title.contains(only)) {
+        let title = case.title;
         println!("{title}");
+
         let mut disk = None;
-        if degradation == Degradation::SlowDisk {
+        if case.degradation == Degradation::SlowDisk {
             let (calibrated, note) = slow_disk(programs);
             println!("  {note}");
             table.notes.push(note);
@@ -116,15 +136,12 @@ pub(super) async fn run_all(programs: &StorePrograms, window: Window, only: &str
                 continue;
             }
         }
-        let case = Case {
-            clients,
-            degradation,
-            disk,
-        };
-        let etcd = run(StoreKind::Etcd, programs, &case, window).await?;
-        let hanse = run(StoreKind::Hanse, programs, &case, window).await?;
+
+        let etcd = run(StoreKind::Etcd, programs, &case, disk.as_ref(), window).await?;
+        let hanse = run(StoreKind::Hanse, programs, &case, disk.as_ref(), window).await?;
         table.lines.push(DegradedResult { title, etcd, hanse });
     }
+
     ensure!(
         !table.lines.is_empty() || !table.notes.is_empty(),
         "no degraded case has that title"
@@ -136,7 +153,8 @@ pub(super) async fn run_all(programs: &StorePrograms, window: Window, only: &str
 fn slow_disk(programs: &StorePrograms) -> (Option<SlowDisk>, String) {
     match SlowDisk::new(&programs.data, SLOW_DISK_FACTOR) {
         Ok(Some(disk)) => {
-            let [baseline, slow] = disk.sync_latencies.map(|sync| sync.as_secs_f64() * 1000.0);
+            let baseline = disk.baseline_sync.as_secs_f64() * 1000.0;
+            let slow = disk.slow_sync.as_secs_f64() * 1000.0;
             let note = format!(
                 "The slow disk: an fdatasync of the leader takes {slow:.2} ms, of the others {baseline:.2} ms, on average."
             );
@@ -150,14 +168,13 @@ fn slow_disk(programs: &StorePrograms) -> (Option<SlowDisk>, String) {
     }
 }
 
-/// A fault and the number of clients.
-struct Case {
-    clients: usize,
-    degradation: Degradation,
-    disk: Option<SlowDisk>,
-}
-
-async fn run(store: StoreKind, programs: &StorePrograms, case: &Case, window: Window) -> Result<RunStats> {
+async fn run(
+    store: StoreKind,
+    programs: &StorePrograms,
+    case: &Case,
+    disk: Option<&SlowDisk>,
+    window: Window,
+) -> Result<RunStats> {
     let mut cluster = match case.degradation {
         Degradation::SlowLink => StoreCluster::start_with_links(store, programs, MEMBERS, Duration::ZERO).await?,
         Degradation::WanLeadershipTransfers => {
@@ -165,6 +182,7 @@ async fn run(store: StoreKind, programs: &StorePrograms, case: &Case, window: Wi
         }
         _ => StoreCluster::start(store, programs, MEMBERS).await?,
     };
+
     let leader = cluster.leader().await?;
     let follower = (leader + 1) % MEMBERS;
     match case.degradation {
@@ -181,10 +199,11 @@ async fn run(store: StoreKind, programs: &StorePrograms, case: &Case, window: Wi
             cluster.exclude(follower);
         }
         Degradation::SlowDisk => {
-            let disk = case.disk.as_ref().context("there is no slow disk")?;
+            let disk = disk.context("there is no slow disk")?;
             disk.add_process(cluster.pid(leader)?)?;
         }
     }
+
     let puts = closed_loop(&cluster, case.clients, window, PutsWithTimeout);
     let stats = if case.degradation.moves_leader() {
         tokio::select! {
@@ -194,6 +213,7 @@ async fn run(store: StoreKind, programs: &StorePrograms, case: &Case, window: Wi
     } else {
         puts.await?
     };
+
     println!(
         "  {:<12} {:>9.0}/s  p99 {:>7.2} ms  longest {:>7.2} ms  pause {:>7.2} ms  {} failed",
         store.name(),

@@ -1,6 +1,6 @@
 //! Runs etcd's own `benchmark` tool, unmodified, as an independent load generator.
 
-use super::workloads::VALUE_BYTES;
+use super::requests::VALUE_BYTES;
 use crate::measure::RunStats;
 use anyhow::{Context as _, Result};
 use hanse_e2e::store_cluster::StoreCluster;
@@ -62,6 +62,7 @@ pub(super) async fn run(
     command.arg(format!("--clients={clients}"));
     command.arg(format!("--conns={}", clients.min(MAX_CONNECTIONS)));
     command.arg(format!("--total={total}"));
+
     let (text, usage) = run_load_generator(command, cluster).await?;
     let mut stats = parse_summary(&text).with_context(|| format!("output of etcd's benchmark:\n{text}"))?;
     stats.server_micros = usage.cpu.as_secs_f64() * 1e6 / total.max(1) as f64;

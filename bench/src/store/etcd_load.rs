@@ -23,6 +23,7 @@ pub(super) async fn run(
     command.arg(format!("--pids={}", pids.join(",")));
     command.arg(format!("--secs={}", window.measured.as_secs_f64()));
     command.arg(format!("--warmup={}", window.warm_up.as_secs_f64()));
+
     let (text, usage) = run_load_generator(command, cluster).await?;
     let mut stats = parse_summary(&text).with_context(|| format!("output of etcd-load: {text}"))?;
     stats.memory_mib = usage.memory_mib;

@@ -1,7 +1,8 @@
 //! Fault benchmarks: failover after `kill -9` of the leader of three members, and restart with many keys.
 
 use super::client::closed_loop;
-use super::workloads::{Puts, preload, put};
+use super::requests::put;
+use super::workloads::{Puts, preload};
 use crate::measure::{RunStats, Window};
 use anyhow::{Result, ensure};
 use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
@@ -53,21 +54,26 @@ async fn leader_kills(
     } else {
         StoreCluster::start_with_links(store, programs, 3, round_trip / 2).await?
     };
+
     // Fill the log first, because a new leader's work may grow with it.
     closed_loop(&cluster, 512, Window::from_seconds(5.0), Puts).await?;
+
     let mut failover_times = Vec::new();
     for _ in 0..kills {
         let leader = cluster.leader().await?;
         let survivors: Vec<usize> = (0..cluster.nodes()).filter(|n| *n != leader).collect();
+
         let started = Instant::now();
         cluster.kill(leader)?;
         let writes = survivors.iter().map(|n| Box::pin(wait_for_write(&cluster, *n)));
         let (first, _, _) = futures::future::select_all(writes).await;
         first?;
         failover_times.push(started.elapsed());
+
         cluster.launch(leader)?;
         cluster.wait_ready().await?;
     }
+
     Ok(RunStats::from_latencies(
         failover_times,
         Duration::from_secs(1),
@@ -79,10 +85,10 @@ async fn leader_kills(
 async fn wait_for_write(cluster: &StoreCluster, member: usize) -> Result<()> {
     let channel = cluster.channel(member)?;
     let started = Instant::now();
-    let probes = futures::stream::FuturesUnordered::new();
+    let mut probes = std::pin::pin!(futures::stream::FuturesUnordered::new());
     // Send a probe every 10 ms, as many clients would, so that a hung probe does not delay the next.
     let mut ticks = tokio::time::interval(PROBE_INTERVAL);
-    let mut probes = std::pin::pin!(probes);
+
     loop {
         ensure!(
             started.elapsed() < RECOVERY_TIMEOUT,
@@ -119,6 +125,7 @@ pub(super) async fn measure_bulk(store: StoreKind, programs: &StorePrograms, key
     let (filled, usage) = measure_usage(&cluster.pids(), preload(&cluster, "/bulk/", keys)).await;
     filled?;
     let memory_mib = memory_mib(&cluster.pids());
+
     cluster.kill(0)?;
     let started = Instant::now();
     cluster.launch(0)?;

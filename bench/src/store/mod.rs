@@ -13,6 +13,7 @@ mod etcd_benchmark;
 mod etcd_load;
 mod faults;
 mod report;
+mod requests;
 mod slow_disk;
 mod watch;
 mod workloads;
@@ -83,6 +84,7 @@ pub async fn run(mut options: Options) -> Result<Targets> {
     if let Some(program) = &options.etcd_load {
         ensure!(program.is_file(), "--etcd-load: {} does not exist", program.display());
     }
+
     let programs = StorePrograms {
         etcd: tool("etcd"),
         hanse: hanse_binary(),
@@ -90,27 +92,31 @@ pub async fn run(mut options: Options) -> Result<Targets> {
     };
     let workloads: Vec<Workload> = WORKLOADS
         .iter()
-        .filter(|w| options.members.is_none_or(|n| n == w.nodes) && w.title.contains(&options.only))
-        .filter(|_| !options.degraded_only)
+        .filter(|w| !options.degraded_only && w.title.contains(&options.only))
+        .filter(|w| options.members.is_none_or(|n| n == w.nodes))
         .copied()
         .collect();
     ensure!(
         options.degraded_only || !workloads.is_empty(),
         "no workload matches that title and number of members"
     );
+
     let mut report = Report {
         preface: preface(&options, &programs)?,
         lines: run_alternating(&workloads, None, &programs, &options).await?,
         ..Report::default()
     };
+
     if let Some(program) = &options.etcd_load {
         let with_target: Vec<Workload> = workloads.into_iter().filter(Workload::has_target).collect();
         report.by_etcd_load = run_alternating(&with_target, Some(program), &programs, &options).await?;
     }
+
     if !options.skip_degraded && options.members != Some(1) {
         let only = if options.degraded_only { &options.only } else { "" };
         report.degraded = degraded::run_all(&programs, Window::from_seconds(options.seconds), only).await?;
     }
+
     if options.kills > 0 && !options.degraded_only {
         for round_trip in faults::ROUND_TRIPS {
             println!(
@@ -118,17 +124,18 @@ pub async fn run(mut options: Options) -> Result<Targets> {
                 options.kills,
                 round_trip.as_millis()
             );
-            report
-                .kills
-                .push(faults::FailoverStats::measure(&programs, options.kills, round_trip).await?);
+            let stats = faults::FailoverStats::measure(&programs, options.kills, round_trip).await?;
+            report.kills.push(stats);
         }
     }
+
     if options.keys > 0 && !options.degraded_only {
         println!("{} keys on one member", options.keys);
         let etcd = faults::measure_bulk(StoreKind::Etcd, &programs, options.keys).await?;
         let ours = faults::measure_bulk(StoreKind::Hanse, &programs, options.keys).await?;
         report.bulk = Some((etcd, ours));
     }
+
     print!("{}", report.markdown());
     report.write(&options.out)?;
     Ok(report.targets())
@@ -187,6 +194,7 @@ async fn run_workloads(
     let window = Window::from_seconds(options.seconds);
     let store = cluster.kind;
     let nodes = cluster.nodes();
+
     for (line, workload) in lines
         .iter_mut()
         .zip(workloads)
@@ -197,6 +205,7 @@ async fn run_workloads(
             None => workload.run(&cluster, &tool("etcd-benchmark"), window).await,
         };
         let stats: RunStats = run.with_context(|| format!("{}, {nodes} members, {}", workload.title, store.name()))?;
+
         println!(
             "  {:<26} {:>9.0}/s  p50 {:>7.2} ms  p99 {:>7.2} ms",
             workload.title, stats.per_second, stats.p50, stats.p99
@@ -206,6 +215,7 @@ async fn run_workloads(
             StoreKind::Hanse => line.hanse.push(stats),
         }
     }
+
     // Stop gracefully, because an instrumented build writes its profile only on a clean exit.
     cluster.stop_all().await
 }
@@ -223,7 +233,7 @@ fn preface(options: &Options, programs: &StorePrograms) -> Result<Vec<String>> {
             "- {runs} runs of {} s per workload after a {} s warm-up, excluding host pauses; values of {} bytes.",
             options.seconds,
             Window::from_seconds(options.seconds).warm_up.as_secs_f64(),
-            workloads::VALUE_BYTES
+            requests::VALUE_BYTES
         ),
     ])
 }

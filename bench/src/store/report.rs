@@ -63,6 +63,7 @@ impl Report {
         for line in &self.preface {
             text.push_str(&format!("{line}\n"));
         }
+
         if !self.lines.is_empty() {
             self.write_workloads(&mut text);
         }
@@ -91,6 +92,7 @@ impl Report {
         if lines.is_empty() && notes.is_empty() {
             return;
         }
+
         text.push_str(
             "\nPuts on three members under degraded conditions, from one run. The targets for a leadership \
              transfer are no failed write and no pause over 50 ms. A pause is a period in which no client gets a \
@@ -99,6 +101,7 @@ impl Report {
              follower, with clients on the other two members. The slow disk affects only the leader, with clients \
              on all members.\n\n",
         );
+
         text.push_str(
             "| case | per second | ratio | p99 ms | longest put ms | longest pause ms | errors \
              |\n|---|---|---|---|---|---|---|\n",
@@ -119,6 +122,7 @@ impl Report {
                 etcd.errors
             ));
         }
+
         for note in notes {
             text.push_str(&format!("\n{note}\n"));
         }

@@ -1,7 +1,7 @@
 //! Slows down the disk for one process, using the kernel's block I/O throttle (cgroup v1 `blkio`).
 //!
 //! The limit is calibrated so that an fdatasync takes a chosen multiple of its normal time. The throttle applies to I/O
-//! that the process submits itself, which includes synced writes but not the file system's journal writes. It grants
+//! that the process submits itself, which includes synced writes but not the file system's journal writes. It admits
 //! writes in slices of up to 100 ms. The first writes of a slice are fast and the rest wait, so only means are
 //! compared.
 
@@ -26,8 +26,10 @@ const ENTRY: [u8; 512] = [7; 512];
 #[derive(Debug)]
 pub(super) struct SlowDisk {
     group: PathBuf,
-    /// Mean fdatasync latency without and with the throttle.
-    pub sync_latencies: [Duration; 2],
+    /// Mean fdatasync latency without the throttle.
+    pub baseline_sync: Duration,
+    /// Mean fdatasync latency with the throttle.
+    pub slow_sync: Duration,
 }
 
 impl SlowDisk {
@@ -44,11 +46,15 @@ impl SlowDisk {
         if !Path::new(CONTROLLER).join(IOPS_LIMIT_FILE).exists() || fs::create_dir(&group).is_err() {
             return Ok(None);
         }
+
         let mut disk = Self {
             group,
-            sync_latencies: [Duration::ZERO; 2],
+            baseline_sync: Duration::ZERO,
+            slow_sync: Duration::ZERO,
         };
+
         let baseline = measure(dir, None)?;
+        disk.baseline_sync = baseline;
         let target = baseline.as_secs_f64() * factor;
         let mut limit = 1.0 / target;
         for _ in 0..CALIBRATION_ROUNDS {
@@ -62,15 +68,16 @@ impl SlowDisk {
             if fs::write(disk.group.join(IOPS_LIMIT_FILE), format!("{device} {iops}")).is_err() {
                 return Ok(None);
             }
-            let slow = measure(dir, Some(&disk.group))?;
-            disk.sync_latencies = [baseline, slow];
-            let ratio = slow.as_secs_f64() / target;
+
+            disk.slow_sync = measure(dir, Some(&disk.group))?;
+            let ratio = disk.slow_sync.as_secs_f64() / target;
             if (0.8..1.25).contains(&ratio) {
                 return Ok(Some(disk));
             }
             limit *= ratio;
         }
-        let [baseline, slow] = disk.sync_latencies;
+
+        let slow = disk.slow_sync;
         let reached = slow.as_secs_f64() / baseline.as_secs_f64();
         ensure!(
             reached > factor / 2.0,

@@ -1,7 +1,7 @@
 //! Watch workload: many clients watch one prefix while it is written at a fixed rate.
 
 use super::client::MAX_CONNECTIONS;
-use super::workloads::{VALUE_BYTES, key, put};
+use super::requests::{VALUE_BYTES, key, put};
 use crate::measure::fan_out::{FanOut, WATCH_TIMEOUT, WatchRecorder};
 use crate::measure::{RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
@@ -22,7 +22,7 @@ pub(super) async fn run(cluster: &StoreCluster, watchers: usize, rate: u32, wind
     let channels = |count: usize| (0..count).map(|n| cluster.any_channel(n)).collect::<Result<Vec<_>>>();
     let writers = channels(WRITERS)?;
     let channels = channels(watchers.min(MAX_CONNECTIONS))?;
-    let fan_out = FanOut { watchers, rate, window };
+
     let follow = |n: usize, watcher| follow(channels[n % channels.len()].clone(), watcher);
     let write = |n: usize, stamp: u64| {
         let mut value = vec![b'v'; VALUE_BYTES];
@@ -31,6 +31,8 @@ pub(super) async fn run(cluster: &StoreCluster, watchers: usize, rate: u32, wind
         let mut kv = KvClient::new(writers[n % WRITERS].clone());
         async move { kv.put(request).await.map(|_| ()).context("put a key") }
     };
+
+    let fan_out = FanOut { watchers, rate, window };
     fan_out.run(&cluster.pids(), follow, write).await
 }
 
@@ -46,6 +48,7 @@ async fn follow(channel: Channel, mut watcher: WatchRecorder) -> Result<WatchRec
     };
     let requests = futures::StreamExt::chain(futures::stream::iter([request]), futures::stream::pending());
     let mut responses = WatchClient::new(channel).watch(requests).await?.into_inner();
+
     let mut last = 0;
     while !watcher.is_done() {
         let response = tokio::time::timeout(WATCH_TIMEOUT, responses.message()).await;
@@ -55,6 +58,7 @@ async fn follow(channel: Channel, mut watcher: WatchRecorder) -> Result<WatchRec
         if response.created {
             watcher.mark_established();
         }
+
         for kv in response.events.iter().filter_map(|event| event.kv.as_ref()) {
             ensure!(
                 kv.mod_revision > last,

@@ -2,6 +2,7 @@
 
 use super::client::{Client, closed_loop};
 use super::etcd_benchmark::{self, Operation};
+use super::requests::{VALUE_BYTES, get, key, put, update, value};
 use super::{etcd_load, watch};
 use crate::measure::{ClientOperation, RunStats, TargetRatios, Window};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -15,8 +16,6 @@ use std::path::Path;
 use std::sync::Mutex;
 use tonic::Status;
 
-/// Size of a value, in bytes.
-pub(super) const VALUE_BYTES: usize = 256;
 /// Size of the key space for puts, updates and reads.
 const KEYS: u64 = 100_000;
 /// Number of keys that a list returns.
@@ -236,31 +235,6 @@ impl Workload {
     }
 }
 
-pub(super) fn key(prefix: &str, number: u64) -> String {
-    format!("{prefix}ns-{:04}/name-{number:010}", number % 1000)
-}
-
-pub(super) fn value(rng: &mut impl rand::Rng) -> Vec<u8> {
-    let mut value = vec![0; VALUE_BYTES];
-    rng.fill_bytes(&mut value);
-    value
-}
-
-pub(super) fn put(key: String, value: Vec<u8>) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..Default::default()
-    }
-}
-
-fn get(key: &str) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.to_owned().into(),
-        ..Default::default()
-    }
-}
-
 pub(super) struct Puts;
 
 impl ClientOperation<Client> for Puts {
@@ -333,6 +307,7 @@ impl ClientOperation<Client> for Updates {
     async fn execute(&self, client: &mut Client) -> Result<(), Status> {
         let number = client.number as u64 * self.keys_per_client + client.rng.random_range(0..self.keys_per_client);
         let key = key("/put/", number);
+
         let mut kv = KvClient::new(client.channel.clone());
         let revision = match self.cached_revision(client, number) {
             Some(revision) => revision,
@@ -341,6 +316,7 @@ impl ClientOperation<Client> for Updates {
                 found.kvs.first().map_or(0, |kv| kv.mod_revision)
             }
         };
+
         let request = update(&key, revision, value(&mut client.rng));
         let reply = kv.txn(request).await?.into_inner();
         if !reply.succeeded {
@@ -348,23 +324,6 @@ impl ClientOperation<Client> for Updates {
         }
         self.cache_revision(client, number, reply.header.map_or(0, |header| header.revision));
         Ok(())
-    }
-}
-
-/// Builds a transaction that puts the key if it is unchanged since `revision`, and otherwise gets it.
-fn update(key: &str, revision: i64, value: Vec<u8>) -> pb::TxnRequest {
-    let unchanged = pb::Compare {
-        result: pb::compare::CompareResult::Equal as i32,
-        target: pb::compare::CompareTarget::Mod as i32,
-        key: key.to_owned().into(),
-        target_union: Some(pb::compare::TargetUnion::ModRevision(revision)),
-        ..Default::default()
-    };
-    let op = |request| vec![pb::RequestOp { request: Some(request) }];
-    pb::TxnRequest {
-        compare: vec![unchanged],
-        success: op(Request::RequestPut(put(key.to_owned(), value))),
-        failure: op(Request::RequestRange(get(key))),
     }
 }
 

@@ -47,12 +47,14 @@ pub(super) struct AgentOptions {
 pub(super) async fn measure(options: &AgentOptions) -> Result<Targets> {
     println!("{}", machine());
     raise_file_limit()?;
+
     let mut settings = Settings::default();
     settings.store.keep_alive *= options.slowdown;
     settings.store.idle *= options.slowdown;
     settings.suspect_after *= options.slowdown;
     settings.watchdog_step *= options.slowdown;
     println!("agents send a keep-alive every {:?}", settings.store.keep_alive);
+
     let count = options.agents.get();
     let window = Duration::from_secs(options.idle_seconds.get());
     let installation = Installation::up_with_regions(&[REGION])?;
@@ -67,13 +69,15 @@ pub(super) async fn measure(options: &AgentOptions) -> Result<Targets> {
         .map(|n| enrol(&client, &address, format!("c-{n}"), REGION))
         .buffer_unordered(ENROL_CONCURRENCY);
     let credentials: Vec<Credentials> = enrolments.try_collect().await?;
-    settle(&installation, (baseline, window)).await?;
+    settle(&installation, baseline, window).await?;
+
     let before = memory_mib(&pids);
     let started = Instant::now();
     let clock = SystemClock::shared();
     let mut servers = Servers::default();
     let name = format!("{REGION}-1");
     servers.all.push(ServerAddress { name, address });
+
     let mut dialers = Vec::new();
     for credentials in credentials {
         dialers.push(LightAgent::default().start(servers.clone(), credentials, settings.clone())?);
@@ -88,16 +92,19 @@ pub(super) async fn measure(options: &AgentOptions) -> Result<Targets> {
             );
         }
     }
+
     let connections = count * CONNECTIONS_PER_AGENT;
     wait_for_connections(&dialers, Timestamp::default()).await?;
     println!("{connections} connections after {:.1?}", started.elapsed());
 
-    settle(&installation, (baseline, window)).await?;
+    settle(&installation, baseline, window).await?;
+
     let idle_since = clock.wall();
     let started = Instant::now();
     let cpu = cpu_time(&pids);
     let writes = count_writes(&installation, window).await?;
     let cpu = cpu_time(&pids).saturating_sub(cpu).div_duration_f64(started.elapsed()) * 100.0;
+
     let after = memory_mib(&pids);
     let redialled = connected_since(&dialers, idle_since);
     let each = after.saturating_sub(before) * 1024 / count as u64;
@@ -164,7 +171,7 @@ async fn count_writes(installation: &Installation, window: Duration) -> Result<u
 
 /// Waits until the controllers have processed a change: until the rate of writes is at most twice that of `baseline`
 /// writes per `window`. If that never happens, the measurement goes on and shows it.
-async fn settle(installation: &Installation, (baseline, window): (u64, Duration)) -> Result<()> {
+async fn settle(installation: &Installation, baseline: u64, window: Duration) -> Result<()> {
     let started = Instant::now();
     while count_writes(installation, window / 2).await? > baseline {
         if started.elapsed() >= TIMEOUT {

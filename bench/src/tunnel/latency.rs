@@ -98,6 +98,7 @@ fn start() -> Result<(Hub, Dialer)> {
     };
     let pki = TestPki::new(clock.wall())?;
     let settings = Settings::default();
+
     let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let config = HubConfig {
         listen,
@@ -106,6 +107,7 @@ fn start() -> Result<(Hub, Dialer)> {
         settings: settings.clone(),
     };
     let hub = Hub::start(config, deps.clone(), Arc::new(Echo))?;
+
     let servers = vec![ServerAddress {
         name: "s1".into(),
         address: hub.local_addr()?.to_string(),
@@ -135,15 +137,19 @@ pub(super) async fn run(options: Options) -> Result<()> {
     let count = options.exchanges.get();
     let parallel = options.parallel.get();
     let bytes = options.bytes;
+
     let (hub, _dialer) = start()?;
     let mut changes = hub.changes();
     while hub.sessions().is_empty() {
         changes.changed().await?;
     }
+
     let payload = Bytes::from(vec![1; bytes]);
+    // Warm up.
     for n in 0..500 {
         exchange(&hub, n, payload.clone()).await?;
     }
+
     let began = Instant::now();
     let workers = (0..parallel).map(|worker| {
         let hub = hub.clone();
@@ -161,6 +167,7 @@ pub(super) async fn run(options: Options) -> Result<()> {
         times.extend(worker.await??);
     }
     let took = began.elapsed();
+
     times.sort_unstable();
     let quantile = |per_mille: usize| {
         times

@@ -30,22 +30,26 @@ pub(super) async fn measure(
 ) -> Result<()> {
     let home = options.regions.first().context("--regions is empty")?;
     add(HANSE, "all regions", idle_cost(access).await?);
+
     for region in &options.regions {
         let client = create(access, region, region, "multi-region").await?;
         add(MULTI_REGION, region, time_requests(&client, options).await?);
         access.hanse(&["sleep", region, "--project", PROJECT]).await?;
     }
+
     if !options.no_baseline {
         let etcd = StoreCluster::start(StoreKind::Etcd, &programs(), 1).await?;
         let (server, _) = start_api_server(&etcd, 0, "/readyz").await?;
         sleep(SETTLE_TIME).await;
         add(BASELINE, home, time_requests(&server.client, options).await?);
     }
+
     access
         .hanse(&["store-group", "create", LOCAL, "--region", home])
         .await?;
     let client = create(access, LOCAL, home, "regional").await?;
     add(REGIONAL, home, time_requests(&client, options).await?);
+
     fill(client.clone(), options.megabytes).await?;
     add("To multi-region", home, time_move(access, &client, home).await?);
     add("To regional", home, time_move(access, &client, LOCAL).await?);
@@ -62,18 +66,21 @@ async fn create(access: &Access, name: &str, region: &str, class: &str) -> Resul
 async fn time_move(access: &Access, client: &Client, group: &str) -> Result<Figures> {
     let mut writes = tenant_writes(client, group);
     writes.wait_for_acks(5).await?;
+
     let started = Instant::now();
     access
         .hanse(&["move", LOCAL, "--project", PROJECT, "--store-group", group])
         .await?;
     let time = started.elapsed();
     writes.wait_for_acks(5).await?;
+
     let figures = vec![
         ("Move (s)".to_owned(), time.as_secs_f64()),
         (PAUSE.to_owned(), writes.outage(started).as_secs_f64()),
         ("Move, failed writes".to_owned(), writes.failures().len() as f64),
     ];
-    writes.stop().await.map(|_| figures)
+    writes.stop().await?;
+    Ok(figures)
 }
 
 async fn idle_cost(access: &Access) -> Result<Figures> {
@@ -86,6 +93,7 @@ async fn idle_cost(access: &Access) -> Result<Figures> {
         let ((), usage) = measure_usage(&pids, sleep(IDLE_TIME)).await;
         100.0 * usage.cpu.div_duration_f64(IDLE_TIME) / pids.len() as f64
     };
+
     let before = percent().await;
     let names = Vec::from_iter((0..IDLE_GROUPS).map(|n| format!("idle-{n}")));
     for (name, region) in names.iter().zip(REGIONS.into_iter().cycle()) {
@@ -94,6 +102,7 @@ async fn idle_cost(access: &Access) -> Result<Figures> {
             .await?;
     }
     let cost = (percent().await - before) / IDLE_GROUPS as f64;
+
     for name in &names {
         access.hanse(&["store-group", "delete", name, "--yes"]).await?;
     }

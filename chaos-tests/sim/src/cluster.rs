@@ -1,6 +1,6 @@
 //! The simulated machines and their network, and the faults that affect them.
 
-use crate::world::{HOSTS, STEP_START, machine, world};
+use crate::world::{AsyncRuntime, HOSTS, STEP_START, machine, world};
 use anyhow::{Result, anyhow, ensure};
 use futures::future::LocalBoxFuture;
 use hanse_base::supervisor::Supervisor;
@@ -173,7 +173,10 @@ impl Cluster {
 async fn boot(host: usize, server: Server) -> turmoil::Result {
     let (tasks, mut queue) = mpsc::channel(MAX_QUEUED_TASKS);
     machine(host, |machine| {
-        machine.process.runtime = Some((Handle::current().id(), tasks));
+        machine.process.async_runtime = Some(AsyncRuntime {
+            id: Handle::current().id(),
+            tasks,
+        });
     });
     if !machine(host, |machine| machine.is_down) {
         spawn_local(supervise(host, server));

@@ -62,11 +62,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         println!("{} seeds passed", outcomes.len());
         return Ok(());
     };
+
     if !arguments.store_only && !arguments.keep_going && arguments.shrink > 0 {
         let history = History::random(seed, arguments.steps, arguments.workload.as_deref())?;
         let history = shrink(history, outcome.failed_check(), arguments.shrink)?;
         println!("Save this history in a file, and run it with `cargo xtask sim --history FILE`:\n\n{history}");
     }
+
     bail!(
         "seed {seed} failed; see its trace with `cargo xtask sim {}`",
         one_seed(arguments, seed).join(" ")
@@ -90,12 +92,18 @@ fn run_seeds(arguments: &Arguments) -> Result<BTreeMap<u64, Outcome>> {
     let has_failed = AtomicBool::new(false);
     let work = || {
         let mut outcomes = Vec::new();
-        let offsets = std::iter::repeat_with(|| started.fetch_add(1, Ordering::Relaxed));
-        for offset in offsets.take_while(|offset| *offset < count && !has_failed.load(Ordering::Relaxed)) {
+        loop {
+            let offset = started.fetch_add(1, Ordering::Relaxed);
+            if offset >= count || has_failed.load(Ordering::Relaxed) {
+                break;
+            }
+
             let seed = first.wrapping_add(offset);
             let outcome = Outcome::of(&one_seed(arguments, seed)).with_context(|| format!("start seed {seed}"))?;
             println!("seed {seed}: {}", outcome.text);
-            has_failed.fetch_or(!outcome.has_passed && !arguments.keep_going, Ordering::Relaxed);
+            if !outcome.has_passed && !arguments.keep_going {
+                has_failed.store(true, Ordering::Relaxed);
+            }
             outcomes.push((seed, outcome));
         }
         anyhow::Ok(outcomes)

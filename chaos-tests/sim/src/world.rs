@@ -70,9 +70,18 @@ pub(crate) struct World {
     /// For the management group and the regional registry, whether nothing is copied from it, and how often it grew.
     pub(crate) is_sync_cut: [bool; 2],
     pub(crate) admissions: [u64; 2],
-    /// For each store group, its latest step of a migration, and whether the key space is active after it. Steps are
-    /// ordered by the migration's number, by whether it has ended, and by whether it has sealed the key space.
-    pub(crate) ownership: [((u64, bool, bool), bool); 2],
+    /// For each store group, the latest state that any of its replicas has had.
+    pub(crate) ownership: [OwnerState; 2],
+}
+
+/// What a store group says about the key space. A later state is greater, so the order of the fields matters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct OwnerState {
+    /// The number of the group's latest migration.
+    pub(crate) number: u64,
+    pub(crate) has_ended: bool,
+    pub(crate) is_sealed: bool,
+    pub(crate) is_active: bool,
 }
 
 /// Stands in for the tenant's record in the management group. Groups are indexes into [`STORE_GROUPS`].
@@ -122,10 +131,17 @@ pub(crate) enum Role {
     Leaving,
 }
 
+/// The async runtime of a process.
+pub(crate) struct AsyncRuntime {
+    pub(crate) id: runtime::Id,
+    /// The queue of the tasks that it is to start.
+    pub(crate) tasks: mpsc::Sender<LocalBoxFuture<'static, ()>>,
+}
+
 /// The part of a machine that a crash resets.
 #[derive(Default)]
 pub(crate) struct Process {
-    pub(crate) runtime: Option<(runtime::Id, mpsc::Sender<LocalBoxFuture<'static, ()>>)>,
+    pub(crate) async_runtime: Option<AsyncRuntime>,
     /// Set once the server has joined every group.
     pub(crate) node: Option<Node>,
     /// Set once a server with controllers accepts requests.
@@ -145,9 +161,9 @@ pub(crate) struct Process {
 impl Process {
     pub(crate) fn spawn(&self, task: LocalBoxFuture<'static, ()>) {
         let is_queued = self
-            .runtime
+            .async_runtime
             .as_ref()
-            .is_some_and(|(_, tasks)| tasks.try_send(task).is_ok());
+            .is_some_and(|runtime| runtime.tasks.try_send(task).is_ok());
         assert!(is_queued, "cannot start a task");
     }
 }
@@ -163,7 +179,7 @@ pub(crate) fn machine<T>(host: usize, edit: impl FnOnce(&mut Machine) -> T) -> T
 
 fn calling_machine<T>(edit: impl FnOnce(&mut Machine) -> T) -> T {
     let current = Some(Handle::current().id());
-    let is_caller = |machine: &Machine| machine.process.runtime.as_ref().map(|(id, _)| *id) == current;
+    let is_caller = |machine: &Machine| machine.process.async_runtime.as_ref().map(|runtime| runtime.id) == current;
     match world(|world| world.machines.iter().position(is_caller)) {
         Some(host) => machine(host, edit),
         None => panic!("the caller is not a simulated server"),

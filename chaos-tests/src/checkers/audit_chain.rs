@@ -10,15 +10,17 @@ pub(super) fn check(history: &History) -> Findings {
     let Some(log) = &history.audit_log else {
         return Findings::default();
     };
+
     let mut verifier = Verifier::new(Some(log.anchor.clone()), sha256_hex);
-    let verified = log
-        .events
-        .iter()
-        .try_for_each(|(link, event)| verifier.verify_event(link, event));
-    let verified = verified.and_then(|()| verifier.finish(&log.head));
-    let mut violations = Vec::from_iter(verified.err().map(|error| format!("the hash chain is broken: {error}")));
+    let mut events = log.events.iter();
+    let verified = events.try_for_each(|(link, event)| verifier.verify_event(link, event));
+    let mut violations = Vec::new();
+    if let Err(error) = verified.and_then(|()| verifier.finish(&log.head)) {
+        violations.push(format!("the hash chain is broken: {error}"));
+    }
 
     let audited = BTreeSet::from_iter(log.events.iter().map(|(link, _)| link.revision));
+    // Once the start of the log has been trimmed, writes before its oldest event need no event.
     let retained_from = match log.anchor.sequence {
         0 => 0,
         _ => audited.first().copied().unwrap_or(i64::MAX),
@@ -28,6 +30,7 @@ pub(super) fn check(history: &History) -> Findings {
             violations.push(format!("the write of {name} at revision {revision} has no audit event"));
         }
     }
+
     Findings {
         checked: log.events.len(),
         violations,

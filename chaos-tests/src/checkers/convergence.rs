@@ -12,6 +12,7 @@ pub(super) fn check(history: &History) -> Findings {
             violations.push(format!("expected that {}, but: {problem}", probe.condition));
         }
     }
+
     let mut first_listings = BTreeMap::new();
     for listing in &history.listings {
         let first = *first_listings.entry(&listing.target).or_insert(listing);
@@ -24,22 +25,22 @@ pub(super) fn check(history: &History) -> Findings {
             ));
         }
     }
+
     let mut positions = BTreeMap::new();
+    // Of several watches with one target and region, only the last counts.
     for watch in &history.watches {
         positions.insert((&watch.target, &watch.region), watch.position());
     }
     for (&(target, region), &position) in &positions {
-        let newest = history
-            .acknowledged(target)
-            .map(|(_, revision)| revision)
-            .max()
-            .unwrap_or(0);
+        let revisions = history.acknowledged(target).map(|(_, revision)| revision);
+        let newest = revisions.max().unwrap_or(0);
         if position < newest {
             violations.push(format!(
                 "the watch of {target} through {region} is stuck at revision {position}, before {newest}"
             ));
         }
     }
+
     Findings {
         checked: history.probes.len() + history.listings.len() + positions.len(),
         violations,

@@ -23,6 +23,7 @@ pub(super) fn check(history: &History) -> Findings {
                 .push(request);
         }
     }
+
     let mut findings = Findings::default();
     for ((target, name), requests) in registers {
         let regions = BTreeSet::from_iter(requests.iter().map(|request| request.sample.region.as_str()));
@@ -32,6 +33,7 @@ pub(super) fn check(history: &History) -> Findings {
             ..Default::default()
         };
         findings.checked += model_history.operations.len();
+
         let problem = match linearizability::check(&model_history) {
             CheckResult::Linearizable => continue,
             CheckResult::Violation(text) => text,
@@ -54,32 +56,29 @@ fn operations(requests: &[&Request], regions: &[&str]) -> Vec<Operation> {
             values.insert(value);
         }
     }
+
     let ranks: BTreeMap<i64, i64> = revisions.into_iter().zip(1..).collect();
     // Zero, which stands for a register that does not exist, remains zero.
     let rank = |revision: i64| ranks.get(&revision).copied().unwrap_or(0);
-    let output = |revision, changed, found: Option<VersionedValue>| OpOutput {
-        revision,
-        changed,
-        found: found.map(|found| (KEY, found)).into_iter().collect(),
-    };
+
     let mut operations = Vec::new();
     for (client, request) in requests.iter().enumerate() {
         let (input, output) = match (&request.action, request.outcome) {
-            (Action::Read(_), Outcome::NotFound) => (OpInput::Get(KEY), Some(output(0, false, None))),
+            (Action::Read(_), Outcome::NotFound) => (OpInput::Get(KEY), Some(read_output(None))),
             (Action::Read(_), Outcome::Ok { revision, value }) => {
                 let mod_revision = rank(revision);
                 let found = VersionedValue { value, mod_revision };
-                (OpInput::Get(KEY), Some(output(mod_revision, false, Some(found))))
+                (OpInput::Get(KEY), Some(read_output(Some(found))))
             }
-            (Action::Write { value, expected, .. }, Outcome::Ok { revision, .. }) => (
-                write(*value, expected.map(rank)),
-                Some(output(rank(revision), true, None)),
-            ),
+            (Action::Write { value, expected, .. }, Outcome::Ok { revision, .. }) => {
+                (write(*value, expected.map(rank)), Some(write_output(rank(revision))))
+            }
             (Action::Write { value, expected, .. }, Outcome::Indeterminate) if values.contains(value) => {
                 (write(*value, expected.map(rank)), None)
             }
             _ => continue,
         };
+
         let sample = &request.sample;
         operations.push(Operation {
             client,
@@ -90,6 +89,24 @@ fn operations(requests: &[&Request], regions: &[&str]) -> Vec<Operation> {
         });
     }
     operations
+}
+
+/// Returns the model's output for a read that found this value, or none.
+fn read_output(found: Option<VersionedValue>) -> OpOutput {
+    OpOutput {
+        revision: found.map_or(0, |found| found.mod_revision),
+        changed: false,
+        found: found.map(|found| (KEY, found)).into_iter().collect(),
+    }
+}
+
+/// Returns the model's output for a write that took effect at `revision`.
+fn write_output(revision: i64) -> OpOutput {
+    OpOutput {
+        revision,
+        changed: true,
+        found: BTreeMap::new(),
+    }
 }
 
 fn write(value: u64, expected: Option<i64>) -> OpInput {

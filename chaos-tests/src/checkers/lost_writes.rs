@@ -14,17 +14,23 @@ pub(super) fn check(history: &History) -> Findings {
                 .push(request.outcome);
         }
     }
+
     let mut findings = Findings::default();
     for request in &history.requests {
         let (Action::Create(name) | Action::Write { name, .. }) = &request.action else {
             continue;
         };
+
         let target = request.sample.target.as_str();
         let deletions = deletions.get(&(target, name.as_str())).map_or(&[][..], Vec::as_slice);
         let listings = history.listings.iter().filter(|listing| listing.target == target);
         let stored = Vec::from_iter(listings.map(|listing| listing.objects.get(name).copied()));
+
         let has_evidence = !stored.is_empty() || !deletions.is_empty();
-        findings.checked += usize::from(has_evidence && request.acknowledged().is_some());
+        if has_evidence && request.acknowledged().is_some() {
+            findings.checked += 1;
+        }
+
         if let Some(problem) = problem(request, deletions, &stored) {
             let region = &request.sample.region;
             let at = request.sample.end;
@@ -46,6 +52,7 @@ fn problem(write: &Request, deletions: &[Outcome], stored: &[Option<i64>]) -> Op
     if exists && deletions.iter().any(|outcome| matches!(outcome, Outcome::Ok { .. })) {
         return Some("the object exists, although its deletion was acknowledged".to_owned());
     }
+
     let (_, revision) = write.acknowledged()?;
     let is_missing = stored.contains(&None) || deletions.contains(&Outcome::NotFound);
     if is_missing && !deletions.iter().any(|outcome| outcome.may_have_effect()) {
@@ -53,6 +60,8 @@ fn problem(write: &Request, deletions: &[Outcome], stored: &[Option<i64>]) -> Op
             "acknowledged at revision {revision}, but the object does not exist"
         ));
     }
+
+    // A register may have been written again since, but an object that is only created keeps its revision.
     let mut revisions = stored.iter().flatten();
     let wrong = revisions.find(|found| **found < revision || (is_create && **found != revision))?;
     Some(format!(

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn check(history: &History) -> Findings {
     let mut findings = Findings::default();
+
     // The revision at which each machine that is not released was created, by claim.
     let mut running: BTreeMap<&String, i64> = BTreeMap::new();
     for change in BTreeSet::from_iter(&history.machine_changes) {
@@ -13,6 +14,7 @@ pub(super) fn check(history: &History) -> Findings {
             running.remove(&change.claim);
             continue;
         }
+
         findings.checked += 1;
         if let Some(first) = running.insert(&change.claim, change.revision) {
             findings.violations.push(format!(
@@ -21,6 +23,7 @@ pub(super) fn check(history: &History) -> Findings {
             ));
         }
     }
+
     if let Some(last) = &history.final_claims {
         for (claim, created) in running {
             if created <= last.revision && !last.active.contains(claim) && !last.releasing.contains(claim) {
@@ -30,11 +33,13 @@ pub(super) fn check(history: &History) -> Findings {
             }
         }
     }
+
     for claims in history.claims.iter().filter(|claims| claims.active.len() > 1) {
         findings.violations.push(format!(
             "one pod has the claims {:?} at revision {}",
             claims.active, claims.revision
         ));
     }
+
     findings
 }

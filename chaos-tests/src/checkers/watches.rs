@@ -40,6 +40,7 @@ fn problems(watch: &Watch, known: &BTreeMap<i64, &str>) -> Vec<String> {
         }
         position = position.max(event.revision);
     }
+
     let received: BTreeMap<i64, &str> = changes(watch).collect();
     let covered = known
         .range(watch.from + 1..)

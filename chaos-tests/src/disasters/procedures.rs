@@ -244,6 +244,7 @@ impl<'a> Rehearsal<'a> {
 
     /// Follows "Recover from the loss of a majority" in `runbook.md`.
     fn recover(&mut self, survivor: &'static str) -> Result<Promises> {
+        // The outsider has no replica of the regional group, so that group can only come from a backup.
         let backup = if survivor == self.outsider {
             Some(self.back_up(&self.regional, Some(GROUP))?)
         } else {

@@ -36,10 +36,12 @@ impl Access {
     pub(super) fn new(layout: Layout) -> Result<Self> {
         // Another part of this process may already have installed it.
         let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
+
         let read = |name: &str| fs::read_to_string(layout.home.join("pki").join(name)).context(format!("read {name}"));
         let ca = hanse_crypto::pki::load_certs(&read("ca.pem")?)?;
         let mut authorization = HeaderValue::from_str(&format!("Bearer {}", read("admin.key")?.trim()))?;
         authorization.set_sensitive(true);
+
         Ok(Self {
             layout: Arc::new(layout),
             ca: ca.iter().map(|cert| cert.to_vec()).collect(),
@@ -124,10 +126,12 @@ impl Access {
         let mut config = kube::Config::new(format!("https://{address}{prefix}").parse()?);
         config.root_cert = Some(self.ca.clone());
         config.headers = vec![(AUTHORIZATION, self.authorization.clone())];
+
         let namespace = self.layout.namespace(region);
         let connector = tower::service_fn(move |_: Uri| connect(namespace.clone(), address));
         let connector = config.rustls_https_connector_with_connector(connector)?;
         let http: legacy::Client<_, Body> = legacy::Client::builder(TokioExecutor::new()).build(connector);
+
         let layers = tower::ServiceBuilder::new().layer(config.base_uri_layer());
         let service = layers.layer(config.extra_headers_layer()?).service(http);
         Ok(kube::Client::new(service, config.default_namespace))

@@ -51,6 +51,7 @@ impl Links {
         if source == destination {
             return conditions;
         }
+
         let touches = |region: &str| region == source || region == destination;
         for (fault, since) in &self.faults {
             let is_cut = match fault {

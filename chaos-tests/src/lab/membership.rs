@@ -39,10 +39,13 @@ impl NewServer {
         let token = through_any_region("a join token", STEP_TIMEOUT, |_| self.access.hanse(&create_token)).await?;
         let token_file = self.access.layout.dir().join(format!("{name}.token"));
         write_atomic(&token_file, token.as_bytes(), FileMode::Exact(0o600)).context("write the join token")?;
+
         let joined = through_any_region("the join", STEP_TIMEOUT, |via| self.request_join(via, &token_file)).await;
         joined.with_context(|| format!("{name} cannot join"))?;
+
         self.services
             .add(self.region, self.role, name, self.dir().join("server.toml"));
+
         let votes = through_any_region("the promotion", STEP_TIMEOUT, |via| self.check_votes(via)).await;
         votes.with_context(|| format!("{name} has not become a voter"))
     }
@@ -62,7 +65,9 @@ impl NewServer {
         };
         let url = format!("https://{}:8443", network::address(via, network::MAIN_HOST));
         let address = network::address(self.region, host).to_string();
-        let [token, dir] = [token_file, &self.dir()].map(|path| path.display().to_string());
+        let token = token_file.display().to_string();
+        let dir = self.dir().display().to_string();
+
         let mut args = vec!["server", "join", &url, "--name", &self.name, "--address", &address];
         args.extend(["--token-file", &token, "--dir", &dir]);
         self.access.hanse(&args).await.map(drop)
@@ -93,6 +98,7 @@ async fn delete_until_gone(access: &Access, via: usize, name: &str) -> Result<()
     let status = response.status();
     let is_gone = status == StatusCode::NOT_FOUND && !response.headers().contains_key(STALE_HEADER);
     let body = response.into_body().collect_bytes().await?;
+
     ensure!(
         is_gone,
         "the last response was {status}: {}",

@@ -87,10 +87,12 @@ impl Lab {
         let sandbox = Sandbox::create(&options)?;
         let layout = sandbox.layout();
         layout.install().await?;
-        network::connect(layout)?;
+        network::connect(&layout.hub(), &REGIONS.map(|region| layout.namespace(region)))?;
+
         let access = Access::new(layout.clone())?;
         let relay = Relay::start(&layout.hub(), options.seed)?;
         let services = Services::new(layout.clone());
+
         let mut supervision = JoinSet::new();
         let supervised = services.clone();
         supervision.spawn(async move {
@@ -98,6 +100,7 @@ impl Lab {
                 tokio::time::sleep(SUPERVISION_INTERVAL).await;
             }
         });
+
         let mut lab = Self {
             changes: BTreeMap::new(),
             _supervision: supervision,
@@ -109,6 +112,7 @@ impl Lab {
             relay,
             sandbox,
         };
+
         let ready = lab.access.wait_until_ready().await;
         let logs = options.dir.join("logs");
         let exits = lab.unexpected_exits();
@@ -149,6 +153,7 @@ impl Lab {
         for region in fault.regions() {
             network::region_index(&region)?;
         }
+
         let change = changed_server(fault)?;
         if let Some(key) = change {
             ensure!(
@@ -157,10 +162,12 @@ impl Lab {
             );
             membership::finish(self.changes.remove(&key)).await?;
         }
+
         let is_first = !self.active.contains(fault);
         self.active.push(fault.clone());
         self.relay.add(fault);
         self.services.apply(&self.active)?;
+
         match (fault, change) {
             (Fault::FullDisk { region }, _) if is_first => disk::fill(&self.sandbox.layout().disk(region))?,
             (Fault::WipeDisk { region }, Some((index, role))) => {
@@ -191,21 +198,27 @@ impl Lab {
     /// Returns an error if the fault is not active, cannot be healed, or a membership change does not complete.
     pub async fn heal(&mut self, fault: &Fault) -> Result<()> {
         let position = self.active.iter().position(|active| active == fault);
-        self.active
-            .remove(position.with_context(|| format!("\"{fault}\" is not active"))?);
+        let position = position.with_context(|| format!("\"{fault}\" is not active"))?;
+        self.active.remove(position);
         self.relay.remove(fault)?;
+
         if let Fault::FullDisk { region } = fault
             && !self.active.contains(fault)
         {
             disk::free(&self.sandbox.layout().disk(region))?;
         }
         self.services.apply(&self.active)?;
+
         if let Some(key) = changed_server(fault)? {
             let (index, role) = key;
             let access = self.access();
             let services = self.services.clone();
             let previous = self.changes.remove(&key);
-            let replacement = (role == Role::Server).then(|| self.new_server(key));
+            let replacement = if role == Role::Server {
+                Some(self.new_server(key))
+            } else {
+                None
+            };
             self.spawn_change(key, async move {
                 membership::finish(previous).await?;
                 membership::remove(&access, &services, index, role).await?;
@@ -215,6 +228,7 @@ impl Lab {
                 }
             });
         }
+
         while self.active.is_empty()
             && let Some((_, change)) = self.changes.pop_first()
         {

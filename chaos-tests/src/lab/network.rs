@@ -6,7 +6,6 @@
 
 use super::REGIONS;
 use super::namespace::Namespace;
-use super::sandbox::Layout;
 use anyhow::{Context as _, Result};
 use std::net::Ipv4Addr;
 
@@ -54,13 +53,15 @@ pub(super) fn region_of(address: Ipv4Addr) -> Option<usize> {
 }
 
 /// Gives each namespace its own addresses, and connects the regions to the hub.
-pub(super) fn connect(layout: &Layout) -> Result<()> {
-    let hub = layout.hub();
+///
+/// `regions` holds the namespace of each of [`REGIONS`], in that order.
+pub(super) fn connect(hub: &Namespace, regions: &[Namespace; REGIONS.len()]) -> Result<()> {
     let balancer_source = Ipv4Addr::new(127, ADDRESS_BLOCK, 0, 2);
-    assign(&hub, &[HUB_ADDRESS, balancer_source])?;
-    for (index, name) in REGIONS.into_iter().enumerate() {
+    assign(hub, &[HUB_ADDRESS, balancer_source])?;
+
+    for (index, (name, namespace)) in REGIONS.into_iter().zip(regions).enumerate() {
         let addresses = [MAIN_HOST, EXTRA_HOST].map(|host| address(index, host));
-        attach(&hub, name, &layout.namespace(name), &addresses)?;
+        attach(hub, name, namespace, &addresses)?;
     }
     Ok(())
 }
@@ -68,10 +69,12 @@ pub(super) fn connect(layout: &Layout) -> Result<()> {
 /// Gives `namespace` its `addresses`, and connects it to `hub`. It sends from the first address.
 pub(super) fn attach(hub: &Namespace, name: &str, namespace: &Namespace, addresses: &[Ipv4Addr]) -> Result<()> {
     assign(namespace, addresses)?;
+
     let peer = format!("name wan address {MAC} netns {}", namespace.0);
     hub.ip(&format!("link add name to-{name} address {MAC} type veth peer {peer}"))?;
     hub.ip(&format!("link set dev to-{name} {DEVICE_OPTIONS}"))?;
     namespace.ip(&format!("link set dev wan {DEVICE_OPTIONS}"))?;
+
     for address in addresses {
         hub.ip(&format!("route add {address}/32 dev to-{name} src {HUB_ADDRESS}"))?;
     }

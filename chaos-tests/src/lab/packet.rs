@@ -18,18 +18,25 @@ pub(super) fn complete_checksum(packet: &mut [u8]) {
     let Some(&header) = packet.first_chunk::<20>() else {
         return;
     };
+
+    // A fragment has the flag "more fragments" or an offset.
     let is_fragment = (u16::from_be_bytes([header[6], header[7]]) & 0x3fff) != 0;
-    let offset = match header[9] {
+    let protocol = header[9];
+    // The position of the checksum in the TCP or UDP header.
+    let offset = match protocol {
         TCP if !is_fragment => 16,
         UDP if !is_fragment => 6,
         _ => return,
     };
-    let segment = packet.get_mut(usize::from(header[0] & 0x0f) * 4..);
+
+    let header_length = usize::from(header[0] & 0x0f) * 4;
+    let segment = packet.get_mut(header_length..);
     let Some(segment) = segment.filter(|segment| segment.len() >= offset + 2) else {
         return;
     };
+
     segment[offset..offset + 2].fill(0);
-    let pseudo_header = sum(&header[12..]) + u128::from(header[9]) + segment.len() as u128;
+    let pseudo_header = sum(&header[12..]) + u128::from(protocol) + segment.len() as u128;
     // A one's complement sum is the remainder modulo 0xffff (RFC 1071). The result is never 0, which UDP reserves.
     let checksum = 0xffff - ((pseudo_header + sum(segment)) % 0xffff) as u16;
     segment[offset..offset + 2].copy_from_slice(&checksum.to_be_bytes());

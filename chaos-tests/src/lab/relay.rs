@@ -59,12 +59,13 @@ impl Relay {
             state: Mutex::default(),
             earlier_arrival: Condvar::new(),
         }));
-        let receiver = Arc::clone(&relay.0);
-        let sender = Arc::clone(&relay.0);
+
         let thread = || std::thread::Builder::new().name("relay".to_owned());
+        let receiver = Arc::clone(&relay.0);
         thread()
             .spawn(move || receiver.receive(&SeededRng::new(seed)))
             .context("start the relay")?;
+        let sender = Arc::clone(&relay.0);
         thread()
             .spawn(move || sender.send_delayed())
             .context("start the relay")?;
@@ -125,12 +126,14 @@ impl Shared {
     }
 
     fn forward(&self, state: &mut State, packet: &[u8], rng: &SeededRng) {
-        // The kernel delivers the packets from and to the hub itself.
-        let regions =
-            packet::addresses(packet).and_then(|(from, to)| network::region_of(from).zip(network::region_of(to)));
-        let Some(regions) = regions else {
+        let Some((from, to)) = packet::addresses(packet) else {
             return;
         };
+        // The kernel delivers the packets from and to the hub itself.
+        let Some(regions) = network::region_of(from).zip(network::region_of(to)) else {
+            return;
+        };
+
         let expected = state.links.next_arrival();
         state.links.send(regions, packet.to_vec(), self.start.elapsed(), rng);
         self.deliver(state);

@@ -99,26 +99,31 @@ impl Layout {
         up.args(["--address-block", &network::ADDRESS_BLOCK.to_string()]);
         up.env_remove(PLANTED_BUG_VARIABLE).kill_on_drop(true);
         checked_stdout("hanse up", up.output().await.context("run hanse up")?)?;
+
         // A build with debug assertions writes longer Raft timeouts, but the results must show the defaults.
         for config in REGIONS.map(|region| self.in_region(region, "server.toml")) {
             let text = fs::read_to_string(&config)?;
             let is_kept = |line: &&str| !line.starts_with("heartbeat_ms") && !line.starts_with("election_ms");
             fs::write(config, String::from_iter(text.split_inclusive('\n').filter(is_kept)))?;
         }
+
         namespace::kill_all(&[self.hub()])
     }
 
     /// Removes whatever exists of the lab.
     fn remove(&self) -> Result<()> {
         namespace::kill_all(&self.namespaces())?;
+
         // `hanse down` removes the cgroups, user IDs and shared directories of the tenants.
         let mut down = tools::command(&self.hanse.to_string_lossy());
         self.set_environment(&mut down);
         let released = down.arg("down").run().map(drop);
+
         for region in REGIONS {
             disk::unmount(&self.disk(region))?;
         }
         self.namespaces().iter().try_for_each(Namespace::delete)?;
+
         released?;
         fs::remove_dir_all(self.dir()).with_context(|| format!("remove {}", self.dir().display()))
     }
@@ -140,12 +145,15 @@ impl Sandbox {
         let logs = std::path::absolute(options.dir.join("logs")).context("resolve the log directory")?;
         let created = DirBuilder::new().recursive(true).mode(0o700).create(LABS_DIR);
         created.with_context(|| format!("create {LABS_DIR}"))?;
+
         // This lock keeps other labs from seeing the new directory before it is locked.
         let all_labs = lock(Path::new(LABS_DIR))?;
         remove_abandoned(options)?;
         fs::create_dir(layout.dir()).context("create the lab's directory")?;
         let lock = Some(lock(&layout.dir())?);
         drop(all_labs);
+
+        // From here on, an error drops the sandbox, which removes what has been created.
         let sandbox = Self { layout, logs, lock };
         sandbox.layout.namespaces().iter().try_for_each(Namespace::create)?;
         for region in REGIONS {

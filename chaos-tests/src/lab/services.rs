@@ -169,6 +169,7 @@ impl Service {
     fn reap(&mut self, role: Role) -> Option<String> {
         let exit = self.child.as_mut()?.try_wait().transpose()?;
         self.child = None;
+
         if self.leaving {
             self.config = None;
             return None;
@@ -176,6 +177,7 @@ impl Service {
         if self.disk_full_at.is_some_and(|at| at.elapsed() < FULL_DISK_GRACE) {
             return None;
         }
+
         let exit = exit.map_or_else(|error| error.to_string(), |status| status.to_string());
         Some(format!(
             "{} {} exited unexpectedly ({exit})",
@@ -204,9 +206,11 @@ fn spawn(layout: &Layout, region: &str, role: Role, config: &Path) -> Result<Chi
     } else {
         subcommand(role)
     };
+
     let log = dir.join(format!("log/{stem}.log"));
     let file = OpenOptions::new().create(true).append(true).open(&log);
     let file = file.with_context(|| format!("open {}", log.display()))?;
+
     let mut command = layout.hanse(&namespace);
     command.args([subcommand(role), "--config"]).arg(config);
     command.arg("--pid-file").arg(dir.join(format!("run/{stem}.pid")));
@@ -215,6 +219,7 @@ fn spawn(layout: &Layout, region: &str, role: Role, config: &Path) -> Result<Chi
     if role == Role::Server {
         command.env(DISK_DELAY_VARIABLE, dir.join(DISK_DELAY_FILE));
     }
+
     command.stdout(file.try_clone()?).stderr(file).current_dir("/");
     command.spawn().with_context(|| format!("start the {stem} of {region}"))
 }
@@ -269,6 +274,7 @@ impl Services {
         let mut state = self.lock();
         state.reap();
         state.faults = faults.to_vec();
+
         state.kill()?;
         for (index, region) in REGIONS.into_iter().enumerate() {
             state.write_settings(region)?;
@@ -365,6 +371,7 @@ impl State {
         let regions = REGIONS.into_iter().filter(|region| is_killed(region, Role::Descendant));
         let namespaces: Vec<Namespace> = regions.map(|region| self.layout.namespace(region)).collect();
         namespace::kill_all(&namespaces)?;
+
         for (&(region, role), service) in &mut self.services {
             if is_killed(REGIONS[region], role) {
                 service.kill()?;
@@ -379,6 +386,7 @@ impl State {
             Target::Paused => Signal::STOP,
             Target::Running | Target::Killed => Signal::CONT,
         };
+
         let mut descendants = self.layout.namespace(region).processes()?;
         // A service that has just been started may not be in its namespace yet.
         for (&(_, role), service) in self.services.iter().filter(|((own, _), _)| *own == index) {
@@ -388,8 +396,11 @@ impl State {
             kill_process(pid, signal(role)).with_context(|| format!("signal {}", service.name))?;
             descendants.retain(|process| Pid::from_raw(process.pid) != Some(pid));
         }
-        let mut descendants = descendants.into_iter();
-        descendants.try_for_each(|process| namespace::signal(process, signal(Role::Descendant)))
+
+        for process in descendants {
+            namespace::signal(process, signal(Role::Descendant))?;
+        }
+        Ok(())
     }
 
     fn write_settings(&self, region: &str) -> Result<()> {

@@ -26,12 +26,14 @@ pub fn preflight() -> Result<()> {
         rustix::process::geteuid().is_root(),
         "chaos tests create network namespaces and need root; run the command as root, for example with `sudo -E`"
     );
+
     for (program, package) in PROGRAMS {
         ensure!(
             find(program).is_some(),
             "chaos tests need the program `{program}`; install it, for example with `apt-get install {package}`"
         );
     }
+
     // The namespaces of this probe disappear with its process.
     let mut probe = command("unshare");
     probe.args(["--net", "--mount"]).arg(path("ip"));

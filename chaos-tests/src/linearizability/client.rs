@@ -191,7 +191,6 @@ fn put(key: u8, value: u64) -> pb::PutRequest {
 }
 
 fn swap(key: u8, other: u8, revision: i64, value: u64) -> pb::TxnRequest {
-    let op = |request| pb::RequestOp { request: Some(request) };
     let unchanged = pb::Compare {
         result: compare::CompareResult::Equal.into(),
         target: compare::CompareTarget::Mod.into(),
@@ -199,8 +198,10 @@ fn swap(key: u8, other: u8, revision: i64, value: u64) -> pb::TxnRequest {
         target_union: Some(compare::TargetUnion::ModRevision(revision)),
         ..Default::default()
     };
+
     let mut keys = vec![key, other];
     keys.dedup();
+    let op = |request| pb::RequestOp { request: Some(request) };
     let puts = keys.into_iter().map(|key| op(Request::RequestPut(put(key, value))));
     pb::TxnRequest {
         compare: vec![unchanged],

@@ -39,14 +39,15 @@ pub struct Operation {
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = |time: Duration| format!("{:.6}", time.as_secs_f64());
-        let completion = self.completion.as_ref();
-        let (until, output) = completion.map_or(("?".to_owned(), "indeterminate".to_owned()), |(time, output)| {
-            (seconds(*time), output.to_string())
-        });
+        let from = seconds(self.call_time);
+        let (until, output) = match &self.completion {
+            Some((time, output)) => (seconds(*time), output.to_string()),
+            None => ("?".to_owned(), "indeterminate".to_owned()),
+        };
+
         let Self {
             client, member, input, ..
         } = self;
-        let from = seconds(self.call_time);
         write!(
             f,
             "{from:>10} to {until:>10}  client {client} at member {member}: {input:<44} -> {output}"

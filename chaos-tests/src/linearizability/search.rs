@@ -34,8 +34,15 @@ struct EventList {
     events: Vec<Event>,
     next: Vec<usize>,
     previous: Vec<usize>,
-    /// Indexes of each operation's call and return events.
-    positions: Vec<(usize, usize)>,
+    /// The positions of each operation's events.
+    positions: Vec<Positions>,
+}
+
+/// The indexes of the call and of the return of one operation in [`EventList::events`].
+#[derive(Clone, Copy, Default)]
+struct Positions {
+    begin: usize,
+    end: usize,
 }
 
 /// Null link.
@@ -44,35 +51,42 @@ const NIL: usize = usize::MAX;
 impl EventList {
     fn new(operations: &[Operation]) -> Self {
         let mut events = Vec::with_capacity(2 * operations.len());
-        for (
-            operation,
-            Operation {
-                call_time: began,
-                completion: ended,
-                ..
-            },
-        ) in operations.iter().enumerate()
-        {
-            let end = ended.as_ref().map_or(Duration::MAX, |(time, _)| *time);
-            // At equal times, a call sorts before a return. This treats the operations as concurrent, which allows more
-            // orders.
-            events.push((*began, false, operation));
-            events.push((end, true, operation));
+        for (index, operation) in operations.iter().enumerate() {
+            let end = operation.completion.as_ref().map_or(Duration::MAX, |(time, _)| *time);
+            events.push((
+                operation.call_time,
+                Event {
+                    operation: index,
+                    is_return: false,
+                },
+            ));
+            events.push((
+                end,
+                Event {
+                    operation: index,
+                    is_return: true,
+                },
+            ));
         }
-        events.sort_unstable();
-        let mut positions = vec![(0, 0); operations.len()];
-        for (index, (_, is_return, operation)) in (1..).zip(&events) {
-            let (begin, end) = &mut positions[*operation];
-            *(if *is_return { end } else { begin }) = index;
+        // At equal times, a call sorts before a return. This treats the operations as concurrent, which allows more
+        // orders.
+        events.sort_unstable_by_key(|(time, event)| (*time, event.is_return, event.operation));
+
+        let mut positions = vec![Positions::default(); operations.len()];
+        for (index, (_, event)) in (1..).zip(&events) {
+            if event.is_return {
+                positions[event.operation].end = index;
+            } else {
+                positions[event.operation].begin = index;
+            }
         }
+
         let head = Event {
             operation: NIL,
             is_return: false,
         };
         let count = events.len();
-        let rest = events
-            .into_iter()
-            .map(|(_, is_return, operation)| Event { operation, is_return });
+        let rest = events.into_iter().map(|(_, event)| event);
         Self {
             events: std::iter::once(head).chain(rest).collect(),
             next: (1..=count).chain([NIL]).collect(),
@@ -82,7 +96,7 @@ impl EventList {
     }
 
     fn lift(&mut self, operation: usize) {
-        let (begin, end) = self.positions[operation];
+        let Positions { begin, end } = self.positions[operation];
         for index in [begin, end] {
             let before = self.previous[index];
             let after = self.next[index];
@@ -94,7 +108,7 @@ impl EventList {
     }
 
     fn unlift(&mut self, operation: usize) {
-        let (begin, end) = self.positions[operation];
+        let Positions { begin, end } = self.positions[operation];
         for index in [end, begin] {
             let before = self.previous[index];
             let after = self.next[index];
@@ -137,8 +151,10 @@ struct Search<'a> {
     /// True if a candidate operation observed the current revision or an earlier one. Revisions only grow, so no
     /// indeterminate write can be linearized before it.
     pinned: bool,
-    /// The longest partial linearization so far, and the state after it.
-    best: (Vec<usize>, Model),
+    /// The longest partial linearization so far.
+    best_order: Vec<usize>,
+    /// The state after it.
+    best_state: Model,
 }
 
 /// Checks whether `history` is linearizable.
@@ -157,7 +173,8 @@ pub fn check(history: &History) -> CheckResult {
             .count(),
         visited: HashSet::new(),
         pinned: false,
-        best: (Vec::new(), history.initial_state.clone()),
+        best_order: Vec::new(),
+        best_state: history.initial_state.clone(),
         operations: &operations,
     };
     search.update_pinned();
@@ -178,7 +195,7 @@ impl Search<'_> {
                     return CheckResult::Violation(self.explain());
                 };
                 self.undo(operation, state);
-                cursor = self.event_list.next[self.event_list.positions[operation].0];
+                cursor = self.event_list.next[self.event_list.positions[operation].begin];
             } else if self.try_linearize(event.operation) {
                 cursor = self.event_list.next[0];
             } else {
@@ -193,6 +210,7 @@ impl Search<'_> {
         if self.pinned && self.operations[operation].completion.is_none() {
             return false;
         }
+
         let mut state = self.state.clone();
         let output = state.step(&self.operations[operation].input);
         let completion = self.operations[operation].completion.as_ref();
@@ -201,16 +219,22 @@ impl Search<'_> {
         if !matches {
             return false;
         }
+
         self.linearized.flip(operation);
         if !self.visited.insert((self.linearized.clone(), state.clone())) {
             self.linearized.flip(operation);
             return false;
         }
+
         self.event_list.lift(operation);
-        self.remaining -= usize::from(completion.is_some());
+        if completion.is_some() {
+            self.remaining -= 1;
+        }
         self.order.push((operation, std::mem::replace(&mut self.state, state)));
-        if self.order.len() > self.best.0.len() {
-            self.best = (self.order.iter().map(|(n, _)| *n).collect(), self.state.clone());
+
+        if self.order.len() > self.best_order.len() {
+            self.best_order = self.order.iter().map(|(operation, _)| *operation).collect();
+            self.best_state = self.state.clone();
         }
         self.update_pinned();
         true
@@ -219,7 +243,9 @@ impl Search<'_> {
     fn undo(&mut self, operation: usize, state: Model) {
         self.event_list.unlift(operation);
         self.linearized.flip(operation);
-        self.remaining += usize::from(self.operations[operation].completion.is_some());
+        if self.operations[operation].completion.is_some() {
+            self.remaining += 1;
+        }
         self.state = state;
         self.update_pinned();
     }
@@ -231,8 +257,12 @@ impl Search<'_> {
     }
 
     fn explain(mut self) -> String {
-        let (order, state) = std::mem::take(&mut self.best);
-        order.iter().for_each(|operation| self.event_list.lift(*operation));
+        let order = std::mem::take(&mut self.best_order);
+        let state = std::mem::take(&mut self.best_state);
+        for operation in &order {
+            self.event_list.lift(*operation);
+        }
+
         let mut text = format!(
             "not linearizable: of {} operations, {} can be linearized; the last of them are:\n",
             self.operations.len(),
@@ -242,6 +272,7 @@ impl Search<'_> {
         for operation in &order[order.len().saturating_sub(CONTEXT_OPERATIONS)..] {
             writeln!(text, "  {}", self.operations[*operation]).ok();
         }
+
         writeln!(
             text,
             "the store is then at {state}\nand none of these operations can be next:"

@@ -72,7 +72,9 @@ impl Model {
         let mut found = BTreeMap::new();
         let changed = match *input {
             OpInput::Get(key) => {
-                found.extend(self.keys.get(&key).map(|value| (key, *value)));
+                if let Some(value) = self.keys.get(&key) {
+                    found.insert(key, *value);
+                }
                 false
             }
             OpInput::List => {
@@ -82,7 +84,9 @@ impl Model {
             OpInput::Put(key, value) => self.put([key], value),
             OpInput::Delete(key) => {
                 let existed = self.keys.remove(&key).is_some();
-                self.revision += i64::from(existed);
+                if existed {
+                    self.revision += 1;
+                }
                 existed
             }
             OpInput::Swap {
@@ -92,13 +96,17 @@ impl Model {
                 value,
             } => {
                 let before = self.keys.get(&key).copied();
-                let matches = before.map_or(0, |before| before.mod_revision) == expected_revision;
-                if !matches {
-                    found.extend(before.map(|before| (key, before)));
+                if before.map_or(0, |before| before.mod_revision) == expected_revision {
+                    self.put([key, other], value)
+                } else {
+                    if let Some(before) = before {
+                        found.insert(key, before);
+                    }
+                    false
                 }
-                matches && self.put([key, other], value)
             }
         };
+
         OpOutput {
             revision: self.revision,
             changed,
@@ -163,9 +171,10 @@ impl fmt::Display for OpOutput {
             changed,
             found,
         } = self;
-        match changed {
-            true => write!(f, "done at revision {revision}"),
-            false => write!(f, "revision {revision}: {}", format_keys(found)),
+        if *changed {
+            write!(f, "done at revision {revision}")
+        } else {
+            write!(f, "revision {revision}: {}", format_keys(found))
         }
     }
 }

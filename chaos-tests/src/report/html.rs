@@ -22,7 +22,11 @@ li{overflow-wrap:anywhere}
 
 /// Returns the page for `report`.
 pub(super) fn render(report: &Report) -> String {
-    let repeat = report.command.as_deref().map(escape);
+    let repeat = match &report.command {
+        Some(command) => format!("<p>Repeat it with <code>{}</code></p>", escape(command)),
+        None => String::new(),
+    };
+
     format!(
         "<!doctype html>\n<html lang='en'>\n<meta charset='utf-8'>\n\
          <meta name='viewport' content='width=device-width,initial-scale=1'>\n\
@@ -40,9 +44,6 @@ pub(super) fn render(report: &Report) -> String {
         verdict = report.verdict,
         conclusion = escape(&report.conclusion()),
         totals = escape(&report.totals()),
-        repeat = repeat.map_or_else(String::new, |command| format!(
-            "<p>Repeat it with <code>{command}</code></p>"
-        )),
         timeline = timeline::render(report),
         checks = checks(report),
         recovery = recovery(report),
@@ -79,6 +80,7 @@ fn recovery(report: &Report) -> String {
             row.unrecovered.to_string(),
         ]
     });
+
     let head = [
         "Fault",
         "Hits host",
@@ -107,6 +109,7 @@ fn faults(report: &Report) -> String {
             event.error.clone().unwrap_or_default(),
         ]
     });
+
     table(
         [
             "Start",

@@ -178,6 +178,7 @@ impl Report {
             start,
             end,
         } = observations;
+
         let mut timeline = Vec::new();
         for writes in [Writes::Management, Writes::Tenant] {
             let samples = Vec::from_iter(samples.iter().filter(|sample| sample.workload == writes.workload()));
@@ -317,6 +318,7 @@ impl fmt::Display for Report {
                 writeln!(f, "    {violation}")?;
             }
         }
+
         writeln!(
             f,
             "\n{:<28}{:<12}{:>6}{:>9}{:>9}{:>9}",
@@ -333,6 +335,7 @@ impl fmt::Display for Report {
             }
             writeln!(f)?;
         }
+
         write!(f, "\n{}\n{}", self.totals(), self.conclusion())
     }
 }

@@ -75,23 +75,19 @@ pub struct RecoverySummary {
 pub(super) fn measure(event: &Event, writes: &[&Sample], run_end: Duration) -> Recovery {
     let is_spared = |sample: &Sample| !event.regions.contains(&sample.region);
     let any_spared = writes.iter().any(|sample| is_spared(sample));
-    let acknowledged = Vec::from_iter(
-        writes
-            .iter()
-            .filter(|sample| sample.ok && sample.end >= event.start && (!any_spared || is_spared(sample))),
-    );
+    let is_measured = |sample: &Sample| sample.ok && sample.end >= event.start && (!any_spared || is_spared(sample));
+    let acknowledged = Vec::from_iter(writes.iter().filter(|sample| is_measured(sample)));
+
     let sent_later = acknowledged.iter().filter(|sample| sample.start >= event.active);
     let recovered = sent_later.map(|sample| sample.end).min();
-    let mut times = Vec::from_iter(
-        acknowledged
-            .iter()
-            .map(|sample| sample.end)
-            .chain([event.start, run_end]),
-    );
+
+    let mut times = Vec::from_iter(acknowledged.iter().map(|sample| sample.end));
+    times.extend([event.start, run_end]);
     times.sort();
     let gaps = times.iter().zip(times.iter().skip(1));
     let gaps = gaps.take_while(|(from, _)| **from <= event.end);
     let longest = gaps.map(|(from, to)| to.saturating_sub(*from)).max();
+
     Recovery {
         seconds: recovered.map(|time| time.saturating_sub(event.start).as_secs_f64()),
         longest_gap_seconds: longest.unwrap_or_default().as_secs_f64(),

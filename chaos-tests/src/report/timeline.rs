@@ -56,32 +56,36 @@ pub struct Bucket {
     pub latency_seconds: Option<Percentiles>,
 }
 
+/// Returns the longest time between `start` and `end` without an acknowledged write.
+fn longest_gap(samples: &[&Sample], start: Duration, end: Duration) -> Duration {
+    let acknowledged = samples.iter().filter(|sample| sample.ok);
+    let mut times = Vec::from_iter(acknowledged.map(|sample| sample.end.max(start).min(end)));
+    times.extend([start, end]);
+    times.sort();
+
+    let gaps = times.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
+    gaps.max().unwrap_or_default()
+}
+
 impl Series {
     /// Divides the time from `start` to `end` into intervals and counts `samples` in them.
     pub(super) fn new(writes: Writes, samples: &[&Sample], start: Duration, end: Duration) -> Self {
         let duration = end.saturating_sub(start);
-        let acknowledged = samples
-            .iter()
-            .filter(|sample| sample.ok)
-            .map(|sample| sample.end.max(start).min(end));
-        let mut times = Vec::from_iter(acknowledged.chain([start, end]));
-        times.sort();
-        let gaps = times
-            .iter()
-            .zip(times.iter().skip(1))
-            .map(|(from, to)| to.saturating_sub(*from));
         let width = (duration / MAX_BUCKETS + Duration::from_nanos(1)).max(MIN_BUCKET);
         let index = |time: Duration| (time.as_nanos() / width.as_nanos()) as usize;
+
         let mut buckets = vec![(Vec::new(), 0); index(duration) + 1];
         for sample in samples {
-            match buckets.get_mut(index(sample.end.saturating_sub(start))) {
-                Some((latencies, _)) if sample.ok => {
-                    latencies.push(sample.end.saturating_sub(sample.start).as_secs_f64())
-                }
-                Some((_, failed)) => *failed += 1,
-                None => {}
+            let Some((latencies, failed)) = buckets.get_mut(index(sample.end.saturating_sub(start))) else {
+                continue;
+            };
+            if sample.ok {
+                latencies.push(sample.end.saturating_sub(sample.start).as_secs_f64());
+            } else {
+                *failed += 1;
             }
         }
+
         let buckets = buckets.into_iter().map(|(latencies, failed)| Bucket {
             acknowledged: latencies.len(),
             failed,
@@ -89,7 +93,7 @@ impl Series {
         });
         Self {
             writes,
-            longest_gap_seconds: gaps.max().unwrap_or_default().as_secs_f64(),
+            longest_gap_seconds: longest_gap(samples, start, end).as_secs_f64(),
             bucket_seconds: width.as_secs_f64(),
             buckets: buckets.collect(),
         }
@@ -192,12 +196,14 @@ impl Canvas {
         for event in events {
             self.span(event, LATENCY_HEIGHT, 0.1);
         }
+
         let bottom = self.top + LATENCY_HEIGHT;
         let y = |seconds: f64| bottom - LATENCY_HEIGHT * ((seconds * 1000.0).max(1.0).log10() / 4.0).min(1.0);
         for (power, label) in (-3..).zip(LATENCY_LABELS) {
             self.rule(y(10_f64.powi(power)));
             self.label(y(10_f64.powi(power)), label);
         }
+
         let mut medians = String::new();
         let mut ranges = String::new();
         for (x, width, bucket) in self.columns(series) {
@@ -208,6 +214,7 @@ impl Canvas {
                 ranges += &format!("M{x:.1} {median:.1}h{width:.1}V{max:.1}H{x:.1}z");
             }
         }
+
         self.elements.push(format!(
             "<path d='{ranges}' fill='{BLUE}' opacity='.3'/><path d='{medians}' stroke='{BLUE}' stroke-width='2.5'/>"
         ));
@@ -219,12 +226,17 @@ impl Canvas {
         let bottom = self.top + ERRORS_HEIGHT;
         self.label(bottom - ERRORS_HEIGHT / 2.0, "errors, 0 to 100 %");
         self.rule(bottom);
+
         let mut bars = String::new();
-        for (x, width, bucket) in self.columns(series).into_iter().filter(|column| column.2.failed > 0) {
+        for (x, width, bucket) in self.columns(series) {
+            if bucket.failed == 0 {
+                continue;
+            }
             let share = bucket.failed as f64 / (bucket.failed + bucket.acknowledged) as f64;
             let height = (share * ERRORS_HEIGHT).max(1.5);
             bars += &format!("M{x:.1} {bottom:.1}h{width:.1}v-{height:.1}H{x:.1}z");
         }
+
         self.elements.push(format!("<path d='{bars}' fill='{RED}'/>"));
         self.top = bottom;
     }
@@ -237,16 +249,16 @@ impl Canvas {
     }
 
     fn time_axis(&mut self) {
-        // A label at the very left would touch the name of the axis.
         let seconds = self.seconds as usize;
-        let first = (self.start + self.seconds / 50.0) as usize;
         let mut steps = [5, 10, 30, 60, 120, 300, 600, 1800].into_iter();
         let step = steps.find(|step| seconds / step <= 12).unwrap_or(3600);
+
+        // A label at the very left would touch the name of the axis.
+        let first = (self.start + self.seconds / 50.0) as usize;
+        let last = (self.start + self.seconds) as usize;
+
         self.label(self.top + 14.0, "time (min:s)");
-        for tick in (0..=(self.start + self.seconds) as usize)
-            .step_by(step)
-            .filter(|tick| *tick > first)
-        {
+        for tick in (0..=last).step_by(step).filter(|tick| *tick > first) {
             let label = format!("{}:{:02}", tick / 60, tick % 60);
             self.text(self.x(tick as f64), self.top + 18.0, "text-anchor='middle'", &label);
         }

@@ -78,13 +78,13 @@ pub(super) fn check(all: &History, events: &[Event]) -> Vec<CheckResult> {
         .iter()
         .filter(|(at, _)| !is_near_kill(events, *at, RESTART_TIME));
     let failures = failures.map(|(at, reason)| format!("at {at:.1?}: {reason}"));
+
     let mut problems = history.problems.clone();
     // A later partition may begin while the other side holds the whole quota.
-    problems.extend(
-        partitions(events)
-            .take(1)
-            .flat_map(|partition| stalls(history, partition)),
-    );
+    if let Some(first) = partitions(events).next() {
+        problems.extend(stalls(history, first));
+    }
+
     vec![
         CheckResult::new("regional-requests", requests.count(), failures.collect()),
         CheckResult::new("regional-progress", history.work.len(), problems),
@@ -111,6 +111,7 @@ fn stalls(history: &AutonomyHistory, partition: &Event) -> Vec<String> {
             .iter()
             .filter(|(kind, span)| *kind == work && during.contains(&span.start));
         let ends = Vec::from_iter(spans.map(|(_, span)| span.end).filter(|end| during.contains(end)));
+
         let times = [&[during.start], &ends[..], &[during.end]].concat();
         if ends.is_empty() || times.windows(2).any(|pair| pair[0] + MAX_STALL < pair[1]) {
             violations.push(format!(
@@ -118,15 +119,16 @@ fn stalls(history: &AutonomyHistory, partition: &Event) -> Vec<String> {
             ));
         }
     }
+
     for (expected, span) in [
         (StatusView::CutOff, during),
         (StatusView::Current, partition.end..Duration::MAX),
     ] {
-        if !history
+        let was_seen = history
             .views
             .iter()
-            .any(|(at, view)| *view == expected && span.contains(at))
-        {
+            .any(|(at, view)| *view == expected && span.contains(at));
+        if !was_seen {
             violations.push(format!(
                 "the status was not {expected:?} on both sides after {:.0?}",
                 span.start
@@ -142,12 +144,16 @@ fn audit(history: &History, faults: &[Event]) -> Vec<String> {
     let events = events.filter_map(|(_, event)| serde_json::from_str::<Value>(event).ok());
     let created = events.filter(|event| event["responseStatus"]["code"] == 201);
     let names = Vec::from_iter(created.map(|event| event["objectRef"]["name"].clone()));
-    let violations = history.autonomy.audited.iter().filter_map(|(at, name)| {
+
+    let mut violations = Vec::new();
+    for (at, name) in &history.autonomy.audited {
         let count = names.iter().filter(|other| *other == name).count();
         let is_right = count == 1 || (count == 0 && is_near_kill(faults, *at, Duration::ZERO));
-        (!is_right).then(|| format!("the creation of {name} at {at:.1?} has {count} audit events"))
-    });
-    violations.collect()
+        if !is_right {
+            violations.push(format!("the creation of {name} at {at:.1?} has {count} audit events"));
+        }
+    }
+    violations
 }
 
 /// Checks that the provider's machines reached the quota, and never exceeded it.
@@ -155,6 +161,7 @@ fn gpu_quota(history: &AutonomyHistory) -> Vec<String> {
     let mut running = BTreeSet::new();
     let mut peak = 0;
     let mut violations = Vec::new();
+
     for (at, change) in &history.machines {
         if change.released {
             running.remove(&change.claim);
@@ -165,6 +172,7 @@ fn gpu_quota(history: &AutonomyHistory) -> Vec<String> {
         }
         peak = running.len().max(peak);
     }
+
     if peak < history.gpu_quota {
         violations.push(format!("only {peak} of {} GPUs were ever in use", history.gpu_quota));
     }

@@ -50,6 +50,7 @@ impl<'a> Execution<'a> {
     pub(super) async fn run(mut self, schedule: &Schedule) -> Result<Observations> {
         let start = self.recorder.now();
         tokio::time::sleep(BASELINE).await;
+
         for (number, round) in (1..).zip(&schedule.rounds) {
             let host =
                 eventually_within("the tenant's region", LIVENESS_TIMEOUT, || self.workloads.host_region()).await;
@@ -59,6 +60,7 @@ impl<'a> Execution<'a> {
                 schedule.rounds.len(),
                 self.host
             ));
+
             let round = round.resolve(&self.lab.regions(), &self.host);
             self.round(&round).await.with_context(|| format!("round {number}"))?;
             self.settle(number).await;
@@ -68,6 +70,7 @@ impl<'a> Execution<'a> {
             }
         }
         tokio::time::sleep(BASELINE).await;
+
         let failovers = self.failovers.len();
         let exits = CheckResult::new("unexpected-exits", self.events.len(), self.lab.unexpected_exits());
         let mut checks = vec![self.liveness, exits];
@@ -78,6 +81,7 @@ impl<'a> Execution<'a> {
                 Vec::from_iter(self.failovers),
             ));
         }
+
         Ok(Observations {
             events: self.events,
             checks,
@@ -123,6 +127,7 @@ impl<'a> Execution<'a> {
             start: self.recorder.now(),
             ..Event::default()
         };
+
         if let Action::Fault(fault) = action {
             event.regions = fault.regions();
             event.hits_host = event.regions.is_empty() || event.regions.contains(&self.host);
@@ -146,6 +151,7 @@ impl<'a> Execution<'a> {
                 self.log(&format!("it failed during a fault: {error}"));
             }
         }
+
         event.active = self.recorder.now();
         Ok(event)
     }
@@ -184,6 +190,7 @@ impl<'a> Execution<'a> {
                 self.host = host;
             }
         }
+
         match &step.action {
             Action::Fault(fault) => {
                 self.log(&format!("heal: {fault}"));
@@ -197,6 +204,7 @@ impl<'a> Execution<'a> {
             }
             Action::Wait | Action::Move(_) | Action::Migrate(..) => {}
         }
+
         event.end = self.recorder.now();
         Ok(())
     }

@@ -28,6 +28,8 @@ pub(super) async fn migrate(lab: &mut Lab, victim: Victim, step: &str) -> Result
     .await?;
     let target = REGIONS[(source + 1) % REGIONS.len()];
     let source = REGIONS[source];
+
+    // Each log is read from its current end, so that the steps of earlier migrations do not match.
     let mut logs = Vec::new();
     for region in REGIONS {
         eventually("each group to be led from its region", || check_leader(&access, region)).await?;
@@ -35,6 +37,7 @@ pub(super) async fn migrate(lab: &mut Lab, victim: Victim, step: &str) -> Result
         log.seek(SeekFrom::End(0))?;
         logs.push((region, log, Vec::new()));
     }
+
     let kill = async {
         let coordinator = tokio::time::timeout(TIMEOUT, wait_for_log(logs, step)).await;
         let coordinator = coordinator.with_context(|| format!("no server has logged {step:?}"))??;
@@ -46,6 +49,7 @@ pub(super) async fn migrate(lab: &mut Lab, victim: Victim, step: &str) -> Result
         let fault = Fault::KillServer { region: region.into() };
         lab.inject(&fault).await.map(|()| fault)
     };
+
     let args = [
         "move",
         MAIN,
@@ -59,6 +63,7 @@ pub(super) async fn migrate(lab: &mut Lab, victim: Victim, step: &str) -> Result
     let (response, fault) = tokio::join!(access.hanse(&args), kill);
     let fault = fault.with_context(|| format!("the request returned {response:?}"))?;
     super::progress(&format!("from the group {source} to {target}: {fault}"));
+
     let moved = eventually("the end of the migration", async || {
         let store = main_tenant(&access).await?.store().clone();
         ensure!(store.migration.is_none() && store.group == target, "{store:?}");

@@ -86,14 +86,17 @@ impl RunOptions {
 pub async fn run(options: RunOptions) -> Result<Report> {
     lab::preflight()?;
     let mut steps = options.schedule.rounds.iter().flat_map(|round| &round.steps);
+    let moves_tenant =
+        steps.any(|step| step.awaits_failover || matches!(step.action, Action::Move(_) | Action::Migrate(..)));
     ensure!(
-        options.selection.tenant
-            || !steps.any(|step| step.awaits_failover || matches!(step.action, Action::Move(_) | Action::Migrate(..))),
+        options.selection.tenant || !moves_tenant,
         "the schedule moves the tenant cluster; select the tenant workload"
     );
+
     let mut signals = Signals::listen()?;
     let dir = prepare_output(&options.out)?;
     let outcome = Box::pin(run_and_check(&options, &dir, &mut signals)).await;
+
     if !options.keep_logs && outcome.as_ref().is_ok_and(Report::found_no_violation) {
         fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
     } else {
@@ -132,18 +135,21 @@ async fn run_and_check(options: &RunOptions, dir: &Path, signals: &mut Signals) 
         (options.hanse.clone(), "hanse"),
     ]);
     let observed = signals.guard(Box::pin(observe(options, &mut lab))).await;
+
     progress("removing the processes and namespaces");
     let stopped = lab.stop().await.context("stop the lab");
     if let (Err(_), Err(error)) = (&observed, &stopped) {
         progress(&format!("{error:#}"));
     }
     let (history, observations) = observed?;
+
     progress("checking the history");
     let options = options.clone();
     let checking = tokio::task::spawn_blocking(move || check_and_report(&options, &history, observations, &paths));
     let report = signals
         .guard(async { checking.await.context("run the checkers")? })
         .await?;
+
     match stopped {
         // A violation matters more than the cleanup.
         Err(error) if !report.found_no_violation() => progress(&format!("{error:#}")),
@@ -157,16 +163,19 @@ async fn observe(options: &RunOptions, lab: &mut Lab) -> Result<(History, Observ
         Workloads::set_failover_wait(&lab.access(), seconds).await?;
     }
     lab.add_round_trip(options.rtt);
+
     progress("creating the tenant clusters and starting the clients");
     let recorder = Recorder::new();
     let workloads = Workloads::start(lab.access(), recorder.clone(), &options.selection, options.seed);
     let mut workloads = workloads.await.context("start the workloads")?;
+
     let mut observations = Execution::new(lab, &workloads, recorder).run(&options.schedule).await?;
     workloads.stop_clients().await?;
     if let Some(clients) = &workloads.autonomy {
         observations.measurements = autonomy::measure_distance(lab, clients).await?;
         clients.expect(Box::pin(clients.finish()).await);
     }
+
     progress("waiting for convergence");
     let history = workloads.finish().await.context("read the final state")?;
     Ok((history, observations))
@@ -183,8 +192,10 @@ fn check_and_report(
         fs::write(&path, paths.remove_from(text)).with_context(|| format!("write {}", path.display()))
     };
     let [report_json, history_json, page, image] = REPORT_FILES;
+
     // The history comes first, so that it survives a checker that does not finish.
     write(history_json, serde_json::to_string(history)?)?;
+
     let mut checks = checkers::check_all(history);
     if options.selection.autonomy {
         checks.extend(autonomy::check(history, &observations.events));
@@ -193,6 +204,7 @@ fn check_and_report(
     }
     checks.append(&mut observations.checks);
     observations.checks = checks;
+
     let mut report = Report::new(&options.name, options.seed, observations, &history.samples());
     report.command.clone_from(&options.command);
     write(report_json, serde_json::to_string_pretty(&report)? + "\n")?;

@@ -100,19 +100,18 @@ pub(super) async fn main_tenant(access: &Access) -> Result<Tenant> {
 /// write stores `marker` in a namespace that the workloads do not use.
 pub(super) async fn serving_elsewhere(access: &Access, previous: &str, marker: &str) -> Result<String> {
     let tenant = main_tenant(access).await?;
-    let region = tenant
-        .status
-        .placement
-        .as_ref()
-        .map(|placement| placement.region.clone());
+    let placement = tenant.status.placement.as_ref();
+    let region = placement.map(|placement| placement.region.clone());
     let region = region.filter(|region| !region.is_empty() && region != previous);
     let region = region.with_context(|| format!("it is still placed in {previous}"))?;
+
     let api = Api::<ConfigMap>::namespaced(access.tenant_client(&region, tenant.project(), MAIN)?, "kube-public");
     let name = "failover-probe";
     let object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"marker": marker}});
     let params = PatchParams::apply(name);
     let patch = Patch::Apply(object);
+
     let written = tokio::time::timeout(REQUEST_TIMEOUT, api.patch(name, &params, &patch)).await;
     written
         .with_context(|| format!("write in {region}"))?

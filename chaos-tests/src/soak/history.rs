@@ -151,10 +151,12 @@ pub fn check_state(history: &WriteHistory, present: &BTreeMap<String, (String, u
 pub fn check_watch(history: &WriteHistory, log: &WatchHistory, expires: bool) -> Violations {
     let mut violations = Violations::default();
     check_order(log, expires, &mut violations);
+
     let mut by_name: HashMap<&str, Vec<&ObservedEvent>> = HashMap::new();
     for seen in log.events.iter().filter(|seen| seen.change != EventType::Bookmark) {
         by_name.entry(&seen.name).or_default().push(seen);
     }
+
     for (name, object) in history {
         let seen = by_name.remove(name.as_str()).unwrap_or_default();
         check_object(name, object, &seen, log, expires, &mut violations);
@@ -197,19 +199,21 @@ fn check_object(
             "{name} came back with another UID: {others:?}, expected {object:?}"
         ));
     }
-    let written = object
-        .revisions
-        .iter()
-        .copied()
-        .filter(|revision| !log.is_covered_by_list(*revision));
+
     let first = object.revisions.first().copied();
-    let written: Vec<(EventType, u64)> = written
-        .map(|revision| match first == Some(revision) {
-            true => (EventType::Added, revision),
-            false => (EventType::Modified, revision),
-        })
-        .collect();
-    let deletions = own.iter().filter(|seen| seen.change == EventType::Deleted).count();
+    let mut written = Vec::new();
+    for &revision in &object.revisions {
+        if log.is_covered_by_list(revision) {
+            continue;
+        }
+        let change = if first == Some(revision) {
+            EventType::Added
+        } else {
+            EventType::Modified
+        };
+        written.push((change, revision));
+    }
+
     let delivered: Vec<(EventType, u64)> = own
         .iter()
         .filter(|seen| seen.change != EventType::Deleted)
@@ -218,6 +222,8 @@ fn check_object(
     if delivered != written {
         violations.add(format!("{name}: delivered {delivered:?}, written {written:?}"));
     }
+
+    let deletions = own.iter().filter(|seen| seen.change == EventType::Deleted).count();
     let last = object.revisions.last().copied().unwrap_or_default();
     // A watch resumes after a revision. If it breaks between deletions that share one, the rest are never delivered.
     // Kubernetes watches behave this way on any store.

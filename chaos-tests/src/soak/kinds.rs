@@ -65,6 +65,7 @@ impl ResourceKind {
     /// Builds the object `name` of `writer`, with sequence number `n` as its content.
     pub(super) fn object(self, name: &str, writer: &str, n: u64) -> DynamicObject {
         const FILLER: usize = 256;
+
         let filler = "x".repeat(FILLER);
         let data = match self {
             Self::ConfigMap => json!({ "data": { "n": n.to_string(), "filler": filler } }),
@@ -77,6 +78,7 @@ impl ResourceKind {
                 "reason": "Soaked", "message": filler, "type": "Normal", "count": n,
             }),
         };
+
         let mut object = DynamicObject::new(name, &self.resource()).data(data);
         object.metadata.labels = Some([("writer".to_owned(), writer.to_owned())].into());
         object

@@ -101,46 +101,56 @@ pub async fn run(plan: &Plan, tools: &SoakPrograms) -> Result<Report> {
     kinds::set_up(&mut server).await?;
     let recorder = Arc::new(RequestRecorder::new(Instant::now()));
     println!("kube-apiserver is ready; {plan:?}");
+
     let mut reflectors = Vec::new();
     for kind in ResourceKind::ALL {
         for seconds in WATCH_TIMEOUTS {
             reflectors.push(Reflector::start(kind, &server.client, seconds, &recorder).await?);
         }
     }
+
     let (stop, stopped) = watch::channel(false);
-    let writers = (0..).zip(
-        ResourceKind::ALL
-            .iter()
-            .flat_map(|kind| (0..WRITERS_PER_KIND).map(|_| *kind)),
-    );
-    let writers: Vec<_> = writers
-        .map(|(number, kind)| Writer::new(kind, number, &server.client, plan.seed, &recorder))
-        .map(|writer| tokio::spawn(writer.run(stopped.clone())))
-        .collect();
+    let mut writers = Vec::new();
+    let kinds = ResourceKind::ALL
+        .iter()
+        .flat_map(|kind| (0..WRITERS_PER_KIND).map(|_| *kind));
+    for (number, kind) in (0..).zip(kinds) {
+        let writer = Writer::new(kind, number, &server.client, plan.seed, &recorder);
+        writers.push(tokio::spawn(writer.run(stopped.clone())));
+    }
+
     let started = Instant::now();
     let outages = inject_faults(plan, &mut cluster, &mut server, &recorder).await?;
     let load_time = started.elapsed();
+
     stop.send_replace(true);
     let mut histories: BTreeMap<ResourceKind, WriteHistory> = BTreeMap::new();
     for writer in try_join_all(writers).await? {
         let writer = writer?;
         histories.entry(writer.kind).or_default().extend(writer.history);
     }
+
     server.ensure_running()?;
     check_errors(&recorder, &outages)?;
     let events = wait_for_expiry(&server, histories.entry(ResourceKind::Event).or_default()).await?;
     println!("{events} events have expired");
     check_final_state(&server, &histories).await?;
     check_watches(&reflectors, &histories).await?;
+
     let hashes = cluster.hashes().await?;
     ensure!(
         hashes.windows(2).all(|pair| pair[0] == pair[1]),
         "the members' contents differ: hashes {hashes:?}"
     );
-    let (breaks, relists) = reflectors.iter().fold((0, 0), |(breaks, relists), reflector| {
+
+    let mut reconnects = 0;
+    let mut relists = 0;
+    for reflector in &reflectors {
         let log = reflector.log();
-        (breaks + log.disconnects.len(), relists + log.relists.len())
-    });
+        reconnects += log.disconnects.len();
+        relists += log.relists.len();
+    }
+
     Ok(Report {
         seed: plan.seed,
         seconds: load_time.as_secs_f64(),
@@ -151,7 +161,7 @@ pub async fn run(plan: &Plan, tools: &SoakPrograms) -> Result<Report> {
         objects: histories.values().map(BTreeMap::len).sum(),
         events,
         watch_events: reflectors.iter().map(|reflector| reflector.log().events.len()).sum(),
-        reconnects: breaks,
+        reconnects,
         relists,
         hash: hashes.first().copied().unwrap_or_default(),
     })
@@ -176,6 +186,7 @@ async fn inject_faults(
     let mut last_progress = started;
     let mut outages: Vec<Outage> = Vec::new();
     let mut next = started + plan.kill_interval.mul_f64(0.5);
+
     // Extend the run if slow restarts have prevented the minimum number of kills.
     let needs_more_kills = |kills: usize| kills < MIN_KILLS && started.elapsed() < plan.duration * 3;
     while started.elapsed() < plan.duration || needs_more_kills(outages.len()) {
@@ -188,16 +199,19 @@ async fn inject_faults(
                 roll if roll < 0.75 => (leader + 1) % MEMBERS,
                 _ => (leader + 2) % MEMBERS,
             };
+
             cluster.kill(victim)?;
             tokio::time::sleep(Duration::from_secs_f64(0.2 + 4.8 * rng.unit())).await;
             cluster.launch(victim)?;
             cluster.wait_member_ready(victim).await?;
             let until = Instant::now();
+
             let which = if victim == leader { "the leader" } else { "a follower" };
             println!("kill -9 of {which}; it serves again after {:.1?}", until - from);
             outages.push(Outage { from, until });
             next = until + plan.kill_interval.mul_f64(0.5 + rng.unit());
         }
+
         server.ensure_running()?;
         if last_progress.elapsed() >= PROGRESS_INTERVAL {
             last_progress = Instant::now();
@@ -221,6 +235,7 @@ fn check_errors(recorder: &RequestRecorder, outages: &[Outage]) -> Result<()> {
             .iter()
             .any(|outage| outage.from <= at && at <= outage.until + RECOVERY_GRACE)
     };
+
     let errors = recorder.errors();
     let unexplained: Vec<_> = errors
         .iter()
@@ -231,6 +246,7 @@ fn check_errors(recorder: &RequestRecorder, outages: &[Outage]) -> Result<()> {
         unexplained.is_empty(),
         "requests failed while all members were up: {unexplained:?}"
     );
+
     let clients = ResourceKind::ALL.len() * (WATCH_TIMEOUTS.len() + usize::try_from(WRITERS_PER_KIND)?);
     let max_errors = outages.len() * clients * MAX_ERRORS_PER_KILL;
     ensure!(
@@ -305,6 +321,7 @@ async fn check_watches(reflectors: &[Reflector], histories: &BTreeMap<ResourceKi
             if kind == ResourceKind::Event {
                 violations.extend(check_ttl(history, &log, EVENT_TTL).lines());
             }
+
             match reflector.error() {
                 _ if violations.is_empty() => Ok(None),
                 Some(error) => Ok(Some(error)),

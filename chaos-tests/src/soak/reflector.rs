@@ -62,6 +62,7 @@ impl Reflector {
             recorder: recorder.clone(),
         };
         task.list().await?;
+
         let error: Arc<Mutex<Option<String>>> = Arc::default();
         let error_slot = error.clone();
         let task = tokio::spawn(async move {
@@ -116,11 +117,13 @@ impl ReflectorTask {
             }
             tokio::time::sleep(RETRY_DELAY).await;
         };
+
         let to: u64 = list.metadata.resource_version.as_deref().unwrap_or_default().parse()?;
         let mut present = std::collections::BTreeMap::new();
         for object in &list.items {
             present.insert(object.metadata.name.clone().unwrap_or_default(), revision(object)?);
         }
+
         let from = std::mem::replace(&mut self.last_revision, to);
         let mut log = self.lock();
         if from == 0 {
@@ -156,6 +159,7 @@ impl ReflectorTask {
                 return Ok(WatchEnd::Disconnected);
             }
         };
+
         let mut stream = std::pin::pin!(stream);
         loop {
             let event = match stream.try_next().await {
@@ -166,13 +170,14 @@ impl ReflectorTask {
                     return Ok(WatchEnd::Disconnected);
                 }
             };
+
             let (change, object) = match event {
                 WatchEvent::Added(object) => (EventType::Added, object),
                 WatchEvent::Modified(object) => (EventType::Modified, object),
                 WatchEvent::Deleted(object) => (EventType::Deleted, object),
                 WatchEvent::Bookmark(bookmark) => {
                     let revision = bookmark.metadata.resource_version.parse()?;
-                    self.record_event(EventType::Bookmark, (String::new(), String::new()), revision);
+                    self.record_event(EventType::Bookmark, String::new(), String::new(), revision);
                     continue;
                 }
                 WatchEvent::Error(status) if status.code == 410 => return Ok(WatchEnd::Expired),
@@ -181,17 +186,15 @@ impl ReflectorTask {
                     return Ok(WatchEnd::Disconnected);
                 }
             };
+
             let revision = revision(&object)?;
-            let meta = object.metadata;
-            self.record_event(
-                change,
-                (meta.name.unwrap_or_default(), meta.uid.unwrap_or_default()),
-                revision,
-            );
+            let name = object.metadata.name.unwrap_or_default();
+            let uid = object.metadata.uid.unwrap_or_default();
+            self.record_event(change, name, uid, revision);
         }
     }
 
-    fn record_event(&mut self, change: EventType, (name, uid): (String, String), revision: u64) {
+    fn record_event(&mut self, change: EventType, name: String, uid: String, revision: u64) {
         self.last_revision = self.last_revision.max(revision);
         let event = ObservedEvent {
             change,

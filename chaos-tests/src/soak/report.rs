@@ -56,6 +56,7 @@ impl Report {
             // Writing to a String cannot fail.
             writeln!(text, "| {verb} | {count} | {p50:.1} | {p99:.1} | {max:.0} |").ok();
         }
+
         let errors: Vec<String> = self
             .errors
             .iter()
@@ -66,6 +67,7 @@ impl Report {
         } else {
             errors.join(", ")
         };
+
         write!(
             text,
             "\n{:.0} s, {:.0} requests/s, {} kills, at most {:.1} s without an acknowledged write; errors: \

@@ -23,6 +23,7 @@ pub(super) fn transient_cause(error: &kube::Error) -> Option<&'static str> {
         "leader changed",
         "request timed out",
     ];
+
     let status = match error {
         kube::Error::Api(status) => status,
         // kube-apiserver closes the connection of a request that exceeds its timeout. Its liveness is checked
@@ -30,6 +31,7 @@ pub(super) fn transient_cause(error: &kube::Error) -> Option<&'static str> {
         kube::Error::Service(_) | kube::Error::HyperError(_) => return Some("the API server closed the connection"),
         _ => return None,
     };
+
     let mentions = |patterns: &[&str]| patterns.iter().any(|pattern| status.message.contains(pattern));
     match status.code {
         // The connection to the member broke during the request.

@@ -147,6 +147,7 @@ impl Writer {
         self.sequence += 1;
         let name = format!("{}-{}", self.name, self.created);
         let object = self.kind.object(&name, &self.name, self.sequence);
+
         let started = Instant::now();
         let mut object_history = ObjectHistory {
             created_at: Some(started),
@@ -168,6 +169,7 @@ impl Writer {
                 outcome => bail!("unexpected outcome of creating {name}: {outcome:?}"),
             }
         };
+
         object_history.uid = uid(&created);
         object_history.revisions.push(revision(&created)?);
         self.history.insert(name.clone(), object_history);
@@ -181,10 +183,12 @@ impl Writer {
         let Some(object_history) = self.history.get(name).cloned() else {
             return Ok(());
         };
+
         self.sequence += 1;
         let before = object_history.revisions.last().copied().unwrap_or_default();
         let mut object = self.kind.object(name, &self.name, self.sequence);
         object.metadata.resource_version = Some(before.to_string());
+
         let started = Instant::now();
         let mut indeterminate = false;
         let api = self.api.clone();
@@ -205,6 +209,7 @@ impl Writer {
                 outcome => bail!("unexpected outcome of updating {name} at revision {before}: {outcome:?}"),
             }
         };
+
         let after = revision(&updated)?;
         ensure!(
             uid(&updated) == object_history.uid,
@@ -214,6 +219,7 @@ impl Writer {
             after > before,
             "updating {name} at revision {before} returned revision {after}"
         );
+
         if let Some(object_history) = self.history.get_mut(name) {
             object_history.revisions.push(after);
         }
@@ -224,6 +230,7 @@ impl Writer {
         let Some(object_history) = self.history.get(name).cloned() else {
             return Ok(());
         };
+
         let params = DeleteParams {
             preconditions: Some(Preconditions {
                 uid: Some(object_history.uid.clone()),
@@ -231,6 +238,7 @@ impl Writer {
             }),
             ..DeleteParams::default()
         };
+
         let started = Instant::now();
         let mut indeterminate = false;
         let api = self.api.clone();
@@ -243,6 +251,7 @@ impl Writer {
                 outcome => bail!("unexpected outcome of deleting {name} ({object_history:?}): {outcome:?}"),
             }
         }
+
         if let Some(object_history) = self.history.get_mut(name) {
             object_history.deleted = true;
         }
@@ -265,15 +274,16 @@ impl Writer {
     }
 
     async fn get(&self, name: &str) -> Result<()> {
-        let found = self.read(name).await?;
-        let present = found
-            .iter()
-            .map(|found| Ok((name.to_owned(), (uid(found), revision(found)?))));
-        let present = present.collect::<Result<_>>()?;
-        let own = self.history.get_key_value(name).into_iter();
-        let history = own
-            .map(|(name, object_history)| (name.clone(), object_history.clone()))
-            .collect();
+        let mut present = BTreeMap::new();
+        if let Some(found) = self.read(name).await? {
+            present.insert(name.to_owned(), (uid(&found), revision(&found)?));
+        }
+
+        let mut history = WriteHistory::new();
+        if let Some(object_history) = self.history.get(name) {
+            history.insert(name.to_owned(), object_history.clone());
+        }
+
         let violations = check_state(&history, &present).lines();
         ensure!(violations.is_empty(), "a read: {violations:?}");
         Ok(())
@@ -283,15 +293,16 @@ impl Writer {
     /// linearizable.
     async fn list(&self) -> Result<()> {
         let limit = (self.rng.unit() < 0.5).then_some(PAGE_SIZE);
+
         let started = Instant::now();
-        let present = loop {
+        let items = loop {
             ensure!(
                 started.elapsed() < RESOLVE_TIMEOUT,
                 "timed out listing the objects of {}",
                 self.name
             );
             match self.send("list", self.pages(limit)).await? {
-                RequestOutcome::Success(present) => break present,
+                RequestOutcome::Success(items) => break items,
                 RequestOutcome::Indeterminate => {}
                 outcome => bail!(
                     "unexpected outcome of listing the objects of {}: {outcome:?}",
@@ -299,11 +310,13 @@ impl Writer {
                 ),
             }
         };
-        let present = present.iter().map(|item| {
+
+        let mut present = BTreeMap::new();
+        for item in &items {
             let name = item.metadata.name.clone().unwrap_or_default();
-            Ok((name, (uid(item), revision(item)?)))
-        });
-        let present: BTreeMap<_, _> = present.collect::<Result<_>>()?;
+            present.insert(name, (uid(item), revision(item)?));
+        }
+
         let violations = check_state(&self.history, &present).lines();
         ensure!(
             violations.is_empty(),

@@ -90,11 +90,13 @@ impl Autonomy {
     /// Creates the store group and the tenant clusters, and waits until each side has a machine.
     pub(super) async fn prepare(&self, watchers: &mut JoinSet<()>) -> Result<()> {
         let values = nodes::prepare(&self.access, &self.outside).await?;
+
         let region = format!("{}/{FIRST_REGION}", collection(&REGIONS, PROJECT));
         let patch = json!({ "spec": { "autonomySeconds": 86_400 } });
         self.outside
             .fetch(Call::with_body(Method::PATCH, region, patch))
             .await?;
+
         let regional = format!("-p {PROJECT} --region {FIRST_REGION} --store regional");
         for line in [
             format!("quota set gpu.hanse.dev/l4={GPU_QUOTA} -p {PROJECT}"),
@@ -106,12 +108,14 @@ impl Autonomy {
         ] {
             self.access.hanse(&line.words()).await?;
         }
+
         eventually("the region to reconcile its tenant clusters", async || {
             let report = self.region_report().await?;
             ensure!(report.tenants.len() == 2, "{report:?}");
             Ok(())
         })
         .await?;
+
         // A release build keeps no journal, so its machines are not checked.
         let journal = self.access.home().join("journal");
         if journal.try_exists()? {
@@ -123,6 +127,7 @@ impl Autonomy {
                 this.expect(followed);
             });
         }
+
         tokio::try_join!(run_one_pod(&self.regional), run_one_pod(&self.rival))?;
         self.with(|history| history.endpoint = (MAIN_TENANT.to_owned(), FIRST_REGION.to_owned()));
         Ok(())
@@ -156,10 +161,11 @@ impl Autonomy {
     /// Asks for the whole quota, runs on what it gets, and waits for the release. Returns `None` if it must stop.
     async fn run_job(&self, tenant: &Endpoint, work: Work) -> Option<()> {
         let start = self.now();
-        let mut end = Duration::MAX;
-        let mut before = 0;
         // The first jobs last into the partition, so that neither side has the whole quota in it.
         let is_first = self.with(|history| history.work.iter().all(|(kind, _)| *kind != work));
+
+        let mut end = Duration::MAX;
+        let mut before = 0;
         while self.now() < end || (is_first && !self.is_cut_off().await) {
             let running = request_pods(tenant, GPU_QUOTA).await.unwrap_or(before);
             if running < before && work == Work::RegionalJob {
@@ -170,14 +176,21 @@ impl Autonomy {
                 end = end.min(self.now() + JOB_TIME);
             }
             before = running;
-            self.context.pause(2 * POLL_INTERVAL).await.then_some(())?;
+
+            if !self.context.pause(2 * POLL_INTERVAL).await {
+                return None;
+            }
         }
+
         if work == Work::RegionalJob {
             self.create_audited_object().await;
         }
         while release(tenant).await.is_err() {
-            self.context.pause(2 * POLL_INTERVAL).await.then_some(())?;
+            if !self.context.pause(2 * POLL_INTERVAL).await {
+                return None;
+            }
         }
+
         self.with(|history| history.work.push((work, start..self.now())));
         Some(())
     }
@@ -228,7 +241,8 @@ impl Autonomy {
             };
             if self.wake().await {
                 self.with(|history| history.work.push((Work::Wake, since..self.now())));
-                (start, pause) = (None, WAKE_INTERVAL);
+                start = None;
+                pause = WAKE_INTERVAL;
             }
         }
     }
@@ -267,14 +281,17 @@ impl Autonomy {
     pub(crate) async fn measure(&self) -> Result<[Duration; 2]> {
         self.release_all().await?;
         eventually("the sleep", || self.is_asleep()).await?;
-        let mut log = File::open(
-            self.access
-                .home()
-                .join(format!("regions/{FIRST_REGION}/log/server.log")),
-        )?;
+
+        let path = self
+            .access
+            .home()
+            .join(format!("regions/{FIRST_REGION}/log/server.log"));
+        let mut log = File::open(path)?;
         log.seek(SeekFrom::End(0))?;
+
         let requested = self.now();
         let (called, ()) = tokio::try_join!(self.next_provider_call(log), run_one_pod(&self.regional))?;
+
         let start = self.now();
         eventually("the wake", || self.wake()).await?;
         Ok([self.now() - start, called.saturating_sub(requested)])
@@ -302,6 +319,7 @@ impl Autonomy {
             ..Claims::default()
         };
         self.context.recorder.with(|history| history.final_claims = Some(none));
+
         let report = eventually("the cost report", || self.cost_report(released)).await?;
         let (machines, seconds) = self.with(|history| machine_seconds(history));
         let gpus = Bill {
@@ -357,7 +375,8 @@ fn machine_seconds(history: &AutonomyHistory) -> (u64, u64) {
         if !change.released {
             running.insert(&change.claim, *at);
         } else if let Some(created) = running.remove(&change.claim) {
-            (count, total) = (count + 1, total + at.saturating_sub(created));
+            count += 1;
+            total += at.saturating_sub(created);
         }
     }
     (count, total.as_secs())

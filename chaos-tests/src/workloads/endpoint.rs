@@ -69,6 +69,8 @@ impl Response {
     fn outcome(&self, call: &Call) -> Outcome {
         // The gateway also responds with 404 if it does not know the tenant cluster.
         let names_object = self.body["details"]["name"].as_str() == call.path.rsplit('/').next();
+        let message = self.body["message"].as_str().unwrap_or_default();
+
         match self.status.as_u16() {
             200..300 | 404 if self.is_stale && call.method == Method::GET => Outcome::Stale,
             200..300 => Outcome::Ok {
@@ -79,12 +81,7 @@ impl Response {
                     .unwrap_or(0),
             },
             404 if names_object && !self.is_stale => Outcome::NotFound,
-            403 if self.body["message"]
-                .as_str()
-                .is_some_and(|text| text.contains("exceeded quota")) =>
-            {
-                Outcome::Rejected
-            }
+            403 if message.contains("exceeded quota") => Outcome::Rejected,
             409 => Outcome::Rejected,
             408 => Outcome::Indeterminate,
             400..500 => Outcome::Failed,
@@ -104,9 +101,10 @@ impl Endpoint {
     }
 
     async fn send(&self, call: &Call) -> Result<Response> {
-        let content_type = match call.method == Method::PATCH {
-            true => "application/merge-patch+json",
-            false => "application/json",
+        let content_type = if call.method == Method::PATCH {
+            "application/merge-patch+json"
+        } else {
+            "application/json"
         };
         let body = call.body.as_ref().map(Value::to_string).unwrap_or_default();
         let request = http::Request::builder()
@@ -114,6 +112,7 @@ impl Endpoint {
             .uri(call.path.as_str())
             .header(CONTENT_TYPE, content_type)
             .body(Body::from(body.into_bytes()))?;
+
         let exchange = async {
             let (head, body) = self.client.send(request).await?.into_parts();
             let bytes = body.collect_bytes().await?;
@@ -129,6 +128,7 @@ impl Endpoint {
                 body,
             })
         };
+
         // Boxed, because every workload's future would otherwise contain this one several times.
         tokio::time::timeout(REQUEST_TIMEOUT, Box::pin(exchange))
             .await
@@ -144,6 +144,7 @@ impl Endpoint {
             Err(error) if was_never_sent(error) => Outcome::Failed,
             Err(_) => Outcome::Indeterminate,
         };
+
         let sample = Sample {
             workload: workload.to_owned(),
             target: self.target.to_owned(),
@@ -152,6 +153,7 @@ impl Endpoint {
             end: self.recorder.now(),
             ok: !matches!(outcome, Outcome::Failed | Outcome::Indeterminate),
         };
+
         self.recorder.with(|history| {
             if !sample.ok && history.autonomy.covers(&sample) {
                 let reason = match result {
@@ -191,9 +193,11 @@ impl Endpoint {
         let value = u64::try_from(self.recorder.now().as_micros())?;
         let path = self.config_maps();
         let object = config_map(&name, value);
+
         let update = Call::with_body(Method::PUT, format!("{path}/{name}"), object.clone());
         let response = self.send(&update).await;
         let response = response.with_context(|| format!("write to {} through {}", self.target, self.region))?;
+
         let call = match response.status.as_u16() {
             200..300 => return Ok(()),
             404 => Call::with_body(Method::POST, path, object),
@@ -215,9 +219,10 @@ pub(super) fn config_map(name: &str, value: u64) -> Value {
 
 /// Returns the path of a collection of the management API. `project` is ignored for a cluster-scoped kind.
 pub(super) fn collection(kind: &KindName, project: &str) -> String {
-    match kind.namespaced {
-        true => format!("/apis/{}/namespaces/p-{project}/{}", kind.api_version(), kind.plural),
-        false => format!("/apis/{}/{}", kind.api_version(), kind.plural),
+    if kind.namespaced {
+        format!("/apis/{}/namespaces/p-{project}/{}", kind.api_version(), kind.plural)
+    } else {
+        format!("/apis/{}/{}", kind.api_version(), kind.plural)
     }
 }
 

@@ -39,6 +39,7 @@ pub(super) async fn wait_for_convergence(context: &Context, has_node_pool: bool)
         if has_node_pool {
             probes.push(probe("the node pool scales to zero", &scale_to_zero(context).await));
         }
+
         let mut writes = Vec::new();
         let mut lists = Vec::new();
         for endpoint in context.management.iter().chain(&context.tenant).chain(&context.sleeper) {
@@ -46,11 +47,13 @@ pub(super) async fn wait_for_convergence(context: &Context, has_node_pool: bool)
             lists.push(list_config_maps(endpoint));
         }
         probes.extend(join_all(writes).await);
+
         let mut listings = Vec::new();
         for listed in join_all(lists).await {
             probes.push(probe("the objects can be listed", &listed));
             listings.extend(listed.ok());
         }
+
         for (condition, kind, field, expected) in [
             ("every server is online", &SERVERS, "online", Value::from(true)),
             ("every agent is online", &CLUSTERS, "online", Value::from(true)),
@@ -64,8 +67,10 @@ pub(super) async fn wait_for_convergence(context: &Context, has_node_pool: bool)
             let checked = check_status(context.pick(&context.management), kind, field, &expected).await;
             probes.push(probe(condition, &checked));
         }
+
         let is_converged = context.recorder.with(|history| {
-            (history.probes, history.listings) = (probes, listings);
+            history.probes = probes;
+            history.listings = listings;
             has_converged(history)
         });
         if is_converged || Instant::now() >= deadline {
@@ -127,11 +132,13 @@ pub(super) async fn read_audit_log(context: &Context) -> Result<AuditLog> {
     };
     let head = find(HEAD)?.context("the audit log has no head")?;
     let anchor = find(ANCHOR)?.unwrap_or_else(|| Head::start(head.group));
+
     let mut log = AuditLog {
         anchor,
         head,
         events: Vec::new(),
     };
+
     let first_page = format!("{}?limit={PAGE_SIZE}", collection(&AUDIT_EVENTS, PROJECT));
     let mut path = first_page.clone();
     for _ in 0..MAX_PAGES {
@@ -143,6 +150,7 @@ pub(super) async fn read_audit_log(context: &Context) -> Result<AuditLog> {
                 log.events.push((link, event["status"].to_string()));
             }
         }
+
         let Some(token) = page["metadata"]["continue"].as_str().filter(|token| !token.is_empty()) else {
             return Ok(log);
         };

@@ -140,12 +140,15 @@ impl Workloads {
             stop: tokio::sync::watch::Sender::new(false),
         };
         ensure!(!context.management.is_empty(), "the lab has no regions");
+
         let context = Arc::new(context);
+        let autonomy = if selection.autonomy {
+            Some(Autonomy::new(&access, &context)?)
+        } else {
+            None
+        };
         let mut workloads = Self {
-            autonomy: selection
-                .autonomy
-                .then(|| Autonomy::new(&access, &context))
-                .transpose()?,
+            autonomy,
             access,
             context: Arc::clone(&context),
             has_node_pool: selection.nodes,
@@ -153,6 +156,7 @@ impl Workloads {
             watchers: JoinSet::new(),
         };
         workloads.prepare(selection).await.context("prepare the workloads")?;
+
         if let Some(autonomy) = &workloads.autonomy {
             autonomy.start(&mut workloads.clients);
         }
@@ -180,6 +184,7 @@ impl Workloads {
         if selection.quota {
             quota::prepare(&self.access).await?;
         }
+
         if let Some(autonomy) = &self.autonomy {
             Box::pin(autonomy.prepare(&mut self.watchers)).await?;
         } else if selection.nodes {
@@ -189,9 +194,11 @@ impl Workloads {
         } else if selection.tenant {
             self.create_tenant(MAIN_TENANT, "--simulated-nodes", "1").await?;
         }
+
         if selection.sleep {
             self.create_tenant(SLEEPER, "--simulated-nodes", "1").await?;
         }
+
         self.wait_until_serving(TIMEOUT).await
     }
 
@@ -244,10 +251,10 @@ impl Workloads {
             reads.push(Box::pin(endpoint.fetch(Call::get(&path))));
         }
         let (tenant, _) = select_ok(reads).await?;
+
         let region = tenant["status"]["placement"]["region"].as_str();
-        Ok(region
-            .context("the tenant cluster has no status.placement.region")?
-            .to_owned())
+        let region = region.context("the tenant cluster has no status.placement.region")?;
+        Ok(region.to_owned())
     }
 
     /// Waits until the management API and the main tenant cluster accept writes through every region.
@@ -280,14 +287,17 @@ impl Workloads {
             !self.context.is_full(),
             "the history has {MAX_REQUESTS} requests; make the run shorter"
         );
+
         final_state::wait_for_convergence(&self.context, self.has_node_pool).await;
         self.watchers.shutdown().await;
+
         let audit_log = final_state::read_audit_log(&self.context).await;
         let mut history = self.context.recorder.with(std::mem::take);
         history
             .probes
             .push(final_state::probe("the audit log can be read", &audit_log));
         history.audit_log = audit_log.ok();
+
         let path = self.access.home().join("journal");
         match std::fs::read_to_string(&path) {
             Ok(journal) => final_state::add_journal(&mut history, &journal)?,
@@ -301,6 +311,10 @@ impl Workloads {
 
 /// Returns the endpoints of `target` in all regions, or none if it is not used.
 fn endpoints(access: &Access, recorder: &Recorder, target: &'static str, is_used: bool) -> Result<Vec<Endpoint>> {
+    if !is_used {
+        return Ok(Vec::new());
+    }
+
     let connect = |region: String| -> Result<Endpoint> {
         let client = match target {
             MANAGEMENT => access.client(&region)?,
@@ -313,7 +327,7 @@ fn endpoints(access: &Access, recorder: &Recorder, target: &'static str, is_used
             recorder: recorder.clone(),
         })
     };
-    access.regions().into_iter().filter(|_| is_used).map(connect).collect()
+    access.regions().into_iter().map(connect).collect()
 }
 
 async fn probe_all(endpoints: &[Endpoint]) -> Result<()> {

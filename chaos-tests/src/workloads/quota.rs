@@ -40,6 +40,7 @@ pub(super) async fn run(context: Arc<Context>) {
             race.push(endpoint.record("quota", Action::Other, Call::with_body(Method::POST, &path, tenant)));
         }
         join_all(race).await;
+
         let endpoint = context.pick(&context.management);
         // If the list fails, the objects remain for the next one.
         let Ok(list) = endpoint.fetch(Call::get(&path)).await else {
@@ -51,11 +52,13 @@ pub(super) async fn run(context: Arc<Context>) {
                 objects.push(name(tenant).to_owned());
             }
         }
+
         for name in &objects {
             endpoint
                 .record("quota", Action::Other, Call::delete(format!("{path}/{name}")))
                 .await;
         }
+
         let usage = QuotaUsage {
             revision: revision(&list),
             limit: LIMIT,

@@ -33,7 +33,8 @@ pub(super) async fn run(context: Arc<Context>) {
             .record(WORKLOAD, Action::Other, call)
             .await
         {
-            (has_written, pause) = (false, SLEEP_TIME);
+            has_written = false;
+            pause = SLEEP_TIME;
         }
     }
 }

@@ -51,11 +51,12 @@ async fn follow_until_expired(endpoint: &Endpoint, index: usize) -> Result<()> {
         Err(kube::Error::Api(status)) if status.code == GONE => return Ok(()),
         opened => opened?,
     };
+
     let mut lines = Box::pin(stream.lines());
     while let Some(line) = timeout(IDLE_TIMEOUT, lines.next()).await? {
         let line: Value = serde_json::from_str(&line?)?;
         let object = &line["object"];
-        let revision = revision(&line["object"]);
+        let revision = revision(object);
         let name = match line["type"].as_str() {
             Some("ADDED" | "MODIFIED" | "DELETED") => Some(name(object).to_owned()),
             Some("BOOKMARK") if revision > position => None,
@@ -63,6 +64,7 @@ async fn follow_until_expired(endpoint: &Endpoint, index: usize) -> Result<()> {
             _ if object["code"] == GONE => return Ok(()),
             _ => bail!("the watch failed: {object}"),
         };
+
         position = revision;
         endpoint
             .recorder

@@ -59,6 +59,7 @@ pub(super) async fn unique_objects(
     let mut pause = offset;
     while context.pause(pause).await {
         pause = WRITE_INTERVAL;
+
         while let Some(finished) = in_flight.try_join_next() {
             match finished {
                 Ok(Some(_)) if permanent < PERMANENT_OBJECTS => permanent += 1,
@@ -67,6 +68,7 @@ pub(super) async fn unique_objects(
                 Err(error) => std::panic::resume_unwind(Box::new(error)),
             }
         }
+
         let old = if objects.len() > RECENT_OBJECTS {
             objects.pop_front()
         } else {

@@ -73,11 +73,13 @@ pub fn remove_all(layout: &Layout) -> Result<()> {
     for dir in ["nodes", "regions", "storage", "log", "pki"] {
         files::remove_dir(&layout.home().join(dir))?;
     }
+
     files::remove_with_leftovers(&layout.load_balancer_config())?;
     files::remove_with_leftovers(&layout.templates_marker())?;
     files::remove_with_leftovers(&layout.kube_tools())?;
     files::remove_with_leftovers(&layout.plan())?;
     files::remove_dir(&layout.home().join("run"))?;
+
     match std::fs::remove_dir(layout.home()) {
         Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty) => {
             Err(Error::io("remove", layout.home(), &error))

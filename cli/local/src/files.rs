@@ -3,7 +3,7 @@
 use crate::error::{Error, ErrorClass, Result};
 use hanse_os::fs::{FileMode, sync_parent_dir, write_atomic_via};
 use std::fs::{self, File, TryLockError};
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
 /// File mode that gives only the owner read and write access.
@@ -57,18 +57,26 @@ pub fn read_required(path: &Path) -> Result<String> {
     fs::read_to_string(path).map_err(|e| Error::io("read", path, &e))
 }
 
-/// Creates the directory `path` and its parents. If `private` is set, only the owner can access it on Unix.
+/// Creates the directory `path` and its parents.
 ///
 /// # Errors
 ///
 /// Returns an error if the file system reports one.
-pub fn create_dir(path: &Path, private: bool) -> Result<()> {
-    fs::create_dir_all(path).map_err(|e| Error::io("create", path, &e))?;
-    if private {
-        #[cfg(unix)]
-        fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700))
-            .map_err(|e| Error::io("set permissions on", path, &e))?;
-    }
+pub fn create_dir(path: &Path) -> Result<()> {
+    fs::create_dir_all(path).map_err(|e| Error::io("create", path, &e))
+}
+
+/// Creates the directory `path` and its parents. On Unix, only the owner can access `path`.
+///
+/// # Errors
+///
+/// Returns an error if the file system reports one.
+pub fn create_private_dir(path: &Path) -> Result<()> {
+    create_dir(path)?;
+
+    #[cfg(unix)]
+    fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700))
+        .map_err(|e| Error::io("set permissions on", path, &e))?;
     Ok(())
 }
 
@@ -80,7 +88,7 @@ pub fn create_dir(path: &Path, private: bool) -> Result<()> {
 /// Returns an error if the directory cannot be opened, or another command holds the lock.
 pub fn lock_dir(path: &Path) -> Result<File> {
     if !path.is_dir() {
-        create_dir(path, true)?;
+        create_private_dir(path)?;
     }
     let dir = File::open(path).map_err(|e| Error::io("open", path, &e))?;
     match dir.try_lock() {
@@ -152,19 +160,25 @@ pub(crate) fn remove_dir(path: &Path) -> Result<()> {
 pub fn tail(path: &Path, count: usize) -> String {
     /// Enough for a handful of log lines.
     const TAIL_BYTES: u64 = 16 * 1024;
-    use std::io::{Read as _, Seek as _, SeekFrom};
-    let read = || -> std::io::Result<Vec<u8>> {
-        let mut file = File::open(path)?;
-        let length = file.metadata()?.len();
-        file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
-        let mut bytes = Vec::new();
-        file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
-        Ok(bytes)
+
+    let Ok(bytes) = read_last_bytes(path, TAIL_BYTES) else {
+        return String::new();
     };
-    let Ok(bytes) = read() else { return String::new() };
+
     let text = String::from_utf8_lossy(&bytes);
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(count)..].join("\n")
+}
+
+/// Reads at most `limit` bytes from the end of the file at `path`.
+fn read_last_bytes(path: &Path, limit: u64) -> std::io::Result<Vec<u8>> {
+    let mut file = File::open(path)?;
+    let length = file.metadata()?.len();
+    file.seek(SeekFrom::Start(length.saturating_sub(limit)))?;
+
+    let mut bytes = Vec::new();
+    file.take(limit).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 #[cfg(test)]

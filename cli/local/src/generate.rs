@@ -56,23 +56,29 @@ pub fn write_installation_keys(dir: &Path, deps: &GenerateDeps<'_>) -> Result<(C
 /// Returns an error if a key cannot be created, or a file cannot be written.
 pub fn generate(layout: &Layout, plan: &Plan, deps: &GenerateDeps<'_>) -> Result<Installation> {
     reject_data_without_plan(layout, plan)?;
-    files::create_dir(layout.home(), true)?;
+
+    files::create_private_dir(layout.home())?;
     files::remove_dir(&layout.pki(""))?;
-    files::create_dir(&layout.pki(""), true)?;
+    files::create_private_dir(&layout.pki(""))?;
+
     let (ca, admin_sha256) = write_installation_keys(&layout.pki(""), deps)?;
     files::write(&layout.pki("admin.sha256"), admin_sha256.as_bytes(), PUBLIC)?;
+
     for region in plan.regions() {
         let leaf = ca.issue(&server_leaf(plan, &region), deps.now).map_err(pki_error)?;
         let name = region.server();
         files::write(&layout.pki(&format!("{name}.pem")), leaf.cert.as_bytes(), PUBLIC)?;
         files::write(&layout.pki(&format!("{name}-key.pem")), leaf.key.as_bytes(), PRIVATE)?;
     }
+
     let installation = Installation {
         layout: layout.clone(),
         plan: plan.clone(),
     };
     remove_stale_configs(&installation)?;
     write_missing_configs(&installation)?;
+
+    // The plan is written last, because an installation counts as generated once it has one.
     let text = toml::to_string(plan).map_err(|e| Error::failed(format!("cannot write the plan: {e}")))?;
     files::write(&layout.plan(), text.as_bytes(), PUBLIC)?;
     Ok(installation)
@@ -123,11 +129,14 @@ pub fn write_missing_configs(installation: &Installation) -> Result<()> {
             );
         }
     }
+
     let hash = files::read_required(&layout.pki("admin.sha256"))?;
     for region in plan.regions() {
-        for dir in ["server", "agent", "log", "run"] {
-            files::create_dir(&layout.region(&region.name, dir), dir != "log")?;
-        }
+        files::create_private_dir(&layout.region(&region.name, "server"))?;
+        files::create_private_dir(&layout.region(&region.name, "agent"))?;
+        files::create_dir(&layout.region(&region.name, "log"))?;
+        files::create_private_dir(&layout.region(&region.name, "run"))?;
+
         write_missing(&layout.region(&region.name, "server.toml"), || {
             server_toml(layout, plan, &region, hash.trim())
         })?;
@@ -135,8 +144,9 @@ pub fn write_missing_configs(installation: &Installation) -> Result<()> {
             agent_toml(layout, plan, &region)
         })?;
     }
+
     for dir in ["run", "log"] {
-        files::create_dir(&layout.home().join(dir), false)?;
+        files::create_dir(&layout.home().join(dir))?;
     }
     write_missing(&layout.load_balancer_config(), || load_balancer_toml(layout, plan))
 }
@@ -191,6 +201,7 @@ fn server_toml(layout: &Layout, plan: &Plan, region: &Region, admin_sha256: &str
         quote(&region.name),
         path(&layout.region(&region.name, "server")),
     );
+
     text.push_str(&format!(
         "\n[tls]\nca = {}\nca_key = {}\ncert = {}\nkey = {}\nseal_key = {}\n",
         path(&layout.pki("ca.pem")),
@@ -199,6 +210,7 @@ fn server_toml(layout: &Layout, plan: &Plan, region: &Region, admin_sha256: &str
         path(&layout.pki(&format!("{name}-key.pem"))),
         path(&layout.pki("seal.key")),
     ));
+
     text.push_str(&format!(
         "\n[gateway]\nlisten = \"{}\"\nexternal_url = \"{}\"\ntenant_domain = \"tenants.localhost:{}\"\n\
          \n[raft]\nlisten = \"{}\"\n{RAFT_TIMING}\n[tunnel]\nlisten = \"{}\"\n\n[store]\nlisten = \"{}\"\n",
@@ -209,19 +221,23 @@ fn server_toml(layout: &Layout, plan: &Plan, region: &Region, admin_sha256: &str
         region.tunnel(),
         region.store(),
     ));
+
     text.push_str(&format!("\n[metrics]\nlisten = \"{}\"\n", region.server_metrics()));
     text.push_str(&format!(
         "\n[gateway.trusted_proxies]\nproxy_protocol = [\"{}\"]\n",
         plan.load_balancer_source()
     ));
+
     let regional = path(&layout.region(&region.name, "storage"));
     text.push_str(&format!("\n[regional_storage]\nurl = {regional}\n"));
     text.push_str(&format!("\n[storage]\nurl = {}\n", path(&layout.storage())));
+
     text.push_str(&format!(
         "\n[bootstrap]\nadmin_key_id = {}\nadmin_key_sha256 = {}\n",
         quote(ADMIN_KEY_ID),
         quote(admin_sha256)
     ));
+
     for member in plan.regions() {
         text.push_str(&format!(
             "\n[[member]]\nid = {}\nname = {}\nregion = {}\ngateway = \"{}\"\nraft = \"{}\"\ntunnel = \"{}\"\n",
@@ -233,6 +249,7 @@ fn server_toml(layout: &Layout, plan: &Plan, region: &Region, admin_sha256: &str
             member.tunnel(),
         ));
     }
+
     text
 }
 

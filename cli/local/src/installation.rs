@@ -29,6 +29,7 @@ impl Installation {
         let Some(text) = files::read(&path)? else {
             return Ok(None);
         };
+
         let invalid = |reason: &str| {
             Error::failed(format!("{} is invalid: {reason}", path.display()))
                 .with_hint("restore it, or remove the installation with `hanse down --delete`")
@@ -40,6 +41,7 @@ impl Installation {
                 .with_hint("run that build, or remove the installation with `hanse down --delete`")
         })?;
         Plan::new(&plan.regions, plan.address_block).map_err(|e| invalid(&e.to_string()))?;
+
         Ok(Some(Self {
             layout: layout.clone(),
             plan,
@@ -100,15 +102,17 @@ impl InstallationLock {
     pub async fn acquire(layout: &Layout, clock: &dyn Clock) -> Result<Self> {
         let path = layout.lock();
         if let Some(dir) = path.parent() {
-            files::create_dir(dir, false)?;
+            files::create_dir(dir)?;
         }
-        let file = OpenOptions::new()
+
+        let mut file = OpenOptions::new()
             .create(true)
             .truncate(false)
             .read(true)
             .write(true)
-            .open(&path);
-        let mut file = file.map_err(|e| Error::io("open", &path, &e))?;
+            .open(&path)
+            .map_err(|e| Error::io("open", &path, &e))?;
+
         let deadline = clock.mono() + LOCK_TIMEOUT;
         while file.try_lock().is_err() {
             if clock.mono() >= deadline {
@@ -123,12 +127,13 @@ impl InstallationLock {
             }
             clock.sleep(LOCK_POLL).await;
         }
+
         let pid_line = format!("{}\n", std::process::id());
-        let written = file
-            .set_len(0)
+        file.set_len(0)
             .and_then(|()| file.rewind())
-            .and_then(|()| file.write_all(pid_line.as_bytes()));
-        written.map_err(|e| Error::io("write", &path, &e))?;
+            .and_then(|()| file.write_all(pid_line.as_bytes()))
+            .map_err(|e| Error::io("write", &path, &e))?;
+
         Ok(Self { file })
     }
 

@@ -18,6 +18,7 @@ pub fn check(address: SocketAddr, protocol: Protocol, purpose: &str) -> Result<(
         Protocol::Udp => UdpSocket::bind(address).map(drop),
     };
     let Err(error) = bound else { return Ok(()) };
+
     let name = match protocol {
         Protocol::Tcp => "port",
         Protocol::Udp => "UDP port",

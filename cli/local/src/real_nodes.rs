@@ -30,6 +30,7 @@ pub async fn apply(layout: &Layout, action: Action) -> Result<usize> {
         Action::Boot => "boot",
         Action::Halt => "halt",
     };
+
     let ids = names_in(&state)?;
     let mut result = Ok(ids.len());
     for id in &ids {
@@ -44,5 +45,6 @@ pub async fn apply(layout: &Layout, action: Action) -> Result<usize> {
             result = Err(Error::failed(message));
         }
     }
+
     result
 }

@@ -144,11 +144,13 @@ impl Service {
         if self.running().is_some() {
             return Ok(None);
         }
+
         let child = self.spawn(lock)?;
         let mut started = StartedService {
             service: self.clone(),
             child,
         };
+
         let deadline = clock.mono() + START_TIMEOUT;
         loop {
             started.ensure_running()?;
@@ -156,6 +158,7 @@ impl Service {
             if self.running().is_some_and(|identity| identity.pid == pid) {
                 return Ok(Some(started));
             }
+
             if clock.mono() >= deadline {
                 return Err(Error::new(
                     ErrorClass::TimedOut,
@@ -171,9 +174,10 @@ impl Service {
     fn spawn(&self, lock: &InstallationLock) -> Result<Child> {
         for path in [&self.pid_file, &self.log] {
             if let Some(dir) = path.parent() {
-                files::create_dir(dir, false)?;
+                files::create_dir(dir)?;
             }
         }
+
         let program =
             std::env::current_exe().map_err(|e| Error::failed(format!("cannot locate the hanse binary: {e}")))?;
         let mut command = Command::new(&program);
@@ -188,6 +192,7 @@ impl Service {
         {
             command.env("HANSE_KUBE_TOOLS", location.trim_end_matches('\n'));
         }
+
         command.stdin(lock.inherit()?).current_dir("/");
         append_output(&mut command, &self.log).map_err(|e| Error::io("open", &self.log, &e))?;
         command.spawn().map_err(|e| Error::io("start", &program, &e))
@@ -255,12 +260,14 @@ impl StartedService {
     pub fn ensure_running(&mut self) -> Result<()> {
         /// Number of log lines in the error message.
         const LINES: usize = 4;
+
         let display_name = self.service.display_name();
         let exited = self
             .child
             .try_wait()
             .map_err(|e| Error::failed(format!("cannot check the status of {display_name}: {e}")))?;
         let Some(status) = exited else { return Ok(()) };
+
         let log_tail = files::tail(&self.service.log, LINES);
         let log_tail = if log_tail.is_empty() {
             String::new()
@@ -291,9 +298,14 @@ pub struct PidFileGuard {
 pub fn register_process(pid_file: &Path) -> Result<PidFileGuard> {
     // This fails only if the process already leads a process group.
     let _already_leader = rustix::process::setsid().is_err();
+
     let path = pid_file.with_extension("lock");
-    let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
-    let lock = lock.map_err(|e| Error::io("open", &path, &e))?;
+    let lock = OpenOptions::new()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(&path)
+        .map_err(|e| Error::io("open", &path, &e))?;
     if lock.try_lock().is_err() {
         return Err(Error::new(
             ErrorClass::Conflict,
@@ -301,18 +313,22 @@ pub fn register_process(pid_file: &Path) -> Result<PidFileGuard> {
         )
         .with_hint("the service is already running: see `hanse status`, or stop it with `hanse down`"));
     }
+
     let identity = ProcessIdentity::of(std::process::id())
         .ok_or_else(|| Error::failed("cannot read /proc/self/stat: is /proc mounted?"))?;
     let text =
         serde_json::to_string(&identity).map_err(|e| Error::failed(format!("cannot serialize the PID file: {e}")))?;
     files::write(pid_file, text.as_bytes(), files::PUBLIC)?;
+
     // The PID file now exists, so release the installation lock inherited from the parent.
     let dev_null = File::open("/dev/null").map_err(|e| Error::io("open", Path::new("/dev/null"), &e))?;
     rustix::stdio::dup2_stdin(&dev_null).map_err(|e| Error::failed(format!("cannot close standard input: {e}")))?;
-    let rotation = std::thread::Builder::new().name("log-rotation".to_owned());
-    rotation
+
+    std::thread::Builder::new()
+        .name("log-rotation".to_owned())
         .spawn(rotate_own_log)
         .map_err(|e| Error::failed(format!("cannot start the log rotation: {e}")))?;
+
     Ok(PidFileGuard { _lock: lock })
 }
 

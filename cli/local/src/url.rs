@@ -25,6 +25,7 @@ impl BaseUrl {
             Err(Error::usage(format!("invalid server address {text:?}: {reason}"))
                 .with_hint("use the form https://HOST[:PORT]"))
         };
+
         let rest = match text.split_once("://") {
             Some(("https", rest)) => rest,
             Some(("http", _)) => {
@@ -33,6 +34,7 @@ impl BaseUrl {
             Some(_) => return invalid("the scheme must be https"),
             None => text,
         };
+
         let authority = rest.strip_suffix('/').unwrap_or(rest);
         if authority.contains('@') {
             return invalid("it must not contain a user name or password");
@@ -43,18 +45,20 @@ impl BaseUrl {
         let Ok(parsed) = authority.parse::<::http::uri::Authority>() else {
             return invalid("it is not a valid host name or IP address");
         };
-        let bare = parsed.host();
-        let after = &authority[bare.len()..];
-        let port = match after.strip_prefix(':').map(str::parse::<u16>) {
-            None if after.is_empty() => HTTPS_PORT,
+
+        let host = parsed.host();
+        let after_host = &authority[host.len()..];
+        let port = match after_host.strip_prefix(':').map(str::parse::<u16>) {
+            None if after_host.is_empty() => HTTPS_PORT,
             Some(Ok(port)) if port != 0 => port,
             _ => return invalid("the port must be a number from 1 to 65535"),
         };
-        if bare.is_empty() {
+        if host.is_empty() {
             return invalid("the host is missing");
         }
+
         Ok(Self {
-            host: bare.to_ascii_lowercase(),
+            host: host.to_ascii_lowercase(),
             port,
         })
     }

@@ -156,9 +156,10 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
             Err(error) if error.kind() == ErrorClass::NotFound => return Ok(None),
             result => result?,
         };
-        let object = match self.is_lenient {
-            true => Served::<K>::listed(document),
-            false => decode::<Served<K>>(&document),
+        let object = if self.is_lenient {
+            Served::<K>::listed(document)
+        } else {
+            decode::<Served<K>>(&document)
         };
         object.map(Some).map_err(|error| self.client.decode_error(&error))
     }
@@ -212,6 +213,7 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
         let noun = self.noun();
         let all = self.untyped().list().await.unwrap_or_default();
         let names = Vec::from_iter(all.iter().map(|object| object.name()));
+
         let mut hints = Vec::from_iter(suggest::did_you_mean(name, &names));
         if !names.is_empty() && hints.is_empty() {
             let plural = format!("{noun}s").replace("policys", "policies");
@@ -220,11 +222,13 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
         if CREATABLE_KINDS.contains(&self.kind) && self.is_valid(name) {
             hints.push(format!("create it with `hanse {noun} create {name}`"));
         }
+
         let error = Error::not_found(format!("there is no {noun} {name:?}"));
-        match hints.is_empty() {
-            true => error,
-            false => error.with_hint(hints.join("; ").replace("?; ", "? ")),
+        if hints.is_empty() {
+            return error;
         }
+        // A suggestion is a question, so no semicolon follows it.
+        error.with_hint(hints.join("; ").replace("?; ", "? "))
     }
 
     /// Lists the objects. One that cannot be decoded is [only named](Served::listed).
@@ -253,20 +257,25 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
         revision: Option<&str>,
         mut visit: impl FnMut(Value) -> Result<()>,
     ) -> Result<()> {
-        let exact = revision.map(|revision| format!("&resourceVersion={revision}&resourceVersionMatch=Exact"));
         let base = self.collection();
-        let mut position = exact.unwrap_or_default();
+        let mut position = match revision {
+            Some(revision) => format!("&resourceVersion={revision}&resourceVersionMatch=Exact"),
+            None => String::new(),
+        };
+
         for _page in 0..MAX_PAGES {
             let page: Page = self
                 .client
                 .fetch(&format!("{base}?limit={PAGE_SIZE}{}{position}", self.selector))
                 .await?;
             page.items.into_iter().try_for_each(&mut visit)?;
+
             match page.metadata.r#continue.as_str() {
                 "" => return Ok(()),
                 next => position = format!("&continue={}", percent_encode(next)),
             }
         }
+
         let server = self.client.http().base();
         Err(Error::failed(format!("the list from {server} has too many pages")))
     }
@@ -347,9 +356,10 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
 
     /// Deletes the object, and returns the server's warnings. Returns `None` if it did not exist.
     pub(crate) async fn delete(&self, name: &str) -> Result<Option<Vec<String>>> {
-        match self.is_valid(name) {
-            true => self.client.delete(self.path(name)).await,
-            false => Ok(None),
+        if self.is_valid(name) {
+            self.client.delete(self.path(name)).await
+        } else {
+            Ok(None)
         }
     }
 }

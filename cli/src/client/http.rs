@@ -159,6 +159,7 @@ impl HttpClient {
     pub(crate) async fn send_once(&self, req: &HttpRequest) -> std::result::Result<HttpResponse, TransportError> {
         let request = self.request(req, req.buffered_body())?;
         let response = self.client.fetch(request, BUFFERED_LIMITS).await?;
+
         let is_management = req.path.starts_with("/kubernetes/management/") || req.path == "/diagnostics";
         let is_unavailable = is_management && response.status() == StatusCode::SERVICE_UNAVAILABLE;
         if is_unavailable || response.headers().contains_key("hanse-stale-seconds") {
@@ -167,6 +168,7 @@ impl HttpClient {
         if is_unavailable {
             self.contact.unavailable.notify_one();
         }
+
         Ok(response.into())
     }
 
@@ -222,8 +224,9 @@ impl HttpClient {
         // The connection's task may outlive this call. It gets only a weak reference, so that the channel closes and
         // its sender stops when this call returns.
         let chunks = Arc::new(Mutex::new(body));
-        let progress = Arc::new(AtomicBool::new(false));
         let weak_chunks = Arc::downgrade(&chunks);
+
+        let progress = Arc::new(AtomicBool::new(false));
         let sent_chunk = Arc::clone(&progress);
         let stream = futures::stream::poll_fn(move |cx| {
             let Some(chunks) = weak_chunks.upgrade() else {
@@ -233,6 +236,7 @@ impl HttpClient {
             sent_chunk.store(true, Ordering::Relaxed);
             Poll::Ready(chunk)
         });
+
         let made_progress = || progress.swap(false, Ordering::Relaxed);
         let response = self.start_stream(req, Body::wrap_stream(stream), made_progress).await?;
         let response = self.with_stall_timeout(response.collect(MAX_ERROR_BODY_BYTES)).await?;
@@ -308,10 +312,14 @@ impl HttpClient {
         let url = &self.base;
         let reason = &failure.reason;
         let is_local = url.host() == "localhost" || url.host().parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-        let start_or = |remote: &'static str| match cfg!(feature = "server") && is_local {
-            true => "start that server or log in to another; `hanse up` starts a local installation",
-            false => remote,
+        let start_or = |remote: &'static str| {
+            if cfg!(feature = "server") && is_local {
+                "start that server or log in to another; `hanse up` starts a local installation"
+            } else {
+                remote
+            }
         };
+
         match failure.stage {
             FailureStage::Resolve => Error::new(ErrorClass::Unreachable, format!("cannot resolve {url}: {reason}"))
                 .with_hint("check the address, or log in to another server with `hanse login URL`"),

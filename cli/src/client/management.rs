@@ -31,11 +31,13 @@ pub(crate) fn path(kind: &KindName, namespace: Option<&str>, name: Option<&str>)
         "" => format!("/kubernetes/management/api/{}", kind.version),
         group => format!("/kubernetes/management/apis/{group}/{}", kind.version),
     };
+
     if let Some(namespace) = namespace {
         path.push_str(&format!("/namespaces/{namespace}"));
     }
     path.push('/');
     path.push_str(kind.plural);
+
     if let Some(name) = name {
         path.push('/');
         path.push_str(name);
@@ -142,31 +144,36 @@ impl ManagementClient {
     }
 }
 
-/// Converts an error response into a user-facing error, using the message of its `Status` if it has one.
-pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
+/// Returns the message of the `Status` in an error response, or else its code and the beginning of its body.
+fn error_message(reply: &HttpResponse) -> String {
     /// Maximum number of characters shown from a body that is not a `Status`.
     const MAX_EXCERPT_CHARS: usize = 200;
-    let status: Option<Value> = serde_json::from_slice(&reply.body).ok();
-    let status_message = status.as_ref().and_then(|s| s.get("message")).and_then(Value::as_str);
+
+    let status: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
+    if let Some(message) = status["message"].as_str()
+        && !message.is_empty()
+    {
+        return message.to_owned();
+    }
+
     let code = reply.status.as_u16();
-    let message = match status_message {
-        Some(text) if !text.is_empty() => text.to_owned(),
-        _ => {
-            let text = String::from_utf8_lossy(&reply.body);
-            let text: String = text
-                .trim()
-                .chars()
-                .filter(|c| !c.is_control())
-                .take(MAX_EXCERPT_CHARS)
-                .collect();
-            if text.is_empty() {
-                format!("HTTP {code}")
-            } else {
-                format!("HTTP {code}: {text}")
-            }
-        }
-    };
-    match code {
+    let excerpt: String = String::from_utf8_lossy(&reply.body)
+        .trim()
+        .chars()
+        .filter(|c| !c.is_control())
+        .take(MAX_EXCERPT_CHARS)
+        .collect();
+    if excerpt.is_empty() {
+        format!("HTTP {code}")
+    } else {
+        format!("HTTP {code}: {excerpt}")
+    }
+}
+
+/// Converts an error response into a user-facing error, using the message of its `Status` if it has one.
+pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
+    let message = error_message(reply);
+    match reply.status.as_u16() {
         401 => Error::new(
             ErrorClass::Denied,
             format!("{server} rejected the access key: {message}"),

@@ -47,14 +47,11 @@ impl Changes {
         let clock = &**http.clock();
         let limit = limit.min(RESYNC_INTERVAL);
         let earliest = clock.mono() + self.min_interval.min(limit);
+
         if self.streams.is_empty() {
             // The owner reads once the watches run, so it misses nothing in between.
-            let opened = timeout(
-                clock,
-                limit,
-                try_join_all(self.paths.iter().map(|path| open(http, path))),
-            )
-            .await;
+            let watches = try_join_all(self.paths.iter().map(|path| open(http, path)));
+            let opened = timeout(clock, limit, watches).await;
             match opened {
                 Ok(Ok(streams)) => self.streams = streams,
                 Ok(Err(error)) if !error.kind().retryable() => self.paths.clear(),
@@ -67,6 +64,7 @@ impl Changes {
                 left = earliest.saturating_sub(clock.mono());
             }
         }
+
         if self.streams.is_empty() {
             clock.sleep(POLL_INTERVAL.max(self.min_interval).min(limit)).await;
         }
@@ -130,10 +128,12 @@ pub(crate) async fn follow(
                     "ADDED" => visit(event.object.document())?,
                     _ => {}
                 }
-                (revision, failures) = (event.object.into_inner().metadata.resource_version, 0);
+                revision = event.object.into_inner().metadata.resource_version;
+                failures = 0;
             }
             Ok(())
         };
+
         match http.download(&request, None, &mut sink).await {
             Ok(None) => {}
             Ok(Some(reply)) => return Err(status_error(&http.base().to_string(), &reply)),

@@ -100,11 +100,13 @@ fn candidates(kind: &KindName, is_qualified: bool) -> Vec<CompletionCandidate> {
         None,
         flag_value(&["--server"]).or_else(|| std::env::var("HANSE_SERVER").ok()),
     );
+
     let limit = app.lookup_timeout(TIMEOUT);
     let found = block_on(async {
         let found = timeout(&*app.clock, limit, Box::pin(names(&app, kind, is_qualified))).await;
         found.unwrap_or_else(|_| Ok(Vec::new()))
     });
+
     let mut found = found.unwrap_or_default();
     // The shell inserts a candidate without quoting it.
     found.retain(|name| name.split('/').all(|part| check_subdomain(part).is_ok()));
@@ -121,21 +123,25 @@ async fn names(app: &App, kind: &KindName, is_qualified: bool) -> Result<Vec<Str
         None if kind.namespaced || is_template || is_host => current_project::current(app).await.ok(),
         named => named.clone(),
     };
+
     if is_host {
         return super::tenants::hosts::names(&management, project.as_deref(), kind).await;
     }
-    if let Some(project) = project.as_ref().filter(|_| is_template) {
+    if is_template && let Some(project) = &project {
         let allowed = super::tenants::template::allowed_in(&management, project).await?;
         return Ok(Vec::from_iter(
             allowed.virtual_cluster_templates.iter().map(|t| t.name().to_owned()),
         ));
     }
+
     let is_instance = [kinds::VIRTUAL_CLUSTER_INSTANCES, kinds::SPACE_INSTANCES].contains(kind);
+    let includes_other_projects = is_qualified && is_instance && named.is_none();
     let api = match &project {
-        Some(project) if named.is_some() || !is_qualified || !is_instance => management.api_of(kind).project(project),
+        Some(project) if !includes_other_projects => management.api_of(kind).project(project),
         _ => management.api_of::<AnyObject>(kind),
     };
     let all = api.list().await?;
+
     Ok(Vec::from_iter(all.iter().map(|object| {
         match objects::project(&object.metadata) {
             own if own.is_empty() || Some(own) == project.as_deref() => object.name().to_owned(),

@@ -51,6 +51,7 @@ pub(super) fn tree() -> Command {
     let root = Cli::command().mut_subcommands(|command| complete(command, "hanse"));
     let heading = root.get_styles().get_header();
     let literal = root.get_styles().get_literal();
+
     let mut text = String::from("{about}\n\n{usage-heading} {usage}\n");
     for (title, names) in GROUPS {
         let commands = Vec::from_iter(names.split(' ').filter_map(|name| root.find_subcommand(name)));
@@ -63,28 +64,44 @@ pub(super) fn tree() -> Command {
             text.push_str(&format!("  {literal}{name:<17}{literal:#} {about}\n"));
         }
     }
+
     text.push_str(&format!("\n{heading}Options:{heading:#}\n{{options}}\n\n"));
     text.push_str("`hanse COMMAND --help` shows the options and examples of a command.{after-help}");
     root.help_template(text)
 }
 
+/// Returns the examples of `command`, which is run with the words in `path`, without those of its subcommands.
+fn examples_of(command: &Command, path: &str) -> Vec<&'static str> {
+    // The examples of `hanse create` are those of `hanse tenant create` too.
+    let short = path.replace("hanse tenant ", "hanse ");
+
+    let mut examples = Vec::new();
+    for line in EXAMPLES.lines() {
+        let Some(rest) = line.strip_prefix(path).or_else(|| line.strip_prefix(&short)) else {
+            continue;
+        };
+        // The client lacks some subcommands, and every `--config`.
+        if !cfg!(feature = "server") && rest.contains(" --config ") {
+            continue;
+        }
+
+        let arguments_start = if command.has_subcommands() { " -" } else { " " };
+        if rest.is_empty() || rest.starts_with(arguments_start) {
+            examples.push(line);
+        }
+    }
+    examples
+}
+
 /// Adds the examples to a command and its subcommands, and limits `-o name` to `list` and `get`.
 fn complete(mut command: Command, parent: &str) -> Command {
     let path = format!("{parent} {}", command.get_name());
-    // The examples of `hanse create` are those of `hanse tenant create` too.
-    let short = path.replace("hanse tenant ", "hanse ");
-    let is_own = |line: &&str| {
-        let rest = line.strip_prefix(&path).or_else(|| line.strip_prefix(&short));
-        let rest = rest.filter(|rest| rest.is_empty() || rest.starts_with(' '));
-        // The client lacks some subcommands, and every `--config`.
-        let rest = rest.filter(|rest| cfg!(feature = "server") || !rest.contains(" --config "));
-        rest.is_some_and(|rest| !command.has_subcommands() || rest.is_empty() || rest.starts_with(" -"))
-    };
-    let examples = Vec::from_iter(EXAMPLES.lines().filter(is_own));
+    let examples = examples_of(&command, &path);
     if !examples.is_empty() {
         let heading = *command.get_styles().get_header();
         command = command.after_help(format!("{heading}Examples:{heading:#}\n  {}", examples.join("\n  ")));
     }
+
     if !matches!(command.get_name(), "list" | "get") {
         command = command.mut_args(without_name_format);
     }
@@ -96,9 +113,10 @@ fn without_name_format(arg: Arg) -> Arg {
     let has_name = arg.get_id() == "output" && formats.any(|format| format.get_name() == "name");
     drop(formats);
     let parser = PossibleValuesParser::new(["table", "wide", "json", "yaml"]);
-    match has_name {
-        true => arg.value_parser(parser.try_map(|name| Format::from_str(&name, false))),
-        false => arg,
+    if has_name {
+        arg.value_parser(parser.try_map(|name| Format::from_str(&name, false)))
+    } else {
+        arg
     }
 }
 
@@ -114,13 +132,16 @@ pub(super) fn with_suggestions(mut error: clap::Error, root: &Command) -> clap::
     let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidSubcommand) else {
         return error;
     };
+
     let mut parent = root;
     let mut path = "hanse".to_owned();
     for word in std::env::args_os().skip(1).take_while(|word| word != unknown.as_str()) {
         if let Some(inner) = parent.find_subcommand(word) {
-            (parent, path) = (inner, format!("{path} {}", inner.get_name()));
+            parent = inner;
+            path = format!("{path} {}", inner.get_name());
         }
     }
+
     // Every command has an example, also those that the client leaves out.
     let asked = format!("{path} {unknown}");
     let is_known = |line: &str| format!("{line} ").starts_with(&format!("{asked} "));
@@ -128,13 +149,22 @@ pub(super) fn with_suggestions(mut error: clap::Error, root: &Command) -> clap::
         let message = format!("`{asked}` is not part of the client; run it with the full `hanse` on Linux\n");
         return clap::Error::raw(error.kind(), message);
     }
-    let verbs = SYNONYMS.iter().filter(|(_, words)| words.contains(&unknown.as_str()));
-    let synonyms = verbs.filter_map(|(verb, _)| parent.find_subcommand(verb).map(|_| format!("{path} {verb}")));
-    let namesakes = walk(parent, &path)
-        .into_iter()
-        .filter(|(_, command)| command.get_name() == unknown);
-    let found = synonyms.chain(namesakes.map(|(path, _)| path)).take(MAX_SUGGESTIONS);
-    let tips = Vec::from_iter(found.map(|path| StyledStr::from(format!("try `{path}`"))));
+
+    let mut found = Vec::new();
+    for (verb, synonyms) in SYNONYMS {
+        if synonyms.contains(&unknown.as_str()) && parent.find_subcommand(verb).is_some() {
+            found.push(format!("{path} {verb}"));
+        }
+    }
+    for (words, command) in walk(parent, &path) {
+        if command.get_name() == unknown {
+            found.push(words);
+        }
+    }
+    found.truncate(MAX_SUGGESTIONS);
+
+    let tips = Vec::from_iter(found.iter().map(|path| StyledStr::from(format!("try `{path}`"))));
+
     if !tips.is_empty() {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
     }

@@ -202,12 +202,14 @@ pub(crate) enum Command {
 /// Parses the command line, and runs the command in its project.
 pub(crate) fn run() -> Result<()> {
     completion::exit_if_completing();
+
     let mut tree = help::tree();
     let parsed = tree.try_get_matches_from_mut(std::env::args_os());
     let matches = parsed.unwrap_or_else(|error| help::with_suggestions(error, &tree).exit());
     let decode = |matches: &ArgMatches| Cli::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
     let cli = decode(&matches);
     let app = &App::new(cli.home, cli.server);
+
     let project = match current_project::need(&tree, &matches)? {
         Need::Named(project) => Some(project),
         // Without a login, the command says so, unless it finds an error in its arguments first.
@@ -221,19 +223,23 @@ pub(crate) fn run() -> Result<()> {
         }),
         Need::Nothing | Need::Chosen | Need::Current => None,
     };
+    // Parse the command line again, now with the project as the default of `--project`.
     let command = match &project {
         Some(project) => decode(&current_project::with_default(help::tree(), project).get_matches()).command,
         None => cli.command,
     };
+
     // A server runs inside this function, and should not keep the tree in memory.
     drop((tree, matches));
     let outcome = run_command(app, command);
+
     if app.contact.is_in_doubt.load(Ordering::Relaxed) {
         block_on(async {
             partition::warn_about_server(app).await;
             Ok(())
         })?;
     }
+
     match (outcome, project) {
         (Err(error), Some(project)) => block_on(async { Err(current_project::explain(app, &project, error).await) }),
         (outcome, _) => outcome,
@@ -302,7 +308,7 @@ fn run_command(app: &App, command: Command) -> Result<()> {
     }
 }
 
-/// Runs a client command on a single-threaded runtime. Long-running processes build their own runtimes.
+/// Runs a client command on a single-threaded async runtime. Long-running processes build their own.
 fn block_on<T>(command: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| Error::failed(format!("cannot start the async runtime: {e}")))?;

@@ -40,9 +40,10 @@ struct Link {
 pub(crate) async fn ui(app: &App, args: &UiArgs) -> Result<()> {
     let link = create_link(app, &app.login()?).await?;
     if !args.no_browser {
-        let lead = match open(&link.url)? {
-            true => "opening the web UI; if no page appears, use this link",
-            false => "open this link in a browser",
+        let lead = if open(&link.url)? {
+            "opening the web UI; if no page appears, use this link"
+        } else {
+            "open this link in a browser"
         };
         let minutes = link.minutes;
         app.output

@@ -19,24 +19,23 @@ struct Versions {
 
 /// Runs `hanse version`. An unreachable server does not make the command fail.
 pub(crate) async fn version(app: &App, format: Format) -> Result<()> {
-    let (server, note) = match app.login() {
-        Err(_) => (None, None),
-        Ok(login) => {
-            let http = app.http(&login)?;
-            match http.send_once(&HttpRequest::get("/version")).await {
-                Ok(reply) if reply.status.is_success() => (serde_json::from_slice::<Value>(&reply.body).ok(), None),
-                Ok(reply) => (
-                    None,
-                    Some(format!(
-                        "{} responded with HTTP {}",
-                        login.server,
-                        reply.status.as_u16()
-                    )),
-                ),
-                Err(error) => (None, Some(http.to_user_error(&error).to_string())),
+    let mut server = None;
+    let mut note = None;
+    if let Ok(login) = app.login() {
+        let http = app.http(&login)?;
+        match http.send_once(&HttpRequest::get("/version")).await {
+            Ok(reply) if reply.status.is_success() => server = serde_json::from_slice::<Value>(&reply.body).ok(),
+            Ok(reply) => {
+                note = Some(format!(
+                    "{} responded with HTTP {}",
+                    login.server,
+                    reply.status.as_u16()
+                ))
             }
+            Err(error) => note = Some(http.to_user_error(&error).to_string()),
         }
-    };
+    }
+
     let versions = Versions {
         client: CLIENT_VERSION.to_owned(),
         server,
@@ -52,6 +51,7 @@ pub(crate) async fn version(app: &App, format: Format) -> Result<()> {
                 .line(&format!("server {}", server_version.unwrap_or("version unknown")))?;
         }
     }
+
     if let Some(note) = note {
         app.output.note(&note);
     }

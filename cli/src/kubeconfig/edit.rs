@@ -133,6 +133,7 @@ pub(crate) fn apply(text: &str, changes: &Changes) -> Result<String> {
             config[key] = default.into();
         }
     }
+
     for (section, name) in &changes.remove {
         list_mut(&mut config, *section)?.retain(|e| name_of(e) != Some(name));
     }
@@ -146,6 +147,7 @@ pub(crate) fn apply(text: &str, changes: &Changes) -> Result<String> {
     if let Some(current) = &changes.current {
         config["current-context"] = current.as_str().into();
     }
+
     let edited = document::yaml(&config)?;
     // The file may hold the only copy of other credentials, so make sure that nothing was altered.
     if parse(&edited).is_ok_and(|parsed| parsed == config) {

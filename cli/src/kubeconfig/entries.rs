@@ -127,6 +127,7 @@ pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextT
     changes
         .set
         .push((Section::Users, user.clone(), access.credentials.clone()));
+
     let previous = previous_for(config);
     let mut add = |context: String, server: &str| {
         let cluster = cluster_entry(access, &format!("{server}{}", target.path()));
@@ -141,11 +142,15 @@ pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextT
         }
         changes.set.push((Section::Contexts, context, content));
     };
+
     add(target.context(), &access.server);
     for (region, server) in &access.regions {
         add(target.region_context(region), server);
     }
-    changes.current = switch.then(|| target.context());
+
+    if switch {
+        changes.current = Some(target.context());
+    }
     changes
 }
 
@@ -240,6 +245,7 @@ pub(crate) fn remove_contexts(config: &Value, should_remove: impl Fn(&str, &Valu
         let cluster = edit::entry(config, Section::Clusters, &text("cluster"))
             .cloned()
             .unwrap_or(Value::Null);
+
         if context.starts_with(PREFIX) && should_remove(&context, &cluster) {
             if text("cluster").starts_with(PREFIX) {
                 changes.remove.push((Section::Clusters, text("cluster")));
@@ -249,26 +255,22 @@ pub(crate) fn remove_contexts(config: &Value, should_remove: impl Fn(&str, &Valu
             used_users.push(text("user"));
         }
     }
+
     if changes.remove.is_empty() {
         return changes;
     }
+
     for user in edit::names(config, Section::Users) {
         if user.starts_with(PREFIX) && !used_users.contains(&user) {
             changes.remove.push((Section::Users, user));
         }
     }
+
     let current = edit::current(config).unwrap_or_default();
-    if changes
-        .remove
-        .iter()
-        .any(|(s, name)| *s == Section::Contexts && name == current)
-    {
-        let fallback = disconnect_target(config).unwrap_or_default();
-        let fallback_remains = !changes
-            .remove
-            .iter()
-            .any(|(s, name)| *s == Section::Contexts && *name == fallback);
-        changes.current = Some(if fallback_remains { fallback } else { String::new() });
+    let is_removed = |context: &str| changes.remove.contains(&(Section::Contexts, context.to_owned()));
+    if is_removed(current) {
+        let fallback = disconnect_target(config).filter(|fallback| !is_removed(fallback));
+        changes.current = Some(fallback.unwrap_or_default());
     }
     changes
 }

@@ -44,6 +44,7 @@ impl KubeconfigStore {
                 clock,
             });
         }
+
         let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
         let mut paths = distinct_paths(&listed);
         if paths.is_empty() {
@@ -72,21 +73,21 @@ impl KubeconfigStore {
             let Value::Object(config) = Self::read(path)? else {
                 continue;
             };
+
             for section in Section::ALL {
                 let Some(Value::Array(items)) = config.get(section.key()) else {
                     continue;
                 };
                 let list = merged.entry(section.key()).or_insert_with(|| Value::Array(Vec::new()));
                 if let Value::Array(list) = list {
-                    let contains =
-                        |list: &[Value], item: &Value| list.iter().any(|i| i.get("name") == item.get("name"));
                     for item in items {
-                        if !contains(list, item) {
+                        if !list.iter().any(|known| known.get("name") == item.get("name")) {
                             list.push(item.clone());
                         }
                     }
                 }
             }
+
             if let Some(current) = edit::current(&Value::Object(config.clone())) {
                 merged.entry("current-context").or_insert_with(|| Value::from(current));
             }
@@ -107,11 +108,13 @@ impl KubeconfigStore {
     /// the read to the write.
     pub(crate) async fn change(&self, plan: impl Fn(&Value) -> Changes) -> Result<Changes> {
         let primary = self.primary_index();
+
         // Lock in sorted order, as kubectl does, so that two writers with different lists cannot deadlock.
         let mut lockable: Vec<&PathBuf> = self.paths.iter().filter(|path| path.is_file()).collect();
         lockable.push(&self.paths[primary]);
         lockable.sort_by_key(|path| path.as_os_str());
         lockable.dedup();
+
         let mut locks = Vec::new();
         for path in lockable {
             if path.exists() && !path.is_file() {
@@ -119,27 +122,31 @@ impl KubeconfigStore {
             }
             locks.push(self.lock(path).await?);
         }
+
         let config = self.load()?;
         let changes = keep_user_settings(&config, plan(&config));
         if changes.is_empty() {
             return Ok(changes);
         }
+
         let mut texts = Vec::new();
+        let mut configs = Vec::new();
         for path in &self.paths {
             let text = files::read(path)?.unwrap_or_default();
-            let value = edit::parse(&text).map_err(|reason| Self::invalid_file(path, reason))?;
-            texts.push((path, text, value));
+            configs.push(edit::parse(&text).map_err(|reason| Self::invalid_file(path, reason))?);
+            texts.push(text);
         }
-        let values: Vec<&Value> = texts.iter().map(|(_, _, value)| value).collect();
+
+        // Edit every file before the first write, so that one that cannot be edited leaves all of them unchanged.
+        let parts = distribute(&Vec::from_iter(&configs), primary, &changes);
         let mut writes = Vec::new();
-        for ((path, text, _), part) in texts.iter().zip(distribute(&values, primary, &changes)) {
+        for ((path, text), part) in self.paths.iter().zip(&texts).zip(parts) {
             if !part.is_empty() {
-                writes.push((
-                    path,
-                    edit::apply(text, &part).map_err(|reason| Self::invalid_file(path, reason))?,
-                ));
+                let edited = edit::apply(text, &part).map_err(|reason| Self::invalid_file(path, reason))?;
+                writes.push((path, edited));
             }
         }
+
         for (path, text) in writes {
             files::write(&link_target(path), text.as_bytes(), files::PRIVATE)?;
         }
@@ -150,11 +157,13 @@ impl KubeconfigStore {
     /// Takes the lock that client-go uses: a `.lock` file next to the kubeconfig, created exclusively.
     async fn lock(&self, path: &Path) -> Result<LockGuard> {
         if let Some(dir) = path.parent().filter(|d| !d.as_os_str().is_empty()) {
-            files::create_dir(dir, false)?;
+            files::create_dir(dir)?;
         }
+
         let mut name = path.file_name().unwrap_or_default().to_os_string();
         name.push(".lock");
         let lock = path.with_file_name(name);
+
         let clock = &self.clock.0;
         let deadline = clock.mono() + LOCK_TIMEOUT;
         loop {
@@ -198,20 +207,22 @@ fn distinct_paths(list: &OsStr) -> Vec<PathBuf> {
 /// Splits `changes` by file. Each change goes to the file that has the entry, or else to the `primary` file.
 fn distribute(configs: &[&Value], primary: usize, changes: &Changes) -> Vec<Changes> {
     let mut parts = vec![Changes::default(); configs.len()];
-    for change in &changes.set {
+    for (section, name, content) in &changes.set {
         let owner = configs
             .iter()
-            .position(|c| edit::entry(c, change.0, &change.1).is_some())
+            .position(|c| edit::entry(c, *section, name).is_some())
             .unwrap_or(primary);
-        parts[owner].set.push(change.clone());
+        parts[owner].set.push((*section, name.clone(), content.clone()));
     }
-    for change in &changes.remove {
+
+    for (section, name) in &changes.remove {
         for (config, part) in configs.iter().zip(&mut parts) {
-            if edit::names(config, change.0).contains(&change.1) {
-                part.remove.push(change.clone());
+            if edit::names(config, *section).contains(name) {
+                part.remove.push((*section, name.clone()));
             }
         }
     }
+
     if let Some(current) = &changes.current {
         // As with kubectl, the current context is set in the primary file, and unset in the file that sets it.
         let setter = configs.iter().position(|c| edit::current(c).is_some());

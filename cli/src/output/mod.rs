@@ -50,6 +50,7 @@ impl Output {
         // The classic console of Windows prints escape sequences as text.
         let is_classic_console = cfg!(windows) && !set("WT_SESSION") && !set("TERM");
         let plain = is_classic_console || set("NO_COLOR") || std::env::var_os("TERM").is_some_and(|t| t == "dumb");
+
         let out = std::io::stdout().is_terminal();
         let err = std::io::stderr().is_terminal();
         Self {
@@ -91,10 +92,12 @@ impl Output {
         if !std::io::stdin().is_terminal() {
             return Err(Error::usage(warning).with_hint("pass --yes to confirm"));
         }
+
         self.note(&format!("{warning}\ntype the name of the {noun} to continue:"));
         let mut input = String::new();
         let read = std::io::stdin().lock().take(MAX_INPUT_BYTES).read_line(&mut input);
         read.map_err(|e| Error::failed(format!("cannot read the confirmation: {e}")))?;
+
         if input.trim() == name {
             Ok(())
         } else {
@@ -113,9 +116,10 @@ impl Output {
 
     /// Prints `value` as JSON or YAML if requested, and otherwise `text` with a final newline.
     pub(crate) fn show(&self, format: Format, value: &impl Serialize, text: &str) -> Result<()> {
-        match self.print_document(format, value)? {
-            true => Ok(()),
-            false => self.line(text.strip_suffix('\n').unwrap_or(text)),
+        if self.print_document(format, value)? {
+            Ok(())
+        } else {
+            self.line(text.strip_suffix('\n').unwrap_or(text))
         }
     }
 

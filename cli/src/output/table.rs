@@ -57,6 +57,7 @@ impl Table {
                 widest.max(header.len())
             })
             .collect();
+
         let mut text = String::new();
         let headers: Vec<String> = self.headers.iter().map(|h| (*h).to_owned()).collect();
         push_line(&mut text, &headers, &widths, |cell| paint.bold(cell));

@@ -69,9 +69,13 @@ pub(crate) async fn run_failure_detector(
 /// Starts an election if the known leader has died.
 async fn replace_dead_leader(group: &Group, pre_votes: &PreVoteTracker, rng: &SharedRng) -> Result<(), BoxError> {
     let previous = group.leadership.borrow().clone();
-    let (Some(leader), Some(member), false) = (previous.leader, &previous.member, previous.is_local) else {
+    let (Some(leader), Some(member)) = (previous.leader, &previous.member) else {
         return Ok(());
     };
+    if previous.is_local {
+        return Ok(());
+    }
+
     let members = Arc::clone(&group.raft.metrics().borrow_watched().membership_config);
     let extend = |unit, id| group.peers.round_trips().timeout(Some(id), unit);
     // This is at least six round trips, so the previous candidate's vote request arrives within a third of it.
@@ -82,6 +86,7 @@ async fn replace_dead_leader(group: &Group, pre_votes: &PreVoteTracker, rng: &Sh
     let stagger = unit / 3;
     let round = unit / 2;
     let wait = stagger * candidates_ahead(members.voter_ids(), leader, group.me);
+
     for _ in 0..MAX_PROBES {
         let term = group.leadership.borrow().term;
         match probe_leader(group, leader, member).await {
@@ -91,18 +96,21 @@ async fn replace_dead_leader(group: &Group, pre_votes: &PreVoteTracker, rng: &Sh
             ProbeResult::NoResponse if wait_for_new_leader(group, &previous, PROBE_INTERVAL).await => return Ok(()),
             ProbeResult::NoResponse => continue,
         }
+
         release_leader_lease(group, leader).await?;
         // Even the first candidate waits briefly, so that the others can release their leases.
         let jitter = (unit / 32).mul_f64(1.0 + rng.unit());
         if wait_for_new_leader(group, &previous, wait + jitter).await {
             return Ok(());
         }
+
         // That candidate's vote request follows one round trip later. A pre-vote from this server that crossed it would
         // depose the winner.
         let pre_vote_wait = pre_votes.remaining(previous.term, group.clock().mono(), round);
         if !pre_vote_wait.is_zero() && wait_for_new_leader(group, &previous, pre_vote_wait).await {
             return Ok(());
         }
+
         // If the term has advanced, another server is already campaigning, and would be deposed before its first
         // heartbeat.
         if !group.is_replaying() && group.leadership.borrow().term == term {

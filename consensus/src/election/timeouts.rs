@@ -30,20 +30,26 @@ pub(crate) async fn run_timeouts(
     let clock = group.clock();
     let settings = group.settings();
     let mut leadership = group.leadership.subscribe();
+
     let mut term = None;
     let mut contact = Duration::ZERO;
     let mut jitter = 1.0;
+
     while !stop.is_cancelled() {
         let current = leadership.borrow_and_update().clone();
         let now = clock.mono();
-        if term.replace(current.term) != Some(current.term) {
-            (contact, jitter) = (now, 1.0 + rng.unit() / 2.0);
+        if term != Some(current.term) {
+            term = Some(current.term);
+            contact = now;
+            jitter = 1.0 + rng.unit() / 2.0;
         }
         contact = contact.max(now.saturating_sub(group.time_since_contact()));
         let silence = now.saturating_sub(contact);
+
         let peer = current.leader.filter(|_| !current.is_local);
         let limit = group.peers.round_trips().timeout(peer, settings.election_max);
         paused.store(current.is_local && must_pause(silence, limit), Ordering::Relaxed);
+
         // A leader campaigns when its transfer has failed. A leader that this server cannot reach gets no extra time.
         let may_campaign = current.is_local
             || limit == settings.election_max
@@ -53,6 +59,7 @@ pub(crate) async fn run_timeouts(
         if group.raft.runtime_config().is_elect_enabled() != may_campaign {
             group.raft.runtime_config().elect(may_campaign);
         }
+
         let tick = timeout(clock.as_ref(), settings.election_min / 2, leadership.changed());
         stop.run_until_cancelled(tick).await;
     }

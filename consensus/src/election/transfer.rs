@@ -16,10 +16,12 @@ pub(crate) async fn transfer_leadership_to(group: &Group, candidates: &BTreeSet<
         tracing::warn!(group = %group.id, "cannot transfer leadership: no other voter is available");
         return false;
     };
+
     if let Err(error) = group.raft.trigger().transfer_leader(to).await {
         tracing::warn!(group = %group.id, %error, "cannot transfer leadership");
         return false;
     }
+
     let mut leadership = group.leadership.subscribe();
     let transferred = leadership.wait_for(|current| !current.is_local && current.leader.is_some());
     let succeeded = timeout(group.clock().as_ref(), LEADERSHIP_TRANSFER_TIMEOUT, transferred)

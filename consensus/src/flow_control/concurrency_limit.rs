@@ -169,16 +169,20 @@ impl AimdLimit {
         } else {
             self.baseline.record(seconds, concurrency);
         }
+
         self.probe_writes_left = self.probe_writes_left.saturating_sub(1);
         self.burst_left = self.burst_left.saturating_sub(1);
         self.seconds_since_probe += seconds / concurrency.max(1) as f64;
+
         // A member that has been under heavy load since startup has no baseline yet.
-        if self.seconds_since_probe >= PROBE_INTERVAL_SECONDS
-            || (self.baseline.seconds.is_none() && self.burst_left == 0 && concurrency > UNCONTENDED_CONCURRENCY)
-        {
+        let lacks_baseline =
+            self.baseline.seconds.is_none() && self.burst_left == 0 && concurrency > UNCONTENDED_CONCURRENCY;
+        if self.seconds_since_probe >= PROBE_INTERVAL_SECONDS || lacks_baseline {
+            self.seconds_since_probe = 0.0;
             // Let the writes in flight complete first, then collect at least one full batch.
-            (self.seconds_since_probe, self.probe_writes_left) = (0.0, concurrency + 2 * BASELINE_BATCH);
+            self.probe_writes_left = concurrency + 2 * BASELINE_BATCH;
         }
+
         self.peak_in_flight = self.peak_in_flight.max(own);
         if let Some(mean) = self.round.add(seconds, concurrency.max(UNCONTENDED_CONCURRENCY)) {
             let peak_in_flight = std::mem::take(&mut self.peak_in_flight);

@@ -189,6 +189,7 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
         let Some(interval) = Duration::from_secs(1).checked_div(per_second) else {
             return Ok(Duration::ZERO);
         };
+
         let flow = self.touch_flow(now, key);
         // Unused capacity accumulates for at most one second.
         let next = flow.next.max(now.saturating_sub(MAX_RATE_WAIT));
@@ -196,6 +197,7 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
         if wait > MAX_RATE_WAIT {
             return Err(RateLimited);
         }
+
         flow.next = next + interval;
         Ok(wait)
     }
@@ -237,6 +239,7 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
         let total_bytes = self.bytes;
         let cost = bytes.saturating_add(ENTRY_OVERHEAD);
         let over_threshold = self.rate_limiter.is_throttled(key);
+
         let flow = self.touch_flow(now, key);
         let full = flow.queue.len() >= limits.max_queue_len
             || flow.bytes.saturating_add(cost) > limits.max_queue_bytes
@@ -244,16 +247,23 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
         if full && !flow.queue.is_empty() {
             return Err(ticket);
         }
+
         // A key space stays throttled while it has a backlog. Its debt may be low only because its queue moves slowly.
-        let first = flow.queue.is_empty();
-        let own = flow.in_flight;
-        let throttled = over_threshold || (flow.throttled && !first);
+        let was_empty = flow.queue.is_empty();
+        let own_in_flight = flow.in_flight;
+        let throttled = over_threshold || (flow.throttled && !was_empty);
         let was_throttled = std::mem::replace(&mut flow.throttled, throttled);
         flow.queue.push_back((cost, ticket));
         flow.bytes += cost;
-        self.throttled_in_flight =
-            self.throttled_in_flight + usize::from(throttled) * own - usize::from(was_throttled) * own;
-        if first {
+
+        // The flow's writes in flight count against the shared limit for as long as it is throttled.
+        if throttled && !was_throttled {
+            self.throttled_in_flight += own_in_flight;
+        } else if was_throttled && !throttled {
+            self.throttled_in_flight -= own_in_flight;
+        }
+
+        if was_empty {
             self.round.push_back(key.clone());
         }
         self.bytes += cost;
@@ -316,12 +326,15 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
                 self.limits.max_in_flight
             };
             let Some(flow) = self.flows.get_mut(&key) else { continue };
+
             if flow.counted_in_flight(self.throttled_in_flight) >= limit {
                 self.round.insert(skipped, key);
                 skipped += 1;
                 continue;
             }
-            if !std::mem::replace(&mut flow.has_quantum, true) {
+
+            if !flow.has_quantum {
+                flow.has_quantum = true;
                 flow.deficit += QUANTUM;
             }
             while self.in_flight < self.limits.max_in_flight && flow.counted_in_flight(self.throttled_in_flight) < limit
@@ -334,9 +347,12 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
                 flow.in_flight += 1;
                 self.bytes -= cost;
                 self.in_flight += 1;
-                self.throttled_in_flight += usize::from(flow.throttled);
+                if flow.throttled {
+                    self.throttled_in_flight += 1;
+                }
                 admitted.push((key.clone(), ticket));
             }
+
             match flow.queue.front() {
                 // An empty queue does not keep its deficit.
                 None => {

@@ -49,12 +49,17 @@ impl From<RateLimited> for StoreError {
 
 /// Refunds a write's charge to the rate limiter if it is dropped without a permit. Otherwise cancelled writes could use
 /// up the whole rate.
-struct RefundGuard<'a, K: Clone + Eq + Hash>(Option<(&'a Inner<K>, &'a K, usize)>);
+struct RefundGuard<'a, K: Clone + Eq + Hash> {
+    inner: &'a Inner<K>,
+    key: &'a K,
+    bytes: usize,
+    is_admitted: bool,
+}
 
 impl<K: Clone + Eq + Hash> Drop for RefundGuard<'_, K> {
     fn drop(&mut self) {
-        if let Some((inner, key, bytes)) = self.0 {
-            inner.queue.lock().refund(key, bytes);
+        if !self.is_admitted {
+            self.inner.queue.lock().refund(self.key, self.bytes);
         }
     }
 }
@@ -183,19 +188,28 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
         let WriteClass::Tenant { per_second } = class else {
             return self.wait_in_queue(key, bytes).await;
         };
+
         if per_second > 0 {
             let pace = queue.lock().pace(clock.mono(), key, per_second);
             self.pause(pace?).await;
         }
+
         let charged = queue.lock().charge(clock.mono(), key, bytes, *max_wait);
         let Some(pause) = charged.transpose()? else {
             return self.wait_in_queue(key, bytes).await;
         };
+
         let inner = self.inner.as_ref();
-        let mut guard = RefundGuard(Some((inner, key, bytes)));
+        // The charge is refunded if the write gets no permit, or if the caller stops waiting.
+        let mut guard = RefundGuard {
+            inner,
+            key,
+            bytes,
+            is_admitted: false,
+        };
         self.pause(pause).await;
         let permit = self.wait_in_queue(key, bytes).await?;
-        guard.0 = None;
+        guard.is_admitted = true;
         Ok(permit)
     }
 
@@ -209,6 +223,7 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
         let Inner {
             queue, clock, max_wait, ..
         } = self.inner.as_ref();
+
         let (sender, permit) = oneshot::channel();
         let (admitted, dispatch) = {
             let mut queue = queue.lock();
@@ -217,6 +232,7 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
         };
         self.inner
             .grant_permits(admitted.map_err(|_| StoreError::Overloaded)?, dispatch);
+
         // Nothing has been proposed yet, so a timeout is a rejection and not an unknown outcome.
         let permit = timeout(clock.as_ref(), *max_wait, permit).await;
         permit

@@ -93,11 +93,13 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
         if since < DRAIN_INTERVAL {
             return;
         }
+
         self.throttled = self
             .debts
             .values()
             .filter(|debt| debt.bytes > THROTTLE_THRESHOLD)
             .count();
+
         let guaranteed = GUARANTEED_RATE * since.as_secs_f64();
         let per_space = self.rate_per_space() * since.as_secs_f64();
         self.debts.retain(|_, debt| {
@@ -106,6 +108,7 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
             debt.small_write_skipped = false;
             debt.bytes > 0.0
         });
+
         self.scale_rate(GROWTH_PER_SECOND * self.demand_until.min(now).saturating_sub(self.last_drain).as_secs_f64());
         self.last_drain = now;
     }
@@ -125,16 +128,20 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
         max_backlog: usize,
     ) -> Result<Duration, RateLimited> {
         self.drain(now);
+
         let cost = cost as f64;
         let per_space = self.rate_per_space();
         let debt = self.debts.entry(key.clone()).or_default();
         let backlog = (debt.bytes - BURST_BYTES).max(0.0);
         let mut wait = Duration::from_secs_f64(backlog / per_space).saturating_sub(now.saturating_sub(self.last_drain));
-        if backlog > 0.0 && cost <= SMALL_WRITE_BYTES && !std::mem::replace(&mut debt.small_write_skipped, true) {
+
+        if backlog > 0.0 && cost <= SMALL_WRITE_BYTES && !debt.small_write_skipped {
+            debt.small_write_skipped = true;
             wait = Duration::ZERO;
         } else if wait > max_wait || backlog > max_backlog as f64 {
             return Err(RateLimited);
         }
+
         debt.bytes += cost;
         if debt.bytes > BURST_BYTES {
             let drained_at = self.last_drain + Duration::from_secs_f64((debt.bytes - BURST_BYTES) / per_space);

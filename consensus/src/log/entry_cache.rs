@@ -99,12 +99,14 @@ impl EntryCache {
         let (first, next) = self.span().filter(|(first, next)| (*first..*next).contains(&start))?;
         let from = start - first;
         let to = end.clamp(start, next) - first;
+
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
             let is_first = bytes == 0;
             bytes += size(entry);
             is_first || bytes <= max_bytes
         };
+
         let entries = self
             .entries
             .range(usize::try_from(from).ok()?..usize::try_from(to).ok()?);

@@ -37,15 +37,18 @@ fn purge_index(settings: &Settings, log: &LogSize, position: LogPosition) -> Opt
         purged,
         slowest,
     } = position;
+
     let by_bytes = |keep: u64| log.purge_index_for(keep).unwrap_or(0);
     let normal = applied
         .saturating_sub(settings.keep_entries)
         .max(by_bytes(settings.keep_bytes));
     let for_slowest = slowest.map_or(normal, |slowest| normal.min(slowest));
+
     let hard_limit = applied
         .saturating_sub(settings.keep_entries.saturating_mul(LAGGING_RETENTION_FACTOR))
         .max(by_bytes(settings.max_retained_bytes));
     let purge_index = for_slowest.max(hard_limit).min(applied);
+
     // A few entries can be large, so a purge that enforces the size limit is never too small.
     let is_large_enough =
         purge_index >= purged.saturating_add(settings.purge_batch_size) || log.bytes() > settings.keep_bytes;
@@ -56,18 +59,20 @@ async fn purge_if_needed(group: &Group, log: &LogStore) -> Result<(), ConsensusE
     let (position, snapshot) = {
         let metrics = group.raft.metrics();
         let observed = metrics.borrow_watched();
-        let matched = |matched: &Option<LogId>| matched.as_ref().map_or(0, |id| id.index);
+        let index_of = |id: &Option<LogId>| id.as_ref().map_or(0, |id| id.index);
         let others = observed.replication.iter().flatten().filter(|(id, _)| **id != group.me);
         let position = LogPosition {
-            applied: observed.last_applied.as_ref().map_or(0, |id| id.index),
-            purged: observed.purged.as_ref().map_or(0, |id| id.index),
-            slowest: others.map(|(_, id)| matched(id)).min(),
+            applied: index_of(&observed.last_applied),
+            purged: index_of(&observed.purged),
+            slowest: others.map(|(_, matched)| index_of(matched)).min(),
         };
-        (position, observed.snapshot.as_ref().map_or(0, |id| id.index))
+        (position, index_of(&observed.snapshot))
     };
+
     let Some(purge_index) = log.with_size(|size| purge_index(group.settings(), size, position)) else {
         return Ok(());
     };
+
     let map_error = |error: openraft::errors::Fatal<TypeConfig>| ConsensusError::Raft {
         group: group.id,
         operation: "purge the log",
@@ -78,6 +83,7 @@ async fn purge_if_needed(group: &Group, log: &LogStore) -> Result<(), ConsensusE
     if snapshot < purge_index {
         return group.raft.trigger().snapshot().await.map_err(map_error);
     }
+
     tracing::debug!(group = %group.id, purge_index, "purging the log");
     group.raft.trigger().purge_log(purge_index).await.map_err(map_error)
 }

@@ -106,12 +106,14 @@ impl LogStore {
             ConsensusError::from_file_error("read the log watermark", path.as_deref().unwrap_or(Path::new("")));
         let watermark = LogWatermark::open(path).map_err(map_error)?;
         let watermark = Arc::new(watermark);
+
         let weak_watermark = Arc::downgrade(&watermark);
         writer.after_sync(Box::new(move || {
             if let Some(watermark) = weak_watermark.upgrade() {
                 watermark.update_live_file();
             }
         }));
+
         let engine = Arc::clone(writer.engine());
         let store = Self {
             inner: Arc::new(Inner {
@@ -125,6 +127,7 @@ impl LogStore {
                 cache_bytes: Arc::default(),
             }),
         };
+
         store.verify_against_watermark()?;
         store.measure_size()?;
         Ok(store)
@@ -135,6 +138,7 @@ impl LogStore {
         let Inner {
             group, engine, size, ..
         } = self.inner.as_ref();
+
         let prefix = group.prefix();
         let mut cursor = engine
             .bulk_cursor(Cf::Log, &prefix, &prefix_end(&prefix))
@@ -145,6 +149,7 @@ impl LogStore {
             }
             cursor.advance().map_err(StoreError::from)?;
         }
+
         self.update_size(|_| ());
         Ok(())
     }
@@ -270,10 +275,12 @@ impl LogStore {
         if start >= end {
             return Ok(Vec::new());
         }
+
         let max_bytes = if bounded { MAX_READ_BYTES } else { usize::MAX };
         if let Some(entries) = self.inner.cache.lock().read(start, end, max_bytes) {
             return Ok(entries);
         }
+
         let from = log_key(group, start);
         let to = log_key(group, end);
         let mut cursor = self
@@ -281,6 +288,7 @@ impl LogStore {
             .engine
             .cursor(Cf::Log, &from, &to)
             .map_err(StoreError::from)?;
+
         let mut entries = Vec::new();
         let mut bytes = 0;
         while let Some((_, value)) = cursor.current() {
@@ -411,10 +419,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             sizes.push((entry.index(), entry_bytes(value.len())));
             batch.put(Cf::Log, log_key(self.inner.group, entry.index()), value);
         }
+
         let done = self.on_flushed(last, callback);
         // Update the cache first, because tasks woken by the callback read immediately.
         self.update_cache(|cache| cache.append(entries));
-        self.update_size(|size| sizes.into_iter().for_each(|(index, bytes)| size.append(index, bytes)));
+        self.update_size(|size| {
+            for (index, bytes) in sizes {
+                size.append(index, bytes);
+            }
+        });
+
         let appended = self.inner.writer.append(batch, done).await;
         if appended.is_err() {
             self.update_cache(|cache| cache.truncate(first));
@@ -431,18 +445,21 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             watermark,
             ..
         } = self.inner.as_ref();
+
         let keep = last_log_id.map_or(0, |id| id.index + 1);
         // Callbacks of earlier appends raise the watermark, so they must finish before it is lowered.
         writer.write(WriteBatch::new()).await.map_err(io_error)?;
         watermark.lower(keep)?;
         self.update_cache(|cache| cache.truncate(keep));
         self.update_size(|size| size.truncate(keep));
+
         let prefix = group.prefix();
         let last = engine.last(Cf::Log, &prefix, &prefix_end(&prefix)).map_err(io_error)?;
         let last = last
             .map(|(_, value)| codec::entry_from_bytes(value))
             .transpose()
             .map_err(io_error)?;
+
         // Truncations are small, and point deletes avoid a range tombstone near the end of the log.
         let mut batch = WriteBatch::new();
         for index in keep..last.map_or(keep, |entry| entry.index() + 1) {

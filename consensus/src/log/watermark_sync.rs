@@ -34,6 +34,7 @@ pub(crate) async fn run_watermark_sync(
             .run_until_cancelled(group.clock().sleep(SYNC_INTERVAL))
             .await
             .is_none();
+
         let every = if watermark.is_checkpoint_due() {
             BUSY_TICKS_PER_CHECKPOINT
         } else {
@@ -47,11 +48,13 @@ pub(crate) async fn run_watermark_sync(
         } else {
             continue;
         };
-        if let (Err(error), false) = (&synced, failed) {
+
+        if !failed && let Err(error) = &synced {
             // The disk may be full. Everything else can continue.
             tracing::warn!(group = %group.id, %error, "cannot sync the log watermark");
         }
         failed = synced.is_err();
+
         if stopped {
             break;
         }

@@ -44,6 +44,7 @@ async fn raise_level(group: &Group, proposer: &Proposer) -> Result<(), BoxError>
     {
         return Ok(());
     }
+
     let command = Machine::command(0, &KeySpace::Registry, None, feature_level::raise());
     proposer.propose(command.encode_to_vec().into()).await?;
     tracing::info!(group = %group.id, level = supported_level(), "raised the feature level");

@@ -27,28 +27,41 @@ pub(crate) fn build_view(replies: &[pb::StatusReply]) -> ClusterView {
         view.observed.removed.extend(&reply.removed);
         view.names.insert(reply.id, reply.name.clone());
     }
+
     let statuses = replies
         .iter()
         .flat_map(|reply| reply.groups.iter().map(|status| (reply.id, status)));
     let groups: BTreeSet<GroupId> = statuses.clone().map(|(_, status)| GroupId(status.group)).collect();
     let mut behind: BTreeMap<NodeId, Option<u64>> = view.observed.live.iter().map(|id| (*id, Some(0))).collect();
+
     for group in groups {
         let leaders = statuses.clone().filter(|(_, status)| GroupId(status.group) == group);
         let leaders = leaders.filter(|(_, status)| status.role == role_name(Role::Leader));
         let leader = leaders.max_by_key(|(_, status)| status.term);
+
         for (id, worst) in &mut behind {
-            let lag = leader.and_then(|(leader_id, status)| match status.matched.get(id) {
-                _ if leader_id == *id => Some(0),
-                matched => matched.map(|matched| status.last_index.saturating_sub(*matched)),
-            });
+            let lag = leader.and_then(|(leader_id, status)| lag_behind(leader_id, status, *id));
+            // A lag that is unknown in one group is unknown overall.
             *worst = worst.zip(lag).map(|(worst, lag)| worst.max(lag));
         }
+
         if let Some((_, status)) = leader {
             view.groups.insert(group, status.clone());
         }
     }
+
     view.observed.behind = behind.into_iter().filter_map(|(id, n)| Some((id, n?))).collect();
     view
+}
+
+/// Returns the number of entries by which `member` lags behind `leader`, or `None` if its `status` does not say.
+fn lag_behind(leader: NodeId, status: &pb::GroupStatus, member: NodeId) -> Option<u64> {
+    if member == leader {
+        return Some(0);
+    }
+
+    let matched = status.matched.get(&member)?;
+    Some(status.last_index.saturating_sub(*matched))
 }
 
 #[cfg(test)]

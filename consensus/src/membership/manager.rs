@@ -168,6 +168,7 @@ async fn apply_step(group: &Group, step: MembershipStep, at: Option<LogId>) -> R
         MembershipStep::RemoveLearners(ids) => ChangeMembers::RemoveNodes(ids),
         MembershipStep::TransferLeadership | MembershipStep::AwaitCatchUp(_) => return Ok(()),
     };
+
     let unchanged = Precondition::LastMembershipLogId {
         last_membership_log_id: at,
     };
@@ -216,7 +217,7 @@ impl MembershipManager {
 
     /// Returns the status of this server and of the other members that respond.
     pub(crate) async fn fetch_replies(&self) -> Vec<pb::StatusReply> {
-        let (membership, _) = self.management.membership();
+        let membership = self.management.membership();
         let members = membership.members.into_iter().map(|(id, info)| (id, info.member));
         let members: BTreeMap<NodeId, Member> = members.collect();
         let mut replies = fetch_statuses(&self.peers, &members).await;
@@ -246,9 +247,10 @@ impl MembershipManager {
     async fn check_removal(&self, id: NodeId) -> Result<(), MembershipRejection> {
         let mut specs = self.local_status.replicas.desired.borrow().specs.clone();
         specs.retain(|_, spec| spec.members != GroupMembers::Mirror);
-        if specs.is_empty() || !self.management.membership().0.members.contains_key(&id) {
+        if specs.is_empty() || !self.management.membership().members.contains_key(&id) {
             return Ok(());
         }
+
         let replies = self.fetch_replies().await;
         let statuses = group_statuses(&replies);
         for spec in specs.into_values() {
@@ -271,6 +273,7 @@ impl MembershipManager {
         let management = &self.management;
         let limit = management.settings().request_timeout * CHANGE_TIMEOUT_FACTOR;
         let deadline = management.clock().mono() + limit;
+
         let mut leadership = management.leadership.subscribe();
         let mut is_retry = false;
         loop {
@@ -280,9 +283,10 @@ impl MembershipManager {
                     self.change_as_leader(MembershipRequest::Change { change, is_retry }, deadline)
                         .await
                 }
-                (Some(id), Some(member)) => self.forward((id, member), change, is_retry, deadline).await,
+                (Some(id), Some(member)) => self.forward(id, member, change, is_retry, deadline).await,
                 _ => Err(retryable("no leader")),
             };
+
             match done {
                 Ok(()) => return Ok(()),
                 Err(MembershipError::Rejected(rejection)) => return Err(ConsensusError::ChangeRejected(rejection)),
@@ -303,16 +307,19 @@ impl MembershipManager {
 
     async fn forward(
         &self,
-        (id, member): (NodeId, &Member),
+        id: NodeId,
+        member: &Member,
         change: &MembershipChange,
         is_retry: bool,
         deadline: Duration,
     ) -> Result<(), MembershipError> {
+        use pb::change_reply::Result as R;
+
         let client = self.peers.client(id, member, TrafficClass::Control);
         let mut client = client.map_err(|error| retryable(error.to_string()))?;
+
         let remaining = deadline.saturating_sub(self.management.clock().mono());
         let call = client.change(codec::change_to_pb(change, is_retry));
-        use pb::change_reply::Result as R;
         match timeout(self.management.clock().as_ref(), remaining, call).await {
             Err(elapsed) => Err(retryable(elapsed.to_string()).mark_maybe_applied()),
             Ok(Err(status)) if failed_before_send(&status) => Err(retryable(status.message())),
@@ -332,9 +339,11 @@ impl MembershipManager {
     /// Handles a change that another member has forwarded.
     pub(crate) async fn handle_change(&self, request: pb::ChangeRequest) -> Result<pb::ChangeReply, tonic::Status> {
         use pb::change_reply::{Done, Result as R, Retryable};
+
         let (change, is_retry) = codec::change_from_pb(request)?;
         let deadline =
             self.management.clock().mono() + self.management.settings().request_timeout * (CHANGE_TIMEOUT_FACTOR - 1);
+
         let membership_request = MembershipRequest::Change {
             change: &change,
             is_retry,
@@ -356,14 +365,17 @@ impl MembershipManager {
     pub(crate) async fn handle_rejoin(&self, name: &str, old: NodeId) -> pb::RejoinReply {
         use pb::change_reply::Retryable;
         use pb::rejoin_reply::{Done, Result as R};
+
         let deadline =
             self.management.clock().mono() + self.management.settings().request_timeout * (CHANGE_TIMEOUT_FACTOR - 1);
+
         tracing::warn!(
             name,
             old_id = old,
             "a member lost log entries and requests to rejoin under a new ID"
         );
-        let info = self.management.membership().0.members.get(&old).cloned();
+
+        let info = self.management.membership().members.get(&old).cloned();
         let address = info.map(|info| self.management.peers.public_address(old, &info));
         let rejoin = RejoinCandidate {
             old,
@@ -371,8 +383,9 @@ impl MembershipManager {
             address: address.as_deref(),
         };
         let done = self.change_as_leader(MembershipRequest::Rejoin(rejoin), deadline).await;
+
         let result = match done {
-            Ok(()) => match successor(&self.management.membership().0, old) {
+            Ok(()) => match successor(&self.management.membership(), old) {
                 Some(id) => {
                     tracing::warn!(
                         name,
@@ -411,7 +424,9 @@ impl MembershipManager {
         let Ok(_guard) = timeout(management.clock().as_ref(), remaining, self.change_lock.lock()).await else {
             return Err(retryable("another membership change is in progress"));
         };
+
         self.wait_for_convergence(request.removed_member(), deadline).await?;
+
         // Confirm leadership and apply all committed entries first. A deposed or newly elected leader could otherwise
         // decide on stale state, and for example reuse an ID that was just removed.
         let is_leader = timeout(
@@ -423,10 +438,12 @@ impl MembershipManager {
         if !management.is_leader() || !is_leader.unwrap_or(false) {
             return Err(retryable("this server is not the leader"));
         }
+
         let (desired, live) = self
             .validate_request(request)
             .await
             .map_err(MembershipError::Rejected)?;
+
         tracing::info!(?request, "starting a membership change");
         self.drive_to(&desired, &live, deadline)
             .await
@@ -452,7 +469,7 @@ impl MembershipManager {
         loop {
             checks += 1;
             let observed = self.fetch_view().await.observed;
-            let (current, _) = management.membership();
+            let current = management.membership();
             match request.decide(&current, &observed, management.me) {
                 Ok(_) if matches!(request, MembershipRequest::Rejoin(_)) && checks < MAX_STATUS_CHECKS => {}
                 Ok(desired) => return Ok((desired, observed.live)),
@@ -474,7 +491,7 @@ impl MembershipManager {
         let management = &self.management;
         let ready = desired.voters.clone();
         loop {
-            let (current, at) = management.membership();
+            let (current, at) = management.membership_with_log_id();
             let Some(step) = next_step(&current, desired, management.me, &ready) else {
                 return Ok(());
             };
@@ -520,7 +537,7 @@ impl MembershipManager {
             if !self.management.is_leader() {
                 return Err(retryable("this server is not the leader"));
             }
-            let (current, at) = self.management.membership();
+            let (current, at) = self.management.membership_with_log_id();
             let lagging_group = if current.joint {
                 self.try_step(&self.management, MembershipStep::LeaveJoint, at, deadline)
                     .await?;
@@ -597,7 +614,8 @@ impl MembershipManager {
         let Ok(_guard) = self.change_lock.try_lock() else {
             return Ok(false);
         };
-        let (current, at) = self.management.membership();
+
+        let (current, at) = self.management.membership_with_log_id();
         let needs_update = |(id, info): (&NodeId, &crate::types::MemberInfo)| {
             info.member.name.is_empty() || (info.promoting && !current.voters.contains(id))
         };
@@ -606,6 +624,7 @@ impl MembershipManager {
         } else {
             ClusterView::default()
         };
+
         let desired = reconcile(
             &current,
             &view.observed,
@@ -615,6 +634,7 @@ impl MembershipManager {
         let Some(step) = next_step(&current, &desired, self.management.me, &desired.voters) else {
             return Ok(false);
         };
+
         let deadline = self.management.clock().mono() + self.management.settings().request_timeout;
         self.try_step(&self.management, step, at, deadline).await?;
         Ok(true)
@@ -628,10 +648,12 @@ impl MembershipManager {
             // This server may have been removed from the management group, which then no longer replicates to it.
             return Ok(observed.removed.contains(&group.me) && transfer_leadership_to(group, &observed.live).await);
         }
-        let (current, at) = group.membership();
+
+        let (current, at) = group.membership_with_log_id();
         if !current.joint && desired().is_none_or(|desired| current == desired) {
             return Ok(false);
         }
+
         // This member may lag in the management group, and must not restore an outdated membership.
         // If it has just been removed, it never catches up, and must get back to the check above.
         let limit = self
@@ -643,20 +665,24 @@ impl MembershipManager {
             return Ok(false);
         };
         linearized.map_err(|error| retryable(error.to_string()))?;
+
         let Some(desired) = desired() else { return Ok(false) };
         let deadline = group.clock().mono() + group.settings().request_timeout;
         let step = next_step(&current, &desired, group.me, &caught_up_members(group));
+
         let voters = match &step {
             Some(MembershipStep::AddVoters(added)) => Some(&current.voters | added),
             Some(MembershipStep::RemoveVoters(removed)) => Some(&current.voters - removed),
             _ => None,
         };
         // Named voters have not been validated, and a change to voters that are down could not be undone.
-        if let Some(voters) = voters.filter(|_| !self.local_status.replicas.is_mirror(group.id))
+        if let Some(voters) = voters
+            && !self.local_status.replicas.is_mirror(group.id)
             && count_reachable(&self.fetch_view().await.observed, &voters) < quorum(voters.len())
         {
             return Ok(false);
         }
+
         match step {
             None | Some(MembershipStep::AwaitCatchUp(_)) => Ok(false),
             Some(MembershipStep::TransferLeadership) => {

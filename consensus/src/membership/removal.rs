@@ -36,6 +36,7 @@ pub(crate) async fn watch_removal(
                 return Err(Box::new(ConsensusError::Removed { id: group.me }));
             }
         }
+
         let clock = group.clock();
         if timeout(clock.as_ref(), REMOVAL_CHECK_INTERVAL, stop.cancelled())
             .await

@@ -49,6 +49,7 @@ pub fn replace(
     if observed.live.contains(&id) {
         return Err(MembershipRejection::StillRunning { id });
     }
+
     let mut desired = current.clone();
     desired.members.remove(&id);
     if desired.voters.remove(&id) {
@@ -64,11 +65,13 @@ pub fn replace(
             });
         }
     }
+
     let highest = current.members.keys().chain(&observed.removed).max();
     let new_id = highest.map_or(1, |highest| highest.saturating_add(1));
     if current.members.contains_key(&new_id) || observed.removed.contains(&new_id) {
         return Err(MembershipRejection::IdUsed { id: new_id });
     }
+
     let mut info = MemberInfo {
         has_acknowledged: false,
         promoting: current.voters_and_promoting().contains(&id),
@@ -93,6 +96,7 @@ fn retry_replace(
     let Some((id, info)) = found else {
         return Err(gone);
     };
+
     if info.member.name != request.name {
         return Err(MembershipRejection::WrongIdentity { id: request.old });
     }
@@ -102,6 +106,7 @@ fn retry_replace(
     if observed.live.contains(&id) {
         return Err(MembershipRejection::StillRunning { id });
     }
+
     Ok(current.clone())
 }
 

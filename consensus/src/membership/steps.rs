@@ -44,6 +44,7 @@ pub(crate) fn next_step(
     if current.joint {
         return Some(MembershipStep::LeaveJoint);
     }
+
     let changed = desired
         .members
         .iter()
@@ -67,6 +68,7 @@ pub(crate) fn next_step(
     if !changed.is_empty() {
         return Some(MembershipStep::SetMembers(changed));
     }
+
     let new_voters: BTreeSet<NodeId> = desired.voters.difference(&current.voters).copied().collect();
     if let Some(id) = new_voters.iter().find(|id| !ready.contains(id)) {
         return Some(MembershipStep::AwaitCatchUp(*id));
@@ -74,6 +76,7 @@ pub(crate) fn next_step(
     if !new_voters.is_empty() {
         return Some(MembershipStep::AddVoters(new_voters));
     }
+
     let mut removed_voters: BTreeSet<NodeId> = current.voters.difference(&desired.voters).copied().collect();
     if removed_voters.contains(&me) && !desired.voters.is_empty() {
         return Some(MembershipStep::TransferLeadership);
@@ -82,9 +85,13 @@ pub(crate) fn next_step(
     if !removed_voters.is_empty() {
         return Some(MembershipStep::RemoveVoters(removed_voters));
     }
+
     let gone = current.members.keys().filter(|id| !desired.members.contains_key(id));
     let gone: BTreeSet<NodeId> = gone.copied().collect();
-    (!gone.is_empty()).then_some(MembershipStep::RemoveLearners(gone))
+    if gone.is_empty() {
+        return None;
+    }
+    Some(MembershipStep::RemoveLearners(gone))
 }
 
 /// Returns true if `group` has the `desired` members, so that the next change can start.

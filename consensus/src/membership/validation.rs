@@ -37,7 +37,7 @@ pub(crate) fn validate_change(
     is_retry: bool,
 ) -> Result<ClusterMembership, MembershipRejection> {
     match change {
-        MembershipChange::Add { id, member, learner } => add(current, observed, (*id, member, *learner), is_retry),
+        MembershipChange::Add { id, member, learner } => add(current, observed, *id, member, *learner, is_retry),
         MembershipChange::Promote(id) => promote(current, observed, *id, is_retry),
         MembershipChange::Demote(id) => demote(current, observed, me, *id),
         MembershipChange::Remove(id) => remove(current, observed, me, *id, is_retry),
@@ -60,7 +60,9 @@ pub(crate) fn count_reachable(observed: &ObservedState, voters: &BTreeSet<NodeId
 fn add(
     current: &ClusterMembership,
     observed: &ObservedState,
-    (id, member, learner): (NodeId, &Member, bool),
+    id: NodeId,
+    member: &Member,
+    learner: bool,
     is_retry: bool,
 ) -> Result<ClusterMembership, MembershipRejection> {
     if is_retry
@@ -71,10 +73,17 @@ fn add(
     {
         return Ok(current.clone());
     }
+
     let voting = current.voters_and_promoting();
     // etcd's only learner is a future voter. Where there are many, one more does not change the quorum.
-    let voters = voting.len() + usize::from(!learner || observed.max_learners <= 1);
+    let counts_as_voter = !learner || observed.max_learners <= 1;
+    let voters = if counts_as_voter {
+        voting.len() + 1
+    } else {
+        voting.len()
+    };
     let needed = quorum(voters);
+
     // A single-member cluster may always add a second member.
     if voting.len() > 1 {
         let present = count_started(current, observed, &voting);
@@ -85,6 +94,7 @@ fn add(
                 needed,
             });
         }
+
         let present = count_reachable(observed, &voting);
         if present < needed {
             return Err(MembershipRejection::TooFewReachable {
@@ -94,6 +104,7 @@ fn add(
             });
         }
     }
+
     if current.members.contains_key(&id) || observed.removed.contains(&id) {
         return Err(MembershipRejection::IdUsed { id });
     }
@@ -104,6 +115,7 @@ fn add(
     if learner && current.members.len() - voting.len() >= observed.max_learners.max(1) {
         return Err(MembershipRejection::TooManyLearners);
     }
+
     let mut desired = current.clone();
     let info = MemberInfo {
         promoting: !learner,
@@ -125,6 +137,7 @@ fn promote(
     if is_retry && current.voters.contains(&id) {
         return Ok(current.clone());
     }
+
     let voting = current.voters_and_promoting();
     if !voting.contains(&id) && !caught_up(observed, id) {
         let behind = observed
@@ -134,6 +147,7 @@ fn promote(
             .filter(|_| observed.live.contains(&id));
         return Err(MembershipRejection::NotCaughtUp { id, behind });
     }
+
     let voters = voting.len() + 1;
     let present = count_started(current, observed, &voting) + 1;
     let needed = quorum(voters);
@@ -147,6 +161,7 @@ fn promote(
     if voting.contains(&id) {
         return Err(MembershipRejection::NotLearner { id });
     }
+
     let mut desired = current.clone();
     desired.voters.insert(id);
     Ok(desired)
@@ -162,15 +177,17 @@ fn remove(
     if is_retry && observed.removed.contains(&id) {
         return Ok(current.clone());
     }
+
     let mut desired = current.clone();
     desired.members.remove(&id);
     desired.voters.remove(&id);
     let before = current.voters_and_promoting();
     let after = desired.voters_and_promoting();
-    let learner = current.members.contains_key(&id) && !before.contains(&id);
-    if learner {
+    let is_learner = current.members.contains_key(&id) && !before.contains(&id);
+    if is_learner {
         return Ok(desired);
     }
+
     let voters = after.len();
     let needed = quorum(after.len());
     let present = count_started(current, observed, &after);
@@ -181,9 +198,11 @@ fn remove(
             needed,
         });
     }
+
     if !current.members.contains_key(&id) {
         return Err(MembershipRejection::NoSuchMember { id });
     }
+
     // Removing a member that is down is safe. The exception is when the reachable voters are not a quorum, because the
     // member may then only appear to be down.
     let present = count_reachable(observed, &after);
@@ -197,6 +216,7 @@ fn remove(
             needed,
         });
     }
+
     Ok(desired)
 }
 

@@ -3,6 +3,7 @@
 //! A server erases a replica only if the group was removed, or if the group's leader shows that the replica is no
 //! longer needed. The desired state alone is never enough, because it may be stale.
 
+use super::duty::Duty;
 use super::startup::StartupContext;
 use super::{Node, POLL_INTERVAL, raft_error};
 use crate::codec::{self, pb};
@@ -46,42 +47,19 @@ pub(super) struct Lifecycle {
     pub(super) retired: BTreeMap<GroupId, Arc<Machine>>,
 }
 
-/// What a server has to do with its replica of a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Duty {
-    /// It has no data, and needs none.
-    Absent,
-    /// It is a member.
-    Member,
-    /// It keeps running until the group has removed it.
-    Leaving,
-    /// Its data is from before a forced promotion, and must not be served.
-    Superseded,
-}
-
-impl Duty {
-    /// Returns the duty of the server `name`, whose data has the given `term`.
-    pub(super) fn of(spec: &GroupSpec, name: &str, term: Option<u64>) -> Self {
-        match term {
-            Some(term) if generation_of(term) < spec.generation => Self::Superseded,
-            _ if spec.members.includes(name) => Self::Member,
-            Some(_) => Self::Leaving,
-            None => Self::Absent,
-        }
-    }
-
-    pub(super) fn runs(self) -> bool {
-        matches!(self, Self::Member | Self::Leaving)
-    }
-}
-
 /// Returns a leader's proof that the group does not rely on the data of `me`, which has the given `term`.
 fn find_departure(spec: &GroupSpec, me: NodeId, term: u64, replies: &[pb::StatusReply]) -> Option<Departure> {
     let leaders = replicas_of(spec.id, replies).filter(|(_, status)| status.leads_quorum);
     let (leader, status) = leaders.max_by_key(|(_, status)| status.term)?;
+
     let generation = generation_of(status.term);
     let is_needed = generation == generation_of(term) && status.membership.as_ref()?.members.contains_key(&me);
-    (status.term >= term && generation >= spec.generation && !is_needed).then_some(Departure {
+    let is_current = status.term >= term && generation >= spec.generation;
+    if is_needed || !is_current {
+        return None;
+    }
+
+    Some(Departure {
         leader: leader.id,
         term: status.term,
         membership: codec::log_id_from_pb(status.membership_committed_at?),
@@ -115,7 +93,7 @@ impl Node {
 
     /// Returns the latest membership of a group in the local log, if this server has a replica.
     pub fn group_membership(&self, group: GroupId) -> Option<ClusterMembership> {
-        Some(self.inner.replicas.get(group)?.group.membership().0)
+        Some(self.inner.replicas.get(group)?.group.membership())
     }
 
     /// Asks all servers, and returns the status of every group of which a replica with data responds.
@@ -139,6 +117,7 @@ impl Node {
     ) -> Result<(), ConsensusError> {
         let inner = &self.inner;
         let failed = |reason: &str| raft_error(id, "promote this server")(reason.to_owned());
+
         let deadline = inner.clock.mono() + inner.config.settings.request_timeout;
         let lifecycle = loop {
             let lifecycle = Arc::clone(&inner.lifecycle).lock_owned().await;
@@ -147,6 +126,7 @@ impl Node {
             if generation_of(term) >= generation {
                 return Ok(());
             }
+
             // The saved spec keeps a half-promoted replica from starting after a crash.
             let is_saved = lifecycle
                 .saved
@@ -155,12 +135,14 @@ impl Node {
             if is_saved && inner.replicas.get(id).is_none() {
                 break lifecycle;
             }
+
             drop(lifecycle);
             if inner.clock.mono() >= deadline {
                 return Err(failed("its replica has not stopped yet"));
             }
             inner.clock.sleep(POLL_INTERVAL).await;
         };
+
         let member = self
             .members()
             .remove(&self.id())
@@ -174,10 +156,13 @@ impl Node {
             survivor::force_single_voter(engine, &inner.config.data_dir, id, me, member.clone())?;
             prepare(engine)?;
             survivor::begin_generation(engine, id, generation, &BTreeMap::from([(me, member)]))?;
+
             tracing::warn!(group = %id, generation, last_index = end.index, "this server is now the only voter");
+            // Wake `run_groups`, which starts the replica again.
             inner.replicas.desired.send_modify(|_| ());
             Ok(())
         };
+
         let promoted = run_blocking(promote)
             .await
             .map_err(|error| failed(&error.to_string()))?;
@@ -213,6 +198,7 @@ impl Node {
         if lifecycle.stopped {
             return Ok(true);
         }
+
         let desired = self.inner.replicas.desired.borrow().clone();
         for id in &desired.removed {
             if lifecycle.saved.contains_key(id) || identity::group_has_data(self.inner.writer.engine(), *id)? {
@@ -220,11 +206,13 @@ impl Node {
                 self.erase(&mut lifecycle, *id, None).await?;
             }
         }
+
         if lifecycle.saved != desired.specs {
             let batch = identity::save_specs(desired.specs.values());
             self.inner.writer.write(batch).await?;
             lifecycle.saved.clone_from(&desired.specs);
         }
+
         let mut is_settled = true;
         for spec in desired.specs.values() {
             is_settled &= self.reconcile_replica(&mut lifecycle, spec, replies).await?;
@@ -242,8 +230,11 @@ impl Node {
         let id = spec.id;
         let term = stored_term(inner.writer.engine(), id)?;
         let duty = Duty::of(spec, &inner.config.name, term);
-        let unwanted = term.filter(|_| duty != Duty::Member);
-        let departure = unwanted.and_then(|term| find_departure(spec, self.id(), term, replies));
+        let departure = match term {
+            Some(term) if duty != Duty::Member => find_departure(spec, self.id(), term, replies),
+            Some(_) | None => None,
+        };
+
         match inner.replicas.get(id).map(|replica| replica.group.generation) {
             // The group may have added this server again since it responded. Ask once more after the replica has
             // stopped, when it can no longer acknowledge entries.
@@ -261,7 +252,9 @@ impl Node {
             }
             Some(_) | None => {}
         }
-        Ok(unwanted.is_none())
+
+        let has_unwanted_data = term.is_some() && duty != Duty::Member;
+        Ok(!has_unwanted_data)
     }
 
     fn context(&self) -> StartupContext<'_> {
@@ -287,30 +280,42 @@ impl Node {
             Arc::clone(&inner.local_status.disk_monitor),
             inner.supervisor.clone(),
         );
+
         let counter = Arc::clone(store.metrics()).count_leader_changes(group.leadership.subscribe(), tasks.stop());
         tasks.spawn("leader change counter", counter);
         let reconciler = Arc::clone(&inner.membership_manager).run_reconciler(Arc::clone(&group), tasks.stop());
         tasks.spawn("membership reconciler", reconciler);
+
         let id = group.id;
         let me = group.me;
         let mut applied = group.applied_membership.clone();
         let is_member = move |applied: &Arc<AppliedMembership>| applied.membership.get_node(&me).is_some();
-        let publish = move |node: &Self| node.inner.stores.send_modify(|stores| stores.extend([(id, store)]));
         if GROUPS.contains(&id) || is_member(&applied.borrow()) {
-            return publish(self);
+            self.publish_store(id, store);
+            return;
         }
+
         let node = self.clone();
         let stop = tasks.stop();
         let join = async move {
             node.found(&group).await?;
             if applied.wait_for(is_member).await.is_ok() {
-                publish(&node);
+                node.publish_store(id, store);
             }
             Ok::<_, BoxError>(())
         };
         tasks.spawn("first start", async move {
-            let joined = stop.run_until_cancelled(join).await;
-            joined.filter(|_| !stop.is_cancelled()).unwrap_or(Ok(()))
+            match stop.run_until_cancelled(join).await {
+                Some(joined) if !stop.is_cancelled() => joined,
+                // An error does not count if the replica is being stopped.
+                Some(_) | None => Ok(()),
+            }
+        });
+    }
+
+    fn publish_store(&self, id: GroupId, store: Arc<ReplicatedStore>) {
+        self.inner.stores.send_modify(|stores| {
+            stores.insert(id, store);
         });
     }
 
@@ -331,6 +336,7 @@ impl Node {
                 if initialized_replicas(group.id, &replies).next().is_some() {
                     break;
                 }
+
                 // An earlier election would fail, and be repeated only after a timeout.
                 if replicas_of(group.id, &replies).count() + 1 >= quorum(first.voters.len()) {
                     tracing::info!(group = %group.id, voters = ?first.voters, "initializing the group");
@@ -349,20 +355,25 @@ impl Node {
         let Some(replica) = self.inner.replicas.remove(id) else {
             return Ok(());
         };
+
         tracing::info!(group = %id, "stopping a replica");
         replica.tasks.retire().await;
         self.inner
             .stores
             .send_if_modified(|stores| stores.remove(&id).is_some());
+
         let group = &replica.group;
         group.raft.shutdown().await.map_err(raft_error(id, "stop"))?;
         // The state machine runs in a task of its own, and closes this channel when it ends.
         let mut applied = group.applied_membership.clone();
         while applied.changed().await.is_ok() {}
+
         group
             .leadership
             .send_modify(|leadership| *leadership = Default::default());
         group.machine.close_watches();
+
+        // The empty write is a barrier: when it completes, all earlier writes are durable.
         self.inner.writer.write(WriteBatch::new()).await?;
         lifecycle.retired.insert(id, Arc::clone(&group.machine));
         Ok(())
@@ -376,6 +387,7 @@ impl Node {
     ) -> Result<(), BoxError> {
         let inner = self.inner.clone();
         let machine = lifecycle.retired.remove(&id);
+
         let work = move || {
             let mut erase = || {
                 let erased = erase_replica(inner.writer.engine(), &inner.config.data_dir, id, departure);

@@ -1,5 +1,6 @@
 //! The consensus node of a server. It runs all Raft groups on one engine, one log writer and one port.
 
+mod duty;
 mod groups;
 mod startup;
 
@@ -131,8 +132,10 @@ impl Node {
         config.validate()?;
         identity::claim(&config.data_dir, config.id)?;
         let specs = identity::stored_specs(deps.writer.engine())?;
+
         // Open all logs first: a server that lost entries in one group must not vote in any other.
         let mut logs = open_logs(&config, &deps.writer, &specs)?;
+
         let tls = Tls::from_settings(&config.settings, &config.tls, &config.name)?;
         let writer = deps.writer;
         let supervisor = deps.supervisor;
@@ -142,6 +145,7 @@ impl Node {
             Some(listener) => Listener::Tcp(listener),
             None => listen(&config.listen).await?,
         };
+
         let peers = Peers::new(&config, tls.clone(), Arc::clone(&clock));
         let replicas = Arc::new(Replicas::default());
         let mut lifecycle = Lifecycle::default();
@@ -154,21 +158,25 @@ impl Node {
             supervisor: &supervisor,
             replicas: &replicas,
         };
+
         context.verify_with_peers(&mut logs, specs, &listener).await?;
         let startup_check = context.startup_check().await?;
         for (id, log) in logs {
             context.replica(id, log).await?;
         }
+
         let gate = startup_check.gate.clone();
         let local_status = Arc::new(LocalStatus::new(&config, Arc::clone(&replicas), gate, Arc::default()));
         let membership_manager = context.membership_manager(&local_status)?;
         let service = Service::new(Arc::clone(&local_status), Arc::clone(&membership_manager));
         context.spawn_server(listener, tls, service);
+
         let stop = supervisor.shutdown_token().phase(Phase::Consensus);
         if !startup_check.gate.is_open() {
             let task = Arc::clone(&startup_check).wait_until_member(stop.clone());
             supervisor.spawn(TaskKind::Consensus, "startup check", task);
         }
+
         let node = Self {
             inner: Opaque::new(Inner {
                 config,
@@ -185,6 +193,7 @@ impl Node {
                 lifecycle: Arc::new(lifecycle.into()),
             }),
         };
+
         for replica in node.inner.replicas.all() {
             node.attach(&replica);
         }
@@ -205,6 +214,7 @@ impl Node {
             }
             Ok(())
         });
+
         let node = self.clone();
         let stop = shutdown.phase(Phase::Consensus);
         supervisor.spawn(TaskKind::Consensus, "raft", async move {
@@ -284,6 +294,7 @@ impl Node {
                 if may_bootstrap && decision == StartupDecision::NewCluster {
                     self.inner.startup_check.gate.open();
                 }
+
                 if may_bootstrap
                     && self.inner.startup_check.gate.is_open()
                     && uninitialized.contains(id)
@@ -480,17 +491,15 @@ impl Node {
 
     /// Returns the members of the management group as this server knows them.
     pub fn members(&self) -> BTreeMap<NodeId, Member> {
-        let found: BTreeMap<NodeId, Member> =
-            self.inner
-                .replicas
-                .get(GroupId::MANAGEMENT)
-                .map_or_else(BTreeMap::new, |replica| {
-                    let metrics = replica.group.raft.metrics();
-                    let observed = metrics.borrow_watched();
-                    let located =
-                        |(id, info): (&NodeId, &MemberInfo)| (*id, self.inner.peers.resolve(*id, &info.member));
-                    observed.membership_config.nodes().map(located).collect()
-                });
+        let mut found = BTreeMap::new();
+        if let Some(replica) = self.inner.replicas.get(GroupId::MANAGEMENT) {
+            let metrics = replica.group.raft.metrics();
+            let observed = metrics.borrow_watched();
+            for (id, info) in observed.membership_config.nodes() {
+                found.insert(*id, self.inner.peers.resolve(*id, &info.member));
+            }
+        }
+
         if found.is_empty() {
             self.inner.config.members.clone()
         } else {
@@ -503,7 +512,7 @@ impl Node {
         self.inner
             .replicas
             .get(GroupId::MANAGEMENT)
-            .map_or_else(ClusterMembership::default, |replica| replica.group.membership().0)
+            .map_or_else(ClusterMembership::default, |replica| replica.group.membership())
     }
 
     /// Returns true if the local logs of all mirrored groups show that the promotion of `id` is complete. Only then
@@ -524,7 +533,7 @@ impl Node {
         for Replica { group, .. } in self.mirrored_replicas().iter().map(Arc::as_ref) {
             let applied = Arc::clone(&group.applied_membership.borrow());
             names.extend(applied.membership.nodes().map(|(_, info)| info.member.name.clone()));
-            names.extend(group.membership().0.members.into_values().map(|info| info.member.name));
+            names.extend(group.membership().members.into_values().map(|info| info.member.name));
         }
         names
     }
@@ -618,18 +627,22 @@ impl Node {
     /// Returns an error if Raft cannot be stopped or the final sync fails.
     pub async fn shutdown(&self) -> Result<(), ConsensusError> {
         let mut lifecycle = self.inner.lifecycle.lock().await;
-        if std::mem::replace(&mut lifecycle.stopped, true) {
+        if lifecycle.stopped {
             return Ok(());
         }
+        lifecycle.stopped = true;
+
         let replicas = self.inner.replicas.all();
         let transfers = replicas
             .iter()
             .map(|replica| self.transfer_before_shutdown(&replica.group));
         futures::future::join_all(transfers).await;
+
         for replica in &replicas {
             let group = &replica.group;
             group.raft.shutdown().await.map_err(raft_error(group.id, "stop"))?;
         }
+
         // The empty write is a barrier: when it completes, all earlier Raft writes are durable.
         let last = self.inner.writer.write(WriteBatch::new()).await;
         last.map_err(raft_error(GroupId::MANAGEMENT, "sync the last log entries"))?;

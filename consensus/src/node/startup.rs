@@ -1,6 +1,6 @@
 //! The steps of starting a node: opens the logs, checks them with the peers, and starts every group with its tasks.
 
-use super::groups::Duty;
+use super::duty::Duty;
 use super::raft_error;
 use crate::config::NodeConfig;
 use crate::election::{failure_detector, preconnect, timeouts};
@@ -49,13 +49,19 @@ pub(super) fn open_logs(
     writer: &LogWriter,
     specs: &[GroupSpec],
 ) -> Result<BTreeMap<GroupId, LogStore>, ConsensusError> {
-    let open = |id: GroupId| Ok((id, LogStore::open(id, writer.clone(), Some(&config.data_dir))?));
     let mut groups = GROUPS.to_vec();
     for spec in specs {
         let duty = Duty::of(spec, &config.name, stored_term(writer.engine(), spec.id)?);
-        groups.extend(duty.runs().then_some(spec.id));
+        if duty.runs() {
+            groups.push(spec.id);
+        }
     }
-    groups.into_iter().map(open).collect()
+
+    let mut logs = BTreeMap::new();
+    for id in groups {
+        logs.insert(id, LogStore::open(id, writer.clone(), Some(&config.data_dir))?);
+    }
+    Ok(logs)
 }
 
 /// Shared context for the steps of [`super::Node::start`].
@@ -96,6 +102,7 @@ impl StartupContext<'_> {
             checked = verify_logs_with_peers(self.peers, self.config, self.writer.engine(), logs) => checked?,
             () = reject_connections(listener, self.peers.clock()) => Vec::new(),
         };
+
         for spec in &mut specs {
             let generations = replicas_of(spec.id, &replies).map(|(_, status)| generation_of(status.term));
             if let Some(newer) = generations.max().filter(|newest| *newest > spec.generation) {
@@ -103,6 +110,7 @@ impl StartupContext<'_> {
                 logs.remove(&spec.id);
             }
         }
+
         self.replicas
             .desired
             .send_modify(|desired| desired.update(specs, BTreeSet::new()));
@@ -119,6 +127,7 @@ impl StartupContext<'_> {
             empty,
             started: AtomicBool::new(false),
         };
+
         if !startup_check.empty.is_empty() {
             startup_check.evaluate().await?;
         }
@@ -139,6 +148,7 @@ impl StartupContext<'_> {
             self.peers.clone(),
             &management,
         ));
+
         let stop = self.supervisor.shutdown_token().phase(Phase::Consensus);
         let task = watch_removal(Arc::clone(local_status), Arc::clone(&management.group), stop);
         self.supervisor.spawn(TaskKind::Consensus, "removal check", task);
@@ -153,6 +163,7 @@ impl StartupContext<'_> {
         let spool = Spool::new(&self.config.data_dir, id);
         let machine = Arc::new(Machine::open(id, Arc::clone(&engine))?);
         let state_machine = StateMachine::open(id, Arc::clone(&machine), engine, Arc::clone(&pending), spool.clone())?;
+
         let settings = &self.config.settings;
         let flow_control = FlowController::new(
             settings.flow_control,
@@ -161,11 +172,13 @@ impl StartupContext<'_> {
         );
         flow_control.set_registry(hanse_state::KeySpace::Registry);
         let state_machine = state_machine.with_flow_control(flow_control.clone());
+
         let desired_generation = self.replicas.spec(id).map_or(0, |spec| spec.generation);
         let generation = stored_term(self.writer.engine(), id)?.map_or(desired_generation, generation_of);
         let mut config = settings.to_raft_config(format!("hanse-{}", group_name(id)))?;
         // `run_timeouts` enables elections when it is safe.
         config.enable_elect = erased_at.is_none();
+
         let mut seed = [0; 8];
         self.rng.fill(&mut seed);
         let snapshots = SnapshotContext::new(u64::from_le_bytes(seed), Arc::clone(spool.metrics()));
@@ -174,9 +187,11 @@ impl StartupContext<'_> {
         let paused = Arc::clone(&network.paused);
         spool.metrics().log_bytes.get_or_init(|| log.bytes());
         spool.metrics().log_cache_bytes.get_or_init(|| log.cache_bytes());
+
         let applied_membership = state_machine.applied_membership();
         let raft = GroupRaft::new(self.config.id, Arc::new(config), network, log, state_machine).await;
         let raft = raft.map_err(raft_error(id, "start"))?;
+
         let group = Arc::new(Group {
             id,
             me: self.config.id,
@@ -192,10 +207,12 @@ impl StartupContext<'_> {
             leadership: watch::Sender::new(Leadership::default()),
             last_contact_millis: AtomicU64::new(0),
         });
+
         let tracked = Arc::clone(&group);
         let task = async move { tracked.track_leadership().await };
         self.supervisor
             .spawn(TaskKind::Apply, format!("raft {}", group_name(id)), task);
+
         let replica = Arc::new(self.spawn_tasks(group, log_reader, paused));
         self.replicas.insert(Arc::clone(&replica));
         Ok(replica)
@@ -208,10 +225,12 @@ impl StartupContext<'_> {
         let group = || Arc::clone(&group);
         let stop = || tasks.stop();
         let rng = || Arc::clone(self.rng);
+
         tasks.spawn(
             "election timeouts",
             timeouts::run_timeouts(group(), paused, rng(), stop()),
         );
+
         let forwarder = Forwarder::new(id, self.peers.clone(), self.supervisor.clone(), stop());
         let (confirmer, confirmations) = LeadershipConfirmer::new(group());
         let (reader, reads) = Reader::new(group(), Arc::clone(&confirmer), log.watermark());
@@ -220,10 +239,12 @@ impl StartupContext<'_> {
             "leadership confirmation",
             confirmer.run_confirmations(confirmations, stop()),
         );
+
         let proposer = Arc::new(Proposer::new(group(), forwarder));
         let pre_votes = Arc::default();
         let detector = failure_detector::run_failure_detector(group(), Arc::clone(&pre_votes), rng(), stop());
         tasks.spawn("leader failure detector", detector);
+
         tasks.spawn("leases", leases::expire_leases(group(), Arc::clone(&proposer), stop()));
         tasks.spawn(
             "watermark sync",
@@ -234,9 +255,11 @@ impl StartupContext<'_> {
         tasks.spawn("feature level", upgrade);
         tasks.spawn("maintenance", maintenance::run_maintenance(group(), stop()));
         tasks.spawn("watch progress", maintenance::notify_watch_progress(group(), stop()));
+
         if id == GroupId::MANAGEMENT {
             tasks.spawn("connections", preconnect::keep_connected(group(), stop()));
         }
+
         Replica {
             group: group(),
             proposer,

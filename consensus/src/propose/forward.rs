@@ -213,6 +213,7 @@ impl Forwarder {
         if let Some(link) = current.as_ref().filter(|link| is_usable(link)) {
             return link.send(term, proposal);
         }
+
         let link = self
             .open_stream(id, member)
             .map_err(|error| EnqueueError::Rejected(error.to_string()))?;
@@ -224,10 +225,12 @@ impl Forwarder {
         let client = self.peers.client(leader, &member, TrafficClass::Control)?;
         let (queue, writes) = mpsc::channel(QUEUE_CAPACITY);
         let in_flight = InFlightWrites::new();
+
         let requests = requests(self.group, writes, Arc::clone(&in_flight));
         let task = run(client, requests, Arc::clone(&in_flight), self.stop.clone());
         let name = format!("forward {} writes to {}", group_name(self.group), member.name);
         self.supervisor.spawn(TaskKind::Consensus, name, task);
+
         Ok(LeaderStream {
             leader,
             member,

@@ -117,9 +117,11 @@ impl Proposer {
         let clock = self.group.clock();
         let deadline = clock.mono() + self.group.settings().request_timeout;
         let remaining = || deadline.saturating_sub(clock.mono());
+
         let mut waiter = self.group.pending.register();
         let mut leadership = self.group.leadership.subscribe();
         let proposal = waiter.proposal(command);
+
         // Try at most one candidate, so that during repeated elections the caller learns that nothing was proposed.
         let mut may_try_candidate = true;
         loop {
@@ -131,6 +133,7 @@ impl Proposer {
                 self.attempt(&mut waiter, &target, &proposal),
             )
             .await;
+
             match attempt.unwrap_or_else(|elapsed| AttemptResult::OutcomeUnknown(elapsed.to_string())) {
                 AttemptResult::Applied(outcome) => return Ok(outcome),
                 AttemptResult::Stopped => return Err(StoreError::Stopped),
@@ -155,6 +158,7 @@ impl Proposer {
                     let group = self.group.id;
                     let term = target.term;
                     tracing::debug!(%group, term, reason, "write was lost in transit; waiting for its outcome");
+
                     let final_outcome = async {
                         tokio::select! {
                             outcome = waiter.final_outcome(target.term, snapshots_installed) => outcome,
@@ -226,6 +230,7 @@ impl Proposer {
                     .ok();
             }
         };
+
         tokio::select! {
             biased;
             outcome = waiter.outcome() => outcome.map_or(AttemptResult::Stopped, AttemptResult::Applied),
@@ -259,12 +264,20 @@ impl Proposer {
         if progress.borrow().term >= term {
             return false;
         }
+
         let is_decided = |observed: &RaftMetrics<TypeConfig>| {
             let followed = observed.vote.leader_id.voted_for != self.group.me || observed.last_quorum_acked.is_some();
             observed.current_term > term || (observed.current_term == term && observed.vote.committed && followed)
         };
         let mut metrics = self.group.raft.metrics();
-        let decided = async { while !is_decided(&metrics.borrow_and_update()) && metrics.changed().await.is_ok() {} };
+        let decided = async {
+            while !is_decided(&metrics.borrow_and_update()) {
+                if metrics.changed().await.is_err() {
+                    break;
+                }
+            }
+        };
+
         let started = async {
             tokio::select! {
                 () = decided => {}

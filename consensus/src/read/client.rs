@@ -79,7 +79,7 @@ impl ReadIndexClient {
         let is_open = |pipeline: &Arc<Pipeline>| pipeline.dispatch().now_or_never().is_none();
         let pipeline = current.filter(is_open).or_else(|| {
             let pipeline = Arc::new(Pipeline::open(group, id, member)?);
-            let members = group.membership().0.members;
+            let members = group.membership().members;
             let mut pipelines = self.0.lock();
             pipelines.retain(|id, _| members.contains_key(id));
             pipelines.insert(id, Arc::clone(&pipeline));

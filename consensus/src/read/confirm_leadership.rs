@@ -51,15 +51,12 @@ impl LeadershipConfirmer {
     /// Creates the confirmer, and the queue that the caller passes to [`Self::run_confirmations`].
     pub(crate) fn new(group: Arc<Group>) -> (Arc<Self>, mpsc::Receiver<ConfirmationRequest>) {
         let (confirmations, queue) = mpsc::channel(MAX_QUEUED_CONFIRMATIONS);
-        let client = ReadIndexClient::default();
-        (
-            Arc::new(Self {
-                group,
-                client,
-                confirmations,
-            }),
-            queue,
-        )
+        let confirmer = Self {
+            group,
+            client: ReadIndexClient::default(),
+            confirmations,
+        };
+        (Arc::new(confirmer), queue)
     }
 
     /// Returns the read index if a quorum confirms this server's leadership during the call.
@@ -67,6 +64,7 @@ impl LeadershipConfirmer {
         if self.group.is_single_voter() {
             return self.confirm_leadership().await;
         }
+
         let (sender, receiver) = oneshot::channel();
         self.confirmations.try_send(sender).ok()?;
         receiver.await.ok().flatten()
@@ -80,10 +78,12 @@ impl LeadershipConfirmer {
             let members = state.membership_state.effective();
             Some((term, unconfirmed_index(state, term)?, Arc::clone(members)))
         };
-        let (term, index, members) = group.raft.with_raft_state(read_state).await.ok()??;
+        let state = group.raft.with_raft_state(read_state).await.ok()?;
+        let (term, index, members) = state?;
         if is_planted(Bug::StaleRead) {
             return Some(index);
         }
+
         let request = pb::ReadIndexRequest {
             group: group.id.0,
             term_only: true,
@@ -94,11 +94,14 @@ impl LeadershipConfirmer {
             let reply = self.client.request(group, id, &members.get_node(&id)?.member, request);
             replies.push(async move { (id, reply.await) });
         }
+
         let mut confirmed = vec![group.me];
         while !is_majority(members.get_joint_config(), &confirmed) {
             match replies.next().await? {
                 (id, Some(reply)) if reply.term == term => confirmed.push(id),
+                // The voter is in another term, so openraft has to decide.
                 (_, Some(_)) => return None,
+                // The voter did not respond, but the others may still be a majority.
                 (_, None) => {}
             }
         }
@@ -109,6 +112,7 @@ impl LeadershipConfirmer {
         if let Some(index) = self.confirm_by_terms().await {
             return Some(index);
         }
+
         match self.group.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => Some(linearizer.read_log_id().index()),
             Err(error) => {

@@ -210,6 +210,7 @@ impl Reader {
         if leadership.is_local {
             return self.confirmer.read_index_as_leader().await;
         }
+
         let leader = leadership.leader?;
         let member = leadership.member.as_ref()?;
         let request = pb::ReadIndexRequest {
@@ -218,6 +219,7 @@ impl Reader {
             term: self.term_for_request(leader).await,
             term_only: false,
         };
+
         let reply = self.client.request(&self.group, leader, member, request).await?;
         reply.is_leader.then_some(reply.index)
     }

@@ -43,13 +43,15 @@ pub(super) async fn run_rounds<T: Clone, F: Future<Output = T>>(
     start_round: impl Fn(usize) -> F,
 ) {
     let mut in_flight = FuturesUnordered::new();
-    let mut next = Duration::ZERO;
+    let mut next_start = Duration::ZERO;
     let mut interval = MIN_INTERVAL;
     let mut served = 0_usize;
+
     loop {
         let now = clock.mono();
         let has_capacity = in_flight.len() < MAX_ROUNDS && served < queue.max_capacity();
-        let may_start = in_flight.is_empty() || (now >= next && has_capacity);
+        let may_start = in_flight.is_empty() || (now >= next_start && has_capacity);
+
         let first = tokio::select! {
             biased;
             Some(ended) = in_flight.next() => {
@@ -58,15 +60,17 @@ pub(super) async fn run_rounds<T: Clone, F: Future<Output = T>>(
                 interval = (took / OVERLAP).clamp(MIN_INTERVAL, MAX_INTERVAL);
                 continue;
             }
-            () = clock.sleep(next.saturating_sub(now)), if !may_start && now < next => continue,
+            () = clock.sleep(next_start.saturating_sub(now)), if !may_start && now < next_start => continue,
             first = queue.recv(), if may_start => first,
         };
         let Some(first) = first else { return };
+
         let waiting = collect_batch(first, &mut queue).await;
         let started = clock.mono();
         let requests = waiting.len();
-        next = started + interval;
+        next_start = started + interval;
         served += requests;
+
         let round = start_round(requests);
         in_flight.push(async move {
             let result = round.await;

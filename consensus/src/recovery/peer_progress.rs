@@ -44,24 +44,23 @@ impl PeerProgress {
 
     /// Returns the positions of former leaders, and of the followers that have acknowledged `matched` in `term`.
     pub(crate) fn report(&self, term: u64, matched: &BTreeMap<NodeId, u64>) -> Vec<pb::DurablePosition> {
-        let leaders = self.0.lock();
-        let leaders = leaders.iter().map(|(id, position)| (*id, *position));
-        let follower = |(id, index): (&NodeId, &u64)| {
-            (
-                *id,
-                DurablePosition {
-                    next_index: index + 1,
-                    term,
-                },
-            )
-        };
-        let all = leaders.chain(matched.iter().map(follower));
-        let to_pb = |(member, DurablePosition { next_index, term })| pb::DurablePosition {
-            member,
-            term,
-            next_index,
-        };
-        all.map(to_pb).collect()
+        let mut positions = Vec::new();
+        for (id, leader) in self.0.lock().iter() {
+            positions.push(pb::DurablePosition {
+                member: *id,
+                term: leader.term,
+                next_index: leader.next_index,
+            });
+        }
+
+        for (id, index) in matched {
+            positions.push(pb::DurablePosition {
+                member: *id,
+                term,
+                next_index: index + 1,
+            });
+        }
+        positions
     }
 }
 

@@ -76,10 +76,12 @@ fn find_leader(old: NodeId, contacted: usize, replies: &[(usize, pb::StatusReply
     let Some(known) = leader.or_else(newest).and_then(|(_, status)| membership_of(status)) else {
         return LeaderSearch::Wait(format!("none of the {contacted} other servers that are known responds"));
     };
+
     let votes = |id: &NodeId| *id != old && known.voters.contains(id);
     let present = replies.iter().filter(|(_, reply)| votes(&reply.id)).count();
     let voters = known.voters.len();
     let needed = quorum(known.voters.len());
+
     // A leader may not have noticed yet that it has lost its quorum.
     match (needed.saturating_sub(present), leader) {
         (0, Some((n, _))) => LeaderSearch::Leader(n),
@@ -110,7 +112,7 @@ fn add_contacts(contacts: &mut Vec<Member>, own_address: &str, replies: &[(usize
 }
 
 impl Rejoin {
-    /// Requests a new ID until the leader grants one. Returns the ID and all members.
+    /// Requests a new ID until the leader assigns one. Returns the ID and all members.
     ///
     /// # Errors
     ///
@@ -123,9 +125,11 @@ impl Rejoin {
             tls,
             Arc::clone(clock),
         );
+
         let others = self.members.iter().filter(|(id, _)| **id != self.old);
         let others = others.map(|(_, member)| member.clone());
         let mut contacts: Vec<Member> = others.filter(|member| member.address != self.address).collect();
+
         let mut last_reason = String::new();
         loop {
             let replies = self.fetch_statuses(&peers, &contacts).await;
@@ -137,6 +141,7 @@ impl Rejoin {
                     Err(reason) => reason,
                 },
             };
+
             if clock.mono() >= deadline {
                 let reason = format!("{reason} (gave up after {} s)", limit.as_secs());
                 return Err(ConsensusError::RejoinFailed { id: self.old, reason });
@@ -145,6 +150,7 @@ impl Rejoin {
                 tracing::warn!(reason, "this server cannot rejoin under a new id yet; retrying");
                 last_reason = reason;
             }
+
             clock.sleep(RETRY_INTERVAL).await;
         }
     }
@@ -174,14 +180,17 @@ impl Rejoin {
         contacts: &[Member],
     ) -> Result<Result<NodeId, String>, ConsensusError> {
         use pb::rejoin_reply::Result as R;
+
         let Some(member) = contacts.get(n) else {
             return Ok(Err("the leader is not known".to_owned()));
         };
+
         let mut client = peers.client(temporary_id(n), member, TrafficClass::Control)?;
         let call = client.rejoin(pb::RejoinRequest {
             old_id: self.old,
             name: self.name.clone(),
         });
+
         let limit = self.settings.request_timeout * REJOIN_TIMEOUT_FACTOR;
         let reply = match timeout(peers.clock().as_ref(), limit, call).await {
             Err(elapsed) => return Ok(Err(format!("{}: {elapsed}", member.name))),
@@ -192,6 +201,7 @@ impl Rejoin {
             Ok(Err(status)) => return Ok(Err(format!("{}: {}", member.name, status.message()))),
             Ok(Ok(reply)) => reply.into_inner(),
         };
+
         match reply.result {
             Some(R::Done(done)) => Ok(Ok(done.id)),
             Some(R::Rejected(rejected)) => {
@@ -213,8 +223,10 @@ impl Rejoin {
         let membership = reported
             .and_then(|(_, reply)| membership_of(management_status(reply)?))
             .unwrap_or_default();
+
         let infos = membership.members.into_iter().filter(|(member, _)| *member != self.old);
         let mut members: BTreeMap<NodeId, Member> = infos.map(|(id, info)| (id, info.member)).collect();
+
         let own_member = Member {
             name: self.name.clone(),
             address: self.address.clone(),

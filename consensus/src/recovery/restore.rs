@@ -41,6 +41,7 @@ pub fn initial_records(
     let term = term.saturating_add(POSITION_OFFSET);
     let index = index.saturating_add(POSITION_OFFSET);
     let last = LogId::new(CommittedLeaderIdOf::<TypeConfig>::new(term), index);
+
     let voters: BTreeSet<NodeId> = members.keys().copied().collect();
     let infos: BTreeMap<NodeId, MemberInfo> = members
         .iter()
@@ -51,6 +52,7 @@ pub fn initial_records(
         operation: "initialize the restored membership",
         reason: error.to_string(),
     })?;
+
     let mut applied = before;
     applied.change_membership(StoredMembership::new(Some(last), membership));
     applied.last = Some(last);

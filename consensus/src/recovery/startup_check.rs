@@ -75,21 +75,25 @@ pub(crate) fn decide_startup(
     if replies.iter().any(|reply| reply.removed.contains(&me)) {
         return StartupDecision::Removed;
     }
+
     let statuses = || replies.iter().flat_map(|reply| &reply.groups);
     let acked = statuses().find(|status| empty.contains(&GroupId(status.group)) && status.matched.contains_key(&me));
     if let Some(status) = acked {
         return StartupDecision::DataLost(GroupId(status.group));
     }
+
     let management_statuses = || replies.iter().filter_map(management_status);
     if empty.contains(&GroupId::MANAGEMENT)
         && management_statuses().any(|status| find_member(status, me).is_some_and(|info| info.has_acknowledged))
     {
         return StartupDecision::DataLost(GroupId::MANAGEMENT);
     }
+
     let is_leader = |status: &pb::GroupStatus| status.role == role_name(Role::Leader);
     if management_statuses().any(|status| is_leader(status) && find_member(status, me).is_some()) {
         return StartupDecision::KnownMember;
     }
+
     if replies.len() + 1 > initial_members / 2 && replies.iter().all(has_no_writes) {
         return StartupDecision::NewCluster;
     }
@@ -151,13 +155,13 @@ pub(crate) async fn verify_logs_with_peers(
     engine: &SharedEngine,
     logs: &BTreeMap<GroupId, LogStore>,
 ) -> Result<Vec<pb::StatusReply>, ConsensusError> {
-    let applied = |id| {
-        Ok::<_, ConsensusError>(AppliedState::decode(
-            engine
-                .get(Cf::Meta, &meta_key(id, META_MARKER))
-                .map_err(StoreError::from)?,
-        )?)
+    let applied = |id| -> Result<AppliedState, ConsensusError> {
+        let marker = engine
+            .get(Cf::Meta, &meta_key(id, META_MARKER))
+            .map_err(StoreError::from)?;
+        Ok(AppliedState::decode(marker)?)
     };
+
     let infos = applied(GroupId::MANAGEMENT)?.membership;
     let members = if infos.nodes().next().is_some() {
         peers.update_members(infos.nodes());
@@ -168,6 +172,7 @@ pub(crate) async fn verify_logs_with_peers(
     } else {
         return Ok(Vec::new());
     };
+
     let replies = fetch_statuses(peers, &members).await;
     for (id, log) in logs {
         if Spool::new(&config.data_dir, *id).interrupted_install()?.is_some() {
@@ -211,10 +216,12 @@ impl StartupCheck {
         let initialized = initialized.filter(|status| status.initialized);
         let initialized: BTreeSet<GroupId> = initialized.map(|status| GroupId(status.group)).collect();
         let uninitialized = self.empty.difference(&initialized).copied().collect();
+
         if self.started.load(Ordering::Relaxed) && self.gate.is_open() {
             // This server already participates, so its peers may rightly know it as having data.
             return Ok((StartupDecision::Wait, uninitialized));
         }
+
         match decide_startup(id, self.members.len(), &self.empty, &replies) {
             StartupDecision::DataLost(group) => Err(ConsensusError::DataGone { group, id }),
             StartupDecision::Removed => Err(ConsensusError::Removed { id }),

@@ -116,12 +116,15 @@ pub fn begin_generation(
 ) -> Result<(), ConsensusError> {
     let mut end = visit_unapplied(engine, group, |_, _| Ok(()))?;
     let (term, index) = end.last.map_or((0, 0), |last| (last.leader_id.term, last.index));
+
     // The data may also be of a later generation, if the recovery has lost the record of a promotion.
-    let term = match generation_of(term) == generation {
-        true => term,
-        false => first_term(generation),
+    let term = if generation_of(term) == generation {
+        term
+    } else {
+        first_term(generation)
     };
     end.last = Some(codec::log_id_from_pb(codec::pb::LogId { term, index }));
+
     let batch = initial_records(group, end.encode(), voters)?;
     Ok(engine.write(batch, true).map_err(StoreError::from)?)
 }

@@ -231,6 +231,7 @@ impl NetTransferLeader<TypeConfig> for PeerNetwork {
         if reply.rejection.is_empty() {
             return Ok(Ok(()));
         }
+
         let group = self.group;
         let reason = reply.rejection;
         tracing::info!(%group, target = self.target, reason, "the target rejected the leadership transfer");
@@ -256,6 +257,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         let transfer = SnapshotTransfer::new(self.group, transfer_id, &vote, &snapshot.meta, snapshot.snapshot);
         let no_data = || StreamingError::from(unreachable(&StoreError::Stopped));
         let transfer = transfer.ok_or_else(no_data)?;
+
         let clock = Arc::clone(self.peers.clock());
         let limit = option.soft_ttl();
         let progress = watch::Sender::new(());
@@ -269,6 +271,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
             progress: progress.subscribe(),
             pacer: Pacer::new(clock, self.peers.settings().snapshot_rate, progress),
         };
+
         let action = RPCTypes::InstallSnapshot;
         let reply = tokio::select! {
             reply = sender.send() => reply.map_err(|status| self.status_to_error(action, limit, &status))?.into_inner(),
@@ -302,6 +305,7 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
                 let reason = "this leader has lost its quorum, and waits for the others to elect a new one";
                 return Err(RPCError::Unreachable(Unreachable::from_string(reason)));
             }
+
             // A follower responds only after its disk sync, which may take longer than the heartbeat timeout.
             let limit = network.limit(option.soft_ttl().max(network.peers.settings().append_timeout));
             if network.class == TrafficClass::Control {
@@ -309,6 +313,7 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
                 let response: BoxStream<'s, _> = Box::pin(futures::stream::iter([append_result(reply)]));
                 return Ok(response);
             }
+
             let input = futures::stream::iter([first]).chain(input);
             let mut client = network.client(network.class)?;
             let in_flight = InFlightRequests::default();
@@ -321,12 +326,14 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
             let replies = network
                 .call(RPCTypes::AppendEntries, limit, client.append(requests))
                 .await?;
+
             let stream = ReplicationStream {
                 network: network.clone(),
                 replies,
                 in_flight,
                 limit,
             };
+            // The results end after the first one that is not a success.
             let results = futures::stream::unfold(Some(stream), |stream| async move {
                 let mut stream = stream?;
                 let result = stream.next().await?;

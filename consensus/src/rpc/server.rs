@@ -165,24 +165,32 @@ impl Service {
         };
         let first = first?;
         let replica = self.replica_for(first.group, first.vote).await?;
+
         let group_id = first.group;
         let follower = Arc::clone(&replica);
         let requests = futures::stream::once(async { Ok(first) }).chain(requests);
+
         // End the stream if it breaks, changes its group, or its caller is revoked. The leader opens a new one.
         let requests = requests.take_while(move |request| {
             let is_valid = request.as_ref().is_ok_and(|request| request.group == group_id) && caller.is_authorized();
             futures::future::ready(is_valid)
         });
+
         let requests = requests.filter_map(move |request| {
             follower.group.record_contact();
-            let request = request.map_err(|status| status.to_string());
-            let request = request.inspect(|request| follower.peer_progress.record_append(request));
-            let request = request.and_then(|r| codec::append_from_pb(r).map_err(|error| error_chain(&error)));
-            let request = request
-                .inspect_err(|error| tracing::error!(error, "cannot decode an append request"))
-                .ok();
-            futures::future::ready(request)
+            let decoded = match request {
+                Ok(request) => {
+                    follower.peer_progress.record_append(&request);
+                    codec::append_from_pb(request).map_err(|error| error_chain(&error))
+                }
+                Err(status) => Err(status.to_string()),
+            };
+            if let Err(error) = &decoded {
+                tracing::error!(error, "cannot decode an append request");
+            }
+            futures::future::ready(decoded.ok())
         });
+
         let results = replica.group.raft.stream_append(requests);
         Ok(results
             .map(|result| result.map(append_reply).map_err(raft_stopped))
@@ -199,29 +207,33 @@ impl Service {
             return Ok(futures::stream::empty().boxed());
         };
         let first = first?;
+
         let group_id = first.group;
         let replica = self.replica(group_id)?;
         let proposer = Arc::clone(&replica.proposer);
         let retired = replica.tasks.retired.clone();
+
         let requests = futures::stream::once(async { Ok(first) }).chain(requests);
         // End the stream if it breaks or changes its group. The sender opens a new one.
         let requests = requests.scan((), move |(), request: Result<pb::ForwardRequest, Status>| {
             let request = request.ok().filter(|request| request.group == group_id);
             futures::future::ready(request.filter(|_| caller.is_authorized()))
         });
+
         let failures = proposer.handle_forwarded(requests);
         Ok(failures.take_until(retired.cancelled_owned()).map(Ok).boxed())
     }
 
     async fn serve_read_index(&self, request: pb::ReadIndexRequest) -> Result<pb::ReadIndexReply, Status> {
-        let mut reply = pb::ReadIndexReply {
-            ..pb::ReadIndexReply::default()
-        };
         if request.term_only {
             let replica = self.participating_replica(request.group).await?;
-            reply.term = replica.reader.current_term().await;
-            return Ok(reply);
+            let term = replica.reader.current_term().await;
+            return Ok(pb::ReadIndexReply {
+                term,
+                ..pb::ReadIndexReply::default()
+            });
         }
+
         let replica = self.replica(request.group)?;
         let group = &replica.group;
         let index = timeout(
@@ -232,10 +244,11 @@ impl Service {
         .await
         .ok()
         .flatten();
+
         Ok(pb::ReadIndexReply {
             is_leader: index.is_some(),
             index: index.unwrap_or(0),
-            ..reply
+            ..pb::ReadIndexReply::default()
         })
     }
 
@@ -287,6 +300,7 @@ impl Consensus for Service {
         let request = request.into_inner();
         let replica = self.voting_replica(&request).await?;
         let raft = &replica.group.raft;
+
         let own_vote = raft.metrics().borrow_watched().vote;
         let reply = raft
             .vote(codec::vote_request_from_pb(request, Some(own_vote))?)
@@ -299,9 +313,11 @@ impl Consensus for Service {
         self.check_target(&request)?;
         let request = request.into_inner();
         let replica = self.voting_replica(&request).await?;
+
         let request = codec::vote_request_from_pb(request, None)?;
         let term = request.vote.leader_id.term;
         let reply = replica.group.raft.pre_vote(request).await.map_err(raft_stopped)?;
+
         if reply.vote_granted {
             replica.pre_votes.grant(term, replica.group.clock().mono());
         }
@@ -337,12 +353,14 @@ impl Consensus for Service {
         self.check_target(&request)?;
         let request = request.into_inner();
         let replica = self.replica_for(request.group, request.from).await?;
+
         let response = replica
             .group
             .raft
             .handle_transfer_leader(codec::transfer_from_pb(request)?)
             .await
             .map_err(raft_stopped)?;
+
         let rejection = response.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(pb::TransferReply { rejection }))
     }
@@ -462,10 +480,12 @@ impl Server {
         let acceptor = self.tls.server().map(TlsAcceptor::from);
         let trust = self.tls.trust();
         let handshake_permits = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+
         loop {
             let Ok(permit) = Arc::clone(&handshake_permits).acquire_owned().await else {
                 return;
             };
+
             let stream = match self.listener.accept().await {
                 Ok(Accepted::Tcp(stream)) => stream,
                 Ok(Accepted::Simulated(stream)) => {
@@ -479,6 +499,7 @@ impl Server {
                     continue;
                 }
             };
+
             let acceptor = acceptor.clone();
             let clock = Arc::clone(&self.clock);
             let connections = connections.clone();
@@ -488,13 +509,15 @@ impl Server {
                 let stream = match acceptor {
                     Some(acceptor) => {
                         let accepted = timeout(clock.as_ref(), HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
-                        if accepted.get_ref().1.alpn_protocol() == Some(RELAY_ALPN) {
+                        let (_, session) = accepted.get_ref();
+                        if session.alpn_protocol() == Some(RELAY_ALPN) {
                             return peers.relays().accept(accepted, peers.revoked());
                         }
                         PeerStream::from_tls(accepted, trust, peers)?
                     }
                     None => PeerStream::from_plaintext(Box::new(stream), peers),
                 };
+
                 drop(permit);
                 // If the service has stopped, the connection is dropped.
                 connections.send(Ok(stream)).await.ok();

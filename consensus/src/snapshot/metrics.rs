@@ -71,6 +71,7 @@ impl SnapshotMetrics {
             &self.installed_bytes,
             &self.installed,
         ]);
+
         families.push(gauge_value(
             "hanse_store_log_bytes",
             "Size of the Raft log on this member in bytes.",

@@ -104,12 +104,15 @@ impl SnapshotReceiver {
         let (vote, meta) = read_head(head.clone())?;
         let mut state = Arc::clone(&self.state).lock_owned().await;
         let _in_flight = GaugeGuard::new(&self.spool.metrics().receiving);
+
         let group = GroupId(head.group);
         tracing::info!(%group, last_log_id = ?meta.last_log_id, first_chunk = head.first_chunk, "receiving snapshot");
+
         // The partial transfer stays in the shared state, because this future is dropped if the connection breaks.
         let incoming =
             PartialTransfer::start_or_resume(&self.spool, &head, &mut state.partial).map_err(receive_error)?;
         let incoming = incoming.ok_or_else(cannot_resume)?;
+
         let tail = loop {
             record_contact();
             let frame = frames.try_next().await?;
@@ -124,6 +127,7 @@ impl SnapshotReceiver {
                 }
             }
         };
+
         let received = ReceivedSnapshot {
             transfer: head.transfer_id,
             vote,
@@ -159,6 +163,7 @@ impl SnapshotReceiver {
             sender.send(outcome).ok();
             Ok(())
         };
+
         self.supervisor.spawn(TaskKind::Request, "snapshot installation", task);
         receiver.await.map_err(raft_stopped)?
     }
@@ -179,6 +184,7 @@ impl SnapshotReceiver {
             let installed = Some(*reply);
             return Ok(pb::SnapshotProgressReply { chunks: 0, installed });
         }
+
         let progress = |chunks| pb::SnapshotProgressReply {
             chunks,
             installed: None,
@@ -186,15 +192,14 @@ impl SnapshotReceiver {
         if let Some(partial) = state.partial.as_ref() {
             return Ok(progress(partial.chunks_received(transfer)));
         }
+
         // This server may have restarted. The file is scanned even if the caller cancels, so that a retry finds the
         // result.
         let spool = self.spool.clone();
         let search = move || {
             state.partial = PartialTransfer::recover(&spool, transfer)?;
-            Ok(state
-                .partial
-                .as_ref()
-                .map_or(0, |partial| partial.chunks_received(transfer)))
+            let partial = state.partial.as_ref();
+            Ok(partial.map_or(0, |partial| partial.chunks_received(transfer)))
         };
         let found = run_blocking(search).await.map_err(raft_stopped)?;
         Ok(progress(found.map_err(receive_error)?))
@@ -207,6 +212,7 @@ impl SnapshotReceiver {
         let Ok(mut state) = Arc::clone(&self.state).try_lock_owned() else {
             return;
         };
+
         let spool = self.spool.clone();
         let now = clock.wall();
         let sweep = move || {
@@ -218,6 +224,7 @@ impl SnapshotReceiver {
             }
             Ok::<_, ConsensusError>(abandoned)
         };
+
         match run_blocking(sweep).await {
             Ok(Ok(false)) => {}
             Ok(Ok(true)) => {
@@ -253,6 +260,7 @@ impl ReceivedSnapshot {
         } = self;
         let finish = move || incoming.finish(&tail);
         let spooled = run_blocking(finish).await.map_err(raft_stopped)?;
+
         let snapshot = Snapshot {
             meta,
             snapshot: SnapshotData::Spooled(spooled.map_err(receive_error)?),

@@ -67,6 +67,7 @@ impl SnapshotSender {
                 // Nothing has been sent yet. Fail, so that a fresher view is taken once the peer is reachable.
                 return Err(error);
             }
+
             let pb::SnapshotProgressReply {
                 chunks: received_chunks,
                 installed,
@@ -76,10 +77,12 @@ impl SnapshotSender {
                 self.context.metrics.resumed.inc();
                 return Ok(tonic::Response::new(reply));
             }
+
             failed_attempts = if received_chunks > from { 0 } else { failed_attempts + 1 };
             if failed_attempts >= MAX_ATTEMPTS_WITHOUT_PROGRESS {
                 return Err(error);
             }
+
             let (group, target) = self.target;
             tracing::info!(%group, target, received_chunks, %error, "snapshot transfer was interrupted; resuming");
             if received_chunks > 0 {

@@ -188,11 +188,13 @@ impl Spool {
     pub fn install(&self, spooled: SpooledSnapshot, engine: &SharedEngine) -> Result<(), ConsensusError> {
         let _in_flight = GaugeGuard::new(&self.metrics.installing);
         let spooled = self.mark_installing(spooled)?;
+
         let mut batch = WriteBatch::new();
         for (cf, from, to) in ranges(self.group) {
             batch.delete_range(cf, from, to);
         }
         engine.write(batch, false).map_err(StoreError::from)?;
+
         spooled.for_each(|chunk| {
             self.metrics.installed_bytes.inc_by(chunk.len() as u64);
             let mut batch = WriteBatch::new();
@@ -202,6 +204,7 @@ impl Spool {
             engine.write(batch, false).map_err(StoreError::from)?;
             Ok(())
         })?;
+
         engine.sync().map_err(StoreError::from)?;
         self.metrics.installed.inc();
         fs::remove_file(&spooled.path).map_err(file_error("remove", &spooled.path))?;
@@ -262,10 +265,12 @@ impl PartialTransfer {
         if transfer == 0 || !path.exists() {
             return Ok(None);
         }
+
         let opened = OpenOptions::new().read(true).write(true).open(&path);
         let file = opened.map_err(file_error("open", &path))?;
         let copy = file.try_clone().map_err(file_error("open", &path))?;
         let mut incoming = spool.incoming(path, file);
+
         let mut reader = BufReader::new(copy);
         let mut length = 0;
         // Stop at the first unreadable chunk. It will be sent again.
@@ -273,6 +278,7 @@ impl PartialTransfer {
             length += LENGTH_BYTES + chunk.len() as u64;
             incoming.record_chunk(&chunk);
         }
+
         let file = incoming.file.get_mut();
         let cut = file.set_len(length).and_then(|()| file.seek(SeekFrom::Start(length)));
         cut.map_err(file_error("truncate", &incoming.path))?;
@@ -307,10 +313,12 @@ impl SnapshotWriter {
                 format!("chunk {} does not match its checksum", self.checksum.chunks),
             );
         }
+
         let length = u32::try_from(chunk.len()).unwrap_or(u32::MAX).to_be_bytes();
         let written = self.file.write_all(&length).and_then(|()| self.file.write_all(chunk));
         self.broken |= written.is_err();
         written.map_err(file_error("write", &self.path))?;
+
         self.record_chunk(chunk);
         self.metrics.received_bytes.inc_by(chunk.len() as u64);
         Ok(())
@@ -333,6 +341,7 @@ impl SnapshotWriter {
             fs::remove_file(&self.path).map_err(file_error("remove", &self.path))?;
             return invalid("snapshot", "the checksum does not match the content".to_owned());
         }
+
         let Self { mut file, path, .. } = self;
         let end = file.write_all(&END_MARKER).and_then(|()| file.write_all(&tail.sha256));
         end.map_err(file_error("write", &path))?;
@@ -340,6 +349,7 @@ impl SnapshotWriter {
             .into_inner()
             .map_err(|error| file_error("write", &path)(error.into_error()))?;
         file.sync_all().map_err(file_error("sync", &path))?;
+
         // Rename the file, so that a new transfer does not delete it before it is installed.
         let name = path.to_string_lossy().replace(".part-", ".whole-");
         fs::rename(&path, &name).map_err(file_error("rename", &path))?;
@@ -375,12 +385,14 @@ impl SpooledSnapshot {
     fn for_each(&self, mut each: impl FnMut(Bytes) -> Result<(), ConsensusError>) -> Result<(), ConsensusError> {
         let file = File::open(&self.path).map_err(file_error("open", &self.path))?;
         let mut file = BufReader::new(file);
+
         let mut checksum = SnapshotChecksum::new();
-        let mut end = Vec::new();
         while let Some(chunk) = next_chunk(&mut file, &self.path)? {
             checksum.add(&chunk);
             each(chunk.into())?;
         }
+
+        let mut end = Vec::new();
         file.read_to_end(&mut end).map_err(file_error("read", &self.path))?;
         if end != checksum.tail().sha256 {
             return Err(damaged(&self.path, "it is truncated or its checksum does not match"));
@@ -396,7 +408,7 @@ fn damaged(path: &Path, reason: &str) -> ConsensusError {
     }
 }
 
-/// The next chunk of a file; none after the last one.
+/// Returns the next chunk of a file, or `None` after the last one.
 fn next_chunk(file: &mut impl Read, path: &Path) -> Result<Option<Vec<u8>>, ConsensusError> {
     let mut length = [0; LENGTH_BYTES as usize];
     match file.read_exact(&mut length) {
@@ -407,10 +419,12 @@ fn next_chunk(file: &mut impl Read, path: &Path) -> Result<Option<Vec<u8>>, Cons
     if length == END_MARKER {
         return Ok(None);
     }
+
     let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
     if length > MAX_CHUNK_BYTES {
         return Err(damaged(path, &format!("a chunk of {length} bytes")));
     }
+
     let mut chunk = vec![0; length];
     match file.read_exact(&mut chunk) {
         Ok(()) => Ok(Some(chunk)),

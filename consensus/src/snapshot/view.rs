@@ -77,7 +77,8 @@ impl SnapshotView {
         let (applied, receiver) = oneshot::channel();
         let (requests, queue) = unbounded();
         let name = format!("snapshot-{}", group_name(group));
-        // Use a dedicated thread, because a view borrows the engine and a slow read must not block the runtime.
+
+        // Use a dedicated thread, because a view borrows the engine and a slow read must not block the async runtime.
         spawn_thread(&name, move || async move {
             let _in_flight = GaugeGuard::new(&metrics.sending);
             read_view(&engine, group, applied, queue, &metrics.sent_bytes).await;
@@ -87,6 +88,7 @@ impl SnapshotView {
             path: name,
             source,
         })?;
+
         let applied = receiver.await.map_err(|_| StoreError::Stopped)??;
         Ok((applied, Self { requests }))
     }
@@ -125,16 +127,12 @@ async fn read_view(
     sent: &IntCounter,
 ) {
     let view = engine.snapshot();
-    let marker = view
-        .get(Cf::Meta, &meta_key(group, hanse_state::keys::META_MARKER))
-        .map_err(StoreError::from);
-    let decoded = marker
-        .map_err(ConsensusError::from)
-        .and_then(|bytes| Ok(AppliedState::decode(bytes)?));
+    let decoded = applied_state(view.as_ref(), group);
     let readable = decoded.is_ok();
     if applied.send(decoded).is_err() || !readable {
         return;
     }
+
     let mut reader = ViewReader {
         view: view.as_ref(),
         ranges: ranges(group),
@@ -147,6 +145,12 @@ async fn read_view(
             items.send(Err(error)).await.ok();
         }
     }
+}
+
+fn applied_state(view: &dyn Reader, group: GroupId) -> Result<AppliedState, ConsensusError> {
+    let key = meta_key(group, hanse_state::keys::META_MARKER);
+    let marker = view.get(Cf::Meta, &key).map_err(StoreError::from)?;
+    Ok(AppliedState::decode(marker)?)
 }
 
 /// Position in a view at which a chunk starts.
@@ -168,24 +172,32 @@ struct ViewReader<'a> {
 }
 
 impl ViewReader<'_> {
+    /// Sends the chunks from number `from` onward, and then the tail. Stops early if the receiver is dropped.
     async fn send(&mut self, from: u64, items: &Items, sent: &IntCounter) -> Result<(), StoreError> {
         let unknown = || StoreError::Corrupt(format!("chunk {from} of a snapshot was never read"));
         let mut number = usize::try_from(from).map_err(|_| unknown())?;
         let mut at = self.starts.get(number).cloned().ok_or_else(unknown)?;
+
+        let view = self.view;
         let mut chunk = pb::SnapshotChunk::default();
         let mut bytes = 0;
         while let Some((cf, first, end)) = self.ranges.get(at.range).cloned() {
             let first = if at.key.is_empty() { first } else { at.key.clone() };
-            let mut cursor = self.view.bulk_cursor(cf, &first, &end)?;
+            let mut cursor = view.bulk_cursor(cf, &first, &end)?;
             while let Some((key, value)) = cursor.current() {
                 if bytes >= CHUNK_BYTES {
+                    // This row starts the next chunk.
                     at.key = Bytes::copy_from_slice(key);
-                    let full = std::mem::take(&mut chunk);
-                    sent.inc_by(std::mem::take(&mut bytes) as u64);
-                    if !send_chunk(&mut self.checksum, &mut self.starts, &full, &mut number, &at, items).await {
+                    sent.inc_by(bytes as u64);
+                    if !self.send_chunk(number, &chunk, &at, items).await {
                         return Ok(());
                     }
+
+                    number += 1;
+                    chunk = pb::SnapshotChunk::default();
+                    bytes = 0;
                 }
+
                 bytes += key.len() + value.len();
                 chunk.rows.push(pb::SnapshotRow {
                     family: family_number(cf),
@@ -194,39 +206,35 @@ impl ViewReader<'_> {
                 });
                 cursor.advance()?;
             }
+
             at = ChunkStart {
                 range: at.range + 1,
                 key: Bytes::new(),
             };
         }
+
         sent.inc_by(bytes as u64);
-        if chunk.rows.is_empty()
-            || send_chunk(&mut self.checksum, &mut self.starts, &chunk, &mut number, &at, items).await
-        {
-            // The receiver may have been dropped.
-            items.send(Ok(SnapshotItem::Tail(self.checksum.tail()))).await.ok();
+        if !chunk.rows.is_empty() && !self.send_chunk(number, &chunk, &at, items).await {
+            return Ok(());
         }
+
+        // The receiver may have been dropped.
+        items.send(Ok(SnapshotItem::Tail(self.checksum.tail()))).await.ok();
         Ok(())
     }
-}
 
-/// Sends a chunk. On its first read, adds it to the checksum and records where the next one starts. Returns false if
-/// the receiver was dropped.
-async fn send_chunk(
-    checksum: &mut SnapshotChecksum,
-    starts: &mut Vec<ChunkStart>,
-    chunk: &pb::SnapshotChunk,
-    number: &mut usize,
-    next: &ChunkStart,
-    items: &Items,
-) -> bool {
-    let chunk = Bytes::from(chunk.encode_to_vec());
-    *number += 1;
-    if *number == starts.len() {
-        checksum.add(&chunk);
-        starts.push(next.clone());
+    /// Sends the chunk with `number`. On its first read, adds it to the checksum and records where the `next` one
+    /// starts. Returns false if the receiver was dropped.
+    async fn send_chunk(&mut self, number: usize, chunk: &pb::SnapshotChunk, next: &ChunkStart, items: &Items) -> bool {
+        let chunk = Bytes::from(chunk.encode_to_vec());
+        let is_first_read = number + 1 == self.starts.len();
+        if is_first_read {
+            self.checksum.add(&chunk);
+            self.starts.push(next.clone());
+        }
+
+        items.send(Ok(SnapshotItem::Chunk(chunk))).await.is_ok()
     }
-    items.send(Ok(SnapshotItem::Chunk(chunk))).await.is_ok()
 }
 
 fn head(group: GroupId, vote: &Vote, meta: &SnapshotMeta) -> pb::SnapshotHead {
@@ -253,6 +261,7 @@ pub fn read_head(head: pb::SnapshotHead) -> Result<(Vote, SnapshotMeta), CodecEr
             format: head.format,
         });
     }
+
     let meta = SnapshotMeta {
         last_log_id: head.last.map(codec::log_id_from_pb),
         last_membership: codec::stored_membership_from_pb(head.membership)?,
@@ -288,6 +297,7 @@ impl SnapshotTransfer {
         let SnapshotData::SnapshotView(view) = data else {
             return None;
         };
+
         let head = pb::SnapshotHead {
             transfer_id: id,
             ..head(group, vote, meta)
@@ -336,6 +346,7 @@ impl FrameSource {
             },
             FrameState::End => return None,
         };
+
         let frame = Some(frame);
         Some((pb::SnapshotFrame { frame, checksum }, (step, self)))
     }

@@ -63,6 +63,13 @@ pub struct AppliedMembership {
     pub removed: BTreeSet<NodeId>,
 }
 
+/// The recipients of an entry's outcome, which they get once the entry's batch has been applied.
+struct PendingReply {
+    /// ID of the proposal, or `None` if the entry has no command and therefore no outcome.
+    id: Option<ProposalId>,
+    responder: Option<ApplyResponder<TypeConfig>>,
+}
+
 impl StateMachine {
     /// Opens the state machine at its stored position, after completing any interrupted snapshot installation.
     ///
@@ -86,6 +93,7 @@ impl StateMachine {
             applied_membership: watch::Sender::default(),
             flow_control: None,
         };
+
         if let Some(spooled) = this.spool.interrupted_install()? {
             tracing::warn!(%group, "repeating an interrupted snapshot installation");
             replace_state(&this.machine, &this.spool, spooled, &this.engine)?;
@@ -129,10 +137,9 @@ impl StateMachine {
         batch: &mut std::vec::IntoIter<EntryResponder<TypeConfig>>,
     ) -> Result<(), ConsensusError> {
         let mut commands: Vec<Command> = Vec::with_capacity(batch.len());
-        let mut responders: Vec<(Option<ProposalId>, Option<ApplyResponder<TypeConfig>>)> =
-            Vec::with_capacity(batch.len());
+        let mut replies = Vec::with_capacity(batch.len());
         let mut applied = self.applied.clone();
-        let mut changed = false;
+        let mut membership_changed = false;
         let mut remote_writes = Vec::new();
         let mut read_bytes = 0;
         while read_bytes < MAX_BATCH_READ_BYTES
@@ -146,6 +153,7 @@ impl StateMachine {
                 applied.last
             );
             applied.last = Some(entry.log_id);
+
             let id = match entry.payload {
                 EntryPayload::Blank => None,
                 EntryPayload::Normal(proposal) => {
@@ -160,21 +168,24 @@ impl StateMachine {
                 }
                 EntryPayload::Membership(membership) => {
                     applied.change_membership(StoredMembership::new(Some(entry.log_id), membership));
-                    changed = true;
+                    membership_changed = true;
                     None
                 }
             };
-            responders.push((id, responder));
+            replies.push(PendingReply { id, responder });
         }
+
         let mut outcomes = self.machine.apply(commands, Some(applied.encode()))?.into_iter();
         self.applied = applied;
-        if changed {
+        if membership_changed {
             self.publish_membership();
         }
+
         if let Some(flow_control) = &self.flow_control {
             flow_control.record_remote_writes(&remote_writes);
         }
-        for (id, responder) in responders {
+
+        for PendingReply { id, responder } in replies {
             // A local waiter receives the outcome directly. The outcome of a forwarded write goes through openraft's
             // responder.
             let outcome = match id {
@@ -185,6 +196,7 @@ impl StateMachine {
                 responder.send(ApplyResponse(outcome));
             }
         }
+
         if let Some(LogId { leader_id, index }) = &self.applied.last {
             self.pending.record_applied(leader_id.term, *index);
         }
@@ -215,6 +227,7 @@ fn replace_state(
     engine: &SharedEngine,
 ) -> Result<(), ConsensusError> {
     let mut spooled = Some(spooled);
+    // The callback can only return an `EngineError`, so the original error is kept here.
     let mut failure = None;
     let result = machine.replace_state(&mut || {
         let Some(spooled) = spooled.take() else { return Ok(()) };
@@ -224,6 +237,7 @@ fn replace_state(
             hanse_state::engine::EngineError::Write(text)
         })
     });
+
     match failure {
         Some(failure) => Err(failure),
         None => Ok(result?),
@@ -302,13 +316,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             SnapshotData::Spooled(spooled) => spooled,
             SnapshotData::SnapshotView(view) => view.collect(&self.spool).await.map_err(io_error)?,
         };
+
         let machine = Arc::clone(&self.machine);
         let spool = self.spool.clone();
         let engine = Arc::clone(&self.engine);
         let work = move || replace_state(&machine, &spool, spooled, &engine);
         run_blocking(work).await.map_err(io_error)?.map_err(io_error)?;
+
         self.record_snapshot().map_err(io_error)?;
         self.reload().map_err(io_error)?;
+
         if self.applied.last != meta.last_log_id {
             let details = format!(
                 "its content ends at {:?}, but its head frame says {:?}",
@@ -319,6 +336,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 format!("inconsistent snapshot: {details}"),
             ));
         }
+
         if let Some(last) = &self.applied.last {
             self.pending.record_snapshot(last.leader_id.term, last.index);
         }

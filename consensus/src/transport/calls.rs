@@ -37,9 +37,11 @@ impl CallHandlers {
         let caller = request.extensions().get::<Caller>().cloned();
         let caller = caller.ok_or_else(|| Status::internal("the request has no caller identity"))?;
         caller.check()?;
+
         let name = request.uri().path().rsplit('/').next().unwrap_or_default();
         let handler = self.0.read().get(name).cloned();
         let handler = handler.ok_or_else(|| Status::unavailable("the server is starting"))?;
+
         // A stream can outlive the membership of its caller.
         Ok(handler(request).await.map(|body| {
             let frames = BodyStream::new(body).map(move |frame| caller.check().and(frame));

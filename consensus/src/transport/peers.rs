@@ -141,6 +141,7 @@ impl Peers {
         let infos: BTreeMap<&NodeId, &MemberInfo> = infos.collect();
         let updated = infos.iter().filter(|(_, info)| info.address_updated);
         *self.inner.updated.lock() = updated.map(|(id, info)| (**id, info.member.clone())).collect();
+
         if !infos.is_empty() {
             let configured = &self.inner.configured;
             let mut peers = self.inner.peers.lock();
@@ -155,6 +156,7 @@ impl Peers {
         if let Some(updated) = self.inner.updated.lock().get(&id) {
             return updated.clone();
         }
+
         let mut found = self.configured(id, member);
         if let Some(address) = self.inner.addresses.get(&id) {
             found.address.clone_from(address);
@@ -272,18 +274,22 @@ impl Peers {
 
     pub(crate) fn channel(&self, id: NodeId, member: &Member, class: TrafficClass) -> Result<Channel, ConsensusError> {
         let member = &self.resolve(id, member);
+
         let mut peers = self.inner.peers.lock();
         let peer = peers.entry(id).or_insert_with(|| Peer {
             member: member.clone(),
             channels: HashMap::new(),
         });
         if peer.member != *member {
+            // The member's address or name has changed, so its connections lead to the wrong place.
             peer.member = member.clone();
             peer.channels.clear();
         }
+
         if let Some(channel) = peer.channels.get(&class) {
             return Ok(channel.clone());
         }
+
         let channel = channel_for(class, &self.inner.tls, member, &self.inner.settings)?;
         peer.channels.insert(class, channel.clone());
         Ok(channel)
@@ -314,6 +320,7 @@ fn channel_for(
         TrafficClass::Calls(..) => calls::WINDOWS,
         _ => (STREAM_WINDOW, CONNECTION_WINDOW),
     };
+
     let endpoint = Endpoint::from_shared(format!("{}://{}", tls.scheme(), member.address))
         .and_then(|endpoint| endpoint.user_agent(user_agent()))
         .map_err(|error| invalid_address(member, &error.to_string()))?
@@ -323,6 +330,7 @@ fn channel_for(
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(settings.keepalive_timeout)
         .keep_alive_while_idle(true);
+
     if let Some(simulator) = simulator() {
         let address = member.address.clone();
         let connect = tower::service_fn(move |_: Uri| {
@@ -334,6 +342,7 @@ fn channel_for(
         });
         return Ok(endpoint.connect_with_connector_lazy(connect));
     }
+
     if let Some(config) = tls.client_for_name(&member.name)? {
         let mut tcp = HttpConnector::new();
         tcp.set_connect_timeout(Some(connect_timeout));
@@ -343,6 +352,7 @@ fn channel_for(
         let connect = tower::service_fn(move |uri| connector.clone().connect(uri));
         return Ok(endpoint.connect_with_connector_lazy(connect));
     }
+
     let endpoint = endpoint
         .connect_timeout(connect_timeout)
         .tcp_nodelay(true)

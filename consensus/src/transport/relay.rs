@@ -32,10 +32,12 @@ impl RelayListener {
 
     /// Queues `stream` if its peer is a member. Otherwise, or if there is no receiver, the connection is closed.
     pub(crate) fn accept(&self, stream: TlsStream<TcpStream>, revoked: &Revocations) -> Result<(), BoxError> {
-        let certs = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let (_, session) = stream.get_ref();
+        let certs = session.peer_certificates().unwrap_or_default();
         let name = certs.first().and_then(tls::server_name);
         let name = name.ok_or("rejected a relay connection: its certificate does not name a server")?;
         Caller::from_certs(certs, Some(name.clone()), revoked)?.check()?;
+
         let stream = MemberStream::new(stream.into(), name, revoked.clone())?;
         let sender = self.0.lock().clone();
         if sender.is_none_or(|sender| sender.try_send(stream).is_err()) {

@@ -44,11 +44,13 @@ pub(crate) async fn fetch_status(
     let mut client = peers.client(id, member, class).map_err(|_| StatusError::NoResponse)?;
     let call = request_status(&mut client);
     let limit = peers.round_trips().timeout(Some(id), peers.settings().status_timeout);
+
     let start = peers.clock().mono();
     let outcome = timeout(peers.clock().as_ref(), limit, call).await;
     if let Ok(Ok(reply)) = &outcome {
         peers.learn_keys(&member.name, reply.get_ref());
     }
+
     let result = match outcome {
         Ok(Ok(reply)) if reply.get_ref().id == id => Ok(reply.into_inner()),
         Ok(Err(status)) => {
@@ -57,6 +59,7 @@ pub(crate) async fn fetch_status(
         }
         Ok(Ok(_)) | Err(_) => Err(StatusError::NoResponse),
     };
+
     if class == TrafficClass::Control {
         let time = peers.clock().mono().saturating_sub(start);
         peers.round_trips().record(id, result.is_ok().then_some(time));

@@ -80,11 +80,13 @@ where
             *current = Some(open_stream);
             return Ok(response);
         }
+
         let (requests, stream) = mpsc::channel(1);
         // Send the request together with the stream's headers. Waiting for the response headers would cost a second
         // round trip, and a heartbeat would time out whenever one round trip takes half of its interval.
         requests.try_send(request).map_err(|_| stream_ended())?;
         let responses = open(ReceiverStream::new(stream)).await?.into_inner();
+
         let mut open_stream = OpenStream { requests, responses };
         let response = open_stream.next_response().await?;
         *current = Some(open_stream);

@@ -124,6 +124,7 @@ impl Tls {
         let Some(material) = self.material.as_ref().filter(|_| self.trust == Trust::Names) else {
             return Ok(None);
         };
+
         let verifier = NameVerifier {
             provider: Arc::clone(&material.provider),
             roots: Arc::clone(&material.roots),
@@ -136,6 +137,7 @@ impl Tls {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_cert_resolver(Arc::clone(&material.client_certificate));
+
         config.alpn_protocols = vec![b"h2".to_vec()];
         // A resumed session would skip the verifier.
         config.resumption = Resumption::disabled();
@@ -189,12 +191,14 @@ impl TlsMaterial {
             roots.add(root).map_err(tls_error("the CA certificate"))?;
         }
         let roots = Arc::new(roots);
+
         let chain = hanse_crypto::pki::load_certs(&pem.cert).map_err(tls_error("the server's certificate"))?;
         let key = hanse_crypto::pki::load_key(&pem.key).map_err(tls_error("the server's key"))?;
         let certified = CertifiedKey::from_der(chain, key, &provider);
         let fixed = Arc::new(SingleCertAndKey::from(
             certified.map_err(tls_error("the server's certificate and key"))?,
         ));
+
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
             .map_err(tls_error("the verifier of client certificates"))?;
@@ -203,12 +207,14 @@ impl TlsMaterial {
             .map_err(tls_error("the protocol versions"))?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::clone(&fixed) as _);
+
         let mut client_certificate: Arc<dyn ResolvesClientCert> = fixed;
         if let Some(renewing) = renewing {
             server.cert_resolver = Arc::new(renewing.clone());
             client_certificate = Arc::new(renewing.clone());
         }
         server.alpn_protocols = vec![b"h2".to_vec(), RELAY_ALPN.to_vec()];
+
         Ok(Self {
             provider,
             roots,
@@ -265,6 +271,7 @@ impl ServerCertVerifier for NameVerifier {
             now,
             algorithms,
         )?;
+
         if !cert_key_sha256(end_entity).is_ok_and(|key| self.revoked.accepts(&self.name, &key)) {
             return Err(CertificateError::Revoked.into());
         }

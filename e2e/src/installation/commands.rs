@@ -86,6 +86,7 @@ impl Installation {
             Ownership::Shared => command.env("HANSE_HOME", self.dir.join("h")),
             Ownership::Guest => command.env_clear().env("HOME", &self.dir),
         };
+
         let path = std::env::var("PATH").unwrap_or_default();
         command
             .env("PATH", format!("{}/bin:{path}", self.dir.display()))

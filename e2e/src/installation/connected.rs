@@ -39,9 +39,11 @@ impl Installation {
         let home = home.context(format!(
             "{HOME_VARIABLE} is not set; run this through `cargo xtask e2e vcluster`"
         ))?;
+
         let admin = Self::log_in_as_admin(&std::env::temp_dir(), &home, Ownership::Guest)?;
         admin.add_tools(&["helm", "vcluster"])?;
         admin.cluster().add_context(CLUSTER, &admin.kubeconfig())?;
+
         admin.run(&format!(
             "kubectl get cluster {CLUSTER} -o jsonpath={{.status.runtime}} | grep helm ||
                hanse cluster add {CLUSTER} --kube-context {CLUSTER} --region {REGION} \

@@ -91,10 +91,12 @@ impl Installation {
     fn prepare(parent: &Path, home: Option<&Path>, block: u8, ownership: Ownership) -> Result<Self> {
         // Another fixture in this process may already have installed it.
         let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
+
         let binary = hanse_binary().canonicalize()?;
         let dir = tempfile::Builder::new().prefix("hanse-").tempdir_in(parent)?.keep();
         fs::create_dir(dir.join("bin"))?;
         symlink(&binary, dir.join("bin/hanse"))?;
+
         let installation = Self {
             home: home.map_or_else(|| dir.join("h"), Path::to_owned),
             dir,

@@ -13,7 +13,7 @@ use hanse_api::{Resource, json};
 use hanse_base::clock::{SharedClock, timeout};
 use hanse_base::rng::SharedRng;
 use hanse_crypto::seal::Sealer;
-use hanse_state::objects::{AuditAuthor, Objects, StoredObject};
+use hanse_state::objects::{AuditAuthor, ObjectError, Objects, Op, StoredObject};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub struct Backend {
     /// The stored objects.
     pub objects: Objects,
     /// The kinds that are served.
-    pub registry: &'static ServedKinds,
+    pub served_kinds: &'static ServedKinds,
     /// Source of time.
     pub clock: SharedClock,
     /// Source of randomness.
@@ -82,6 +82,16 @@ impl Backend {
         dry
     }
 
+    /// Commits `ops` and returns the revision. A dry run also commits, without effect, so that quotas are checked.
+    pub(crate) async fn commit(&self, ops: Vec<Op>, is_dry_run: bool) -> Result<i64, ObjectError> {
+        let objects = if is_dry_run {
+            &self.objects.dry_run()
+        } else {
+            &self.objects
+        };
+        objects.commit(ops).await
+    }
+
     /// Converts the result of [`Backend::parse`] into the form that clients see.
     ///
     /// # Errors
@@ -97,7 +107,7 @@ impl Backend {
     ///
     /// Returns an error if the kind is not served, or the object cannot be decoded or unsealed.
     pub fn unseal<T: DeserializeOwned>(&self, kind: &KindName, stored: &StoredObject) -> ApiResult<T> {
-        let served = self.registry.find(kind.group, kind.version, kind.plural);
+        let served = self.served_kinds.find(kind.group, kind.version, kind.plural);
         let served = served.ok_or_else(|| Status::not_found(kind.group, kind.plural, &stored.name))?;
         json::decode(&self.present(served, Self::parse(stored)?)?).map_err(|error| Self::decode_error(stored, &error))
     }

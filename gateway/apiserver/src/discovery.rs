@@ -8,37 +8,37 @@ use serde_json::{Value, json};
 pub(crate) const AGGREGATED_MEDIA_TYPE: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// Returns the discovery document at `path`, if there is one.
-pub fn document(registry: &ServedKinds, path: &str, form: ResponseFormat) -> Option<Value> {
+pub fn document(served_kinds: &ServedKinds, path: &str, form: ResponseFormat) -> Option<Value> {
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     match (parts.as_slice(), form) {
-        (["api"], ResponseFormat::Discovery) => Some(aggregated(registry, &[""])),
-        (["apis"], ResponseFormat::Discovery) => Some(aggregated(registry, &registry.groups())),
+        (["api"], ResponseFormat::Discovery) => Some(aggregated(served_kinds, &[""])),
+        (["apis"], ResponseFormat::Discovery) => Some(aggregated(served_kinds, &served_kinds.groups())),
         (["api"], _) => Some(json!({ "kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": [] })),
         (["apis"], _) => {
-            let groups: Vec<Value> = registry.groups().into_iter().map(group).collect();
+            let groups: Vec<Value> = served_kinds.groups().into_iter().map(group).collect();
             Some(json!({ "kind": "APIGroupList", "apiVersion": "v1", "groups": groups }))
         }
-        (["api", "v1"], _) => Some(resources(registry, "", "v1")),
-        (["apis", name], _) if registry.groups().contains(name) => {
+        (["api", "v1"], _) => Some(resources(served_kinds, "", "v1")),
+        (["apis", name], _) if served_kinds.groups().contains(name) => {
             let mut group = group(name);
             group["kind"] = "APIGroup".into();
             group["apiVersion"] = "v1".into();
             Some(group)
         }
-        (["apis", name, version @ "v1"], _) if registry.groups().contains(name) => {
-            Some(resources(registry, name, version))
+        (["apis", name, version @ "v1"], _) if served_kinds.groups().contains(name) => {
+            Some(resources(served_kinds, name, version))
         }
-        ([], _) => Some(json!({ "paths": paths(registry, ) })),
+        ([], _) => Some(json!({ "paths": paths(served_kinds) })),
         _ => None,
     }
 }
 
-fn paths(registry: &ServedKinds) -> Vec<String> {
+fn paths(served_kinds: &ServedKinds) -> Vec<String> {
     let mut paths: Vec<String> = ["/api", "/api/v1", "/apis", "/openapi/v2", "/openapi/v3", "/version"]
         .map(str::to_owned)
         .into();
     paths.extend(
-        registry
+        served_kinds
             .groups()
             .into_iter()
             .flat_map(|g| [format!("/apis/{g}"), format!("/apis/{g}/v1")]),
@@ -52,15 +52,16 @@ fn group(name: &str) -> Value {
     json!({ "name": name, "versions": [version], "preferredVersion": version })
 }
 
-fn resources(registry: &ServedKinds, group: &str, version: &str) -> Value {
+fn resources(served_kinds: &ServedKinds, group: &str, version: &str) -> Value {
     let mut list = Vec::new();
-    for kind in registry.kinds_of(group) {
+    for kind in served_kinds.kinds_of(group) {
         let names = kind.names();
         list.push(json!({
             "name": names.plural, "singularName": kind.info().singular(),
             "namespaced": names.namespaced, "kind": names.kind,
             "verbs": kind.info().verbs, "shortNames": kind.info().short_names, "categories": kind.info().categories,
         }));
+
         let entry = |sub: &str, kind: &str, verbs: &[&str]| {
             json!({
                 "name": format!("{}/{sub}", names.plural), "singularName": "", "namespaced": names.namespaced, "kind": kind,
@@ -70,11 +71,15 @@ fn resources(registry: &ServedKinds, group: &str, version: &str) -> Value {
         if kind.info().has_status {
             list.push(entry("status", names.kind, STATUS_VERBS));
         }
-        list.extend(kind.subresources().iter().map(|s| entry(s.name, s.kind, s.verbs)));
+        for subresource in kind.subresources() {
+            list.push(entry(subresource.name, subresource.kind, subresource.verbs));
+        }
     }
-    list.extend(registry.special_resources(group).map(|s| {
+
+    list.extend(served_kinds.special_resources(group).map(|s| {
         json!({ "name": s.plural, "singularName": s.singular, "namespaced": false, "kind": s.kind, "verbs": s.verbs })
     }));
+
     let group_version = if group.is_empty() {
         version.to_owned()
     } else {
@@ -86,25 +91,29 @@ fn resources(registry: &ServedKinds, group: &str, version: &str) -> Value {
 /// Verbs of `/status`.
 pub const STATUS_VERBS: &[&str] = &["get", "patch", "update"];
 
-fn aggregated(registry: &ServedKinds, groups: &[&str]) -> Value {
-    let items: Vec<Value> = groups.iter().map(|g| aggregated_group(registry, g)).collect();
+fn aggregated(served_kinds: &ServedKinds, groups: &[&str]) -> Value {
+    let items: Vec<Value> = groups.iter().map(|g| aggregated_group(served_kinds, g)).collect();
     json!({ "kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items })
 }
 
-fn aggregated_group(registry: &ServedKinds, group: &str) -> Value {
+fn aggregated_group(served_kinds: &ServedKinds, group: &str) -> Value {
     let gvk = |kind: &str| json!({ "group": group, "version": "v1", "kind": kind });
+    let entry = |name: &str, kind: &str, verbs: &[&str]| {
+        let response_kind = gvk(kind);
+        json!({ "subresource": name, "responseKind": response_kind, "verbs": verbs })
+    };
+
     let mut resources = Vec::new();
-    for kind in registry.kinds_of(group) {
+    for kind in served_kinds.kinds_of(group) {
         let names = kind.names();
-        let sub = |name: &str, response_kind: &str, verbs: &[&str]| json!({ "subresource": name, "responseKind": gvk(response_kind), "verbs": verbs });
-        let mut subresources: Vec<Value> = kind
-            .subresources()
-            .iter()
-            .map(|s| sub(s.name, s.kind, s.verbs))
-            .collect();
-        if kind.info().has_status {
-            subresources.push(sub("status", names.kind, STATUS_VERBS));
+        let mut subresources = Vec::new();
+        for subresource in kind.subresources() {
+            subresources.push(entry(subresource.name, subresource.kind, subresource.verbs));
         }
+        if kind.info().has_status {
+            subresources.push(entry("status", names.kind, STATUS_VERBS));
+        }
+
         resources.push(json!({
             "resource": names.plural,
             "responseKind": gvk(names.kind),
@@ -116,12 +125,14 @@ fn aggregated_group(registry: &ServedKinds, group: &str) -> Value {
             "subresources": subresources,
         }));
     }
-    resources.extend(registry.special_resources(group).map(|s| {
+
+    resources.extend(served_kinds.special_resources(group).map(|s| {
         json!({
             "resource": s.plural, "responseKind": gvk(s.kind), "scope": "Cluster", "singularResource": s.singular,
             "verbs": s.verbs,
         })
     }));
+
     let metadata = if group.is_empty() {
         json!({})
     } else {

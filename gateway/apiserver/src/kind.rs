@@ -294,23 +294,24 @@ pub(crate) fn age(object: &Value, now: Timestamp) -> String {
 }
 
 fn format_age(age: Duration) -> String {
-    let s = age.as_secs();
-    let m = s / 60;
-    let h = s / 3600;
-    let d = s / 86_400;
+    let seconds = age.as_secs();
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = seconds / 86_400;
     let pair = |big: u64, unit: char, small: u64, small_unit: char| match small {
         0 => format!("{big}{unit}"),
         small => format!("{big}{unit}{small}{small_unit}"),
     };
-    match s {
-        0..120 => format!("{s}s"),
-        120..600 => pair(m, 'm', s % 60, 's'),
-        600..10_800 => format!("{m}m"),
-        10_800..28_800 => pair(h, 'h', m % 60, 'm'),
-        28_800..172_800 => format!("{h}h"),
-        172_800..691_200 => pair(d, 'd', h % 24, 'h'),
-        691_200..63_072_000 => format!("{d}d"),
-        _ => pair(d / 365, 'y', d % 365, 'd'),
+
+    match seconds {
+        0..120 => format!("{seconds}s"),
+        120..600 => pair(minutes, 'm', seconds % 60, 's'),
+        600..10_800 => format!("{minutes}m"),
+        10_800..28_800 => pair(hours, 'h', minutes % 60, 'm'),
+        28_800..172_800 => format!("{hours}h"),
+        172_800..691_200 => pair(days, 'd', hours % 24, 'h'),
+        691_200..63_072_000 => format!("{days}d"),
+        _ => pair(days / 365, 'y', days % 365, 'd'),
     }
 }
 

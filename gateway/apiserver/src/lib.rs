@@ -2,7 +2,7 @@
 //!
 //! - `handlers`: the entry point, and one module per verb.
 //! - `server`: what the handlers depend on. `kind`, `hooks` and `authorization` are the traits through which other
-//!   crates plug in; `registry` lists the kinds; `backend` gives access to storage.
+//!   crates plug in; `served_kinds` lists the kinds; `backend` gives access to storage.
 //! - `request_info`, `query`, `options`, `selector`, `negotiation`: parsing of requests.
 //! - `body`, `response`, `errors`, `encoding`, `protobuf`: bodies, responses and wire formats.
 //! - `object`, `patch`, `managed_fields`, `list_plan`: operations on objects and collections.

@@ -53,6 +53,7 @@ impl ListPlan {
                 ranges.insert(sort_key(&ns, &name), Range::Object(ns, name));
             }
         }
+
         let mut plan = Self {
             kind,
             revision,
@@ -103,10 +104,12 @@ impl ListPlan {
             revision: self.revision,
             local: true,
         };
-        let list = backend.objects.list(self.kind, Some(&ns), page).await;
-        let list = list?;
+        let list = backend.objects.list(self.kind, Some(&ns), page).await?;
+
         self.ranges.pop_first();
-        if let Some(last) = list.items.last().filter(|_| list.more) {
+        if list.more
+            && let Some(last) = list.items.last()
+        {
             let rest = Range::Namespace(ns.clone(), Some(last.name.clone()));
             self.ranges.insert(sort_key(&ns, &last.name), rest);
         }

@@ -12,6 +12,8 @@ use serde_saphyr::budget::BudgetBreach;
 const MAX_RANGES: usize = 64;
 /// Maximum nesting depth of a YAML body. The parser uses up to 26 KiB of stack per level, and a thread has 2 MiB.
 const MAX_DEPTH: usize = 64;
+/// Start of the message for a body that cannot be decoded.
+const UNRECOGNIZED: &str = "the object provided is unrecognized (must be of type Object)";
 
 /// Representation of the objects in a response. All are JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,7 @@ fn parse_range(range: &str, discovery: bool) -> Option<ResponseFormat> {
     ) {
         return None;
     }
+
     let mut kind = "";
     let mut group = "";
     let mut version = "";
@@ -71,6 +74,7 @@ fn parse_range(range: &str, discovery: bool) -> Option<ResponseFormat> {
             _ => {}
         }
     }
+
     let meta_version = match version {
         "v1" => "v1",
         "v1beta1" => "v1beta1",
@@ -117,34 +121,42 @@ pub fn decode(headers: &HeaderMap, body: &[u8]) -> ApiResult<Value> {
 
 /// Decodes an object as JSON or, for any other media type, as YAML.
 pub(crate) fn decode_as(media: &str, body: &[u8]) -> ApiResult<Value> {
-    const PREFIX: &str = "the object provided is unrecognized (must be of type Object)";
-    let bad_request = |reason: String| Box::new(Status::new(Reason::BadRequest, format!("{PREFIX}: {reason}")));
-    let value: Value = match media {
-        "application/json" => json::parse(body).map_err(|e| body_error(PREFIX, e))?,
-        _ => {
-            let text = std::str::from_utf8(body).map_err(|e| bad_request(e.to_string()))?;
-            hanse_api::yaml::check_merges(text).map_err(|error| bad_request(error.0))?;
-            let options = serde_saphyr::options! { budget: serde_saphyr::budget! { max_depth: MAX_DEPTH } };
-            let parse_error = |error: serde_saphyr::Error| match error.without_snippet() {
-                serde_saphyr::Error::Budget {
-                    breach: BudgetBreach::Depth { .. },
-                    ..
-                } => {
-                    let message = format!("the body of the request is invalid: nested deeper than {MAX_DEPTH} levels");
-                    Box::new(Status::new(Reason::Invalid, message))
-                }
-                _ => bad_request(error.to_string()),
-            };
-            let Verbatim(value) = serde_saphyr::from_str_with_options(text, options).map_err(parse_error)?;
-            json::check_shape(&value, MAX_DEPTH).map_err(|e| body_error(PREFIX, e))?;
-            value
-        }
+    let value = match media {
+        "application/json" => json::parse(body).map_err(|error| body_error(UNRECOGNIZED, error))?,
+        _ => decode_yaml(body)?,
     };
-    if value.is_object() {
-        Ok(value)
-    } else {
-        Err(bad_request("it is not an object".into()))
+    if !value.is_object() {
+        return Err(unrecognized("it is not an object".into()));
     }
+    Ok(value)
+}
+
+fn decode_yaml(body: &[u8]) -> ApiResult<Value> {
+    let text = std::str::from_utf8(body).map_err(|error| unrecognized(error.to_string()))?;
+    hanse_api::yaml::check_merges(text).map_err(|error| unrecognized(error.0))?;
+
+    let options = serde_saphyr::options! { budget: serde_saphyr::budget! { max_depth: MAX_DEPTH } };
+    let Verbatim(value) = serde_saphyr::from_str_with_options(text, options).map_err(yaml_error)?;
+    json::check_shape(&value, MAX_DEPTH).map_err(|error| body_error(UNRECOGNIZED, error))?;
+    Ok(value)
+}
+
+/// Converts an error of the YAML parser: 422 if the body is nested too deeply, and otherwise 400.
+fn yaml_error(error: serde_saphyr::Error) -> Box<Status> {
+    match error.without_snippet() {
+        serde_saphyr::Error::Budget {
+            breach: BudgetBreach::Depth { .. },
+            ..
+        } => {
+            let message = format!("the body of the request is invalid: nested deeper than {MAX_DEPTH} levels");
+            Box::new(Status::new(Reason::Invalid, message))
+        }
+        _ => unrecognized(error.to_string()),
+    }
+}
+
+fn unrecognized(reason: String) -> Box<Status> {
+    Box::new(Status::new(Reason::BadRequest, format!("{UNRECOGNIZED}: {reason}")))
 }
 
 /// Returns the 415 error, which lists the supported media types.

@@ -182,6 +182,7 @@ fn copy_field(from: &Value, to: &mut Value, key: &str) {
 fn keep_server_owned(old: &Value, new: &mut Value) {
     copy_field(old, new, "apiVersion");
     copy_field(old, new, "kind");
+
     let old_meta = meta(old);
     let meta = meta_mut(new);
     meta.remove("resourceVersion");
@@ -193,6 +194,7 @@ fn keep_server_owned(old: &Value, new: &mut Value) {
             None => meta.remove(key),
         };
     }
+
     // An empty map or list is equivalent to an absent one.
     meta.retain(|key, value| {
         let is_empty = match value {
@@ -201,11 +203,11 @@ fn keep_server_owned(old: &Value, new: &mut Value) {
             Value::Null => true,
             _ => false,
         };
-        !(is_empty
-            && matches!(
-                key.as_str(),
-                "labels" | "annotations" | "finalizers" | "ownerReferences"
-            ))
+        let is_collection = matches!(
+            key.as_str(),
+            "labels" | "annotations" | "finalizers" | "ownerReferences"
+        );
+        !(is_empty && is_collection)
     });
 }
 
@@ -242,27 +244,28 @@ pub fn validate_metadata(object: &Value) -> Vec<Cause> {
         }
     }
     errors.extend(validate_names(meta));
-    let size: usize = meta["annotations"]
-        .as_object()
-        .map(|m| m.iter().map(|(k, v)| k.len() + v.as_str().map_or(0, str::len)).sum())
-        .unwrap_or_default();
+
+    let annotations = meta["annotations"].as_object().into_iter().flatten();
+    let size: usize = annotations
+        .map(|(key, value)| key.len() + value.as_str().map_or(0, str::len))
+        .sum();
     if size > MAX_ANNOTATION_BYTES {
         errors.push(Cause::too_long(
             "metadata.annotations",
             format!("Too long: may not be more than {MAX_ANNOTATION_BYTES} bytes"),
         ));
     }
+
     let list = &meta["finalizers"];
-    let is_valid = list.is_null()
-        || list
-            .as_array()
-            .is_some_and(|f| f.len() <= MAX_FINALIZERS && f.iter().all(Value::is_string));
+    let is_valid_list = |names: &Vec<Value>| names.len() <= MAX_FINALIZERS && names.iter().all(Value::is_string);
+    let is_valid = list.is_null() || list.as_array().is_some_and(is_valid_list);
     if !is_valid {
         errors.push(Cause::invalid(
             "metadata.finalizers",
             format!("Invalid value: must be a list of at most {MAX_FINALIZERS} names"),
         ));
     }
+
     let has = |finalizer| finalizers(object).contains(&finalizer);
     if has(FINALIZER_ORPHAN) && has(FINALIZER_FOREGROUND) {
         errors.push(Cause::invalid(
@@ -272,6 +275,7 @@ pub fn validate_metadata(object: &Value) -> Vec<Cause> {
             ),
         ));
     }
+
     errors.extend(ownership::validate(&meta["ownerReferences"]));
     errors
 }
@@ -282,20 +286,20 @@ fn validate_names(meta: &Value) -> Vec<Cause> {
         let cause = |reason| Cause::invalid(format!("metadata.{field}"), format!("Invalid value: {bad:?}: {reason}"));
         reason.into_iter().map(cause).collect()
     };
+
     let mut errors = Vec::new();
     for (key, value) in meta["labels"].as_object().into_iter().flatten() {
         errors.extend(causes("labels", key, name::qualified_name_errors(key)));
         let value = value.as_str().unwrap_or_default();
         errors.extend(causes("labels", value, name::label_value_errors(value)));
     }
+
     for key in meta["annotations"].as_object().into_iter().flat_map(Map::keys) {
         // Annotation keys may contain upper case letters.
-        errors.extend(causes(
-            "annotations",
-            key,
-            name::qualified_name_errors(&key.to_lowercase()),
-        ));
+        let reasons = name::qualified_name_errors(&key.to_lowercase());
+        errors.extend(causes("annotations", key, reasons));
     }
+
     let finalizers = meta["finalizers"].as_array().into_iter().flatten();
     for finalizer in finalizers.filter_map(Value::as_str).take(MAX_FINALIZERS) {
         errors.extend(causes("finalizers", finalizer, name::qualified_name_errors(finalizer)));

@@ -35,7 +35,7 @@ impl Document {
 /// The OpenAPI documents of an API server. Each version is built on first use.
 #[derive(Debug)]
 pub struct OpenApi {
-    registry: &'static ServedKinds,
+    served_kinds: &'static ServedKinds,
     /// The v2 document, in JSON and in protobuf.
     v2: OnceLock<[Bytes; 2]>,
     /// The v3 documents, by group and version.
@@ -43,10 +43,10 @@ pub struct OpenApi {
 }
 
 impl OpenApi {
-    /// Creates the documents for the kinds in `registry`.
-    pub const fn new(registry: &'static ServedKinds) -> Self {
+    /// Creates the documents for the kinds in `served_kinds`.
+    pub const fn new(served_kinds: &'static ServedKinds) -> Self {
         Self {
-            registry,
+            served_kinds,
             v2: OnceLock::new(),
             v3: OnceLock::new(),
         }
@@ -55,12 +55,12 @@ impl OpenApi {
     fn v3(&self) -> &BTreeMap<String, Document> {
         self.v3.get_or_init(|| {
             let groups = self
-                .registry
+                .served_kinds
                 .groups()
                 .into_iter()
                 .map(|group| format!("apis/{group}/v1"));
             let document = |key: String| {
-                let built = Document::new(&build_v3(self.registry, &key));
+                let built = Document::new(&build_v3(self.served_kinds, &key));
                 (key, built)
             };
             std::iter::once("api/v1".to_owned())
@@ -87,7 +87,7 @@ impl OpenApi {
 
     /// Returns the OpenAPI v2 document at `/openapi/v2`, in the format that `headers` accept.
     pub(crate) fn serve_v2(&self, headers: &HeaderMap) -> ApiResult<Response> {
-        let [text, binary] = self.v2.get_or_init(|| build_v2(self.registry));
+        let [text, binary] = self.v2.get_or_init(|| build_v2(self.served_kinds));
         if protobuf::openapi::is_requested(headers) {
             let mut response = document_response(binary.clone());
             let media = HeaderValue::from_static(protobuf::openapi::MEDIA_TYPE);
@@ -106,16 +106,18 @@ pub(crate) fn document_response(text: Bytes) -> Response {
     response
 }
 
-fn build_v3(registry: &ServedKinds, key: &str) -> Value {
+fn build_v3(served_kinds: &ServedKinds, key: &str) -> Value {
     let group = key
         .strip_prefix("apis/")
         .and_then(|k| k.split('/').next())
         .unwrap_or_default();
+
     let mut paths = Map::new();
     let mut schemas = Map::new();
     schemas.insert(OBJECT_META.to_owned(), schema::object_meta());
-    for kind in registry.kinds_of(group) {
+    for kind in served_kinds.kinds_of(group) {
         schemas.insert(schema_name(kind), kind_schema(kind, "#/components/schemas/"));
+
         let base = base(kind);
         let mut add = |path: String, mut operations: Value| {
             operations["parameters"] = path_parameters(&path);
@@ -127,34 +129,35 @@ fn build_v3(registry: &ServedKinds, key: &str) -> Value {
             add(format!("/{key}/{base}/{{name}}/status"), status(kind));
         }
     }
+
     json!({
         "openapi": "3.0.0",
         "info": { "title": "Hanse", "version": env!("CARGO_PKG_VERSION") },
         "paths": paths,
         "components": { "schemas": schemas },
-        "tags": tags(registry, group),
+        "tags": tags(served_kinds, group),
     })
 }
 
 /// Describes the subresources and special resources of a group, which have no schema, by their names in discovery.
-fn tags(registry: &ServedKinds, group: &str) -> Vec<Value> {
+fn tags(served_kinds: &ServedKinds, group: &str) -> Vec<Value> {
     let mut tags = Vec::new();
-    for kind in registry.kinds_of(group) {
+    for kind in served_kinds.kinds_of(group) {
         for subresource in kind.subresources() {
             let name = format!("{}/{}", kind.names().plural, subresource.name);
             tags.push(json!({ "name": name, "description": subresource.description }));
         }
     }
-    for special in registry.special_resources(group) {
+    for special in served_kinds.special_resources(group) {
         tags.push(json!({ "name": special.plural, "description": special.description }));
     }
     tags
 }
 
-fn build_v2(registry: &ServedKinds) -> [Bytes; 2] {
+fn build_v2(served_kinds: &ServedKinds) -> [Bytes; 2] {
     let mut definitions = Map::new();
     definitions.insert(OBJECT_META.to_owned(), schema::object_meta());
-    for kind in &registry.kinds {
+    for kind in &served_kinds.kinds {
         let mut schema = kind_schema(*kind, "#/definitions/");
         open_preserved_objects(&mut schema);
         definitions.insert(schema_name(*kind), schema);

@@ -136,8 +136,6 @@ impl WriteOptions {
     ///
     /// Returns an error that names the invalid parameter.
     pub fn read(query: &Query, verb: &str, is_apply: bool) -> ApiResult<Self> {
-        let validation = FieldValidation::parse(query.first("fieldValidation").unwrap_or_default());
-        let dry_runs: Vec<&str> = query.all("dryRun").collect();
         let kind = match verb {
             "create" => "CreateOptions",
             "update" => "UpdateOptions",
@@ -150,6 +148,7 @@ impl WriteOptions {
                 });
             }
         };
+
         let mut errors = Vec::new();
         if kind != "DeleteOptions" {
             let manager = query.first("fieldManager").unwrap_or_default();
@@ -158,20 +157,23 @@ impl WriteOptions {
             }
             errors.extend(validate_manager(manager));
         }
+        let dry_runs: Vec<&str> = query.all("dryRun").collect();
         errors.extend(validate_dry_run(&dry_runs));
+
+        let given = query.first("fieldValidation").unwrap_or_default();
+        let validation = FieldValidation::parse(given);
         if validation.is_none() && kind != "DeleteOptions" {
-            let given = query.first("fieldValidation").unwrap_or_default();
             let message = format!(r#"Unsupported value: {given:?}: supported values: "", "Ignore", "Strict", "Warn""#);
             errors.push(Cause::not_supported("fieldValidation", message));
         }
-        if errors.is_empty() {
-            Ok(Self {
-                dry_run: !dry_runs.is_empty(),
-                validation: validation.unwrap_or(FieldValidation::Warn),
-            })
-        } else {
-            Err(Box::new(Status::invalid("meta.k8s.io", kind, "", errors)))
+
+        if !errors.is_empty() {
+            return Err(Box::new(Status::invalid("meta.k8s.io", kind, "", errors)));
         }
+        Ok(Self {
+            dry_run: !dry_runs.is_empty(),
+            validation: validation.unwrap_or(FieldValidation::Warn),
+        })
     }
 }
 
@@ -243,6 +245,7 @@ fn parse_read_version(query: &Query, watch: bool, continued: bool, initial: Opti
         }
         None => 0,
     };
+
     let version_match = query.non_empty("resourceVersionMatch");
     if !matches!(version_match, None | Some("Exact" | "NotOlderThan")) {
         return Err(forbidden_option(
@@ -250,6 +253,7 @@ fn parse_read_version(query: &Query, watch: bool, continued: bool, initial: Opti
             "supported values are Exact and NotOlderThan",
         ));
     }
+
     if watch {
         check_watch_version_match(initial, version_match)?;
     } else {
@@ -283,6 +287,7 @@ fn parse_read_version(query: &Query, watch: bool, continued: bool, initial: Opti
             ));
         }
     }
+
     let paged = parse_number(query, "limit")?.is_some_and(|limit| limit > 0);
     Ok(match (text, revision) {
         (None, _) => ReadVersion::Latest,

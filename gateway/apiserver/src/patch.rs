@@ -148,14 +148,17 @@ fn merge(target: &mut Value, patch: &Value, depth: usize) -> Result<(), String> 
     if depth > MAX_DEPTH {
         return Err(format!("the patch is nested deeper than {MAX_DEPTH} levels"));
     }
+
     let Value::Object(changes) = patch else {
         *target = patch.clone();
         return Ok(());
     };
+
     if !target.is_object() {
         *target = Value::Object(Map::new());
     }
     let Value::Object(map) = target else { return Ok(()) };
+
     for (key, change) in changes {
         if change.is_null() {
             map.remove(key);

@@ -26,30 +26,33 @@ pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 ///
 /// Returns 400 if the body is malformed.
 pub fn decode(message: &Message, body: &[u8]) -> ApiResult<Value> {
-    let bad_request = || {
-        Box::new(Status::new(
-            Reason::BadRequest,
-            "the body is not a valid Kubernetes protobuf object",
-        ))
-    };
     if body.is_empty() {
         return Ok(json!({}));
     }
-    let read = || {
-        let envelope = RawMessage::parse(body.strip_prefix(MAGIC)?)?;
-        let kind = RawMessage::parse(envelope.bytes(1))?;
-        // Reject other content encodings and types, which would be misread.
-        if !(envelope.bytes(3).is_empty() && matches!(envelope.bytes(4), b"" | b"application/vnd.kubernetes.protobuf"))
-        {
-            return None;
-        }
-        let mut object = decode_message(message, envelope.bytes(2))?;
-        for (number, name) in [(1, "apiVersion"), (2, "kind")] {
-            object[name] = std::str::from_utf8(kind.bytes(number)).ok()?.into();
-        }
-        Some(object)
-    };
-    read().ok_or_else(bad_request)
+
+    decode_envelope(message, body).ok_or_else(|| {
+        let problem = "the body is not a valid Kubernetes protobuf object";
+        Box::new(Status::new(Reason::BadRequest, problem))
+    })
+}
+
+/// Decodes a `runtime.Unknown` and the object in it.
+fn decode_envelope(message: &Message, body: &[u8]) -> Option<Value> {
+    let envelope = RawMessage::parse(body.strip_prefix(MAGIC)?)?;
+    let type_meta = RawMessage::parse(envelope.bytes(1))?;
+    let raw = envelope.bytes(2);
+    let content_encoding = envelope.bytes(3);
+    let content_type = envelope.bytes(4);
+
+    // Reject other content encodings and types, which would be misread.
+    if !content_encoding.is_empty() || !matches!(content_type, b"" | b"application/vnd.kubernetes.protobuf") {
+        return None;
+    }
+
+    let mut object = decode_message(message, raw)?;
+    object["apiVersion"] = std::str::from_utf8(type_meta.bytes(1)).ok()?.into();
+    object["kind"] = std::str::from_utf8(type_meta.bytes(2)).ok()?.into();
+    Some(object)
 }
 
 /// Value of one field on the wire.
@@ -151,6 +154,7 @@ fn decode_field(ty: FieldType, wire: WireValue<'_>, slot: &mut Value) -> Option<
         }
         _ => return None,
     };
+
     match (ty, &mut *slot) {
         (FieldType::StringList | FieldType::MessageList(..), Value::Array(items)) => items.push(read),
         (FieldType::StringList | FieldType::MessageList(..), _) => *slot = json!([read]),

@@ -92,6 +92,7 @@ pub fn parse(raw: &str, method: &Method, query: &Query) -> Result<RequestInfo, I
         verb: method_verb(method)?.to_owned(),
         ..Default::default()
     };
+
     let parts: Vec<&str> = segments.iter().map(String::as_str).collect();
     let rest = match parts.split_first() {
         Some((&"api", rest)) if rest.len() >= 2 => {
@@ -109,8 +110,10 @@ pub fn parse(raw: &str, method: &Method, query: &Query) -> Result<RequestInfo, I
             return Ok(info);
         }
     };
+
     info.is_resource = true;
     parse_resource(&mut info, rest)?;
+
     if info.name.is_empty() && info.verb == "get" {
         info.verb = if query.flag("watch") { "watch" } else { "list" }.to_owned();
         info.name = name_from_selector(query).unwrap_or_default();
@@ -132,17 +135,21 @@ fn parse_resource(info: &mut RequestInfo, mut rest: &[&str]) -> Result<(), Inval
         special.clone_into(&mut info.verb);
         rest = after;
     }
+
     if rest[0] == "namespaces" && rest.len() > 1 {
         rest[1].clone_into(&mut info.namespace);
         if rest.len() > 2 && !matches!(rest[2], "status" | "finalize") {
             rest = &rest[2..];
         }
     }
+
     rest[0].clone_into(&mut info.resource);
     if let Some(name) = rest.get(1) {
         (*name).clone_into(&mut info.name);
     }
-    if let Some(subresource) = rest.get(2).filter(|_| info.verb != "proxy") {
+    if let Some(subresource) = rest.get(2)
+        && info.verb != "proxy"
+    {
         (*subresource).clone_into(&mut info.subresource);
     }
     info.has_subpath = rest.len() > 3;
@@ -176,22 +183,27 @@ fn canonicalize(raw: &str) -> Result<(Vec<String>, String), InvalidPath> {
     if raw.len() > MAX_PATH_LEN {
         return Err(InvalidPath(format!("the path is longer than {MAX_PATH_LEN} bytes")));
     }
+    if raw.is_empty() {
+        return Ok((Vec::new(), "/".into()));
+    }
     let Some(mut rest) = raw.strip_prefix('/') else {
-        return if raw.is_empty() {
-            Ok((Vec::new(), "/".into()))
-        } else {
-            Err(InvalidPath("the path has no leading /".into()))
-        };
+        return Err(InvalidPath("the path has no leading /".into()));
     };
+
     let mut segments = Vec::new();
     let mut path = String::with_capacity(raw.len());
     while !rest.is_empty() {
-        let (segment, after) = rest.split_once('/').map_or((rest, None), |(s, a)| (s, Some(a)));
+        let (segment, after) = match rest.split_once('/') {
+            Some((segment, after)) => (segment, Some(after)),
+            None => (rest, None),
+        };
         let decoded = decode(segment, false).map_err(|status| InvalidPath(status.message))?;
         check_segment(&decoded).map_err(|reason| InvalidPath(format!("path segment {segment:?} {reason}")))?;
+
         path.push('/');
         encode_segment(&decoded, &mut path);
         segments.push(decoded);
+
         match after {
             Some(tail) if is_app_proxy_prefix(&segments) => {
                 path.push('/');
@@ -203,6 +215,7 @@ fn canonicalize(raw: &str) -> Result<(Vec<String>, String), InvalidPath> {
         }
         rest = after.unwrap_or_default();
     }
+
     if path.is_empty() {
         path.push('/');
     }

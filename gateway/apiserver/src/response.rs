@@ -20,6 +20,7 @@ pub fn text_response(code: StatusCode, media_type: &'static str, text: String) -
 pub fn with_body(code: StatusCode, media_type: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
     *response.status_mut() = code;
+
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
@@ -35,6 +36,7 @@ pub fn failure(status: &Status) -> Response {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let value = serde_json::to_value(status).unwrap_or(Value::Null);
     let mut response = json(code, &value);
+
     if let Some(seconds) = status.details.as_ref().and_then(|d| d.retry_after_seconds) {
         response.headers_mut().insert(RETRY_AFTER, seconds.into());
     }

@@ -164,11 +164,14 @@ fn parse_field(term: &str, selectable: &[&str]) -> Result<FieldTerm, String> {
     let syntax_error = || format!("invalid field selector {term:?}; can't understand");
     // Split at the first operator and keep spaces, as Kubernetes and the authorizer's request parser do.
     let (left, value) = term.split_once('=').ok_or_else(syntax_error)?;
-    let (name, equal) = left.strip_suffix('!').map_or((left, true), |name| (name, false));
-    let value = value.strip_prefix('=').filter(|_| equal).unwrap_or(value);
+    let (name, equal, value) = match left.strip_suffix('!') {
+        Some(name) => (name, false, value),
+        None => (left, true, value.strip_prefix('=').unwrap_or(value)),
+    };
     if value.contains('=') {
         return Err(syntax_error());
     }
+
     if !COMMON_FIELDS.contains(&name) && !selectable.contains(&name) {
         return Err(format!("field label not supported: {name}"));
     }
@@ -221,6 +224,7 @@ fn split_terms(text: &str) -> Vec<&str> {
             _ => {}
         }
     }
+
     terms.push(&text[start..]);
     terms
 }
@@ -247,6 +251,7 @@ fn parse_label(term: &str) -> Result<Requirement, String> {
             test,
         });
     }
+
     let single = |v: &str| Ok::<_, String>(vec![label_value(v.trim())?]);
     let (key, test) = if let Some((key, value)) = term.split_once("!=") {
         (key, Operator::NotIn(single(value)?))
@@ -257,6 +262,7 @@ fn parse_label(term: &str) -> Result<Requirement, String> {
     } else {
         (term, Operator::Exists)
     };
+
     Ok(Requirement {
         key: label_key(key.trim())?,
         test,

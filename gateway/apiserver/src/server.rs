@@ -31,12 +31,12 @@ pub struct Caches {
 }
 
 impl Caches {
-    /// Creates empty caches for an API server that serves `registry`.
-    pub fn new(registry: &'static ServedKinds) -> Self {
+    /// Creates empty caches for an API server that serves `served_kinds`.
+    pub fn new(served_kinds: &'static ServedKinds) -> Self {
         Self {
             events: EncodeCache::default(),
             decodable: DecodableCache::default(),
-            openapi: OpenApi::new(registry),
+            openapi: OpenApi::new(served_kinds),
         }
     }
 }

@@ -35,6 +35,7 @@ struct RemainingMeta {
 pub(crate) fn placeholder(kind: &KindName, stored: &StoredObject, error: &dyn std::fmt::Display) -> Value {
     let StoredObject { namespace, name, .. } = stored;
     tracing::warn!(%error, kind = kind.kind, namespace, name, "cannot decode a stored object; repair or delete it");
+
     let Remains { metadata } = serde_json::from_slice(&stored.value).unwrap_or_default();
     let mut value = json!({
         "apiVersion": api_version(kind),
@@ -87,6 +88,7 @@ impl DecodableCache {
         if self.0.lock().get(&key).is_some() {
             return stored;
         }
+
         match Backend::decode(kind, &stored) {
             Ok(_) => {
                 self.0.lock().put(key, ());

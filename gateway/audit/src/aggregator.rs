@@ -32,20 +32,20 @@ impl DenialAggregator {
     /// Adds a denial. Returns false if it went into an overflow bucket.
     pub(crate) fn add(&mut self, denial: Denial) -> bool {
         let Denial { key, event, count } = denial;
-        let has_capacity = self.distinct.len() < MAX_DISTINCT_DENIALS;
-        let code = key.code;
         if let Some(existing) = self.distinct.get_mut(&key) {
             existing.merge(&event, count);
             return true;
         }
-        if has_capacity {
+
+        if self.distinct.len() < MAX_DISTINCT_DENIALS {
             self.distinct.insert(key, CountedEvent { event, count });
             return true;
         }
-        match self.overflow.get_mut(&code) {
+
+        match self.overflow.get_mut(&key.code) {
             Some(overflow) => overflow.merge(&event, count),
             None => {
-                self.overflow.insert(code, CountedEvent { event, count });
+                self.overflow.insert(key.code, CountedEvent { event, count });
             }
         }
         false

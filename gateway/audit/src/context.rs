@@ -60,7 +60,7 @@ pub struct AuditContext {
     pub id: String,
     destination: Destination,
     /// The kinds of the management API, which tell what is secret.
-    registry: &'static ServedKinds,
+    served_kinds: &'static ServedKinds,
     pub(crate) received: Timestamp,
     /// The HTTP method.
     pub method: Method,
@@ -105,7 +105,7 @@ impl AuditContext {
         id: String,
         request: &Request<B>,
         destination: Destination,
-        registry: &'static ServedKinds,
+        served_kinds: &'static ServedKinds,
         source: IpAddr,
         received: Timestamp,
     ) -> Self {
@@ -113,7 +113,7 @@ impl AuditContext {
         Self {
             id,
             destination,
-            registry,
+            served_kinds,
             received,
             method: request.method().clone(),
             uri: request.uri().clone(),
@@ -180,6 +180,7 @@ impl AuditContext {
         if policy.is_empty() {
             return None;
         }
+
         let (user, groups) = match self.user_info() {
             Some(user_info) => (user_info.user.user.as_str(), user_info.user.groups.as_slice()),
             None => ("system:anonymous", [].as_slice()),
@@ -188,13 +189,12 @@ impl AuditContext {
             Some(("tenant", _)) => (Some(AuditTarget::ProjectVCluster), ""),
             Some(("space", _)) => (Some(AuditTarget::ProjectSpace), ""),
             Some((_, cluster)) => (Some(AuditTarget::Cluster), cluster),
-            None => (
-                Some(AuditTarget::Management).filter(|_| parsed.target == "management"),
-                "",
-            ),
+            None if parsed.target == "management" => (Some(AuditTarget::Management), ""),
+            None => (None, ""),
         };
+
         policy.match_request(&RequestAttributes {
-            registry: self.registry,
+            served_kinds: self.served_kinds,
             user,
             groups,
             verb: &parsed.verb,
@@ -252,28 +252,34 @@ impl AuditContext {
     pub fn response_event(&self, policy: &AuditPolicy, code: u16, now: Timestamp) -> Option<String> {
         let parsed = self.parse_request();
         let rule_match = self.match_rule(policy, &parsed)?;
+
         let long_running = parsed.info.as_ref().is_some_and(RequestInfo::long_running) || code == 101;
         let stage = if long_running {
             AuditStage::ResponseStarted
         } else {
             AuditStage::ResponseComplete
         };
+
         let changed = self.has_change_events.load(Ordering::Relaxed) && code < 300;
         let is_recorded = changed || self.has_proxy_event.load(Ordering::Relaxed);
         if is_recorded || self.omits_response(code) || !rule_match.records_stage(stage) {
             return None;
         }
+
         let mut event = event::build(self, &parsed, now).completed(code);
         // A response object is available only for changes and for failures, where it is the error status.
-        (event.stage, event.level) = (stage, rule_match.level.min(AuditLevel::Request));
+        event.stage = stage;
+        event.level = rule_match.level.min(AuditLevel::Request);
         if let Some(object) = &mut event.object_ref
             && parsed.verb == "create"
             && object.name.is_empty()
         {
             object.name = event::bounded(self.created_name().unwrap_or_default());
         }
+
         if let Some(error_status) = self.error_status.get() {
-            (event.level, event.response_status) = (rule_match.level, Some(error_status.clone()));
+            event.level = rule_match.level;
+            event.response_status = Some(error_status.clone());
             if rule_match.level == AuditLevel::RequestResponse {
                 Body::Response.set(&mut event, Ok(json!(error_status)));
             }
@@ -281,6 +287,7 @@ impl AuditContext {
         if let Some(sent) = self.request_body.get() {
             Body::Request.set(&mut event, sent.clone());
         }
+
         self.spend();
         Some(event::serialize_bounded(event))
     }
@@ -299,28 +306,31 @@ impl AuditContext {
         if self.user_info().is_none() && !login && !self.has_credentials {
             return None;
         }
+
         let parsed = self.parse_request();
         let rule_match = self.match_rule(policy, &parsed);
         if rule_match.is_some_and(|rule_match| !rule_match.records_stage(AuditStage::ResponseComplete)) {
             return None;
         }
-        let user = self.user_info().map(|user_info| user_info.user.user.clone());
-        let key = DenialKey {
+
+        let key = match self.user_info() {
+            Some(user_info) => DenialKey {
+                target: self.uri.path().to_owned(),
+                verb: parsed.verb.clone(),
+                user: user_info.user.user.clone(),
+                source: self.source,
+                code,
+            },
             // An unauthenticated client can request any number of paths, so they all share one key.
-            target: if user.is_some() {
-                self.uri.path().to_owned()
-            } else {
-                parsed.target.clone()
+            None => DenialKey {
+                target: parsed.target.clone(),
+                verb: String::new(),
+                user: String::new(),
+                source: self.source,
+                code,
             },
-            verb: if user.is_some() {
-                parsed.verb.clone()
-            } else {
-                String::new()
-            },
-            user: user.unwrap_or_default(),
-            source: self.source,
-            code,
         };
+
         let event = event::denied(event::build(self, &parsed, now), code, reason);
         let count = self.failed_logins.load(Ordering::Relaxed).max(1);
         Some(self.pay_for_denial(Denial { key, event, count }))

@@ -9,6 +9,7 @@ pub use hanse_api::audit_event::{AuditLevel, AuditStage};
 use hanse_api::kinds::{self, KindName, LOFT_GROUP, STORAGE_GROUP};
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_apiserver::served_kinds::ServedKinds;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -27,7 +28,7 @@ const SECRET_SUBRESOURCES: &[&str] = &[
 pub(crate) const DEFAULT_PROXIED_EVENTS_PER_MINUTE: u32 = 120;
 
 /// Target API of a request. The names are those of vCluster Platform.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum AuditTarget {
     /// The management API.
     Management,
@@ -40,7 +41,7 @@ pub enum AuditTarget {
 }
 
 /// Resources of one API group, like `GroupResources` in `audit.k8s.io/v1`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default, rename_all = "camelCase")]
 pub struct AuditResources {
     /// API group. Empty means the core group.
@@ -55,7 +56,7 @@ pub struct AuditResources {
 
 /// An audit rule, like `PolicyRule` in `audit.k8s.io/v1`. A request matches if it matches every list. An empty list
 /// matches all requests.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct AuditRule {
     /// Level at which matching requests are recorded.
@@ -93,13 +94,15 @@ impl AuditRule {
     /// Validates the rule and returns the key and message of each error.
     pub fn validate(&self) -> Vec<(&'static str, &'static str)> {
         let mut errors = Vec::new();
-        let resources = !self.resources.is_empty() || !self.namespaces.is_empty();
-        if resources && !self.non_resource_urls.is_empty() {
+
+        let has_resources = !self.resources.is_empty() || !self.namespaces.is_empty();
+        if has_resources && !self.non_resource_urls.is_empty() {
             errors.push((
                 "nonResourceURLs",
                 "cannot be combined with resources or namespaces: use two rules",
             ));
         }
+
         let is_valid_url =
             |url: &String| url == "*" || url.starts_with('/') && !url.trim_end_matches('*').contains('*');
         if !self.non_resource_urls.iter().all(is_valid_url) {
@@ -108,8 +111,9 @@ impl AuditRule {
                 "must be * or start with /, and may contain * only at the end",
             ));
         }
-        let named = |r: &AuditResources| !r.resource_names.is_empty() && r.resources.is_empty();
-        if self.resources.iter().any(named) {
+
+        let has_only_names = |rule: &AuditResources| !rule.resource_names.is_empty() && rule.resources.is_empty();
+        if self.resources.iter().any(has_only_names) {
             errors.push(("resources.resourceNames", "requires resources to be set"));
         }
         errors
@@ -173,7 +177,7 @@ fn matches_path(pattern: &str, path: &str) -> bool {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestAttributes<'a> {
     /// The kinds of the management API.
-    pub(crate) registry: &'a ServedKinds,
+    pub(crate) served_kinds: &'a ServedKinds,
     pub(crate) user: &'a str,
     pub(crate) groups: &'a [String],
     pub(crate) verb: &'a str,
@@ -190,14 +194,14 @@ impl RequestAttributes<'_> {
     /// Returns true if bodies may be recorded. Proxied bodies are streamed, and auditing them is left to the upstream
     /// API server.
     fn may_record_bodies(&self) -> bool {
-        let secret = |info: &RequestInfo| is_secret(self.registry, &info.group, &info.resource, &info.subresource);
+        let secret = |info: &RequestInfo| is_secret(self.served_kinds, &info.group, &info.resource, &info.subresource);
         self.target == Some(AuditTarget::Management) && !self.info.is_some_and(secret)
     }
 }
 
 /// Returns true if the bodies of a management API resource are never recorded, regardless of the rules.
-fn is_secret(registry: &ServedKinds, group: &str, resource: &str, subresource: &str) -> bool {
-    let kind = registry.kinds.iter().find(|kind| {
+fn is_secret(served_kinds: &ServedKinds, group: &str, resource: &str, subresource: &str) -> bool {
+    let kind = served_kinds.kinds.iter().find(|kind| {
         let names = kind.names();
         (names.group, names.plural) == (group, resource)
     });
@@ -210,9 +214,9 @@ fn is_secret(registry: &ServedKinds, group: &str, resource: &str, subresource: &
 
 /// Returns true if objects of a kind are never recorded, regardless of the rules, because they are secret or not
 /// served.
-pub(crate) fn is_hidden(registry: &ServedKinds, kind: &KindName) -> bool {
-    let served = registry.kinds.iter().any(|served| served.stored_as() == kind);
-    !served || is_secret(registry, kind.group, kind.plural, "")
+pub(crate) fn is_hidden(served_kinds: &ServedKinds, kind: &KindName) -> bool {
+    let served = served_kinds.kinds.iter().any(|served| served.stored_as() == kind);
+    !served || is_secret(served_kinds, kind.group, kind.plural, "")
 }
 
 /// Level and omitted stages of the rule that matched a request.
@@ -311,12 +315,12 @@ mod tests {
 
     fn level_at(policy: &AuditPolicy, target: AuditTarget, method: &str, path: &str) -> String {
         let info = request_info::parse(path, &method.parse().unwrap(), &Query::default()).unwrap();
-        let registry = ServedKinds {
+        let served_kinds = ServedKinds {
             kinds: vec![secret(&PROJECT_SECRETS), secret(&SHARED_SECRETS), secret(&SECRETS)],
             special: &[],
         };
         let request = RequestAttributes {
-            registry: &registry,
+            served_kinds: &served_kinds,
             user: "ann",
             groups: &["devs".to_owned()],
             verb: &info.verb,

@@ -140,10 +140,10 @@ impl Recorder {
                 "the audit log is unavailable and {MAX_QUEUED_EVENTS} events are queued; retry when the store \
                  accepts writes again"
             );
-            return Err(Box::new(
-                Status::new(Reason::ServiceUnavailable, message).retry_after(5),
-            ));
+            let status = Status::new(Reason::ServiceUnavailable, message).retry_after(5);
+            return Err(Box::new(status));
         };
+
         let (written, confirmed) = oneshot::channel();
         permit.send(QueuedEvent { event, written });
         if !matches!(timeout(clock.as_ref(), CONFIRM_TIMEOUT, confirmed).await, Ok(Ok(()))) {
@@ -219,6 +219,7 @@ impl Shared {
                     Ok(Err(error)) => error.into(),
                     Err(elapsed) => elapsed.into(),
                 };
+
                 tracing::warn!(%error, events = events.len(), "failed to write audit events; retrying");
                 tokio::select! {
                     () = stop.cancelled() => return self.log_unwritten(events, &error),
@@ -252,10 +253,12 @@ impl RecorderTask {
             };
             self.write_batch(first, &stop).await;
         }
+
         self.queue.close();
         while let Ok(entry) = self.queue.try_recv() {
             self.write_batch(Some(entry), &stop).await;
         }
+
         let now = self.shared.clock.mono();
         let last = self.shared.denials.lock().flush(now);
         self.shared.write(&last, &stop).await;
@@ -270,17 +273,20 @@ impl RecorderTask {
         {
             entries.push(entry);
         }
+
         let mut events = Vec::new();
         let mut waiting = Vec::new();
         for QueuedEvent { event, written } in entries {
             events.push(event);
             waiting.push(written);
         }
+
         self.shared.write(&events, stop).await;
         for written in waiting {
             // The waiting request may have been cancelled.
             let _notified = written.send(()).is_ok();
         }
+
         let denials = self.shared.take_denials();
         self.shared.write(&denials, stop).await;
     }

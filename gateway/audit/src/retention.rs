@@ -141,9 +141,11 @@ pub async fn run(
             } else {
                 index = Index::default();
             }
+
             meter.used.set(index.count().cast_signed());
         }
     };
+
     stop.run_until_cancelled(Box::pin(trimming)).await;
     Ok(())
 }
@@ -187,9 +189,12 @@ async fn remove(objects: &Objects, batch: &[Entry]) -> Result<(), ObjectError> {
     let key = ObjectKey::new(&AUDIT_CHAINS, "", ANCHOR);
     let anchor = objects.get(&key).await?;
     let position = anchor.as_ref().and_then(|stored| Head::from_object(&stored.value));
+
     // If the event is gone, another server has trimmed first, and the deletion fails.
     let link = objects.get(&key_of(last)).await?.as_ref().and_then(parse_link);
-    if let Some(link) = link.filter(|link| position.is_none_or(|anchor| anchor.sequence < link.sequence)) {
+    if let Some(link) = link
+        && position.is_none_or(|anchor| anchor.sequence < link.sequence)
+    {
         let value = link.head().to_object(ANCHOR).into();
         ops.push(match anchor {
             None => Op::Create { key, value },
@@ -200,7 +205,9 @@ async fn remove(objects: &Objects, batch: &[Entry]) -> Result<(), ObjectError> {
             },
         });
     }
-    objects.commit(ops).await.map(|_revision| ())
+
+    objects.commit(ops).await?;
+    Ok(())
 }
 
 fn parse_link(stored: &StoredObject) -> Option<Link> {

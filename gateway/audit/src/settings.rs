@@ -3,6 +3,7 @@
 use crate::policy::{AuditPolicy, AuditRule, DEFAULT_PROXIED_EVENTS_PER_MINUTE};
 use hanse_api::name::check_label;
 use http::Uri;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -20,19 +21,19 @@ const BODY_BYTES_RANGE: std::ops::RangeInclusive<usize> = 0..=12_288;
 const KEEP_DAYS_RANGE: std::ops::RangeInclusive<u32> = 1..=3_650;
 
 /// The `[audit]` section of `server.toml`. It must be the same on every server, except for paths.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct AuditSettings {
-    /// Maximum number of events to keep.
+    /// Maximum number of [events to keep](docs/guides/audit-log.md#set-the-retention).
     pub keep_events: u64,
     /// Maximum age of an event, in days.
     pub keep_days: u32,
-    /// Age in hours below which an event is kept even if there are more than `keep_events`.
+    /// Age in hours below which no event is deleted, even if there are more than `keep_events`.
     pub min_keep_hours: u32,
-    /// Maximum size in bytes of a request or response body that is recorded in an event.
+    /// Maximum size in bytes of a request or response body that is recorded in an event, at most 12288.
     pub max_body_bytes: usize,
-    /// Events per minute that one user, or the service accounts of one project, may cause on one server with
-    /// ordinary writes inside clusters. See [`crate::proxied`].
+    /// Events per minute that one user, or the service accounts of one project, may cause on one server with ordinary
+    /// [writes inside clusters](docs/guides/audit-log.md#writes-inside-clusters).
     pub proxied_events_per_minute: u32,
     /// Policy rules. The first matching rule applies.
     #[serde(rename = "rule", skip_serializing_if = "Vec::is_empty")]
@@ -57,7 +58,7 @@ impl Default for AuditSettings {
 }
 
 /// A destination that receives every event. Exactly one of `file`, `syslog` and `webhook` must be set.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AuditSink {
     /// Name of the sink, a DNS label. Delivery progress is stored under this name.
@@ -74,7 +75,7 @@ pub struct AuditSink {
 }
 
 /// A rotated file with one event per line.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FileSink {
     /// Absolute path of the file. Its directory must exist.
@@ -103,7 +104,7 @@ const fn default_max_days() -> u32 {
 }
 
 /// A syslog daemon.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SyslogSink {
     /// `unix:<path>`, `tcp://<host>:<port>` or `udp://<host>:<port>`.
@@ -118,7 +119,7 @@ const fn default_facility() -> u8 {
 }
 
 /// An HTTPS endpoint.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WebhookSink {
     /// `https://` URL, without credentials.
@@ -200,11 +201,13 @@ impl AuditSettings {
                 errors.push((key.to_owned(), message.to_owned()));
             }
         };
+
         require(
             (1..=60_000).contains(&self.proxied_events_per_minute),
             "proxied_events_per_minute",
             "must be from 1 to 60000",
         );
+
         let events = &self.keep_events;
         let days = &self.keep_days;
         require(
@@ -213,10 +216,15 @@ impl AuditSettings {
             "must be from 1000 to 1000000",
         );
         require(KEEP_DAYS_RANGE.contains(days), "keep_days", "must be from 1 to 3650");
-        let min_age = (1..=days.saturating_mul(24).max(24)).contains(&self.min_keep_hours);
-        require(min_age, "min_keep_hours", "must be at least 1, and at most keep_days");
-        let body = BODY_BYTES_RANGE.contains(&self.max_body_bytes);
-        require(body, "max_body_bytes", "must be from 0 to 12288");
+        let is_min_age_valid = (1..=days.saturating_mul(24).max(24)).contains(&self.min_keep_hours);
+        require(
+            is_min_age_valid,
+            "min_keep_hours",
+            "must be at least 1, and at most keep_days",
+        );
+        let is_body_size_valid = BODY_BYTES_RANGE.contains(&self.max_body_bytes);
+        require(is_body_size_valid, "max_body_bytes", "must be from 0 to 12288");
+
         require(self.rules.len() <= MAX_RULES, "rule", "must have at most 256 entries");
         require(self.sinks.len() <= MAX_SINKS, "sink", "must have at most 16 entries");
         let names: BTreeSet<_> = self.sinks.iter().map(|sink| &sink.name).collect();
@@ -228,6 +236,7 @@ impl AuditSettings {
         let files: Vec<_> = self.sinks.iter().filter_map(|s| s.file.as_ref()).collect();
         let paths: BTreeSet<_> = files.iter().map(|file| &file.path).collect();
         require(paths.len() == files.len(), "sink", "two entries have the same file");
+
         for (n, rule) in self.rules.iter().enumerate() {
             let qualify = |(key, message): (&str, &str)| (format!("rule {}: {key}", n + 1), message.to_owned());
             errors.extend(rule.validate().into_iter().map(qualify));
@@ -250,14 +259,16 @@ impl AuditSink {
         if configured.iter().filter(|is_set| **is_set).count() != 1 {
             errors.push(("file, syslog, webhook", "exactly one of them must be set".to_owned()));
         }
+
         let mut require = |is_valid: bool, key: &'static str, message: &str| {
             if !is_valid {
                 errors.push((key, message.to_owned()));
             }
         };
+
         if let Some(file) = &self.file {
-            let named = file.path.is_absolute() && file.path.file_name().is_some();
-            require(named, "file.path", "must be the absolute path of a file");
+            let is_file_path = file.path.is_absolute() && file.path.file_name().is_some();
+            require(is_file_path, "file.path", "must be the absolute path of a file");
             require(
                 (1..=10_000).contains(&file.max_mib),
                 "file.max_mib",
@@ -274,17 +285,19 @@ impl AuditSink {
                 "must be from 0 (no limit) to 3650",
             );
         }
+
         if let Some(syslog) = &self.syslog {
             require(syslog.facility <= 23, "syslog.facility", "must be from 0 to 23");
             let form = "must be unix:<path>, tcp://<host>:<port> or udp://<host>:<port>";
             require(SyslogAddress::parse(&syslog.address).is_some(), "syslog.address", form);
         }
+
         if let Some(webhook) = &self.webhook {
-            let good = webhook.url.parse::<Uri>().is_ok_and(|url| {
+            let is_https_url = webhook.url.parse::<Uri>().is_ok_and(|url| {
                 url.scheme_str() == Some("https") && url.authority().is_some_and(|a| !a.as_str().contains('@'))
             });
             let message = "must start with https://, name a host, and contain no user or password";
-            require(good, "webhook.url", message);
+            require(is_https_url, "webhook.url", message);
         }
         errors
     }

@@ -8,7 +8,7 @@ use hanse_state::objects::Objects;
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
 use std::sync::Arc;
 
-/// Returns an empty in-memory object registry.
+/// Returns an empty in-memory registry.
 pub(crate) fn objects() -> Objects {
     let deps = LocalStoreDeps {
         writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),

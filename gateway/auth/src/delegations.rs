@@ -59,14 +59,17 @@ impl Delegations {
 
     /// Returns the place of a tenant cluster, if it is delegated to a registry that this server runs.
     pub async fn home(&self, project: &str, name: &str) -> Option<Home> {
+        // Revisions only grow, so their sum changes whenever one of the regional registries does.
         let registries = self.registries.all().into_iter();
         let revisions = registries.map(|(_, objects)| objects.store().revision().unsigned_abs());
         let regional = revisions.reduce(u64::wrapping_add)?;
         let version = Some((self.management.store().revision(), regional));
+
         let key = format!("{project}/{name}").into_bytes();
         if let Some(home) = self.cache.get(&key, version) {
             return home;
         }
+
         let home = Box::pin(self.read(&project_namespace(project), name)).await;
         let home = home
             .inspect_err(|error| tracing::debug!(%error, "cannot read a delegation"))

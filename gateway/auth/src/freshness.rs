@@ -99,6 +99,7 @@ impl Freshness {
         if !self.is_expired() {
             return Ok(());
         }
+
         let mut probes = self.probes.subscribe();
         let is_failing = probes.borrow().is_failing;
         if !is_failing && self.is_expired() {
@@ -109,6 +110,7 @@ impl Freshness {
         if !self.is_expired() {
             return Ok(());
         }
+
         let period = match self.known_age() {
             Some(age) => format!("for {} s", age.as_secs()),
             None => "since it started".to_owned(),
@@ -117,9 +119,8 @@ impl Freshness {
             "this server has had no contact with a quorum {period} and cannot verify credentials; try again, or use \
              another server"
         );
-        Err(Box::new(
-            Status::new(Reason::ServiceUnavailable, message).retry_after(1),
-        ))
+        let status = Status::new(Reason::ServiceUnavailable, message).retry_after(1);
+        Err(Box::new(status))
     }
 
     /// Confirms the replica periodically until `stop` is cancelled.
@@ -151,18 +152,17 @@ impl Freshness {
             self.probes.send_modify(|probes| probes.is_failing = true);
             result = timeout(clock, SLOW_PROBE_TIMEOUT, read).await;
         }
+
         self.probes.send_modify(|probes| {
             probes.is_failing = result != Ok(true);
             if !probes.is_failing {
                 probes.confirmed = Some(started);
             }
         });
+
         // A replica that was never confirmed is at least as old as the process.
-        let age = self
-            .known_age()
-            .unwrap_or(clock.mono().saturating_sub(self.created))
-            .as_secs();
-        self.age_seconds.set(i64::try_from(age).unwrap_or(i64::MAX));
+        let age = self.known_age().unwrap_or(clock.mono().saturating_sub(self.created));
+        self.age_seconds.set(i64::try_from(age.as_secs()).unwrap_or(i64::MAX));
     }
 }
 

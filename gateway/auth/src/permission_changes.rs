@@ -62,29 +62,28 @@ pub fn watch_permissions(
     let sender = Arc::new(watch::Sender::new(0));
     let generation = Generation::default();
     let changes = PermissionChanges(sender.subscribe());
+
     for &kind in kinds::ALL {
-        let generation = CACHED_KINDS.contains(&kind).then(|| generation.clone());
-        if generation.is_none() && !kind.traits.access.has_rules() && !READ_KINDS.contains(&kind) {
+        let is_cached = CACHED_KINDS.contains(&kind);
+        if !is_cached && !kind.traits.access.has_rules() && !READ_KINDS.contains(&kind) {
             continue;
         }
+
         let watcher = KindWatcher {
             kind,
             sender: Arc::clone(&sender),
-            generation,
+            generation: is_cached.then(|| generation.clone()),
         };
         let task = watcher.run(objects.clone(), clock.clone(), rng.clone());
         let shutdown = supervisor.shutdown_token().phase(Phase::Drain);
-        supervisor.spawn(
-            TaskKind::BestEffort,
-            format!("permission watch on {}", kind.plural),
-            async move {
-                tokio::select! {
-                    () = shutdown.cancelled() => {}
-                    () = task => {}
-                }
-                Ok(())
-            },
-        );
+        let name = format!("permission watch on {}", kind.plural);
+        supervisor.spawn(TaskKind::BestEffort, name, async move {
+            tokio::select! {
+            () = shutdown.cancelled() => {}
+            () = task => {}
+            }
+            Ok(())
+        });
     }
     (changes, generation)
 }
@@ -107,6 +106,7 @@ impl KindWatcher {
                         generation.active_watches.fetch_add(1, Ordering::SeqCst);
                     }
                     backoff.reset();
+
                     while let Some(Ok(event)) = changes.next().await {
                         match event {
                             ObjectEvent::Put { new, old } if self.affects_permissions(&new, old.as_ref()) => {
@@ -117,6 +117,7 @@ impl KindWatcher {
                             ObjectEvent::Expired { .. } => break,
                         }
                     }
+
                     if let Some(generation) = &self.generation {
                         generation.active_watches.fetch_sub(1, Ordering::SeqCst);
                     }
@@ -125,6 +126,7 @@ impl KindWatcher {
                     tracing::debug!(%error, kind = self.kind.plural, "failed to watch for permission changes")
                 }
             }
+
             clock.sleep(backoff.next(rng.as_ref())).await;
         }
     }

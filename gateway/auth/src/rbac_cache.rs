@@ -54,14 +54,17 @@ impl RbacSnapshot {
         let name = user.metadata.name;
         let mut groups = user.spec.own_groups();
         let teams = self.teams_of(&name, &groups);
+
         let team_roles = teams.iter().filter_map(|t| self.team(t)).flat_map(|t| &t.cluster_roles);
         let is_admin_role = |role: &RoleName| role.name == MANAGEMENT_ADMIN;
-        let admin = user.spec.cluster_roles.iter().chain(team_roles).any(is_admin_role);
+        let is_admin = user.spec.cluster_roles.iter().chain(team_roles).any(is_admin_role);
+
         groups.extend(teams.iter().map(|team| format!("{GROUP_TEAM_PREFIX}{team}")));
         groups.extend([GROUP_AUTHENTICATED.to_owned(), format!("{GROUP_USER_PREFIX}{name}")]);
-        if admin && !groups.iter().any(|g| g == GROUP_ADMINS) {
+        if is_admin && !groups.iter().any(|group| group == GROUP_ADMINS) {
             groups.push(GROUP_ADMINS.to_owned());
         }
+
         Principal {
             user: name,
             uid: user.metadata.uid,
@@ -120,8 +123,10 @@ impl RbacSnapshot {
             let roles = self.team(team).map(|t| t.cluster_roles.as_slice()).unwrap_or_default();
             names.extend(roles.iter().map(|role| (role.name.as_str(), team)));
         }
+
         names.sort_unstable();
-        names.dedup_by(|later, first| later.0 == first.0);
+        names.dedup_by_key(|(role, _)| *role);
+
         let role = |(name, team): (&str, &str)| {
             self.role(name).map(|role| Role {
                 team: team.to_owned(),
@@ -241,11 +246,12 @@ impl RbacCache {
         let (kind, name) = owner.kind_and_name();
         let not_found = || Box::new(Status::not_found(kind.group, kind.plural, name));
         if *kind == TEAMS {
-            return snapshot
-                .team(name)
-                .map(|_| snapshot.team_principal(name))
-                .ok_or_else(not_found);
+            if snapshot.team(name).is_none() {
+                return Err(not_found());
+            }
+            return Ok(snapshot.team_principal(name));
         }
+
         check_subdomain(name).map_err(|_| not_found())?;
         let user = match self.objects.api::<User>().local().get_opt(name).await? {
             Some(user) => user,
@@ -281,21 +287,19 @@ impl RbacCache {
                 snapshot.teams.insert(team.metadata.name, team.spec);
             }
         }
+
         for access in self.list_all::<ClusterAccess>().await? {
             if access.metadata.deletion_timestamp.is_none() {
                 snapshot.cluster_accesses.insert(access.metadata.name, access.spec);
             }
         }
+
         let mut roles = self.list_all::<ClusterRoleTemplate>().await?;
         roles.retain(|role| role.spec.management && role.metadata.deletion_timestamp.is_none());
         for role in &roles {
             let name = &role.metadata.name;
-            if role
-                .metadata
-                .labels
-                .get(PROJECT_ROLE_LABEL)
-                .is_some_and(|v| v == "true")
-            {
+            let label = role.metadata.labels.get(PROJECT_ROLE_LABEL);
+            if label.is_some_and(|value| value == "true") {
                 snapshot.project_roles.push(name.clone());
             }
             snapshot.roles.insert(name.clone(), role.spec.effective_rules(&roles));

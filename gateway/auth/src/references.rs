@@ -32,6 +32,7 @@ pub async fn remove_all(objects: &Objects, owner: &Owner, revision: i64) -> ApiR
         key: ObjectKey::new(owner_kind, "", name),
         revision,
     };
+
     for kind in referring_kinds() {
         let mut pages = objects.pager(kind, None);
         while let Some(list) = pages.next().await? {

@@ -45,6 +45,7 @@ impl Index {
     fn set(&mut self, object: NamespacedName, subjects: Vec<Subject>) -> bool {
         let previous = self.subjects.remove(&object).unwrap_or_default();
         let changed = previous != subjects;
+
         for subject in &previous {
             if let Some(objects) = self.objects.get_mut(subject) {
                 objects.remove(&object);
@@ -53,6 +54,7 @@ impl Index {
                 }
             }
         }
+
         self.references = self.references - previous.len() + subjects.len();
         for subject in &subjects {
             self.objects.entry(subject.clone()).or_default().insert(object.clone());
@@ -197,6 +199,7 @@ impl KindIndex {
         if self.live.lock().is_some() {
             return Ok(());
         }
+
         let mut pages = objects.pager(&self.kind, None).local();
         let mut index = Index::default();
         let mut revision = 0;
@@ -214,6 +217,7 @@ impl KindIndex {
                 return Ok(());
             }
         }
+
         let watch = objects.watch(&self.kind, None, revision).await?;
         *self.live.lock() = Some(LiveIndex {
             index,

@@ -219,20 +219,23 @@ impl PasswordThrottle {
     pub(crate) fn begin_attempt(&mut self, address: IpAddr, account: &str, now: Duration) -> Result<(), Throttled> {
         let address = network(address);
         let limits = self.limits;
-        let key = (account.to_owned(), address);
         let throttled = |limit| move |retry_after| Throttled { limit, retry_after };
+
         let trusted_until = self.trusted.get(&trust_key(account, address));
         let trusted = trusted_until.is_some_and(|until| until > now);
+
         let by_address = limits.by_address.take(&mut self.addresses, address, now);
         by_address.map_err(throttled("address"))?;
+        let key = (account.to_owned(), address);
         let by_both = self.address_rate().take(&mut self.account_addresses, key, now);
         by_both.map_err(throttled("account"))?;
+
         if trusted {
             return Ok(());
         }
         let per_server = limits.account_passwords.per_server(self.servers);
-        let account = per_server.take(&mut self.accounts, account.to_owned(), now);
-        account.map_err(throttled("account"))
+        let by_account = per_server.take(&mut self.accounts, account.to_owned(), now);
+        by_account.map_err(throttled("account"))
     }
 
     /// Refunds a successful attempt and marks the address as trusted for the account.

@@ -38,7 +38,7 @@ pub struct Oidc {
     pub(crate) external_url: String,
     pub(crate) session_ttl: Duration,
     pub(crate) sealer: Sealer,
-    pub(crate) registry: Providers,
+    pub(crate) providers: Providers,
     /// True if password login is enabled.
     pub(crate) passwords: bool,
     /// Held while an ID token signing key is generated.
@@ -74,7 +74,7 @@ impl Oidc {
         };
         let configured = issuers.into_iter().map(make).collect::<Result<_, _>>()?;
         Ok(Self {
-            registry: Providers::new(configured, &external_url, clock),
+            providers: Providers::new(configured, &external_url, clock),
             passwords: false,
             external_url,
             session_ttl,
@@ -119,13 +119,13 @@ impl Oidc {
 
     /// Returns the ID of the provider from the configuration file that has this ID or issuer.
     pub fn configured_provider_id(&self, id: &str, issuer: &str) -> Option<&str> {
-        self.registry
+        self.providers
             .find_configured(id, issuer)
             .map(|settings| settings.id.as_str())
     }
 
     pub(crate) fn providers(&self) -> Arc<[Arc<Provider>]> {
-        self.registry.all()
+        self.providers.all()
     }
 
     /// Returns the enabled providers.
@@ -175,7 +175,7 @@ pub fn watch_providers(oidc: &Arc<Oidc>, backend: &Backend, supervisor: &Supervi
     supervisor.spawn(TaskKind::BestEffort, "identity providers", async move {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = watch_objects(&oidc.registry, &backend) => {}
+            () = watch_objects(&oidc.providers, &backend) => {}
         }
         Ok(())
     });

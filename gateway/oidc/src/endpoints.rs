@@ -21,10 +21,12 @@ pub async fn serve(handler: LoginHandler<'_>, route: LoginRoute, request: Reques
         let result = handler.handle_issuer_request(endpoint, &head, body).await;
         return result.or_else(|error| render_error(error, route.is_browser_facing()));
     }
+
     let expected_method = if route.is_post() { Method::POST } else { Method::GET };
     if request.method() != expected_method {
         return Err(method_not_allowed());
     }
+
     let as_html = wants_html(&route, request.headers());
     let (head, body) = request.into_parts();
     let query = Query::parse(head.uri.query().unwrap_or_default()).unwrap_or_default();
@@ -39,10 +41,7 @@ pub async fn serve(handler: LoginHandler<'_>, route: LoginRoute, request: Reques
     } else {
         handler.handle_get(&route, &head.headers, &query).await
     };
-    match result {
-        Ok(response) => Ok(response),
-        Err(error) => render_error(error, as_html),
-    }
+    result.or_else(|error| render_error(error, as_html))
 }
 
 /// Returns true if the response should be HTML. Clients that send JSON get JSON.

@@ -61,6 +61,7 @@ pub(crate) fn render_error(error: LoginError, as_html: bool) -> ApiResult<Respon
     if !as_html {
         return Err(status);
     }
+
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut page = pages::error_page(code, &status.message);
     if let Some(seconds) = status.details.as_ref().and_then(|details| details.retry_after_seconds) {

@@ -64,11 +64,13 @@ fn render_embeddable(code: StatusCode, tone: Outcome, title: &str, content: &str
          content=\"width=device-width,initial-scale=1\"><title>{title} - Hanse</title><style>{STYLE}</style></head><body>\
          <header>{LOGO}Hanse</header><main><h1{class}>{title}</h1>{content}</main></body></html>\n"
     );
+
     // Forms may be submitted only to this origin.
     let policy = format!(
         "default-src 'none'; style-src 'sha256-{}'; form-action 'self'; base-uri 'none'; frame-ancestors {frame_ancestors}",
         *STYLE_HASH
     );
+
     let mut response = Response::new(body::full(html));
     *response.status_mut() = code;
     let headers = response.headers_mut();
@@ -138,6 +140,7 @@ pub(crate) fn login_page(buttons: &[(String, String)], form: Option<&str>, purpo
             escape(code)
         ),
     };
+
     for (title, href) in buttons {
         let title = escape(title);
         let href = escape(href);
@@ -154,6 +157,7 @@ pub(crate) fn login_page(buttons: &[(String, String)], form: Option<&str>, purpo
         )
         .ok();
     }
+
     page(StatusCode::OK, Outcome::Neutral, "Log in", &content)
 }
 
@@ -251,6 +255,7 @@ pub(crate) fn test_result_page(provider: &str, result: &TestResult, details: &[(
         }
         TestResult::Rejected(reason) => (Outcome::Failure, "The login would be rejected", escape(reason)),
     };
+
     let mut content = format!("<p class=\"why\">{outcome}</p><dl>");
     for (name, value) in details {
         write!(content, "<dt>{}</dt><dd>{}</dd>", escape(name), escape(value)).ok();

@@ -180,12 +180,14 @@ impl<K: TypedKind> Kind for Adapter<K> {
         if object::annotations(old.unwrap_or(&Value::Null)) == object::annotations(new) {
             return Ok(());
         }
+
         let before = self.decode(new)?;
         let mut after = before.clone();
         // A repair must not repeat the commands that the object already has.
         let old = old.map(|old| self.decode_remains(old).unwrap_or_default());
         let causes = K::apply_commands(old.as_deref(), &mut after, write);
         errors::require_valid(self.names(), object::name(new), causes)?;
+
         Self::write_back(new, &before, &after)
     }
 }

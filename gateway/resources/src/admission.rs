@@ -280,40 +280,45 @@ impl<'a> AuthzContext<'a> {
         if !self.principal.scope.is_everything() {
             return false;
         }
+
         let roles = RoleCache::new(self.authorizer, self.principal).management().await;
         let allows = |verb: &str, target: &Target<'_>| roles.iter().any(|r| r.allows(verb, target));
-        let names: Vec<Option<&str>> = match rule.resource_names.as_slice() {
-            [] => vec![None],
-            names => names.iter().map(|n| Some(n.as_str())).collect(),
-        };
-        rule.verbs.iter().all(|verb| {
-            let on_resources = rule.api_groups.iter().all(|group| {
-                rule.resources.iter().all(|resource| {
-                    let (resource, subresource) = resource
-                        .split_once('/')
-                        .map_or((resource.as_str(), None), |(r, s)| (r, Some(s)));
-                    names.iter().all(|name| {
-                        let target = Target::Resource {
-                            group,
-                            resource,
-                            subresource,
-                            namespace: None,
-                            name: *name,
-                        };
-                        allows(verb, &target)
-                    })
-                })
-            });
-            on_resources
-                && rule
-                    .non_resource_urls
-                    .iter()
-                    .all(|url| allows(verb, &Target::Path(url)))
-        })
+        rule.verbs
+            .iter()
+            .all(|verb| rule_targets(rule).all(|target| allows(verb, &target)))
     }
 
     /// Returns true if the caller is an administrator with an unrestricted scope.
     pub(crate) fn is_admin(&self) -> bool {
         authz::is_admin(self.principal)
     }
+}
+
+/// Returns each resource and path that `rule` names. It is lazy, because a rule can have very many combinations.
+fn rule_targets(rule: &PolicyRule) -> impl Iterator<Item = Target<'_>> {
+    let resources = rule.api_groups.iter().flat_map(move |group| {
+        let resources = rule.resources.iter();
+        resources.flat_map(move |resource| resource_targets(group, resource, &rule.resource_names))
+    });
+    resources.chain(rule.non_resource_urls.iter().map(|url| Target::Path(url)))
+}
+
+/// Returns a target for each of `names`, or one for all objects if there are none. `resource` may have a subresource.
+fn resource_targets<'a>(group: &'a str, resource: &'a str, names: &'a [String]) -> Vec<Target<'a>> {
+    let (resource, subresource) = match resource.split_once('/') {
+        Some((resource, subresource)) => (resource, Some(subresource)),
+        None => (resource, None),
+    };
+    let target = |name: Option<&'a str>| Target::Resource {
+        group,
+        resource,
+        subresource,
+        namespace: None,
+        name,
+    };
+
+    if names.is_empty() {
+        return vec![target(None)];
+    }
+    names.iter().map(|name| target(Some(name.as_str()))).collect()
 }

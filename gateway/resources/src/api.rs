@@ -23,6 +23,7 @@ pub async fn serve(context: &Context, request: ManagementRequest<'_>) -> ApiResu
     if !info.is_resource || !custom_handlers::is_special(info) {
         return handlers::serve(&api_server(context), request.api).await;
     }
+
     handlers::check_resource_path(&request.api)?;
     if WriteOptions::read(request.api.query, &info.verb, false)?.dry_run {
         return custom_handlers::serve(&context.dry_run(), request).await;

@@ -2,7 +2,7 @@
 //! admission of deletions.
 
 use crate::context::Context;
-use crate::kinds::REGISTRY;
+use crate::kinds::SERVED_KINDS;
 use crate::kinds::dispatch::api_server;
 use hanse_api::ownership::{Propagation, ServedKind};
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -17,7 +17,7 @@ pub fn served_kinds() -> Vec<ServedKind> {
         stored_as: *kind.stored_as(),
         is_deletable: is_deletable(*kind),
     };
-    REGISTRY.kinds.iter().map(describe).collect()
+    SERVED_KINDS.kinds.iter().map(describe).collect()
 }
 
 fn is_deletable(kind: &dyn Kind) -> bool {
@@ -35,11 +35,12 @@ pub async fn prepare_delete(
     revision: Option<i64>,
     policy: Propagation,
 ) -> ApiResult<Vec<Op>> {
-    let mut kinds = REGISTRY.kinds.iter().copied();
+    let mut kinds = SERVED_KINDS.kinds.iter().copied();
     let Some(kind) = kinds.find(|kind| is_deletable(*kind) && *kind.stored_as() == key.kind) else {
         let message = format!("{} cannot be deleted", key.kind.plural);
         return Err(Box::new(Status::new(Reason::BadRequest, message)));
     };
+
     let object_ref = ObjectRef {
         kind,
         namespace: &key.namespace,

@@ -38,34 +38,8 @@ fn find(info: &RequestInfo) -> Option<&'static SpecialResource> {
 
 /// Returns true if this module handles the request.
 pub(crate) fn is_special(info: &RequestInfo) -> bool {
-    let is_subresource = info.group == LOFT_GROUP && info.version == "v1" && !info.name.is_empty();
-    let is_subresource = is_subresource
-        && matches!(
-            (info.resource.as_str(), info.subresource.as_str()),
-            (
-                "projects",
-                "clusters" | "templates" | "members" | "nodetypes" | "tenants"
-            ) | (
-                "clusters",
-                "agentrevocation" | "enrolmenttoken" | "accesskey" | "agentconfig" | "members"
-            ) | (
-                "virtualclusterinstances",
-                "accesskey" | "deletionplan" | "forcedeletion" | "kubeconfig" | "move" | "nodetoken" | "unblock"
-            ) | ("users", "profile" | "signout")
-                | (
-                    "users" | "teams",
-                    "permissions" | "object-permissions" | "clusters" | "accesskeys"
-                )
-        );
-    // Keys are created here, but read through the generic handlers.
-    let creates_key = info.verb == "create"
-        && matches!(info.subresource.as_str(), "" | "rotate")
-        && matches!(
-            (info.group.as_str(), info.resource.as_str()),
-            (STORAGE_GROUP, "accesskeys") | (LOFT_GROUP, "ownedaccesskeys")
-        );
-    is_subresource
-        || creates_key
+    is_loft_subresource(info)
+        || creates_key(info)
         || is_restore(info)
         || deleted_project::is_restore(info)
         || snapshot_restore::handles(info)
@@ -75,6 +49,54 @@ pub(crate) fn is_special(info: &RequestInfo) -> bool {
         || server::subresources::handles(info)
         || is_provider_test(info)
         || find(info).is_some()
+}
+
+/// Returns true for the custom subresources of projects, connected clusters, tenant clusters, users and teams.
+fn is_loft_subresource(info: &RequestInfo) -> bool {
+    if info.group != LOFT_GROUP || info.version != "v1" || info.name.is_empty() {
+        return false;
+    }
+
+    let subresources: &[&str] = match info.resource.as_str() {
+        "projects" => &["clusters", "templates", "members", "nodetypes", "tenants"],
+        "clusters" => &[
+            "agentrevocation",
+            "enrolmenttoken",
+            "accesskey",
+            "agentconfig",
+            "members",
+        ],
+        "virtualclusterinstances" => &[
+            "accesskey",
+            "deletionplan",
+            "forcedeletion",
+            "kubeconfig",
+            "move",
+            "nodetoken",
+            "unblock",
+        ],
+        "users" => &[
+            "profile",
+            "signout",
+            "permissions",
+            "object-permissions",
+            "clusters",
+            "accesskeys",
+        ],
+        "teams" => &["permissions", "object-permissions", "clusters", "accesskeys"],
+        _ => &[],
+    };
+    subresources.contains(&info.subresource.as_str())
+}
+
+/// Returns true if the request creates or rotates an access key. Keys are read through the generic handlers.
+fn creates_key(info: &RequestInfo) -> bool {
+    info.verb == "create"
+        && matches!(info.subresource.as_str(), "" | "rotate")
+        && matches!(
+            (info.group.as_str(), info.resource.as_str()),
+            (STORAGE_GROUP, "accesskeys") | (LOFT_GROUP, "ownedaccesskeys")
+        )
 }
 
 /// Returns true if the request issues credentials. It is then audited as a write, even if it is a `GET`.
@@ -102,20 +124,26 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
         identity,
         source,
     } = request;
+
     let info = request.info;
     let is_tenant_request = info.resource == VIRTUAL_CLUSTER_INSTANCES.plural;
     let is_namespaced = is_tenant_request || is_restore(info) || views::is_log(info) || snapshot_restore::handles(info);
-    if info.namespace.is_empty() == is_namespaced || (find(info).is_some() && !info.subresource.is_empty()) {
+    let has_namespace = !info.namespace.is_empty();
+    if has_namespace != is_namespaced || (find(info).is_some() && !info.subresource.is_empty()) {
         return Err(unknown_path());
     }
+
     authorize(context, request.principal, info).await?;
+
     if views::is_log(info) {
         return views::log(&context.backend, info).await;
     }
+
     let issues_on_head = request.method == Method::HEAD && issues_credentials(info);
     if issues_on_head || find(info).is_some_and(|s| !s.verbs.contains(&info.verb.as_str())) {
         return Err(method_not_allowed());
     }
+
     let body = body::read(request.headers, request.body, request.body_limit).await?;
     let special_request = SpecialRequest {
         info,
@@ -126,6 +154,7 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
         principal: request.principal,
         source,
     };
+
     let value = dispatch(context, &special_request).await?;
     let code = if info.verb == "create" {
         StatusCode::CREATED
@@ -142,6 +171,7 @@ async fn authorize(context: &Context, principal: &Principal, info: &RequestInfo)
     let tenants = &VIRTUAL_CLUSTER_INSTANCES;
     let authorizer = &context.authorizer;
     let namespace = info.namespace.as_str();
+
     let (verb, kind) = match (info.resource.as_str(), info.subresource.as_str()) {
         ("virtualclusterinstances", "move" | "restore" | "unblock") => ("update", tenants),
         ("virtualclusterinstances", "deletionplan") => ("delete", tenants),
@@ -165,6 +195,7 @@ async fn authorize(context: &Context, principal: &Principal, info: &RequestInfo)
         ("virtualclustersnapshots", "restore") => ("get", &SNAPSHOTS),
         _ => return authorizer.authorize(principal, &[&info.verb], &target(info)).await,
     };
+
     authz.require(verb, kind, None, namespace, Some(&info.name)).await
 }
 

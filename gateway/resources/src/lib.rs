@@ -1,7 +1,7 @@
 //! The resources of the management API: every kind, with its validation, admission and subresources.
 //!
 //! - `api`: the entry point, which passes a request to a custom handler or to the generic API server.
-//! - `kinds`: one module per kind, and the registry of all of them.
+//! - `kinds`: one module per kind, and the list of all of them.
 //! - `custom_handlers`: dispatch to subresources and to resources that are not stored; `request`: what they receive;
 //!   `request_schemas`: what they accept.
 //! - `admission`: the trait of a kind; `columns`: its table; `context`, `cluster_status`: its dependencies.

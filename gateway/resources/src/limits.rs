@@ -101,11 +101,13 @@ pub(crate) async fn admit_change(authz: AuthzContext<'_>, kind: &KindName, writt
         require_permission(authz, "change the installation's limits").await?;
         errors.extend(limits::validate_defaults(&strings(&new["data"])));
     }
+
     // Without its finalizer, an object would stop counting against quotas while it still uses resources.
     let is_removed = |name: &&str| name.starts_with(FINALIZER_PREFIX) && !finalizers(new).contains(name);
     if let Some(finalizer) = old.map(finalizers).unwrap_or_default().into_iter().find(is_removed) {
         require_permission(authz, &format!("remove the finalizer {finalizer}")).await?;
     }
+
     errors::require_valid(kind, object::name(new), errors)
 }
 
@@ -132,6 +134,7 @@ pub(crate) async fn admit_sizes(
     if errors.is_empty() {
         return Ok(());
     }
+
     let project = load_project_of(&authz.backend.objects, new.namespace()).await?;
     let before = old.map(|old| &*old.spec.settings);
     if let Err(tenant::RestrictedAction(action)) = tenant::check_sizes(&project, before, &new.spec.settings) {

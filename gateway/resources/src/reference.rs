@@ -1,9 +1,9 @@
-//! Generates the management API reference, `docs/api`, from the kind registry and the schemas. Required fields and
+//! Generates the management API reference, `docs/api`, from the served kinds and the schemas. Required fields and
 //! defaults are derived by running each kind's defaulting and validation code.
 
 mod fields;
 
-use crate::kinds::REGISTRY;
+use crate::kinds::SERVED_KINDS;
 use hanse_apiserver::discovery::STATUS_VERBS;
 use hanse_apiserver::kind::{Kind, Subresource, api_version};
 use hanse_apiserver::object;
@@ -28,7 +28,7 @@ pub fn api_reference() -> BTreeMap<String, String> {
 }
 
 fn all_groups() -> Vec<&'static str> {
-    std::iter::once("").chain(REGISTRY.groups()).collect()
+    std::iter::once("").chain(SERVED_KINDS.groups()).collect()
 }
 
 fn file_name(group: &str) -> String {
@@ -50,11 +50,11 @@ fn generated_notice() -> String {
 fn index() -> String {
     let mut text = generated_notice() + COMMON + "\n## Kinds\n\n| kind | description |\n|---|---|\n";
     for group in all_groups() {
-        let rows = REGISTRY
+        let rows = SERVED_KINDS
             .kinds_of(group)
             .map(|k| (k.names().kind, k.names().plural, k.info().description));
         for (kind, plural, description) in rows.chain(
-            REGISTRY
+            SERVED_KINDS
                 .special_resources(group)
                 .map(|s| (s.kind, s.plural, s.description)),
         ) {
@@ -71,10 +71,10 @@ fn index() -> String {
 
 fn page(group: &str) -> String {
     let mut text = generated_notice() + &format!("# `{}`\n", group_version(group));
-    for kind in REGISTRY.kinds_of(group) {
+    for kind in SERVED_KINDS.kinds_of(group) {
         text += &section(kind);
     }
-    for special in REGISTRY.special_resources(group) {
+    for special in SERVED_KINDS.special_resources(group) {
         text += &special_section(special);
     }
     text
@@ -95,15 +95,18 @@ fn section(kind: &dyn Kind) -> String {
     } else {
         "cluster-scoped"
     };
+
     text += &format!("- Kind `{}`, {scope}, `{base}`\n", names.kind);
     text += &format!("- Verbs: {}\n", code_list(kind.info().verbs));
     if !kind.info().short_names.is_empty() {
         text += &format!("- Short names: {}\n", code_list(kind.info().short_names));
     }
+
     text += &subresources(kind, &base);
     if !is_documented_elsewhere(kind) {
         text += &fields::table(kind);
     }
+
     let path = base.replace("{namespace}", example_namespace(kind));
     text += &match request_body(kind) {
         Value::Null => curl("GET", &path, None),
@@ -117,12 +120,14 @@ fn special_section(special: &SpecialResource) -> String {
     let mut text = format!("\n## {}\n\n{}\n\n", special.plural, special.description);
     text += &format!("- Kind `{}`, cluster-scoped, `{base}`\n", special.kind);
     text += &format!("- Verbs: {}\n", code_list(special.verbs));
+
     if special.verbs == ["get"] {
         return text + &curl("GET", &format!("{base}/$NAME"), None);
     }
     if special.example.is_empty() {
         return text + &curl("GET", &base, None);
     }
+
     let spec: Value = serde_json::from_str(special.example).unwrap_or_default();
     let body = json!({ "apiVersion": group_version(special.group), "kind": special.kind, "spec": spec });
     text + &curl("POST", &base, Some(&body))
@@ -130,16 +135,20 @@ fn special_section(special: &SpecialResource) -> String {
 
 fn subresources(kind: &dyn Kind, base: &str) -> String {
     let names = kind.names();
-    let status = kind.info().has_status.then_some(Subresource {
-        name: "status",
-        kind: names.kind,
-        verbs: STATUS_VERBS,
-        description: "The object's status, which can be written only through this subresource.",
-    });
-    let all: Vec<Subresource> = status.into_iter().chain(kind.subresources()).collect();
+    let mut all = Vec::new();
+    if kind.info().has_status {
+        all.push(Subresource {
+            name: "status",
+            kind: names.kind,
+            verbs: STATUS_VERBS,
+            description: "The object's status, which can be written only through this subresource.",
+        });
+    }
+    all.extend(kind.subresources());
     if all.is_empty() {
         return String::new();
     }
+
     let mut text = "\n| subresource | kind | verbs | description |\n|---|---|---|---|\n".to_owned();
     for sub in all {
         let verbs = code_list(sub.verbs);
@@ -235,7 +244,7 @@ mod tests {
     /// valid.
     #[test]
     fn every_creatable_kind_has_a_valid_example() {
-        for kind in &REGISTRY.kinds {
+        for kind in &SERVED_KINDS.kinds {
             assert!(!kind.info().description.is_empty(), "{}", kind.names().plural);
             let body = request_body(*kind);
             let creatable = kind.info().verbs.contains(&"create") && !is_documented_elsewhere(*kind);
@@ -246,7 +255,7 @@ mod tests {
                 assert!(errors.is_empty(), "{errors:?}");
             }
         }
-        for special in REGISTRY.special {
+        for special in SERVED_KINDS.special {
             let creatable = special.verbs.contains(&"create");
             let spec = serde_json::from_str::<Value>(special.example);
             assert_eq!(spec.is_ok_and(|spec| spec.is_object()), creatable, "{}", special.plural);

@@ -3,6 +3,7 @@
 use crate::request_schemas::{self, closed, envelope, merged};
 use hanse_api::ObjectMeta;
 use hanse_api::access::Principal;
+use hanse_api::kinds::LOFT_GROUP;
 use hanse_api::status::{ApiResult, Cause, Status};
 use hanse_apiserver::handlers::ApiRequest;
 use hanse_apiserver::kind::type_check::type_errors;
@@ -120,6 +121,12 @@ impl SpecialRequest<'_> {
         let found = items.find(|(name, _)| *name == info.name).map(present);
         found.ok_or_else(|| Status::not_found(&info.group, &info.resource, &info.name).into())
     }
+}
+
+/// Returns the 422 error for one field of a request. `kind` is in the group of vCluster Platform's management API.
+pub(crate) fn invalid(kind: &str, name: &str, field: &str, message: String) -> Box<Status> {
+    let cause = Cause::invalid(field, message);
+    Box::new(Status::invalid(LOFT_GROUP, kind, name, vec![cause]))
 }
 
 /// A request to the management API.

@@ -8,16 +8,19 @@ pub(crate) mod proxy_protocol;
 use hanse_net::address::InvalidEntry;
 use http::HeaderMap;
 use ipnet::IpNet;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 
 /// The peers that may state a client's address. By default there are none.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct TrustedProxies {
     /// Peers that begin every client's connection with a PROXY protocol header.
+    #[schemars(with = "Vec<String>")]
     pub proxy_protocol: Vec<Network>,
     /// Peers that terminate TLS and append the client's address to `X-Forwarded-For`.
+    #[schemars(with = "Vec<String>")]
     pub x_forwarded_for: Vec<Network>,
 }
 

@@ -85,16 +85,19 @@ impl<T> FairQueue<T> {
         let Some(flow) = self.flows.get_mut(name) else {
             return Admission::Rejected(item);
         };
+
         flow.last_active = now;
         if flow.requests >= self.max_per_flow {
             return Admission::Rejected(item);
         }
         flow.requests += 1;
+
         let fits = flow.queue.is_empty() && self.in_flight + cost <= self.limit;
         if flow.in_flight > 0 && !fits {
             flow.queue.push_back(QueuedRequest { cost, item });
             return Admission::Queued;
         }
+
         self.dispatches += 1;
         flow.last_dispatch = self.dispatches;
         flow.in_flight += cost;

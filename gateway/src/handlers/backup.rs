@@ -59,25 +59,21 @@ async fn backup(state: Arc<GatewayState>, caller: Authenticated, request: &Parts
     if request.method != Method::GET {
         return Err(method_not_allowed());
     }
+
     let query = Query::parse(request.uri.query().unwrap_or_default())?;
     let scope = requested_scope(&state, &query).await?;
     let permit = state.acquire_stream_permit(&account)?;
     state.audit_request_start(&audit_context).await?;
+
     let limit = state.deps.limits.request;
-    let started = timeout(
-        state.deps.clock.as_ref(),
-        limit,
-        state.deps.backups.create_backup(scope.clone()),
-    )
-    .await;
-    let started = started.map_err(|_| {
-        Box::new(Status::new(
-            Reason::Timeout,
-            "timed out waiting for the backup to start",
-        ))
-    })?;
+    let create = state.deps.backups.create_backup(scope.clone());
+    let Ok(started) = timeout(state.deps.clock.as_ref(), limit, create).await else {
+        let message = "timed out waiting for the backup to start";
+        return Err(Box::new(Status::new(Reason::Timeout, message)));
+    };
     let stream = started.map_err(|error| Box::<Status>::from(ObjectError::Store(error)))?;
     tracing::info!(user = principal.user, ?scope, "streaming backup");
+
     let grant = Grant::new(identity, principal, "get", OwnedTarget::Path(PATH));
     let mut response = response::text_response(StatusCode::OK, "application/octet-stream", String::new());
     *response.body_mut() = into_body(state, AuthorizedStream { stream, grant, permit });
@@ -113,6 +109,7 @@ pub(crate) async fn tenant_key_space_id(state: &GatewayState, project: &str, nam
     let kind = VIRTUAL_CLUSTER_INSTANCES;
     let store = objects.api::<TenantStore>().within(namespace).get_opt(name).await?;
     let store = store.ok_or_else(|| Status::not_found(kind.group, kind.plural, name))?;
+
     let instance: Option<Stored<VirtualClusterInstance>> = objects.api().within(namespace).get_readable(name).await?;
     if instance.is_some_and(|instance| instance.status.has_state_in_cluster()) {
         let message = format!("the state of tenant cluster {name:?} is in its host cluster; use `vcluster snapshot`");

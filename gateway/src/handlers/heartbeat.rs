@@ -37,12 +37,14 @@ pub(crate) async fn serve(
     if method != Method::GET {
         return Err(method_not_allowed().into());
     }
+
     let heartbeat = Heartbeat {
         _permit: state.acquire_stream_permit(&caller.account)?,
         state,
         identity: caller.identity,
         has_started: false,
     };
+
     let eviction = caller.account.eviction;
     let lines = futures::stream::unfold(heartbeat, next_line);
     let lines = futures::StreamExt::take_until(lines, async move { eviction.wait().await });

@@ -27,6 +27,7 @@ pub(crate) async fn serve(
 ) -> Result<Response, ApiError> {
     // The head keeps the permit of the source address.
     let (head, _) = request.into_parts();
+
     let find_name = state.tenant_names.get();
     let found = find_name.and_then(|find_name| find_name(&uid));
     let tenant = found
@@ -37,12 +38,15 @@ pub(crate) async fn serve(
         let message = "this server is starting or has no quorum; try again";
         return Err(Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1)).into());
     }
+
     let (project, name) = tenant.ok_or_else(unknown_path)?;
     let published = state.service_accounts.issuer(project, name, &uid).await;
     let (issuer, key) = published.ok_or_else(unknown_path)?;
-    let document = match head.uri.path().ends_with(KEYS_PATH) {
-        true => json!({ "keys": [key] }),
-        false => json!({
+
+    let document = if head.uri.path().ends_with(KEYS_PATH) {
+        json!({ "keys": [key] })
+    } else {
+        json!({
             "issuer": issuer,
             "jwks_uri": format!("{issuer}{KEYS_PATH}"),
             // OpenID Connect requires this field. The value is that of Amazon EKS.
@@ -51,8 +55,9 @@ pub(crate) async fn serve(
             "subject_types_supported": ["public"],
             "claims_supported": ["sub", "iss"],
             "id_token_signing_alg_values_supported": [key["alg"]],
-        }),
+        })
     };
+
     let mut response = response::json(StatusCode::OK, &document);
     response.headers_mut().insert(CACHE_CONTROL, CACHE_POLICY);
     Ok(response)

@@ -28,8 +28,10 @@ pub(crate) async fn serve(
         let verb = if request.method == Method::GET { "get" } else { "create" };
         return Err(forbidden(&caller.principal, verb, &Target::Path(KEYRING_PATH)).into());
     }
+
     let service = state.deps.keyring.as_ref().ok_or_else(unknown_path)?;
     state.audit_request_start(&caller.audit).await?;
+
     match request.method {
         Method::GET => {}
         Method::POST => {
@@ -45,6 +47,7 @@ pub(crate) async fn serve(
         }
         _ => return Err(method_not_allowed().into()),
     }
+
     let status = service.status().await.map_err(to_status)?;
     Ok(response::json(StatusCode::OK, &json!(status)))
 }

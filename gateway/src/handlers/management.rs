@@ -45,28 +45,20 @@ pub(crate) async fn serve(
         return Err(unknown_path().into());
     };
     let request = request.map(request_body);
-    Ok(match logs_target(request.method(), &path) {
-        Some((project, name)) => {
-            // The agent does not decode the query either.
-            let is_audit = request
-                .uri()
-                .query()
-                .is_some_and(|query| query.contains("container=audit"));
-            proxy::forward(
-                state,
-                caller,
-                Upstream::Logs {
-                    project,
-                    name,
-                    is_audit,
-                },
-                &path,
-                request,
-            )
-            .await?
-        }
-        None => serve_api(state, caller, &path, request).await?,
-    })
+
+    let Some((project, name)) = logs_target(request.method(), &path) else {
+        return Ok(serve_api(state, caller, &path, request).await?);
+    };
+
+    // The agent does not decode the query either.
+    let query = request.uri().query();
+    let is_audit = query.is_some_and(|query| query.contains("container=audit"));
+    let upstream = Upstream::Logs {
+        project,
+        name,
+        is_audit,
+    };
+    Ok(proxy::forward(state, caller, upstream, &path, request).await?)
 }
 
 async fn serve_api(
@@ -84,13 +76,16 @@ async fn serve_api(
         may_be_stale,
         ..
     } = caller;
+
     let (head, body) = request.into_parts();
     if proxy::wants_upgrade(&head.headers, head.version)? {
         return Err(bad_request("the management API does not support protocol upgrades"));
     }
+
     let query = Query::parse(head.uri.query().unwrap_or_default())?;
     let info = request_info::parse(path, &head.method, &query).map_err(|error| bad_request(error.0))?;
     let query = adapt_to_partition(&state, may_be_stale, &info, query, head.uri.query())?;
+
     let terminator = watch_terminator(&state, &info, &identity, &principal, &account)?;
     let cost = flow_control::cost(&info, query.first("limit"));
     let _seat = state
@@ -99,12 +94,14 @@ async fn serve_api(
     let _buffered = state.acquire_body_permit(&account, &body)?;
     let _list = state.limiter.list_permit(&account, &info.verb).await;
     state.limiter.check_unread_responses(&account)?;
+
     let quota = match head.method {
         Method::DELETE => QuotaHook::for_deletion(&state.limiter, &account),
         _ => QuotaHook::for_account(&state.limiter, &account),
     };
     let is_read = matches!(head.method, Method::GET | Method::HEAD) && !issues_credentials(&info);
     let audited = (!is_read).then(|| state.audited_context(Arc::clone(&audit), quota));
+
     let is_sensitive = is_sensitive(&info);
     let head = Arc::new(head);
     let call = Box::new(Call {
@@ -118,14 +115,17 @@ async fn serve_api(
         principal,
         terminator,
     });
+
     let work = call.receive_and_serve(&account, body);
     let limit = state.deps.limits.request;
     let result = timeout(state.deps.clock.as_ref(), limit, work).await;
     let response = result.map_err(|_| timed_out(limit))??;
+
     if is_sensitive {
         // The request is authorized, and no part of the response has been sent yet.
         state.audit_request_start(&audit).await?;
     }
+
     let buffered = http_body::Body::size_hint(response.body()).lower();
     let response = state.gzip.compress(&head.headers, response);
     Ok(state.limiter.track_response(&account, response, buffered))
@@ -178,6 +178,7 @@ async fn dispatch(state: &GatewayState, context: &Context, request: ManagementRe
         "/version" => None,
         _ => return api::serve(context, request).await,
     };
+
     context
         .authorizer
         .authorize(principal, &[info.verb.as_str()], &Target::Path(&info.path))
@@ -185,6 +186,7 @@ async fn dispatch(state: &GatewayState, context: &Context, request: ManagementRe
     if !matches!(*method, Method::GET | Method::HEAD) {
         return Err(method_not_allowed());
     }
+
     Ok(match probe {
         // Only the top-level probes report draining.
         Some(probe) => ops::health(probe, state, false, query),
@@ -223,10 +225,12 @@ impl Call {
     /// Reads the body and serves the request. Anything but a plain read may parse, patch or render what a customer has
     /// written, so all of it runs off the async workers, within the share of `account`.
     async fn receive_and_serve(self: Box<Self>, account: &Account, body: Body) -> ApiResult<Response> {
-        let bytes = match http_body::Body::is_end_stream(&body) {
-            true => None,
-            false => Some(body::read(&self.head.headers, body, self.state.deps.limits.body).await?),
+        let bytes = if http_body::Body::is_end_stream(&body) {
+            None
+        } else {
+            Some(body::read(&self.head.headers, body, self.state.deps.limits.body).await?)
         };
+
         let is_plain_read = self.audited.is_none() && bytes.is_none();
         let work = self.serve(bytes).boxed();
         if is_plain_read {
@@ -250,13 +254,15 @@ impl Call {
         let state = &self.state;
         let head = &self.head;
         if let Some(bytes) = &bytes {
-            let max_bytes = self.audit.body_limit(&state.deps.audit_policy);
-            if let Some(max_bytes) = max_bytes.filter(|_| !bytes.is_empty()) {
+            if let Some(max_bytes) = self.audit.body_limit(&state.deps.audit_policy)
+                && !bytes.is_empty()
+            {
                 self.audit
                     .set_request_body(decode_for_audit(&head.headers, bytes, max_bytes), max_bytes);
             }
             self.principal = Box::pin(state.context.authorizer.current_principal(&self.identity)).await?;
         }
+
         let api = ApiRequest {
             method: &head.method,
             info: &self.info,
@@ -288,6 +294,7 @@ fn watch_terminator(
     if !info.is_resource || info.verb != "watch" {
         return Ok(Box::new(|_filtered| futures::future::pending().boxed()));
     }
+
     let target = OwnedTarget::Resource {
         group: info.group.clone(),
         resource: info.resource.clone(),
@@ -296,6 +303,7 @@ fn watch_terminator(
         name: info.name.clone(),
     };
     let grant = Grant::new(identity.clone(), principal.clone(), &info.verb, target);
+
     let permit = state.acquire_stream_permit(account)?;
     let state = Arc::clone(state);
     let eviction = account.eviction.clone();

@@ -49,6 +49,7 @@ async fn handle(state: &GatewayState, permit: AnonymousPermit, head: &Parts, bod
     let header = head.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let token = header.and_then(|value| EnrolmentToken::parse(value.strip_prefix("Bearer ")?).ok());
     let token = token.ok_or_else(|| rejection(CredentialError::InvalidToken))?;
+
     let objects = &state.deps.objects;
     let now = state.deps.clock.wall();
     let home = Home::confirm(objects, &state.deps.registries, token.id(), &*state.deps.clock)

@@ -14,9 +14,20 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Kubernetes version whose API conventions the management API follows. Clients check the minor version.
-const KUBERNETES_VERSION: (&str, &str, &str) = ("1", "36", "v1.36.3");
+const KUBERNETES_VERSION: KubernetesVersion = KubernetesVersion {
+    major: "1",
+    minor: "36",
+    git: "v1.36.3",
+};
 /// vCluster Platform version whose wire format the API follows. The `vcluster` CLI rejects older versions.
 const PLATFORM_VERSION: &str = "v4.12.0";
+
+/// A version of Kubernetes, in the parts that `/version` reports.
+struct KubernetesVersion {
+    major: &'static str,
+    minor: &'static str,
+    git: &'static str,
+}
 
 /// Kind of a health probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,11 +76,13 @@ fn checks(probe: Probe, state: &GatewayState, draining: bool) -> Vec<Check> {
     let freshness = state.context.authenticator.freshness();
     let store = deps.objects.store();
     let status = &deps.cluster_status;
+
     let mut checks = Vec::new();
     let mut fail_if = |name, failed: bool, reason| {
         let failure = failed.then_some(reason);
         checks.push(Check { name, failure });
     };
+
     let unconfirmed = "no quorum has recently confirmed this server's replica";
     fail_if("ping", false, "");
     match probe {
@@ -92,6 +105,7 @@ fn checks(probe: Probe, state: &GatewayState, draining: bool) -> Vec<Check> {
             fail_if("agents", deps.hub.reachable().is_empty(), "no agent can be reached");
         }
     }
+
     fail_if("shutdown", draining, "this server is shutting down");
     checks
 }
@@ -101,6 +115,7 @@ pub(super) fn health(probe: Probe, state: &GatewayState, draining: bool, query: 
     let checks = checks(probe, state, draining);
     let is_included = |check: &&Check| !query.all("exclude").any(|name| name == check.name);
     let healthy = checks.iter().filter(is_included).all(|c| c.failure.is_none());
+
     let code = if healthy {
         StatusCode::OK
     } else {
@@ -133,7 +148,7 @@ fn report(probe: Probe, checks: &[Check], is_included: impl Fn(&&Check) -> bool,
 
 /// Returns Kubernetes' `version.Info`, extended with the fields of vCluster Platform.
 pub(super) fn version_info() -> Value {
-    let (major, minor, git) = KUBERNETES_VERSION;
+    let KubernetesVersion { major, minor, git } = KUBERNETES_VERSION;
     let hanse_version = hanse_base::version();
     json!({
         "major": major,

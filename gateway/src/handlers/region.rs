@@ -26,6 +26,7 @@ pub(crate) async fn serve(
     if method != Method::GET {
         return Err(method_not_allowed().into());
     }
+
     let seat = state.acquire_seat(
         &state.management_flow,
         &caller.account.name,
@@ -34,6 +35,7 @@ pub(crate) async fn serve(
     );
     let _seat = seat.await?;
     let _list = state.limiter.list_permit(&caller.account, "list").await;
+
     let freshness = state.context.authenticator.freshness();
     let cut_off_since = freshness.cut_off_since();
     let mut report = RegionReport {
@@ -43,10 +45,10 @@ pub(crate) async fn serve(
         credentials_expire: cut_off_since.map(|since| since.plus(freshness.regional_max_age())),
         tenants: Vec::new(),
     };
+
     for (_, registry) in state.deps.registries.all() {
-        report
-            .tenants
-            .extend(Box::pin(tenants(&state, &registry, &caller.principal)).await?);
+        let visible = Box::pin(tenants(&state, &registry, &caller.principal)).await?;
+        report.tenants.extend(visible);
     }
     Ok(response::json(StatusCode::OK, &serde_json::json!(report)))
 }
@@ -58,6 +60,7 @@ async fn tenants(state: &GatewayState, registry: &Objects, principal: &Principal
         .local()
         .select(|_| true)
         .await?;
+
     let authorizer = &state.context.authorizer;
     let mut visible = Vec::new();
     for Stored { key, object, .. } in all {

@@ -48,6 +48,7 @@ async fn restore(state: Arc<GatewayState>, caller: Authenticated, request: Reque
     if !is_admin(&principal) {
         return Err(forbidden(&principal, "create", &Target::Path(PATH)));
     }
+
     let query = Query::parse(request.uri().query().unwrap_or_default())?;
     let (project, name) = match (query.non_empty("project"), query.non_empty("name")) {
         (Some(project), Some(name)) if check_label(project).is_ok() && check_label(name).is_ok() => (project, name),
@@ -56,6 +57,7 @@ async fn restore(state: Arc<GatewayState>, caller: Authenticated, request: Reque
             return Err(Box::new(Status::new(Reason::BadRequest, message)));
         }
     };
+
     let tenant = tenant_key_space_id(&state, project, name).await?;
     match *request.method() {
         Method::GET => return Ok(response::json(StatusCode::OK, &json!({ "tenant": tenant }))),

@@ -103,6 +103,7 @@ impl SessionRequest {
             let message = "the body must be JSON with either username and password, or accessKey, or code";
             Box::new(Status::new(Reason::BadRequest, message))
         };
+
         // Prevents login CSRF, in which another site signs the user in to the attacker's account. A form cannot send
         // JSON, which protects browsers that report no origin.
         if self.state.browser_request(&self.head).is_cross_origin() {
@@ -114,9 +115,11 @@ impl SessionRequest {
         if !media_type.is_some_and(|media_type| media_type.starts_with(b"application/json")) {
             return Err(bad_request());
         }
+
         let bytes = body::read(&self.head.headers, body, MAX_BODY_BYTES).await?;
         // The parser's error message could quote a secret.
         let sent: SignIn = hanse_api::json::from_slice(&bytes).map_err(|_| bad_request())?;
+
         let state = Arc::clone(&self.state);
         partition::check_login(&state)?;
         let (method, response) = match (sent.username, sent.access_key, sent.code) {
@@ -142,13 +145,14 @@ impl SessionRequest {
         count_login_request(&self.state, &self.audit)?;
         let state = Arc::clone(&self.state);
         let ttl = self.session_ttl();
+
         state.context.authenticator.freshness().check().await?;
         let identity = state.context.authenticator.authenticate_key_text(key).await;
         let identity = identity.map_err(|status| explain(status, "the access key is invalid, expired or revoked"))?;
+
         let account = self.admit(&identity).await?;
         let session = session_from_key(&state.context.backend, &identity, ttl)?;
-        let committed = commit(&state, &self.audit, &account, session.ops).await;
-        committed?;
+        commit(&state, &self.audit, &account, session.ops).await?;
         Ok(signed_in(&identity.principal.user, &session.secret, session.lifetime))
     }
 
@@ -156,8 +160,10 @@ impl SessionRequest {
         count_login_request(&self.state, &self.audit)?;
         let state = Arc::clone(&self.state);
         let ttl = self.session_ttl();
+
         let link = state.context.authenticator.authenticate_link(code).await;
         let link = link.map_err(|status| explain(status, INVALID_LINK))?;
+
         let account = self.admit(&link.identity).await?;
         let user = link.identity.principal.user.clone();
         let session = link.into_session(&state.context.backend, ttl)?;
@@ -193,6 +199,7 @@ impl SessionRequest {
         if !request.is_from_ui() {
             return Err(forbidden("only the web UI can end its session"));
         }
+
         if let CookieDecision::Accepted(key) = request.decide() {
             count_login_request(&self.state, &self.audit)?;
             match self.state.context.authenticator.authenticate_key_text(key).await {
@@ -201,6 +208,7 @@ impl SessionRequest {
                 Ok(_) | Err(_) => {}
             }
         }
+
         let mut response = response::json(StatusCode::OK, &json!({}));
         clear_cookie(response.headers_mut());
         Ok(response)
@@ -250,6 +258,7 @@ pub(crate) async fn link(
     if method != Method::POST {
         return Err(method_not_allowed().into());
     }
+
     let link = sign_in_link(&state.context.backend, &caller.identity)?;
     let ops = link.ops;
     let store = async {
@@ -257,6 +266,7 @@ pub(crate) async fn link(
         committed.map_err(Box::<Status>::from)
     };
     state.with_timeout(store.boxed()).await?;
+
     let value = json!({ "code": link.secret, "expiresInSeconds": link.lifetime.as_secs() });
     Ok(no_store(response::json(StatusCode::OK, &value)))
 }

@@ -49,20 +49,21 @@ impl Charges {
     /// Reads the charges from the local replica.
     pub(super) async fn load(objects: &Objects, account: &str, quota: Quota) -> Result<Self, ObjectError> {
         let namespace = format!("{}.{}", hashed_name(account), quota.count.name);
+
         let mut charges = Vec::new();
         let mut pages = objects.pager(&CHARGES, Some(&namespace)).local();
         while let Some(list) = pages.next().await? {
-            charges.extend(list.items.into_iter().map(|stored| {
-                StoredCharge {
-                    spec: hanse_api::json::from_slice::<Charge>(&stored.value)
-                        .ok()
-                        .map(|c| c.spec),
+            for stored in list.items {
+                let charge = hanse_api::json::from_slice::<Charge>(&stored.value).ok();
+                charges.push(StoredCharge {
+                    spec: charge.map(|charge| charge.spec),
                     revision: stored.revision,
                     created: stored.created,
                     key: ObjectKey::new(&CHARGES, stored.namespace, stored.name),
-                }
-            }));
+                });
+            }
         }
+
         charges.sort_by_key(|charge| charge.created);
         Ok(Self { namespace, charges })
     }

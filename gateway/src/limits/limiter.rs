@@ -160,9 +160,11 @@ impl Limiter {
         let is_integration_key = caller.ignores_activity && caller.principal.scope.proxy_only;
         let is_admin = caller.principal.is_in(GROUP_ADMINS) && !is_integration_key;
         let is_limited = !is_admin || !effective.is_in(GROUP_ADMINS);
-        let creator = match !is_admin && caller.principal.user.starts_with(GROUP_TEAM_PREFIX) {
-            true => Box::pin(self.creator_of_team_key(&caller.key)).await?,
-            false => None,
+
+        let creator = if !is_admin && caller.principal.user.starts_with(GROUP_TEAM_PREFIX) {
+            Box::pin(self.creator_of_team_key(&caller.key)).await?
+        } else {
+            None
         };
         let payer = if is_admin { effective } else { &caller.principal };
         let name = creator.as_ref().unwrap_or(&payer.user);
@@ -172,9 +174,10 @@ impl Limiter {
             Holder::operator()
         };
 
-        let limited = match is_limited {
-            true => Some((self.cached_limits(name).await?, self.usage(name))),
-            false => None,
+        let limited = if is_limited {
+            Some((self.cached_limits(name).await?, self.usage(name)))
+        } else {
+            None
         };
         Ok(Account {
             name: name.clone(),
@@ -318,11 +321,13 @@ impl Limiter {
         let Some((limits, usage)) = &account.limited else {
             return Ok(());
         };
+
         let used = usage.response_bytes.used();
         let max = limits.get(&RESPONSE_BYTES);
         if used < max {
             return Ok(());
         }
+
         let usage = format!("has {used} of {max} allowed bytes of unread responses");
         Err(self.throttled(&account.name, &RESPONSE_BYTES, &usage, 1))
     }
@@ -362,18 +367,20 @@ impl Limiter {
         let Some((limits, usage)) = &account.limited else {
             return Ok(());
         };
+
         let rate = limits.get(&AUDIT_EVENTS_PER_MINUTE);
         let now = self.clock.mono();
         let is_exhausted = usage.events.delay(rate, Priority::Normal, now).is_some();
         audit.set_budget(&usage.events, is_exhausted);
-        let priority = is_exhausted.then(|| audit.priority(policy)).flatten();
-        match priority.and_then(|priority| usage.events.delay(rate, priority, now)) {
-            None => Ok(()),
-            Some(seconds) => {
-                let usage = format!("has caused more than {rate} audit events per minute");
-                Err(self.throttled(&account.name, &AUDIT_EVENTS_PER_MINUTE, &usage, seconds))
-            }
+
+        if is_exhausted
+            && let Some(priority) = audit.priority(policy)
+            && let Some(seconds) = usage.events.delay(rate, priority, now)
+        {
+            let usage = format!("has caused more than {rate} audit events per minute");
+            return Err(self.throttled(&account.name, &AUDIT_EVENTS_PER_MINUTE, &usage, seconds));
         }
+        Ok(())
     }
 
     /// Makes the budget that all unauthenticated clients share pay for a request, if it has no caller.

@@ -133,6 +133,7 @@ impl QuotaHook {
         let Some((user, activity)) = ops.iter().find_map(login_activity) else {
             return objects.commit(ops).await;
         };
+
         // These budgets are separate from the user's audit events and from each other, so that neither a stolen key nor
         // an OIDC client can keep the user from logging in.
         let usage = self.limiter.usage(&format!("{activity}/{user}"));
@@ -142,6 +143,7 @@ impl QuotaHook {
             let status = self.limiter.throttled(&user, &LOGINS_PER_MINUTE, &usage, seconds);
             return Err(ObjectError::Rejected(status));
         }
+
         let revision = self.commit_within_quota(objects, &user, ops).await?;
         usage.events.spend();
         Ok(revision)
@@ -208,17 +210,20 @@ impl QuotaHook {
             self.check_size(account, &limits, growth)?;
             by_quota.entry(growth.quota.count.name).or_default().push(growth);
         }
+
         let mut ops = Vec::new();
         for group in by_quota.into_values() {
             let Some(&first) = group.first().filter(|first| !first.quota.is_unlimited(&limits)) else {
                 continue;
             };
+
             let added: Usage = group.iter().map(|growth| growth.added).sum();
             let quota = ObjectQuota::new(Scope::hashed(Class::Identity, account), revision, first.quota, &limits);
             let mut charges = Charges::load(objects, account, first.quota).await?;
             if quota.check(charges.used(), added).is_err() {
                 charges.refresh(objects).await?;
             }
+
             if self.is_login() {
                 ops.extend(charges.evict(objects, &first.key.kind, &quota, added).await?);
             } else if let Err(exceeded) = quota.check(charges.used(), added) {
@@ -252,10 +257,12 @@ impl QuotaHook {
             requested,
         } = exceeded;
         self.limiter.count_rejection(limit.name);
+
         let [requested, used, max] = [requested, used, max].map(|amount| limit.format(amount));
-        let remedy = match limit == MAX_OBJECT_SIZE {
-            true => "make the object smaller",
-            false => "delete or shrink objects that are no longer needed",
+        let remedy = if limit == MAX_OBJECT_SIZE {
+            "make the object smaller"
+        } else {
+            "delete or shrink objects that are no longer needed"
         };
         let reason = format!(
             "exceeded quota: {} of {subject}, requested: {requested}, used: {used}, limited: {max}; {remedy}, or ask \
@@ -289,12 +296,14 @@ async fn measure_locally(objects: &Objects, ops: &[Op]) -> Result<Option<Vec<Gro
             Op::Update { key, value, expected } => (key, value, Some(*expected)),
             _ => continue,
         };
+
         let old = objects.get_local(key).await?;
         if old.as_ref().map(|old| old.revision) != expected {
             return Ok(None);
         }
+
         let added = Usage {
-            objects: old.is_none().into(),
+            objects: if old.is_none() { 1 } else { 0 },
             bytes: value.len().saturating_sub(old.map_or(0, |old| old.value.len())) as u64,
         };
         if added != Usage::default()

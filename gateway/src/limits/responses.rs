@@ -58,7 +58,8 @@ impl DeliveryState {
         self.is_caught_up = bytes.is_none();
         self.bytes += bytes.unwrap_or(0);
         if self.is_caught_up || self.bytes >= MIN_PROGRESS {
-            (self.checks, self.bytes) = (0, 0);
+            self.checks = 0;
+            self.bytes = 0;
         }
     }
 }
@@ -152,6 +153,7 @@ impl http_body::Body for TrackedBody {
                 "the client has too many responses that it does not read".into()
             )));
         };
+
         let mut bytes = 0;
         let polled = http_body::Body::poll_frame(Pin::new(body), cx).map_ok(|frame| {
             frame.map_data(|data| {
@@ -160,6 +162,7 @@ impl http_body::Body for TrackedBody {
                 Bytes::from_owner(Chunk { data, _memory })
             })
         });
+
         state.record_read(polled.is_ready().then_some(bytes));
         polled
     }

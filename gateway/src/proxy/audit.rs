@@ -38,6 +38,7 @@ pub(super) async fn record(
     let is_protected = event.class() == EventClass::Protected;
     let needs_name = is_named_by_response(info);
     let clock = state.deps.clock.clone();
+
     let recorded = async move {
         let mut response = exchange.await.inspect_err(|status| event.set_code(status.code))?;
         event.set_code(response.status().as_u16());
@@ -55,6 +56,7 @@ pub(super) async fn record(
     if !is_protected || info.long_running() {
         return recorded.await;
     }
+
     // In its own task, the request completes even if the client disconnects to hide what it has granted.
     let (sender, receiver) = oneshot::channel();
     state
@@ -87,8 +89,10 @@ async fn peek(body: &mut Body, limit: usize, clock: &SharedClock) -> Bytes {
             }
         }
     };
+
     // After a timeout, the event has no name and the rest of the body is streamed.
     timeout(clock.as_ref(), SEARCH_TIMEOUT, read).await.ok();
+
     let data = Bytes::from(data);
     let start = stream::iter([Ok(Frame::data(data.clone()))].into_iter().chain(next));
     let rest = BodyStream::new(std::mem::take(body));

@@ -28,21 +28,23 @@ const PREVIOUS_HOST_GRACE: Duration = Duration::from_secs(2);
 
 pub(super) async fn serve(state: Arc<GatewayState>, mut outgoing: UpstreamRequest, body: Body) -> ApiResult<Response> {
     state.limiter.check_unread_responses(&outgoing.account)?;
+
     let is_long_running = outgoing.info.long_running();
-    let stream_permit = if is_long_running {
-        Some(state.acquire_stream_permit(&outgoing.account)?)
-    } else {
-        None
-    };
+    let mut stream_permit = None;
     if is_long_running {
+        stream_permit = Some(state.acquire_stream_permit(&outgoing.account)?);
         outgoing.permit = None;
     }
+
     // Use the length that the server enforces on the body, never the caller's header. Many applications do not accept
     // chunked bodies.
     let length = http_body::Body::size_hint(&body).exact();
-    if let Some(length) = length.filter(|_| !matches!(outgoing.head.method, Method::GET | Method::HEAD)) {
+    if let Some(length) = length
+        && !matches!(outgoing.head.method, Method::GET | Method::HEAD)
+    {
         outgoing.head.headers.insert(CONTENT_LENGTH, length.into());
     }
+
     let body = RetryableBody::new(body);
     let sent = std::pin::pin!(async {
         tokio::select! {
@@ -51,6 +53,7 @@ pub(super) async fn serve(state: Arc<GatewayState>, mut outgoing: UpstreamReques
             () = abandoned(&state, &outgoing) => Err(host_changed(&outgoing)),
         }
     });
+
     let response = if is_long_running {
         sent.await?
     } else {
@@ -60,12 +63,14 @@ pub(super) async fn serve(state: Arc<GatewayState>, mut outgoing: UpstreamReques
             Err(_) => return Err(timed_out(&outgoing, limit)),
         }
     };
+
     let (mut head, response_body) = response.into_parts();
     if head.status.is_server_error() && is_safe(&outgoing) && has_moved(&outgoing) {
         // The previous API server is fenced, so it cannot read its store.
         return Err(host_changed(&outgoing));
     }
     check_response(&outgoing, head.status, &mut head.headers)?;
+
     let end = is_long_running.then(|| stream_end(&state, &outgoing));
     let response = build_response(head.status, head.headers, response_body, end, stream_permit);
     Ok(Limiter::count_proxied_response(&outgoing.account, response))
@@ -108,6 +113,7 @@ async fn send(
     let started = state.deps.clock.mono();
     let safe = is_safe(outgoing);
     let mut attempts = 0;
+
     loop {
         attempts += 1;
         let error = match state
@@ -119,15 +125,13 @@ async fn send(
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
+
         let elapsed = state.deps.clock.mono().saturating_sub(started);
         tracing::debug!(%error, audit_id = outgoing.head.request_id, attempts, "a proxied request failed");
         match decide(classify(&error)?, safe, body.intact(), attempts, elapsed) {
             RetryDecision::Retry => {
-                state
-                    .deps
-                    .clock
-                    .sleep(MAX_RETRY_DELAY.mul_f64(state.deps.rng.unit()))
-                    .await
+                let delay = MAX_RETRY_DELAY.mul_f64(state.deps.rng.unit());
+                state.deps.clock.sleep(delay).await;
             }
             RetryDecision::Unavailable => return Err(unavailable(outgoing, &error)),
             RetryDecision::OutcomeUnknown => return Err(outcome_unknown(outgoing)),
@@ -190,6 +194,7 @@ pub(super) fn check_response(outgoing: &UpstreamRequest, status: StatusCode, hea
         );
         Err(Box::new(Status::new(Reason::BadGateway, message)))
     };
+
     if !rewrite_location(headers, outgoing.prefix.as_deref(), &outgoing.info) && status.is_redirection() {
         return reject(format!(
             "{} responded with a redirect to another host or API, which is not followed",
@@ -220,11 +225,12 @@ pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) 
     let state = Arc::clone(state);
     let credential = outgoing.credential.clone();
     let upstream = outgoing.upstream.clone();
-    let watch = outgoing.info.verb == "watch";
+    let is_watch = outgoing.info.verb == "watch";
     let eviction = outgoing.account.eviction.clone();
     let stream = outgoing.tracked.as_ref().map(TrackedRequest::open_stream);
     let tracked = outgoing.tracked.clone();
     let host = outgoing.cluster.clone();
+
     async move {
         let moved = async {
             match &tracked {
@@ -250,13 +256,14 @@ pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) 
                 }
             }
         };
+
         tokio::select! {
             _ending = revoked => StreamEnd::Abort,
             _over_share = eviction.wait() => StreamEnd::Abort,
-            () = asleep => if watch { StreamEnd::Clean } else { StreamEnd::Abort },
-            () = moved => if watch { StreamEnd::Clean } else { StreamEnd::Abort },
+                () = asleep => if is_watch { StreamEnd::Clean } else { StreamEnd::Abort },
+                () = moved => if is_watch { StreamEnd::Clean } else { StreamEnd::Abort },
             () = state.drain() => {
-                if watch {
+                    if is_watch {
                     return StreamEnd::Clean;
                 }
                 state.deps.clock.sleep(state.deps.limits.drain).await;

@@ -90,6 +90,7 @@ pub(crate) fn request_headers(incoming: &HeaderMap, context: &ForwardingContext<
         Some(Protocol::Spdy) => &SPDY,
         None => &[],
     };
+
     // Reserve capacity for the gateway's own headers.
     let mut out = HeaderMap::with_capacity(incoming.len() + 2);
     for (name, value) in incoming {
@@ -101,7 +102,10 @@ pub(crate) fn request_headers(incoming: &HeaderMap, context: &ForwardingContext<
             out.append(name.clone(), value.clone());
         }
     }
-    if let Some(agent) = incoming.get(header::USER_AGENT).filter(|_| is_end_to_end("user-agent")) {
+
+    if let Some(agent) = incoming.get(header::USER_AGENT)
+        && is_end_to_end("user-agent")
+    {
         let bytes = &agent.as_bytes()[..agent.len().min(MAX_USER_AGENT)];
         if let Ok(value) = HeaderValue::from_bytes(bytes) {
             out.insert(header::USER_AGENT, value);
@@ -110,6 +114,7 @@ pub(crate) fn request_headers(incoming: &HeaderMap, context: &ForwardingContext<
     if context.upgrade == Some(Protocol::Websocket) && is_end_to_end("sec-websocket-protocol") {
         copy_subprotocols(incoming, &mut out);
     }
+
     add_gateway_headers(context, &mut out);
     out
 }

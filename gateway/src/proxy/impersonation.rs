@@ -46,6 +46,7 @@ fn required_attributes(requested: &Principal) -> Vec<Attributes<'_>> {
         name,
         ..Attributes::default()
     };
+
     let mut all = vec![match split_user_name(&requested.user) {
         Some((namespace, name)) => Attributes {
             namespace,
@@ -53,6 +54,7 @@ fn required_attributes(requested: &Principal) -> Vec<Attributes<'_>> {
         },
         None => attributes("", "users", requested.user.as_str()),
     }];
+
     for group in &requested.groups {
         all.push(attributes("", "groups", group.as_str()));
     }
@@ -91,6 +93,7 @@ pub(super) async fn review(
         headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
         upgrade: false,
     };
+
     let reviews = async {
         for attributes in required_attributes(requested) {
             let allowed = is_allowed(state, cluster, head.clone(), &attributes).await;
@@ -118,11 +121,13 @@ async fn is_allowed(
     })
     .to_string();
     head.headers.insert(CONTENT_LENGTH, review.len().into());
+
     let response = state.deps.hub.request(cluster, head, full_body(review)).await.ok()?;
     let status = response.status();
     if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
         return None;
     }
+
     let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
     let body = body.collect().await.ok()?.to_bytes();
     let result: Value = hanse_api::json::parse(&body).unwrap_or_default();
@@ -146,6 +151,7 @@ fn forbidden(caller: &Principal, attributes: &Attributes<'_>) -> Box<Status> {
         "" => "at the cluster scope".to_owned(),
         namespace => format!("in the namespace {namespace:?}"),
     };
+
     let message = format!(
         "{} {name:?} is forbidden: User {user:?} cannot impersonate resource {:?} in API group {group:?} {scope}",
         qualified.trim_end_matches('.'),

@@ -181,13 +181,16 @@ pub(crate) async fn forward(
     let mut seat = state
         .acquire_seat(&state.proxy_flow, &account.name, 1, in_flight)
         .await?;
+
     let protocol = upgrade::requested_protocol(request.headers(), request.version())?;
     let info = parse_request(path, &request)?;
+
     let authorizer = &state.context.authorizer;
     let mut authorized = authorizer
         .authorize_proxied(identity, &verbs(&info, &upstream), authz_target(&upstream))
         .await?;
     let (mut cluster, mut target) = locate(&state, &upstream, &info, &mut authorized.upstream_identity).await?;
+
     let identity = authorized.grant.identity();
     let headers = request.headers();
     let (tracked, hold) = wake::check(&state, &upstream, &cluster, identity, &info, headers).await?;
@@ -201,10 +204,11 @@ pub(crate) async fn forward(
         (cluster, target) = locate(&state, &upstream, &info, &mut authorized.upstream_identity)
             .boxed()
             .await?;
-        tracked
-            .iter()
-            .for_each(|tracked| tracked.note_activity(state.deps.clock.wall()));
+        if let Some(tracked) = &tracked {
+            tracked.note_activity(state.deps.clock.wall());
+        }
     }
+
     let mut principal = authorized.upstream_identity;
     if let Some(mut requested) = authorized.needs_review {
         let review = impersonation::review(&state, &audit.id, &principal, &requested, &cluster, &target);
@@ -212,6 +216,7 @@ pub(crate) async fn forward(
         record_original_user(&mut requested, &principal);
         principal = requested;
     }
+
     let admitted = AdmittedRequest {
         audit,
         account,
@@ -273,7 +278,10 @@ async fn dispatch(state: Arc<GatewayState>, admitted: AdmittedRequest, request: 
     let token_request = token_grants::TokenRequest::of(&state, &admitted);
     let warning = nodes_warning(&admitted, request.headers());
     let mut response = send_audited(state, admitted, request).await?;
-    if let Some(warning) = warning.filter(|_| response.status().is_success()) {
+
+    if let Some(warning) = warning
+        && response.status().is_success()
+    {
         response.headers_mut().append(WARNING, warning);
     }
     if let Some(token_request) = token_request {
@@ -293,16 +301,20 @@ async fn send_audited(
     if needs_quorum && admitted.tracked.is_some() && is_write(&admitted.info) {
         partition::check_writable(&state)?;
     }
+
     let recorder = state.proxy_recorder_for(&admitted.audit);
     if let Some(event) = recorder.begin(&admitted.account.name, &admitted.audit, &admitted.info)? {
         let info = admitted.info.clone();
         let exchange = send(Arc::clone(&state), admitted, request).boxed();
         return audit::record(&state, event, &info, exchange).boxed().await;
     }
+
     let has_token = admitted.credential.is_token() && !admitted.info.is_app_proxy();
     let token_holder = has_token.then(|| (admitted.account.name.clone(), Arc::clone(&admitted.audit)));
     let response = send(Arc::clone(&state), admitted, request).await?;
-    if let Some((account, audit)) = token_holder.filter(|_| response.status() == StatusCode::UNAUTHORIZED) {
+    if let Some((account, audit)) = token_holder
+        && response.status() == StatusCode::UNAUTHORIZED
+    {
         recorder.record_unauthorized(&account, &audit);
     }
     Ok(response)
@@ -315,6 +327,7 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
     if is_sensitive(&info) {
         state.audit_request_start(&audit).boxed().await?;
     }
+
     let forwarding = headers::ForwardingContext {
         audit_id: &audit.id,
         client: audit.source,
@@ -346,6 +359,7 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
         headers,
         upgrade: protocol.is_some(),
     };
+
     // A browser would follow a redirect with its session, to a request that the web UI did not make.
     let may_redirect = request.extensions().get::<FromCookie>().is_none();
     let outgoing = UpstreamRequest {
@@ -360,6 +374,7 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
         account: admitted.account,
         tracked: admitted.tracked,
     };
+
     let result = match protocol {
         Some(protocol) if outgoing.info.may_upgrade() => {
             let client = hyper::upgrade::on(&mut request);
@@ -371,11 +386,12 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
         ))),
         None => exchange::serve(state, outgoing, request.into_body()).await,
     };
-    span.finish(
-        result
-            .as_ref()
-            .map_or_else(|status| status.code, |response| response.status().as_u16()),
-    );
+
+    let code = match &result {
+        Ok(response) => response.status().as_u16(),
+        Err(status) => status.code,
+    };
+    span.finish(code);
     result
 }
 
@@ -472,10 +488,10 @@ async fn locate(
         }
         Upstream::Cluster { name } => {
             let key = ObjectKey::new(&CLUSTERS, "", name);
-            get_local_first(&state.context.backend, &key)
-                .await?
-                .map(|_| (name.clone(), Target::Cluster))
-                .ok_or_else(|| Box::new(Status::not_found(CLUSTERS.group, CLUSTERS.plural, name)))
+            if get_local_first(&state.context.backend, &key).await?.is_none() {
+                return Err(Box::new(Status::not_found(CLUSTERS.group, CLUSTERS.plural, name)));
+            }
+            Ok((name.clone(), Target::Cluster))
         }
         Upstream::Tenant { project, name } => {
             let (cluster, id) = find_host(state, project, name).await?;
@@ -493,6 +509,7 @@ async fn find_host(state: &GatewayState, project: &str, name: &str) -> ApiResult
     if let Some(home) = state.delegations().home(project, name).await {
         return Ok((home.cluster, home.tenant));
     }
+
     let cache_key = format!("{project}/{name}").into_bytes();
     let backend = &state.context.backend;
     let hosts = &state.hosts;
@@ -500,6 +517,7 @@ async fn find_host(state: &GatewayState, project: &str, name: &str) -> ApiResult
     if let Some(host) = hosts.get(&cache_key, version) {
         return Ok(host);
     }
+
     let namespace = project_namespace(project);
     if let Some(host) = host_in(own_store(&backend.objects, &namespace, name).await?) {
         hosts.put(cache_key, version, host.clone());

@@ -18,10 +18,11 @@ pub(super) fn rewrite_location(headers: &mut HeaderMap, prefix: Option<&str>, re
         (Some(_), Some(_)) => None,
     };
     headers.remove(LOCATION);
-    let rewritten = prefix
-        .zip(location)
-        .map(|(prefix, location)| format!("{prefix}{location}"));
-    let Some(value) = rewritten.and_then(|text| HeaderValue::from_str(&text).ok()) else {
+
+    let (Some(prefix), Some(location)) = (prefix, location) else {
+        return false;
+    };
+    let Ok(value) = HeaderValue::from_str(&format!("{prefix}{location}")) else {
         return false;
     };
     headers.insert(LOCATION, value);
@@ -37,22 +38,31 @@ fn resolve(location: &str, request: &RequestInfo) -> Option<String> {
     if has_scheme || path.starts_with("//") || path.contains(['\\', '\t']) {
         return None;
     }
-    let absolute = match path {
-        "" => request.path.clone(),
-        _ if path.starts_with('/') => path.to_owned(),
-        _ => format!("{}/{path}", request.path.rsplit_once('/')?.0),
+
+    let absolute = if path.is_empty() {
+        request.path.clone()
+    } else if path.starts_with('/') {
+        path.to_owned()
+    } else {
+        let (directory, _) = request.path.rsplit_once('/')?;
+        format!("{directory}/{path}")
     };
+
     let resolved = remove_dot_segments(&absolute)?;
     let lower = resolved.to_ascii_lowercase();
     let decoded = lower.replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
     if decoded.split('/').any(|segment| segment.trim_end() == "..") {
         return None;
     }
+
     let target = request_info::parse(&resolved, &Method::GET, &Query::default()).ok()?;
     let is_same_application = target.is_app_proxy()
         && (&target.namespace, &target.resource, &target.name)
             == (&request.namespace, &request.resource, &request.name);
-    (is_same_application || !request.is_app_proxy()).then(|| format!("{resolved}{suffix}"))
+    if request.is_app_proxy() && !is_same_application {
+        return None;
+    }
+    Some(format!("{resolved}{suffix}"))
 }
 
 /// Returns `path` without dot segments, or `None` if they lead above the root.

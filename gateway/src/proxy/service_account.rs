@@ -70,6 +70,7 @@ async fn serve(
     let Route::Tenant { project, name, rest } = route else {
         return Err(unknown_path().into());
     };
+
     let account = state
         .limiter
         .service_accounts(&project, permit.eviction.clone())
@@ -78,21 +79,25 @@ async fn serve(
     if let Some(connection) = request.extensions().get::<Arc<Connection>>() {
         connection.charge_to(&account.holder);
     }
+
     let impersonation = parse_headers(request.headers())?;
     let audited_as = impersonation
         .as_ref()
         .map_or(&caller.principal, ImpersonationRequest::requested);
     audit.set_user(&caller.principal, "", audited_as);
+
     let in_flight = admit_account(&state, &account, &audit)?;
     let mut seat = state
         .acquire_seat(&state.proxy_flow, &account.name, 1, in_flight)
         .await?;
+
     state
         .context
         .authorizer
         .authorize_tenant_token(&project, &name, &caller.token)
         .await?;
     let info = parse_request(&rest, &request)?;
+
     let headers = request.headers();
     let host = &caller.cluster;
     let principal = &caller.principal;
@@ -102,6 +107,7 @@ async fn serve(
         (seat, _resume_permit) = hold.wait(&state, &account, seat).boxed().await?;
         caller = verify_again(&state, headers, &project, &name).boxed().await?;
     }
+
     let admitted = AdmittedRequest {
         protocol: upgrade::requested_protocol(request.headers(), request.version())?,
         info,
@@ -115,6 +121,7 @@ async fn serve(
         seat,
         tracked: Some(tracked.clone()),
     };
+
     let response = dispatch(Arc::clone(&state), admitted, request).await?;
     if !matches!(response.status().as_u16(), 401 | 403 | 429 | 500..) {
         tracked.note_activity(state.deps.clock.wall());
@@ -131,6 +138,7 @@ async fn verify_again(
 ) -> ApiResult<ServiceAccountCaller> {
     let is_regional = state.delegations().home(project, name).await.is_some();
     state.context.authenticator.check_freshness(is_regional).await?;
+
     let caller = verify(state, headers, project, name).await;
     let caller = caller.ok_or_else(|| Box::new(Status::new(Reason::Unauthorized, "Unauthorized")))?;
     state

@@ -35,6 +35,7 @@ pub(super) async fn confine(
     let stored = get_local_first(&state.context.backend, &key).await?;
     let found = stored.and_then(|stored| hanse_api::json::from_slice::<VirtualClusterInstance>(&stored.value).ok());
     let found = found.ok_or_else(|| Box::new(Status::not_found(key.kind.group, key.kind.plural, name)))?;
+
     let host = &found.spec.cluster_ref;
     if !is_inside(info, &host.namespace) {
         let message = format!(
@@ -45,10 +46,10 @@ pub(super) async fn confine(
     }
     if !space::has_condition(&found, space::INITIALIZED) {
         let message = format!("space {name:?} is not ready yet: {}", found.status.message);
-        return Err(Box::new(
-            Status::new(Reason::ServiceUnavailable, message).retry_after(1),
-        ));
+        let status = Status::new(Reason::ServiceUnavailable, message).retry_after(1);
+        return Err(Box::new(status));
     }
+
     let roles = identity
         .groups
         .iter()

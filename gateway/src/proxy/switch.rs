@@ -47,11 +47,13 @@ pub(super) async fn serve(
 ) -> ApiResult<Response> {
     let stream_permit = state.acquire_stream_permit(&outgoing.account)?;
     outgoing.permit = None;
+
     let limit = state.deps.limits.proxy_head;
     let result = tokio::select! {
         result = timeout(state.deps.clock.as_ref(), limit, request_upgrade(&state, &outgoing)) => result,
         () = abandoned(&state, &outgoing) => Ok(Err(host_changed(&outgoing))),
     };
+
     match result.unwrap_or_else(|_| Err(timed_out(&outgoing, limit)))? {
         UpgradeOutcome::Switched { response, io } => {
             if !is_granted(response.status(), response.headers(), protocol) {
@@ -62,6 +64,7 @@ pub(super) async fn serve(
                 );
                 return Err(Box::new(Status::new(Reason::BadGateway, message)));
             }
+
             let end = stream_end(&state, &outgoing);
             spawn_splice(&state, client, io, end, stream_permit);
             Ok(switching_protocols(response.headers(), protocol))
@@ -93,6 +96,7 @@ async fn request_upgrade(state: &GatewayState, outgoing: &UpstreamRequest) -> Ap
 fn switching_protocols(upstream: &HeaderMap, protocol: Protocol) -> Response {
     let mut response = Response::new(body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+
     let headers = response.headers_mut();
     for name in SWITCH_HEADERS {
         for value in upstream.get_all(&name) {
@@ -112,6 +116,7 @@ async fn forward_rejection(
 ) -> ApiResult<Response> {
     let (mut head, body) = upstream.into_parts();
     check_response(outgoing, head.status, &mut head.headers)?;
+
     let read = Limited::new(body, MAX_REJECTION_BYTES).collect();
     let bytes = match timeout(state.deps.clock.as_ref(), REJECTION_TIMEOUT, read).await {
         Ok(Ok(collected)) => collected.to_bytes(),
@@ -123,13 +128,13 @@ async fn forward_rejection(
             return Err(Box::new(Status::new(Reason::BadGateway, message)));
         }
     };
+
     let mut response = Response::new(body::full(bytes));
     *response.status_mut() = head.status;
     *response.headers_mut() = sandbox(response_headers(head.headers));
-    response.headers_mut().remove(header::CONTENT_LENGTH);
-    response
-        .headers_mut()
-        .insert(CONNECTION, HeaderValue::from_static("close"));
+    let headers = response.headers_mut();
+    headers.remove(header::CONTENT_LENGTH);
+    headers.insert(CONNECTION, HeaderValue::from_static("close"));
     Ok(response)
 }
 
@@ -154,6 +159,7 @@ fn spawn_splice(
                     return Ok(());
                 }
             };
+
             tokio::select! {
                 copied = splice(TunnelIo::new(TokioIo::new(client)), io, task_state.deps.clock.as_ref()) => {
                     if let Err(error) = copied {

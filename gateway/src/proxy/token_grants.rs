@@ -36,6 +36,7 @@ impl TokenRequest {
         let (Upstream::Tenant { project, name }, info) = (&admitted.upstream, &admitted.info) else {
             return None;
         };
+
         let namespace = || check_label(&info.namespace).map_or("*", |()| &info.namespace);
         let is_write = |verb: &&str| matches!(*verb, "create" | "update" | "patch");
         let tokens = match (info.group.as_str(), info.resource.as_str(), info.subresource.as_str()) {
@@ -50,6 +51,7 @@ impl TokenRequest {
             _ if info.verbs().iter().any(is_write) => Tokens::Certificates,
             _ => return None,
         };
+
         if matches!(&admitted.credential, Credential::User(grant) if grant.identity().principal.is_in(GROUP_ADMINS)) {
             return None;
         }
@@ -67,11 +69,13 @@ impl TokenRequest {
         if response.status().as_u16() >= 300 {
             return Ok(response);
         }
+
         let tokens = self.tokens(response.headers());
         let ObjectKey { namespace, name, .. } = &self.tenant;
         let project = project_of_namespace(namespace).unwrap_or_default();
         let objects = &self.state.delegations().registry_of(project, name).await;
         let tenants = || objects.api().within(namespace);
+
         // The local replica may not have the grantors of a new token yet.
         let passes_on = matches!(
             (&self.credential, &tokens),
@@ -83,6 +87,7 @@ impl TokenRequest {
                 result => return Ok(result.map(|()| response)?),
             }
         }
+
         retry_on_conflict(|| async { self.record_in(objects, tenants().get(name).await?, &tokens).await }).await?;
         Ok(response)
     }
@@ -94,11 +99,8 @@ impl TokenRequest {
         tokens: &Tokens,
     ) -> Result<(), ObjectError> {
         // A region's last copy may precede a write that follows the recall.
-        let is_recalled = tenant
-            .status
-            .store
-            .delegation
-            .is_some_and(|it| it.recalled_at.is_some());
+        let delegation = tenant.status.store.delegation;
+        let is_recalled = delegation.is_some_and(|delegation| delegation.recalled_at.is_some());
         let management = self.state.delegations().registry(None);
         let objects = if is_recalled {
             tenant = management
@@ -110,6 +112,7 @@ impl TokenRequest {
         } else {
             objects
         };
+
         let context = &self.state.context;
         let before = &tenant.status.grantors;
         let mut after = before.clone();
@@ -129,16 +132,19 @@ impl TokenRequest {
         for holder in &holders {
             after.add_tokens(tokens, holder);
         }
-        if after != *before {
-            after.check_size()?;
-            let is_regional = !Arc::ptr_eq(objects.store(), management.store());
-            if is_regional {
-                let added = after.added_since(before);
-                tenant.status.unreported_holders.add_holders(&added);
-            }
-            tenant.status.grantors = after;
-            objects.commit(vec![tenant.update()?]).await?;
+
+        if after == *before {
+            return Ok(());
         }
+        after.check_size()?;
+
+        let is_regional = !Arc::ptr_eq(objects.store(), management.store());
+        if is_regional {
+            let added = after.added_since(before);
+            tenant.status.unreported_holders.add_holders(&added);
+        }
+        tenant.status.grantors = after;
+        objects.commit(vec![tenant.update()?]).await?;
         Ok(())
     }
 

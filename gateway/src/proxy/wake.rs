@@ -70,9 +70,10 @@ fn track(tenant: Arc<TrackedTenant>, request: &sleep::Request<'_>, key: &str, he
 /// user who waits for the error.
 fn back_off(status: Box<Status>, request: &sleep::Request<'_>, asleep_for: Duration) -> Box<Status> {
     let is_repeated = request.verb == "watch" || request.verb == "list" && asleep_for >= ARGOCD_LIST_GRACE;
-    match is_repeated && request.client.user_agent.starts_with("argocd") {
-        true => Box::new(status.retry_after(ARGOCD_RETRY_SECONDS)),
-        false => status,
+    if is_repeated && request.client.user_agent.starts_with("argocd") {
+        Box::new(status.retry_after(ARGOCD_RETRY_SECONDS))
+    } else {
+        status
     }
 }
 
@@ -124,6 +125,7 @@ pub(super) async fn check(
         Upstream::Space { project, name } => (InstanceKind::Space, project, name),
         Upstream::Cluster { .. } => return Ok((None, None)),
     };
+
     let tenant = state.sleep.tenant_on(kind, project, name, host).await?;
     let current = tenant.state();
     if let Upstream::Logs { is_audit, .. } = upstream {
@@ -138,11 +140,14 @@ pub(super) async fn check(
 
     let request = attributes(&identity.principal, info, headers);
     let mut tracked = track(Arc::clone(&tenant), &request, &identity.key, headers);
-    tracked.activity.take_if(|_| identity.ignores_activity);
+    if identity.ignores_activity {
+        tracked.activity = None;
+    }
     if !current.is_asleep() && (!current.is_starting() || request.is_probe()) {
         tracked.note_activity(state.deps.clock.wall());
         return Ok((Some(tracked), None));
     }
+
     let waker = tracked.activity.clone().map(|activity| WakeRequest {
         user: request.client.user.to_owned(),
         user_agent: request.client.user_agent.to_owned(),
@@ -156,6 +161,7 @@ pub(super) async fn check(
             tracing::debug!(%error, "failed to read a sleeping tenant cluster");
         }
     }
+
     match hold.denial(state) {
         Some((reason, message)) => {
             let status = reject(state, &hold.tenant, reason, &message);
@@ -215,6 +221,7 @@ impl Hold {
     ) -> ApiResult<(Seat, Option<OwnedSemaphorePermit>)> {
         let _stream_permit = state.acquire_stream_permit(account)?;
         drop(seat);
+
         let clock = &state.deps.clock;
         let metrics = &state.sleep.metrics;
         let started = clock.mono();
@@ -223,6 +230,7 @@ impl Hold {
             result = timeout(clock.as_ref(), state.deps.limits.wake, self.wake(state)) => result.ok(),
             () = state.drain() => None,
         };
+
         let elapsed = clock.mono().saturating_sub(started);
         metrics.hold_duration.observe(elapsed.as_secs_f64());
         result.unwrap_or_else(|| Err(self.not_ready(state)))?;
@@ -250,9 +258,10 @@ impl Hold {
             let (reason, message) = self.denial(state).unwrap_or(("not-ready", current.message.clone()));
             return Err(reject(state, &self.tenant, reason, &message));
         }
-        match current.is_starting() {
-            true => Err(self.not_ready(state)),
-            false => Ok(()),
+        if current.is_starting() {
+            Err(self.not_ready(state))
+        } else {
+            Ok(())
         }
     }
 
@@ -260,11 +269,13 @@ impl Hold {
     fn not_ready(&self, state: &GatewayState) -> Box<Status> {
         let name = &self.tenant.key.name;
         let current = self.tenant.state();
-        let (reason, activity) = match current.is_moving {
-            true => ("moving", "moving to another host"),
-            false => ("not-ready", "waking"),
+        let (reason, activity) = if current.is_moving {
+            ("moving", "moving to another host")
+        } else {
+            ("not-ready", "waking")
         };
         state.sleep.metrics.rejected.with_label_values(&[reason]).inc();
+
         let message = format!(
             "{} {name:?} is {activity}; try again: {}",
             self.tenant.kind(),

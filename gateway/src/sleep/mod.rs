@@ -83,6 +83,7 @@ impl SleepMetrics {
             "hanse_gateway_activity_writes_total",
             "Number of writes that recorded the activity of a tenant cluster.",
         );
+
         Self {
             held: register(registry, held),
             hold_duration: register(registry, hold_duration),
@@ -104,12 +105,14 @@ impl SleepTracker {
             urgent: Notify::new(),
             metrics: SleepMetrics::new(&deps.metrics),
         });
+
         let supervisor = &deps.supervisor;
         let stop = supervisor.shutdown_token().phase(Phase::Controllers);
         for kind in [InstanceKind::Tenant, InstanceKind::Space] {
             let watch = Arc::clone(&tracker).watch_instances(kind, stop.clone());
             supervisor.spawn(TaskKind::Controller, "sleep state", watch);
         }
+
         let record = Arc::clone(&tracker).record_activity(stop);
         supervisor.spawn(TaskKind::Controller, "tenant activity", record);
         tracker
@@ -163,7 +166,10 @@ impl SleepTracker {
     pub async fn track_passthrough(&self, project: &str, name: &str) -> Result<Box<dyn Send>, ObjectError> {
         let tenant = self.tenant(InstanceKind::Tenant, project, name).await?;
         let mut request = sleep::Request::default();
-        (request.client.user, request.verb, request.resource) = ("a client", "connect", "hostname");
+        request.client.user = "a client";
+        request.verb = "connect";
+        request.resource = "hostname";
+
         let activity = tenant.state().filter.counts(&request).then(|| request.info());
         let tracked = TrackedRequest {
             tenant,
@@ -183,10 +189,12 @@ impl SleepTracker {
     async fn reload(&self, tenant: &TrackedTenant) -> Result<(), ObjectError> {
         let _lock = tenant.reload_lock.lock().await;
         let key = &tenant.key;
-        let home = match self.may_be_regional(tenant) {
-            true => Box::pin(self.delegations.read(&key.namespace, &key.name)).await?,
-            false => None,
+        let home = if self.may_be_regional(tenant) {
+            Box::pin(self.delegations.read(&key.namespace, &key.name)).await?
+        } else {
+            None
         };
+
         let from = tenant.state().group;
         let to = home.map(|home| home.group);
         let objects = self.delegations.registry(to);

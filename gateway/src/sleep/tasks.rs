@@ -26,8 +26,10 @@ const MAX_CONCURRENT_WRITES: usize = 64;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the writes at shutdown.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(1);
-/// Minimum and maximum backoff after the watch fails.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+/// Minimum backoff after the watch fails.
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+/// Maximum backoff after the watch fails.
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 impl SleepTracker {
     /// Keeps the entries current until `stop` is cancelled.
@@ -36,7 +38,7 @@ impl SleepTracker {
         kind: InstanceKind,
         stop: CancellationToken,
     ) -> Result<(), BoxError> {
-        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         while let Some(result) = stop.run_until_cancelled(self.follow_watch(kind, &mut backoff)).await {
             if let Err(error) = result {
                 tracing::debug!(%error, "failed to watch tenant clusters for sleep");
@@ -55,16 +57,19 @@ impl SleepTracker {
             let regional = registries.borrow_and_update().clone();
             sources.extend(regional.into_iter().map(|(group, objects)| (Some(group), objects)));
         }
+
         let mut watches = Vec::new();
         for (group, objects) in sources {
             let changes = objects.watch(kind.instances(), None, 0).await?;
             watches.push(Box::pin(self.apply(kind, group, changes)));
         }
+
         // Changes between two watches were missed.
         for tenant in self.entries() {
             self.reload(&tenant).await?;
         }
         backoff.reset();
+
         tokio::select! {
             (result, ..) = select_all(watches) => result,
             Ok(()) = registries.changed() => Ok(()),
@@ -86,10 +91,11 @@ impl SleepTracker {
             let tenant = self.tenants.lock().get(&key).cloned();
             if let Some(tenant) = tenant {
                 let value: &[u8] = if exists { &object.value } else { &[] };
-                match self.may_be_regional(&tenant) {
+                if self.may_be_regional(&tenant) {
                     // The change may be a handover.
-                    true => self.reload(&tenant).await?,
-                    false => self.update(&tenant, group, revision, value).await,
+                    self.reload(&tenant).await?;
+                } else {
+                    self.update(&tenant, group, revision, value).await;
                 }
             }
         }
@@ -161,11 +167,13 @@ impl SleepTracker {
         let Some(mut vci) = vci.filter(|vci| vci.metadata.uid == tenant.state().uid) else {
             return Ok(());
         };
+
         let before = vci.status.sleep.clone();
         if let Some((time, info)) = activity.filter(|(time, _)| before.last_activity <= Some(*time)) {
             let info = Some(Box::new(info));
             home::submit(&mut vci, group, TenantRequest::Activity { time, info });
         }
+
         sleep::add_watchers(&mut vci.status.sleep, watchers);
         if vci.status.sleep.watchers != before.watchers {
             let all = vci.status.sleep.watchers.clone();

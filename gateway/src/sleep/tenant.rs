@@ -62,13 +62,15 @@ impl SleepState {
 
         let policy = IdlePolicy::of(&vci, &TenantConfig::of(&vci));
         let limits = [policy.sleep.after_inactivity, policy.delete_after];
+        let message = if vci.status.is_asleep() {
+            sleep::describe_sleep(&vci)
+        } else {
+            vci.status.message.clone()
+        };
         Self {
             revision,
             group,
-            message: match vci.status.is_asleep() {
-                true => sleep::describe_sleep(&vci),
-                false => vci.status.message.clone(),
-            },
+            message,
             is_stuck: vci.status.phase == Phase::Failed || vci.status.reason == "AgentOffline",
             host: vci.status.placement.cluster.clone(),
             is_moving: is_moving(&vci),
@@ -111,8 +113,10 @@ struct Usage {
     touched: Duration,
     /// The last activity, until it is recorded.
     unrecorded: Option<(Timestamp, ActivityInfo)>,
-    /// Number of open sessions, and the request that opened the last one.
-    sessions: (usize, ActivityInfo),
+    /// Number of open sessions.
+    sessions: usize,
+    /// The request that opened the last session.
+    last_session: ActivityInfo,
     /// Number of open watches, by client digest.
     watches: HashMap<String, usize>,
     /// Clients that had a watch open when the current manual sleep began.
@@ -222,9 +226,10 @@ impl TrackedTenant {
     pub(super) fn due_activity(&self, now: Timestamp, is_last_chance: bool) -> Option<(Timestamp, ActivityInfo)> {
         let state = self.state();
         let mut usage = self.usage.lock();
-        if usage.sessions.0 > 0 && !state.filter.ignores_sessions {
-            usage.unrecorded = Some((now, usage.sessions.1.clone()));
+        if usage.sessions > 0 && !state.filter.ignores_sessions {
+            usage.unrecorded = Some((now, usage.last_session.clone()));
         }
+
         // The interval runs from the stored time, so the first request after a pause is recorded at once, and all
         // servers together write about once per interval.
         let recorded = state.sleep.last_activity_info.as_ref().and(state.sleep.last_activity);
@@ -277,7 +282,8 @@ impl TrackedRequest {
         let mut usage = self.tenant.usage.lock();
         let kind = match (&self.stream, &self.activity) {
             (StreamKind::Session, Some(info)) => {
-                usage.sessions = (usage.sessions.0 + 1, info.clone());
+                usage.sessions += 1;
+                usage.last_session = info.clone();
                 StreamKind::Session
             }
             (StreamKind::Watch(client), _) => {
@@ -318,7 +324,7 @@ impl Drop for OpenStream {
     fn drop(&mut self) {
         let mut usage = self.tenant.usage.lock();
         match &self.kind {
-            StreamKind::Session => usage.sessions.0 -= 1,
+            StreamKind::Session => usage.sessions -= 1,
             StreamKind::Watch(client) => match usage.watches.get_mut(client) {
                 Some(count) if *count > 1 => *count -= 1,
                 _ => {

@@ -41,6 +41,7 @@ impl SleepTracker {
         if state.sleep.is_locked(now) {
             return Some(("fixed-duration", state.message.clone()));
         }
+
         let end = tenant.ignored_until(client, now)?;
         let project = project_of_namespace(&tenant.key.namespace).unwrap_or_default();
         let message = format!(
@@ -59,6 +60,7 @@ impl SleepTracker {
         if let Some((_, status)) = last_failure.as_ref().filter(|(time, _)| *time > arrived) {
             return Err(status.clone());
         }
+
         let message = "the tenant cluster kept changing while it was being woken; try again";
         let is_first = AtomicBool::new(true);
         let attempt = || self.try_wake(tenant, request, is_first.swap(false, Ordering::Relaxed));
@@ -77,6 +79,7 @@ impl SleepTracker {
         if !tenant.state().is_asleep() {
             return Ok(());
         }
+
         let group = tenant.state().group;
         let objects = self.delegations.registry(group);
         // The commit compares the revision, so the first attempt needs no linearizable read.
@@ -88,22 +91,21 @@ impl SleepTracker {
             return Ok(());
         };
         self.update(tenant, group, stored.revision, &stored.value).await;
+
         // If the entry is newer than the object that was read, the commit fails.
         let may_wake = tenant.state().is_asleep() && self.wake_denial(tenant, &request.client).is_none();
         let vci = Stored::<VirtualClusterInstance>::decode(&tenant.key.kind, stored).ok();
         let Some(mut vci) = vci.filter(|vci| may_wake && vci.status.is_asleep()) else {
             return Ok(());
         };
+
         let client = Client {
             user: &request.user,
             user_agent: &request.user_agent,
         };
         let now = self.clock.wall();
-        home::submit(
-            &mut vci,
-            group,
-            TenantRequest::Wake(client.wake(WakeCause::Request, now)),
-        );
+        let wake = client.wake(WakeCause::Request, now);
+        home::submit(&mut vci, group, TenantRequest::Wake(wake));
         let info = Some(Box::new(request.activity.clone()));
         home::submit(&mut vci, group, TenantRequest::Activity { time: now, info });
 

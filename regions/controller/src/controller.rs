@@ -243,13 +243,10 @@ impl<K: QueueKey + Display + Send + Sync + 'static> Controller<K> {
             }
             RunOutcome::Stepped => {
                 self.stats.lock().steps += 1;
-                let hot_loop = self.queue.consecutive_changes(key) + 1 >= HOT_LOOP_THRESHOLD;
-                let next = if hot_loop {
-                    now + self.backoff(key).min(self.max_hot_loop_delay)
-                } else {
-                    now
-                };
-                if hot_loop {
+                let is_hot_loop = self.queue.consecutive_changes(key) + 1 >= HOT_LOOP_THRESHOLD;
+                let mut next = now;
+                if is_hot_loop {
+                    next += self.backoff(key).min(self.max_hot_loop_delay);
                     tracing::warn!(controller = self.name, %key, "reconciliation is not converging; backing off");
                 }
                 self.queue.finish_changed(key, next, now);
@@ -266,20 +263,22 @@ impl<K: QueueKey + Display + Send + Sync + 'static> Controller<K> {
 
     fn fail(&mut self, key: &K, error: StepError, now: Duration, runs: &mut FuturesUnordered<Run<K>>) {
         let next = now + self.backoff(key);
-        let conflict = error.is_conflict();
-        let permanent = !error.retryable();
-        let text = chain(error);
         self.queue.finish_failed(key, next, now);
         let failures = self.queue.failures(key);
-        if conflict {
+
+        let is_conflict = error.is_conflict();
+        let is_permanent = !error.retryable();
+        let text = chain(error);
+        if is_conflict {
             tracing::debug!(controller = self.name, %key, failures, error = text, "plan conflicted with a concurrent change");
         } else {
             self.stats.lock().errors += 1;
             tracing::warn!(controller = self.name, %key, failures, error = text, "step failed");
         }
         self.stats.lock().last_error = Some(format!("{key}: {text}"));
+
         // A permanent failure may follow a conflict, and its first report may fail.
-        if failures == GIVE_UP_AFTER || (permanent && failures == 1) {
+        if failures == GIVE_UP_AFTER || (is_permanent && failures == 1) {
             tracing::error!(controller = self.name, %key, error = text, "giving up; retrying with backoff");
             runs.push(self.give_up(key.clone(), text));
         }
@@ -318,9 +317,13 @@ impl<K: QueueKey + Display + Send + Sync + 'static> Controller<K> {
         let mut stats = self.stats.lock();
         // Counting a long backlog after every plan would take quadratic time. An idle controller has no backlog.
         if self.queue.running() == 0 || now >= self.count_due_at {
-            stats.due = self.queue.due(now) + usize::from(now >= self.resync_at);
+            stats.due = self.queue.due(now);
+            if now >= self.resync_at {
+                stats.due += 1;
+            }
             self.count_due_at = now + BACKLOG_COUNT_INTERVAL;
         }
+
         stats.waiting = self.queue.waiting();
         stats.running = self.queue.running();
         stats.failing = self.queue.failing();

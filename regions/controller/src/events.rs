@@ -60,13 +60,17 @@ impl<'a> Recorder<'a> {
         };
         let namespace = about.namespace.as_deref().unwrap_or(PLATFORM_NAMESPACE);
         let by_name = BTreeMap::from_iter(notices.iter().map(|new| (name(&about.name, &new.reason), new)));
+
         let mut ops = Vec::new();
         for (name, notice) in by_name {
             let key = ObjectKey::new(&EVENTS, namespace, &name);
             let mut event = Event::new(self.component, involved.clone(), notice, self.clock.wall());
             let meta = &mut event.metadata;
-            (meta.name, meta.namespace) = (name, Some(namespace.to_owned()));
-            (meta.uid, meta.creation_timestamp) = (self.rng.uuid(), event.first_timestamp);
+            meta.name = name;
+            meta.namespace = Some(namespace.to_owned());
+            meta.uid = self.rng.uuid();
+            meta.creation_timestamp = event.first_timestamp;
+
             let stored = self.objects.get_local(&key).await?;
             // One that cannot be decoded starts over.
             let previous = stored.as_ref().and_then(|stored| json::from_slice(&stored.value).ok());

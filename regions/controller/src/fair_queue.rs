@@ -27,9 +27,10 @@ pub trait QueueKey: Ord + Clone {
 
 impl QueueKey for ObjectRef {
     fn holder(&self) -> String {
-        match self.namespace.is_empty() {
-            true => self.name.clone(),
-            false => self.namespace.clone(),
+        if self.namespace.is_empty() {
+            self.name.clone()
+        } else {
+            self.namespace.clone()
         }
     }
 }
@@ -41,9 +42,10 @@ impl QueueKey for ObjectKey {
         }
 
         // Users can create many objects of some cluster-scoped kinds, such as access keys.
-        match self.namespace.is_empty() {
-            true => self.kind.plural.to_owned(),
-            false => self.namespace.clone(),
+        if self.namespace.is_empty() {
+            self.kind.plural.to_owned()
+        } else {
+            self.namespace.clone()
         }
     }
 }

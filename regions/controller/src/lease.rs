@@ -107,6 +107,7 @@ pub fn decide(observed: &ObservedLease, now: Duration, me: &str, priority: Lease
     if let Some(held) = observed.held {
         return decide_held(observed, held, now, me);
     }
+
     let unchanged = now.saturating_sub(observed.unchanged_since);
     let Some((holder, _)) = observed.lease.as_ref().filter(|(holder, _)| !holder.is_empty()) else {
         return match priority {
@@ -116,6 +117,7 @@ pub fn decide(observed: &ObservedLease, now: Duration, me: &str, priority: Lease
             LeasePreference::Fallback(rank) => acquire_if(unchanged >= FALLBACK_DELAY + stagger(rank)),
         };
     };
+
     if holder == me {
         // This server held the lease before a restart. Acquiring it again invalidates the old token.
         return LeaseAction::Acquire;
@@ -123,6 +125,7 @@ pub fn decide(observed: &ObservedLease, now: Duration, me: &str, priority: Lease
     if observed.holder_is_lost && unchanged >= RENEWAL_MISSED_AFTER && priority != LeasePreference::LastResort {
         return LeaseAction::Acquire;
     }
+
     match priority {
         LeasePreference::Local if !observed.holder_is_local => {
             let up = now.saturating_sub(observed.watching_since);
@@ -204,17 +207,20 @@ impl LeaseWatcher {
         if lease != self.last.lease || renewal != self.last.renewal {
             self.last.unchanged_since = now;
         }
+
         self.last.holder_is_local = match (&lease, scope.region()) {
             (Some((holder, _)), Some(_)) => is_local(holder),
             // Any server may hold the fleet lease, so it is never taken back.
             (Some(_), None) => true,
             (None, _) => false,
         };
+
         self.last.lease = lease;
         self.last.renewal = renewal;
         self.last.held = held;
         if let Some(held) = held {
-            (self.used_token, self.is_acquiring) = (held.token, false);
+            self.used_token = held.token;
+            self.is_acquiring = false;
         }
         self.last.clone()
     }
@@ -222,7 +228,8 @@ impl LeaseWatcher {
     /// Records that an acquisition of the lease, as last observed, has an unknown outcome.
     pub fn record_unconfirmed_acquisition(&mut self) {
         let replaced = self.last.lease.as_ref().map_or(0, |(_, revision)| *revision);
-        (self.used_token, self.is_acquiring) = (self.used_token.max(replaced), true);
+        self.used_token = self.used_token.max(replaced);
+        self.is_acquiring = true;
     }
 
     /// Returns the new state of the lease if the last observation shows an acquisition or renewal by the server `me`
@@ -275,6 +282,7 @@ impl LeaseWriter {
         let lease = self.put(scope.lease_key(), &self.server, expected)?;
         let expected = (observed.renewal != 0).then_some(observed.renewal);
         let renewal = self.put(scope.renewal_key(), &self.server, expected)?;
+
         let revision = self.commit(scope, vec![lease, renewal]).await?;
         Ok(HeldLease {
             token: revision,
@@ -295,28 +303,29 @@ impl LeaseWriter {
             revision: held.token,
         };
         let touch = self.put(scope.renewal_key(), &self.server, Some(held.renewal))?;
-        match self.commit(scope, vec![require, touch]).await {
-            Ok(revision) => Ok(HeldLease {
-                renewal: revision,
-                renewed_at: started_at,
-                ..held
-            }),
+
+        let renewal = match self.commit(scope, vec![require, touch]).await {
+            Ok(revision) => revision,
             // An earlier renewal has committed late, as after an election. It is adopted here, because
             // `LeaseWatcher::adopt` ignores a revision that the holder already knows.
-            Err(StepError::Conflict(_)) => {
-                let key = scope.renewal_key();
-                match timeout(self.clock.as_ref(), COMMIT_TIMEOUT, self.objects.get(&key)).await {
-                    Ok(Ok(Some(stored))) => Ok(HeldLease {
-                        renewal: stored.revision,
-                        renewed_at: started_at,
-                        ..held
-                    }),
-                    Ok(Ok(None)) => Err(StepError::Fenced(scope.clone())),
-                    Ok(Err(error)) => Err(StepError::Management(error)),
-                    Err(_) => Err(StepError::Timeout("reading a lease")),
-                }
-            }
-            Err(error) => Err(error),
+            Err(StepError::Conflict(_)) => self.read_renewal(scope).await?,
+            Err(error) => return Err(error),
+        };
+        Ok(HeldLease {
+            renewal,
+            renewed_at: started_at,
+            ..held
+        })
+    }
+
+    /// Returns the revision of the latest renewal.
+    async fn read_renewal(&self, scope: &Scope) -> Result<i64, StepError> {
+        let key = scope.renewal_key();
+        match timeout(self.clock.as_ref(), COMMIT_TIMEOUT, self.objects.get(&key)).await {
+            Ok(Ok(Some(stored))) => Ok(stored.revision),
+            Ok(Ok(None)) => Err(StepError::Fenced(scope.clone())),
+            Ok(Err(error)) => Err(StepError::Management(error)),
+            Err(_) => Err(StepError::Timeout("reading a lease")),
         }
     }
 

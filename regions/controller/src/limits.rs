@@ -39,6 +39,7 @@ pub async fn project_limits(ctx: &StepCtx, namespace: &str) -> Result<ProjectLim
     let sources = |kind| ctx.objects.api_of::<LimitSource>(kind).local();
     let defaults = sources(&CONFIG_MAPS).within(PLATFORM_NAMESPACE);
     let defaults = defaults.get_opt(DEFAULTS_NAME).await?.map(|found| found.object.data);
+
     let mut project = LimitSource::default();
     if let Some(name) = project_of_namespace(namespace) {
         if let Some(found) = sources(&PROJECTS).get_opt(name).await? {
@@ -49,6 +50,7 @@ pub async fn project_limits(ctx: &StepCtx, namespace: &str) -> Result<ProjectLim
             project = copy.map_err(|source| ObjectError::Json { object, source })?;
         }
     }
+
     let limits = LimitValues::resolve(LimitScope::Project, &defaults.unwrap_or_default(), &project.spec.limits);
     Ok(ProjectLimits {
         project: project.metadata,

@@ -135,10 +135,11 @@ impl Tenure {
     /// Runs a controller until the tenure ends.
     pub fn run<R: Reconciler>(&mut self, cache: &Arc<SharedCache<R::Cache>>, reconciler: R) {
         let stats = SharedStats::default();
-        let cancel = self.cancel.clone();
-        let lost = self.lost.clone();
         self.stats.push((R::NAME, Arc::clone(&stats)));
         let controller = Controller::new(reconciler, Arc::clone(cache), self.ctx.clone(), stats);
+
+        let cancel = self.cancel.clone();
+        let lost = self.lost.clone();
         self.spawn(R::NAME, async move {
             if controller.run(cancel).await == ExitReason::Fenced {
                 lost.cancel();

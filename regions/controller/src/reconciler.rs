@@ -225,6 +225,7 @@ impl StepCtx {
     pub async fn commit_each(&self, ops: Vec<Op>) -> Result<StepOutcome, StepError> {
         let commits = futures::stream::iter(ops).map(|op| self.commit(vec![op]));
         let mut results = commits.buffer_unordered(CONCURRENT_COMMITS);
+
         let mut done = Vec::new();
         let mut failure = None::<StepError>;
         while let Some(result) = results.next().await {
@@ -236,8 +237,12 @@ impl StepCtx {
                 Err(error) => failure = failure.filter(|first| !first.is_conflict()).or(Some(error)),
             }
         }
+        if let Some(error) = failure {
+            return Err(error);
+        }
+
         let latest = done.into_iter().max_by_key(|commit| commit.revision);
-        failure.map_or(Ok(latest.map_or(StepOutcome::Converged, StepOutcome::Committed)), Err)
+        Ok(latest.map_or(StepOutcome::Converged, StepOutcome::Committed))
     }
 
     /// Restores the user's spelling of the `spec` in an update. Encoding a Rust type drops zero values and adds
@@ -264,6 +269,7 @@ impl StepCtx {
     pub async fn commit(&self, ops: Vec<Op>) -> Result<StepOutcome, StepError> {
         let keys: Vec<ObjectKey> = ops.iter().filter(|op| op.is_write()).map(Op::key).cloned().collect();
         let names: Vec<String> = ops.iter().map(|op| describe(op.key())).collect();
+
         let mut fenced = vec![Op::Require {
             key: self.fence.scope.lease_key(),
             revision: self.fence.token,
@@ -275,6 +281,7 @@ impl StepCtx {
             }
             self.objects.commit(fenced).await
         };
+
         match timeout(self.clock.as_ref(), COMMIT_TIMEOUT, Box::pin(commit)).await {
             Ok(Ok(revision)) => Ok(StepOutcome::Committed(Commit { revision, keys })),
             Ok(Err(ObjectError::PreconditionFailed { index: 0, .. })) => {
@@ -314,9 +321,10 @@ pub fn update_or_remove(
     object: &Object<impl Serialize, impl Serialize>,
     expected: i64,
 ) -> Result<Op, ObjectError> {
-    match object.metadata.deletion_timestamp.is_some() && object.metadata.finalizers.is_empty() {
-        true => Ok(Op::Delete { key, expected }),
-        false => Op::put(key, object, Some(expected)),
+    if object.metadata.deletion_timestamp.is_some() && object.metadata.finalizers.is_empty() {
+        Ok(Op::Delete { key, expected })
+    } else {
+        Op::put(key, object, Some(expected))
     }
 }
 

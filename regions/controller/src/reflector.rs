@@ -43,7 +43,8 @@ const LAG_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of objects per list page.
 const PAGE_SIZE: i64 = 500;
 /// Minimum and maximum backoff after a list or watch fails.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// Timeout for one list page. A whole list has no deadline, or a large one could never finish.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time after which a list may start without the management quorum.
@@ -179,6 +180,7 @@ async fn apply_messages<C: Cache>(shared: Arc<SharedCache<C>>, mut messages: mps
             Vec::new()
         })
     };
+
     // Readers see the old contents until a list is complete.
     let mut listing = Some(C::default());
     while let Some(message) = messages.recv().await {
@@ -221,7 +223,7 @@ impl Reflector {
     /// Lists and watches, and starts again or splits whenever that fails. It never completes.
     fn run(mut self, rng: SharedRng) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+            let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
             let mut delay = None;
             loop {
                 let Err(reason) = async {
@@ -234,6 +236,7 @@ impl Reflector {
                     self.follow(watches).await
                 }
                 .await;
+
                 let affected = Vec::from_iter(self.subscribers.extract_if(.., |one| reason.affects(one)));
                 if !affected.is_empty() && !self.subscribers.is_empty() {
                     tracing::warn!(%reason, caches = affected.len(), "moving caches to a reflector of their own");
@@ -241,6 +244,7 @@ impl Reflector {
                     tokio::join!(self.run(rng), other);
                     return;
                 }
+
                 self.subscribers.extend(affected);
                 tracing::info!(%reason, "restarting the list and watch of management objects");
                 delay = Some(backoff.next(rng.as_ref()));
@@ -299,6 +303,7 @@ impl Reflector {
         if !is_management || groups.select(|group| group.spec.is_regional()).await?.is_empty() {
             return self.objects.revision().await;
         }
+
         if let Ok(Ok(revision)) = timeout(self.clock.as_ref(), QUORUM_WAIT, self.objects.revision()).await {
             return Ok(revision);
         }
@@ -313,6 +318,7 @@ impl Reflector {
         let mut kinds = Vec::from_iter(self.subscribers.iter().flat_map(|subscriber| subscriber.kinds.clone()));
         let mut seen = BTreeSet::new();
         kinds.retain(|kind| seen.insert(*kind));
+
         // Without a quorum this read fails, so that no kind is blamed.
         let mut revision = self.read(self.list_revision()).await.map_err(Restart::Store)?;
         for &kind in &kinds {
@@ -326,12 +332,14 @@ impl Reflector {
             while let Some(page) = next {
                 let list = self.read(objects.list(&kind, None, page.clone())).await;
                 let list = list.map_err(|error| Restart::of(kind, error))?;
-                (revision, next) = (list.revision, list.next_page(page));
+                revision = list.revision;
+                next = list.next_page(page);
                 for stored in list.items {
                     self.publish(kind, revision, put(kind, stored)).await?;
                 }
             }
         }
+
         let mut watches = Vec::new();
         for kind in kinds {
             let watch = objects.watch(&kind, None, revision).await;
@@ -357,11 +365,13 @@ impl Reflector {
                     self.send(&self.subscribers[index], Message::Synced(synced)).await?;
                 }
             }
+
             let awaits_sync = self.subscribers.iter().any(|subscriber| subscriber.awaited.is_some());
             let (index, event) = tokio::select! {
                 next = next_event(&mut watches) => next,
                 () = async { clock.sleep(PROGRESS_POLL_INTERVAL).await }, if awaits_sync => continue,
             };
+
             let kind = watches[index].kind;
             let (revision, message) = match event.ok_or(Restart::WatchEnded(kind.plural))? {
                 Ok(ObjectEvent::Put { new, .. }) => (new.revision, put(kind, new)),
@@ -373,10 +383,16 @@ impl Reflector {
                 Ok(ObjectEvent::Expired { .. }) => return Err(Restart::WatchEnded(kind.plural)),
                 Err(error) => return Err(Restart::of(kind, error)),
             };
+
             // After a delta, more with the same revision may follow.
-            let synced = revision - i64::from(matches!(message, Message::Delta(_)));
+            let synced = if matches!(message, Message::Delta(_)) {
+                revision - 1
+            } else {
+                revision
+            };
             watches[index].synced = watches[index].synced.max(synced);
             self.publish(kind, revision, message).await?;
+
             // Poll this watch last next time, so that a busy kind cannot starve the others.
             watches.rotate_left(index + 1);
         }

@@ -163,19 +163,23 @@ impl<S: Spool> Forwarder<S> {
             Some(settled) => settled,
             None => self.settle().await?,
         };
+
         let list = self.ctx.objects.list(&S::KIND, None, page(PAGE_SIZE, None)).await?;
         let mut rest = list.items.as_slice();
         while !rest.is_empty() {
             let length = self.spool.batch_len(&rest[..rest.len().min(BATCH_SIZE)]);
             let (batch, later) = rest.split_at(length.max(1));
+
             let previous = receipt.records.last().map_or("", |[_, name, _]| name.as_str());
             let (management, mut ops) = self.spool.store(&self.management, batch, previous);
             receipt.records = batch.iter().map(identify).collect();
             ops.push(Op::put(self.key.clone(), &receipt, revision)?);
+
             revision = Some(self.in_time(management.commit(ops)).await?);
             self.delete(batch).await?;
             rest = later;
         }
+
         self.settled = Some((receipt, revision));
         Ok(list.more)
     }
@@ -186,12 +190,17 @@ impl<S: Spool> Forwarder<S> {
             return Ok((Receipt::default(), None));
         };
         let receipt = Stored::<Receipt>::decode(&SPOOL_RECEIPTS, stored)?;
+
         let mut sent = Vec::new();
         let revision = self.ctx.objects.revision().await?;
         for id in &receipt.object.records {
-            let key = ObjectKey::new(&S::KIND, &id[0], &id[1]);
-            let found = self.ctx.objects.get_at(&key, revision).await?;
-            sent.extend(found.filter(|record| identify(record) == *id));
+            let [namespace, name, _] = id;
+            let key = ObjectKey::new(&S::KIND, namespace, name);
+            if let Some(record) = self.ctx.objects.get_at(&key, revision).await?
+                && identify(&record) == *id
+            {
+                sent.push(record);
+            }
         }
         self.delete(&sent).await?;
         Ok((receipt.object, Some(receipt.revision)))
@@ -204,7 +213,13 @@ impl<S: Spool> Forwarder<S> {
     /// Returns an error if the regional registry is unavailable, or another server has taken over.
     pub async fn trim(&self) -> Result<(), StepError> {
         let all = self.ctx.objects.list(&S::KIND, None, page(1, None)).await?;
-        self.counts.lock().unsent = all.remaining + i64::from(!all.items.is_empty());
+        let unsent = if all.items.is_empty() {
+            all.remaining
+        } else {
+            all.remaining + 1
+        };
+        self.counts.lock().unsent = unsent;
+
         let limit = self.spool.limit();
         if all.remaining <= limit {
             return Ok(());

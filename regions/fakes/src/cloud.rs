@@ -98,6 +98,7 @@ impl NodeProvider for Client {
             if !(request.environment_uid.as_ref()).is_some_and(|uid| cloud.environments.contains(uid)) {
                 cloud.violations.push(format!("{uid} has no environment"));
             }
+
             let purchase = Purchase {
                 project: request.project.clone(),
                 environment: request.environment_uid.clone(),
@@ -108,10 +109,11 @@ impl NodeProvider for Client {
                 Some(before) if before != request.user_data => cloud.violations.push(format!("{uid} has two tokens")),
                 Some(_) => {}
             }
-            match cloud.is_broken {
-                true => Err(ProviderError::Invalid("unknown image".into())),
-                false => Ok(()),
+
+            if cloud.is_broken {
+                return Err(ProviderError::Invalid("unknown image".into()));
             }
+            Ok(())
         };
         self.change(operation, create).await.map(|()| machine(uid))
     }
@@ -128,9 +130,10 @@ impl NodeProvider for Client {
         self.0.0.lock().tests += 1;
         self.1.sleep(LATENCY * 4).await;
         let is_broken = self.0.0.lock().is_broken;
-        match is_broken {
-            true => Err(ProviderError::Failed("access denied".into())),
-            false => Ok(()),
+        if is_broken {
+            Err(ProviderError::Failed("access denied".into()))
+        } else {
+            Ok(())
         }
     }
 

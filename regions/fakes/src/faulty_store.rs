@@ -174,8 +174,9 @@ impl FaultyStore {
         // Renewals pass, so that a delayed commit is not simply fenced.
         if counts {
             let mut link = self.link.subscribe();
-            let is_released = link.wait_for(|link| *link != LinkState::Delaying).await.is_ok();
-            is_released.then_some(()).ok_or(StoreError::Stopped)?;
+            if link.wait_for(|link| *link != LinkState::Delaying).await.is_err() {
+                return Err(StoreError::Stopped);
+            }
         }
 
         let _in_flight = self.enter().await?;
@@ -191,7 +192,7 @@ impl FaultyStore {
         }
 
         let is_late = !counts && self.late_leases.load(Ordering::Relaxed);
-        if is_late || counts && *self.link.borrow() == LinkState::Unconfirmed {
+        if is_late || (counts && *self.link.borrow() == LinkState::Unconfirmed) {
             return Err(StoreError::Timeout);
         }
         Ok(response)

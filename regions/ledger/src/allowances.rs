@@ -23,7 +23,7 @@ use serde::Serialize;
 
 use crate::scope::{Class, Scope};
 
-/// Age of its last heartbeat from which a region is allotted nothing, because it could neither use nor return it.
+/// Age of its last heartbeat from which a region gets no new allotment, which it could neither use nor return.
 const SILENT_AFTER: Duration = Duration::from_secs(8);
 
 /// What the other registries leave of the limits for the holders in this one.
@@ -48,8 +48,8 @@ impl Part {
 #[derive(Clone, Debug, Default)]
 struct Entry {
     allowance: Allowance,
-    allotment: Option<i64>,
-    report: Option<i64>,
+    allotment_revision: Option<i64>,
+    report_revision: Option<i64>,
     /// Time of the region's last heartbeat.
     synced_at: Option<Timestamp>,
 }
@@ -57,6 +57,21 @@ struct Entry {
 impl Entry {
     fn is_silent(&self, now: Timestamp) -> bool {
         self.synced_at.is_some_and(|time| time.plus(SILENT_AFTER) <= now)
+    }
+
+    /// Returns the allowance after the `planned` allotment. A region that sends heartbeats may only be offered it.
+    fn with_allotment(&self, planned: Allotment) -> Allowance {
+        let allotment = if self.synced_at.is_some() {
+            let offer_id = self.allotment_revision.unwrap_or(0);
+            self.allowance.allot_or_offer(planned, offer_id)
+        } else {
+            planned
+        };
+
+        Allowance {
+            allotment,
+            report: self.allowance.report.clone(),
+        }
     }
 }
 
@@ -91,15 +106,15 @@ pub fn consumer_id(name: &str, delegation: Option<Delegation>, owner: &Owner, ve
     })
 }
 
-/// Returns the write after which no allotment that was planned earlier can commit. It belongs in the commit that takes a
-/// tenant back, because such an allotment may be meant for that tenant's usage.
+/// Returns the write after which no allotment that was planned earlier can commit. It belongs in the commit that takes
+/// a tenant back, because such an allotment may be meant for that tenant's usage.
 pub fn fence_allotments() -> Op {
     Scope::take_backs().advance()
 }
 
 /// Returns the transaction with which a region gives back all allowances that a tenant in `namespace` can have used.
-/// It belongs after the management group has taken the tenant back and all earlier allotments have arrived, and before the
-/// region stops counting the tenant. The region could otherwise use that amount a second time.
+/// It belongs after the management group has taken the tenant back and all earlier allotments have arrived, and before
+/// the region stops counting the tenant. The region could otherwise use that amount a second time.
 ///
 /// # Errors
 ///
@@ -129,6 +144,7 @@ impl Allowances {
         registries: impl Iterator<Item = (&'a RegionalRegistry, i64)>,
     ) -> Self {
         let source = scope.class.name();
+        // An allowance is named `<source>.<group>.<generation>`. The management group has 0 for both numbers.
         let mut own = registry.is_none().then(|| format!("{source}.0.0"));
         let mut regions = BTreeMap::new();
         let mut revision = None::<i64>;
@@ -152,26 +168,33 @@ impl Allowances {
         }
     }
 
+    /// Returns the entry for `name`, which is created if necessary, unless the name is of another class of scope.
     fn entry(&mut self, name: &str) -> Option<&mut Entry> {
-        (parse_name(name)?.0 == self.source).then(|| self.entries.entry(name.to_owned()).or_default())
+        let (source, _, _) = parse_name(name)?;
+        if source != self.source {
+            return None;
+        }
+        Some(self.entries.entry(name.to_owned()).or_default())
     }
 
     fn insert_allotment(&mut self, name: &str, allotment: Allotment, revision: i64) {
         if let Some(entry) = self.entry(name) {
-            (entry.allowance.allotment, entry.allotment) = (allotment, Some(revision));
+            entry.allowance.allotment = allotment;
+            entry.allotment_revision = Some(revision);
         }
     }
 
     fn insert_report(&mut self, name: &str, report: Report, revision: i64) {
         if let Some(entry) = self.entry(name) {
-            (entry.allowance.report, entry.report) = (report, Some(revision));
+            entry.allowance.report = report;
+            entry.report_revision = Some(revision);
         }
     }
 
     fn insert_heartbeat(&mut self, group: &str, synced_at: Timestamp) {
         let group = group.parse::<u32>().ok();
         for (name, entry) in &mut self.entries {
-            if parse_name(name).map(|name| name.1) == group {
+            if parse_name(name).map(|(_, group, _)| group) == group {
                 entry.synced_at = Some(synced_at);
             }
         }
@@ -179,10 +202,14 @@ impl Allowances {
 
     /// Returns when to repeat a step at `now` although nothing changes: a request expires, or a region may be back.
     pub fn next_step(&self, now: Timestamp) -> Option<Timestamp> {
-        let has_silent = self.entries.values().any(|entry| entry.is_silent(now));
         let deadlines = self.own().into_iter().flat_map(|own| own.report.deadlines.values());
-        let deadlines = deadlines.copied().filter(|deadline| *deadline > now);
-        deadlines.chain(has_silent.then(|| now.plus(HEARTBEAT_INTERVAL))).min()
+        let next_deadline = deadlines.copied().filter(|deadline| *deadline > now).min();
+        if !self.entries.values().any(|entry| entry.is_silent(now)) {
+            return next_deadline;
+        }
+
+        let next_heartbeat = now.plus(HEARTBEAT_INTERVAL);
+        Some(next_deadline.map_or(next_heartbeat, |deadline| deadline.min(next_heartbeat)))
     }
 
     /// Reads the allowances from the local replica.
@@ -206,6 +233,7 @@ impl Allowances {
             .await?;
         // These come last, so that an allowance of a new generation does not look like one of an old generation.
         let registries = objects.api::<RegionalRegistry>().local().list().await?;
+
         let registries = registries.iter().map(|stored| (&stored.object, stored.revision));
         let mut loaded = Self::new(registry_of(objects), scope, registries);
         for stored in allotments {
@@ -214,6 +242,7 @@ impl Allowances {
         for stored in reports {
             loaded.insert_report(&stored.key.name, stored.object.spec, stored.revision);
         }
+
         if !loaded.entries.is_empty() {
             let heartbeats = objects.api::<RegistryHeartbeat>().local().list().await?;
             for stored in heartbeats {
@@ -246,10 +275,10 @@ impl Allowances {
             return Part::Only(self.own().map(Allowance::usable).unwrap_or_default());
         }
 
-        let reclaims = || planted(Bug::EarlyReclaim) || is_planted(Bug::EarlyReclaim);
+        let reclaims_early = || planted(Bug::EarlyReclaim) || is_planted(Bug::EarlyReclaim);
         let mut withheld = Amounts::new();
         for Entry { allowance, .. } in self.entries.values() {
-            if allowance.allotment.keep.is_empty() || !reclaims() {
+            if allowance.allotment.keep.is_empty() || !reclaims_early() {
                 add(&mut withheld, &allowance.withheld(consumers));
             }
         }
@@ -276,73 +305,117 @@ impl Allowances {
         let old = self.entries.get(name).cloned().unwrap_or_default();
         let mut new = old.allowance.clone();
         change(&mut new);
-        write(
-            self.key(&ALLOWANCE_REPORTS, name),
-            &old.allowance.report,
-            &new.report,
-            old.report,
-        )
+
+        let key = self.key(&ALLOWANCE_REPORTS, name);
+        write(key, &old.allowance.report, &new.report, old.report_revision)
     }
 
     /// Returns the transaction of [`crate::Ledger::rebalance`]. It includes `guard` only if something is given away.
-    pub(crate) fn step(&self, mut demand: Demand, guard: Vec<Op>, now: Timestamp) -> Result<Vec<Op>, ObjectError> {
-        let mut gives = false;
-        let mut ops = Vec::from_iter(self.update_report(|own| {
-            if self.registry.is_some() {
-                let held = own.held();
-                let charged = own.charged();
-                own.report = own.settle(&demand, now);
-                gives = own.held() != held || !growth(&own.charged(), &charged).is_empty();
-            } else {
-                own.report.forget_requests(&total(&demand.consumers), now);
-                raise(&mut demand.wanted, &own.report.wanted);
-                demand.announced.clone_from(&own.report.announced);
-            }
-        })?);
-        let others = self
-            .entries
-            .iter()
-            .filter(|(name, _)| self.registry.is_none() && self.own.as_ref() != Some(*name));
-        let (current, void): (Vec<_>, Vec<_>) = others.partition(|(name, _)| self.regions.contains_key(*name));
-        for (name, entry) in void {
-            // A cache may have a report before it has the generation of that report.
-            ops.push(self.same_registries());
-            for (kind, revision) in [(ALLOTMENTS, entry.allotment), (ALLOWANCE_REPORTS, entry.report)] {
-                let key = self.key(&kind, name);
-                ops.extend(revision.map(|expected| Op::Delete { key, expected }));
-            }
+    pub(crate) fn step(&self, demand: Demand, guard: Vec<Op>, now: Timestamp) -> Result<Vec<Op>, ObjectError> {
+        if self.registry.is_some() {
+            self.step_in_region(&demand, guard, now)
+        } else {
+            self.step_in_management_group(demand, guard, now)
         }
-        let (silent, current): (Vec<_>, Vec<_>) = current.into_iter().partition(|(_, entry)| entry.is_silent(now));
-        for (_, entry) in silent {
-            let withheld = entry.allowance.withheld(&demand.consumers);
-            for (key, limit) in &mut demand.limits {
-                *limit = limit.minus(amount(&withheld, key));
-            }
-        }
-        let allowances = Vec::from_iter(current.iter().map(|(_, entry)| &entry.allowance));
-        for ((name, entry), allotment) in current.iter().zip(distribute(&allowances, &demand)) {
-            let allotment = match entry.synced_at {
-                Some(_) => entry.allowance.allot_or_offer(allotment, entry.allotment.unwrap_or(0)),
-                None => allotment,
-            };
-            let Allowance { allotment: old, report } = entry.allowance.clone();
-            ops.extend(write(self.key(&ALLOTMENTS, name), &old, &allotment, entry.allotment)?);
-            if allotment != old {
-                let used = &report.used;
-                let wanted = &report.wanted;
-                tracing::debug!(namespace = self.namespace, %name, ?used, ?wanted, ?allotment, "changing an allowance");
-            }
-            gives |= Allowance { allotment, report }.held() != entry.allowance.held();
-        }
-        if gives {
+    }
+
+    /// Reports the region's usage, and returns what it does not need.
+    fn step_in_region(&self, demand: &Demand, guard: Vec<Op>, now: Timestamp) -> Result<Vec<Op>, ObjectError> {
+        let mut gives_away = false;
+        let report = self.update_report(|own| {
+            let held = own.held();
+            let charged = own.charged();
+            own.report = own.settle(demand, now);
+
+            let is_charged_less = !growth(&own.charged(), &charged).is_empty();
+            gives_away = own.held() != held || is_charged_less;
+        })?;
+
+        let mut ops = Vec::from_iter(report);
+        if gives_away {
             ops.extend(guard);
-            if self.registry.is_none() {
-                ops.push(self.same_registries());
-            }
         }
         Ok(ops)
     }
 
+    /// Divides the limits between the management group and the regions that it hears from.
+    fn step_in_management_group(
+        &self,
+        mut demand: Demand,
+        guard: Vec<Op>,
+        now: Timestamp,
+    ) -> Result<Vec<Op>, ObjectError> {
+        // The management group keeps its own requests in a report too.
+        let report = self.update_report(|own| {
+            own.report.forget_requests(&total(&demand.consumers), now);
+            raise(&mut demand.wanted, &own.report.wanted);
+            demand.announced.clone_from(&own.report.announced);
+        })?;
+        let mut ops = Vec::from_iter(report);
+
+        let mut reachable = Vec::new();
+        for (name, entry) in &self.entries {
+            if self.own.as_ref() == Some(name) {
+                continue;
+            }
+
+            if !self.regions.contains_key(name) {
+                ops.extend(self.delete_void(name, entry));
+            } else if entry.is_silent(now) {
+                // A silent region keeps what it has, so the others divide only the rest.
+                let withheld = entry.allowance.withheld(&demand.consumers);
+                for (key, limit) in &mut demand.limits {
+                    *limit = limit.minus(amount(&withheld, key));
+                }
+            } else {
+                reachable.push((name, entry));
+            }
+        }
+
+        let allowances = Vec::from_iter(reachable.iter().map(|(_, entry)| &entry.allowance));
+        let mut gives_away = false;
+        for ((name, entry), planned) in reachable.into_iter().zip(distribute(&allowances, &demand)) {
+            let next = entry.with_allotment(planned);
+            ops.extend(self.update_allotment(name, entry, &next.allotment)?);
+            gives_away |= next.held() != entry.allowance.held();
+        }
+
+        if gives_away {
+            ops.extend(guard);
+            ops.push(self.same_registries());
+        }
+        Ok(ops)
+    }
+
+    /// Returns the operations that delete the allowance of a generation that has ended.
+    fn delete_void(&self, name: &str, entry: &Entry) -> Vec<Op> {
+        // A cache may have a report before it has the generation of that report.
+        let mut ops = vec![self.same_registries()];
+
+        if let Some(expected) = entry.allotment_revision {
+            let key = self.key(&ALLOTMENTS, name);
+            ops.push(Op::Delete { key, expected });
+        }
+        if let Some(expected) = entry.report_revision {
+            let key = self.key(&ALLOWANCE_REPORTS, name);
+            ops.push(Op::Delete { key, expected });
+        }
+        ops
+    }
+
+    /// Returns the operation that gives a region `allotment`, unless it has that already.
+    fn update_allotment(&self, name: &str, entry: &Entry, allotment: &Allotment) -> Result<Option<Op>, ObjectError> {
+        let old = &entry.allowance.allotment;
+        let op = write(self.key(&ALLOTMENTS, name), old, allotment, entry.allotment_revision)?;
+
+        if allotment != old {
+            let Report { used, wanted, .. } = &entry.allowance.report;
+            tracing::debug!(namespace = self.namespace, %name, ?used, ?wanted, ?allotment, "changing an allowance");
+        }
+        Ok(op)
+    }
+
+    /// Returns the precondition that no registry has begun a new generation since these allowances were read.
     fn same_registries(&self) -> Op {
         Op::none_modified_since(&REGIONAL_REGISTRIES, "", self.revision.unwrap_or(0))
     }
@@ -358,9 +431,11 @@ fn write<T: Serialize + Default + PartialEq>(
     if *new == T::default() {
         return Ok(revision.map(|expected| Op::Delete { key, expected }));
     }
-    (new != old)
-        .then(|| Op::put(key, &serde_json::json!({ "spec": new }), revision))
-        .transpose()
+    if new == old {
+        return Ok(None);
+    }
+
+    Op::put(key, &serde_json::json!({ "spec": new }), revision).map(Some)
 }
 
 /// The part of a cache from which [`Allowances`] are read.
@@ -394,36 +469,32 @@ impl AllowanceCache {
             .object_refs()
             .into_iter()
             .chain(self.reports.object_refs());
-        let of_source = all.filter(|key| parse_name(&key.name).is_some_and(|name| name.0 == class.name()));
+        let of_source = all.filter(|key| parse_name(&key.name).is_some_and(|(source, _, _)| source == class.name()));
         of_source.map(|key| key.namespace).collect()
     }
 
     /// Returns the allowances of `scope`. `registry` is `None` in the management group.
     pub fn get(&self, registry: Option<u32>, scope: &Scope) -> Allowances {
-        let namespace = scope.name.as_str();
         let registries = self
             .registries
             .iter()
             .map(|(_, cached)| (&*cached.object, cached.revision));
-        let mut found = Allowances::new(registry, scope, registries);
-        for (key, cached) in self
-            .allotments
-            .refs_in(namespace)
-            .zip(self.allotments.of_namespace(namespace))
-        {
-            found.insert_allotment(&key.name, cached.object.spec.clone(), cached.revision);
+        let mut allowances = Allowances::new(registry, scope, registries);
+
+        let namespace = scope.name.as_str();
+        let allotments = self.allotments.of_namespace(namespace);
+        for (key, cached) in self.allotments.refs_in(namespace).zip(allotments) {
+            allowances.insert_allotment(&key.name, cached.object.spec.clone(), cached.revision);
         }
-        for (key, cached) in self
-            .reports
-            .refs_in(namespace)
-            .zip(self.reports.of_namespace(namespace))
-        {
-            found.insert_report(&key.name, cached.object.spec.clone(), cached.revision);
+        let reports = self.reports.of_namespace(namespace);
+        for (key, cached) in self.reports.refs_in(namespace).zip(reports) {
+            allowances.insert_report(&key.name, cached.object.spec.clone(), cached.revision);
         }
+
         for (key, cached) in self.heartbeats.iter() {
-            found.insert_heartbeat(&key.name, cached.object.spec.synced_at);
+            allowances.insert_heartbeat(&key.name, cached.object.spec.synced_at);
         }
-        found
+        allowances
     }
 }
 

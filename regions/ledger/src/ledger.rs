@@ -210,6 +210,7 @@ impl Ledger {
                 continue;
             }
 
+            // If the owner of the limit has refused to allot more, the change exceeds the limit and must not wait.
             if let Some(ceiling) = balance.ceiling
                 && self.is_refusal_final(&balance.limit.key, now)
             {
@@ -268,9 +269,9 @@ impl Ledger {
         }
     }
 
-    /// Returns the transaction that allots and recalls in the management group, or reports and returns in a region. It
-    /// is empty if there is nothing to do. Giving a part away is a reservation for another registry, and has the same
-    /// guard as any other.
+    /// Returns the transaction that moves parts of the limits between registries. In the management group, it allots
+    /// and recalls parts. In a region, it reports usage and returns what is not needed. It is empty if there is nothing
+    /// to do. Giving a part away is a reservation for another registry, and has the same guard as any other.
     ///
     /// # Errors
     ///
@@ -313,6 +314,7 @@ impl Ledger {
         amount(&after.amounts, &limit.name).minus(self.held(holder, &limit.key))
     }
 
+    /// Returns true if the request for `key` was made at least [`REFUSAL_DELAY`] ago.
     fn is_refusal_final(&self, key: &str, now: Timestamp) -> bool {
         let deadline = self.allowances.own().and_then(|own| own.report.deadlines.get(key));
         deadline.is_some_and(|deadline| *deadline <= now.plus(MAX_WAIT - REFUSAL_DELAY))

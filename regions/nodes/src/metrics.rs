@@ -5,11 +5,10 @@ use std::time::Duration;
 use hanse_api::Timestamp;
 use hanse_api::nodes::capacity::GpuSamples;
 use hanse_autoscaler::capacity_report;
-use hanse_providers::ProviderError;
+use hanse_providers::{Machine, ProviderError};
 use hanse_telemetry::metrics::{self, HistogramVec, IntCounterVec, MetricFamily, gauge_value, with_label};
 
 use crate::cache::{NodesCache, all};
-use crate::calls::Outcome;
 use crate::gpu_activity::Measurements;
 
 pub(crate) struct Metrics {
@@ -36,7 +35,13 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn record_call(&self, provider: &str, call: &str, outcome: &Outcome, duration: Duration) {
+    pub(crate) fn record_call(
+        &self,
+        provider: &str,
+        call: &str,
+        outcome: &Result<Machine, ProviderError>,
+        duration: Duration,
+    ) {
         let result = match outcome {
             Ok(_) => "ok",
             Err(ProviderError::NoCapacity(_)) => "no_capacity",
@@ -58,6 +63,7 @@ impl Metrics {
                 }
             }
         }
+
         let claims = metrics::gauge_vec(
             "hanse_node_claims",
             "Number of node claims, by node type and phase.",
@@ -69,6 +75,7 @@ impl Metrics {
                 .with_label_values(&[node_type, claim.status.phase.as_str()])
                 .inc();
         }
+
         let mut families = metrics::collect(&[&self.calls, &self.call_duration, &claims]);
         families.push(metrics::seconds_value(
             "hanse_node_claim_oldest_unready_age_seconds",
@@ -135,6 +142,7 @@ fn oldest_unready(cache: &NodesCache) -> Option<Timestamp> {
 fn tenant_gpu_families(cache: &NodesCache, samples: &GpuSamples) -> Vec<MetricFamily> {
     let prices = cache.prices.objects().next().map(|list| list.spec.clone());
     let prices = prices.unwrap_or_default();
+
     let mut families = Vec::new();
     for (model, project, gpus) in Measurements::new(&all(&cache.claims), samples, Some(&prices)).tenants() {
         let mut add = |name, help, value: u64, divisor| {
@@ -144,6 +152,7 @@ fn tenant_gpu_families(cache: &NodesCache, samples: &GpuSamples) -> Vec<MetricFa
         };
         add("hanse_tenant_gpus_allocated", "GPUs of node claims.", gpus.allocated, 1);
         add("hanse_tenant_gpus_used", "GPUs that pods request.", gpus.used, 1);
+
         let Some(activity) = gpus.activity else {
             continue;
         };

@@ -18,10 +18,13 @@ pub(crate) fn mark_deleted(claim: &mut NodeClaim, release: Release, now: Timesta
     if release.reason == "Unhealthy" && claim.status.fault.is_empty() {
         claim.status.fault.clone_from(&release.message);
     }
+
     let meta = &mut claim.metadata;
     if meta.deletion_timestamp.is_none() {
-        (meta.deletion_timestamp, meta.deletion_grace_period_seconds) = (Some(now), Some(0));
+        meta.deletion_timestamp = Some(now);
+        meta.deletion_grace_period_seconds = Some(0);
     }
+
     match &mut claim.status.release {
         Some(before) => before.deadline = before.deadline.into_iter().chain(release.deadline).min(),
         None => claim.status.release = Some(release),
@@ -31,9 +34,10 @@ pub(crate) fn mark_deleted(claim: &mut NodeClaim, release: Release, now: Timesta
 /// Releases the machine of a claim that has failed. A pool's claim is deleted, and its pool creates another. A user's
 /// claim stays, to show what happened.
 pub(crate) fn release_machine(claim: &mut NodeClaim, release: Release, now: Timestamp) {
-    match claim.status.pool.is_empty() {
-        true => claim.status.release = Some(release),
-        false => mark_deleted(claim, release, now),
+    if claim.status.pool.is_empty() {
+        claim.status.release = Some(release);
+    } else {
+        mark_deleted(claim, release, now);
     }
 }
 
@@ -41,9 +45,11 @@ pub(crate) fn release_machine(claim: &mut NodeClaim, release: Release, now: Time
 pub(crate) fn drain_deadline(claim: &NodeClaim, settings: Option<&PrivateNodes>) -> Option<Timestamp> {
     let pool = settings.and_then(|settings| settings.pools.iter().find(|pool| pool.name == claim.status.pool));
     let grace = pool.and_then(|pool| pool.disruption.termination_grace_period_seconds);
+
     // A controller that releases a pool's claim sets the deadline itself.
     let has_default = claim.status.pool.is_empty() || claim.status.release.is_none();
     let grace = grace.or(has_default.then_some(DEFAULT_DRAIN_TIMEOUT.as_secs()));
+
     let of_pool = claim.metadata.deletion_timestamp.zip(grace);
     let of_pool = of_pool.map(|(deleted, seconds)| deleted.plus(Duration::from_secs(seconds)));
     let of_release = claim.status.release.as_ref().and_then(|release| release.deadline);

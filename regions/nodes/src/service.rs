@@ -10,18 +10,19 @@ use hanse_state::objects::Objects;
 use hanse_telemetry::metrics::{self, Registry};
 
 use crate::agent_calls::AgentCalls;
-use crate::allowances::Allowances;
 use crate::cache::NodesCache;
-use crate::catalog::Catalog;
-use crate::claims::Claims;
-use crate::connection_test::Tester;
-use crate::environments::Environments;
+use crate::controllers::catalog::Catalog;
+use crate::controllers::claims::Claims;
+use crate::controllers::connection_test::Tester;
+use crate::controllers::environments::Environments;
+use crate::controllers::pools::Pools;
+use crate::controllers::reservations::Reservations;
+use crate::controllers::sweep::Sweep;
+use crate::deps::NodesDeps;
 use crate::gpu_activity::{self, LatestSamples};
-use crate::operations::Operations;
-use crate::pools::Pools;
-use crate::reservations::Reservations;
-use crate::sweep::Sweep;
-use crate::tenure::{NodesDeps, Shared, Tenure};
+use crate::limits::allowances::Allowances;
+use crate::provider_calls::context::{Shared, Tenure};
+use crate::provider_calls::runner::Operations;
 
 /// Node pools on one server.
 #[derive(Clone)]
@@ -35,16 +36,19 @@ impl Nodes {
     pub fn register(manager: &mut Manager, deps: NodesDeps, objects: Objects, clock: SharedClock) -> Self {
         let cache = NodesCache::of_registry(manager.registry().map(|registry| registry.group));
         let shared = Arc::new(Shared::new(deps, manager.cache(cache)));
+
         let NodesDeps { supervisor, issuer, .. } = &shared.deps;
         let cache = Arc::clone(&shared.cache);
         let stop = supervisor.shutdown_token().phase(Phase::Drain);
         let calls = Arc::new(AgentCalls::new(cache, objects, issuer.sealer.clone(), clock, stop));
+
         let dispatcher = Arc::clone(&calls);
         let changes = shared.cache.subscribe();
         supervisor.spawn(TaskKind::Controller, "node calls", async move {
             dispatcher.run(changes).await;
             Ok(())
         });
+
         let nodes = Self {
             shared: Arc::clone(&shared),
             calls,
@@ -86,6 +90,7 @@ fn run_controllers(shared: &Arc<Shared>, lease: &mut hanse_controller::Tenure) {
         cancel: lease.cancel.clone(),
         running: Arc::clone(&lease.running),
     });
+
     let cache = &shared.cache;
     cache.update(|cache| {
         cache.begin_lease(&tenure.ctx.fence, tenure.ctx.clock.wall());
@@ -99,11 +104,13 @@ fn run_controllers(shared: &Arc<Shared>, lease: &mut hanse_controller::Tenure) {
             Vec::new()
         });
     });
+
     lease.run(cache, Pools::new(lease.scope(), Arc::clone(&tenure.ctx.clock)));
     let operations = Operations::new(&tenure);
     lease.run(cache, Claims { operations });
     let operations = Operations::new(&tenure);
     lease.run(cache, Environments { operations });
+
     if lease.scope() == Scope::Fleet {
         if cache.read(|cache| cache.registry.is_none()) {
             lease.run(cache, Catalog);
@@ -111,7 +118,7 @@ fn run_controllers(shared: &Arc<Shared>, lease: &mut hanse_controller::Tenure) {
             lease.run(cache, Tester(Arc::clone(&tenure)));
         }
         lease.run(cache, Allowances);
-        lease.run(cache, crate::pod_quota::Announcements);
+        lease.run(cache, crate::limits::pod_quota::Announcements);
         let operations = Operations::new(&tenure);
         lease.run(cache, Sweep { tenure, operations });
     }

@@ -62,6 +62,7 @@ async fn verify(
     let mut response = tenants.range(access, request).await?;
     let fence = response.kvs.pop().unwrap_or_default();
     let revision = response.header.unwrap_or_default().revision;
+
     let _permit = readers.acquire().await;
     let names: BTreeSet<String> = account.counted.keys().cloned().collect();
     let is_right = fence.mod_revision == account.fence && measure(tenants, access, &names).await? == account.counted;
@@ -86,9 +87,11 @@ async fn watch(
             prev_kv: true,
             ..Default::default()
         };
+        // `select_all` would hide the end of one watch, so that counts as a lag.
         let end = futures::stream::iter([WatchItem::Lagged]);
         watches.push(tenants.watch(access, request).await?.chain(end));
     }
+
     let mut items = futures::stream::select_all(watches);
     let mut deadline: Option<Duration> = None;
     loop {
@@ -100,11 +103,13 @@ async fn watch(
             },
             None => items.next().await,
         };
+
         let events = match item {
             Some(WatchItem::Events { events, .. }) => events,
             Some(WatchItem::Progress { .. }) => continue,
             Some(WatchItem::Compacted { .. } | WatchItem::Lagged) | None => return Ok(End::Interrupted),
         };
+
         for event in &events {
             match change(account, event) {
                 Some((before, after)) if before == after => {}
@@ -126,9 +131,10 @@ fn change(account: &Account, event: &pb::Event) -> Option<(Amounts, Amounts)> {
     };
     let new = event.kv.as_ref()?;
     let is_deleted = event.r#type == i32::from(pb::event::EventType::Delete);
-    let before = match !is_deleted && new.version == 1 {
-        true => Amounts::new(),
-        false => counted(event.prev_kv.as_ref()?)?,
+    let before = if !is_deleted && new.version == 1 {
+        Amounts::new()
+    } else {
+        counted(event.prev_kv.as_ref()?)?
     };
     Some((before, if is_deleted { Amounts::new() } else { counted(new)? }))
 }

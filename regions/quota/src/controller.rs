@@ -81,9 +81,10 @@ impl QuotaCache {
 
     fn apply_allowance(&mut self, delta: &Delta) -> Vec<ObjectRef> {
         self.allowances.apply(delta);
-        match delta.kind == REGIONAL_REGISTRIES {
-            true => self.namespaces(),
-            false => vec![ObjectRef::new(delta.key.namespace.clone(), "")],
+        if delta.kind == REGIONAL_REGISTRIES {
+            self.namespaces()
+        } else {
+            vec![ObjectRef::new(delta.key.namespace.clone(), "")]
         }
     }
 
@@ -117,11 +118,13 @@ impl QuotaCache {
         if self.stores.get(key).is_none() {
             return BTreeSet::new();
         }
+
         let project = ObjectRef::cluster_scoped(project_of_namespace(&key.namespace).unwrap_or_default());
         let mut names = BTreeSet::from_iter(self.projects.object(&project).into_iter().flatten());
         if let Some(policy) = self.policies.object(key) {
             names.extend(policy.limits.keys());
         }
+
         // A project that cannot be decoded has not lost its quotas.
         if self.projects.is_unreadable(&project)
             && let Some(account) = self.accounts.object(key)
@@ -174,7 +177,13 @@ pub fn register(manager: &mut Manager) {
     let no_cache = manager.cache(NoCache);
     manager.on_fleet_lease(move |tenure| {
         let registry = registry_of(&tenure.ctx.objects);
-        tenure.run(&cache, QuotaController(Table::default(), registry));
+        tenure.run(
+            &cache,
+            QuotaController {
+                turns: Table::default(),
+                registry,
+            },
+        );
         tenure.run(&cache, allowances::AllowanceController(registry));
         tenure.run(&no_cache, GuardSweep);
         let cache = Arc::clone(&cache);
@@ -199,6 +208,7 @@ async fn watch_key_spaces(
     let mut watched: BTreeMap<ObjectRef, (i64, AbortHandle)> = BTreeMap::new();
     let mut watches = FuturesUnordered::new();
     let mut changed = cache.read(QuotaCache::tenants);
+
     loop {
         for key in std::mem::take(&mut changed) {
             let account = cache.read(|cache| cache.accounts.object(&key).cloned());
@@ -206,9 +216,11 @@ async fn watch_key_spaces(
             if watched.get(&key).map(|(fence, _)| *fence) == account.as_ref().map(|account| account.fence) {
                 continue;
             }
+
             if let Some((_, watch)) = watched.remove(&key) {
                 watch.abort();
             }
+
             let Some(account) = account else { continue };
             let tenant = key.clone();
             let fence = account.fence;
@@ -219,6 +231,7 @@ async fn watch_key_spaces(
             watched.insert(key, (fence, handle));
             watches.push(watch);
         }
+
         tokio::select! {
             Some(ended) = watches.next(), if !watches.is_empty() => {
                 if let Ok((key, fence)) = ended {
@@ -242,7 +255,20 @@ async fn watch_key_spaces(
 }
 
 /// Reconciler that counts the usage of the tenant clusters of one registry.
-struct QuotaController(Table<Turns>, Option<u32>);
+struct QuotaController {
+    /// By store group.
+    turns: Table<Turns>,
+    /// The store group of a regional registry.
+    registry: Option<u32>,
+}
+
+/// The count of one tenant cluster.
+#[derive(Debug)]
+struct CountStep {
+    tenant: ObjectRef,
+    /// ID of its store group.
+    group: u32,
+}
 
 /// Limits the counts in one store group, so that a group without quorum delays no other.
 struct Turns(Semaphore);
@@ -257,8 +283,7 @@ impl Default for Turns {
 impl Reconciler for QuotaController {
     type Cache = QuotaCache;
     type Key = ObjectRef;
-    /// The tenant cluster to count, and its store group.
-    type Step = (ObjectRef, u32);
+    type Step = CountStep;
 
     const NAME: &'static str = "quota";
     /// Nearly all steps only wait for their turn.
@@ -275,7 +300,7 @@ impl Reconciler for QuotaController {
     fn plan(&self, cache: &QuotaCache, key: &ObjectRef, now: Timestamp) -> Plan<Self::Step> {
         let limited = cache.limited(key);
         let reason = match cache.accounts.object(key) {
-            _ if !cache.is_counted_by(self.1, key) => return Plan::converged(),
+            _ if !cache.is_counted_by(self.registry, key) => return Plan::converged(),
             None if cache.accounts.is_unreadable(key) => "the account cannot be decoded",
             None if limited.is_empty() => return Plan::converged(),
             None => "the tenant is not counted yet",
@@ -292,16 +317,19 @@ impl Reconciler for QuotaController {
                 expiry => return Plan::converged().with_requeue(expiry),
             },
         };
-        Plan::one(
-            reason,
-            (key.clone(), cache.groups.object(key).map_or(0, |group| group.0)),
-        )
+
+        let step = CountStep {
+            tenant: key.clone(),
+            group: cache.groups.object(key).map_or(0, |(id, _)| *id),
+        };
+        Plan::one(reason, step)
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Self::Step) -> Result<StepOutcome, StepError> {
-        let tenant = &step.0;
-        let turns = self.0.get(&step.1.to_string());
+        let tenant = &step.tenant;
+        let turns = self.turns.get(&step.group.to_string());
         let _turn = turns.0.acquire().await;
+
         let counting = count(&ctx.objects, ctx.tenants.as_ref(), &tenant.namespace, &tenant.name);
         let count = match timeout(ctx.clock.as_ref(), COUNT_TIMEOUT, counting).await {
             Ok(Ok(count)) => count,
@@ -309,6 +337,7 @@ impl Reconciler for QuotaController {
             Ok(Err(error)) => return Err(StepError::Management(error)),
             Err(_) => return Err(StepError::Timeout("counting a tenant's usage")),
         };
+
         let outcome = ctx.commit(count.ops.clone()).await?;
         count
             .finish(ctx.tenants.as_ref())

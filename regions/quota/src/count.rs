@@ -79,6 +79,7 @@ pub(crate) async fn measure(
             serializable: true,
             ..Default::default()
         };
+
         // The store's limit on the tenant's keys bounds this loop.
         loop {
             let page = store.range(access, request.clone()).await?;
@@ -93,6 +94,7 @@ pub(crate) async fn measure(
                 amounts.retain(|name, _| names.contains(name));
                 add(&mut total, &amounts);
             }
+
             let Some(last) = page.kvs.last().filter(|_| page.more) else {
                 break;
             };
@@ -145,21 +147,26 @@ pub(crate) async fn count(
     if !is_reconciled_by(spec.as_ref().and_then(|spec| spec.delegation), registry_of(objects)) {
         return Ok(Count::default());
     }
+
     let mut ops = vec![unchanged(store_key, store.as_ref())];
     // During a restore, the tenant is charged for the objects that it is about to have.
     let access = spec
         .as_ref()
         .map(|spec| Access::tenant(spec.committed_staging().unwrap_or(&spec.tenant)));
+
     // The fence is read before the quotas, so that one that is written for a newer quota is never removed.
     let old_fence = match &access {
         Some(access) => unless_dropped(read(tenants, access, Bytes::from_static(FENCE_KEY), false).await)?,
         None => None,
     };
+
     objects.revision().await?;
     let (quotas, same_quotas) = load_quotas(objects, namespace).await?;
     ops.push(same_quotas);
     let mut names = quotas.compute_limits().names();
-    names.extend(TenantPolicy::load(objects, namespace, name).await?.0.limits.into_keys());
+    let (policy, _) = TenantPolicy::load(objects, namespace, name).await?;
+    names.extend(policy.limits.into_keys());
+
     let key = ObjectKey::new(&QUOTA_ACCOUNTS, namespace, name);
     let stored = objects.get_local(&key).await?;
     let Some((spec, access)) = spec.zip(access.clone()).filter(|_| !names.is_empty()) else {
@@ -173,8 +180,10 @@ pub(crate) async fn count(
         let obsolete_fence = access.zip(revision);
         return Ok(Count { ops, obsolete_fence });
     };
+
     let before = stored.map(|stored| decode_account(&stored.value)).unwrap_or_default();
     let mut account = fence_and_measure(tenants, spec.tenant, access, &names, &before).await?;
+
     // Reservations may have changed the account meanwhile. They are void, unless they belong to a later count.
     let stored = objects.get(&key).await?;
     let latest = stored
@@ -184,17 +193,21 @@ pub(crate) async fn count(
     if latest.tenant == account.tenant && !quotas.compute_limits().is_empty() {
         account.host = latest.host;
     }
+
     let (policy, same_owner) = TenantPolicy::load(objects, namespace, name).await?;
     account.owner = policy.owner;
     ops.extend([
         same_owner,
         put_account(key, &account, stored.map(|stored| stored.revision))?,
     ]);
+
     if latest.fence != before.fence && latest.fence > account.fence {
         ops.clear();
     }
-    let obsolete_fence = None;
-    Ok(Count { ops, obsolete_fence })
+    Ok(Count {
+        ops,
+        obsolete_fence: None,
+    })
 }
 
 /// Rewrites the fence key, and returns an account with the usage after that.
@@ -212,11 +225,13 @@ async fn fence_and_measure(
         value: Vec::from_iter(fenced).join("\n").into(),
         ..Default::default()
     });
+
     let mut account = Account {
         tenant,
         counted: names.iter().map(|name| (name.clone(), Quantity::ZERO)).collect(),
         ..Account::default()
     };
+
     if let Some(response) = unless_dropped(tenants.txn(&access, txn(Vec::new(), put)).await)? {
         account.fence = response.header.unwrap_or_default().revision;
         // This linearizable read waits until the local replica has applied the fence.

@@ -134,38 +134,37 @@ impl Instance {
     /// Decodes a stored tenant cluster. One that cannot be decoded counts as active and without an owner.
     pub(crate) fn decode(value: &[u8]) -> Self {
         let InstanceFields { kind, spec, status } = json::from_slice(value).unwrap_or_default();
-        let resource = InstanceKind::named(&kind).instances().plural;
-        let mut amounts = status.reserved_quota;
+
         let held = status.host_quota.held;
-        let delegation = status.store.delegation;
-        let is_cut_off = status.store.cut_off_since.is_some();
+        let mut amounts = status.reserved_quota;
         raise(&mut amounts, &held);
-        let placed = Some(status.placement.cluster).filter(|cluster| !cluster.is_empty());
-        let status = VciStatus {
+
+        let sleep_status = VciStatus {
             sleep: status.sleep,
             ..VciStatus::default()
         };
         let template = spec.template_ref.as_ref().map(|reference| reference.name.as_str());
         let template = template.filter(|name| !name.is_empty());
-        amounts.extend(
-            instance_amounts(resource, true, template)
-                .into_keys()
-                .map(|name| (name, Quantity::ZERO)),
-        );
-        amounts.extend(instance_amounts(resource, !status.is_asleep(), template));
-        let woken = status.sleep.last_wake.map_or(0, |wake| wake.time.as_millis());
+
+        // An instance that sleeps has a zero for each limit that it would use once it wakes.
+        let resource = InstanceKind::named(&kind).instances().plural;
+        for name in instance_amounts(resource, true, template).into_keys() {
+            amounts.insert(name, Quantity::ZERO);
+        }
+        amounts.extend(instance_amounts(resource, !sleep_status.is_asleep(), template));
+
+        let woken = sleep_status.sleep.last_wake.map_or(0, |wake| wake.time.as_millis());
         let version = format!("{}/{woken}", template.unwrap_or_default());
-        let holding = Holding {
-            owner: spec.owner.unwrap_or_default(),
-            amounts,
-        };
-        let cluster = placed.unwrap_or(spec.cluster_ref.cluster);
+        let placed = Some(status.placement.cluster).filter(|cluster| !cluster.is_empty());
         Self {
-            cluster,
-            holding,
+            cluster: placed.unwrap_or(spec.cluster_ref.cluster),
+            holding: Holding {
+                owner: spec.owner.unwrap_or_default(),
+                amounts,
+            },
             held,
-            delegation,
-            is_cut_off,
+            delegation: status.store.delegation,
+            is_cut_off: status.store.cut_off_since.is_some(),
             version,
         }
     }
@@ -288,6 +287,7 @@ impl Accounts {
     /// Reads the accounts. This server must have applied `revision`.
     pub(crate) async fn load(objects: &Objects, namespace: &str, revision: i64) -> Result<Self, ObjectError> {
         let allowances = Allowances::load(objects, &Scope::new(Class::Compute, namespace)).await?;
+
         let mut stored = BTreeMap::<String, (Account, i64)>::new();
         let mut pages = objects.pager(&QUOTA_ACCOUNTS, Some(namespace)).local();
         while let Some(list) = pages.next().await? {
@@ -295,14 +295,7 @@ impl Accounts {
                 stored.insert(account.name, (decode_account(&account.value), account.revision));
             }
         }
-        let prefix = keys::namespace_prefix(&TENANT_STORES, namespace).into_bytes();
-        let request = pb::RangeRequest {
-            range_end: keys::prefix_end(&prefix).into(),
-            key: prefix.into(),
-            keys_only: true,
-            serializable: true,
-            ..Default::default()
-        };
+
         let mut accounts = BTreeMap::new();
         let mut delegations = BTreeMap::new();
         if !allowances.is_undivided() {
@@ -322,6 +315,15 @@ impl Accounts {
             });
             scan.await?;
         }
+
+        let prefix = keys::namespace_prefix(&TENANT_STORES, namespace).into_bytes();
+        let request = pb::RangeRequest {
+            range_end: keys::prefix_end(&prefix).into(),
+            key: prefix.into(),
+            keys_only: true,
+            serializable: true,
+            ..Default::default()
+        };
         for store in objects.store().range(&Access::registry(), request).await?.kvs {
             let Some((_, name)) = keys::split_object_key(&TENANT_STORES, &store.key) else {
                 continue;
@@ -332,6 +334,7 @@ impl Accounts {
                 .filter(|(_, written)| *written >= store.create_revision);
             accounts.entry(name.to_owned()).or_insert(account);
         }
+
         let spaces = Instance::list(objects, &SPACE_INSTANCES, namespace).await?;
         Ok(Self {
             tenants: accounts,

@@ -1,4 +1,4 @@
-//! Allots the host namespaces of vClusters and spaces their limits, and charges their projects for what they use.
+//! Decides the allotments of the host namespaces of vClusters and spaces, and charges their projects for them.
 
 use crate::holders::{Accounts, Instance, TenantPolicy, holder, in_charge, load_quotas, put_account};
 use bytes::Bytes;
@@ -105,6 +105,7 @@ impl Hosted {
         let (quotas, same_quotas) = load_quotas(objects, &self.namespace).await?;
         let stored = objects.get_local(&self.key()).await?;
         let stored = stored.ok_or_else(|| busy("it does not exist"))?;
+
         let limits = quotas.compute_limits();
         let mut own = Amounts::new();
         if self.kind == InstanceKind::Tenant {
@@ -112,14 +113,13 @@ impl Hosted {
             own.retain(|name, _| is_enforced(name));
         }
         if limits.is_empty() {
-            return Ok((
-                Allotment {
-                    version: 0,
-                    limits: own,
-                },
-                revision,
-            ));
+            let allotment = Allotment {
+                version: 0,
+                limits: own,
+            };
+            return Ok((allotment, revision));
         }
+
         let accounts = Accounts::load(objects, &self.namespace, revision).await?;
         let inputs = Inputs {
             usage,
@@ -131,6 +131,7 @@ impl Hosted {
             InstanceKind::Tenant => self.for_tenant(&inputs, &own, self.count_pods(tenants).await?)?,
             InstanceKind::Space => self.for_space(&inputs, &stored)?,
         };
+
         if self.kind == InstanceKind::Tenant {
             let same_registry = in_charge(objects, &self.namespace, &self.name).await?;
             ops.push(same_registry.ok_or_else(|| busy("another registry is in charge of it"))?);
@@ -158,8 +159,8 @@ impl Hosted {
             .unsigned_abs())
     }
 
-    /// Allots a vCluster what the store has admitted. While some of its `pods` are not on the host, it also gets what
-    /// the host may add to them, as far as that is available.
+    /// Returns the allotment of a vCluster: what the store has admitted. While some of its `pods` are not on the host,
+    /// it also gets what the host may add to them, as far as that is available.
     fn for_tenant(&self, inputs: &Inputs<'_>, own: &Amounts, pods: u64) -> Result<(Allotment, Vec<Op>), ObjectError> {
         let Inputs {
             usage,
@@ -198,7 +199,7 @@ impl Hosted {
         Ok((account.host.allotment, ops))
     }
 
-    /// Allots a space what it has reserved. It gets less if a later quota does not cover all reservations.
+    /// Returns the allotment of a space: what it has reserved, or less if a later quota does not cover that for all.
     fn for_space(&self, inputs: &Inputs<'_>, stored: &StoredObject) -> Result<(Allotment, Vec<Op>), ObjectError> {
         let Inputs {
             usage,
@@ -211,6 +212,7 @@ impl Hosted {
 
         let ledger = accounts.host_ledger(limits);
         let owner = Instance::decode(&stored.value).holding.owner;
+
         let allotted = limits.names().into_iter().map(|name| {
             let limit =
                 amount(&space.status.reserved_quota, &name).min(ledger.available(&self.holder(), &owner, &name));
@@ -242,6 +244,7 @@ impl Hosted {
             };
             watches.push(objects.store().watch(&Access::registry(), request).await?);
         }
+
         let mut items = futures::stream::select_all(watches);
         while let Some(WatchItem::Progress { .. }) = items.next().await {}
         Ok(())

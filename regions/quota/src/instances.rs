@@ -144,9 +144,11 @@ impl Attempt<'_> {
         if self.objects.is_dry_run() {
             return Ok(());
         }
+
         // The audit event of the caller belongs to its own commit.
         let objects = Objects::new(Arc::clone(self.objects.store()));
         let stores = objects.api::<TenantStore>().within(&change.key.namespace).local();
+
         let deadline = self.clock.mono() + MAX_WAIT;
         let until = self.now.plus(TAKE_BACK_FOR);
         while self.clock.mono() < deadline {
@@ -167,6 +169,7 @@ impl Attempt<'_> {
             }
             self.clock.sleep(RETRY_INTERVAL).await;
         }
+
         self.is_short = true;
         Err(busy(
             "the tenant cluster's region has not reported its final usage for the quota check yet",
@@ -186,7 +189,7 @@ impl Attempt<'_> {
             return Ok(());
         };
         if let Refusal::Short(_) = refusal {
-            // A dry run cannot ask, so it assumes that the request would be allotted.
+            // A dry run cannot ask, so it assumes that it would get the allotment.
             if self.objects.is_dry_run() {
                 return Ok(());
             }
@@ -245,6 +248,7 @@ async fn admit_changes(attempt: &mut Attempt<'_>, ops: &[Op]) -> Result<Vec<Op>,
             Op::Update { key, value, expected } => (key, value, Some(*expected)),
             Op::Delete { .. } | Op::Overwrite { .. } | Op::Require { .. } | Op::RequireNone { .. } => continue,
         };
+
         let mut old = objects.get_local(key).await?;
         if old.as_ref().map(|old| old.revision) != expected {
             old = objects.get(key).await?;
@@ -253,6 +257,7 @@ async fn admit_changes(attempt: &mut Attempt<'_>, ops: &[Op]) -> Result<Vec<Op>,
             // The caller should see its own conflict. This precondition contradicts it, so nothing commits unchecked.
             return Ok(vec![unchanged(key.clone(), old.as_ref())]);
         }
+
         let old = old.map(|old| Instance::decode(&old.value));
         if let Some(old) = old.as_ref().filter(|old| old.delegation.is_some()) {
             delegated.insert((&key.namespace, &key.name), old.is_cut_off);
@@ -266,6 +271,7 @@ async fn admit_changes(attempt: &mut Attempt<'_>, ops: &[Op]) -> Result<Vec<Op>,
             by_namespace.entry(&key.namespace).or_default().push(change);
         }
     }
+
     let mut extra = Vec::new();
     for (namespace, changes) in by_namespace {
         // Catch up, so that deletions and changed limits count as soon as they are acknowledged.
@@ -274,10 +280,14 @@ async fn admit_changes(attempt: &mut Attempt<'_>, ops: &[Op]) -> Result<Vec<Op>,
         extra.push(same_quotas);
         extra.extend(reserve_instances(attempt, namespace, revision, &quotas, &changes).await?);
         extra.extend(reserve_compute(attempt, namespace, revision, &quotas.compute_limits(), &changes).await?);
+
         let limited = quotas.instance_limits().names();
-        for change in changes.iter().filter(|change| {
-            change.enters_divided_limit(&quotas) || change.freed_template_counts().any(|name| limited.contains(name))
-        }) {
+        for change in &changes {
+            let frees_limited_template = change.freed_template_counts().any(|name| limited.contains(name));
+            if !frees_limited_template && !change.enters_divided_limit(&quotas) {
+                continue;
+            }
+
             if let Some(&is_cut_off) = delegated.get(&(&change.key.namespace, &change.key.name))
                 && !is_planted(Bug::OwnerChangeInRegion)
             {

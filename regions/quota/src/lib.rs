@@ -4,7 +4,7 @@
 //! - `store`: the [`QuotaStore`], through which tenants write. It admits growth only with a reservation.
 //! - `reserve`: makes reservations in the tenant's registry.
 //! - `count`: counts a tenant's usage in its key space, and voids its reservations.
-//! - `hosts`: allots the limits that host clusters enforce for vClusters and spaces.
+//! - `hosts`: the allotments, which host clusters enforce as limits, for vClusters and spaces.
 //! - `restore`: checks the objects of a snapshot before they replace those of a tenant.
 //! - `controller`: decides when to count, from the watches in `changes`, and adjusts allowances.
 //! - `holders`: reads quotas and accounts; `usage`, `devices`: what a stored pod, claim or service counts for.

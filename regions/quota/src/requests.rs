@@ -44,11 +44,13 @@ impl PodRequests {
             limit: 1,
             ..request.clone()
         };
+
         // As in etcd, the count ignores the filter. It reveals deletions.
         let changed = store.range(access, changed).await?;
         if changed.kvs.is_empty() && changed.count == self.pods {
             return Ok(());
         }
+
         let mut sums = Self {
             revision: changed.header.unwrap_or_default().revision,
             ..Self::default()
@@ -56,7 +58,9 @@ impl PodRequests {
         // The store's limit on the tenant's keys bounds this loop.
         loop {
             let page = store.range(access, request.clone()).await?;
-            page.kvs.iter().for_each(|pod| sums.add(pod));
+            for pod in &page.kvs {
+                sums.add(pod);
+            }
             let Some(last) = page.kvs.last().filter(|_| page.more) else {
                 *self = sums;
                 return Ok(());

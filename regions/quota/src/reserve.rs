@@ -151,6 +151,7 @@ impl Reserver {
                 },
                 limiter = queue.turn.lock() => limiter,
             };
+
             let batch = std::mem::take(&mut *queue.waiting.lock());
             let (growths, senders): (Vec<Amounts>, Vec<_>) = batch.into_iter().unzip();
             if !growths.is_empty() {
@@ -162,6 +163,7 @@ impl Reserver {
                     sender.send(verdict).ok();
                 }
             }
+
             if let Ok(verdict) = verdict.try_recv() {
                 return verdict;
             }
@@ -180,6 +182,7 @@ impl Reserver {
             if !pause.is_zero() {
                 self.clock.sleep(pause).await;
             }
+
             let Some((objects, same_registry)) = self.registry(tenant).await? else {
                 continue;
             };
@@ -188,6 +191,7 @@ impl Reserver {
                 Attempt::Conflict => continue,
                 Attempt::Uncounted(names) => names,
             };
+
             polls += 1;
             if !polls.is_multiple_of(POLLS_BEFORE_COUNTING) {
                 self.clock.sleep(COUNT_POLL_INTERVAL).await;
@@ -232,17 +236,20 @@ impl Reserver {
         tenant: Tenant<'_>,
         growths: &[Amounts],
     ) -> Result<Attempt, ObjectError> {
-        let id = tenant.id;
-        let namespace = tenant.namespace;
-        let name = tenant.name;
+        let Tenant {
+            id, namespace, name, ..
+        } = tenant;
         let access = Access::tenant(id);
         let key = Bytes::from_static(FENCE_KEY);
         let fence = read(self.tenants.as_ref(), &access, key, false).await?.mod_revision;
+
         let _turn = self.turns.wait(objects, &[Scope::new(Class::Compute, namespace)]).await;
         let revision = objects.revision().await?;
         let (quotas, same_quotas) = load_quotas(objects, namespace).await?;
         let limits = quotas.compute_limits();
-        let own_limits = TenantPolicy::load(objects, namespace, name).await?.0.limits;
+        let (policy, _) = TenantPolicy::load(objects, namespace, name).await?;
+        let own_limits = policy.limits;
+
         let mut names = limits.names();
         let shared: BTreeSet<String> = growths
             .iter()
@@ -251,9 +258,11 @@ impl Reserver {
             .cloned()
             .collect();
         names.extend(own_limits.keys().cloned());
+
         if names.is_empty() && fence == 0 {
             return Ok(Attempt::Decided(vec![Ok(0); growths.len()]));
         }
+
         let accounts = Accounts::load(objects, namespace, revision).await?;
         let is_current = |(account, _): &(Account, i64)| {
             !names.is_empty() && account.tenant == id && account.fence == fence && account.counts(&names)
@@ -271,6 +280,7 @@ impl Reserver {
         let mut ledger = accounts.ledger(&limits);
         let decide = |growth: &Amounts| charge(&mut ledger, name, &mut account, growth, &own_limits, now);
         let verdicts: Vec<Verdict> = growths.iter().map(decide).collect();
+
         if account != before {
             let key = ObjectKey::new(&QUOTA_ACCOUNTS, namespace, name);
             let mut ops = vec![put_account(key, &account, Some(written))?, same_quotas, same_registry];
@@ -283,6 +293,7 @@ impl Reserver {
                 result => result?,
             };
         }
+
         ledger.ask(objects, now).await?;
         Ok(Attempt::Decided(verdicts))
     }

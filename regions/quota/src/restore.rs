@@ -29,12 +29,14 @@ pub async fn admit_staged(
     objects.revision().await?;
     let (quotas, same_quotas) = load_quotas(objects, namespace).await?;
     let (policy, _) = TenantPolicy::load(objects, namespace, name).await?;
+
     let limits = quotas.compute_limits();
     let mut names = limits.names();
     names.extend(policy.limits.keys().cloned());
     if names.is_empty() {
         return Ok(vec![same_quotas]);
     }
+
     let same_registry = in_charge(objects, namespace, name).await?;
     let same_registry = same_registry.ok_or_else(|| busy("its region has not handed the tenant cluster back yet"))?;
     // This linearizable read waits until the local replica has all of the staged data.
@@ -46,6 +48,7 @@ pub async fn admit_staged(
     let Some(Some((before, written))) = accounts.tenants.get(name) else {
         return Err(busy("the usage of the project is not counted yet"));
     };
+
     let account = Account {
         tenant: before.tenant.clone(),
         owner: policy.owner,

@@ -36,6 +36,7 @@ pub async fn project_status(objects: &Objects, project: &str, quotas: &Quotas) -
             }
         }
     }
+
     let spaces = Instance::list(objects, &SPACE_INSTANCES, &namespace).await?;
     let tenants: Vec<_> = instances
         .into_values()
@@ -43,9 +44,11 @@ pub async fn project_status(objects: &Objects, project: &str, quotas: &Quotas) -
         .map(|tenant| (tenant.cluster, tenant.holding))
         .collect();
     let mut status = QuotaStatus::new(quotas, &tenants);
+
     if !quotas.node_limits().is_empty() {
         status.add_node_usage(quotas, &node_usage(objects, &namespace).await?);
     }
+
     for class in Class::DIVIDED {
         let allowances = Allowances::load(objects, &Scope::new(class, &namespace)).await?;
         let by_region = Vec::from_iter(allowances.by_region());

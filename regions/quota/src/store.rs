@@ -9,7 +9,7 @@ use crate::reserve::{Denial, Reserver, Tenant};
 use crate::usage::{resource_of, unspecified, usage};
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_api::access::quota::{CountedResource, growth};
+use hanse_api::access::quota::{Amounts, CountedResource, growth};
 use hanse_api::fleet::StoreLimits;
 use hanse_base::clock::SharedClock;
 use hanse_ledger::Refusal;
@@ -181,6 +181,7 @@ impl QuotaStore {
             // The put will not happen, and the API server should see its own conflict.
             return Ok(guards);
         }
+
         let undecodable = |_| self.deny(write, "undecodable", "failed quota: the object cannot be decoded");
         let after = usage(write.resource, &write.key, &write.value).map_err(undecodable)?;
         let exists = old.mod_revision > 0;
@@ -193,23 +194,24 @@ impl QuotaStore {
                 return Err(self.deny(write, "unspecified", &message));
             }
         }
-        let before = exists
-            .then(|| usage(write.resource, &write.key, &old.value).ok())
-            .flatten();
-        let mut growth = growth(&before.unwrap_or_default(), &after);
+
+        let before = if exists {
+            usage(write.resource, &write.key, &old.value).unwrap_or_default()
+        } else {
+            Amounts::new()
+        };
+        let mut growth = growth(&before, &after);
         if growth.is_empty() {
             return Ok(guards);
         }
+
         let fence = read(group.as_ref(), access, Bytes::from_static(FENCE_KEY), local).await?;
         let fenced: BTreeSet<&[u8]> = fence.value.split(|byte| *byte == b'\n').collect();
         let mut revision = fence.mod_revision;
         // A fence that no known quota explains may be obsolete. A reservation finds out, and then removes it.
         let is_unexplained = subject.limited.is_empty() && revision > 0;
-        if is_unexplained
-            || growth
-                .keys()
-                .any(|name| subject.limited.contains(name) || fenced.contains(name.as_bytes()))
-        {
+        let is_limited = |name: &String| subject.limited.contains(name) || fenced.contains(name.as_bytes());
+        if is_unexplained || growth.keys().any(is_limited) {
             growth.retain(|name, _| CountedResource::of_quota(name).is_some());
             let tenant = Tenant {
                 regional: self.regional.as_ref(),
@@ -217,22 +219,25 @@ impl QuotaStore {
                 namespace: &subject.namespace,
                 name: &subject.name,
             };
-            revision = self
-                .reserver
-                .reserve(tenant, &growth)
-                .await
-                .map_err(|denial| match denial {
-                    Denial::Refused(Refusal::Exceeded(limit)) => self.deny(write, "exceeded", &limit.to_string()),
-                    Denial::Refused(Refusal::Short(message)) => self.deny(write, "allowance", &message),
-                    Denial::Unknown(problem) => match self.inner.machine().check_open(access) {
-                        // The write is repeated in the key space's next group.
-                        Err(error @ StoreError::NotOwner(_)) => error,
-                        _ => self.deny_unknown(write, &problem),
-                    },
-                })?;
+            let verdict = self.reserver.reserve(tenant, &growth).await;
+            revision = verdict.map_err(|denial| self.deny_reservation(access, write, denial))?;
         }
+
         guards.push(has_revision(Bytes::from_static(FENCE_KEY), revision));
         Ok(guards)
+    }
+
+    /// Returns the error for a write whose reservation has failed.
+    fn deny_reservation(&self, access: &Access, write: &Write, denial: Denial) -> StoreError {
+        match denial {
+            Denial::Refused(Refusal::Exceeded(limit)) => self.deny(write, "exceeded", &limit.to_string()),
+            Denial::Refused(Refusal::Short(message)) => self.deny(write, "allowance", &message),
+            Denial::Unknown(problem) => match self.inner.machine().check_open(access) {
+                // The write is repeated in the key space's next group.
+                Err(error @ StoreError::NotOwner(_)) => error,
+                _ => self.deny_unknown(write, &problem),
+            },
+        }
     }
 
     async fn counted_txn(
@@ -249,6 +254,7 @@ impl QuotaStore {
                 return Ok(response);
             }
         }
+
         let Some(subject) = subject else {
             return Err(self.deny_unknown(write, "this server does not know the tenant cluster"));
         };
@@ -259,8 +265,11 @@ impl QuotaStore {
                 "failed quota: a transaction may write only one object",
             ));
         }
+
         for attempt in 0..MAX_ATTEMPTS {
-            let guards = Box::pin(self.decide(access, &subject, write, attempt == 0)).await?;
+            // The first attempt reads the local replica. If that is stale, the guards fail.
+            let is_local = attempt == 0;
+            let guards = Box::pin(self.decide(access, &subject, write, is_local)).await?;
             if let Some(response) = self.guarded(access, guards, request).await? {
                 return Ok(response);
             }

@@ -284,6 +284,7 @@ fn add_pod(amounts: &mut Amounts, value: &Bytes) -> Result<(), Undecodable> {
         amounts.remove(CountedResource::PODS.name);
         return Ok(());
     }
+
     for (name, amount) in pod_total(&spec, &status, Side::Requests)? {
         // A status can name any resource, and must not add to the usage of claims.
         if name != "storage" {
@@ -293,6 +294,7 @@ fn add_pod(amounts: &mut Amounts, value: &Bytes) -> Result<(), Undecodable> {
             amounts.insert(name, amount);
         }
     }
+
     for (name, amount) in pod_total(&spec, &status, Side::Limits)? {
         amounts.insert(format!("limits.{name}"), amount);
     }
@@ -315,10 +317,12 @@ fn pod_total(spec: &PodSpec, status: &PodStatus, side: Side) -> Result<Amounts, 
         }
         Ok(amounts)
     };
+
     let mut total = Amounts::new();
     let mut during_init = Amounts::new();
     for container in &spec.init_containers {
         let own = of_container(container)?;
+        // A sidecar keeps running, beside the later init containers and the other containers.
         if container.restart_policy == "Always" {
             add(&mut total, &own);
             continue;
@@ -328,19 +332,23 @@ fn pod_total(spec: &PodSpec, status: &PodStatus, side: Side) -> Result<Amounts, 
             raise_one(&mut during_init, &name, amount.plus(sidecars));
         }
     }
+
     for container in &spec.containers {
         add(&mut total, &of_container(container)?);
     }
     for (name, amount) in during_init {
         raise_one(&mut total, &name, amount);
     }
+
     let mut pod_level = Amounts::new();
-    let mut overhead = Amounts::new();
     raise(&mut pod_level, side.of(spec.resources.as_ref()))?;
     total.extend(pod_level);
+
+    let mut overhead = Amounts::new();
     raise(&mut overhead, &spec.overhead)?;
     overhead.retain(|name, _| side == Side::Requests || total.contains_key(name));
     add(&mut total, &overhead);
+
     add_divided_gpus(&mut total);
     Ok(total)
 }
@@ -387,6 +395,7 @@ fn add_claim(amounts: &mut Amounts, claim: Claim) -> Result<(), Undecodable> {
     raise(&mut sizes, &claim.status.unwrap_or_default().allocated)?;
     let size = sizes.get("storage").copied().unwrap_or_default();
     amounts.insert("requests.storage".to_owned(), size);
+
     let mut annotations = claim.metadata.unwrap_or_default().annotations.into_iter();
     let annotated = annotations.find(|annotation| annotation.key == "volume.beta.kubernetes.io/storage-class");
     let class = annotated.map_or(spec.storage_class, |annotation| annotation.value);

@@ -150,6 +150,7 @@ pub async fn issue(
         expires: now.plus(lifetime),
         used_by_key_sha256: None,
     };
+
     let token = EnrolmentToken::new(&ENROLMENT_TOKENS, "", &id, spec).created(rng.uuid(), now);
     objects.commit(vec![Op::put(key_of(&token), &token, None)?]).await?;
     Ok(format!("{id}.{secret}"))
@@ -173,12 +174,14 @@ pub async fn enrol(
     }
     let (id, secret) = token.trim().split_once('.').ok_or(EnrolError::InvalidToken)?;
     check_subdomain(id).map_err(|_| EnrolError::InvalidToken)?;
+
     // A concurrent request may use the token. The next attempt sees which key won.
     retry_on_conflict(|| async {
         let token = objects.api::<EnrolmentToken>().get_opt(id).await?;
         let mut token = token.ok_or(EnrolError::InvalidToken)?;
         let enrolled = validate_and_sign(&token.spec, ca, secret, csr_pem, now)?;
         let key_sha256 = csr_key_sha256(csr_pem).map_err(EnrolError::InvalidCsr)?;
+
         let register = register_key_op(objects, &token.spec.cluster, &key_sha256, token.created, now).await?;
         if token.spec.used_by_key_sha256.is_none() {
             token.spec.used_by_key_sha256 = Some(key_sha256);
@@ -203,12 +206,12 @@ async fn record_kubernetes_uid(
     let uid = subject
         .strip_prefix(KUBERNETES_UID_PREFIX)
         .filter(|uid| check_subdomain(uid).is_ok());
+
     let clusters = objects.api::<Cluster>();
     let Some(mut cluster) = clusters.get_opt(name).await? else {
         return Ok(Vec::new());
     };
-    let before = cluster.status.clone();
-    let generation = cluster.metadata.generation;
+
     let mut ops = Vec::new();
     let mut rejection = None;
     if let Some(uid) = uid {
@@ -220,6 +223,9 @@ async fn record_kubernetes_uid(
             None => ops.push(Op::none_modified_since(&AGENT_KEYS, "", revision)),
         }
     }
+
+    let before = cluster.status.clone();
+    let generation = cluster.metadata.generation;
     if let Some(rejection) = &rejection {
         let observed = Condition::no(AGENT_ENROLLED, "AlreadyConnected", rejection.to_string());
         cluster.status.conditions.set(observed, generation, now);
@@ -230,6 +236,7 @@ async fn record_kubernetes_uid(
     if cluster.status != before {
         ops.push(cluster.update()?);
     }
+
     let Some(rejection) = rejection else {
         return Ok(ops);
     };
@@ -261,6 +268,7 @@ async fn register_key_op(
             return Err(EnrolError::KeyRevoked { cluster });
         }
     }
+
     let expected = existing.as_ref().map(|old| old.revision);
     let existing = existing.map(|old| old.object);
     let new = agent_key(
@@ -285,6 +293,7 @@ fn validate_and_sign(
     if sha256_hex(secret.as_bytes()) != spec.secret_sha256 {
         return Err(EnrolError::InvalidToken);
     }
+
     let cluster = &spec.cluster;
     if now >= spec.expires {
         return Err(EnrolError::Expired {
@@ -292,12 +301,14 @@ fn validate_and_sign(
             expires: spec.expires,
         });
     }
+
     let key = csr_key_sha256(csr_pem).map_err(EnrolError::InvalidCsr)?;
     if spec.used_by_key_sha256.as_ref().is_some_and(|used| *used != key) {
         return Err(EnrolError::Used {
             cluster: cluster.clone(),
         });
     }
+
     let leaf = LeafSpec {
         common_name: cluster.clone(),
         uris: vec![agent_uri(cluster)],

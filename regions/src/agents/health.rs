@@ -107,12 +107,12 @@ impl Reconciler for AgentHealth {
         let region = || self.scope.region().map(|r| HealthKey::Region(r.to_owned()));
         match change {
             Change::Cluster(cluster) | Change::SessionState(cluster) => {
-                let in_scope = cache.scope_of_cluster(cluster) == self.scope;
-                in_scope
-                    .then(|| HealthKey::Cluster(cluster.clone()))
-                    .into_iter()
-                    .chain(region())
-                    .collect()
+                let mut keys = Vec::new();
+                if cache.scope_of_cluster(cluster) == self.scope {
+                    keys.push(HealthKey::Cluster(cluster.clone()));
+                }
+                keys.extend(region());
+                keys
             }
             Change::Observation(cluster) if cache.scope_of_cluster(cluster) == self.scope => {
                 vec![HealthKey::Cluster(cluster.clone())]
@@ -233,46 +233,18 @@ impl AgentHealth {
         let mut changed = region.object.as_ref().clone();
         changed.status.coordinator.clone_from(&self.server);
         changed.status.coordinator_epoch = self.token;
-        let coordinated = self.coordination(cache, &region.object);
-        let total = self.clusters(cache).count();
-        let offline: Vec<&str> = self
-            .clusters(cache)
-            .filter(|c| {
-                cache
-                    .clusters
-                    .get_by_name(c)
-                    .is_none_or(|cluster| !cluster.object.status.online)
-            })
-            .collect();
-        let agents = match (total, offline.is_empty()) {
-            (0, _) => Condition::unknown(AGENTS_CONNECTED, "NoClusters", "this region has no connected clusters"),
-            (_, true) => Condition::yes(
-                AGENTS_CONNECTED,
-                "AllConnected",
-                "every agent of this region is connected",
-            ),
-            (_, false) => {
-                // A count would make every agent that returns cause a write.
-                let (named, others) = offline.split_at(offline.len().min(MAX_NAMED_AGENTS));
-                let named = named.join(", ");
-                let others = if others.is_empty() { "" } else { " and others" };
-                let message = format!("not connected: {named}{others}; start them or restore their network");
-                Condition::no(AGENTS_CONNECTED, "AgentsOffline", message)
-            }
-        };
-        let draining = changed
-            .spec
-            .drain
-            .then(|| Condition::yes(DRAINING, "DrainRequested", DRAIN_MESSAGE));
-        if draining.is_none() {
-            changed.status.conditions.unset(DRAINING);
+
+        let generation = changed.metadata.generation;
+        let conditions = &mut changed.status.conditions;
+        conditions.set(self.coordination(cache, &region.object), generation, now);
+        conditions.set(self.agents_connected(cache), generation, now);
+        if changed.spec.drain {
+            let draining = Condition::yes(DRAINING, "DrainRequested", DRAIN_MESSAGE);
+            conditions.set(draining, generation, now);
+        } else {
+            conditions.unset(DRAINING);
         }
-        for observed in [coordinated, agents].into_iter().chain(draining) {
-            changed
-                .status
-                .conditions
-                .set(observed, changed.metadata.generation, now);
-        }
+
         if changed.status == region.object.status {
             return Plan::converged();
         }
@@ -280,6 +252,32 @@ impl AgentHealth {
             "the region's status has changed",
             Step::Region(Box::new(changed), region.revision),
         )
+    }
+
+    /// Returns the condition that says whether all agents of the region are connected.
+    fn agents_connected(&self, cache: &ManagementCache) -> Condition {
+        if self.clusters(cache).next().is_none() {
+            return Condition::unknown(AGENTS_CONNECTED, "NoClusters", "this region has no connected clusters");
+        }
+
+        let is_online = |name: &str| {
+            cache
+                .clusters
+                .get_by_name(name)
+                .is_some_and(|cluster| cluster.object.status.online)
+        };
+        let offline: Vec<&str> = self.clusters(cache).filter(|name| !is_online(name)).collect();
+        if offline.is_empty() {
+            let message = "every agent of this region is connected";
+            return Condition::yes(AGENTS_CONNECTED, "AllConnected", message);
+        }
+
+        // A count would make every agent that returns cause a write.
+        let (named, others) = offline.split_at(offline.len().min(MAX_NAMED_AGENTS));
+        let named = named.join(", ");
+        let others = if others.is_empty() { "" } else { " and others" };
+        let message = format!("not connected: {named}{others}; start them or restore their network");
+        Condition::no(AGENTS_CONNECTED, "AgentsOffline", message)
     }
 }
 
@@ -300,6 +298,7 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
     if !connected && !revoked && now < lost_at {
         return Plan::requeue(lost_at);
     }
+
     let mut changed = cluster.object.as_ref().clone();
     let generation = changed.metadata.generation;
     let status = &mut changed.status;
@@ -310,6 +309,7 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
     };
     let stays_offline = planted(Bug::NoConvergence) && !status.online && !status.phase.is_empty();
     status.online = connected && !stays_offline;
+
     if let Some(observation) = cache.observations.get_by_name(name) {
         let reported = &observation.object.spec;
         status.agent_version.clone_from(&reported.version);
@@ -322,6 +322,7 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
             .default_kubernetes_version
             .clone_from(&reported.default_kubernetes_version);
     }
+
     if connected {
         "Initialized".clone_into(&mut status.phase);
         status.reason.clear();
@@ -334,6 +335,7 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
         status.message.clone_from(&observed.message);
     }
     status.conditions.set(observed, generation, now);
+
     if changed.status == cluster.object.status {
         return Plan::converged();
     }

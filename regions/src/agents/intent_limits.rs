@@ -29,6 +29,7 @@ pub(crate) fn fit(mut desired: TenantIntent, current: Option<&TenantIntent>) -> 
     if excess(&desired).is_none() {
         return Some(desired);
     }
+
     desired
         .roles
         .retain(|role| current.is_some_and(|current| current.roles.contains(role)));
@@ -38,8 +39,10 @@ pub(crate) fn fit(mut desired: TenantIntent, current: Option<&TenantIntent>) -> 
     if excess(&desired).is_none() {
         return Some(desired);
     }
+
     let mut kept = current?.clone();
-    (kept.epoch, kept.key_generation) = (desired.epoch, desired.key_generation);
+    kept.epoch = desired.epoch;
+    kept.key_generation = desired.key_generation;
     if let Some(release) = &mut kept.helm {
         release.sleeping |= desired.is_sleeping();
     }

@@ -125,6 +125,7 @@ impl IntentCache {
     pub(crate) fn assemble(&self, cluster: &str) -> Option<Assembly> {
         let stored = self.indexes.get_by_name(cluster)?;
         let mut object = stored.object.as_ref().clone();
+
         let mut missing = BTreeSet::new();
         let spec = &mut object.spec;
         let index = std::mem::take(&mut spec.records);
@@ -132,16 +133,22 @@ impl IntentCache {
             match self.part(cluster, name).cloned() {
                 Some(Part::Tenant(tenant)) => spec.tenants.push(*tenant),
                 Some(Part::Space(space)) => spec.spaces.push(*space),
-                Some(Part::Role(name, role)) => spec.roles.extend([(name, role)]),
-                None => missing.extend([name.clone()]),
+                Some(Part::Role(name, role)) => {
+                    spec.roles.insert(name, role);
+                }
+                None => {
+                    missing.insert(name.clone());
+                }
             }
         }
+
         for (tenant, _) in index.tenants.into_iter().filter(|(_, name)| missing.contains(name)) {
             spec.tenants.push(TenantIntent {
                 tenant,
                 ..TenantIntent::default()
             });
         }
+
         let intent = CachedObject {
             revision: stored.revision,
             object: Arc::new(object),
@@ -161,21 +168,23 @@ fn split(intent: &mut IntentObject) -> Result<BTreeMap<String, Bytes>, StepError
         records.insert(name.clone(), value);
         Ok::<_, StepError>(name)
     };
+
     let spec = &mut intent.spec;
     let mut index = IntentIndex::default();
     for tenant in spec.tenants.drain(..) {
-        index
-            .tenants
-            .push((tenant.tenant.clone(), add(Part::Tenant(Box::new(tenant)))?));
+        let id = tenant.tenant.clone();
+        let name = add(Part::Tenant(Box::new(tenant)))?;
+        index.tenants.push((id, name));
     }
     for space in spec.spaces.drain(..) {
-        index
-            .spaces
-            .push((space.space.clone(), add(Part::Space(Box::new(space)))?));
+        let id = space.space.clone();
+        let name = add(Part::Space(Box::new(space)))?;
+        index.spaces.push((id, name));
     }
     for (name, role) in std::mem::take(&mut spec.roles) {
         index.roles.push(add(Part::Role(name, role))?);
     }
+
     spec.records = index;
     Ok(records)
 }
@@ -199,6 +208,7 @@ pub(crate) async fn write(
     if !missing.is_empty() && missing.iter().all(is_intact) {
         return Ok(StepOutcome::Converged);
     }
+
     let mut ops = Vec::new();
     for (name, value) in split(&mut intent)? {
         let old = stored.remove(&name);
@@ -211,6 +221,7 @@ pub(crate) async fn write(
             });
         }
     }
+
     let index = ObjectKey::new(&INTENTS, "", cluster);
     ops.push(Op::put(index.clone(), &intent, (revision != 0).then_some(revision))?);
     ops.extend(stored.into_values().map(delete));

@@ -105,14 +105,19 @@ impl IntentSender {
                 self.clock.sleep(SESSION_BATCH).await;
             }
             connected.mark_unchanged();
+
             // One audit commit then covers all intents that have changed meanwhile.
             let queued = std::iter::from_fn(|| unconstrained(changes.recv()).now_or_never());
-            queued.take(MAX_CHANGES).for_each(|change| recipients.note(change));
+            for change in queued.take(MAX_CHANGES) {
+                recipients.note(change);
+            }
+
             let complete = self.deliver(&mut recipients);
             let needs_audit = self.audit_early(&mut recipients) || !complete;
             if needs_audit && cancel.run_until_cancelled(self.commit_audit()).await == Some(true) {
                 continue;
             }
+
             let retry = async {
                 if complete {
                     futures::future::pending::<()>().await;
@@ -175,6 +180,7 @@ impl IntentSender {
         if recipients.version.replace(version) == Some(version) {
             return;
         }
+
         let mut sessions = BTreeMap::<String, Vec<SessionInfo>>::new();
         for session in self.hub.sessions() {
             let known = recipients.sessions.get(&session.cluster);
@@ -183,6 +189,7 @@ impl IntentSender {
             }
             sessions.entry(session.cluster.clone()).or_default().push(session);
         }
+
         recipients.sent.retain(|cluster, _| sessions.contains_key(cluster));
         self.audit.retain(|cluster| sessions.contains_key(cluster));
         recipients.sessions = sessions;
@@ -203,6 +210,7 @@ impl IntentSender {
         {
             return last.without_keys.is_empty();
         }
+
         match self.send(cluster, recipients) {
             Ok(Some((revision, without_keys))) => {
                 let complete = without_keys.is_empty();
@@ -238,30 +246,34 @@ impl IntentSender {
         };
         let revision = sealed.intent.revision;
         let (tenants, without_keys) = unseal_tenants(&self.sealer, &mut sealed);
+
         self.read_sessions(recipients);
         let sessions = recipients.sessions.get(cluster).map_or(&[][..], Vec::as_slice);
         if !self.audit.is_recorded(sessions, &tenants, &sealed.keys) {
             return Ok(None);
         }
+
+        let spec = &sealed.intent.object.spec;
         let intent = Intent {
             cluster: cluster.to_owned(),
-            epoch: sealed.intent.object.spec.epoch,
+            epoch: spec.epoch,
             revision,
             tenants,
-            apps: sealed.intent.object.spec.apps.clone(),
-            spaces: sealed.intent.object.spec.spaces.clone(),
-            roles: sealed.intent.object.spec.roles.clone(),
-            cluster_roles: sealed.intent.object.spec.cluster_roles.clone(),
-            catalog: sealed.intent.object.spec.catalog.clone(),
-            agent_version: sealed.intent.object.spec.agent_version.clone(),
-            registries: sealed.intent.object.spec.registries.iter().copied().collect(),
-            regional: sealed.intent.object.spec.regional.clone(),
+            apps: spec.apps.clone(),
+            spaces: spec.spaces.clone(),
+            roles: spec.roles.clone(),
+            cluster_roles: spec.cluster_roles.clone(),
+            catalog: spec.catalog.clone(),
+            agent_version: spec.agent_version.clone(),
+            registries: spec.registries.iter().copied().collect(),
+            regional: spec.regional.clone(),
             merged: BTreeMap::new(),
         };
         let bytes = serde_json::to_vec(&intent).map_err(|source| StepError::Json {
             what: format!("the intent of cluster {cluster}"),
             source,
         })?;
+
         let accepted = match &intent.regional {
             Some(scope) => self.hub.send_regional_intent(cluster, scope.group, Bytes::from(bytes)),
             None => self.hub.send_intent(cluster, Bytes::from(bytes)),
@@ -289,6 +301,7 @@ fn arriving(cache: &ManagementCache, key: &ObjectRef) -> Option<TenantStoreSpec>
     let (tenant, store) = cache.placed(key)?;
     let status = &tenant.object.status;
     let spec = &store.spec;
+
     let listed = &cache.intents.get_by_name(&spec.cluster)?.object.spec.tenants;
     let is_arriving = !status.online
         && status.placement.epoch == spec.epochs.current()

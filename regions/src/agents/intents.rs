@@ -95,7 +95,8 @@ impl Reconciler for IntentCompiler {
                 vec![cluster.clone()]
             }
             Change::App(change) => change.clusters(),
-            Change::Space { cluster, .. } => Vec::from_iter((!cluster.is_empty()).then(|| cluster.clone())),
+            Change::Space { cluster, .. } if cluster.is_empty() => Vec::new(),
+            Change::Space { cluster, .. } => vec![cluster.clone()],
             // The quotas of spaces and vClusters depend on those of their project.
             Change::Project(project) => {
                 let stores = cache.stores.of_namespace(&project_namespace(project));
@@ -121,6 +122,7 @@ impl Reconciler for IntentCompiler {
             | Change::RegionStatus(_)
             | Change::SessionState(_) => Vec::new(),
         };
+
         clusters
             .into_iter()
             .filter(|cluster| cache.scope_of_cluster(cluster) == self.scope)
@@ -144,25 +146,22 @@ impl Reconciler for IntentCompiler {
         if cache.scope_of_cluster(key) != self.scope || cache.intents.is_unreadable(&ObjectRef::cluster_scoped(key)) {
             return Plan::converged();
         }
+
         let assembly = cache.intents.assemble(key);
         let stored = assembly.as_ref().map(|assembly| &assembly.intent);
         // An agent keeps the last regional intent, so that is emptied instead.
         if cache.clusters.get_by_name(key).is_none() && (cache.registry.is_none() || stored.is_none()) {
-            return match stored {
-                Some(old)
-                    if cache.tenants_on(key) == 0 && !cache.clusters.is_unreadable(&ObjectRef::cluster_scoped(key)) =>
-                {
-                    Plan::one(
-                        "its cluster was deleted",
-                        Step::Remove {
-                            cluster: key.clone(),
-                            revision: old.revision,
-                        },
-                    )
-                }
-                Some(_) | None => Plan::converged(),
+            let is_in_use = cache.tenants_on(key) > 0 || cache.clusters.is_unreadable(&ObjectRef::cluster_scoped(key));
+            let Some(old) = stored.filter(|_| !is_in_use) else {
+                return Plan::converged();
             };
+            let step = Step::Remove {
+                cluster: key.clone(),
+                revision: old.revision,
+            };
+            return Plan::one("its cluster was deleted", step);
         }
+
         let missing = assembly.as_ref().map(|a| a.missing.clone()).unwrap_or_default();
         let mut intent = stored.map_or_else(|| first_intent(cache, key, now), |old| old.object.as_ref().clone());
         let spec = match (&cache.registry, cache.generation()) {
@@ -170,21 +169,25 @@ impl Reconciler for IntentCompiler {
             (Some((group, _)), Some(generation)) => compile_regional(cache, key, &intent.spec, *group, generation),
             (Some(_), None) => return Plan::converged(),
         };
+
         let lease = cache.leases.get_by_name(self.scope.lease_name());
         let has_current_epoch = stored.is_some() && lease.is_none_or(|lease| lease.revision <= spec.epoch);
         let is_unchanged = missing.is_empty() && intent.spec == spec;
         // Neither its record nor its object describes such a tenant, and an intent without it would remove it.
         let has_unknown_tenant = spec.tenants.iter().any(|tenant| tenant.name.is_empty());
-        if has_current_epoch && is_unchanged || has_unknown_tenant {
+        if (has_current_epoch && is_unchanged) || has_unknown_tenant {
             return Plan::converged();
         }
+
         let reason = format!(
             "{} tenants instead of {}",
             spec.tenants.len(),
             intent.spec.tenants.len()
         );
         intent.spec = spec;
-        intent.metadata.generation += i64::from(stored.is_some());
+        if stored.is_some() {
+            intent.metadata.generation += 1;
+        }
         let step = Step::Write {
             cluster: key.clone(),
             intent: Box::new(intent),
@@ -217,45 +220,10 @@ impl Reconciler for IntentCompiler {
 /// Returns the tenants that `cluster` should run, sorted by ID. `before` is the previous intent's list.
 fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantIntent]) -> Vec<TenantIntent> {
     let mut running: BTreeMap<&str, &TenantIntent> = before.iter().map(|old| (old.tenant.as_str(), old)).collect();
-    // A sleeping release stays in the intent.
-    let has_releases = helm::is_helm_host(cache, cluster) || before.iter().any(|old| old.helm.is_some());
-    let hosted: Vec<_> = match has_releases {
-        true => cache.hosted_by(cluster).collect(),
-        false => cache.active_on(cluster).collect(),
-    };
-    let mut tenants: Vec<TenantIntent> = hosted
-        .into_iter()
-        .filter_map(|(object_ref, store)| {
-            let tenant = cache.tenants.get(object_ref)?;
-            // The cache may show the `TenantStore` before the status that names the release.
-            let is_stale = has_releases && tenant.object.status.placement.cluster.is_empty();
-            (!is_stale && should_run(&tenant.object, &store.object))
-                .then(|| tenant_intent(cache, object_ref, &tenant.object, &store.object))
-                .and_then(|desired| {
-                    intent_limits::fit(desired, running.get(store.object.spec.tenant.as_str()).copied())
-                })
-        })
-        .collect();
-    if cache.tenants.has_unreadable() || cache.stores.has_unreadable() {
-        let unknown = before.iter().filter(|old| !is_tenant_known(cache, old)).cloned();
-        let carried_over: Vec<TenantIntent> = unknown
-            .filter(|old| !tenants.iter().any(|t| t.tenant == old.tenant))
-            .collect();
-        tenants.extend(carried_over);
-    }
+    let mut tenants = tenants_to_run(cache, cluster, before, &running);
     tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
-    let staying: BTreeSet<&String> = tenants.iter().map(|tenant| &tenant.tenant).collect();
-    let deleted = helm::deleted_in_region(cache, cluster);
-    // Their previous entries may have an earlier host epoch.
-    let others = before
-        .iter()
-        .filter(|old| deleted.iter().all(|new| new.tenant != old.tenant));
-    let leaving = others.chain(&deleted).filter(|old| !staying.contains(&old.tenant));
-    let kept = Vec::from_iter(leaving.filter_map(|old| helm::kept_release(cache, cluster, old)));
-    // The releases of deleted tenants need no capacity, but the agent reports them.
-    let capacity = cache.capacity_of(cluster).min(MAX_TENANTS.saturating_sub(kept.len()));
-    // Waking or resizing a tenant does not involve placement, so the capacity is also enforced here.
-    let used = |tenant: &str, slots| cache.used_slots(cluster, tenant, slots);
+    let kept = kept_releases(cache, cluster, before, &tenants);
+
     // A tenant that another registry has started is running too.
     let observation = cache.observations.get_by_name(cluster);
     let is_adopted = |it: &&TenantIntent| {
@@ -267,10 +235,78 @@ fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantInten
     };
     let adopted = Vec::from_iter(tenants.iter().filter(is_adopted).cloned());
     running.extend(adopted.iter().map(|it| (it.tenant.as_str(), it)));
+
+    // The releases of deleted tenants need no capacity, but the agent reports them.
+    let capacity = cache.capacity_of(cluster).min(MAX_TENANTS.saturating_sub(kept.len()));
+    // Waking or resizing a tenant does not involve placement, so the capacity is also enforced here.
+    let used = |tenant: &str, slots| cache.used_slots(cluster, tenant, slots);
     let mut tenants = replicas::fit(tenants, &running, capacity, used);
+
     tenants.extend(kept);
     tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
     tenants
+}
+
+/// Returns the tenants that belong on `cluster`, whatever its capacity. `before` is the previous intent's list.
+fn tenants_to_run(
+    cache: &ManagementCache,
+    cluster: &str,
+    before: &[TenantIntent],
+    before_by_id: &BTreeMap<&str, &TenantIntent>,
+) -> Vec<TenantIntent> {
+    // A sleeping release stays in the intent.
+    let has_releases = helm::is_helm_host(cache, cluster) || before.iter().any(|old| old.helm.is_some());
+    let hosted: Vec<_> = if has_releases {
+        cache.hosted_by(cluster).collect()
+    } else {
+        cache.active_on(cluster).collect()
+    };
+
+    let mut tenants = Vec::<TenantIntent>::new();
+    for (object_ref, store) in hosted {
+        let Some(tenant) = cache.tenants.get(object_ref) else {
+            continue;
+        };
+        // The cache may show the `TenantStore` before the status that names the release.
+        let is_stale = has_releases && tenant.object.status.placement.cluster.is_empty();
+        if is_stale || !should_run(&tenant.object, &store.object) {
+            continue;
+        }
+
+        let desired = tenant_intent(cache, object_ref, &tenant.object, &store.object);
+        let current = before_by_id.get(store.object.spec.tenant.as_str()).copied();
+        tenants.extend(intent_limits::fit(desired, current));
+    }
+
+    // The agent would remove a tenant that is left out only because its objects cannot be decoded.
+    if cache.tenants.has_unreadable() || cache.stores.has_unreadable() {
+        let unknown = before.iter().filter(|old| !is_tenant_known(cache, old)).cloned();
+        let carried_over: Vec<TenantIntent> = unknown
+            .filter(|old| !tenants.iter().any(|t| t.tenant == old.tenant))
+            .collect();
+        tenants.extend(carried_over);
+    }
+    tenants
+}
+
+/// Returns the releases that `cluster` keeps although their tenants are not among those that are `staying`.
+fn kept_releases(
+    cache: &ManagementCache,
+    cluster: &str,
+    before: &[TenantIntent],
+    staying: &[TenantIntent],
+) -> Vec<TenantIntent> {
+    let staying: BTreeSet<&String> = staying.iter().map(|tenant| &tenant.tenant).collect();
+    let deleted = helm::deleted_in_region(cache, cluster);
+    // Their previous entries may have an earlier host epoch.
+    let others = before
+        .iter()
+        .filter(|old| deleted.iter().all(|new| new.tenant != old.tenant));
+
+    let leaving = others.chain(&deleted).filter(|old| !staying.contains(&old.tenant));
+    leaving
+        .filter_map(|old| helm::kept_release(cache, cluster, old))
+        .collect()
 }
 
 /// Returns the roles that `ClusterAccess` objects grant on `cluster` itself. While one of them cannot be decoded, no
@@ -300,6 +336,7 @@ fn role_definitions(
     if referenced.is_empty() {
         return BTreeMap::new();
     }
+
     let all = cache.roles.iter().map(|(_, item)| item.object.as_ref());
     let all: Vec<&ClusterRoleTemplate> = all
         .filter(|role| !role.spec.management && role.metadata.deletion_timestamp.is_none())
@@ -314,6 +351,7 @@ fn role_definitions(
             rules: role.spec.effective_rules(&all),
         })
     };
+
     let found = referenced.into_iter().map(|name| (name.clone(), defined(name)));
     found.filter_map(|(name, role)| Some((name, role?))).collect()
 }
@@ -349,6 +387,7 @@ pub(crate) fn tenant_intent(
     if let Some(intent) = helm::intent(cache, object_ref, tenant, store) {
         return intent;
     }
+
     let config = cache.config(object_ref);
     let mut intent = TenantIntent {
         private_nodes: config.private_nodes.is_some() || tenant.status.held_definition.is_some(),
@@ -370,9 +409,11 @@ pub(crate) fn tenant_intent(
         objects_digest: config.objects_digest.clone(),
         ..TenantIntent::default()
     };
+
     let host = cache.clusters.get_by_name(&store.spec.cluster);
     if host.is_some_and(|host| runtime_on(&host.object, tenant, config) == Runtime::Pod) {
-        (intent.size, intent.simulated_nodes) = (config.size_of(tenant), 0);
+        intent.size = config.size_of(tenant);
+        intent.simulated_nodes = 0;
     }
     crate::tenants::upgrades::with_version(cache, object_ref, tenant, store, intent)
 }
@@ -414,11 +455,13 @@ fn compile_regional(
     let previous = before.regional.as_ref().filter(|it| it.generation == generation);
     let listed = previous.map_or(&[][..], |_| &before.tenants[..]);
     let mut tenants = desired_tenants(cache, cluster, listed);
+
     // The management group's intent decides for a tenant that is taken back, and until the host's offer is known here.
     let host = cache.clusters.get_by_name(cluster);
     let is_known = host.is_some_and(|host| host.object.status.has_report());
     let is_in_doubt = cache.tenants.has_unreadable() || cache.stores.has_unreadable();
     tenants.retain(|it| is_known && (is_in_doubt || cache.holds(&it.tenant)));
+
     let is_stopping = |it: &VirtualClusterInstance| it.status.is_asleep() || it.status.is_stopped_by_restore();
     let stopping = cache
         .active_on(cluster)
@@ -428,6 +471,7 @@ fn compile_regional(
         .iter()
         .map(|it| &it.tenant)
         .chain(stopping.map(|(_, store)| &store.object.spec.tenant));
+
     let mut named = BTreeSet::from_iter(tenants.iter().map(|it| &it.tenant));
     let absent = latest
         .filter(|id| tenants.binary_search_by(|it| it.tenant.cmp(id)).is_err() && !earlier.contains(id))
@@ -435,6 +479,7 @@ fn compile_regional(
         .filter(|id| is_known && cache.holds(id) && named.insert(*id))
         .filter_map(|id| Some((id.clone(), cache.host_of(id)?.object.spec.epochs.current())));
     let absent = absent.take(MAX_ABSENT).collect();
+
     IntentSpec {
         epoch: before.epoch,
         key_version: total_key_version(cache, &tenants),

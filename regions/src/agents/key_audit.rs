@@ -101,12 +101,14 @@ impl KeyAudit {
         if tenants.is_empty() {
             return true;
         }
+
         let mut clusters = self.clusters.lock();
         let now = self.clock.mono();
         let deliveries = clusters.entry(first.cluster.clone()).or_default();
         if !deliveries.admit(sessions, now) {
             return false;
         }
+
         let named = |(tenant, keys): (&TenantIntent, &String)| {
             (
                 sha256_hex(keys.as_bytes()),
@@ -119,6 +121,7 @@ impl KeyAudit {
             .filter(|(_, keys)| !keys.is_empty())
             .map(named)
             .collect();
+
         let Deliveries { recorded, early, .. } = &mut *deliveries;
         early.retain(|digest| !current.contains_key(digest));
         recorded.retain(|digest| current.remove(digest).is_some() || early.contains(digest));
@@ -136,6 +139,7 @@ impl KeyAudit {
         if !deliveries.admit(sessions, self.clock.mono()) || deliveries.recorded.contains(&digest) {
             return false;
         }
+
         if deliveries.early.len() >= MAX_EARLY {
             deliveries.early.clear();
         }
@@ -170,6 +174,7 @@ impl KeyAudit {
             }
             digests.push((cluster.clone(), waiting));
         }
+
         for events in events.chunks(MAX_EVENTS) {
             let write = objects.record_audit_events(events.to_vec());
             let error = match timeout(self.clock.as_ref(), WRITE_TIMEOUT, write).await {
@@ -183,6 +188,7 @@ impl KeyAudit {
             );
             return false;
         }
+
         let mut clusters = self.clusters.lock();
         for (cluster, written) in digests {
             clusters

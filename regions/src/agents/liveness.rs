@@ -59,6 +59,7 @@ impl Detector {
             follows_gap: previous.is_some_and(|at| now.since(at).max(at.since(now)) > MAX_GAP),
             ..Verdict::default()
         };
+
         let mut before = std::mem::take(&mut self.agents);
         let mut is_changed = false;
         for cluster in sessions {
@@ -71,10 +72,12 @@ impl Detector {
                 Some(old) if !verdict.follows_gap => (old.at, now.since(old.at) >= SILENT_AFTER),
                 Some(_) | None => (now, false),
             };
+
             if was_connected && is_silent {
                 verdict.lost.push((cluster.clone(), at));
             }
-            is_changed |= was_connected == is_silent;
+            let is_connected = !is_silent;
+            is_changed |= was_connected != is_connected;
             self.agents.insert(
                 cluster,
                 Heard {
@@ -84,10 +87,15 @@ impl Detector {
                 },
             );
         }
-        let closed = before.into_iter().filter(|(_, old)| !old.is_silent);
-        let last_heard = |old: &Heard| if verdict.follows_gap { now } else { old.at };
-        let closed = Vec::from_iter(closed.map(|(cluster, old)| (cluster, last_heard(&old))));
-        verdict.lost.extend(closed);
+
+        // The agents that are left have closed their sessions.
+        for (cluster, old) in before {
+            if !old.is_silent {
+                let last_heard = if verdict.follows_gap { now } else { old.at };
+                verdict.lost.push((cluster, last_heard));
+            }
+        }
+
         if is_changed || !verdict.lost.is_empty() {
             let connected = self.agents.iter().filter(|(_, heard)| !heard.is_silent);
             verdict.connected = Some(connected.map(|(cluster, _)| cluster.clone()).collect());
@@ -110,6 +118,7 @@ pub(crate) async fn track_sessions(
         let sessions = hub.reachable();
         let now = clock.wall();
         let verdict = detector.sample(sessions, &hub.activity(), now);
+
         if verdict.follows_gap {
             cache.update(|cache| cache.restart_waits(now));
         }
@@ -122,6 +131,7 @@ pub(crate) async fn track_sessions(
                 changes
             });
         }
+
         tokio::select! {
             () = cancel.cancelled() => return,
             () = clock.sleep(SAMPLE_INTERVAL) => {}

@@ -83,6 +83,7 @@ impl ObservationSpec {
         let mut tenants: Vec<TenantReport> = report.tenants.iter().take(MAX_TENANTS).map(compact_tenant).collect();
         tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
         tenants.dedup_by(|a, b| a.tenant == b.tenant);
+
         let (versions, default) = compact_versions(&report.kubernetes_versions, &report.default_kubernetes_version);
         let pod = report.pod.as_ref().map(|pod| {
             let (versions, default) = compact_versions(&pod.kubernetes_versions, &pod.default_kubernetes_version);
@@ -91,6 +92,7 @@ impl ObservationSpec {
                 default_kubernetes_version: default,
             }
         });
+
         let downloads = versions.iter().filter_map(|version| {
             Download::find(&report.kubernetes_downloads, *version).map(|download| Download {
                 version: version.to_string(),
@@ -99,6 +101,7 @@ impl ObservationSpec {
             })
         });
         let chart = Some(&report.default_chart_version).filter(|version| parse_chart_version(version).is_some());
+
         Self {
             version: truncate(&report.version, MAX_MESSAGE_BYTES),
             can_upgrade: report.can_upgrade,
@@ -134,6 +137,7 @@ impl ObservationSpec {
         for report in spaces.iter() {
             missing.remove(&report.space);
         }
+
         let kept = stored
             .spaces
             .iter()
@@ -148,10 +152,11 @@ impl ObservationSpec {
         let set_back = self.observed_at.as_millis() - new.observed_at.as_millis() > CLOCK_SET_BACK_MILLIS;
         let position = |of: &Self| (of.intent_generation, of.intent_epoch, of.intent_revision);
         let older = position(new) < position(self)
-            || new.observed_at < self.observed_at && !same_second(new.observed_at, self.observed_at);
+            || (new.observed_at < self.observed_at && !same_second(new.observed_at, self.observed_at));
         if older && !set_back {
             return Difference::Older;
         }
+
         if self.without_messages() != new.without_messages() {
             return Difference::State;
         }

@@ -64,7 +64,8 @@ pub(crate) struct Assignment {
 impl Assignment {
     /// Adds the stored intent of the cluster.
     pub(crate) fn add_intent(&mut self, intent: &IntentSpec, revision: i64) {
-        (self.epoch, self.revision) = (intent.epoch, revision);
+        self.epoch = intent.epoch;
+        self.revision = revision;
         self.spaces.extend(intent.space_ids().cloned());
         self.tenants.extend(intent.tenant_ids().cloned());
     }
@@ -113,6 +114,7 @@ pub(crate) fn admit(mut report: AgentReport, assignment: &Assignment) -> Result<
     if report.observed_at.as_millis() < 0 {
         return Err(InvalidReport::Time);
     }
+
     report
         .tenants
         .retain(|tenant| assignment.tenants.contains(&tenant.tenant));
@@ -120,9 +122,11 @@ pub(crate) fn admit(mut report: AgentReport, assignment: &Assignment) -> Result<
     if let Some(spaces) = &mut report.spaces {
         spaces.retain(|space| unreported.remove(&space.space));
     }
+
     let mut spec = ObservationSpec::compact(&report);
     spec.version = printable_prefix(&spec.version, MAX_MESSAGE_BYTES);
     spec.upgrade_error = printable_prefix(&spec.upgrade_error, MAX_MESSAGE_BYTES);
+
     let entries = spec.tenants.len() + assignment.spaces.len();
     let share = MAX_BYTES_PER_TENANT.min(MAX_OBSERVATION_BYTES / entries.max(1));
     for tenant in &mut spec.tenants {

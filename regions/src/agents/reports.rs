@@ -148,9 +148,10 @@ impl Reports {
     /// Returns an error if the report is too large or invalid, exceeds the agent's rate, or cannot be stored.
     pub async fn receive(&self, cluster: &str, report: &[u8]) -> Result<(), ReportError> {
         let now = self.clock.mono();
-        if !self.with_agent(cluster, |agent| {
+        let is_within_rate = self.with_agent(cluster, |agent| {
             agent.receive_allowance.take(RECEIVE_RATE, report.len(), now)
-        }) {
+        });
+        if !is_within_rate {
             return Err(ReportError::RateLimited);
         }
         if report.len() > MAX_REPORT_BYTES {
@@ -159,6 +160,7 @@ impl Reports {
                 length: report.len(),
             });
         }
+
         let json_error = |source| ReportError::Json {
             cluster: cluster.to_owned(),
             source,
@@ -171,6 +173,7 @@ impl Reports {
             return Err(invalid(InvalidReport::TooLarge));
         }
         let mut report: AgentReport = serde_json::from_slice(report).map_err(json_error)?;
+
         self.cache
             .read(|cache| crate::tenants::external::retain_awaited(cache, &mut report.registrations));
         let Some(assignment) = self.assignment(cluster, &report).await? else {
@@ -184,21 +187,24 @@ impl Reports {
                 spec.keep_spaces(&stored.object.spec, &intent.object.spec.spaces);
             }
         });
+
         if !self.record(cluster, spec) {
             return Ok(());
         }
+
         let _guard = WriteGuard { reports: self, cluster };
         for _ in 0..MAX_ROUNDS {
             let Some((sequence, spec)) = self.latest.lock().get(cluster).map(|l| (l.sequence, l.spec.clone())) else {
                 break;
             };
             self.store(cluster, &spec).await?;
-            if self
+
+            let is_newest = self
                 .latest
                 .lock()
                 .get(cluster)
-                .is_none_or(|latest| latest.sequence == sequence)
-            {
+                .is_none_or(|latest| latest.sequence == sequence);
+            if is_newest {
                 break;
             }
         }
@@ -219,13 +225,18 @@ impl Reports {
     /// another generation of the registry.
     async fn assignment(&self, cluster: &str, report: &AgentReport) -> Result<Option<Assignment>, StepError> {
         let cached = self.cache.read(|cache| {
-            cache.clusters.get_by_name(cluster).filter(|_| {
-                !cache.is_revoked(cluster) && cache.generation().unwrap_or(0) == report.intent_generation
-            })?;
+            cache.clusters.get_by_name(cluster)?;
+            if cache.is_revoked(cluster) || cache.generation().unwrap_or(0) != report.intent_generation {
+                return None;
+            }
+
             let mut assignment = Assignment::default();
             // A region needs the other tenants for the host's capacity, and for their status right after a handover.
-            let all = report.tenants.iter().filter(|_| cache.registry.is_some());
-            assignment.tenants.extend(all.map(|it| it.tenant.clone()));
+            if cache.registry.is_some() {
+                assignment
+                    .tenants
+                    .extend(report.tenants.iter().map(|it| it.tenant.clone()));
+            }
             let reported = report.tenants.iter().filter_map(|tenant| cache.host_of(&tenant.tenant));
             for store in reported.filter(|store| store.object.spec.cluster == cluster) {
                 assignment.tenants.insert(store.object.spec.tenant.clone());
@@ -236,9 +247,11 @@ impl Reports {
             Some(assignment)
         });
         let Some(mut assignment) = cached else { return Ok(None) };
+
         if assignment.has_issued(report.intent_epoch, report.intent_revision) {
             return Ok(Some(assignment));
         }
+
         // The agent may have received its intent from a server that is ahead of this one.
         let intents = self.objects.api::<IntentObject>();
         let read = timeout(self.clock.as_ref(), COMMIT_TIMEOUT, intents.get_opt(cluster)).await;
@@ -282,11 +295,13 @@ impl Reports {
         if !self.should_store(cluster, cached.as_ref().map(|old| &old.object.spec), spec) {
             return Ok(());
         }
+
         let bytes = serde_json::to_vec(spec).map_or(MAX_REPORT_BYTES, |json| json.len());
         let now = self.clock.mono();
         if !self.with_agent(cluster, |agent| agent.write_allowance.take(WRITE_RATE, bytes, now)) {
             return Err(ReportError::RateLimited);
         }
+
         let api = self.objects.api_of::<Observation>(&OBSERVATIONS);
         let write = async |old: Option<(ObjectMeta, i64)>| {
             let (metadata, expected) = old.unzip();
@@ -302,12 +317,14 @@ impl Reports {
             }
             Ok::<_, StepError>(())
         };
+
         let write_over_stored = || async {
             match api.get_opt(cluster).await? {
                 Some(old) if !self.should_store(cluster, Some(&old.spec), spec) => Ok(()),
                 old => write(old.map(|old| (old.object.metadata, old.revision))).await,
             }
         };
+
         let storing = async {
             match write(cached.map(|old| (old.object.metadata.clone(), old.revision))).await {
                 // Another server stored a report first, or the cache is stale.

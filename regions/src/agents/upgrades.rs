@@ -70,10 +70,10 @@ impl Reconciler for AgentUpgrades {
     }
 
     fn plan(&self, cache: &ManagementCache, _key: &&'static str, now: Timestamp) -> Plan<Self::Step> {
-        let mut plan = Plan::converged();
         let Some(servers) = ServerVersions::of(cache) else {
-            return plan;
+            return Plan::converged();
         };
+
         let mut agents = Vec::new();
         for (key, cluster) in cache.clusters.iter() {
             let report = cache
@@ -83,10 +83,13 @@ impl Reconciler for AgentUpgrades {
             let state = report.map_or(State::NoReport, |report| assess(&cluster.object, report, &servers, now));
             agents.push((cluster, report, state));
         }
+
         let count = |wanted: State| agents.iter().filter(|(_, _, state)| *state == wanted).count();
         let limit = (agents.len() - count(State::NoReport)).div_ceil(AGENTS_PER_UPGRADE);
         let is_paused = count(State::Lost) >= limit.max(MIN_LOST_AGENTS);
         let mut in_progress = count(State::Upgrading);
+
+        let mut plan = Plan::converged();
         for (cluster, report, mut state) in agents {
             let before = &cluster.object.status;
             let mut status = before.clone();
@@ -94,18 +97,21 @@ impl Reconciler for AgentUpgrades {
             if state == State::Queued && is_paused {
                 state = State::Paused;
             } else if state == State::Queued && in_progress < limit {
-                (state, in_progress) = (State::Upgrading, in_progress + 1);
+                state = State::Upgrading;
+                in_progress += 1;
                 status.agent_upgrade = Some(AgentUpgrade {
                     version: servers.newest.to_owned(),
                     start_time: now,
                 });
             }
+
             let deadline = status.agent_upgrade.as_ref().map(deadline).filter(|at| *at > now);
             plan.requeue_at = plan.requeue_at.into_iter().chain(deadline).min();
             match report.and_then(|report| condition(state, report, &servers)) {
                 Some(observed) => status.conditions.set(observed, cluster.object.metadata.generation, now),
                 None => status.conditions.unset(AGENT_UP_TO_DATE),
             }
+
             if status != *before && plan.steps.len() < MAX_STEPS {
                 let changed = Cluster {
                     status,
@@ -239,6 +245,7 @@ fn condition(state: State, report: &ObservationSpec, servers: &ServerVersions<'_
             "the new agent has not connected, so check its pod and image",
         ),
     };
+
     let server = if state == State::TooNew {
         servers.oldest
     } else {

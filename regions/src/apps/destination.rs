@@ -47,6 +47,7 @@ impl<'a> Destination<'a> {
                     .map(|i| (&i.object.metadata, i.revision, Some(i.object.as_ref())))?
             }
         };
+
         let cluster = instance.map_or(metadata.name.as_str(), host);
         let is_online = cache
             .clusters
@@ -59,6 +60,7 @@ impl<'a> Destination<'a> {
             Some(instance) if instance.status.phase != Phase::Ready => Availability::NotReady,
             Some(_) | None => Availability::Ready,
         };
+
         Some(Self {
             kind: *kind,
             metadata,

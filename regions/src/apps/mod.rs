@@ -247,6 +247,7 @@ fn plan_instance(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Op
     let old = cached.object.as_ref();
     let to = destination_key(&cached.object)?;
     let found = Destination::find(cache, &to);
+
     let bound = &old.status.destination_uid;
     let deleted = old.metadata.deletion_timestamp;
     let destination = found
@@ -257,6 +258,7 @@ fn plan_instance(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Op
         .template_ref
         .as_ref()
         .and_then(|app| cache.apps.catalog.get_by_name(&app.name));
+
     let find = |name: &str| {
         let other = cache.apps.instances.object(&ObjectRef::new(&key.namespace, name));
         other.filter(|other| destination_key(other).as_ref() == Some(&to))
@@ -267,6 +269,7 @@ fn plan_instance(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Op
         None if destination.is_none() && !bound.is_empty() => Next::Finish(None),
         None => progress::deploy(old, app.map(|app| app.object.as_ref()), destination, &find, now),
     };
+
     let mut instance = Box::new(old.clone());
     let revision = cached.revision;
     match next {
@@ -276,17 +279,17 @@ fn plan_instance(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Op
             instance.status.operation = None;
             let destination = Some((to, found.map_or(0, |found| found.revision)));
             let warning = problem.map(|problem| left_behind(old, &problem));
-            (*instance != *old).then(|| {
-                Plan::one(
-                    "it or its destination was deleted",
-                    Step::Write {
-                        instance,
-                        revision,
-                        destination,
-                        warning,
-                    },
-                )
-            })
+            if *instance == *old {
+                return None;
+            }
+
+            let step = Step::Write {
+                instance,
+                revision,
+                destination,
+                warning,
+            };
+            Some(Plan::one("it or its destination was deleted", step))
         }
         Next::Status(status, _) if *status != old.status => {
             let reason = format!("its phase is {:?}", status.phase);
@@ -341,10 +344,13 @@ fn plan_definition(cache: &ManagementCache, key: &DestinationKey, now: Timestamp
         .instance
         .filter(|parent| !crate::tenants::template_conditions::awaits_template(parent))?;
     let config = Some(TenantConfig::shared(definition(parent))).filter(|config| !config.has_invalid_apps)?;
-    let mut wanted = config.apps.instances(key.0, &key.1.name);
+
+    let (kind, ObjectRef { name: parent_name, .. }) = key;
+    let mut wanted = config.apps.instances(*kind, parent_name);
     for spec in wanted.values_mut() {
         spec.owner.clone_from(&parent.spec.owner);
     }
+
     let write = |instance, revision, warning| Step::Write {
         instance: Box::new(instance),
         revision,
@@ -371,6 +377,7 @@ fn plan_definition(cache: &ManagementCache, key: &DestinationKey, now: Timestamp
             }
         }
     }
+
     for (name, spec) in wanted {
         plan = plan.then(
             "an entry was added",
@@ -414,7 +421,10 @@ fn follow_entry(
             warning = Some(Notice::warning(reason, message));
         }
     }
-    instance.metadata.generation += i64::from(instance.spec != old.spec);
+
+    if instance.spec != old.spec {
+        instance.metadata.generation += 1;
+    }
     (instance, warning)
 }
 
@@ -422,7 +432,8 @@ fn new_instance(parent: &ObjectMeta, name: String, spec: AppInstanceSpec, now: T
     let namespace = parent.namespace.as_deref().unwrap_or_default();
     let mut instance = AppInstance::new(&APP_INSTANCES, namespace, name, spec).created(String::new(), now);
     instance.metadata.finalizers.push(FINALIZER_APP.to_owned());
-    (instance.status.from_template, instance.status.destination_uid) = (true, parent.uid.clone());
+    instance.status.from_template = true;
+    instance.status.destination_uid = parent.uid.clone();
     instance
 }
 
@@ -436,17 +447,14 @@ pub fn export_metrics(registry: &Registry, cache: &Arc<SharedCache<ManagementCac
             "Number of app instances in the installation.",
             &["phase"],
         );
+
         let Some(cache) = cache.upgrade() else {
             return Vec::new();
         };
         for phase in [Pending, Deploying, Ready, Failed, Deleting] {
             let count = cache.read(|cache| {
-                cache
-                    .apps
-                    .instances
-                    .iter()
-                    .filter(|(_, i)| i.object.status.phase == phase)
-                    .count()
+                let instances = cache.apps.instances.iter();
+                instances.filter(|(_, i)| i.object.status.phase == phase).count()
             });
             gauge
                 .with_label_values(&[format!("{phase:?}")])

@@ -52,12 +52,14 @@ pub(super) fn deploy<'a>(
     if destination.availability == Availability::Unsupported {
         return progress.unresolved(AppPhase::Failed, "DestinationNotSupported", &destination.explain());
     }
+
     let (version, definition) = match resolve(instance, app) {
         Ok(resolved) => resolved,
         Err((reason, message)) => return progress.unresolved(AppPhase::Failed, reason, &message),
     };
     progress.condition("Synced", true, "Resolved", "");
     version.clone_into(&mut progress.status.version);
+
     let spec = &instance.spec;
     let redeploy = instance.status.requested_deployment;
     let content = json!([
@@ -69,14 +71,18 @@ pub(super) fn deploy<'a>(
     ]);
     let owner = depends_on_owner(instance, definition).then(|| spec.owner());
     progress.set_inputs(&digest(&json!([content, spec.parameters, owner, redeploy]).to_string()));
+
     if may_succeed_for_new_owner(instance) {
-        (progress.status.result, progress.status.deploy_attempts) = (None, 0);
+        progress.status.result = None;
+        progress.status.deploy_attempts = 0;
     }
     if is_undone_by_restore(instance, destination) {
-        (progress.status.result, progress.status.deploy_attempts) = (None, 0);
+        progress.status.result = None;
+        progress.status.deploy_attempts = 0;
         // Without a revision, the agent adopts the restored release if it matches.
         progress.status.revision = 0;
     }
+
     let retry_time = progress.retry_time();
     match progress.status.result.clone() {
         Some(result) if result.is_success() => return progress.report(AppPhase::Ready, "", &result.message, None),
@@ -87,6 +93,7 @@ pub(super) fn deploy<'a>(
         }
         Some(_) | None => {}
     }
+
     if destination.availability != Availability::Ready {
         progress.status.operation = None;
         return progress.report(AppPhase::Pending, "DestinationNotReady", &destination.explain(), None);
@@ -96,6 +103,7 @@ pub(super) fn deploy<'a>(
     {
         return progress.report(phase, reason, &message, None);
     }
+
     if progress.status.release_namespace.is_empty() {
         progress.status.release_namespace = release_namespace(instance, definition, destination);
     }
@@ -182,6 +190,7 @@ pub(super) fn uninstall(
     let Some(destination) = destination.filter(|to| has_release && to.metadata.deletion_timestamp.is_none()) else {
         return Next::Finish(None);
     };
+
     let is_queued = progress.status.operation.is_some() && destination.can_uninstall();
     let deadline = deleted.plus(if is_queued {
         QUEUED_UNINSTALL_DEADLINE
@@ -191,12 +200,13 @@ pub(super) fn uninstall(
     let retry_time = progress.retry_time();
     // An owner who was never allowed to install the release should not have to wait for the deadline.
     let is_final =
-        |result: &AppResult| retry_time.is_none() || instance.status.revision == 0 && result.reason == "Forbidden";
+        |result: &AppResult| retry_time.is_none() || (instance.status.revision == 0 && result.reason == "Forbidden");
     if now >= deadline || result.as_ref().is_some_and(is_final) {
         return Next::Finish(Some(
             result.map_or_else(|| destination.explain(), |result| result.message),
         ));
     }
+
     let (reason, problem, time) = match result.zip(retry_time) {
         Some((result, time)) if now < time => (result.reason, result.message, time.min(deadline)),
         _ if !destination.can_uninstall() => ("DestinationNotReady".to_owned(), destination.explain(), deadline),
@@ -205,6 +215,7 @@ pub(super) fn uninstall(
             return progress.report(AppPhase::Deleting, "Uninstalling", &message, Some(deadline));
         }
     };
+
     progress.status.operation = None;
     let message = format!("{problem} (at {deadline}, the instance is removed and its release stays)");
     progress.report(AppPhase::Deleting, &reason, &message, Some(time))
@@ -249,7 +260,9 @@ impl Progress {
         let status = &mut self.status;
         if status.input_digest != digest {
             digest.clone_into(&mut status.input_digest);
-            (status.operation, status.result, status.deploy_attempts) = (None, None, 0);
+            status.operation = None;
+            status.result = None;
+            status.deploy_attempts = 0;
         }
     }
 
@@ -304,7 +317,9 @@ impl Progress {
             if is_ready { "Deployed" } else { reason },
             message,
         );
-        (self.status.phase, self.status.reason, self.status.message) = (phase, reason.to_owned(), message.to_owned());
+        self.status.phase = phase;
+        self.status.reason = reason.to_owned();
+        self.status.message = message.to_owned();
         Next::Status(Box::new(self.status), requeue)
     }
 }

@@ -195,6 +195,7 @@ impl Graph {
         };
         self.identities.insert(key.clone(), meta.identity());
         let before = self.take(&key);
+
         let state = meta.state();
         let is_tracked = meta.is_tracked();
         let awaits_contents = [PROJECTS, DELETED_PROJECTS].contains(&key.kind) && meta.is_terminating_project();
@@ -203,6 +204,7 @@ impl Graph {
             owner_references: owners,
             ..
         } = meta;
+
         let became = |wanted: DeletionState| state == wanted && before.as_ref().is_none_or(|b| b.state != wanted);
         if became(DeletionState::WaitingForDependents) {
             affected.extend(self.dependents_of(&uid));
@@ -213,11 +215,13 @@ impl Graph {
         if !is_tracked {
             return affected;
         }
+
         let with_same_owners = before.as_ref().filter(|b| b.owners == owners);
         let owners_revision = with_same_owners.map_or(revision, |b| b.owners_revision);
         if before.is_none_or(|b| b.owners != owners || b.state != state) {
             affected.push(key.clone());
         }
+
         for owner in &owners {
             let dependents = self.dependents.entry(owner.uid.clone()).or_default();
             dependents.insert(key.clone());
@@ -266,6 +270,7 @@ impl Graph {
                 .iter()
                 .any(|o| o.uid == node.uid && o.blocks() && refers_to(o, key))
         };
+
         Some(NodeInfo {
             uid: node.uid.clone(),
             state: node.state,

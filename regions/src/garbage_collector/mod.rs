@@ -86,6 +86,7 @@ impl Reconciler for GarbageCollector {
         if !info.has_all_dependents {
             return Plan::requeue(now.plus(GRAPH_LAG_DELAY));
         }
+
         let step = |action| Step {
             key: key.clone(),
             uid: info.uid.clone(),
@@ -96,6 +97,7 @@ impl Reconciler for GarbageCollector {
         if info.awaits_contents {
             plan = plan.then("the project is being deleted", step(Action::DeleteContents));
         }
+
         match info.state {
             DeletionState::Live => {
                 let locate = |reference: &OwnerReference| locate_owner(&self.kinds, &key.namespace, reference).ok();

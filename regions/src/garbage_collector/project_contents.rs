@@ -42,6 +42,7 @@ pub(super) async fn delete_contents(
             continue;
         }
         visited.push(kind.stored_as);
+
         let cleared = if kind.stored_as.traits.project == InProject::Ephemeral {
             delete_in_batches(ctx, &kind.stored_as, &namespace).await.map(|()| true)
         } else {
@@ -52,7 +53,11 @@ pub(super) async fn delete_contents(
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
-    first_error.map_or(Ok(is_empty), Err)
+
+    match first_error {
+        Some(error) => Err(error),
+        None => Ok(is_empty),
+    }
 }
 
 /// Returns true if `namespace` has an object of one of `kinds`.
@@ -102,6 +107,7 @@ async fn delete_object(
     if partial.is_ok_and(|object| object.metadata.state() != DeletionState::Live) {
         return Ok(false);
     }
+
     let key = ObjectKey::new(kind, &stored.namespace, &stored.name);
     let ops = match api_server.prepare_delete(&key, None, Propagation::Background).await {
         Ok(ops) if ops.is_empty() => return Ok(false),
@@ -109,6 +115,7 @@ async fn delete_object(
         Err(status) if status.reason == Reason::NotFound => return Ok(true),
         Err(status) => return Err(StepError::Rejected(status)),
     };
+
     let is_gone = matches!(ops.first(), Some(Op::Delete { .. }));
     ctx.commit(ops).await?;
     Ok(is_gone)
@@ -121,11 +128,11 @@ async fn delete_in_batches(ctx: &StepCtx, kind: &KindName, namespace: &str) -> R
             limit: PAGE_SIZE,
             ..Page::default()
         };
-        let list = ctx.objects.list(kind, Some(namespace), page).await;
-        let list = list?;
+        let list = ctx.objects.list(kind, Some(namespace), page).await?;
         if list.items.is_empty() {
             return Ok(());
         }
+
         let delete = |stored: &StoredObject| Op::Delete {
             key: ObjectKey::new(kind, namespace, stored.name.as_str()),
             expected: stored.revision,

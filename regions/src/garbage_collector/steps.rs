@@ -65,6 +65,7 @@ pub(super) async fn execute(
     let Some(object) = object.filter(|object| object.uid() == step.uid && object.state() == step.state) else {
         return Ok(StepOutcome::Converged);
     };
+
     match &step.action {
         Action::CheckOwners {
             known,
@@ -79,6 +80,7 @@ pub(super) async fn execute(
                 };
                 states.push((reference.uid, state));
             }
+
             let action = decide_action(&GcInput {
                 stage: step.state,
                 policy: policy_of(finalizers(&object.value)),
@@ -139,12 +141,14 @@ async fn empty_project(
     step: &Step,
 ) -> Result<StepOutcome, StepError> {
     let name = &step.key.name;
-    let namespace = project_namespace(&step.key.name);
+    let namespace = project_namespace(name);
     // A purge reads no limits, so that it also works for a record that cannot be decoded.
-    let period = match step.key.kind == DELETED_PROJECTS {
-        true => Duration::ZERO,
-        false => Duration::from_secs(project_limits(ctx, &namespace).await?.limits.get(&UNDELETE_SECONDS)),
+    let period = if step.key.kind == DELETED_PROJECTS {
+        Duration::ZERO
+    } else {
+        Duration::from_secs(project_limits(ctx, &namespace).await?.limits.get(&UNDELETE_SECONDS))
     };
+
     let is_purge = period.is_zero();
     let (kept, deleted): (Vec<&ServedKind>, Vec<&ServedKind>) = kinds
         .iter()
@@ -152,6 +156,7 @@ async fn empty_project(
     if !delete_contents(ctx, api_server, &deleted, name).await? {
         return Ok(StepOutcome::Converged);
     }
+
     let Some(mut object) = JsonObject::read(ctx, &step.key)
         .await?
         .filter(|object| object.uid() == step.uid)
@@ -161,6 +166,7 @@ async fn empty_project(
     if !remove_finalizer(&mut object.value, FINALIZER_CONTENTS) {
         return Ok(StepOutcome::Converged);
     }
+
     let is_kept = !is_purge && (project::is_configured(&object.value) || has_contents(ctx, &kept, &namespace).await?);
     let mut record = project::record(&object.value, ctx.clock.wall(), period);
     record.metadata.uid = ctx.rng.uuid();
@@ -330,6 +336,7 @@ fn retain(object: &mut Value, list: &str, keep: impl Fn(&Value) -> bool) -> bool
     let Some(items) = meta.get_mut(list).and_then(Value::as_array_mut) else {
         return false;
     };
+
     let before = items.len();
     items.retain(keep);
     let changed = items.len() != before;

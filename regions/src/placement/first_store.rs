@@ -27,12 +27,14 @@ pub(super) async fn commit_group(
     if group.is_empty() || planned.status.deletion.restores > 0 || is_planted(Bug::UncommittedPlacement) {
         return Ok(revision);
     }
+
     let tenants = ctx.objects.api::<VirtualClusterInstance>().within(&key.namespace);
     let stored = tenants.local().get_opt(&key.name).await?.map(Box::new);
     let conflict = || StepError::Conflict(format!("VirtualClusterInstance {key}"));
     let mut tenant = stored
         .filter(|stored| stored.revision == revision)
         .ok_or_else(conflict)?;
+
     let earlier = std::mem::replace(&mut tenant.status.store.group, group.clone());
     if earlier == *group {
         return Ok(revision);
@@ -44,9 +46,11 @@ pub(super) async fn commit_group(
             return Err(conflict());
         }
     }
+
     let StepOutcome::Committed(commit) = ctx.commit(vec![tenant.update()?]).await? else {
         return Err(conflict());
     };
+
     // The next update takes its events and the spelling of the spec from the local replica, so that must catch up.
     let local = ctx.objects.get_local(&tenant.key).await?;
     if local.is_some_and(|local| local.revision < commit.revision) {
@@ -74,11 +78,14 @@ pub(super) async fn assign_store(
             store.spec.issuer = issuer::public_url(external_url, id);
         }
         store.spec.group = group.filter(|id| *id != BUILT_IN_ID);
+
         let tenants = ctx.tenants.in_group(GroupId(store.spec.group_id()));
         let in_group = StepCtx { tenants, ..ctx.clone() };
         Box::pin(prepare_key_space(&in_group, tenant, &mut store.spec)).await?;
         return Ok(Op::put(key, &store, None)?);
     }
+
+    // A tenant cluster that was undeleted already has its store, without a host.
     let stores = ctx.objects.api::<TenantStore>().within(&key.namespace);
     let stored = stores.get_opt(&key.name).await?;
     let mut store = stored

@@ -67,34 +67,36 @@ impl PlacementIndex {
         tenant: Option<&VirtualClusterInstance>,
         store: Option<&TenantStore>,
     ) -> Vec<String> {
-        let was_refused = self.refused.contains(key);
         let status = tenant.map(|tenant| &tenant.status);
         let placement = status.map(|status| &status.placement);
         let is_unplaced = tenant.is_some() && store.is_none_or(|store| store.spec.cluster.is_empty());
         let is_unschedulable = is_unplaced && status.is_some_and(|s| s.conditions.unmet(SCHEDULED).is_some());
         let has_failed =
             placement.is_some_and(|p| p.failing_since.is_some() || p.history.iter().any(|c| !c.failure.is_empty()));
+        let is_refused = status.and_then(refusal).is_some_and(|c| c.reason != FAILBACK_BLOCKED);
+        let is_newly_refused = is_refused && !self.refused.contains(key);
+
         for (set, is_member) in [
             (&mut self.unplaced, is_unplaced),
             (&mut self.unschedulable, is_unschedulable),
-            (
-                &mut self.refused,
-                status.and_then(refusal).is_some_and(|c| c.reason != FAILBACK_BLOCKED),
-            ),
+            (&mut self.refused, is_refused),
             (&mut self.failed, has_failed),
         ] {
-            match is_member {
-                true => set.insert(key.clone()),
-                false => set.remove(key),
-            };
+            if is_member {
+                set.insert(key.clone());
+            } else {
+                set.remove(key);
+            }
         }
+        let displaced = placement.filter(|p| !p.displaced_from.is_empty());
+        self.displaced.set(key, displaced.map(|p| p.displaced_from.clone()));
+
         let starting = status.and_then(starting_since).and(placement);
         let mut freed = self.starting.set(key, starting.map(|p| p.cluster.clone()));
         freed.retain(|host| starting.is_none_or(|p| p.cluster != *host));
-        let newly_refused = placement.filter(|_| !was_refused && self.refused.contains(key));
-        freed.extend(newly_refused.map(|p| p.cluster.clone()));
-        let displaced = placement.filter(|p| !p.displaced_from.is_empty());
-        self.displaced.set(key, displaced.map(|p| p.displaced_from.clone()));
+        if is_newly_refused && let Some(placement) = placement {
+            freed.push(placement.cluster.clone());
+        }
         freed
     }
 }

@@ -78,6 +78,7 @@ impl Reservations {
         let cluster = &assigned.status.placement.cluster;
         let earlier = self.hosts.iter().position(|r| r.key == *key && r.cluster == *cluster);
         let is_kept = earlier.is_some_and(|at| self.hosts.swap_remove(at).is_kept.load(Ordering::Relaxed));
+
         let host = cache.clusters.get_by_name(cluster);
         let reservation = Arc::new(Reservation {
             key: key.clone(),

@@ -78,9 +78,10 @@ impl Locations {
             host.is_empty() || region.is_some_and(|region| residency.allows_region(&region.object))
         };
         let is_filed = |Snapshot { status, .. }: &Snapshot| {
-            let has_file = status.file.is_some() || status.attempts > 0 && !status.phase.is_finished();
-            !has_file || status.bucket.is_none() && residency.allows_region(&status.region)
+            let has_file = status.file.is_some() || (status.attempts > 0 && !status.phase.is_finished());
+            !has_file || (status.bucket.is_none() && residency.allows_region(&status.region))
         };
+
         let stores = misfits(&self.stores, namespace, is_stored);
         let hosts = misfits(&self.stores, namespace, |store| is_hosted(&store.spec.cluster));
         let spaces = misfits(&self.spaces, namespace, is_hosted);
@@ -93,10 +94,12 @@ impl Locations {
             (deleted, "deleted tenant clusters", "undelete or purge them"),
             (snapshots, "snapshots", "take new ones, and delete these"),
         ];
+
         let regions = residency.regions.join(", ");
         let Some((mut names, what, remedy)) = checks.into_iter().find(|(names, ..)| !names.is_empty()) else {
             return Condition::yes(CONDITION_RESIDENCY, "InRegions", format!("its data is in {regions}"));
         };
+
         let count = names.len();
         names.truncate(MAX_NAMED);
         let names = names.join(", ");
@@ -135,6 +138,7 @@ impl Reconciler for ResidencyStatus {
         let Some(cached) = cache.projects.get_by_name(name) else {
             return Plan::converged();
         };
+
         let mut project = Project::clone(&cached.object);
         let conditions = &mut project.status.conditions;
         if project.spec.residency.is_bound() {
@@ -143,6 +147,7 @@ impl Reconciler for ResidencyStatus {
         } else {
             conditions.unset(CONDITION_RESIDENCY);
         }
+
         if project.status == cached.object.status {
             return Plan::converged();
         }

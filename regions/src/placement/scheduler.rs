@@ -170,28 +170,32 @@ impl Reconciler for Placement {
                 object_ref,
                 tenant,
                 revision,
-                cluster,
-                project,
+                cluster: (cluster, cluster_revision),
+                project: (project, project_revision),
                 group,
                 reservation,
             } => {
                 let revision = Box::pin(commit_group(ctx, object_ref, tenant, *revision)).await?;
-                let id = group.as_ref().map(|group| group.object.status.id);
+
+                let group_id = group.as_ref().map(|group| group.object.status.id);
                 let mut extra_ops = vec![
-                    assign_store(ctx, object_ref, tenant, &cluster.0, id, &self.external_url).await?,
+                    assign_store(ctx, object_ref, tenant, cluster, group_id, &self.external_url).await?,
                     Op::Require {
-                        key: ObjectRef::cluster_scoped(&cluster.0).key(CLUSTERS),
-                        revision: cluster.1,
+                        key: ObjectRef::cluster_scoped(cluster).key(CLUSTERS),
+                        revision: *cluster_revision,
                     },
                     Op::Require {
-                        key: ObjectRef::cluster_scoped(&project.0).key(PROJECTS),
-                        revision: project.1,
+                        key: ObjectRef::cluster_scoped(project).key(PROJECTS),
+                        revision: *project_revision,
                     },
                 ];
-                extra_ops.extend(group.as_ref().map(|group| Op::Require {
-                    key: ObjectRef::cluster_scoped(group.object.name()).key(STORE_GROUPS),
-                    revision: group.revision,
-                }));
+                if let Some(group) = group {
+                    extra_ops.push(Op::Require {
+                        key: ObjectRef::cluster_scoped(group.object.name()).key(STORE_GROUPS),
+                        revision: group.revision,
+                    });
+                }
+
                 reservation.keep();
                 update_tenant(ctx, object_ref, tenant, revision, extra_ops).await
             }
@@ -262,10 +266,12 @@ fn find_host<'a>(
             "project {name:?} does not exist; placement continues once it is created"
         ))
     })?;
+
     let groups = FirstGroup::new(cache, &project.object, tenant, reserved.attempted_group(tenant));
     if is_external(tenant) {
         return find_external_host(cache, project, tenant, &groups);
     }
+
     let request = PlacementRequest {
         cluster: Some(tenant.spec.cluster_ref.cluster.clone()).filter(|c| !c.is_empty()),
         region: tenant.spec.settings.region.clone(),
@@ -276,9 +282,12 @@ fn find_host<'a>(
     })?;
     let mut candidates = status::candidates(cache, object_ref, tenant, &project.object, &rules);
     reserved.add_load(cache, object_ref, &mut candidates);
+
     let region = cache.region_of_cluster(&tenant.spec.cluster_ref.cluster);
     groups.choose(region.or(request.region.as_deref())).map_err(no_group)?;
     groups.narrow(&mut candidates);
+
+    // A host on which other control planes have failed is used only if no other one fits.
     let suspect = suspect_hosts(cache, tenant, now);
     let mut sound = candidates.clone();
     for candidate in &mut sound {
@@ -286,6 +295,7 @@ fn find_host<'a>(
     }
     let chosen =
         choose_host(cache, tenant, &request, &sound).or_else(|_| choose_host(cache, tenant, &request, &candidates))?;
+
     let vanished = || Unschedulable {
         reason: "NoClusterFits",
         message: format!("cluster {} no longer exists", chosen.cluster),
@@ -313,12 +323,14 @@ fn choose_host<'a>(
         cluster: request.cluster.clone().or_else(|| Some(host.clone())),
         region: request.region.clone().filter(|_| !has_volumes),
     };
+
     match choose(&previous, candidates) {
         Ok(chosen) => Ok(chosen),
         Err(error) if has_volumes => {
-            let alternative = match tenant.status.has_state_in_cluster() {
-                true => "",
-                false => "; to start it elsewhere and delete its volumes, set spec.clusterRef.cluster",
+            let alternative = if tenant.status.has_state_in_cluster() {
+                ""
+            } else {
+                "; to start it elsewhere and delete its volumes, set spec.clusterRef.cluster"
             };
             Err(Unschedulable {
                 reason: "HasVolumes",
@@ -350,34 +362,31 @@ fn find_external_host<'a>(
 
 /// Returns the reason and the remedy for an `error` from [`choose`].
 fn explain(request: &PlacementRequest, candidates: &[Candidate], error: &str) -> Unschedulable {
-    let (reason, remedy) = match full_clusters(request, candidates).first() {
-        Some(full) => {
-            let remedy = format!(
-                "Cluster {} hosts {} of {} allowed tenant clusters, and this one counts as {}. Delete one, connect \
-                 another cluster, or ask an administrator to raise the cluster's {}",
-                full.cluster,
-                full.tenants,
-                full.capacity,
-                full.slots,
-                CLUSTER_TENANTS.field()
-            );
-            ("ClustersFull", remedy)
-        }
-        None => {
-            if let Some(remedy) = remedy_for_no_nodes(request, candidates) {
-                return Unschedulable {
-                    reason: NO_NODES,
-                    message: format!("{error}; {remedy}"),
-                };
-            }
-            let is_revoked = only_revoked(request, candidates);
-            let reason = if is_revoked { AGENT_REVOKED } else { "NoClusterFits" };
-            (
-                reason,
-                "Start an agent, or move it to another connected cluster".to_owned(),
-            )
-        }
+    let (reason, remedy) = if let Some(full) = full_clusters(request, candidates).first() {
+        let remedy = format!(
+            "Cluster {} hosts {} of {} allowed tenant clusters, and this one counts as {}. Delete one, connect \
+             another cluster, or ask an administrator to raise the cluster's {}",
+            full.cluster,
+            full.tenants,
+            full.capacity,
+            full.slots,
+            CLUSTER_TENANTS.field()
+        );
+        ("ClustersFull", remedy)
+    } else if let Some(remedy) = remedy_for_no_nodes(request, candidates) {
+        return Unschedulable {
+            reason: NO_NODES,
+            message: format!("{error}; {remedy}"),
+        };
+    } else {
+        let is_revoked = only_revoked(request, candidates);
+        let reason = if is_revoked { AGENT_REVOKED } else { "NoClusterFits" };
+        (
+            reason,
+            "Start an agent, or move it to another connected cluster".to_owned(),
+        )
     };
+
     Unschedulable {
         reason,
         message: format!("{error}. {remedy}; placement is retried automatically"),
@@ -403,10 +412,12 @@ fn plan_assignment(
             crate::tenants::helm::assign(cache, &mut hosted, choice.backing_store);
         }
     }
+
     let release = hosted.status.helm.as_ref();
     if release.is_some_and(|release| reserved.has_namespace(object_ref, &release.namespace)) {
         return Plan::requeue(now.plus(PACING_INTERVAL));
     }
+
     let host = &mut hosted.spec.cluster_ref;
     host.cluster.clone_from(cluster);
     if host.namespace.is_empty() {
@@ -421,6 +432,7 @@ fn plan_assignment(
     if !hosted.metadata.finalizers.iter().any(|f| f == FINALIZER_TENANT) {
         hosted.metadata.finalizers.push(FINALIZER_TENANT.to_owned());
     }
+
     let restored = cache.stores.get(object_ref).map(|store| &store.object.spec);
     let restored = restored.filter(|store| store.tenant == hosted.metadata.uid);
     let epochs = restored.map_or(HostEpochs::FIRST, |store| store.epochs);
@@ -428,6 +440,7 @@ fn plan_assignment(
     if hosted.status.deletion.restores == 0 {
         hosted.status.encryption = crate::tenants::encryption::can_encrypt(cache, &hosted, cluster).then(Box::default);
     }
+
     if let Some(group) = choice.group {
         hosted.status.store.set_group(&group.object);
     }
@@ -436,9 +449,11 @@ fn plan_assignment(
         &hosted,
         choice.group.map_or(BUILT_IN_NAME, |g| g.object.name()),
     );
+
     hosted.status.conditions.unset(RECONCILED);
     let placed = Condition::yes(SCHEDULED, "ClusterChosen", format!("placed on cluster {cluster}"));
     conditions::update_status(&mut hosted.status, &hosted.metadata, now, vec![placed], false);
+
     Plan::one(
         format!("place on cluster {cluster}"),
         Step::AssignHost {
@@ -467,6 +482,7 @@ fn plan_unschedulable(
         updated.status.conditions.unset(RECONCILED);
     }
     conditions::update_status(&mut updated.status, &updated.metadata, now, vec![condition], false);
+
     if updated.status == tenant.object.status {
         return Plan::converged();
     }

@@ -49,6 +49,7 @@ pub(crate) fn candidates(
     } else {
         requested
     };
+
     let clusters = cache.clusters.iter().map(|(_, cluster)| cluster.object.as_ref());
     clusters
         .map(|cluster| {
@@ -112,6 +113,7 @@ pub(crate) fn set_host(cache: &ManagementCache, status: &mut VciStatus, cluster:
     {
         status.runtime = Some(host.object.status.runtime_for(status.runtime, true));
     }
+
     let placement = &mut status.placement;
     cluster.clone_into(&mut placement.cluster);
     placement.epoch = epoch;
@@ -132,6 +134,7 @@ fn is_failing(cache: &ManagementCache, store: &TenantStoreSpec, report: Option<&
     let Some(host) = host.filter(|host| host.online && report.is_none_or(|r| r.state != TenantState::Ready)) else {
         return false;
     };
+
     let intents = cache.intents.get_by_name(&store.cluster).into_iter();
     let desired = intents
         .flat_map(|i| &i.object.spec.tenants)
@@ -139,13 +142,16 @@ fn is_failing(cache: &ManagementCache, store: &TenantStoreSpec, report: Option<&
     let Some(desired) = desired.filter(|desired| !desired.is_sleeping() && desired.external.is_none()) else {
         return false;
     };
+
     let first = desired
         .previous
         .as_ref()
         .map_or(&desired.kubernetes_version, |p| &p.kubernetes_version);
     let mut downloads = host.kubernetes_downloads.iter();
     let is_downloading = downloads.any(|d| d.state == DownloadState::Downloading && d.version == *first);
-    !report.is_some_and(|r| r.state == TenantState::Starting && (is_downloading || r.message == STARTUP_QUEUE_MESSAGE))
+    let is_waiting = report
+        .is_some_and(|r| r.state == TenantState::Starting && (is_downloading || r.message == STARTUP_QUEUE_MESSAGE));
+    !is_waiting
 }
 
 /// Updates the host and its failure in `status`, and completes the latest change once the tenant is ready or asleep.
@@ -158,10 +164,12 @@ pub(crate) fn observe(
 ) {
     let since = status.placement.failing_since.unwrap_or(now);
     // A vCluster that has begun to crash would do so anywhere, and a move would delete its pods, which still serve.
-    let stays = status.is_asleep() || status.helm.is_some() && report.is_some_and(|report| report.crashing);
+    let stays = status.is_asleep() || (status.helm.is_some() && report.is_some_and(|report| report.crashing));
     status.placement.failing_since = (!stays && is_failing(cache, store, report)).then_some(since);
+
     set_host(cache, status, &store.cluster, store.epochs.current());
     cache.groups.observe(store, &mut status.store);
+
     let is_ready = status.phase == Phase::Ready;
     let is_asleep = status.is_asleep();
     let latest = status.placement.history.last_mut();

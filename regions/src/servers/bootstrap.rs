@@ -80,6 +80,7 @@ pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed
     let bootstrapper = Bootstrapper { objects, clock, rng };
     let region = seed.server_spec.region.clone();
     bootstrapper.ensure_region(&region).await?;
+
     let spec = seed.server_spec.clone();
     // The configuration wins, because addresses may change between restarts.
     bootstrapper
@@ -88,6 +89,7 @@ pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed
             server.spec.version = Some(hanse_base::version().to_owned());
         })
         .await?;
+
     bootstrapper.ensure_default_project().await?;
     if seed.kubernetes_versions {
         bootstrapper.ensure_catalog().await?;
@@ -149,7 +151,8 @@ impl Bootstrapper<'_> {
         for (name, end_of_life, default) in INITIAL_VERSIONS {
             self.ensure::<KubernetesVersionSpec, ()>(KUBERNETES_VERSIONS, name, |entry, new| {
                 if new {
-                    (entry.spec.end_of_life, entry.spec.default) = (end_of_life.to_owned(), default);
+                    entry.spec.end_of_life = end_of_life.to_owned();
+                    entry.spec.default = default;
                 }
             })
             .await?;
@@ -169,6 +172,7 @@ impl Bootstrapper<'_> {
         if self.objects.get(&marker).await?.is_some() {
             return Ok(());
         }
+
         let user = self
             .ensure::<UserSpec, ()>(USERS, &admin.user, |user, new| {
                 if new {
@@ -180,6 +184,7 @@ impl Bootstrapper<'_> {
                 }
             })
             .await?;
+
         self.ensure::<AccessKeySpec, ()>(ACCESS_KEYS, &admin.key_id, |key, new| {
             if new {
                 "first administrator".clone_into(&mut key.spec.display_name);
@@ -192,6 +197,7 @@ impl Bootstrapper<'_> {
             key.spec.secret_sha256.clone_from(&admin.secret_sha256);
         })
         .await?;
+
         self.ensure::<(), ()>(BOOTSTRAP_KEYS, marker_name, |_, _| {}).await?;
         Ok(())
     }
@@ -239,6 +245,7 @@ impl Bootstrapper<'_> {
                 self.objects.commit(vec![Op::put(api.key(name), &new, None)?]).await?;
                 return Ok(new);
             };
+
             let before = stored.object.clone();
             mutate(&mut stored.object, false);
             if stored.object != before {

@@ -185,6 +185,7 @@ pub async fn reserve(
     }
     let (id, secret) = request.token.trim().split_once('.').ok_or(JoinError::InvalidToken)?;
     check_subdomain(id).map_err(|_| JoinError::InvalidToken)?;
+
     retry_on_conflict(|| async {
         let token = objects.api::<JoinToken>().get_opt(id).await?;
         let mut token = token.ok_or(JoinError::InvalidToken)?;
@@ -192,6 +193,7 @@ pub async fn reserve(
         if is_revoked(objects, &key_sha256).await? {
             return Err(JoinError::KeyRevoked);
         }
+
         let name = request.name.to_owned();
         let servers = objects.api::<Server>().list().await?;
         let id = assign_id(&token, &name, members, &servers)?;
@@ -199,6 +201,7 @@ pub async fn reserve(
             .iter()
             .any(|server| server.key.name == name && server.spec.key_sha256 == key_sha256);
         check_store_groups(objects, &name, &token.spec.region, is_repeated).await?;
+
         let spec = ServerSpec {
             id,
             region: token.spec.region.clone(),
@@ -217,6 +220,7 @@ pub async fn reserve(
                 vec![Op::put(key_of(&server), &server, None)?]
             }
         };
+
         let used = Some(JoinTokenUse { key_sha256, name, id });
         if token.spec.used != used {
             token.spec.used = used;
@@ -242,13 +246,15 @@ pub async fn parent_key(objects: &Objects, id: &str, secret: &str) -> Result<Opt
     if sha256_hex(secret.as_bytes()) != token.spec.secret_sha256 {
         return Err(JoinError::InvalidToken);
     }
+
     let Some(parent) = &token.spec.parent else {
         return Ok(None);
     };
+
     let stored = objects
         .get(&ObjectRef::cluster_scoped(&parent.name).key(ACCESS_KEYS))
-        .await;
-    let stored = stored?.ok_or(JoinError::ParentRevoked)?;
+        .await?;
+    let stored = stored.ok_or(JoinError::ParentRevoked)?;
     let key = Stored::<AccessKey>::decode(&ACCESS_KEYS, stored.clone())?;
     if key.metadata.uid != parent.uid {
         return Err(JoinError::ParentRevoked);
@@ -322,6 +328,7 @@ async fn delete_server(objects: &Objects, name: &str, id: u64, revocation_uid: O
         let Some(server) = server.filter(|server| server.spec.id == id) else {
             return Ok(());
         };
+
         let mut ops = vec![server.delete()];
         let hash = &server.spec.key_sha256;
         if let Some(uid) = revocation_uid
@@ -385,12 +392,14 @@ fn validate_token(
     if sha256_hex(secret.as_bytes()) != spec.secret_sha256 {
         return Err(JoinError::InvalidToken);
     }
+
     if now >= spec.expires {
         return Err(JoinError::Expired {
             region: region(),
             expires: spec.expires,
         });
     }
+
     let key = csr_key_sha256(request.csr_pem).map_err(JoinError::InvalidCsr)?;
     match &spec.used {
         Some(used) if used.key_sha256 != key => Err(JoinError::Used { region: region() }),
@@ -409,6 +418,7 @@ fn assign_id(token: &JoinToken, name: &str, members: &MemberIds, servers: &[Stor
     }
     let taken_by_other = |id: &u64| members.current.get(id).is_some_and(|member_name| member_name != name);
     let reserved = used.filter(|id| !taken_by_other(id));
+
     let registered = servers.iter().find(|server| server.key.name == name);
     let registered_id = registered.map(|server| server.spec.id);
     let member = members
@@ -421,6 +431,7 @@ fn assign_id(token: &JoinToken, name: &str, members: &MemberIds, servers: &[Stor
     if registered_id.is_some_and(|id| used != Some(id)) || member.is_some_and(|id| reserved != Some(id)) {
         return Err(JoinError::NameTaken { name: name.to_owned() });
     }
+
     let used_ids = members.current.keys().chain(&members.removed).copied();
     let used_ids = used_ids.chain(servers.iter().map(|server| server.spec.id));
     let next_id = used_ids.max().unwrap_or(0) + 1;

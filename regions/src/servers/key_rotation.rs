@@ -74,11 +74,13 @@ impl Reconciler for KeyRotation {
         let Some(cached) = cached.filter(|store| store.object.spec.key_version < required) else {
             return Plan::converged();
         };
+
         let mut store = cached.object.as_ref().clone();
         store.spec.key_version = required;
         if let Some(encryption) = &mut store.spec.encryption {
             encryption.exposed = true;
         }
+
         let step = Step {
             object_ref: key.clone(),
             store,

@@ -103,6 +103,7 @@ impl Reconciler for Spaces {
         let Some(stored) = cache.spaces.instances.get(key) else {
             return Plan::converged();
         };
+
         let mut space = Box::new(stored.object.as_ref().clone());
         let (work, requeue_at) = plan_work(cache, &mut space, now);
         let reason = match work {
@@ -112,18 +113,14 @@ impl Reconciler for Spaces {
             Work::RunTimers => "a sleep timer is due",
             Work::Release => "it has no namespace any more",
         };
-        let key = key.clone();
-        let stored = stored.clone();
-        Plan::one(
-            reason,
-            Step {
-                key,
-                stored,
-                space,
-                work,
-            },
-        )
-        .with_requeue(requeue_at)
+
+        let step = Step {
+            key: key.clone(),
+            stored: stored.clone(),
+            space,
+            work,
+        };
+        Plan::one(reason, step).with_requeue(requeue_at)
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
@@ -143,11 +140,13 @@ fn plan_work(cache: &ManagementCache, space: &mut VirtualClusterInstance, now: T
         let is_gone = has_finalizer && status::observe_deletion(cache, space, now);
         return (if is_gone { Work::Release } else { Work::None }, None);
     }
+
     if host(space).is_none() {
         status::place(cache, space, now);
     }
     let render = plan_template(cache, space, now);
     status::observe(cache, space, now);
+
     let timer = sleep::next_timer(space, &sleep_settings(space));
     // The first rendering belongs to the placement. Later, one that keeps failing must not hold up the timers.
     let is_due = timer.is_some_and(|due| due <= now);
@@ -172,6 +171,7 @@ fn plan_template(cache: &ManagementCache, space: &mut VirtualClusterInstance, no
         space.status.failed_render = None;
         return None;
     };
+
     let cluster = cache.clusters.get_by_name(host(space)?).map(|cluster| &cluster.object);
     let template = cache.spaces.templates.get(name);
     let observed = match template.map(|template| (template, template.target(pattern(space)))) {
@@ -186,6 +186,7 @@ fn plan_template(cache: &ManagementCache, space: &mut VirtualClusterInstance, no
             }
         }
     };
+
     space.status.failed_render = None;
     status::set(space, observed, now);
     None
@@ -244,6 +245,7 @@ impl Step {
             key: ObjectRef::cluster_scoped(name).key(SPACE_TEMPLATES),
             revision: template.revision,
         };
+
         let mut space = self.space.clone();
         let template = template.clone();
         let now = ctx.clock.wall();
@@ -252,6 +254,7 @@ impl Step {
             space
         });
         let space = rendered.await?;
+
         let mut ops = match self.within_quota(ctx, &space).await? {
             Ok(ops) => ops,
             Err(exceeded) => return self.report_exceeded_quota(ctx, &exceeded).await,
@@ -260,6 +263,7 @@ impl Step {
         if definition(&space) == definition(&self.stored.object) {
             return ctx.commit(ops).await;
         }
+
         let key = self.key.key(SPACE_INSTANCES);
         let reason = format!("applied template {name}");
         with_change_reason(ctx, server, "update", &key, &reason)
@@ -284,11 +288,11 @@ impl Step {
             (space, outcome)
         };
         let (space, outcome) = run(true);
-        if let Some(awake) =
-            crate::tenants::sleep::postponed(inspector, &self.space, &sleep_settings(&self.space), &outcome).await?
-        {
+        let settings = sleep_settings(&self.space);
+        if let Some(awake) = crate::tenants::sleep::postponed(inspector, &self.space, &settings, &outcome).await? {
             return ctx.commit(vec![self.update(&awake)?]).await;
         }
+
         let (reason, message) = match (self.within_quota(ctx, &space).await?, outcome) {
             (Err(exceeded), _) => ("WakeSkipped", format!("the scheduled wake was skipped: {exceeded}")),
             (Ok(_), TimerOutcome::InvalidSchedule(reason)) => ("InvalidSleepSchedule", reason),
@@ -299,6 +303,7 @@ impl Step {
                 return ctx.commit(ops).await;
             }
         };
+
         let key = self.key.key(SPACE_INSTANCES);
         let warning = [Notice::warning(reason, message)];
         let (space, _) = run(false);

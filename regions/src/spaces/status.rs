@@ -43,7 +43,9 @@ pub(super) fn place(cache: &ManagementCache, space: &mut VirtualClusterInstance,
     match choose_host(cache, space) {
         Ok(cluster) => {
             let placed = Condition::yes(SCHEDULED, "Placed", format!("placed on cluster {cluster}"));
-            space.metadata.generation += i64::from(space.spec.cluster_ref.cluster != cluster);
+            if space.spec.cluster_ref.cluster != cluster {
+                space.metadata.generation += 1;
+            }
             space.spec.cluster_ref.cluster = cluster;
             set(space, [placed], now);
         }
@@ -53,7 +55,8 @@ pub(super) fn place(cache: &ManagementCache, space: &mut VirtualClusterInstance,
                 [SCHEDULED, READY, SUMMARY].map(|kind| Condition::no(kind, reason, &message)),
                 now,
             );
-            (space.status.reason, space.status.message) = (reason.to_owned(), message);
+            space.status.reason = reason.to_owned();
+            space.status.message = message;
         }
     }
 }
@@ -66,6 +69,7 @@ fn choose_host(cache: &ManagementCache, space: &VirtualClusterInstance) -> Resul
         .ok_or_else(|| ("ProjectNotFound", "its project does not exist".to_owned()))?
         .object;
     let rules = status::rules(cache, project, space).map_err(|problem| (INVALID_POLICY, problem.0))?;
+
     let requested = &space.spec.cluster_ref.cluster;
     let mut fitting = Vec::new();
     let mut obstacles = Vec::new();
@@ -84,22 +88,20 @@ fn choose_host(cache: &ManagementCache, space: &VirtualClusterInstance) -> Resul
             None => fitting.push((rank, cache.spaces.hosted_by(name).count(), name)),
         }
     }
-    fitting
-        .into_iter()
-        .min()
-        .map(|(_, _, name)| name.clone())
-        .ok_or_else(|| {
-            obstacles.truncate(MAX_LISTED_OBSTACLES);
-            let problem = match (obstacles.is_empty(), requested.as_str()) {
-                (true, "") => "the project allows no existing cluster".to_owned(),
-                (true, name) => format!("cluster {name} does not exist, or the project does not allow it"),
-                (false, _) => format!("no cluster fits: {}", obstacles.join(", ")),
-            };
-            (
-                "NoClusterFits",
-                format!("{problem}; a space needs a Kubernetes cluster, see `hanse cluster add`"),
-            )
-        })
+    if let Some((_, _, name)) = fitting.into_iter().min() {
+        return Ok(name.clone());
+    }
+
+    obstacles.truncate(MAX_LISTED_OBSTACLES);
+    let problem = if !obstacles.is_empty() {
+        format!("no cluster fits: {}", obstacles.join(", "))
+    } else if requested.is_empty() {
+        "the project allows no existing cluster".to_owned()
+    } else {
+        format!("cluster {requested} does not exist, or the project does not allow it")
+    };
+    let message = format!("{problem}; a space needs a Kubernetes cluster, see `hanse cluster add`");
+    Err(("NoClusterFits", message))
 }
 
 fn obstacle(cache: &ManagementCache, cluster: &Cluster, rules: &Rules) -> Option<&'static str> {
@@ -175,6 +177,7 @@ pub(super) fn observe(cache: &ManagementCache, space: &mut VirtualClusterInstanc
     if host(space).is_none() {
         return;
     }
+
     let intent = cache.spaces.intent(&cache.projects, space);
     let synced = synced(cache, space, &intent);
     let objects = objects_applied(space, &intent, report(cache, space));
@@ -183,16 +186,10 @@ pub(super) fn observe(cache: &ManagementCache, space: &mut VirtualClusterInstanc
     }
     // A user can make objects fail later, and needs access to repair that.
     if synced.is_true() && objects.is_true() {
-        set(
-            space,
-            [Condition::yes(
-                INITIALIZED,
-                INITIALIZED,
-                "the namespace is open to users",
-            )],
-            now,
-        );
+        let initialized = Condition::yes(INITIALIZED, INITIALIZED, "the namespace is open to users");
+        set(space, [initialized], now);
     }
+
     let is_stopping = space.status.sleep.transition == Some(SleepTransition::Stopping);
     let (phase, reason, message) = match synced.reason.as_str() {
         FOREIGN_NAMESPACE => (Phase::Failed, FOREIGN_NAMESPACE, synced.message.clone()),
@@ -202,6 +199,7 @@ pub(super) fn observe(cache: &ManagementCache, space: &mut VirtualClusterInstanc
         _ if !has_condition(space, INITIALIZED) => (Phase::Pending, objects.reason.as_str(), objects.message.clone()),
         _ => (Phase::Ready, "", String::new()),
     };
+
     set(space, [synced.clone(), objects.clone()], now);
     match objects_pruned(report(cache, space).and_then(|report| report.objects.as_ref())) {
         Some(retained) => set(space, [retained], now),
@@ -230,8 +228,11 @@ fn summarize(space: &mut VirtualClusterInstance, phase: Phase, reason: &str, mes
     };
     set(space, [READY, SUMMARY].map(condition), now);
     let status = &mut space.status;
-    (status.phase, status.reason, status.message) = (phase, reason.to_owned(), message);
-    (status.online, status.observed_generation) = (phase == Phase::Ready, space.metadata.generation);
+    status.phase = phase;
+    status.reason = reason.to_owned();
+    status.message = message;
+    status.online = phase == Phase::Ready;
+    status.observed_generation = space.metadata.generation;
 }
 
 /// Updates the status of a space that is being deleted. Returns true if no agent has anything left to do for it.
@@ -240,6 +241,7 @@ pub(super) fn observe_deletion(cache: &ManagementCache, space: &mut VirtualClust
     if !host(space).map(ObjectRef::cluster_scoped).is_some_and(exists) {
         return true;
     }
+
     let synced = synced(cache, space, &cache.spaces.intent(&cache.projects, space));
     let message = if synced.is_true() {
         "its namespace is deleted"

@@ -57,31 +57,29 @@ impl Reconciler for StoreGroups {
     }
 
     fn plan(&self, cache: &ManagementCache, _key: &&'static str, now: Timestamp) -> Plan<Step> {
-        let mut plan = Plan::converged();
         if !cache.groups.probes.requires_ownership {
-            return plan;
+            return Plan::converged();
         }
+
         let live = cache.groups.allocated().map(|ids| ids.live.clone()).unwrap_or_default();
         let mut groups = Vec::from_iter(missing_groups(cache).into_iter().map(|group| (group, None)));
-        groups.extend(
-            cache
-                .groups
-                .all
-                .iter()
-                .filter_map(|(_, group)| Some((with_founder(cache, &group.object)?, Some(group.revision)))),
-        );
+        for (_, group) in cache.groups.all.iter() {
+            if let Some(founded) = with_founder(cache, &group.object) {
+                groups.push((founded, Some(group.revision)));
+            }
+        }
         groups.truncate(MAX_STORE_GROUPS.saturating_sub(live.len()));
+
+        let mut plan = Plan::converged();
         if !groups.is_empty() {
             let names = Vec::from_iter(groups.iter().map(|(group, _)| group.name())).join(", ");
             let ids = cache.groups.ids.get_by_name(IDS_NAME).cloned();
             plan = plan.then(format!("allocate IDs for {names}"), Step::Allocate { ids, groups });
         }
+
         for id in live.into_iter().filter(|id| *id != BUILT_IN_ID) {
-            if cache
-                .groups
-                .by_id(id)
-                .is_none_or(|group| group.object.metadata.deletion_timestamp.is_some())
-            {
+            let group = cache.groups.by_id(id);
+            if group.is_none_or(|group| group.object.metadata.deletion_timestamp.is_some()) {
                 let is_down = cache.groups.is_down(id);
                 plan = plan.then(format!("release the ID {id}"), Step::Release { id, is_down });
                 plan.requeue_at = Some(now.plus(RELEASE_INTERVAL));
@@ -100,31 +98,29 @@ impl Reconciler for StoreGroups {
 
 /// Returns the built-in group and the default groups, as far as they have no object.
 fn missing_groups(cache: &ManagementCache) -> Vec<StoreGroup> {
+    // The built-in group has no region. Each default group is named after its region.
+    let mut wanted = vec![(BUILT_IN_NAME, "")];
     let regions = BTreeSet::from_iter(cache.servers.objects().map(|server| server.spec.region.as_str()));
-    let has_default = |region: &&str| regions.len() > 1 && ![BUILT_IN_NAME, "management"].contains(region);
-    let defaults = regions
-        .iter()
-        .copied()
-        .filter(has_default)
-        .map(|region| (region, region));
-    let group = |(name, region): (&str, &str)| {
-        let class = StoreClass::MultiRegion;
-        let region = region.to_owned();
-        StoreGroup::new(
-            &STORE_GROUPS,
-            "",
-            name,
-            StoreGroupSpec {
-                class,
-                region,
-                ..Default::default()
-            },
-        )
-    };
-    let all = std::iter::once((BUILT_IN_NAME, "")).chain(defaults);
-    all.filter(|(name, _)| !cache.groups.all.exists(&ObjectRef::cluster_scoped(*name)))
-        .map(group)
-        .collect()
+    if regions.len() > 1 {
+        let regions = regions
+            .into_iter()
+            .filter(|region| ![BUILT_IN_NAME, "management"].contains(region));
+        wanted.extend(regions.map(|region| (region, region)));
+    }
+
+    let mut missing = Vec::new();
+    for (name, region) in wanted {
+        if cache.groups.all.exists(&ObjectRef::cluster_scoped(name)) {
+            continue;
+        }
+        let spec = StoreGroupSpec {
+            class: StoreClass::MultiRegion,
+            region: region.to_owned(),
+            ..Default::default()
+        };
+        missing.push(StoreGroup::new(&STORE_GROUPS, "", name, spec));
+    }
+    missing
 }
 
 /// Returns `group` with its founder, if it needs an ID. A founder that has left may have used the previous ID.
@@ -137,6 +133,7 @@ fn with_founder(cache: &ManagementCache, group: &StoreGroup) -> Option<StoreGrou
     if status.established || has_founder || group.metadata.deletion_timestamp.is_some() {
         return None;
     }
+
     let mut group = group.clone();
     group.status.founder = if spec.is_regional() { voters.first()?.spec.id } else { 0 };
     Some(group)
@@ -153,6 +150,7 @@ async fn allocate(
         abandoned: Vec::new(),
     };
     let mut ids = cached.map_or(first, |ids| ids.object.spec.clone());
+
     // The leader is a voter, and it is running.
     let leader = ctx.objects.store().status().leader;
     let mut ops = Vec::new();
@@ -161,7 +159,8 @@ async fn allocate(
             group = group.created(ctx.rng.uuid(), ctx.clock.wall());
         }
         if group.name() == BUILT_IN_NAME {
-            (group.status.id, group.status.established) = (BUILT_IN_ID, true);
+            group.status.id = BUILT_IN_ID;
+            group.status.established = true;
         } else {
             ids.last += 1;
             ids.live.insert(ids.last);
@@ -174,6 +173,7 @@ async fn allocate(
         }
         ops.push(Op::put(key_of(&group), &group, revision)?);
     }
+
     let ids = StoreGroupIds::new(&STORE_GROUP_IDS, "", IDS_NAME, ids);
     ops.push(Op::put(key_of(&ids), &ids, cached.map(|ids| ids.revision))?);
     ctx.commit(ops).await
@@ -189,11 +189,13 @@ async fn release(ctx: &StepCtx, id: u32, is_down: bool) -> Result<StepOutcome, S
     {
         return Ok(StepOutcome::Converged);
     }
+
     let stores = select_stores(&ctx.objects, |store| store.spec.group_ids().any(|used| used == id)).await?;
     if let Some(store) = stores.iter().find(|store| !(is_down && store.spec.is_arriving_in(id))) {
         tracing::info!(group = id, tenant = %store.key, "a deleted store group is kept, because it has a key space");
         return Ok(StepOutcome::Converged);
     }
+
     ids.spec.live.remove(&id);
     ids.spec.abandoned.retain(|copy| copy.group != id);
     let mut ops = vec![ids.update()?];
@@ -202,6 +204,7 @@ async fn release(ctx: &StepCtx, id: u32, is_down: bool) -> Result<StepOutcome, S
         store.spec.abandon_migration(ctx.clock.wall());
         ops.push(store.update()?);
     }
+
     if let Some(mut group) = group {
         group.metadata.finalizers.retain(|name| name != FINALIZER_STORE_GROUP);
         ops.push(update_or_remove(group.key.clone(), &group.object, group.revision)?);

@@ -87,6 +87,7 @@ impl<'a, 'r> FirstGroup<'a, 'r> {
                 "its store group {name} is down; wait, or delete the tenant cluster and create it again"
             ));
         }
+
         if let Some(id) = self.retained.or(self.committed.map(|group| group.status.id)) {
             // From a group that it may no longer use, it migrates once it has a host.
             let kept = groups.by_id(id).map(|group| group.object.as_ref());
@@ -98,6 +99,7 @@ impl<'a, 'r> FirstGroup<'a, 'r> {
                 _ => Ok(groups.by_id(id)),
             };
         }
+
         let again = self.attempted.map(|group| StoreRequest { group, ..self.request });
         let chosen = match again.map(|request| self.choice.choose(request, region)) {
             Some(Ok(group)) => group,

@@ -47,6 +47,7 @@ pub(crate) fn register_metrics(registry: &Registry, cache: &Arc<SharedCache<Mana
         ended.with_label_values(&[result]).reset();
     }
     metrics::register(registry, ended.clone());
+
     cache.export_gauges(registry, "store_migrations", |cache| {
         let help = "Number of tenant clusters that are moving to another store group.";
         let running = &cache.groups.migrating;
@@ -119,6 +120,7 @@ impl Reconciler for Migrations {
         let Some((store, migration)) = store.and_then(|store| Some((store, store.migration?))) else {
             return Plan::converged();
         };
+
         let target = cache
             .groups
             .by_id(migration.target)
@@ -127,6 +129,7 @@ impl Reconciler for Migrations {
         if self.scope.region() != region.filter(|region| cache.regions.get_by_name(region).is_some()) {
             return Plan::converged();
         }
+
         let step = Step {
             key: key.clone(),
             tenant: store.tenant.clone(),
@@ -171,6 +174,7 @@ fn abort_reason(cache: &ManagementCache, key: &ObjectRef, to: Option<&StoreGroup
             status.error.clone()
         });
     }
+
     if !may_use(cache, project_of(cache, key)?, to?) {
         return Some(format!(
             "the project can no longer use store group {}; choose another",
@@ -189,8 +193,10 @@ async fn advance(ctx: &StepCtx, step: &Step) -> Result<Advance, StoreError> {
         abandoned,
         ..
     } = step.migration;
-    let [source, target] = [source, target].map(|id| ctx.tenants.in_group(GroupId(id)));
+    let source = ctx.tenants.in_group(GroupId(source));
+    let target = ctx.tenants.in_group(GroupId(target));
     let migration = Migration::new(source.as_ref(), target.as_ref(), &step.tenant, number);
+
     if abandoned {
         return Ok(match migration.abandon().await? {
             // The source has erased its data, so the tenant cluster shares the fate of the target.
@@ -198,10 +204,12 @@ async fn advance(ctx: &StepCtx, step: &Step) -> Result<Advance, StoreError> {
             progress => Advance::Made(progress),
         });
     }
+
     if step.is_switched {
-        let finished = match step.is_source_down {
-            true => migration.confirm().await,
-            false => migration.finish().await,
+        let finished = if step.is_source_down {
+            migration.confirm().await
+        } else {
+            migration.finish().await
         };
         match finished {
             // A promoted learner has missed the activation.
@@ -213,10 +221,12 @@ async fn advance(ctx: &StepCtx, step: &Step) -> Result<Advance, StoreError> {
         }
         return migration.abort().await.map(Advance::Made);
     }
+
     // The source may have failed between the activation and the switch.
     if step.is_source_down && migration.confirm().await.is_ok() {
         return Ok(Advance::Made(Progress::Activated));
     }
+
     if let Some(reason) = step.abort.clone() {
         // A group that has lost the key space rejects even the abort.
         if source.describe(&step.tenant).await?.ownership() == Ownership::Absent {
@@ -224,6 +234,7 @@ async fn advance(ctx: &StepCtx, step: &Step) -> Result<Advance, StoreError> {
         }
         return migration.abort().await.map(Advance::Made);
     }
+
     let report_at = ctx.clock.mono() + REPORT_INTERVAL;
     loop {
         match migration.step().await? {
@@ -252,6 +263,7 @@ async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOut
     let Some(mut store) = store.filter(|store| is_as_planned(&store.spec)) else {
         return Ok(StepOutcome::Converged);
     };
+
     let tenants = ctx.objects.api::<VirtualClusterInstance>().within(namespace).local();
     let tenant = tenants
         .get_readable(name)
@@ -261,14 +273,16 @@ async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOut
         .as_ref()
         .map(|tenant| tenant.status.store.clone())
         .unwrap_or_default();
+
     let before = store.spec.clone();
-    let mut ops = Vec::new();
     let mut abandoned_copy = None;
     if matches!(advance, Advance::Made(Progress::Aborted { .. })) {
         fence_source(ctx, step, before.epochs.current()).await?;
         abandoned_copy = record_abandoned_copy(ctx, step).await?;
     }
+
     let notice = apply(step, advance, &mut store.spec, &mut status, ctx.clock.wall());
+    let mut ops = Vec::new();
     if let Some(mut tenant) = tenant.filter(|tenant| tenant.status.store != status) {
         tenant.status.store = status;
         ops = ctx
@@ -277,6 +291,7 @@ async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOut
     } else if store.spec == before {
         return Ok(StepOutcome::Converged);
     }
+
     ops.push(if store.spec == before {
         store.require()
     } else {
@@ -329,7 +344,9 @@ fn apply(
                 .as_mut()
                 .filter(|shown| shown.phase == MigrationPhase::Copying)?;
             // Verifying the copy is progress too, although it adds no bytes.
-            (shown.copied_bytes, shown.total_bytes, shown.progressed_at) = (*copied, *total, Some(now));
+            shown.copied_bytes = *copied;
+            shown.total_bytes = *total;
+            shown.progressed_at = Some(now);
             status.error.clear();
         }
         Advance::Made(Progress::Activated) => {
@@ -356,7 +373,8 @@ fn apply(
             store.group = Some(step.migration.target);
             store.migration = None;
             status.pinned = status.migration.take().is_some_and(|shown| !shown.automatic);
-            (status.error, status.failed_at) = (String::new(), None);
+            status.error.clear();
+            status.failed_at = None;
             return Some(Notice::normal(
                 "StoreMoved",
                 format!("moved its data to store group {}", status.group),

@@ -97,6 +97,7 @@ impl Reconciler for StoreMoves {
         let mut store = step.store.object.as_ref().clone();
         let status = &mut tenant.status.store;
         let now = ctx.clock.wall();
+
         let mut ops = Vec::new();
         let notice = match &step.target {
             Ok(CachedObject {
@@ -132,6 +133,7 @@ impl Reconciler for StoreMoves {
                 Notice::warning(FAILED, reason)
             }
         };
+
         ops.push(Op::put(key_of(&store), &store, Some(step.store.revision))?);
         ops.extend(
             ctx.update_ops(key_of(&tenant), &tenant, step.tenant.revision, &[notice])
@@ -152,14 +154,15 @@ impl StoreMoves {
         if spec.migration.is_some() || spec.cluster.is_empty() {
             return None;
         }
+
         let step = |target| Step {
             tenant: tenant.clone(),
             store: store.clone(),
             target,
         };
-        // A member must not postpone the project's residency by requesting moves and aborting them.
-        let may_wait = status.store.error != ABORTED || may_use(cache, project, current);
         let may_stay = may_use(cache, project, current);
+        // A member must not postpone the project's residency by requesting moves and aborting them.
+        let may_wait = status.store.error != ABORTED || may_stay;
         let pause = if may_stay { RETRY_AFTER } else { REQUIRED_RETRY_AFTER };
         let target = match &status.store.migration {
             Some(request) => match requested_target(cache, project, current, request) {
@@ -171,10 +174,12 @@ impl StoreMoves {
                 _ => automatic_target(cache, project, &tenant.object, current)?,
             },
         };
+
         let is_busy = spec.staging.is_some() || spec.delegation.is_some();
         if is_busy || status.is_held_by_restore() || cache.groups.is_down(spec.group_id()) {
             return None;
         }
+
         let running = running(cache);
         let used_slots = used_slots(&running, now);
         if used_slots > 0 && status.store.migration.is_none() && may_stay {
@@ -186,6 +191,7 @@ impl StoreMoves {
         if used_slots >= MAX_RUNNING || of_project >= MAX_RUNNING / 2 {
             return Some(Plan::requeue(now.plus(TURN_INTERVAL)));
         }
+
         let target = cache.groups.by_id(target)?;
         let reason = format!(
             "migrate from store group {} to {}",
@@ -252,16 +258,19 @@ fn automatic_target(
     current: &StoreGroup,
 ) -> Option<u32> {
     let status = &tenant.status;
-    let placement = &tenant.status.placement;
     let is_pinned = status.store.pinned || StoreRequest::of(&tenant.spec.settings).group == BUILT_IN_NAME;
     // A control plane that is starting or moving is not disturbed without need.
     let stays = current.status.id != BUILT_IN_ID || is_pinned || status.phase == Phase::Pending;
     if stays && may_use(cache, project, current) {
         return None;
     }
-    let home = Some(&placement.displaced_from)
-        .filter(|region| !region.is_empty())
-        .unwrap_or(&placement.region);
+
+    let placement = &status.placement;
+    let home = if placement.displaced_from.is_empty() {
+        &placement.region
+    } else {
+        &placement.displaced_from
+    };
     let class = current.spec.is_regional().then_some(StoreClass::Regional);
     let choice = available(cache, project);
     let request = StoreRequest { class, group: "" };

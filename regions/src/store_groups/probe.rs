@@ -71,13 +71,15 @@ fn probed_groups(cache: &ManagementCache) -> BTreeSet<u32> {
 async fn probe(cache: &SharedCache<ManagementCache>, tenants: &dyn KeySpaces, clock: &SharedClock, id: u32) {
     let group = tenants.in_group(GroupId(id));
     let result = timeout(clock.as_ref(), PROBE_INTERVAL, group.describe(KEY_SPACE)).await;
-    let before = cache.read(|cache| cache.groups.probes.failures.get(&id).copied().unwrap_or_default());
-    let after = match result {
-        Ok(Ok(_)) if before.1 == 0 => return,
-        Ok(Ok(_)) => (before.0, 0),
-        _ => (clock.wall(), before.1.saturating_add(1)),
+
+    let (last_failed_at, earlier_failures) =
+        cache.read(|cache| cache.groups.probes.failures.get(&id).copied().unwrap_or_default());
+    let (failed_at, failures) = match result {
+        Ok(Ok(_)) if earlier_failures == 0 => return,
+        Ok(Ok(_)) => (last_failed_at, 0),
+        _ => (clock.wall(), earlier_failures.saturating_add(1)),
     };
-    match after.1 {
+    match failures {
         0 => tracing::info!(group = id, "a store group responds again"),
         1 => tracing::info!(
             group = id,
@@ -86,9 +88,14 @@ async fn probe(cache: &SharedCache<ManagementCache>, tenants: &dyn KeySpaces, cl
         ),
         _ => {}
     }
+
     cache.update(|cache| {
         let was_down = cache.groups.is_down(id);
-        cache.groups.probes.failures.insert(id, after);
-        Vec::from_iter((was_down != cache.groups.is_down(id)).then_some(Change::StoreGroups))
+        cache.groups.probes.failures.insert(id, (failed_at, failures));
+        if was_down == cache.groups.is_down(id) {
+            Vec::new()
+        } else {
+            vec![Change::StoreGroups]
+        }
     });
 }

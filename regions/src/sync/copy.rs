@@ -23,7 +23,8 @@ use serde_json::{Value, json};
 use super::job::{Action, Item, Job, Mode};
 use super::kinds::{Owner, STORE, Split, Versions};
 use super::link::{Link, SyncError};
-use super::view::{Key, MANAGEMENT, REGION, Unit};
+use super::side::{Side, Sides};
+use super::view::{Key, Unit};
 use super::{events, machines, tenant};
 
 /// Limits of one commit, unless a single object is larger.
@@ -86,20 +87,21 @@ fn fits(ops: &[Op], more: &[Op]) -> bool {
 
 /// Runs `job`. Its commits cause another run, which finds the objects settled.
 pub(super) async fn run(link: &Link<'_>, job: &Job, settled: &mut Settled) -> Result<(), SyncError> {
-    let known = std::mem::take(settled);
+    let settled_before = std::mem::take(settled);
+    // `batch` is the next commit. `atomic` collects writes that must share a commit, until they join `batch`.
     let mut batch = Batch::default();
-    let mut next = Batch::in_region(Box::pin(returned_allowances(link, job)).await?);
+    let mut atomic = Batch::in_region(Box::pin(returned_allowances(link, job)).await?);
     let mut skipped = None;
     let mut is_copied_up = true;
 
-    for item in &job.items {
-        // The two objects of a tenant cluster share a commit.
+    for (position, item) in job.items.iter().enumerate() {
+        // The first object shares a commit with the returned allowances, and a tenant cluster with its store.
         let is_instance = item.key.kind().name == VIRTUAL_CLUSTER_INSTANCES;
-        if !is_instance && item.key != job.items[0].key {
-            add(link, job, &mut batch, std::mem::take(&mut next)).await?;
+        if position > 0 && !is_instance {
+            add(link, job, &mut batch, std::mem::take(&mut atomic)).await?;
         }
 
-        let planned = if known.get(&item.key) == Some(item) {
+        let planned = if settled_before.get(&item.key) == Some(item) {
             Ok(Batch::default())
         } else {
             Box::pin(writes_for(link, job, item)).await
@@ -111,26 +113,31 @@ pub(super) async fn run(link: &Link<'_>, job: &Job, settled: &mut Settled) -> Re
             Ok(writes) => {
                 // A withdrawn claim is copied up in the next run.
                 is_copied_up &= writes.management.is_empty() && item.action != Action::Withdraw;
-                next.append(writes);
+                atomic.append(writes);
             }
             Err(error @ SyncError::Skipped { .. }) if is_optional(job, item) => skipped = Some(error),
             Err(error) => return Err(error),
         }
     }
-    add(link, job, &mut batch, next).await?;
+
+    add(link, job, &mut batch, atomic).await?;
     commit(link, job, batch).await?;
 
     match &job.unit {
         Unit::Shared => link.mirrored.send_modify(|revision| *revision = job.shared),
         Unit::Tenant(tenant) if job.mode == Mode::Return && is_copied_up && skipped.is_none() => {
-            Box::pin(end_delegation(link, tenant, job.revisions[REGION])).await?;
+            Box::pin(end_delegation(link, tenant, job.revisions.region)).await?;
         }
         Unit::Tenant(tenant) if job.mode != Mode::Follow && !job.items.is_empty() => {
             tracing::info!(%tenant, mode = ?job.mode, objects = job.items.len(), "synced a tenant cluster");
         }
         Unit::Tenant(_) | Unit::Kind(_) => {}
     }
-    skipped.map_or(Ok(()), Err)
+
+    match skipped {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
 }
 
 /// Adds `more` to `batch`, which is committed first if it lacks the space.
@@ -155,12 +162,12 @@ async fn returned_allowances(link: &Link<'_>, job: &Job) -> Result<Vec<Op>, Sync
     if !is_planted(Bug::LateAllotment) {
         wait_for_shared(link, job).await?;
     }
-    Ok(link.bounded(surrender(&link.stores[REGION], &tenant.namespace)).await?)
+    Ok(link.bounded(surrender(&link.stores.region, &tenant.namespace)).await?)
 }
 
 /// Returns true if the other objects of `job` may be copied without `item`.
 fn is_optional(job: &Job, item: &Item) -> bool {
-    job.unit == Unit::Shared || job.mode != Mode::Handover && item.key.kind().owner != Owner::Itself
+    job.unit == Unit::Shared || (job.mode != Mode::Handover && item.key.kind().owner != Owner::Itself)
 }
 
 /// Waits until the region has the shared objects as of `job`.
@@ -171,13 +178,15 @@ async fn wait_for_shared(link: &Link<'_>, job: &Job) -> Result<(), SyncError> {
     Ok(())
 }
 
+/// Commits `batch`, first to the region and then to the management group.
 async fn commit(link: &Link<'_>, job: &Job, batch: Batch) -> Result<(), SyncError> {
     if matches!(job.unit, Unit::Tenant(_)) && !batch.region.is_empty() {
         // A tenant cluster or a claim must not arrive before its project or its provider.
         wait_for_shared(link, job).await?;
     }
-    link.write(REGION, batch.region).await?;
-    link.write(MANAGEMENT, batch.management).await.map(drop)
+
+    link.write(Side::Region, batch.region).await?;
+    link.write(Side::Management, batch.management).await.map(drop)
 }
 
 fn skip(key: &ObjectKey, reason: impl ToString) -> SyncError {
@@ -195,12 +204,11 @@ async fn writes_for(link: &Link<'_>, job: &Job, item: &Item) -> Result<Batch, Sy
         Action::Down => pair.down(),
         Action::DownWithoutStatus => pair.down_without_status(),
         Action::HandOver => {
-            let copy = pair.decode::<VirtualClusterInstance>(MANAGEMENT)?;
-            Batch::in_region(pair.replace(REGION, Some(encode(&tenant::received(&copy)))))
+            let copy = pair.decode::<VirtualClusterInstance>(Side::Management)?;
+            Batch::in_region(pair.replace(Side::Region, Some(encode(&tenant::received(&copy)))))
         }
         Action::Up => pair.up(),
-        Action::MoveUp if pair.value(REGION).is_none() || pair.up().is_empty() => pair.erase(),
-        Action::MoveUp => pair.up(),
+        Action::MoveUp => pair.move_up(),
         Action::CountEvent => pair.count_event(),
         Action::Exchange(Split::Store) => pair.exchange(tenant::store)?,
         Action::Exchange(Split::Tenant) => Box::pin(pair.exchange_tenant(link)).await?,
@@ -210,7 +218,7 @@ async fn writes_for(link: &Link<'_>, job: &Job, item: &Item) -> Result<Batch, Sy
         Action::Exchange(Split::Provider) if pair.is_one_provider() => pair.exchange(machines::provider)?,
         Action::Exchange(Split::Provider) => pair.down(),
         Action::Erase => pair.erase(),
-        Action::RemoveCopy => Batch::in_management(pair.replace(MANAGEMENT, None)),
+        Action::RemoveCopy => Batch::in_management(pair.replace(Side::Management, None)),
         Action::Withdraw => pair.withdraw(link, job).await?,
         Action::Blocked => return Err(skip(&pair.key, "another object has the same name; delete one of them")),
     };
@@ -230,13 +238,13 @@ fn encode(object: &impl Serialize) -> Bytes {
 /// The stored versions of one object, as of a job.
 struct Pair {
     key: ObjectKey,
-    stored: [Option<StoredObject>; 2],
+    stored: Sides<Option<StoredObject>>,
 }
 
 impl Pair {
     async fn read(link: &Link<'_>, job: &Job, key: ObjectKey) -> Result<Self, SyncError> {
-        let mut stored = [None, None];
-        for side in [REGION, MANAGEMENT] {
+        let mut stored = Sides::<Option<StoredObject>>::default();
+        for side in Side::BOTH {
             stored[side] = link
                 .bounded(link.stores[side].get_at(&key, job.revisions[side]))
                 .await?;
@@ -244,18 +252,18 @@ impl Pair {
         Ok(Self { key, stored })
     }
 
-    fn value(&self, side: usize) -> Option<Bytes> {
+    fn value(&self, side: Side) -> Option<Bytes> {
         Some(self.stored[side].as_ref()?.value.clone())
     }
 
-    fn decode<T: Serialize + DeserializeOwned>(&self, side: usize) -> Result<Box<Stored<T>>, SyncError> {
+    fn decode<T: Serialize + DeserializeOwned>(&self, side: Side) -> Result<Box<Stored<T>>, SyncError> {
         let stored = self.stored[side].clone().ok_or_else(|| skip(&self.key, "it is gone"))?;
         let decoded = Stored::decode(&self.key.kind, stored).map_err(|error| skip(&self.key, error))?;
         Ok(Box::new(decoded))
     }
 
     /// Returns the operation that stores `value` on one side, or deletes the object for `None`, if that changes it.
-    fn replace(&self, side: usize, value: Option<Bytes>) -> Option<Op> {
+    fn replace(&self, side: Side, value: Option<Bytes>) -> Option<Op> {
         if value == self.value(side) {
             return None;
         }
@@ -270,30 +278,43 @@ impl Pair {
     }
 
     fn down(&self) -> Batch {
-        Batch::in_region(self.replace(REGION, self.value(MANAGEMENT)))
+        Batch::in_region(self.replace(Side::Region, self.value(Side::Management)))
     }
 
     /// Gives the region a claim. Its status already has the effect of all requests, so none is carried out again.
     fn claim_down(&self) -> Batch {
-        match self.decode::<NodeClaim>(MANAGEMENT) {
+        match self.decode::<NodeClaim>(Side::Management) {
             Ok(mut claim) if claim.status.requests.is_pending() => {
                 claim.status.requests.settle();
-                Batch::in_region(self.replace(REGION, Some(encode(&claim.object))))
+                Batch::in_region(self.replace(Side::Region, Some(encode(&claim.object))))
             }
             _ => self.down(),
         }
     }
 
     fn up(&self) -> Batch {
-        Batch::in_management(self.replace(MANAGEMENT, self.value(REGION)))
+        Batch::in_management(self.replace(Side::Management, self.value(Side::Region)))
     }
 
     fn erase(&self) -> Batch {
-        Batch::in_region(self.replace(REGION, None))
+        Batch::in_region(self.replace(Side::Region, None))
+    }
+
+    /// Copies the object up, or deletes it in the region once the management group has the same version.
+    fn move_up(&self) -> Batch {
+        let copy = self.up();
+        if self.value(Side::Region).is_none() || copy.is_empty() {
+            self.erase()
+        } else {
+            copy
+        }
     }
 
     fn down_without_status(&self) -> Batch {
-        let (Ok(own), Ok(mut next)) = (self.decode::<AnyObject>(REGION), self.decode::<AnyObject>(MANAGEMENT)) else {
+        let (Ok(own), Ok(mut next)) = (
+            self.decode::<AnyObject>(Side::Region),
+            self.decode::<AnyObject>(Side::Management),
+        ) else {
             return self.down();
         };
         if own.metadata.uid != next.metadata.uid {
@@ -304,12 +325,12 @@ impl Pair {
         if next.object == own.object {
             return Batch::default();
         }
-        Batch::in_region(self.replace(REGION, Some(encode(&next.object))))
+        Batch::in_region(self.replace(Side::Region, Some(encode(&next.object))))
     }
 
     fn count_event(&self) -> Batch {
         let decode = |side| json::from_slice::<Event>(&self.value(side)?).ok();
-        let Some(total) = decode(REGION).and_then(|event| events::count(decode(MANAGEMENT), event)) else {
+        let Some(total) = decode(Side::Region).and_then(|event| events::count(decode(Side::Management), event)) else {
             return self.erase();
         };
 
@@ -320,17 +341,19 @@ impl Pair {
         }])
     }
 
+    /// Returns true if both registries have a provider with the same UID.
     fn is_one_provider(&self) -> bool {
         let uid = |side| Some(self.decode::<NodeProvider>(side).ok()?.object.metadata.uid);
-        uid(REGION).is_some_and(|own| Some(own) == uid(MANAGEMENT))
+        uid(Side::Region).is_some_and(|own| Some(own) == uid(Side::Management))
     }
 
+    /// Returns the writes that give each registry its version of what `compose` makes of the two.
     fn exchange<T>(&self, compose: fn(&T, &T) -> Versions<T>) -> Result<Batch, SyncError>
     where
         T: Serialize + DeserializeOwned,
     {
-        let mut own = self.decode::<T>(REGION)?;
-        let mut copy = self.decode::<T>(MANAGEMENT)?;
+        let mut own = self.decode::<T>(Side::Region)?;
+        let mut copy = self.decode::<T>(Side::Management)?;
         let next = compose(&own, &copy);
 
         Ok(Batch {
@@ -340,8 +363,8 @@ impl Pair {
     }
 
     async fn exchange_tenant(&self, link: &Link<'_>) -> Result<Batch, SyncError> {
-        let mut own = self.decode::<VirtualClusterInstance>(REGION)?;
-        let mut copy = self.decode::<VirtualClusterInstance>(MANAGEMENT)?;
+        let mut own = self.decode::<VirtualClusterInstance>(Side::Region)?;
+        let mut copy = self.decode::<VirtualClusterInstance>(Side::Management)?;
         let (next, rejections) = tenant::exchange(link.inspector, &own, &copy).await?;
 
         let recorder = link.ctx.events();
@@ -358,7 +381,7 @@ impl Pair {
     /// Removes a claim or an environment whose release an administrator has cut short. If the region has not even begun
     /// to release it, it does that now. Without its receipt, the object is copied up again meanwhile.
     async fn withdraw(&self, link: &Link<'_>, job: &Job) -> Result<Batch, SyncError> {
-        let mut own = self.decode::<AnyObject>(REGION)?;
+        let mut own = self.decode::<AnyObject>(Side::Region)?;
         if own.metadata.deletion_timestamp.is_some() || own.metadata.finalizers.is_empty() {
             return Ok(self.erase());
         }
@@ -388,9 +411,9 @@ async fn end_delegation(link: &Link<'_>, key: &ObjectRef, copied: i64) -> Result
         return Err(skip(&key.key(VIRTUAL_CLUSTER_INSTANCES), reason));
     }
     let unchanged = Op::none_modified_since(&PROVIDER_RECORDS, "", copied);
-    link.bounded(link.stores[REGION].commit(vec![unchanged])).await?;
+    link.bounded(link.stores.region.commit(vec![unchanged])).await?;
 
-    let management = &link.stores[MANAGEMENT];
+    let management = &link.stores.management;
     let stores = management.api::<TenantStore>().within(&key.namespace).local();
     let mut store = stores.get(&key.name).await?;
     let tenants = management
@@ -413,7 +436,7 @@ async fn end_delegation(link: &Link<'_>, key: &ObjectRef, copied: i64) -> Result
         tenant.status.requests.settle();
         ops.push(tenant.update()?);
     }
-    link.write(MANAGEMENT, ops).await?;
+    link.write(Side::Management, ops).await?;
 
     tracing::info!(tenant = %key, "returned a tenant cluster to the management group");
     Ok(())
@@ -422,12 +445,12 @@ async fn end_delegation(link: &Link<'_>, key: &ObjectRef, copied: i64) -> Result
 /// Returns true if the host would stop or remove `tenant` once only the management group's intent counts, and that
 /// lacks it. A release must be listed even if it sleeps or is deleted.
 fn needs_intent_entry(tenant: &VirtualClusterInstance) -> bool {
-    tenant.status.helm.is_some() || tenant.status.online && tenant.metadata.deletion_timestamp.is_none()
+    tenant.status.helm.is_some() || (tenant.status.online && tenant.metadata.deletion_timestamp.is_none())
 }
 
 /// Waits briefly until the management group's intent lists a control plane that the region may just have started.
 async fn wait_for_intent_entry(link: &Link<'_>, store: &TenantStore) -> Result<(), SyncError> {
-    let intents = link.stores[MANAGEMENT].api::<IntentObject>().local();
+    let intents = link.stores.management.api::<IntentObject>().local();
     for _ in 0..INTENT_CHECKS {
         let intent = intents.get_readable(&store.spec.cluster).await?;
         if intent.is_none_or(|intent| intent.spec.tenant_ids().any(|id| *id == store.spec.tenant)) {

@@ -37,6 +37,7 @@ fn belongs_in_region(cache: &ManagementCache, key: &ObjectRef, group: &StoreGrou
     let Some((cached, TenantStore { spec: store, .. })) = cache.placed(key) else {
         return false;
     };
+
     let status = &cached.object.status;
     let host = cache.clusters.get_by_name(&store.cluster);
     !is_external(&cached.object)
@@ -50,34 +51,37 @@ fn belongs_in_region(cache: &ManagementCache, key: &ObjectRef, group: &StoreGrou
         && status.restore.as_ref().is_none_or(|restore| !restore.is_active())
 }
 
+/// Returns the plan that begins, recalls or ends a delegation, or that shows a change of its state in the tenant
+/// cluster. Returns `None` if there is nothing to write.
 fn plan_change(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Option<Plan<Step>> {
     let store = cache.stores.get(key)?;
-    let tenant = cache.tenants.get(key);
     let current = store.object.spec.delegation;
-    let id = current.map_or(store.object.spec.group_id(), |current| current.group);
-    let record = cache.registries.get_by_name(&id.to_string());
+    let group_id = current.map_or(store.object.spec.group_id(), |current| current.group);
+
+    let record = cache.registries.get_by_name(&group_id.to_string());
     let registry = record.map(|record| &record.object.spec);
-    let group = cache.groups.by_id(id).map(|group| group.object.as_ref());
+    let group = cache.groups.by_id(group_id).map(|group| group.object.as_ref());
     let cut_off_since = group.and_then(|group| group.status.cut_off_since);
-    let is_reachable = cut_off_since.is_none() && !cache.groups.is_down(id);
-    let is_needed = store.object.spec.undelegated_until > Some(now);
-    let belongs = || !is_needed && group.is_some_and(|group| belongs_in_region(cache, key, group));
+    let is_reachable = cut_off_since.is_none() && !cache.groups.is_down(group_id);
+
+    let is_held_back = store.object.spec.undelegated_until > Some(now);
+    let belongs = || !is_held_back && group.is_some_and(|group| belongs_in_region(cache, key, group));
     let (delegation, reason) = match (current, registry) {
         (Some(held), _) if registry.is_none_or(|registry| registry.generation != held.generation) => {
             (None, "the registry of its region is void")
         }
-        (Some(held), _) if held.recalled_at.is_none() && !belongs() => (
-            Some(Delegation {
+        (Some(held), _) if held.recalled_at.is_none() && !belongs() => {
+            let recalled = Delegation {
                 recalled_at: Some(now),
                 ..held
-            }),
-            "take it back from its region",
-        ),
+            };
+            (Some(recalled), "take it back from its region")
+        }
         (None, Some(registry))
             if registry.holder != 0 && is_reachable && belongs() && !cache.node_kinds.is_in_transit(key) =>
         {
             let new = Delegation {
-                group: id,
+                group: group_id,
                 generation: registry.generation,
                 since: now,
                 recalled_at: None,
@@ -86,30 +90,49 @@ fn plan_change(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Opti
         }
         _ => (current, "its region has lost or regained contact"),
     };
-    let cut_off_since = delegation.and(cut_off_since);
+
+    // A partition affects only a tenant cluster that is delegated.
+    let cut_off_since = cut_off_since.filter(|_| delegation.is_some());
+    let tenant = cache.tenants.get(key);
     let shown = tenant.map(|tenant| &tenant.object.status.store);
-    let is_shown = shown.is_none_or(|shown| (shown.delegation, shown.cut_off_since) == (delegation, cut_off_since));
-    if delegation == current && is_shown || cache.tenants.is_unreadable(key) {
+    let is_shown = shown.is_none_or(|shown| shown.delegation == delegation && shown.cut_off_since == cut_off_since);
+    if (delegation == current && is_shown) || cache.tenants.is_unreadable(key) {
         return None;
     }
-    let generation = Op::Require {
-        key: ObjectRef::cluster_scoped(id.to_string()).key(REGIONAL_REGISTRIES),
-        revision: record.map_or(0, |record| record.revision),
-    };
-    let key = key.clone();
-    let tenant = tenant.cloned();
-    let store = store.clone();
-    Some(Plan::one(
-        reason,
-        Step {
-            key,
-            tenant,
-            store,
-            generation,
-            delegation,
-            cut_off_since,
+
+    let step = Step {
+        key: key.clone(),
+        tenant: tenant.cloned(),
+        store: store.clone(),
+        generation: Op::Require {
+            key: ObjectRef::cluster_scoped(group_id.to_string()).key(REGIONAL_REGISTRIES),
+            revision: record.map_or(0, |record| record.revision),
         },
-    ))
+        delegation,
+        cut_off_since,
+    };
+    Some(Plan::one(reason, step))
+}
+
+/// Returns the warning for a tenant cluster whose region was cut off during a take-back or a handover. The former also
+/// becomes the reason in its status.
+fn report_cut_off(tenant: &mut VirtualClusterInstance) -> Option<Notice> {
+    let status = &mut tenant.status;
+    if status.store.delegation.is_some_and(|held| held.recalled_at.is_some()) {
+        let region = &status.store.region;
+        let message = format!("waiting for region {region}; if it is gone, run `hanse region write-off {region}`");
+        let notice = Notice::warning("RegionCutOff", &message);
+        status.reason = "RegionCutOff".to_owned();
+        status.message = message;
+        return Some(notice);
+    }
+    if status.store.autonomous {
+        return None;
+    }
+
+    let message = "its region was cut off before it confirmed the handover; until the region is connected again, the \
+                   tenant cluster may be unreachable, and may not wake, fail over or get nodes";
+    Some(Notice::warning("HandoverInterrupted", message))
 }
 
 #[async_trait]
@@ -122,19 +145,19 @@ impl Reconciler for Delegations {
     const CONCURRENCY: usize = 32;
 
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
+        if cache.registries.objects().next().is_none() {
+            return Vec::new();
+        }
+
         match change {
-            _ if cache.registries.objects().next().is_none() => Vec::new(),
             Change::Tenant(key) | Change::Store(key, _) => vec![key.clone()],
             Change::Cluster(name) => cache.hosted_by(name).map(|(key, _)| key.clone()).collect(),
             Change::Project(name) => {
                 let project = cache.projects.get_by_name(name);
-                let is_bound = project.is_some_and(|project| project.object.spec.residency.is_bound());
-                cache
-                    .stores
-                    .refs_in(&project_namespace(name))
-                    .take_while(|_| is_bound)
-                    .cloned()
-                    .collect()
+                if !project.is_some_and(|project| project.object.spec.residency.is_bound()) {
+                    return Vec::new();
+                }
+                cache.stores.refs_in(&project_namespace(name)).cloned().collect()
             }
             Change::StoreGroups => self.keys(cache),
             _ => Vec::new(),
@@ -153,9 +176,11 @@ impl Reconciler for Delegations {
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         let mut store = step.store.object.as_ref().clone();
-        let mut notices = Vec::new();
         let previous = std::mem::replace(&mut store.spec.delegation, step.delegation);
+        // This controller ends a delegation only if its generation is void.
         let is_void = previous.is_some() && step.delegation.is_none();
+
+        let mut notices = Vec::new();
         if is_void {
             // The region may have moved it to another host unobserved.
             store.spec.epochs.advance_after_loss(ctx.clock.wall());
@@ -167,30 +192,29 @@ impl Reconciler for Delegations {
             step.generation.clone(),
             Op::put(key_of(&store), &store, Some(step.store.revision))?,
         ];
+
         let key = step.key.key(VIRTUAL_CLUSTER_INSTANCES);
         if let Some(cached) = &step.tenant {
             let mut tenant = cached.object.as_ref().clone();
-            (tenant.status.store.delegation, tenant.status.store.cut_off_since) = (step.delegation, step.cut_off_since);
-            tenant.status.store.autonomous &= previous == step.delegation;
+            tenant.status.store.delegation = step.delegation;
+            tenant.status.store.cut_off_since = step.cut_off_since;
+            if previous != step.delegation {
+                tenant.status.store.autonomous = false;
+            }
+
             if is_void {
                 tenant.status.requests.settle();
                 tenant.status.grantors.suspend_credentials(ctx.clock.wall());
             }
-            if step.cut_off_since.is_some() && step.delegation.is_some_and(|held| held.recalled_at.is_some()) {
-                let region = &tenant.status.store.region;
-                let message =
-                    format!("waiting for region {region}; if it is gone, run `hanse region write-off {region}`");
-                notices.push(Notice::warning("RegionCutOff", &message));
-                (tenant.status.reason, tenant.status.message) = ("RegionCutOff".to_owned(), message);
-            } else if step.cut_off_since.is_some() && !tenant.status.store.autonomous {
-                let message = "its region was cut off before it confirmed the handover; until the region is connected \
-                    again, the tenant cluster may be unreachable, and may not wake, fail over or get nodes";
-                notices.push(Notice::warning("HandoverInterrupted", message));
+            if step.cut_off_since.is_some() {
+                notices.extend(report_cut_off(&mut tenant));
             }
+
             ops.extend(ctx.update_ops(key, &tenant, cached.revision, &notices).await?);
         } else {
             ops.push(Op::Require { key, revision: 0 });
         }
+
         ctx.commit(ops).await
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn claim(own: &NodeClaim, copy: &NodeClaim) -> Versions<NodeClaim> {
     next.status.grantors.clone_from(&copy.status.grantors);
 
     for request in copy.status.requests.unanswered_by(&own.status.requests) {
-        hanse_nodes::requests::carry_out(&mut next, request);
+        hanse_nodes::claim_requests::carry_out(&mut next, request);
     }
     next.status.requests.clone_from(&copy.status.requests);
     next.status.requests.settle();

@@ -48,7 +48,11 @@ impl Reconciler for RegistryRecords {
     const NAME: &'static str = "registries";
 
     fn affected_keys(&self, _cache: &ManagementCache, change: &Change) -> Vec<&'static str> {
-        Vec::from_iter((*change == Change::StoreGroups).then_some(Self::NAME))
+        if *change == Change::StoreGroups {
+            vec![Self::NAME]
+        } else {
+            Vec::new()
+        }
     }
 
     fn keys(&self, _cache: &ManagementCache) -> Vec<&'static str> {
@@ -67,53 +71,83 @@ impl Reconciler for RegistryRecords {
         let objects = &ctx.objects;
         let mut records = objects.api::<RegionalRegistry>().local().list().await?;
         let mut groups = objects.api::<StoreGroup>().local().list().await?;
-        let mut ops = Vec::new();
         groups.retain(|group| has_registry(group));
+
+        let mut ops = Vec::new();
         for group in &mut groups {
-            let id = group.status.id;
-            let region = group.spec.region.clone();
-            let record = records.extract_if(.., |record| record.spec.group == id).next();
+            let record = records
+                .extract_if(.., |record| record.spec.group == group.status.id)
+                .next();
             // A group changes its region when its learner is promoted, which may lack the latest writes.
-            if record.as_ref().is_none_or(|record| record.spec.region != region) {
-                let generation = record.as_ref().map_or(0, |record| record.spec.generation);
-                let mut spec = RegionalRegistrySpec {
-                    group: id,
-                    region,
-                    generation,
-                    holder: 0,
-                };
-                spec.raise(*now);
-                if record.is_some() {
-                    hanse_nodes::keep_unclaimed_machines(objects).await?;
-                }
-                let new = RegionalRegistry::new(&REGIONAL_REGISTRIES, "", id.to_string(), spec);
-                ops.push(Op::put(key_of(&new), &new, record.map(|record| record.revision))?);
+            if record
+                .as_ref()
+                .is_none_or(|record| record.spec.region != group.spec.region)
+            {
+                ops.push(new_generation(objects, group, record, *now).await?);
             }
-            let heartbeat = objects
-                .api::<RegistryHeartbeat>()
-                .local()
-                .get_readable(&id.to_string())
-                .await?;
-            let heartbeat = heartbeat.filter(|heartbeat| heartbeat.spec.region == group.spec.region);
-            let since = heartbeat.and_then(|heartbeat| heartbeat.spec.cut_off_since(*now));
-            if since != group.status.cut_off_since && (since.is_none() || self.started.plus(CUT_OFF_AFTER) <= *now) {
+
+            let since = cut_off_since(objects, group, *now).await?;
+            let is_conclusive = since.is_none() || self.started.plus(CUT_OFF_AFTER) <= *now;
+            if since != group.status.cut_off_since && is_conclusive {
                 group.status.cut_off_since = since;
                 ops.push(group.update()?);
             }
         }
+
         for mut region in objects.api::<Region>().local().select(|_| true).await? {
             let inside = groups.iter().filter(|group| group.spec.region == region.name());
             let since = inside.filter_map(|group| group.status.cut_off_since).min();
-            if std::mem::replace(&mut region.status.cut_off_since, since) != since {
+            if region.status.cut_off_since != since {
+                region.status.cut_off_since = since;
                 ops.push(region.update()?);
             }
         }
+        if !ops.is_empty() {
+            return ctx.commit(ops).await;
+        }
+
+        // The records that are left have no group.
         match records.first() {
-            _ if !ops.is_empty() => ctx.commit(ops).await,
             Some(unused) => ctx.commit(removal(objects, unused).await?).await,
             None => Ok(StepOutcome::Converged),
         }
     }
+}
+
+/// Returns the operation that begins a new generation of the registry of `group`, which has the record `previous`.
+async fn new_generation(
+    objects: &Objects,
+    group: &StoreGroup,
+    previous: Option<Stored<RegionalRegistry>>,
+    now: Timestamp,
+) -> Result<Op, StepError> {
+    let mut spec = RegionalRegistrySpec {
+        group: group.status.id,
+        region: group.spec.region.clone(),
+        generation: previous.as_ref().map_or(0, |record| record.spec.generation),
+        holder: 0,
+    };
+    spec.raise(now);
+
+    if previous.is_some() {
+        hanse_nodes::keep_unclaimed_machines(objects).await?;
+    }
+
+    let record = RegionalRegistry::new(&REGIONAL_REGISTRIES, "", group.status.id.to_string(), spec);
+    Ok(Op::put(
+        key_of(&record),
+        &record,
+        previous.map(|record| record.revision),
+    )?)
+}
+
+/// Returns the time since which `group` is cut off, according to its last heartbeat.
+async fn cut_off_since(objects: &Objects, group: &StoreGroup, now: Timestamp) -> Result<Option<Timestamp>, StepError> {
+    let heartbeats = objects.api::<RegistryHeartbeat>().local();
+    let heartbeat = heartbeats.get_readable(&group.status.id.to_string()).await?;
+
+    let heartbeat = heartbeat.filter(|heartbeat| heartbeat.spec.region == group.spec.region);
+    Ok(heartbeat.and_then(|heartbeat| heartbeat.spec.cut_off_since(now)))
 }
 
 /// Returns the operations that remove what a deleted store group has left.

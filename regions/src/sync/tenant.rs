@@ -157,6 +157,7 @@ pub(super) async fn exchange(
             request => answers.answer(request).await?,
         }
     }
+
     if confirmed_pools.is_some() || loss::changes_pools(own, &answers.next) {
         answers.decide_pools(confirmed_pools.unwrap_or_default()).await?;
     }

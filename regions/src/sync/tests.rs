@@ -21,6 +21,7 @@ use hanse_state::objects::{ObjectKey, Objects, Op, Page, retry_on_conflict};
 use serde_json::{Value, json};
 
 use super::job::{Action, Item, Job, Mode};
+use super::side::Sides;
 use super::view::{Key, Unit};
 use crate::cache::ManagementCache;
 use crate::testing::{START, objects, open_groups, vci};
@@ -525,12 +526,18 @@ async fn allotment_that_is_on_its_way_at_a_take_back_is_returned_too() {
     let job = Job {
         unit: Unit::Tenant(tenant.clone()),
         mode: Mode::Erase,
-        revisions: [written, management.revision().await.unwrap()],
+        revisions: Sides {
+            region: written,
+            management: management.revision().await.unwrap(),
+        },
         shared: 1,
         items: vec![Item {
             key: Key::new(super::kinds::STORE, &tenant),
             action: Action::Erase,
-            revisions: [written, 0],
+            revisions: Sides {
+                region: written,
+                management: 0,
+            },
             new_receipt: None,
         }],
     };
@@ -544,7 +551,10 @@ async fn allotment_that_is_on_its_way_at_a_take_back_is_returned_too() {
     let link = super::link::Link::open(&ctx, &regional, Arc::new(|_: &ObjectRef| false), &inspector);
     let link = link.await.unwrap();
     let mut settled = Default::default();
-    link.applied.send_replace([i64::MAX; 2]);
+    link.applied.send_replace(Sides {
+        region: i64::MAX,
+        management: i64::MAX,
+    });
     let arrives_late = async {
         for _ in (0..6000).take_while(|_| link.mirrored.receiver_count() == 0) {
             ctx.clock.sleep(Duration::from_millis(5)).await;

@@ -12,10 +12,7 @@ use hanse_state::objects::ObjectKey;
 use serde::Deserialize;
 
 use super::kinds::{INSTANCE, KINDS, Kind, Owner, RECEIPT, Rule, STORE};
-
-/// Positions of the two registries in arrays. Writes happen in this order.
-pub(super) const REGION: usize = 0;
-pub(super) const MANAGEMENT: usize = 1;
+use super::side::{Side, Sides};
 
 /// An object of a kind that is copied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -145,7 +142,7 @@ impl Entry {
 
 /// The index of one registry.
 #[derive(Default)]
-pub(super) struct Side {
+pub(super) struct RegistryIndex {
     pub(super) entries: BTreeMap<Key, Entry>,
     children: BTreeSet<(Parent, Key)>,
     /// The claims and environments, by UID.
@@ -154,7 +151,7 @@ pub(super) struct Side {
     pub(super) receipts: BTreeMap<String, Key>,
 }
 
-impl Side {
+impl RegistryIndex {
     pub(super) fn children_of<'a>(&'a self, parent: &'a Parent) -> impl Iterator<Item = &'a Key> {
         let following = self.children.range((parent.clone(), Key::default())..);
         following
@@ -202,7 +199,7 @@ pub(super) struct View {
     group: u32,
     /// Generation of the regional registry.
     generation: u64,
-    pub(super) sides: [Side; 2],
+    pub(super) sides: Sides<RegistryIndex>,
     /// Revision of the last change of [`Unit::Shared`] in the management group.
     pub(super) shared: i64,
 }
@@ -222,7 +219,7 @@ impl View {
     }
 
     /// Records the change or the deletion of a stored key, and returns the units that it affects.
-    pub(super) fn apply(&mut self, side: usize, stored: &[u8], value: Option<&[u8]>, revision: i64) -> Vec<Unit> {
+    pub(super) fn apply(&mut self, side: Side, stored: &[u8], value: Option<&[u8]>, revision: i64) -> Vec<Unit> {
         let Some(key) = Key::parse(stored) else {
             return Vec::new();
         };
@@ -234,12 +231,13 @@ impl View {
         }
         units.extend(self.units_of(&key));
 
-        if side == MANAGEMENT && units.contains(&Unit::Shared) {
+        if side == Side::Management && units.contains(&Unit::Shared) {
             self.shared = self.shared.max(revision);
         }
         units
     }
 
+    /// Returns the entry for a stored value, or `None` if the object is not copied to or from this region.
     fn entry(&self, key: &Key, value: &[u8], revision: i64) -> Option<Entry> {
         let kind = key.kind();
         let summary = match kind.owner {
@@ -248,16 +246,16 @@ impl View {
         };
 
         let name = &key.object.name;
-        let is_own = || parse_name(name).is_some_and(|(_, group, generation)| self.is_of(group, generation));
         let tenant = |name: &str| Parent::Unit(Unit::Tenant(ObjectRef::new(&key.object.namespace, name)));
         let parent = match kind.owner {
-            Owner::Allowance if !is_own() => return None,
+            Owner::Allowance if !self.is_own_allowance(name) => return None,
             Owner::Itself | Owner::SameName => tenant(name),
             Owner::Reference => tenant(&summary.spec.v_cluster_ref),
             Owner::UidInName(part) => Parent::Uid(name.split('.').nth(part)?.to_owned()),
             _ if matches!(kind.rule, Rule::Up | Rule::Event) => Parent::Unit(Unit::Kind(key.index)),
             Owner::Fleet | Owner::Allowance => Parent::Unit(Unit::Shared),
         };
+
         Some(Entry {
             revision,
             parent,
@@ -265,6 +263,11 @@ impl View {
         })
     }
 
+    fn is_own_allowance(&self, name: &str) -> bool {
+        parse_name(name).is_some_and(|(_, group, generation)| self.is_of(group, generation))
+    }
+
+    /// Returns the unit of `key` in each registry that has it.
     fn units_of(&self, key: &Key) -> Vec<Unit> {
         let mut units = Vec::new();
         for entry in self.sides.iter().filter_map(|side| side.entries.get(key)) {

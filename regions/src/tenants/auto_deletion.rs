@@ -98,6 +98,7 @@ impl Reconciler for AutoDeletion {
         let Some(cached) = cache.tenants.get(key).filter(|_| self.is_relevant(cache, key)) else {
             return Plan::converged();
         };
+
         let stage = auto::stage(&cached.object, cache.config(key), now);
         let stage = unless_reachable_directly(stage, &cached.object);
         let mut tenant = cached.object.as_ref().clone();
@@ -109,6 +110,7 @@ impl Reconciler for AutoDeletion {
                 Stage::Off | Stage::Blocked { .. } | Stage::Delete => None,
             });
         }
+
         let is_at_risk = matches!(
             stage,
             Stage::Warning { .. } | Stage::FinalWarning { .. } | Stage::Delete
@@ -133,6 +135,7 @@ impl Reconciler for AutoDeletion {
                     return Err(StepError::Timeout("waiting for the activity that its region records"));
                 }
             }
+
             let work = self.inspector.loss(stored, Operation::AutoDelete).await?;
             if !work.is_empty() {
                 return ctx
@@ -140,12 +143,14 @@ impl Reconciler for AutoDeletion {
                     .await;
             }
         }
+
         let tenant = &step.tenant;
         let warning = step.warning.as_slice();
         let ops = ctx.update_ops(key.clone(), tenant, step.revision, warning).await?;
         if step.tenant.metadata.deletion_timestamp.is_none() {
             return ctx.commit(ops).await;
         }
+
         let reason = format!("inactive since {}", last_activity(&step.tenant));
         let outcome = with_deletion_reason(ctx, &self.server, &key, &reason)
             .commit(ops)
@@ -192,6 +197,7 @@ fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> 
             return Some(Notice::warning("AutoDeleted", message));
         }
     };
+
     let status = &mut tenant.status;
     status.deletion.scheduled_at = match stage {
         Stage::FinalWarning { at } => Some(*at),
@@ -202,6 +208,7 @@ fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> 
             status.conditions.unset(kind);
         }
     }
+
     let condition = condition?;
     let is_known = status
         .conditions
@@ -216,7 +223,8 @@ fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> 
 fn postponed(stored: &VirtualClusterInstance, work: &Loss, now: Timestamp) -> VirtualClusterInstance {
     let mut tenant = stored.clone();
     let status = &mut tenant.status;
-    (status.deletion.scheduled_at, status.deletion.postponed_at) = (None, Some(now.max(last_activity(stored))));
+    status.deletion.scheduled_at = None;
+    status.deletion.postponed_at = Some(now.max(last_activity(stored)));
     status.conditions.unset(AUTO_DELETION_SCHEDULED);
     let message = format!("its inactivity limit started again at {now}, because it had {work}");
     let condition = Condition::yes(AUTO_DELETION_BLOCKED, WORK_IN_PROGRESS, message);

@@ -46,23 +46,27 @@ pub fn update_status(
     for condition in observed {
         status.conditions.set(condition, meta.generation, now);
     }
-    let required = |kind: &str| !matches!(kind, CLEANED_UP | RECONCILED);
+
     let first_unmet = ORDER.iter().find_map(|kind| status.conditions.unmet(kind));
-    let complete = ORDER
-        .iter()
-        .filter(|kind| required(kind))
-        .all(|kind| status.conditions.is_true(kind));
+    let mut required = ORDER.iter().filter(|kind| !matches!(**kind, CLEANED_UP | RECONCILED));
+    let is_ready = first_unmet.is_none() && required.all(|kind| status.conditions.is_true(kind));
+
     // The phase stays `Ready`, because the API server must remain reachable, and another host would not help.
     let crash = status.conditions.unmet(CONFIGURATION_APPLIED);
     let problem = first_unmet.or(crash.filter(|crash| crash.reason == COMPONENT_FAILED));
-    (status.reason, status.message) =
-        problem.map_or_else(Default::default, |unmet| (unmet.reason.clone(), unmet.message.clone()));
-    status.phase = match (failed, complete && first_unmet.is_none()) {
-        (true, _) => Phase::Failed,
-        (false, _) if status.sleep.is_stopped() => Phase::Sleeping,
-        (false, true) => Phase::Ready,
-        (false, false) => Phase::Pending,
+    status.reason = problem.map(|unmet| unmet.reason.clone()).unwrap_or_default();
+    status.message = problem.map(|unmet| unmet.message.clone()).unwrap_or_default();
+
+    status.phase = if failed {
+        Phase::Failed
+    } else if status.sleep.is_stopped() {
+        Phase::Sleeping
+    } else if is_ready {
+        Phase::Ready
+    } else {
+        Phase::Pending
     };
+
     let (reason, message) = status_summary(status).unwrap_or_default();
     let is_healthy = status.phase == Phase::Ready && status.reason.is_empty();
     let summary = Condition::new(SUMMARY, is_healthy, reason, message);

@@ -18,6 +18,7 @@ fn status_event(before: &VciStatus, tenant: &VirtualClusterInstance) -> Option<N
     if before.phase == now.phase && status_summary(before).is_some_and(|(before, _)| before == reason) {
         return None;
     }
+
     let was_ready = before.phase == Phase::Ready && tenant.metadata.deletion_timestamp.is_none();
     let is_outage = now.phase == Phase::Pending && was_ready && !now.is_asleep() && !now.is_held_by_restore();
     Some(Notice::new(is_outage || now.phase == Phase::Failed, reason, message))
@@ -38,11 +39,13 @@ pub(crate) async fn update_tenant(
         .within(&object_ref.namespace);
     let mut ops = vec![Op::put(tenants.key(&object_ref.name), tenant, Some(expected))?];
     ops.extend(extra_ops);
+
     let before = tenants.local().get_opt(&object_ref.name).await?;
     if before.as_ref().is_some_and(|before| before.revision > expected) {
         // The cache lags behind the replica. The commit would fail too, but only after a round trip.
         return Err(StepError::Conflict(format!("VirtualClusterInstance {object_ref}")));
     }
+
     // If the stored revision differs, the commit fails anyway.
     if let Some(before) = before.filter(|before| before.revision == expected) {
         let before = &before.status;
@@ -51,6 +54,7 @@ pub(crate) async fn update_tenant(
         notices.extend(super::sleep_status::woken_message(before, after).map(|text| Notice::normal("Woken", text)));
         notices.extend(status_event(before, tenant));
         notices.extend(super::upgrades::event(before, after));
+
         let events = ctx.events();
         let about = &tenant.metadata;
         ops.extend(events.record(VIRTUAL_CLUSTER_INSTANCES, about, &notices).await?);

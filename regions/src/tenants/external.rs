@@ -24,10 +24,12 @@ pub(crate) fn retain_awaited(cache: &ManagementCache, registrations: &mut Vec<Re
     if registrations.is_empty() {
         return;
     }
+
     let unplaced = cache.placement.unplaced.iter();
     let tenants = unplaced.filter_map(|key| cache.tenants.object(key));
     let waiting = tenants.filter(|tenant| tenant.status.placement.cluster.is_empty() && external::is_external(tenant));
     let mut waiting: BTreeMap<&str, _> = waiting.map(|tenant| (tenant.metadata.uid.as_str(), tenant)).collect();
+
     registrations.retain(|registration| {
         let uid = registration.proof.tenant.as_str();
         waiting.get(uid).is_some_and(|tenant| registration.is_for(tenant)) && waiting.remove(uid).is_some()
@@ -58,6 +60,7 @@ pub(crate) fn locate<'a>(
         let found = registrations.find(|r| r.is_for(tenant) && fits(&wanted.namespace, &r.release.namespace))?;
         Some((cache.clusters.get(key)?, &found.release))
     });
+
     let Some((cluster, release)) = found else {
         let message = format!(
             "no agent has found a vCluster with this tenant cluster's token in the Secret {TOKEN_SECRET}; run \
@@ -65,6 +68,7 @@ pub(crate) fn locate<'a>(
         );
         return Err(("WaitingForRegistration", message));
     };
+
     let name = &cluster.object.metadata.name;
     if !project.spec.allows_cluster(name) {
         let message = format!(
@@ -73,6 +77,7 @@ pub(crate) fn locate<'a>(
         );
         return Err(("ClusterNotAllowed", message));
     }
+
     let region = cache.region_of_cluster(name).unwrap_or_default();
     if !project.spec.residency.allows_region(region) {
         let message = format!("its cluster {name} is outside the project's spec.residency; use another project");

@@ -46,18 +46,23 @@ pub(crate) fn kept_release(cache: &ManagementCache, cluster: &str, old: &TenantI
         let has_no_release = tenant.object.status.runtime == Some(Runtime::Pod);
         // The copy of a delegated tenant cluster may not show yet that it has run.
         let has_never_run = !has_run(&tenant.object) && tenant.object.status.store.delegation.is_none();
-        meta.uid == old.tenant && (has_no_release || meta.deletion_timestamp.is_some() && has_never_run)
+        meta.uid == old.tenant && (has_no_release || (meta.deletion_timestamp.is_some() && has_never_run))
     });
-    if is_unused || !host.is_empty() && host != cluster {
+    let has_moved = !host.is_empty() && host != cluster;
+    if is_unused || has_moved {
         return None;
     }
+
     let mut kept = old.clone();
     // Its record is missing, which is no reason to give up its volumes.
     if old.name.is_empty() && is_helm_host(cache, cluster) {
         return Some(kept);
     }
+
     let release = kept.helm.as_mut()?;
-    (release.sleeping, release.config, release.previous) = (true, HelmConfig::default(), None);
+    release.sleeping = true;
+    release.config = HelmConfig::default();
+    release.previous = None;
     // It has no account any more. Its namespace keeps the limits that it had.
     release.has_quota = false;
     Some(kept)
@@ -82,6 +87,7 @@ pub(crate) fn assign(cache: &ManagementCache, tenant: &mut VirtualClusterInstanc
     if tenant.status.runtime != Some(Runtime::Helm) {
         return;
     }
+
     let meta = &tenant.metadata;
     // Namespaces are unique across all clusters, because a tenant keeps its own when it moves.
     let is_taken = |name: &str| {
@@ -94,6 +100,7 @@ pub(crate) fn assign(cache: &ManagementCache, tenant: &mut VirtualClusterInstanc
         users.any(|other| other.metadata.uid != meta.uid)
             || listed.any(|other| other.helm.as_ref().is_some_and(|h| h.namespace == name) && other.tenant != meta.uid)
     };
+
     // A restored tenant cluster already has a release.
     let release = tenant.status.helm.get_or_insert_with(|| {
         Box::new(HelmStatus {
@@ -121,6 +128,7 @@ pub(crate) fn requested(
     if template_name(tenant).is_some() && tenant.status.applied_template.is_none() {
         return Err((PENDING, "the template has not been applied yet".to_owned()));
     }
+
     let host = cache.clusters.get_by_name(&store.spec.cluster);
     let default = host.map_or("", |host| host.object.status.default_chart_version.as_str());
     let mut config = helm::resolve(tenant, cache.config(key), default).map_err(|errors| {
@@ -129,6 +137,7 @@ pub(crate) fn requested(
             .map(|error| format!("{}: {}", error.field, error.message));
         ("NotAllowed", first.unwrap_or_default())
     })?;
+
     let kubernetes = desired_version(cache, key, tenant, store);
     if let Some(error) = kubernetes.error {
         return Err(("InvalidVersion", format!("{error}; request another Kubernetes version")));
@@ -148,15 +157,17 @@ pub(crate) fn intent(
     store: &TenantStore,
 ) -> Option<TenantIntent> {
     let status = tenant.status.helm.as_ref()?;
-    let config = match tenant.status.is_asleep() || tenant.status.is_stopped_by_restore() {
-        true => None,
-        false => requested(cache, key, tenant, store)
+    let config = if tenant.status.is_asleep() || tenant.status.is_stopped_by_restore() {
+        None
+    } else {
+        requested(cache, key, tenant, store)
             .ok()
-            .or_else(|| status.applied.clone()),
+            .or_else(|| status.applied.clone())
     };
+
     let is_replaced = |applied: &HelmConfig| config.as_ref().is_some_and(|config| config != applied);
-    let project =
-        hanse_api::name::project_of_namespace(&key.namespace).and_then(|name| cache.projects.get_by_name(name));
+    let project_name = hanse_api::name::project_of_namespace(&key.namespace);
+    let project = project_name.and_then(|name| cache.projects.get_by_name(name));
     let has_own_quota = !cache.config(key).resource_quota.is_empty() && !tenant.status.has_state_in_cluster();
     let release = HelmIntent {
         has_quota: has_own_quota
@@ -168,11 +179,10 @@ pub(crate) fn intent(
         previous: status.applied.clone().filter(is_replaced),
         config: config.unwrap_or_default(),
     };
+
     Some(TenantIntent {
         tenant: store.spec.tenant.clone(),
-        project: hanse_api::name::project_of_namespace(&key.namespace)
-            .unwrap_or_default()
-            .to_owned(),
+        project: project_name.unwrap_or_default().to_owned(),
         name: key.name.clone(),
         epoch: store.spec.epochs.current(),
         key_generation: store.spec.key_generation(),
@@ -210,6 +220,7 @@ pub(crate) fn observe(
     let desired = requested(cache, key, tenant, store);
     let kubernetes = desired_version(cache, key, tenant, store).version;
     super::upgrades::set_target_version(&mut tenant.status, kubernetes);
+
     let how = how_to_change(tenant);
     let status = tenant.status.helm.as_mut()?;
     status.target_chart_version.clear();
@@ -221,6 +232,7 @@ pub(crate) fn observe(
             status.target_chart_version.clone_from(&desired.chart.version);
         }
     }
+
     match desired {
         Err((reason, message)) => Some(Condition::no(CONFIGURATION_APPLIED, reason, message)),
         Ok(desired) => condition(status, &desired, report, how),
@@ -236,6 +248,7 @@ fn condition(status: &HelmStatus, desired: &HelmConfig, report: Option<&TenantRe
     let error = failed
         .filter(|failed| failed.digest == desired.digest())
         .map(|failed| &failed.error);
+
     match (is_applied, error, report.and_then(|report| report.upgrade)) {
         (Some(false), Some(error), Some(_)) => no(UPGRADING, format!("rolling back to chart {running}: {error}")),
         (Some(false), Some(error), None) => no(

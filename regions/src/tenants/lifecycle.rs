@@ -125,36 +125,13 @@ impl Reconciler for TenantLifecycle {
         if unreadable || cache.scope_of_tenant(key) != self.scope || !cache.reconciles(key) {
             return Plan::converged();
         }
+
         match (cache.tenants.get(key), cache.stores.get(key)) {
             (Some(tenant), Some(store)) if owns_store(&tenant.object, &store.object) => {
                 if tenant.object.metadata.deletion_timestamp.is_some() {
                     return plan_deletion(cache, key, Some(tenant), store, now);
                 }
-                if store.object.spec.cluster.is_empty() || awaits_first_report(cache, &store.object.spec.cluster) {
-                    // It was restored and waits for placement, or its region knows nothing about it yet.
-                    return Plan::converged();
-                }
-                if tenant.object.status.placement.epoch > store.object.spec.epochs.current() {
-                    // It has moved, and the cached store still names the previous host, whose reports no longer count.
-                    return Plan::converged();
-                }
-                if let Some(deadline) = crate::placement::failover::expected_by(cache, key, now) {
-                    // Reporting the lost host would conflict with the failover, and fail the requests that wait for it.
-                    return Plan::requeue(deadline);
-                }
-                if let Some(deadline) = render_expected_by(&tenant.object, now) {
-                    // A write would conflict with that of the template, which also makes it obsolete.
-                    return Plan::requeue(deadline);
-                }
-                let plan = plan_status_update(key, tenant, "status changed", |status| {
-                    compute_status(cache, key, store, now, status)
-                });
-                // Set limits last, so that a store that rejects them does not block the status.
-                let is_down = cache.groups.is_down(store.object.spec.group_id());
-                match limits_step(key, &tenant.object, store).filter(|_| !is_down) {
-                    Some(step) => plan.then("its limits have changed", step),
-                    None => plan,
-                }
+                plan_live_tenant(cache, key, tenant, store, now)
             }
             (_, Some(store)) => plan_deletion(cache, key, None, store, now),
             (Some(tenant), None) if tenant.object.metadata.deletion_timestamp.is_some() => {
@@ -277,6 +254,43 @@ fn limits_condition(requested: StoreLimits, applied: StoreLimits) -> Option<Cond
     (!applied.is_none()).then(|| Condition::yes(STORE_LIMITED, "AsRequested", describe_limits(applied)))
 }
 
+/// Plans the status and the store limits of a tenant cluster that has its store and is not being deleted.
+fn plan_live_tenant(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    tenant: &CachedObject<VirtualClusterInstance>,
+    store: &CachedObject<TenantStore>,
+    now: Timestamp,
+) -> Plan<Step> {
+    let spec = &store.object.spec;
+    if spec.cluster.is_empty() || awaits_first_report(cache, &spec.cluster) {
+        // It was restored and waits for placement, or its region knows nothing about it yet.
+        return Plan::converged();
+    }
+    if tenant.object.status.placement.epoch > spec.epochs.current() {
+        // It has moved, and the cached store still names the previous host, whose reports no longer count.
+        return Plan::converged();
+    }
+    if let Some(deadline) = crate::placement::failover::expected_by(cache, key, now) {
+        // Reporting the lost host would conflict with the failover, and fail the requests that wait for it.
+        return Plan::requeue(deadline);
+    }
+    if let Some(deadline) = render_expected_by(&tenant.object, now) {
+        // A write would conflict with that of the template, which also makes it obsolete.
+        return Plan::requeue(deadline);
+    }
+
+    let plan = plan_status_update(key, tenant, "status changed", |status| {
+        compute_status(cache, key, store, now, status)
+    });
+
+    // Set limits last, so that a store that rejects them does not block the status.
+    match limits_step(key, &tenant.object, store) {
+        Some(step) if !cache.groups.is_down(spec.group_id()) => plan.then("its limits have changed", step),
+        Some(_) | None => plan,
+    }
+}
+
 /// Returns a plan that writes the status produced by `change`, or an empty plan if the status is unchanged.
 fn plan_status_update(
     object_ref: &ObjectRef,
@@ -289,6 +303,7 @@ fn plan_status_update(
     if changed.status == tenant.object.status {
         return Plan::converged();
     }
+
     let reason = format!("{reason}: {:?} {}", changed.status.phase, changed.status.reason);
     let step = Step::UpdateStatus {
         before: Arc::clone(&tenant.object),
@@ -314,6 +329,7 @@ fn compute_status(
         .and_then(|o| o.object.spec.tenant(&spec.tenant))
         .filter(|report| report.epoch == spec.epochs.current());
     let report = sleep_status::advance(cache, spec, report, &mut tenant.status);
+
     let synced = synced_condition(cache, object_ref, tenant, &store.object);
     if synced.is_true() {
         tenant.status.observed_generation = tenant.metadata.generation;
@@ -328,13 +344,15 @@ fn compute_status(
         deployed(&host, report),
         ready(&host, report),
     ];
+
     let config = cache.config(object_ref);
     let current = report.filter(|_| host.online);
     tenant.status.nodes = Some(cache.node_kinds.of(object_ref, tenant, config));
     observed.extend(replicas::observe(cache, config, tenant, spec, current));
     let direct_url = cache.domain_of(object_ref).map(|domain| domain.url(&spec.tenant));
     tenant.status.direct_url = direct_url.unwrap_or_default();
-    observed.extend(super::settings::observe(cache.config(object_ref), tenant, report));
+    observed.extend(super::settings::observe(config, tenant, report));
+
     match limits_condition(store_limits(tenant), spec.limits).filter(|_| !is_external(tenant)) {
         Some(condition) => observed.push(condition),
         None => tenant.status.conditions.unset(STORE_LIMITED),
@@ -343,6 +361,7 @@ fn compute_status(
         Some(report) => observed.push(isolated(&host, report)),
         None => tenant.status.conditions.unset(ISOLATED),
     }
+
     observed.push(online(&host, observed.is_true(READY)));
     if let Some(version) = report.map(|r| &r.kubernetes_version).filter(|v| !v.is_empty()) {
         tenant.status.kubernetes_version.clone_from(version);
@@ -350,6 +369,7 @@ fn compute_status(
     restore::explain_missing_data(&tenant.status, &mut observed);
     sleep_status::explain(&host, tenant, &mut observed);
     let has_no_data = restore::observe(cache, spec, now, &mut tenant.status, &mut observed);
+
     let applied = match tenant.status.helm {
         Some(_) => helm::observe(cache, object_ref, tenant, &store.object, report),
         None if is_external(tenant) => None,
@@ -360,10 +380,13 @@ fn compute_status(
         None => tenant.status.conditions.unset(conditions::CONFIGURATION_APPLIED),
     }
     observed.extend(super::versions::observe(cache, object_ref, tenant, &store.object, now));
+
     tenant.status.online = observed.is_true(ONLINE);
-    let failed = has_no_data || !host.exists || host.online && report.is_some_and(|r| r.state == TenantState::Failed);
+    let has_failed_on_host = host.online && report.is_some_and(|r| r.state == TenantState::Failed);
+    let failed = has_no_data || !host.exists || has_failed_on_host;
     tenant.status.conditions.unset(RECONCILED);
     conditions::update_status(&mut tenant.status, &tenant.metadata, now, observed, failed);
+
     tenant.status.encryption = super::encryption::status(cache, spec);
     crate::placement::status::observe(cache, spec, report, now, &mut tenant.status);
 }
@@ -377,24 +400,25 @@ fn synced_condition(
     if let Some(blocker) = start_blocker(tenant).or_else(|| helm::install_blocker(cache, object_ref, tenant, store)) {
         return blocker;
     }
+
     let desired = tenant_intent(cache, object_ref, tenant, store);
     if let Some(too_large) = crate::agents::intent_limits::condition(&desired) {
         return too_large;
     }
-    let written = cache.intents.get_by_name(&store.spec.cluster).is_some_and(|i| {
-        i.object
-            .spec
-            .tenants
+
+    let cluster = &store.spec.cluster;
+    let running = cache.intents.get_by_name(cluster).map(|i| &i.object.spec.tenants);
+    let is_written = running.is_some_and(|running| {
+        running
             .iter()
             .any(|written| upgrades::is_same_apart_from_config(written, &desired))
     });
     // Right after a handover, the management group's intent still runs it.
-    let is_unlisted = || !sleep_status::intent_state(cache, &store.spec).0;
-    if written || cache.registry.is_some() && tenant.status.online && is_unlisted() {
+    let is_unlisted = || !sleep_status::intent_state(cache, &store.spec).runs_tenant;
+    if is_written || (cache.registry.is_some() && tenant.status.online && is_unlisted()) {
         return Condition::yes(SYNCED, "UpToDate", "the agent's configuration is up to date");
     }
-    let cluster = &store.spec.cluster;
-    let running = cache.intents.get_by_name(cluster).map(|i| &i.object.spec.tenants);
+
     let is_full = running.is_some_and(|running| {
         let live = running.iter().filter(|other| cache.host_of(&other.tenant).is_some());
         let used = live.map(|other| cache.used_slots(cluster, &other.tenant, other.size.slots()));

@@ -15,9 +15,18 @@ use hanse_controller::{Delta, Index, KindCache, ObjectRef};
 pub(crate) struct NodeKinds {
     /// True for a simulated provider.
     providers: KindCache<bool>,
-    /// The names of each claim's tenant cluster and provider, its kubelet's version, and whether it is in transit.
-    claims: KindCache<(String, String, Option<Version>, bool)>,
+    claims: KindCache<ClaimSummary>,
     claims_by_tenant: Index<ObjectRef>,
+}
+
+/// What the cache keeps of a node claim.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct ClaimSummary {
+    /// Name of its tenant cluster, which is empty for a standalone machine.
+    tenant: String,
+    provider: String,
+    kubelet: Option<Version>,
+    is_in_transit: bool,
 }
 
 impl NodeKinds {
@@ -29,32 +38,31 @@ impl NodeKinds {
 
     /// Returns the tenant clusters that the change may affect.
     pub(crate) fn apply_claim(&mut self, delta: &Delta) -> Vec<ObjectRef> {
-        let names = |claim: &NodeClaim| {
-            (
-                claim.spec.v_cluster_ref.clone(),
-                claim.spec.provider_ref.clone(),
-                kubelet_of(claim),
-                hanse_nodes::is_in_transit(claim),
-            )
+        let summary = |claim: &NodeClaim| ClaimSummary {
+            tenant: claim.spec.v_cluster_ref.clone(),
+            provider: claim.spec.provider_ref.clone(),
+            kubelet: kubelet_of(claim),
+            is_in_transit: hanse_nodes::is_in_transit(claim),
         };
-        if !self.claims.summarize(delta, names) {
+        if !self.claims.summarize(delta, summary) {
             return Vec::new();
         }
-        let claim = self.claims.object(&delta.key).filter(|(tenant, ..)| !tenant.is_empty());
-        let tenant = claim.map(|(tenant, ..)| ObjectRef::new(&delta.key.namespace, tenant));
+
+        let claim = self.claims.object(&delta.key).filter(|claim| !claim.tenant.is_empty());
+        let tenant = claim.map(|claim| ObjectRef::new(&delta.key.namespace, &claim.tenant));
         self.claims_by_tenant.set(&delta.key, tenant)
     }
 
     /// Returns the names of a tenant cluster's nodes with the versions of their kubelets.
     pub(crate) fn kubelets(&self, key: &ObjectRef) -> impl Iterator<Item = (&str, Version)> {
         let claims = self.claims_by_tenant.get(key).iter();
-        claims.filter_map(|claim| Some((claim.name.as_str(), self.claims.object(claim)?.2?)))
+        claims.filter_map(|claim| Some((claim.name.as_str(), self.claims.object(claim)?.kubelet?)))
     }
 
     /// Returns true if a provider may be creating or deleting a machine of a tenant cluster.
     pub(crate) fn is_in_transit(&self, key: &ObjectRef) -> bool {
         let mut claims = self.claims_by_tenant.get(key).iter();
-        claims.any(|claim| self.claims.object(claim).is_some_and(|claim| claim.3))
+        claims.any(|claim| self.claims.object(claim).is_some_and(|claim| claim.is_in_transit))
     }
 
     /// Returns the kind of a placed tenant cluster. Pools count even while they are empty.
@@ -62,21 +70,25 @@ impl NodeKinds {
         if tenant.status.runtime == Some(Runtime::Helm) || is_external(tenant) {
             return NodeKind::Shared;
         }
+
         let has_fixed = fixed_simulated_nodes(tenant, config.private_nodes.is_some()) > 0;
         let Some(private) = &config.private_nodes else {
             return if has_fixed { NodeKind::Simulated } else { NodeKind::None };
         };
+
         let claims = self.claims_by_tenant.get(key).iter();
-        let of_claims = claims.filter_map(|claim| Some(&self.claims.object(claim)?.1));
+        let of_claims = claims
+            .filter_map(|claim| self.claims.object(claim))
+            .map(|claim| &claim.provider);
         let mut providers = private.pools.iter().map(|pool| &pool.provider).chain(of_claims);
         let is_simulated = |name: &String| self.providers.get_by_name(name).is_some_and(|found| *found.object);
-        match (
-            has_fixed || providers.clone().any(is_simulated),
-            providers.all(is_simulated),
-        ) {
-            (false, _) => NodeKind::Private,
-            (true, true) => NodeKind::Simulated,
-            (true, false) => NodeKind::PartlySimulated,
+
+        if !has_fixed && !providers.clone().any(is_simulated) {
+            NodeKind::Private
+        } else if providers.all(is_simulated) {
+            NodeKind::Simulated
+        } else {
+            NodeKind::PartlySimulated
         }
     }
 }

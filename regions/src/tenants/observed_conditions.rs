@@ -53,6 +53,7 @@ pub(crate) fn deployed(host: &HostState<'_>, report: Option<&TenantReport>) -> C
         });
         return Condition::no(DEPLOYED, reason, message);
     };
+
     match report.state {
         TenantState::Failed => Condition::no(
             DEPLOYED,
@@ -79,6 +80,7 @@ pub(crate) fn ready(host: &HostState<'_>, report: Option<&TenantReport>) -> Cond
     let Some(report) = report else {
         return Condition::no(READY, "NotDeployed", "the control plane is not running yet");
     };
+
     match report.state {
         TenantState::Ready => Condition::yes(READY, "ApiServerReady", "the API server is ready"),
         TenantState::Starting => Condition::no(READY, "Starting", message_or(report, "the control plane is starting")),
@@ -116,6 +118,7 @@ pub(crate) fn isolated(host: &HostState<'_>, report: &TenantReport) -> Condition
             format!("the agent of cluster {cluster} has not reported any isolation; check its log if this lasts");
         return Condition::unknown(ISOLATED, "NotReported", message);
     };
+
     let gaps = [
         (
             isolation.exec_on_host,
@@ -143,6 +146,7 @@ pub(crate) fn isolated(host: &HostState<'_>, report: &TenantReport) -> Condition
         let message = "the control plane has its own user and resource limits, and cannot change the host's files";
         return Condition::yes(ISOLATED, "Isolated", message);
     };
+
     let texts = Vec::from_iter(gaps.iter().map(|(.., text)| *text)).join("; ");
     Condition::no(ISOLATED, reason, format!("on cluster {cluster}, {texts}"))
 }

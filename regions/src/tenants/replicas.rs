@@ -47,17 +47,20 @@ pub(crate) fn observe(
     report: Option<&TenantReport>,
 ) -> Option<Condition> {
     let size = config.size_of(tenant);
-    let cluster = &store.cluster;
     let status = &mut tenant.status;
     let is_running = status.runtime == Some(Runtime::Pod) && !status.is_asleep();
     let ready = report.and_then(|report| report.ready_replicas).unwrap_or(0);
-    (status.replicas, status.ready_replicas) = is_running.then_some((size.replicas, ready)).unzip();
-    let (true, Some(report), Some(intent)) = (is_running, report, cache.intents.get_by_name(cluster)) else {
+    status.replicas = is_running.then_some(size.replicas);
+    status.ready_replicas = is_running.then_some(ready);
+
+    let cluster = &store.cluster;
+    let report = report.filter(|_| is_running);
+    let Some((report, intent)) = report.zip(cache.intents.get_by_name(cluster)) else {
         status.conditions.unset(REPLICAS_READY);
         return None;
     };
+
     let listed = &intent.object.spec.tenants;
-    let count = format!("{ready} of {} replicas are up to date and ready", size.replicas);
     let slots = |own: &TenantIntent| cache.used_slots(cluster, &own.tenant, own.size.slots());
     let free = || {
         cache
@@ -73,6 +76,8 @@ pub(crate) fn observe(
         );
         return Some(Condition::no(REPLICAS_READY, "ClusterFull", message));
     }
+
+    let count = format!("{ready} of {} replicas are up to date and ready", size.replicas);
     Some(match report.message.as_str() {
         "" if report.size != size => Condition::no(REPLICAS_READY, "Resizing", "waiting for the agent"),
         cause if report.size != size => Condition::no(REPLICAS_READY, "Resizing", cause),

@@ -26,11 +26,14 @@ pub(crate) fn observe(
     if restore.phase == RestorePhase::Stopping && (status.sleep.is_stopped() || has_stopped(cache, store)) {
         restore.enter(RestorePhase::Saving, now);
     }
+
     let has_failed = restore.phase == RestorePhase::Failed;
-    let (reason, message) = match has_failed {
-        true => ("RestoreFailed", restore.message.clone()),
-        false if restore.from_backup => ("Restoring", "restoring a backup".to_owned()),
-        false => ("Restoring", format!("restoring snapshot {}", restore.snapshot)),
+    let (reason, message) = if has_failed {
+        ("RestoreFailed", restore.message.clone())
+    } else if restore.from_backup {
+        ("Restoring", "restoring a backup".to_owned())
+    } else {
+        ("Restoring", format!("restoring snapshot {}", restore.snapshot))
     };
     for condition in observed {
         if [SYNCED, DEPLOYED, READY, ONLINE].contains(&condition.kind.as_str()) {
@@ -58,5 +61,5 @@ pub(crate) fn explain_missing_data(status: &VciStatus, observed: &mut [Condition
 fn has_stopped(cache: &ManagementCache, store: &TenantStoreSpec) -> bool {
     let observation = cache.observations.get_by_name(&store.cluster);
     let report = observation.and_then(|observation| observation.object.spec.tenant(&store.tenant));
-    intent_state(cache, store) == (false, true) && report.is_none_or(|report| report.state == TenantState::Sleeping)
+    intent_state(cache, store).has_applied_stop() && report.is_none_or(|report| report.state == TenantState::Sleeping)
 }

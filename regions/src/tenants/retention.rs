@@ -205,6 +205,7 @@ impl Reconciler for Retention {
             let step = Step::Expire(namespace.clone(), record);
             plan = plan.then("its retention has expired", step);
         }
+
         kept.sort_by_key(|record| (record.created, record.revision));
         let mut expiries = Vec::from_iter(kept.iter().map(end_of_record));
         let project = project_of_namespace(namespace).and_then(|name| cache.projects.get_by_name(name));
@@ -216,11 +217,13 @@ impl Reconciler for Retention {
             Some(project) => expiries.push(end_of_project(&project.object)),
             None => {}
         }
+
         // The project's limit on tenant clusters bounds those that are deleted with it.
         kept.retain(|record| !record.with_project);
         if !kept.is_empty() {
             plan = plan.then("the project retains too many", Step::Trim(namespace.clone(), kept));
         }
+
         for store in cache.stores.of_namespace(namespace) {
             if !cache.records.exists(&store.object) {
                 let step = Step::DropSpace(store.object.as_ref().clone(), store.revision);
@@ -235,22 +238,15 @@ impl Reconciler for Retention {
         match step {
             Step::DropSpace(object_ref, revision) => self.drop_space(ctx, object_ref, *revision).await,
             Step::Expire(namespace, record) => {
-                if record.with_project
-                    && project_limits(ctx, namespace)
-                        .await?
-                        .project
-                        .deletion_timestamp
-                        .is_some()
-                {
-                    return Ok(StepOutcome::Converged);
+                if record.with_project {
+                    let ProjectLimits { project, .. } = project_limits(ctx, namespace).await?;
+                    if project.deletion_timestamp.is_some() {
+                        return Ok(StepOutcome::Converged);
+                    }
                 }
-                self.purge(
-                    ctx,
-                    &ObjectRef::new(namespace, &record.name),
-                    record.revision,
-                    "expired",
-                )
-                .await
+
+                let object_ref = ObjectRef::new(namespace, &record.name);
+                self.purge(ctx, &object_ref, record.revision, "expired").await
             }
             Step::ExpireProject(project, revision) => {
                 let key = ObjectRef::cluster_scoped(&project.metadata.name).key(DELETED_PROJECTS);
@@ -287,6 +283,7 @@ impl Retention {
         if project.name.is_empty() {
             return Ok(StepOutcome::Converged);
         }
+
         let count = |limit: &Limit| usize::try_from(limits.get(limit)).unwrap_or(usize::MAX);
         let owners: Vec<&Owners> = records.iter().map(|record| &record.owners).collect();
         let mut outcome = StepOutcome::Converged;
@@ -301,8 +298,8 @@ impl Retention {
     async fn drop_space(&self, ctx: &StepCtx, object_ref: &ObjectRef, expected: i64) -> Result<StepOutcome, StepError> {
         // This step is irreversible. A store that is unchanged since before its record was found missing can never get
         // one, so the order of these reads matters.
-        let record = ctx.objects.get(&object_ref.key(DELETED_VIRTUAL_CLUSTERS)).await;
-        if record?.is_some() {
+        let record = ctx.objects.get(&object_ref.key(DELETED_VIRTUAL_CLUSTERS)).await?;
+        if record.is_some() {
             return Ok(StepOutcome::Converged);
         }
         let stores = ctx.objects.api_of::<TenantStore>(&RETAINED_STORES);
@@ -310,15 +307,18 @@ impl Retention {
         let Some(store) = stored.filter(|stored| stored.revision == expected) else {
             return Ok(StepOutcome::Converged);
         };
+
         // A failure would hold up the project's other key spaces, and the wait for it those of other projects.
         if self.fleet.read(|fleet| fleet.groups.is_down(store.spec.group_id())) {
             return Ok(StepOutcome::Converged);
         }
+
         let staging = store.spec.staging.as_ref().map(|staging| staging.id.clone());
         let group = ctx.tenants.in_group(hanse_state::GroupId(store.spec.group_id()));
         for space in staging.into_iter().chain([store.spec.tenant.clone()]) {
             group.drop_space(&space).await.map_err(StepError::TenantStore)?;
         }
+
         // The host of a vCluster then deletes its namespace and its volumes.
         let mut ops = crate::agents::intent_records::remove_tenant(ctx, &store.spec.tenant).await?;
         ops.push(store.delete());

@@ -10,7 +10,7 @@ use hanse_api::tenants::version_catalog::VERSION_SUPPORTED;
 use hanse_api::tenants::virtual_cluster_instance::UNBLOCKED;
 use hanse_api::tenants::{NodeKind, VciStatus, VirtualClusterInstance};
 use hanse_api::{Condition, Conditions};
-use hanse_nodes::withheld;
+use hanse_nodes::withheld_addresses;
 
 /// The objects of the definition exist inside the tenant cluster. Absent if there are none.
 const OBJECTS_SYNCED: &str = "ObjectsSynced";
@@ -27,6 +27,7 @@ pub(crate) fn observe(
     if hanse_api::tenants::external::is_external(tenant) {
         return Vec::new();
     }
+
     // A vCluster uses the range of its host.
     if report.is_some() && tenant.status.helm.is_none() {
         let in_use = config.control_plane_of(tenant);
@@ -36,6 +37,7 @@ pub(crate) fn observe(
             in_use.cluster_domain().clone_into(&mut tenant.status.cluster_domain);
         }
     }
+
     let has_addons = config.private_nodes.is_some() && !tenant.status.is_asleep();
     let addons = report.and_then(|report| report.addons.as_ref()).filter(|_| has_addons);
     let mut current = vec![
@@ -54,6 +56,7 @@ pub(crate) fn observe(
             objects_pruned(report.and_then(|report| report.objects.as_ref())),
         ));
     }
+
     for (kind, _) in current.iter().filter(|(_, condition)| condition.is_none()) {
         tenant.status.conditions.unset(kind);
     }
@@ -74,7 +77,7 @@ fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Opt
                        `hanse move` to choose a cluster with the process runtime";
         return Some(Condition::no(SPEC_SUPPORTED, "NoSimulatedNodes", message));
     }
-    if withheld::applies(tenant, config) {
+    if withheld_addresses::applies(tenant, config) {
         let message = "this clone does not use the load balancer addresses of its original; change \
             deploy.metallb.ipAddressPool.addresses, or remove spec.withheldAddresses if they are free in its network";
         return Some(Condition::no(SPEC_SUPPORTED, "AddressesWithheld", message));

@@ -103,8 +103,10 @@ impl Reconciler for Sleep {
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         let (mut tenant, mut outcome) = step.run_timers(true);
         if let Some(awake) = postponed(&self.inspector, &step.tenant, &step.settings, &outcome).await? {
-            (tenant, outcome) = (*awake, TimerOutcome::Unchanged);
+            tenant = *awake;
+            outcome = TimerOutcome::Unchanged;
         }
+
         let mut extra_ops = Vec::new();
         if let TimerOutcome::InvalidSchedule(reason) = &outcome {
             let message = format!("the sleep schedules are not applied until they are changed: {reason}");
@@ -126,6 +128,7 @@ impl Reconciler for Sleep {
                 Err(error) => return Err(error.into()),
             }
         }
+
         let mut ctx = ctx.clone();
         if matches!(outcome, TimerOutcome::Woken | TimerOutcome::Slept(_)) {
             let user = format!("system:hanse:server:{}", self.server);
@@ -150,6 +153,7 @@ pub(crate) async fn postponed(
     if work.is_empty() {
         return Ok(None);
     }
+
     let mut awake = Box::new(instance.clone());
     sleep::postpone(&mut awake, settings, *kind, &work.to_string(), inspector.clock.wall());
     Ok(Some(awake))
@@ -194,6 +198,7 @@ pub fn export_metrics(registry: &Registry, cache: &Arc<SharedCache<ManagementCac
         let Some(cache) = cache.upgrade() else {
             return Vec::new();
         };
+
         let types: Vec<SleepType> = cache.read(|cache| {
             let tenants = cache.tenants.iter();
             tenants.filter_map(|(_, t)| t.object.status.sleep.sleep_type).collect()
@@ -203,6 +208,7 @@ pub fn export_metrics(registry: &Registry, cache: &Arc<SharedCache<ManagementCac
             let count = i64::try_from(count).unwrap_or(i64::MAX);
             asleep.with_label_values(&[kind.as_str()]).set(count);
         }
+
         let help = "Number of tenant clusters and spaces whose automatic sleep waits for unfinished work.";
         let blocked = gauge_vec("hanse_auto_sleep_blocked", help, &["kind"]);
         cache.read(|cache| {

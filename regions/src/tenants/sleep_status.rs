@@ -12,21 +12,38 @@ use super::conditions::{DEPLOYED, ONLINE, READY, SYNCED};
 use super::observed_conditions::HostState;
 use crate::cache::ManagementCache;
 
-/// Returns whether the intent of a tenant's host runs the tenant, and whether the host's agent has applied it.
-pub(crate) fn intent_state(cache: &ManagementCache, store: &TenantStoreSpec) -> (bool, bool) {
+/// What the intent of a tenant's host says about the tenant.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct IntentState {
+    /// True if the intent runs the tenant.
+    pub(crate) runs_tenant: bool,
+    /// True if the host's agent has applied the intent.
+    is_applied: bool,
+}
+
+impl IntentState {
+    /// Returns true if the agent has applied an intent that runs the tenant.
+    const fn has_applied_start(self) -> bool {
+        self.is_applied && self.runs_tenant
+    }
+
+    /// Returns true if the agent has applied an intent that does not run the tenant.
+    pub(crate) const fn has_applied_stop(self) -> bool {
+        self.is_applied && !self.runs_tenant
+    }
+}
+
+pub(crate) fn intent_state(cache: &ManagementCache, store: &TenantStoreSpec) -> IntentState {
     let Some(intent) = cache.intents.get_by_name(&store.cluster) else {
-        return (false, false);
+        return IntentState::default();
     };
+
+    let mut tenants = intent.object.spec.tenants.iter();
     let observation = cache.observations.get_by_name(&store.cluster);
-    (
-        intent
-            .object
-            .spec
-            .tenants
-            .iter()
-            .any(|t| t.tenant == store.tenant && !t.is_sleeping()),
-        observation.is_some_and(|o| o.object.spec.intent_revision >= intent.revision),
-    )
+    IntentState {
+        runs_tenant: tenants.any(|t| t.tenant == store.tenant && !t.is_sleeping()),
+        is_applied: observation.is_some_and(|o| o.object.spec.intent_revision >= intent.revision),
+    }
 }
 
 /// Advances `status.sleep.transition`. Returns the host's `report` if the conditions may be derived from it: not while
@@ -45,13 +62,14 @@ pub(crate) fn advance<'a>(
     if is_asleep {
         if report.is_some() {
             *transition = Some(SleepTransition::Stopping);
-        } else if transition.is_some() && intent_state(cache, store) == (false, true) {
+        } else if transition.is_some() && intent_state(cache, store).has_applied_stop() {
             *transition = None;
         }
         return None;
     }
+
     if transition.is_some_and(|current| current != SleepTransition::Starting) {
-        if intent_state(cache, store) != (true, true) {
+        if !intent_state(cache, store).has_applied_start() {
             return None;
         }
         *transition = Some(SleepTransition::Starting);
@@ -67,6 +85,7 @@ pub(crate) fn explain(host: &HostState<'_>, tenant: &mut VirtualClusterInstance,
     if !tenant.status.is_asleep() {
         return;
     }
+
     let (reason, message) = match host.unavailable() {
         Some(removed) if !host.exists => removed,
         _ if tenant.status.sleep.is_stopped() => (REASON_SLEEPING, describe_sleep(tenant)),
@@ -83,6 +102,7 @@ pub(crate) fn explain(host: &HostState<'_>, tenant: &mut VirtualClusterInstance,
             (REASON_FALLING_ASLEEP, message)
         }
     };
+
     for condition in observed {
         if [DEPLOYED, READY, ONLINE].contains(&condition.kind.as_str()) {
             *condition = Condition::no(&condition.kind, reason, &message);

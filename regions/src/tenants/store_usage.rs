@@ -188,9 +188,12 @@ fn has_drifted(shown: Option<ShareUsage>, actual: ShareUsage) -> bool {
 
 /// Returns the `StorePressure` condition, given the reason of the current one.
 fn pressure(usage: &StoreUsage, shown_reason: Option<&str>) -> Option<Condition> {
-    let reaches = |share: &ShareUsage, percent: u64, reason: &str| match shown_reason == Some(reason) {
-        true => share.percent() >= percent - HYSTERESIS_PERCENT,
-        false => share.percent() >= percent,
+    let reaches = |share: &ShareUsage, percent: u64, reason: &str| {
+        if shown_reason == Some(reason) {
+            share.percent() >= percent - HYSTERESIS_PERCENT
+        } else {
+            share.percent() >= percent
+        }
     };
     let StoreUsage { objects, events } = usage;
     let raise = "ask an administrator to raise spec.storeBytes or spec.storeKeys";

@@ -74,6 +74,7 @@ pub(crate) fn resolved(template: &CachedTemplate, target: &Target<'_>, action: A
     let version = target.selected.version;
     let content = describe(name, version);
     let latest = template.target("").map_or(version, |latest| latest.selected.version);
+
     let synced = match action {
         Action::AwaitRollout => {
             let message = format!(
@@ -95,6 +96,7 @@ pub(crate) fn resolved(template: &CachedTemplate, target: &Target<'_>, action: A
         }
         Action::Keep | Action::Apply => Condition::yes(TEMPLATE_SYNCED, "UpToDate", format!("{content} is applied")),
     };
+
     let resolved = Condition::yes(TEMPLATE_RESOLVED, "TemplateFound", format!("{content} is selected"));
     [resolved, synced]
 }

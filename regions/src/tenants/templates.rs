@@ -116,6 +116,7 @@ impl Reconciler for Templates {
         let Some(name) = template_name(tenant) else {
             return plan_detachment(key, cached);
         };
+
         if cache.templates.is_unreadable(name) {
             return Plan::converged();
         }
@@ -126,17 +127,20 @@ impl Reconciler for Templates {
             Ok(target) => target,
             Err(error) => return plan_report(key, cached, &failed(tenant, &error), now),
         };
+
         let cluster = cache.clusters.get_by_name(&store.spec.cluster).map(|c| &c.object);
         let inputs = target.inputs(tenant, cluster.map(Arc::as_ref));
         if tenant.status.failed_render.as_ref() == Some(&inputs) {
             return Plan::converged();
         }
+
         let in_batch = template.rollout().is_some_and(|r| r.is_updating(&tenant.metadata.uid));
         let reason = match target.action(tenant, &inputs) {
             Action::Apply => "it is new, or its inputs have changed",
             Action::AwaitRollout if in_batch || template.is_released() => "the rollout has reached it",
             action => return plan_report(key, cached, &resolved(template, &target, action), now),
         };
+
         let render = Render {
             object_ref: key.clone(),
             tenant: cached.clone(),
@@ -203,6 +207,7 @@ fn plan_report(
     if tenant.status == *before {
         return Plan::converged();
     }
+
     let is_new = |new: &Condition| {
         let mut old = before.conditions.iter();
         !old.any(|old| old.kind == new.kind && old.reason == new.reason)
@@ -221,9 +226,12 @@ fn plan_report(
 fn plan_detachment(key: &ObjectRef, cached: &CachedObject<VirtualClusterInstance>) -> Plan<Step> {
     let mut tenant = Box::new(cached.object.as_ref().clone());
     let status = &mut tenant.status;
-    (status.virtual_cluster, status.applied_template, status.failed_render) = (None, None, None);
+    status.virtual_cluster = None;
+    status.applied_template = None;
+    status.failed_render = None;
     status.conditions.unset(TEMPLATE_RESOLVED);
     status.conditions.unset(TEMPLATE_SYNCED);
+
     let step = Step::Report {
         object_ref: key.clone(),
         tenant,
@@ -275,6 +283,7 @@ impl Render {
         if let Some(loss) = self.unconfirmed_loss(inspector, &tenant).await? {
             (tenant, event) = self.hold(&loss, now);
         }
+
         let before = self.tenant.object.as_ref();
         let mut confirmed_loss = std::mem::take(&mut tenant.status.confirmed_loss);
         if changes_pools(before, &tenant) {
@@ -284,13 +293,15 @@ impl Render {
             home::submit(&mut tenant, None, TenantRequest::ApplyPools { confirmed_loss });
         }
         tenant.status.confirmed_change.clear();
+
         let reason = event.message.clone();
         let mut ops = update_ops(ctx, &self.object_ref, &tenant, self.tenant.revision, Some(event)).await?;
-        let quota_ops = hanse_quota::admit(&ctx.objects, ctx.clock.as_ref(), &ops).await;
-        ops.extend(quota_ops?);
+        let quota_ops = hanse_quota::admit(&ctx.objects, ctx.clock.as_ref(), &ops).await?;
+        ops.extend(quota_ops);
         if tenant.status.virtual_cluster == self.tenant.object.status.virtual_cluster {
             return ctx.commit(ops).await;
         }
+
         let key = self.object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
         with_change_reason(ctx, server, "update", &key, &reason)
             .commit(ops)
@@ -308,6 +319,7 @@ impl Render {
         if is_unchanged || has_confirmed_change(before, after) {
             return Ok(None);
         }
+
         if !inspector.loss(before, Operation::Update(after)).await?.is_empty() {
             return Ok(Some("would release machines".to_owned()));
         }
@@ -319,15 +331,13 @@ impl Render {
     fn hold(&self, loss: &str, now: Timestamp) -> (Box<VirtualClusterInstance>, Notice) {
         let mut tenant = Box::new(self.tenant.object.as_ref().clone());
         // The user must be able to ask for a sync again.
-        if let Some(reference) = tenant
-            .spec
-            .template_ref
-            .as_mut()
-            .filter(|reference| reference.sync_once)
+        if let Some(reference) = &mut tenant.spec.template_ref
+            && reference.sync_once
         {
             reference.sync_once = false;
             tenant.metadata.generation += 1;
         }
+
         let target = self.template.target(pattern(&tenant)).ok();
         tenant.status.failed_render = target.map(|target| target.inputs(&tenant, self.cluster.as_deref()));
         let message = format!(
@@ -336,6 +346,7 @@ impl Render {
             self.object_ref.name,
             project_of_namespace(&self.object_ref.namespace).unwrap_or_default()
         );
+
         let observed =
             [TEMPLATE_RESOLVED, TEMPLATE_SYNCED].map(|kind| Condition::no(kind, CONFIRMATION_REQUIRED, &message));
         set_conditions(&mut tenant, &observed, now);

@@ -59,6 +59,7 @@ pub(crate) fn desired_version(
     let host = host.map_or(&unknown, |cluster| &cluster.object.status);
     let has_private_nodes = cache.config(object_ref).private_nodes.is_some();
     let (offered, default) = host.versions_of(host.runtime_for(tenant.status.runtime, has_private_nodes));
+
     let running = Version::parse(&tenant.status.kubernetes_version);
     let kept = |otherwise: &str| running.map_or_else(|| otherwise.to_owned(), |running| running.to_string());
     let Some(requested) = cache.config(object_ref).requested_version(tenant) else {
@@ -67,6 +68,7 @@ pub(crate) fn desired_version(
             error: None,
         };
     };
+
     let available = Version::parse_all(offered);
     let chosen = rules::resolve(requested, running, &available)
         .and_then(|chosen| check_skew(running, chosen, cache.node_kinds.kubelets(object_ref)));
@@ -148,12 +150,14 @@ pub(crate) fn observe(
         control_plane: cache.config(object_ref).control_plane_of(tenant),
         ..TenantIntent::default()
     };
+
     let how = how_to_change(tenant);
     let status = &mut tenant.status;
     let condition = condition(status, &desired, report, how);
     if condition.as_ref().is_some_and(Condition::is_true) {
         status.control_plane.clone_from(&desired.control_plane);
     }
+
     let has_private_nodes = cache.config(object_ref).private_nodes.is_some();
     status.service_account_issuer = issuer::signing(
         &store.spec.issuer,
@@ -162,12 +166,14 @@ pub(crate) fn observe(
     )
     .to_owned();
     set_target_version(status, desired.kubernetes_version);
+
     if condition.as_ref().is_some_and(|found| found.reason == COMPONENT_FAILED) {
         return condition;
     }
     let Some(error) = error else {
         return awaited_download(cache, status, store).or(condition);
     };
+
     let message = format!(
         "the requested Kubernetes version is not used: {error}; request another one in the template, in vcluster.yaml \
          or with `hanse upgrade`"
@@ -193,9 +199,10 @@ fn serving_config<'a>(
     report: Option<&TenantReport>,
 ) -> &'a ControlPlaneConfig {
     let is_desired = report.is_some_and(|report| report.config_digest == desired.config_digest());
-    match is_desired || status.kubernetes_version.is_empty() {
-        true => &desired.control_plane,
-        false => &status.control_plane,
+    if is_desired || status.kubernetes_version.is_empty() {
+        &desired.control_plane
+    } else {
+        &status.control_plane
     }
 }
 
@@ -224,6 +231,7 @@ fn condition(
         let message = format!("{error}; Kubernetes {running} keeps the previous configuration; {correction}");
         no("RolledBack", message)
     };
+
     let digest = desired.config_digest();
     let failed = report.and_then(|report| report.failed_config.as_ref());
     let failed = failed.filter(|failed| failed.digest == digest);
@@ -237,17 +245,17 @@ fn condition(
             let message = format!("the control plane does not start: {}; {remedy}", failed.error);
             return no("StartFailed", message);
         }
+
         if running.is_empty() {
             return None;
         }
-        return match previous_config(status, desired) {
-            None => applied(),
-            Some(_) => {
-                let message = "the control plane next starts as it last ran, and is then upgraded";
-                no(PENDING, message.to_owned())
-            }
-        };
+        if previous_config(status, desired).is_none() {
+            return applied();
+        }
+        let message = "the control plane next starts as it last ran, and is then upgraded";
+        return no(PENDING, message.to_owned());
     };
+
     let is_serving = report.config_digest == digest;
     if let Some(failed) = failed {
         let error = &failed.error;
@@ -262,6 +270,7 @@ fn condition(
         }
         return rolled_back(error);
     }
+
     let stage = match (is_serving, report.upgrade) {
         (true, None | Some(UpgradeStage::Waiting | UpgradeStage::Starting)) => return applied(),
         (true, Some(UpgradeStage::Draining)) => "the new API server is serving, and the old one finishes its requests",

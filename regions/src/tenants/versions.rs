@@ -38,6 +38,7 @@ pub(crate) fn observe(
     let desired = desired_version(cache, key, tenant, store);
     let running = Version::parse(&tenant.status.kubernetes_version);
     let target = Version::parse(&desired.version);
+
     let host = cache.clusters.get_by_name(&store.spec.cluster);
     let host = host.filter(|_| !tenant.status.is_asleep() && !tenant.spec.external);
     let download = running.into_iter().chain(target).find_map(|version| {
@@ -45,6 +46,7 @@ pub(crate) fn observe(
         let condition = Condition::no(VERSION_DOWNLOADED, download.state.as_str(), &download.message);
         (download.state != DownloadState::NotNeeded).then_some(condition)
     });
+
     let requested = cache.config(key).requested_version(tenant);
     let requested = requested.and_then(Version::parse).filter(|_| desired.error.is_none());
     let patch = requested
@@ -58,6 +60,7 @@ pub(crate) fn observe(
     };
     let warnings = Vec::from_iter(patch.into_iter().chain(expiry));
     let support = (!warnings.is_empty()).then(|| Condition::no(VERSION_SUPPORTED, reason, warnings.join("; ")));
+
     let mut observed = Vec::new();
     for (kind, condition) in [(VERSION_DOWNLOADED, download), (VERSION_SUPPORTED, support)] {
         match condition {
@@ -109,6 +112,7 @@ fn metric_families(cache: &ManagementCache) -> Vec<MetricFamily> {
                 .set(time.as_millis() / 1000);
         }
     }
+
     let downloads = metrics::gauge_vec(
         "hanse_kubernetes_downloads",
         "Number of Kubernetes versions that a connected cluster offers but has not downloaded, by state.",

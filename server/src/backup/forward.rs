@@ -52,11 +52,13 @@ pub(super) async fn fetch(node: &Node, group: GroupId, scope: &BackupScope) -> R
         .iter()
         .find(|member| status.leader.as_ref() == Some(&member.name));
     let leader = leader.ok_or("it has no leader")?.id;
+
     let mut headers = HeaderMap::new();
     headers.insert(GROUP_HEADER, HeaderValue::from(group.0));
     if let BackupScope::Tenant(id) = scope {
         headers.insert(TENANT_HEADER, HeaderValue::from_str(id)?);
     }
+
     let response = node.call_member(leader, SERVICE, headers, Body::empty()).await?;
     match Status::from_header_map(response.headers()) {
         Some(rejection) => Err(rejection.into()),

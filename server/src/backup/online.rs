@@ -107,12 +107,14 @@ impl LiveBackups {
                 BackupScope::Group(id) => GroupId(*id),
                 BackupScope::Tenant(id) => self.group_of(id).await?,
             };
+
             if self.node.store(group).is_none() {
                 return forward::fetch(&self.node, group, &scope).await.map_err(|error| {
                     tracing::warn!(%group, %error, "cannot fetch a backup of a store group");
                     StoreError::NoLeader
                 });
             }
+
             attempts += 1;
             match self.start(group, &scope, Arc::clone(&permit)).await {
                 Err(StoreError::NotOwner(_)) if attempts < MAX_ATTEMPTS => self.clock.sleep(RETRY_DELAY).await,
@@ -206,12 +208,14 @@ impl LiveBackups {
                 Scope::Space(group, KeySpace::from_tenant(id)?)
             }
         };
+
         let header = Header {
             program: VERSION.to_owned(),
             taken_at_millis: self.clock.wall().as_millis(),
             seal_key_id: Bytes::copy_from_slice(&self.keyring.current().newest_key_id()),
             ..Header::default()
         };
+
         let (sender, receiver) = mpsc::channel(READ_AHEAD_CHUNKS);
         let job = BackupJob {
             engine: Arc::clone(&self.engine),
@@ -219,12 +223,14 @@ impl LiveBackups {
             sender,
             _permit: permit,
         };
+
         let (report, started) = oneshot::channel();
         spawn_backup_thread(move || job.run(header, &scope, report)).map_err(|error| {
             tracing::error!(%error, "cannot start the backup thread");
             StoreError::Overloaded
         })?;
         let inventory = started.await.unwrap_or(Err(StoreError::Stopped))?;
+
         let stream = futures::stream::unfold(receiver, |mut receiver| async move {
             let item = receiver.recv().await?;
             Some((item, receiver))
@@ -277,6 +283,7 @@ fn check_complete(view: &dyn Reader, scope: &Scope, header: &mut Header) -> Resu
     let Scope::Groups(ids) = scope else {
         return Ok(Inventory::default());
     };
+
     let groups = ownership::store_groups(view)?;
     let mut regional = groups.iter().filter(|group| group.spec.is_regional());
     let is_current = if *ids == everywhere(&groups) {
@@ -287,6 +294,7 @@ fn check_complete(view: &dyn Reader, scope: &Scope, header: &mut Header) -> Resu
         header.store_group = own.map(|group| group.name().to_owned()).unwrap_or_default();
         own.is_some()
     };
+
     if is_current && !ownership::is_in_transit(view, ids)? {
         return copies::inventory(view, ids);
     }
@@ -294,7 +302,7 @@ fn check_complete(view: &dyn Reader, scope: &Scope, header: &mut Header) -> Resu
 }
 
 /// Runs `work` on a dedicated thread, because a snapshot borrows the engine and a slow client must not block the
-/// runtime.
+/// async runtime.
 fn spawn_backup_thread(work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     if let Some(simulator) = simulator() {
         simulator.spawn_blocking(Box::new(work));
@@ -326,6 +334,7 @@ impl BackupJob {
         if report.send(checked).is_err() || is_incomplete {
             return;
         }
+
         let mut bytes = 0;
         let result = backup::take(snapshot.as_ref(), header, scope, &mut |chunk| {
             bytes += chunk.len();

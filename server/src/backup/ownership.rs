@@ -84,11 +84,11 @@ pub(crate) fn settle(
 ) -> Result<Vec<String>, BoxError> {
     let groups = store_groups(engine.as_ref())?;
     let stored = stored_groups(engine)?;
-    let mut local = vec![GroupId::TENANTS];
-    let mut warnings = Vec::new();
     if groups.is_empty() {
-        return Ok(warnings);
+        return Ok(Vec::new());
     }
+
+    let mut local = vec![GroupId::TENANTS];
     for group in &groups {
         let id = GroupId(group.status.id);
         let mut voters = members.clone();
@@ -96,6 +96,7 @@ pub(crate) fn settle(
         if members.values().any(|member| group.spec.voters.contains(&member.name)) {
             voters.retain(|_, member| group.spec.voters.contains(&member.name));
         }
+
         if voters.contains_key(&me) {
             if !stored.contains(&id) {
                 copies::recreate_group(engine, id)?;
@@ -104,6 +105,8 @@ pub(crate) fn settle(
             local.push(id);
         }
     }
+
+    let mut warnings = Vec::new();
     let newest = copies::newest(engine.as_ref(), &local)?;
     for (row, mut store) in tenant_stores(engine.as_ref())? {
         let spec = &mut store.spec;
@@ -111,16 +114,20 @@ pub(crate) fn settle(
         let copy = newest.get(&spec.tenant).copied().flatten();
         let copy = copy.filter(|copy| copy.has_rows || spec.group_ids().any(|id| id == copy.group.0));
         let owner = copy.map_or(GroupId(spec.group_id()), |copy| copy.group);
+
         let mut is_missing = !local.contains(&owner);
         for group in local.iter().copied() {
             let part = if group == owner { Part::Owner } else { Part::None };
-            is_missing |= copies::assign(engine, group, &spec.tenant, part, (spec.epochs.current(), spec.limits))?;
+            is_missing |= copies::assign(engine, group, &spec.tenant, part, spec.epochs.current(), spec.limits)?;
         }
+
         if is_missing || spec.migration.is_some() || spec.group_id() != owner.0 {
-            (spec.migration, spec.staging) = (None, None);
+            spec.migration = None;
+            spec.staging = None;
             spec.group = Some(owner.0).filter(|id| *id != BUILT_IN_ID);
             replace(engine, row, &store)?;
         }
+
         if is_missing {
             let regional = groups
                 .iter()
@@ -135,6 +142,7 @@ pub(crate) fn settle(
             ));
         }
     }
+
     engine.sync()?;
     Ok(warnings)
 }
@@ -148,7 +156,7 @@ pub(crate) fn settle_promoted(engine: &SharedEngine, group: GroupId) -> Result<(
             Some(migration) => Part::Source(migration.number),
             None => Part::Owner,
         };
-        if copies::assign(engine, group, &spec.tenant, part, (spec.epochs.current(), spec.limits))? {
+        if copies::assign(engine, group, &spec.tenant, part, spec.epochs.current(), spec.limits)? {
             tracing::error!(
                 tenant = spec.tenant,
                 "the learner has no copy of a tenant cluster; restore or delete it"

@@ -66,9 +66,11 @@ pub fn restore(config: &Path, path: &Path, passphrase: Option<&Passphrase>) -> R
     let config: ServerConfig = hanse_base::config::load(config)?;
     let summary = verify(path, passphrase)?;
     check_seal_key(&config, &summary)?;
+
     check_empty(&config.data_dir)?;
     let _lock = files::lock_data_dir(&config.data_dir)?;
     files::check_free_space(&config.data_dir)?;
+
     let staging = config.data_dir.join(STAGING_DIR);
     clear(&staging)?;
     let built = build(&config, &staging, open(path, passphrase)?, path);
@@ -77,6 +79,7 @@ pub fn restore(config: &Path, path: &Path, passphrase: Option<&Passphrase>) -> R
         move_into_place(&staging, &config.data_dir)?;
         Ok(restored)
     });
+
     if result.is_err() {
         // Report the original error, not one from the cleanup.
         clear(&staging).ok();
@@ -145,16 +148,19 @@ fn build(config: &ServerConfig, dir: &Path, input: Box<dyn Read>, path: &Path) -
     std::fs::create_dir(dir).map_err(|error| data_dir_error(dir, format!("cannot be created: {error}")))?;
     let engine = RocksEngine::open(&files::store_dir(dir), &RocksOptions::default()).map_err(map_error)?;
     let engine: SharedEngine = Arc::new(engine);
+
     let filled = backup::restore_engine(&engine, input).map_err(|source| ServerError::Backup {
         path: path.to_owned(),
         source,
     })?;
+
     let members = config.initial_members();
     for (group, marker) in filled.markers {
         let batch =
             initial_records(group, marker, &members).map_err(|error| ServerError::component("consensus", error))?;
         engine.write(batch, true).map_err(map_error)?;
     }
+
     super::ownership::expire_epochs(&engine).map_err(|error| ServerError::component("the store", error))?;
     let warnings = super::ownership::settle(&engine, config.id, &members);
     Ok(RestoreSummary {

@@ -34,6 +34,7 @@ pub(crate) async fn start(
         .as_ref()
         .map(|section| open(section, deps.clone()))
         .transpose()?;
+
     let mut directory_id = None;
     if let Some(storage) = &default {
         let id = timeout(&*deps.clock, DIRECTORY_TIMEOUT, storage.directory_id()).await;
@@ -42,6 +43,7 @@ pub(crate) async fn start(
             Err(error) => tracing::error!(url = storage.url(), %error, "cannot use the storage directory"),
         }
     }
+
     let mut storages = Storages::new(default, guard.clone(), deps.clone());
     if let Some(section) = &config.regional_storage {
         storages.set_regional(&config.region, open(section, deps)?);
@@ -57,6 +59,7 @@ pub(crate) async fn start(
 /// Returns an error if the configuration has no storage, or if it or one of its files is invalid.
 pub fn open_offline(path: &Path, store_group: Option<&str>, clock: &SharedClock) -> Result<Storage, ServerError> {
     let config: ServerConfig = hanse_base::config::load(path)?;
+
     let (name, section) = match store_group {
         Some(_) => ("regional_storage", &config.regional_storage),
         None => ("storage", &config.storage),
@@ -68,15 +71,19 @@ pub fn open_offline(path: &Path, store_group: Option<&str>, clock: &SharedClock)
         ))
     };
     let section = section.as_ref().ok_or_else(missing)?;
+
     let deps = StorageDeps {
         sealer: Keyring::load(&config.tls)?.sealer()?,
         clock: Arc::clone(clock),
         rng: SystemRng::shared(),
         supervisor: Supervisor::default(),
     };
-    Ok(store_group
-        .into_iter()
-        .fold(open(section, deps)?, Storage::for_store_group))
+    let storage = open(section, deps)?;
+
+    Ok(match store_group {
+        Some(group) => Storage::for_store_group(storage, group),
+        None => storage,
+    })
 }
 
 fn open(section: &StorageSection, deps: StorageDeps) -> Result<Storage, ServerError> {

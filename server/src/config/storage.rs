@@ -2,16 +2,18 @@
 
 use hanse_api::services::storage::BucketUrl;
 use hanse_base::config::ConfigErrors;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
 /// Storage for snapshots and scheduled backups, of the installation or of one region.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StorageSection {
     /// URL of a bucket, or the absolute path of a directory that all servers share.
     pub url: String,
-    /// File with the bucket's credentials. Without it, the server uses its host's cloud identity.
+    /// File with mode 0600 that contains the bucket's [credentials](docs/guides/snapshots.md#storage-services). Without
+    /// it, the server uses its host's cloud identity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_file: Option<PathBuf>,
     /// CA certificates of the bucket's endpoint, instead of the system's.

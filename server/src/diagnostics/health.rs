@@ -36,6 +36,7 @@ pub(super) fn from_config(config: &ServerConfig) -> Health {
         ("tunnel.listen", json!(config.tunnel.listen)),
         ("history", json!(config.history)),
     ];
+
     Health {
         gateway: own.and_then(|own| authority(&own.gateway)).unwrap_or_default(),
         tunnel: own.map(|own| own.tunnel.clone()).unwrap_or_default(),
@@ -95,6 +96,7 @@ fn sync_buckets(families: &[MetricFamily]) -> Buckets {
     let Some(metric) = family.and_then(|family| family.get_metric().first()) else {
         return Buckets::new();
     };
+
     let buckets = metric.get_histogram().get_bucket().iter();
     let mut buckets: Buckets = buckets
         .map(|bucket| (bucket.upper_bound(), bucket.cumulative_count()))

@@ -18,12 +18,14 @@ use hanse_crypto::pki::{cert_expiry, load_certs};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::net::{TcpListener, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-/// Number of syncs with which the disk of a stopped server is measured, and the time after which that ends early.
-const SYNC_TEST: (usize, Duration) = (100, Duration::from_secs(2));
+/// Number of syncs with which the disk of a stopped server is measured.
+const TEST_SYNCS: usize = 100;
+/// Time after which that measurement ends early.
+const SYNC_TEST_TIMEOUT: Duration = Duration::from_secs(2);
 const FIX_FILE: &str = "Correct the file, and run this command as the user that runs the server.";
 
 /// Returns a prober with the server's credentials, and the members that the server last knew.
@@ -34,6 +36,7 @@ pub(crate) fn peer_access(
     let keyring = Keyring::load(&config.tls)?;
     let members = MemberKeySync::open(config)?;
     let own = keyring.server_pair(&config.tls, clock.wall())?;
+
     let pem = TlsPem {
         ca: keyring.ca_pem(),
         cert: own.cert,
@@ -45,10 +48,9 @@ pub(crate) fn peer_access(
     };
     let prober = Prober::new(&config.name, &pem, &settings, clock);
     let prober = prober.map_err(|error| ServerError::component("loading the server's certificate", error))?;
-    Ok((
-        prober,
-        members.known_members().unwrap_or_else(|| config.initial_members()),
-    ))
+
+    let known = members.known_members().unwrap_or_else(|| config.initial_members());
+    Ok((prober, known))
 }
 
 /// Collects the facts from the host of the server that is configured at `path`. Errors are among these facts.
@@ -66,6 +68,7 @@ pub async fn collect(path: &Path, clock: &SharedClock) -> InstallationFacts {
         });
         return facts;
     };
+
     facts.observer.clone_from(&config.name);
     match files::check_recovery_complete(&config.data_dir).and_then(|()| recovery::read_record(&config.data_dir)) {
         Ok(Some(record)) => config = server_config::with_rejoin_record(config, &record),
@@ -74,9 +77,11 @@ pub async fn collect(path: &Path, clock: &SharedClock) -> InstallationFacts {
             .problems
             .push(Problem::new(Check::Configuration, &error, "Then start the server.")),
     }
+
     if let Err(error) = probe_members(&config, clock, &mut facts).await {
         facts.problems.push(Problem::new(Check::Certificates, &error, FIX_FILE));
     }
+
     let own = facts.servers.iter_mut().find(|server| server.name == config.name);
     if let Some(own) = own.filter(|own| own.raft.error.is_some()) {
         own.health = Some(inspect_host(&config, clock, &mut facts.problems));
@@ -91,17 +96,20 @@ async fn probe_members(
 ) -> Result<(), ServerError> {
     let (prober, mut members) = peer_access(config, clock)?;
     let mut probes = prober.probe(&members).await;
-    if probes
+    let is_removed = probes
         .values()
         .flatten()
-        .any(|response| response.removed.contains(&config.id))
-    {
+        .any(|response| response.removed.contains(&config.id));
+    if is_removed {
         let error = ConsensusError::Removed { id: config.id };
         let remedy = "Empty its directory, and run `hanse server join`.";
         facts.problems.push(Problem::new(Check::Quorum, &error, remedy));
         return Ok(());
     }
-    if let Some(latest) = servers::latest_membership(&probes).filter(|latest| !latest.members.keys().eq(members.keys()))
+
+    // The membership may have changed since this server stopped.
+    if let Some(latest) = servers::latest_membership(&probes)
+        && !latest.members.keys().eq(members.keys())
     {
         let current = latest.members.iter();
         members = current
@@ -109,6 +117,7 @@ async fn probe_members(
             .collect();
         probes = prober.probe(&members).await;
     }
+
     facts.servers = servers::describe(&members, &probes, clock).await;
     Ok(())
 }
@@ -116,29 +125,26 @@ async fn probe_members(
 /// Measures what a running server would report, and looks for reasons why it does not start.
 fn inspect_host(config: &ServerConfig, clock: &SharedClock, problems: &mut Vec<Problem>) -> Health {
     let mut health = health::from_config(config);
-    let bind_tcp = |key, address| (key, address, TcpListener::bind(address).err());
-    let mut binds = vec![
-        bind_tcp("gateway.listen", config.gateway.listen),
-        bind_tcp("raft.listen", config.raft.listen),
-        (
-            "tunnel.listen",
-            config.tunnel.listen,
-            UdpSocket::bind(config.tunnel.listen).err(),
-        ),
-    ];
-    binds.extend(
-        config
-            .store
-            .as_ref()
-            .map(|store| bind_tcp("store.listen", store.listen)),
-    );
-    for (key, address, error) in binds {
-        problems.extend(error.map(|error| Problem {
-            check: Check::Ports,
-            message: format!("cannot listen on {address} ({key}): {error}"),
-            remedy: format!("Unless this server itself has the port (see `ss -tulpn`), free it or change {key}."),
-        }));
+
+    let mut check_port = |key: &str, address: SocketAddr, error: Option<io::Error>| {
+        if let Some(error) = error {
+            problems.push(Problem {
+                check: Check::Ports,
+                message: format!("cannot listen on {address} ({key}): {error}"),
+                remedy: format!("Unless this server itself has the port (see `ss -tulpn`), free it or change {key}."),
+            });
+        }
+    };
+    let bind_tcp = |address: SocketAddr| TcpListener::bind(address).err();
+    let bind_udp = |address: SocketAddr| UdpSocket::bind(address).err();
+
+    check_port("gateway.listen", config.gateway.listen, bind_tcp(config.gateway.listen));
+    check_port("raft.listen", config.raft.listen, bind_tcp(config.raft.listen));
+    check_port("tunnel.listen", config.tunnel.listen, bind_udp(config.tunnel.listen));
+    if let Some(store) = &config.store {
+        check_port("store.listen", store.listen, bind_tcp(store.listen));
     }
+
     match measure_fsync(&config.data_dir, clock) {
         Ok(time) => health.fsync_p99_ms = Some(time.as_secs_f64() * 1000.0),
         Err(error) => problems.push(Problem {
@@ -147,6 +153,7 @@ fn inspect_host(config: &ServerConfig, clock: &SharedClock, problems: &mut Vec<P
             remedy: "Check that the volume is mounted, writable and owned by the server's user.".to_owned(),
         }),
     }
+
     if let Err(error) = read_expiries(config, &mut health) {
         problems.push(Problem::new(Check::Certificates, error.as_ref(), FIX_FILE));
     }
@@ -178,14 +185,16 @@ fn measure_fsync(dir: &Path, clock: &SharedClock) -> io::Result<Duration> {
     let path = dir.join(format!("fsync-test-{}", std::process::id()));
     let mut file = File::create_new(&path)?;
     fs::remove_file(&path)?;
+
     let mut times = Vec::new();
-    let deadline = clock.mono() + SYNC_TEST.1;
-    while times.len() < SYNC_TEST.0 && clock.mono() < deadline {
+    let deadline = clock.mono() + SYNC_TEST_TIMEOUT;
+    while times.len() < TEST_SYNCS && clock.mono() < deadline {
         let start = clock.mono();
         file.write_all(&[1; 4096])?;
         file.sync_data()?;
         times.push(clock.mono().saturating_sub(start));
     }
+
     times.sort();
     Ok(times.get(times.len().saturating_sub(2)).copied().unwrap_or_default())
 }

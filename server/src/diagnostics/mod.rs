@@ -97,6 +97,7 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
         servers: servers::describe(&members, &node.probe().await, clock).await,
         ..InstallationFacts::default()
     };
+
     let agent = |cluster: Cluster| AgentFacts {
         cluster: cluster.metadata.name,
         online: cluster.status.online,
@@ -104,30 +105,22 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
     };
     match objects.api().local().select(|_| true).await {
         Ok(list) => facts.agents = list.into_iter().map(|cluster| agent(cluster.object)).collect(),
-        Err(error) => facts
-            .problems
-            .push(Problem::new(Check::Agents, &error, "Read this server's log.")),
+        Err(error) => facts.problems.push(failed_check(Check::Agents, &error)),
     }
+
     match running_moves(objects).await {
         Ok(moves) => facts.moves = moves,
-        Err(error) => facts
-            .problems
-            .push(Problem::new(Check::Moves, &error, "Read this server's log.")),
+        Err(error) => facts.problems.push(failed_check(Check::Moves, &error)),
     }
     if let Err(error) = add_tenants(objects, &mut facts).await {
-        let problem = Problem::new(Check::Stores, &error, "Read this server's log.");
-        facts.problems.push(problem);
+        facts.problems.push(failed_check(Check::Stores, &error));
     }
     if let Err(error) = add_shared_networks(objects, &mut facts).await {
-        let problem = Problem::new(Check::Networks, &error, "Read this server's log.");
-        facts.problems.push(problem);
+        facts.problems.push(failed_check(Check::Networks, &error));
     }
-    match objects
-        .api()
-        .local()
-        .select(|group: &StoreGroup| group.spec.is_regional())
-        .await
-    {
+
+    let is_regional = |group: &StoreGroup| group.spec.is_regional();
+    match objects.api().local().select(is_regional).await {
         Ok(list) => {
             let cut_off = list
                 .iter()
@@ -136,24 +129,27 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
             let groups = list.into_iter().map(|group| group.object);
             facts.regional_groups = groups.map(|group| (group.metadata.name, group.spec.voters)).collect();
         }
-        Err(error) => facts
-            .problems
-            .push(Problem::new(Check::Quorum, &error, "Read this server's log.")),
+        Err(error) => facts.problems.push(failed_check(Check::Quorum, &error)),
     }
+
     match crate::backup::missing_data::restore_commands(objects).await {
         Ok(commands) => facts.restore_commands = commands,
-        Err(error) => facts
-            .problems
-            .push(Problem::new(Check::Backups, &error, "Read this server's log.")),
+        Err(error) => facts.problems.push(failed_check(Check::Backups, &error)),
     }
     match crate::backup::scheduled::statuses(objects).await {
         Ok(mut statuses) => {
-            (facts.backups, facts.group_backups) = (statuses.remove(""), statuses);
+            // The backups of the whole installation are listed under the empty name.
+            facts.backups = statuses.remove("");
+            facts.group_backups = statuses;
             facts.lacks_backups = facts.backups.is_none();
         }
-        Err(error) => facts
-            .problems
-            .push(Problem::new(Check::Backups, &error, "Read this server's log.")),
+        Err(error) => facts.problems.push(failed_check(Check::Backups, &error)),
     }
+
     facts
+}
+
+/// Returns the problem to report if the objects for a check cannot be read.
+fn failed_check(check: Check, error: &(dyn std::error::Error + 'static)) -> Problem {
+    Problem::new(check, error, "Read this server's log.")
 }

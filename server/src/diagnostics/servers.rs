@@ -65,12 +65,14 @@ pub(super) async fn describe(
 fn from_probes(members: &BTreeMap<NodeId, Member>, probes: &Probes) -> Vec<ServerFacts> {
     let settings = probes.values().flatten().map(|response| reported(response).settings);
     let settings: Vec<_> = settings.filter(|settings| !settings.is_empty()).collect();
+
     let membership = latest_membership(probes);
     let replicas = probes
         .values()
         .flatten()
         .flat_map(|response| reported(response).replicas);
     let names = BTreeMap::from_iter(replicas.map(|replica| (GroupId(replica.group), replica.name)));
+
     let mut servers = Vec::new();
     for (id, probe) in probes {
         let Some(member) = members.get(id) else { continue };
@@ -83,6 +85,7 @@ fn from_probes(members: &BTreeMap<NodeId, Member>, probes: &Probes) -> Vec<Serve
             },
             ..ServerFacts::default()
         };
+
         if let Ok(response) = probe {
             for (group, state) in response.groups.iter().filter(|(_, state)| state.last_index > 0) {
                 let facts = GroupFacts {
@@ -94,6 +97,7 @@ fn from_probes(members: &BTreeMap<NodeId, Member>, probes: &Probes) -> Vec<Serve
                 let name = names.get(group).cloned().unwrap_or_else(|| group_name(*group));
                 server.groups.insert(name, facts);
             }
+
             let report = reported(response);
             let named = |(id, micros): (NodeId, u64)| Some((members.get(&id)?.name.clone(), micros.div_ceil(1000)));
             server.version.clone_from(&response.version);

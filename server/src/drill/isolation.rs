@@ -38,13 +38,17 @@ async fn isolate(drills: &Drills, drill: &Drill, window: Window, report: &impl F
     let name = &drill.metadata.name;
     let region = &drill.spec.region;
     drills.clock.sleep(window.delay).await;
+
     tracing::warn!(drill = name, region, duration = ?window.length, "isolating a region for a drill");
     report(true);
+
     // The deadline is monotonic, and depends on neither the store nor another server.
     let held = timeout(drills.clock.as_ref(), window.length, hold(drills, drill)).await;
+
     drills.node.block_peers(BTreeSet::new());
     drills.hub.block_agents(BlockedAgents::None);
     report(false);
+
     match held {
         Ok(Ok(reason)) => tracing::info!(drill = name, region, reason, "the isolation has ended"),
         Ok(Err(error)) => tracing::warn!(

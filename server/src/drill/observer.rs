@@ -35,17 +35,25 @@ const MAX_FAILED_WRITES: u32 = 120;
 /// Maximum lag in entries at which a server has rejoined.
 const MAX_REJOINED_LAG: u64 = 1000;
 
+/// The last seen revision of a drill, and the monotonic time at which this server first saw it.
+#[derive(Default)]
+struct LastChange {
+    revision: i64,
+    seen_at: Duration,
+}
+
 /// Runs until the future is dropped. `report` receives the final phase of each drill that this server ends.
 pub(super) async fn run(drills: &Drills, report: impl Fn(DrillPhase)) {
-    let mut unchanged = (0, Duration::ZERO);
+    let mut last_change = LastChange::default();
     let mut changes = Changes::new(&drills.objects, &drills.clock, &[DRILLS]);
     loop {
         drills.wait(&mut changes).await;
         if !drills.objects.store().has_leader() {
-            unchanged = (0, Duration::ZERO);
+            last_change = LastChange::default();
             continue;
         }
-        match step(drills, &mut unchanged).await {
+
+        match step(drills, &mut last_change).await {
             Ok(Some(phase)) => report(phase),
             Ok(None) => {}
             Err(error) => tracing::info!(%error, "cannot advance a drill; will retry"),
@@ -53,25 +61,28 @@ pub(super) async fn run(drills: &Drills, report: impl Fn(DrillPhase)) {
     }
 }
 
-/// Does what the newest drill needs, and returns its final phase if this server has ended it. `unchanged` is the
-/// drill's last seen revision and the time at which this server first saw it.
-async fn step(drills: &Drills, unchanged: &mut (i64, Duration)) -> Result<Option<DrillPhase>, BoxError> {
+/// Does what the newest drill needs, and returns its final phase if this server has ended it.
+async fn step(drills: &Drills, last_change: &mut LastChange) -> Result<Option<DrillPhase>, BoxError> {
     let Some(stored) = drills.unfinished().await? else {
         return prune(drills).await.map(|()| None);
     };
     let drill = stored.object;
     let revision = stored.revision;
+
     let now = drills.clock.mono();
-    if unchanged.0 != revision {
-        *unchanged = (revision, now);
+    if last_change.revision != revision {
+        *last_change = LastChange { revision, seen_at: now };
     }
+
     let is_pending = drill.status.phase == DrillPhase::Pending;
     if is_pending && drills.region != drill.spec.region && drills.cache.is_live() {
         return start(drills, drill, revision).await;
     }
-    if now.saturating_sub(unchanged.1) < ABANDONED_AFTER {
+
+    if now.saturating_sub(last_change.seen_at) < ABANDONED_AFTER {
         return Ok(None);
     }
+
     let message = if is_pending {
         "no server of another region started the drill: check the servers with `hanse status`".to_owned()
     } else {
@@ -146,30 +157,32 @@ impl Baseline {
             server.status.online
                 && groups.all(|group| !group.leader.is_empty() && group.lag.is_some_and(|lag| lag <= MAX_REJOINED_LAG))
         };
+
         let live = servers(&drills.node, &drills.objects).await;
-        let behind = live
-            .iter()
-            .filter(|server| self.servers.contains(&server.metadata.name) && !has_rejoined(server));
         let connected = drills.hub.reachable();
-        let away = self.clusters.iter().filter(|cluster| !connected.contains(*cluster));
-        let behind = behind.map(|server| format!("server {}", server.metadata.name));
-        behind
-            .chain(away.map(|cluster| format!("the agent of cluster {cluster}")))
-            .collect()
+
+        let mut missing = Vec::new();
+        for server in &live {
+            if self.servers.contains(&server.metadata.name) && !has_rejoined(server) {
+                missing.push(format!("server {}", server.metadata.name));
+            }
+        }
+        for cluster in self.clusters.iter().filter(|cluster| !connected.contains(*cluster)) {
+            missing.push(format!("the agent of cluster {cluster}"));
+        }
+        missing
     }
 }
 
 /// Starts a pending drill and observes it to its end, unless another server is faster.
 async fn start(drills: &Drills, mut drill: Drill, revision: i64) -> Result<Option<DrillPhase>, BoxError> {
     let now = drills.clock.wall();
-    if drill
-        .metadata
-        .creation_timestamp
-        .is_some_and(|created| now.since(created) > MAX_PENDING_AGE)
-    {
+    let created = drill.metadata.creation_timestamp;
+    if created.is_some_and(|created| now.since(created) > MAX_PENDING_AGE) {
         let message = "the drill could not start in time: check the servers and their clocks, and run another drill";
         return fail(drills, &drill, revision, message.to_owned()).await;
     }
+
     // A server may have failed, or a region may have been drained, since admission.
     let is_drained = |region: &Region| region.spec.drain;
     let drained = drills.objects.api().local().select(is_drained).await?;
@@ -178,6 +191,7 @@ async fn start(drills: &Drills, mut drill: Drill, revision: i64) -> Result<Optio
     if let Err(reason) = check_region_loss(&drill.spec.region, &live, &drained) {
         return fail(drills, &drill, revision, format!("the drill was not started: {reason}")).await;
     }
+
     let baseline = Baseline::new(drills, &drill.spec.region, live);
     let wall = drills.clock.wall();
     let mono = drills.clock.mono();
@@ -191,14 +205,17 @@ async fn start(drills: &Drills, mut drill: Drill, revision: i64) -> Result<Optio
         started_at: Some(started_at),
         ..DrillStatus::default()
     };
+
     let writing = write_status(drills, &drill, Some(revision), &drill.status);
     if !timeout(drills.clock.as_ref(), WRITE_TIMEOUT, writing).await?? {
         return Ok(None);
     }
+
     let tenants = probes::select_tenants(drills, &baseline.clusters);
     let mut results = vec![Probe::new(MANAGEMENT_TARGET.to_owned())];
     results.extend(tenants.iter().map(|tenant| Probe::new(tenant.target())));
     let results = watch::Sender::new(results);
+
     let mut probing = Vec::new();
     for (index, tenant) in (1..).zip(&tenants) {
         probing.push(probes::probe_tenant(drills, tenant, &results, index));
@@ -207,6 +224,7 @@ async fn start(drills: &Drills, mut drill: Drill, revision: i64) -> Result<Optio
         futures::future::join_all(probing).await;
         std::future::pending().await
     };
+
     tokio::select! {
         ended = observe(drills, &drill, &baseline, end, &results) => ended,
         never = probing => never,
@@ -230,6 +248,7 @@ async fn observe(
             Some(_) => baseline.missing(drills).await,
             None => Vec::new(),
         };
+
         let current = results.borrow().clone();
         let (phase, message) = rules::progress(&drill.spec.region, &current, restoring_for, &missing);
         let status = DrillStatus {
@@ -239,6 +258,7 @@ async fn observe(
             probes: current.iter().map(Probe::result).collect(),
             ..drill.status.clone()
         };
+
         let start = drills.clock.mono();
         let written = timeout(
             drills.clock.as_ref(),
@@ -255,6 +275,7 @@ async fn observe(
                 failed_writes += 1;
             }
         }
+
         probes::update(results, 0, |probe| {
             probe.record(start, drills.clock.mono(), failed_writes == 0)
         });
@@ -274,16 +295,21 @@ async fn write_status(
     let Some(mut stored) = stored.filter(|stored| expected.is_none_or(|expected| expected == stored.revision)) else {
         return Ok(false);
     };
+
     let before = stored.object.clone();
     if before.metadata.uid != drill.metadata.uid || before.status.phase.is_finished() {
         return Ok(false);
     }
+
     stored.status = status.clone();
     let mut ops = vec![stored.update()?];
-    if let Some(event) = event(status).filter(|_| before.status.phase != status.phase) {
+    if let Some(event) = event(status)
+        && before.status.phase != status.phase
+    {
         let recorder = Recorder::new(&drills.objects, &drills.clock, &drills.rng);
         ops.extend(recorder.record(DRILLS, &before.metadata, &[event]).await?);
     }
+
     drills.objects.commit(ops).await?;
     Ok(true)
 }

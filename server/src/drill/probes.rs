@@ -121,6 +121,7 @@ async fn request(drills: &Drills, cluster: &str, id: &str) -> Result<(), BoxErro
         request_id: request_id.clone(),
         not_after: drills.clock.wall().plus(ASSERTION_LIFETIME),
     })?;
+
     let head = RequestHead {
         request_id,
         project: String::new(),

@@ -100,6 +100,7 @@ pub(super) fn progress(
             .filter(|probe| !probe.is_retired)
             .map(|probe| &probe.result)
     };
+
     let management = results().find(|result| result.target == MANAGEMENT_TARGET);
     let outage = management.map_or(0, |result| result.longest_outage_millis);
     if Duration::from_millis(outage) >= MAX_MANAGEMENT_OUTAGE {
@@ -109,9 +110,11 @@ pub(super) fn progress(
         );
         return (DrillPhase::Failed, message);
     }
+
     let Some(restoring_for) = restoring_for else {
         return (DrillPhase::Running, format!("region {region} is isolated"));
     };
+
     let unavailable = results()
         .filter(|result| !result.available)
         .map(|result| result.target.as_str());
@@ -125,6 +128,7 @@ pub(super) fn progress(
         let message = format!("region {region} has rejoined; {moved} of {tenants} probed tenant clusters failed over");
         return (DrillPhase::Succeeded, message);
     }
+
     let awaited = awaited.get(..MAX_NAMED).unwrap_or(&awaited).join(", ");
     if restoring_for < RESTORE_TIMEOUT {
         return (
@@ -132,6 +136,7 @@ pub(super) fn progress(
             format!("the isolation has ended; waiting for {awaited}"),
         );
     }
+
     let seconds = RESTORE_TIMEOUT.as_secs();
     let message =
         format!("not recovered {seconds} s after the isolation ended: {awaited}; check their status and logs");

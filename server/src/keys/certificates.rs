@@ -24,6 +24,7 @@ pub(crate) fn export_expiry(
         );
         let set =
             |role: &str, name: &str, at: Timestamp| gauge.with_label_values(&[role, name]).set(at.as_millis() / 1000);
+
         set("ca", "installation", ca_expires);
         set("server", &server, certificate.current().expires);
         if let Some(public) = &public {
@@ -32,6 +33,7 @@ pub(crate) fn export_expiry(
         for (cluster, expires) in hub.certificate_expiries() {
             set("agent", &cluster, expires);
         }
+
         metrics::collect(&[&gauge])
     });
 }

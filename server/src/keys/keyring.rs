@@ -111,27 +111,28 @@ impl Keyring {
             // The parser's message could quote a key.
             return serde_json::from_str(&text).map_err(|_| files::file_error("the keyring", &path, reason.into()));
         }
+
         let ca = KeyPair {
             cert: files::read_public("the CA certificate", &tls.ca)?,
             key: files::read_secret("the CA key", &tls.ca_key)?,
         };
         let seal_key = read_seal_key(&tls.seal_key)?;
+
         let certs = ca
             .cert
             .find("-----BEGIN")
             .and_then(|start| ca.cert.get(start..))
             .unwrap_or_default();
         let pair = Credentials::from_pem(certs, &ca.key, certs);
-        if !pair
-            .map_err(|error| ServerError::component("loading the CA", error))?
-            .key_matches()
-        {
+        let pair = pair.map_err(|error| ServerError::component("loading the CA", error))?;
+        if !pair.key_matches() {
             let reason = format!(
                 "does not match tls.ca: if the CA was rotated, save the output of `hanse server keyring export` as {}",
                 path.display()
             );
             return Err(files::file_error("the CA key", &tls.ca_key, reason));
         }
+
         Ok(Self::new(
             KeyPair {
                 cert: certs.to_owned(),
@@ -302,6 +303,7 @@ impl Keyring {
     pub(crate) fn after(&self, step: KeyringStep, rng: &dyn Rng, now: Timestamp) -> Result<Self, KeyringError> {
         let mut next = self.clone();
         next.generation += 1;
+
         let reject = |reason| Err(KeyringError::Rejected(reason));
         let expected = |step: &str| reject(format!("the next step is `hanse server keyring rotate-ca {step}`"));
         next.second_ca = match (step, &self.second_ca) {
@@ -331,6 +333,7 @@ impl Keyring {
             (_, Some(SecondCa::Next(_))) => return expected("reissue"),
             (_, Some(SecondCa::Previous(_))) => return expected("retire"),
         };
+
         next.ca_generation = next.generation;
         Ok(next)
     }
@@ -380,12 +383,14 @@ impl SharedKeyring {
             let reason = "it lacks an encryption key of this server; give all servers the same keyring file";
             return Err(ServerError::component("accepting a new keyring", reason));
         }
+
         next.save(tls)?;
         next.update_sealer(&self.sealer)?;
         let restart_required = next.ca_generation != current.ca_generation;
         if restart_required && let Err(error) = next.save_bundle(tls) {
             tracing::warn!(%error, "tls.ca is out of date; the server no longer reads it, but clients may");
         }
+
         tracing::info!(generation = next.generation, restart_required, "stored a new keyring");
         *current = next;
         Ok(())

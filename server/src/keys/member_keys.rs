@@ -41,10 +41,12 @@ struct KeyRecord {
 fn accepted_keys(configured: &[MemberConfig], record: &KeyRecord) -> MemberKeys {
     let mut keys = record.registered.clone();
     keys.retain(|name, _| record.members.contains(name));
+
     let pins = configured
         .iter()
         .filter_map(|m| Some((m.name.clone(), m.key_sha256.clone()?)));
     keys.extend(pins.filter(|(_, key)| !record.revoked.contains_key(key)));
+
     // A founding member registers its key over the Raft port, so it has to be accepted by name until then.
     let is_unregistered_founder = |name: &String| {
         record.members.contains(name)
@@ -56,6 +58,7 @@ fn accepted_keys(configured: &[MemberConfig], record: &KeyRecord) -> MemberKeys 
         .map(|m| m.name.clone())
         .filter(is_unregistered_founder)
         .collect();
+
     MemberKeys {
         revision: record.revision,
         keys,
@@ -93,6 +96,7 @@ impl MemberKeySync {
                 });
             }
         };
+
         Ok(Self {
             path,
             name: config.name.clone(),

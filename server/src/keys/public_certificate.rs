@@ -53,21 +53,22 @@ impl PublicPair {
 pub fn inspect(cert: &Path, key: &Path) -> Result<PublicPair, ServerError> {
     let bad_cert = |reason: String| files::file_error(CERT, cert, reason);
     let bad_key = |reason: String| files::file_error(KEY, key, reason);
+
     let chain = load_certs(&files::read_public(CERT, cert)?).map_err(|error| bad_cert(error.to_string()))?;
-    if cert_spec(&chain[0])
-        .map_err(|error| bad_cert(error.to_string()))?
-        .dns
-        .is_empty()
-    {
+    let spec = cert_spec(&chain[0]).map_err(|error| bad_cert(error.to_string()))?;
+    if spec.dns.is_empty() {
         return Err(bad_cert("must begin with a certificate that has a DNS name".into()));
     }
+
     let (_, leaf) = x509_parser::parse_x509_certificate(&chain[0]).map_err(|error| bad_cert(error.to_string()))?;
     let [valid_from, expires] = [leaf.validity().not_before, leaf.validity().not_after]
         .map(|time| Timestamp::from_millis(time.timestamp().saturating_mul(1000)));
+
     let private = load_key(&Zeroizing::new(files::read_secret(KEY, key)?));
     let private = private.map_err(|_| bad_key("must be an unencrypted private key in PEM".into()))?;
     let certified = CertifiedKey::from_der(chain, private, &rustls::crypto::aws_lc_rs::default_provider());
     let certified = certified.map_err(|error| bad_key(format!("cannot be used with tls.public_cert: {error}")))?;
+
     Ok(PublicPair {
         certified: Arc::new(certified),
         valid_from,

@@ -53,8 +53,10 @@ pub(crate) fn read_secrets(config: &ServerConfig, clock: &SharedClock) -> Result
     let ca = Arc::new(keyring.ca()?.with_max_leaf_lifetime(lifetime));
     let ca_pem = keyring.ca_pem();
     let keyring = SharedKeyring::new(keyring)?;
+
     let public = tls.public_cert.as_ref().zip(tls.public_key.as_ref());
     let public = public.map(|(cert, key)| PublicCertificate::open(cert, key).map(Arc::new));
+
     Ok(Secrets {
         certificate: RenewingCertificate::new(&own, Arc::clone(&ca), lifetime, Arc::clone(clock))
             .map_err(|error| ServerError::component("loading the server's certificate", error))?,

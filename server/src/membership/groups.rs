@@ -135,6 +135,7 @@ impl StoreGroups {
                 self.objects.commit(vec![group.update()?]).await?;
                 return Err("the promotion was cancelled, because this learner has no copy of the group".into());
             }
+
             self.fence_tenants(id).await?;
             complete_promotion(&mut group, &self.region);
             group.status.promoted = self.node.id();
@@ -147,6 +148,7 @@ impl StoreGroups {
             if live.get(&id).is_some_and(|status| status.generation >= generation) {
                 return Ok(());
             }
+
             let prepare = move |engine: &SharedEngine| ownership::settle_promoted(engine, id);
             self.node.promote_group(id, generation, prepare).await?;
         }
@@ -157,10 +159,14 @@ impl StoreGroups {
     fn leads_all_voters(&self, group: &StoreGroup) -> bool {
         let id = GroupId(group.status.id);
         let all = self.node.membership();
-        let mut expected = all.members.iter().filter(|(id, info)| match group.spec.is_regional() {
-            true => group.spec.voters.contains(&info.member.name),
-            false => all.voters.contains(id),
+        let mut expected = all.members.iter().filter(|(id, info)| {
+            if group.spec.is_regional() {
+                group.spec.voters.contains(&info.member.name)
+            } else {
+                all.voters.contains(id)
+            }
         });
+
         let actual = self.node.group_membership(id).unwrap_or_default();
         let leads = self
             .node

@@ -109,15 +109,18 @@ pub async fn request_join(
 ) -> Result<JoinOutcome, ServerError> {
     let map_error = |error| ServerError::component("joining", error);
     let token = EnrolmentToken::parse(token).map_err(map_error)?;
+
     VERSION.clone_into(&mut description.version);
     let bytes = serde_json::to_vec(&description).map_err(|error| ServerError::component("joining", error))?;
     let newcomer = JoiningServer {
         name: description.name,
         description: Bytes::from(bytes),
     };
+
     let settings = Settings::default();
     let admitted = hanse_tunnel::join(url, &token, key_pem, &newcomer, &settings, REQUEST_TIMEOUT, clock).await;
     let admitted = admitted.map_err(map_error)?;
+
     // The decoder's message is left out, because it may quote a key.
     let JoinResponse { assignment, keyring } = serde_json::from_slice(&admitted.join_info).map_err(|_| {
         let reason = "cannot decode the response: use the same version of hanse as the other servers";
@@ -155,12 +158,14 @@ pub fn build_config(
         .iter()
         .find(|m| m.id == assignment.id)
         .ok_or_else(missing)?;
+
     let bind = |address: &str| -> Result<SocketAddr, ServerError> {
         let (_, port) = host_and_port(address).map_err(|reason| ServerError::component("joining", reason))?;
         Ok((listen, port).into())
     };
     let gateway = own.gateway.strip_prefix("https://").unwrap_or_default();
     let utf8 = |paths: serde_json::Result<Value>| paths.map_err(|error| ServerError::component("joining", error));
+
     let own = json!({
         "name": own.name,
         "id": assignment.id,
@@ -173,6 +178,7 @@ pub fn build_config(
         "tunnel": { "listen": bind(&own.tunnel)? },
         "member": assignment.members,
     });
+
     shared_settings::inherit(&assignment.settings, own).map_err(|error| {
         let reason =
             format!("cannot inherit the settings ({error}): use the same version of hanse as the other servers");
@@ -200,6 +206,7 @@ fn host_of(url: &str) -> Result<&str, String> {
     if rest.contains('/') {
         return Err(bad());
     }
+
     let with_port = rest
         .rsplit_once(':')
         .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
@@ -227,8 +234,10 @@ impl ServerDescription {
         if bytes.len() > MAX_DESCRIPTION_BYTES {
             return Err("the server description is too long".to_owned());
         }
+
         let description: Self = hanse_api::json::from_slice(bytes)
             .map_err(|error| format!("cannot decode the server description: {error}"))?;
+
         check_label(&description.name)
             .map_err(|reason| format!("invalid server name {:?}: {reason}", description.name))?;
         host_of(&description.gateway)?;
@@ -276,12 +285,14 @@ impl JoinHandler {
         };
         let work = timeout(self.clock.as_ref(), ADD_MEMBER_TIMEOUT, work).await;
         let spec = work.map_err(|_| "the membership change timed out; retry the same command")??;
+
         let cert_pem = description.certificate(ca, csr_pem, &self.external_url, self.clock.wall())?;
         // Only a registered member receives the keys, so that every holder is listed and audited.
         let response = JoinResponse {
             assignment: self.build_assignment(&description, &spec).await?,
             keyring: self.keyring.current(),
         };
+
         tracing::info!(
             name = description.name,
             id = spec.id,
@@ -329,10 +340,12 @@ impl JoinHandler {
             name: &description.name,
             addresses: &desired,
         };
+
         let member = Member {
             name: description.name.clone(),
             address: description.raft.clone(),
         };
+
         for _ in 0..MAX_IDS {
             self.node.catch_up().await?;
             let membership = self.node.membership();
@@ -344,6 +357,7 @@ impl JoinHandler {
                     .collect(),
                 removed: self.node.removed(),
             };
+
             let spec = reserve(&self.objects, &request, &members, self.rng.as_ref(), self.clock.wall()).await?;
             let change = match membership.members.get(&spec.id) {
                 Some(info) if info.member.address == member.address => return Ok(spec),
@@ -357,6 +371,7 @@ impl JoinHandler {
                     learner: voters::joins_as_learner(&self.node),
                 },
             };
+
             let is_new = matches!(change, MembershipChange::Add { .. });
             match self.node.change_membership(change).await {
                 Ok(()) => return Ok(spec),
@@ -391,6 +406,7 @@ impl JoinHandler {
     ) -> Result<ServerAssignment, BoxError> {
         self.node.catch_up().await?;
         let registered = self.objects.api::<Server>().select(|_| true).await?;
+
         let mut members: Vec<MemberConfig> = Vec::new();
         for (id, member) in self.node.members() {
             let registered_spec = registered.iter().find(|server| server.metadata.name == member.name);
@@ -405,12 +421,14 @@ impl JoinHandler {
                 key_sha256: Some(registered_spec.key_sha256).filter(|key| !key.is_empty()),
             });
         }
-        if !members
+
+        let is_member = members
             .iter()
-            .any(|member| member.id == spec.id && member.name == description.name)
-        {
+            .any(|member| member.id == spec.id && member.name == description.name);
+        if !is_member {
             return Err("the server is no longer a member and may have been removed; create a new token".into());
         }
+
         Ok(ServerAssignment {
             id: spec.id,
             region: spec.region.clone(),

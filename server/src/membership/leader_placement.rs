@@ -23,6 +23,13 @@ const REQUIRED_CHECKS: u32 = 3;
 /// Maximum lag of the target in entries. The old leader sends the missing ones before it steps down.
 const MAX_LAG: u64 = 1000;
 
+/// The server that the latest checks have selected as the next leader of a group.
+struct Candidate {
+    id: NodeId,
+    /// Number of consecutive checks that selected it.
+    checks: u32,
+}
+
 /// The regions from which a group should and should not be led.
 struct Rule {
     preferred: Vec<String>,
@@ -62,6 +69,7 @@ fn transfer_target(me: NodeId, group: GroupId, rule: &Rule, servers: &[Server]) 
     if own.is_some_and(is_preferred) {
         return None;
     }
+
     let lag = |server: &Server| {
         let progress = server.status.groups.iter().find(|progress| progress.group == group.0);
         let progress = progress.filter(|progress| progress.role != "Learner");
@@ -70,14 +78,14 @@ fn transfer_target(me: NodeId, group: GroupId, rule: &Rule, servers: &[Server]) 
     let can_lead =
         |server: &&Server| server.status.online && server.status.role == MemberRole::Voter && !is_drained(server);
     let eligible = servers.iter().filter(can_lead);
+
     if own.is_some_and(is_drained) {
         // Lags change between checks. A choice by lag might never be the same often enough.
         let current = eligible.filter(|server| lag(server).is_some());
-        return current
-            .map(|server| (!is_preferred(server), server.spec.id))
-            .min()
-            .map(|(_, id)| id);
+        let best = current.min_by_key(|server| (!is_preferred(server), server.spec.id));
+        return best.map(|server| server.spec.id);
     }
+
     let eligible = eligible.filter(|server| is_preferred(server));
     let least_lag = eligible.filter_map(|server| Some((lag(server)?, server.spec.id))).min();
     least_lag.map(|(_, id)| id)
@@ -87,24 +95,29 @@ fn transfer_target(me: NodeId, group: GroupId, rule: &Rule, servers: &[Server]) 
 async fn misplaced(node: &Node, objects: &Objects, region: &str) -> Result<BTreeMap<GroupId, Rule>, ObjectError> {
     let mut led = Vec::from_iter(node.stores().borrow().keys().copied());
     led.retain(|id| node.leadership(*id).is_some_and(|observed| observed.borrow().is_local));
+
     let regions = objects.api::<Region>().local().select(|_| true).await?;
     let regions = Vec::from_iter(regions.into_iter().map(|region| region.object));
     let groups = objects.api::<StoreGroup>().local().select(|_| true).await?;
-    let with_rule = |id: GroupId| {
+
+    let mut misplaced = BTreeMap::new();
+    for id in led {
         let spec = groups
             .iter()
             .find(|group| group.status.id == id.0 && id != GroupId::MANAGEMENT)
             .map(|group| &group.spec);
         let rule = Rule::new(id, spec.map(|spec| spec.region.as_str()), &regions);
         // All voters of a regional group are in one region.
-        (!rule.accepts(region) && !spec.is_some_and(|spec| spec.is_regional())).then_some((id, rule))
-    };
-    Ok(led.into_iter().filter_map(with_rule).collect())
+        if !rule.accepts(region) && !spec.is_some_and(|spec| spec.is_regional()) {
+            misplaced.insert(id, rule);
+        }
+    }
+    Ok(misplaced)
 }
 
 /// Moves the leadership of groups away from this server in `region`, until the future is dropped.
 pub(crate) async fn run(node: Node, objects: Objects, clock: SharedClock, region: String) {
-    let mut targets: BTreeMap<GroupId, (NodeId, u32)> = BTreeMap::new();
+    let mut targets: BTreeMap<GroupId, Candidate> = BTreeMap::new();
     loop {
         clock.sleep(CHECK_INTERVAL).await;
         let led = misplaced(&node, &objects, &region).await.unwrap_or_else(|error| {
@@ -115,20 +128,23 @@ pub(crate) async fn run(node: Node, objects: Objects, clock: SharedClock, region
         if led.is_empty() {
             continue;
         }
+
         let servers = servers(&node, &objects).await;
         for (group, rule) in led {
             let Some(to) = transfer_target(node.id(), group, &rule, &servers) else {
                 targets.remove(&group);
                 continue;
             };
-            let checks = targets
-                .get(&group)
-                .filter(|(before, _)| *before == to)
-                .map_or(1, |(_, checks)| checks + 1);
-            targets.insert(group, (to, checks));
+
+            let checks = match targets.get(&group) {
+                Some(before) if before.id == to => before.checks + 1,
+                Some(_) | None => 1,
+            };
+            targets.insert(group, Candidate { id: to, checks });
             if checks < REQUIRED_CHECKS {
                 continue;
             }
+
             targets.remove(&group);
             tracing::info!(group = %group, target = to, "transferring leadership to another region");
             if let Err(error) = node.transfer_leadership(group, to).await {

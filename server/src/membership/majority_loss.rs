@@ -65,10 +65,12 @@ fn decide(
     if built_in().any(|log| log.membership.members.is_empty()) {
         return Err(Refusal::NoData);
     }
+
     let is_member = built_in().all(|log| log.membership.members.contains_key(&id));
     if !is_member || responses.values().any(|response| response.removed.contains(&id)) {
         return Err(Refusal::Removed);
     }
+
     let has_data = |response: &&ProbeResponse| response.groups.values().any(|group| group.last_index > 0);
     let running: BTreeSet<NodeId> = responses
         .values()
@@ -77,8 +79,9 @@ fn decide(
         .collect();
     let has_quorum = |membership: &ClusterMembership| {
         let others = membership.voters.intersection(&running).count();
-        let own = usize::from(!was_interrupted && membership.voters.contains(&id));
-        others > 0 && others + own > membership.voters.len() / 2
+        let counts_itself = !was_interrupted && membership.voters.contains(&id);
+        let votes = if counts_itself { others + 1 } else { others };
+        others > 0 && votes > membership.voters.len() / 2
     };
     let reported = responses
         .values()
@@ -90,6 +93,7 @@ fn decide(
             Refusal::QuorumReachable
         });
     }
+
     for (name, response) in responses {
         let index = |group| response.groups.get(group).map_or(0, |state| state.last_index);
         let mut order = logs.iter().map(|(group, log)| index(group).cmp(&log.index));
@@ -118,10 +122,12 @@ impl Survivor {
         let config: ServerConfig = hanse_base::config::load(path)?;
         let store_dir = files::store_dir(&config.data_dir);
         let raft_dir = config.data_dir.join("raft");
+
         check_owner(&store_dir)?;
         let lock = files::lock_data_dir(&config.data_dir)?;
         files::check_free_space(&config.data_dir)?;
         let config = server_config::effective_config(config)?;
+
         // A restore creates only the store.
         std::fs::create_dir_all(&raft_dir).map_err(|error| ServerError::component("creating a directory", error))?;
         let read_error = |error| ServerError::component("reading the log", error);
@@ -129,6 +135,7 @@ impl Survivor {
             let message = format!("the data belongs to the server with id {found}: use that server's configuration");
             return Err(ServerError::Restore(message));
         }
+
         let engine = files::open_engine(&config.data_dir)?;
         let mut logs = BTreeMap::new();
         for group in &stored_groups(&engine).map_err(read_error)? | &BTreeSet::from(GROUPS) {
@@ -193,13 +200,17 @@ impl Survivor {
             members.entry(*id).or_insert_with(|| info.member.clone());
         }
         members.retain(|_, member| member.name != self.config.name);
+
         let mut states = BTreeMap::new();
         let mut responses = BTreeMap::new();
         for (member, outcome) in members.values().zip(prober.probe(&members).await.into_values()) {
             let state = outcome.as_ref().err().map_or("running".to_owned(), ToString::to_string);
             states.insert(member.name.clone(), format!("{}: {state}", member.address));
-            responses.extend(outcome.map(|response| (member.name.clone(), response)));
+            if let Ok(response) = outcome {
+                responses.insert(member.name.clone(), response);
+            }
         }
+
         let was_interrupted = self.config.data_dir.join(RECOVERY_MARKER).exists();
         let decision = decide(self.config.id, was_interrupted, &self.logs, &responses);
         decision.map_err(|refusal| ServerError::Restore(refusal.to_string()))?;
@@ -220,14 +231,17 @@ impl Survivor {
     async fn rewrite(&self, clock: &SharedClock, rng: &SharedRng) -> Result<Vec<String>, BoxError> {
         let own = self.config.initial_members().remove(&self.config.id);
         let own = own.ok_or("the configuration has no [[member]] section for this server")?;
+
         let marker = self.config.data_dir.join(RECOVERY_MARKER);
         write_atomic(&marker, b"", FileMode::Umask)?;
         force_single_member(&self.engine, &self.config.data_dir.join("raft"), self.config.id, &own)?;
         let mut warnings = ownership::settle(&self.engine, self.config.id, &[(self.config.id, own)].into())?;
         let tenant_groups = stored_groups(&self.engine)?.split_off(&GroupId::TENANTS);
+
         // The management group comes first, so that the changes below get unused revisions. The other groups come
         // last, because a fence may create a key space, whose clients have to list again too.
         mark_restored(&self.engine, GroupId::MANAGEMENT)?;
+
         let deps = LocalStoreDeps {
             writer: LogWriter::start(Arc::clone(&self.engine), WriterOptions::default())?,
             clock: Arc::clone(clock),
@@ -241,9 +255,11 @@ impl Survivor {
         if let Some(failure) = deps.supervisor.failure() {
             return Err(failure.into());
         }
+
         for group in tenant_groups {
             mark_restored(&self.engine, group)?;
         }
+
         std::fs::remove_file(&marker)?;
         sync_parent_dir(&marker)?;
         Ok(warnings)
@@ -258,6 +274,7 @@ impl Survivor {
             stores.push(LocalStore::open(*group, deps.clone())?);
         }
         let tenants = LocalKeySpaces::of_groups(stores);
+
         for stored in objects.list(&SERVERS, None, Page::default()).await?.items {
             // The survivor's own object is not decoded, because it could not be repaired without a quorum.
             if stored.name != self.name() {
@@ -265,6 +282,7 @@ impl Survivor {
                 join::retire(&objects, deps.rng.as_ref(), &server.key.name, server.spec.id).await?;
             }
         }
+
         hanse_nodes::keep_unclaimed_machines(&objects).await?;
         host_epochs::raise_all(&objects, tenants.as_ref(), deps.clock.wall()).await
     }

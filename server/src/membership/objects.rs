@@ -66,6 +66,7 @@ pub(crate) async fn remove(
             "cannot catch up with the latest membership"
         );
     }
+
     let id = successor(&node.membership(), id).unwrap_or(id);
     tracing::info!(name, id, "removing a server");
     match node.change_membership(MembershipChange::Remove(id)).await {
@@ -76,6 +77,7 @@ pub(crate) async fn remove(
     if id == node.id() {
         return Ok(());
     }
+
     let retired = retire(objects, rng, name, id).await;
     retired.map_err(|error| {
         tracing::warn!(
@@ -158,6 +160,7 @@ pub(crate) async fn run_server_cleanup(
         if !is_leader || removed.is_empty() {
             continue;
         }
+
         let registered = match objects.api::<Server>().local().select(|_| true).await {
             Ok(list) => Vec::from_iter(list.into_iter().map(|server| server.object)),
             Err(error) => {
@@ -165,6 +168,7 @@ pub(crate) async fn run_server_cleanup(
                 continue;
             }
         };
+
         for (name, id, successor) in stale_servers(registered, &removed, &node.membership()) {
             if let Some(new) = successor {
                 match update_rejoined_id(&objects, &name, id, new).await {
@@ -178,6 +182,7 @@ pub(crate) async fn run_server_cleanup(
                 }
                 continue;
             }
+
             // Do not revoke its key while any group still lists it, because it may have to transfer leadership.
             if !node.is_fully_removed(id).await {
                 continue;
@@ -204,6 +209,7 @@ pub(crate) async fn log_join_progress(node: Node, clock: SharedClock, stop: Canc
         if last_logged == Some(role) && role != MemberRole::Promoting {
             continue;
         }
+
         match role {
             MemberRole::Voter if !node.is_voter(node.id()) => continue,
             MemberRole::Voter => {

@@ -24,25 +24,40 @@ pub(super) fn joins_as_learner(node: &Node) -> bool {
     node.tenants().machine().requires_ownership() && node.members().len() >= FEW_VOTERS
 }
 
+/// The rank of a server among the candidates for a vote. The lowest ranks vote.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// Position among the candidates of its region, from 1.
+    turn: usize,
+    is_learner: bool,
+    id: NodeId,
+}
+
 /// Returns the servers that should vote. Regions take turns, and a server that votes is preferred, even while it is
 /// offline. Five vote unless that makes one of at least three regions indispensable.
 fn desired(servers: &[Server]) -> BTreeSet<NodeId> {
     let is_learner = |server: &Server| server.status.role == MemberRole::Learner;
     let mut candidates = Vec::from_iter(servers.iter().filter(|s| s.status.online || !is_learner(s)));
     candidates.sort_by_key(|server| (is_learner(server), server.spec.id));
+
     let mut regions = BTreeMap::<&str, usize>::new();
     let mut ranked = Vec::new();
     for server in candidates {
         let turn = regions.entry(&server.spec.region).or_default();
         *turn += 1;
-        ranked.push((*turn, is_learner(server), server.spec.id));
+        ranked.push(Rank {
+            turn: *turn,
+            is_learner: is_learner(server),
+            id: server.spec.id,
+        });
     }
     ranked.sort_unstable();
+
     let count = match ranked.get(MANY_VOTERS - 1) {
-        Some((turn, ..)) if *turn <= MANY_VOTERS / 2 || regions.len() < FEW_VOTERS => MANY_VOTERS,
+        Some(last) if last.turn <= MANY_VOTERS / 2 || regions.len() < FEW_VOTERS => MANY_VOTERS,
         _ => FEW_VOTERS,
     };
-    ranked.into_iter().take(count).map(|(.., id)| id).collect()
+    ranked.into_iter().take(count).map(|rank| rank.id).collect()
 }
 
 /// Returns the next change toward the [`desired`] voters. A vote is taken away only while all of those can be used.

@@ -120,6 +120,7 @@ impl CallCharge {
         let Ok(mut permit) = Arc::clone(&self.budget).try_acquire_many_owned(more) else {
             return false;
         };
+
         if let Some(held) = state.reserved.take() {
             permit.merge(held);
         }

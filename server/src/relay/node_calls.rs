@@ -23,6 +23,7 @@ pub(crate) async fn serve(regions: &Regions, budgets: &AgentBudgets, head: Store
     let Some(permit) = budgets.tenant_call(&head.tenant, &head.path) else {
         return respond(StatusCode::TOO_MANY_REQUESTS, "the tenant has too many open calls");
     };
+
     let Some((namespace, name)) = regions.hosts().namespaced_name(&head.tenant) else {
         return reject(&head.tenant, &CallError::NotHost);
     };
@@ -32,6 +33,7 @@ pub(crate) async fn serve(regions: &Regions, budgets: &AgentBudgets, head: Store
         tenant: head.tenant.clone(),
         epoch: head.epoch,
     };
+
     let calls = regions.nodes().calls();
     if head.path == REPORT_PATH {
         let Ok(report) = Limited::new(body, MAX_REPORT_BYTES).collect().await else {
@@ -43,6 +45,7 @@ pub(crate) async fn serve(regions: &Regions, budgets: &AgentBudgets, head: Store
             Err(error) => reject(&head.tenant, &error),
         };
     }
+
     match calls.watch(caller) {
         Ok(lines) => {
             let frames = lines.map(move |line| {

@@ -39,8 +39,10 @@ pub(crate) fn start(node: &Node, relay: PeerRelay, deps: TunnelDeps, registry: &
     let node = node.clone();
     let supervisor = deps.supervisor.clone();
     let links = Arc::new(Links { node, relay, deps });
+
     let exported = Arc::clone(&links);
     metrics::register_callback(registry, "relay", move || exported.relay.metric_families());
+
     let stop = supervisor.shutdown_token().phase(TaskKind::Consensus.phase());
     supervisor.spawn(TaskKind::Consensus, "relay", async move {
         stop.run_until_cancelled(futures::future::join(links.follow_members(), links.serve_members()))

@@ -73,6 +73,7 @@ impl TunnelHandlers {
         let Some(regions) = self.regions.get() else {
             return Err(Box::new(try_another_server("it is starting".to_owned())));
         };
+
         // A space has no key space, so its host may make only these calls.
         let is_for_spaces = [
             FOLLOW_SECRETS_PATH,
@@ -84,12 +85,14 @@ impl TunnelHandlers {
         if is_for_spaces && regions.hosts().space_on(cluster, &head.tenant).is_some() {
             return Ok(());
         }
+
         let Err(rejection) = regions.hosts().check(cluster, &head.tenant, head.epoch) else {
             return Ok(());
         };
         if planted(Bug::NoFence) {
             return Ok(());
         }
+
         // The agent controls how often this happens, and it receives the reason.
         tracing::debug!(cluster, tenant = head.tenant, reason = %rejection, "rejected a store call");
         Err(match rejection {
@@ -117,6 +120,7 @@ impl TunnelHandlers {
         let Some(permit) = self.budgets.secret_stream(&head.tenant) else {
             return empty_response(http::StatusCode::TOO_MANY_REQUESTS);
         };
+
         let hosts = regions.hosts().clone();
         let Ok(collected) = Limited::new(body, MAX_REQUEST_BYTES).collect().await else {
             return empty_response(http::StatusCode::PAYLOAD_TOO_LARGE);
@@ -124,17 +128,24 @@ impl TunnelHandlers {
         let Ok(request) = hanse_api::json::from_slice::<SecretSyncRequest>(&collected.to_bytes()) else {
             return empty_response(http::StatusCode::BAD_REQUEST);
         };
+
         let space = hosts.space_on(cluster, &head.tenant);
-        let kind = space.as_ref().map_or(InstanceKind::Tenant, |_| InstanceKind::Space);
+        let kind = if space.is_some() {
+            InstanceKind::Space
+        } else {
+            InstanceKind::Tenant
+        };
         let Some((namespace, name)) = space.or_else(|| hosts.namespaced_name(&head.tenant)) else {
             return empty_response(http::StatusCode::NOT_FOUND);
         };
+
         let host = cluster.to_owned();
         let instance = ObjectKey::new(kind.instances(), namespace, name);
         let is_hosted = move || match kind {
             InstanceKind::Tenant => hosts.check(&host, &head.tenant, head.epoch).is_ok(),
             InstanceKind::Space => hosts.space_on(&host, &head.tenant).is_some(),
         };
+
         match gateway.watch_secrets(cluster, kind, instance, request, is_hosted) {
             Some(lines) => {
                 let frames = lines.map(move |line| {
@@ -155,6 +166,7 @@ impl TunnelHandlers {
         let Ok(collected) = Limited::new(body, tenant_objects::MAX_REQUEST_BYTES).collect().await else {
             return empty_response(http::StatusCode::PAYLOAD_TOO_LARGE);
         };
+
         let digest = String::from_utf8_lossy(&collected.to_bytes()).into_owned();
         let bundle = self
             .regions
@@ -163,6 +175,7 @@ impl TunnelHandlers {
         let Some(json) = bundle.and_then(|bundle| serde_json::to_vec(&bundle).ok()) else {
             return empty_response(http::StatusCode::NOT_FOUND);
         };
+
         let body = hanse_tunnel::full_body(json).map_err(move |error| {
             // The call counts until its response body is dropped.
             let _permit = &permit;
@@ -176,11 +189,14 @@ impl TunnelHandlers {
         use http::StatusCode;
         let gateway = self.gateway.get().ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
         let permit = self.budgets.object_call(cluster).ok_or(StatusCode::TOO_MANY_REQUESTS)?;
+
         let collected = Limited::new(body, MAX_CALL_BYTES).collect().await;
         let bytes = collected.map_err(|_| StatusCode::PAYLOAD_TOO_LARGE)?.to_bytes();
         let call = hanse_api::json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
+
         let job = gateway.app_call(cluster, call).await?.ok_or(StatusCode::GONE)?;
         let body = hanse_tunnel::full_body(serde_json::json!(job).to_string()).map_err(move |error| {
+            // The call counts until its response body is dropped.
             let _permit = &permit;
             error
         });
@@ -198,6 +214,7 @@ impl TunnelHandlers {
             Ok(frame)
         });
         let body = tonic::body::Body::new(StreamBody::new(frames));
+
         let response = match self.etcd.call(cluster, head, body).await {
             Ok(response) => response,
             Err(StoreError::NoLeader) => return no_leader(),
@@ -205,6 +222,7 @@ impl TunnelHandlers {
             Err(error @ StoreError::NotOwner(_)) => return try_another_server(error.to_string()),
             Err(error) => return grpc_status(error.status()),
         };
+
         let to_tunnel_error = move |error: tonic::Status| {
             // The call is charged until its response body is dropped.
             let _charge = &charge;
@@ -288,14 +306,17 @@ impl ServerEvents for TunnelHandlers {
         if head.needs_leader && !self.registry_has_leader(&head.tenant) && needs_registry() {
             return no_leader();
         }
+
         if head.path == APP_CALL_PATH {
             return Box::pin(self.app_call(cluster, body))
                 .await
                 .unwrap_or_else(empty_response);
         }
+
         if let Err(rejection) = self.check_host(cluster, &head) {
             return *rejection;
         }
+
         if head.path == FOLLOW_SECRETS_PATH {
             return self.follow_secrets(cluster, head, body).await;
         }
@@ -312,6 +333,7 @@ impl ServerEvents for TunnelHandlers {
             let regional = group.and_then(|group| self.regional.get(group));
             return node_calls::serve(regional.as_ref().unwrap_or(regions), &self.budgets, head, body).await;
         }
+
         self.call_etcd(cluster, head, body).await
     }
 
@@ -339,6 +361,7 @@ impl ServerEvents for TunnelHandlers {
     async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<EnrolledServer, BoxError> {
         let token = EnrolmentToken::parse(token)?;
         let gateway = self.gateway.get().ok_or("the server is starting; try again")?;
+
         let handler = &self.join_handler;
         let ca = &self.authority.ca;
         let admitted = handler.admit(ca, gateway, &token, csr_pem, &newcomer).await;

@@ -168,12 +168,14 @@ impl StoreConfig {
             .collect();
         let me = members.iter().find(|(_, member)| member.name == self.name);
         let id = me.map(|(id, _)| *id).unwrap_or_default();
+
         let (trust, tls) = self.peer_trust(clock.wall())?;
         let crl = match &self.peer_tls {
             PeerTls::Files(files) => files.crl.as_deref(),
             PeerTls::Open | PeerTls::Auto => None,
         };
         let revoked = revocations(crl, Some(tls.ca.as_str()), clock)?;
+
         Ok(NodeConfig {
             id,
             name: self.name.clone(),
@@ -213,11 +215,12 @@ impl StoreConfig {
                 Ok((Trust::Hosts, pem))
             }
             PeerTls::Files(files) => {
-                let ca = files.ca.as_ref();
+                let ca = match &files.ca {
+                    Some(ca) => files::read_public("the peer CA certificate", ca)?,
+                    None => String::new(),
+                };
                 let pem = TlsPem {
-                    ca: ca.map_or(Ok(String::new()), |ca| {
-                        files::read_public("the peer CA certificate", ca)
-                    })?,
+                    ca,
                     cert: files::read_public("the peer certificate", &files.cert)?,
                     key: files::read_public("the peer key", &files.key)?,
                 };
@@ -252,6 +255,7 @@ impl StoreConfig {
                     Address::Port(address) => address.as_str(),
                     Address::Socket(_) => "localhost",
                 });
+
                 let ca = Ca::generate(AUTO_NAME, AUTO_DAYS, now).map_err(map_error)?;
                 let leaf = generate_cert(&ca, hosts, now).map_err(map_error)?;
                 return Ok(Some(ListenerTls {
@@ -264,6 +268,7 @@ impl StoreConfig {
             }
             Some(ClientTls::Files(files)) => files,
         };
+
         let read_ca = |ca: &PathBuf| files::read_public("the client CA certificate", ca);
         let ca = files.ca.as_ref().map(read_ca).transpose()?;
         Ok(Some(ListenerTls {

@@ -107,6 +107,7 @@ fn peer_address(scheme: &str, urls: &[String]) -> Result<String, MemberChangeErr
     let [url] = urls else {
         return bad(format!("a member has one peer URL, not {}", urls.len()));
     };
+
     let url = url.trim();
     let Some((found, address)) = url.split_once("://") else {
         return bad(format!("{url:?} is not of the form {scheme}://host:port"));
@@ -122,6 +123,7 @@ fn peer_address(scheme: &str, urls: &[String]) -> Result<String, MemberChangeErr
             "the peer URL's scheme differs from the cluster's; using the cluster's scheme"
         );
     }
+
     match address.rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok() => {
             Ok(address.to_owned())
@@ -148,12 +150,14 @@ impl EtcdMemberAdmin {
         let statuses = self.node.cluster_status().await;
         let membership = self.node.membership();
         let voting = membership.voters_and_promoting();
+
         let mut urls = self.urls.lock().unwrap_or_else(PoisonError::into_inner);
         urls.retain(|id, _| membership.members.contains_key(id));
         for status in statuses.iter().filter(|status| !status.extra.is_empty()) {
             let reported = String::from_utf8_lossy(&status.extra);
             urls.insert(status.id, reported.split(',').map(str::to_owned).collect());
         }
+
         let member = |status: &MemberStatus| pb::Member {
             id: status.id,
             name: status.name.clone(),
@@ -173,6 +177,7 @@ impl EtcdMemberAdmin {
             .members
             .values()
             .any(|info| info.promoting && !info.has_acknowledged);
+
         let is_guarded = match change {
             MembershipChange::Add { .. } => true,
             MembershipChange::Remove(id) => voting.contains(id),
@@ -182,6 +187,7 @@ impl EtcdMemberAdmin {
         if !self.strict || !is_guarded || unstarted || voting.len() < 2 || age >= MIN_UPTIME {
             return Ok(());
         }
+
         let reason = format!(
             "this member has been serving for only {} s: members must have been together for {} s before one is \
              added or removed",
@@ -244,11 +250,13 @@ impl ClusterAdmin for EtcdMemberAdmin {
             .change_membership(change.clone())
             .await
             .map_err(to_member_error)?;
+
         let id = member_id_of(&change);
         // A member that removed itself receives no more entries, so it responds from its last known state.
         if change != MembershipChange::Remove(self.node.id()) {
             self.node.catch_up().await.map_err(to_member_error)?;
         }
+
         let mut members = self.list().await;
         if matches!(change, MembershipChange::Remove(_)) {
             members.retain(|member| member.id != id);
@@ -262,6 +270,7 @@ impl ClusterAdmin for EtcdMemberAdmin {
         if !leadership.borrow().is_local {
             return Err(MoveLeaderError::NotLeader);
         }
+
         let ClusterMembership { voters, .. } = self.node.membership();
         if !voters.contains(&to) {
             return Err(MoveLeaderError::BadTransferee);
@@ -269,6 +278,7 @@ impl ClusterAdmin for EtcdMemberAdmin {
         if to == self.node.id() {
             return Ok(());
         }
+
         if let Err(error) = self.node.transfer_leadership(group, to).await {
             tracing::warn!(error = error_chain(&error), "cannot transfer leadership");
             return Err(MoveLeaderError::Timeout);
@@ -295,6 +305,7 @@ fn with_stored_identity(
     if let Some(record) = &record {
         recovery::finish_quarantine(data_dir, record, record.id)?;
     }
+
     let stored = identity::stored_id(&config.data_dir).map_err(identity_error)?;
     let id = stored.or(record.as_ref().map(|record| record.id));
     if let Some(id) = id.filter(|id| *id != config.id)
@@ -315,6 +326,7 @@ fn identity_error(error: ConsensusError) -> ServerError {
 fn rejoined_config(mut config: NodeConfig, record: &RejoinRecord) -> NodeConfig {
     let mut listed = std::mem::take(&mut config.members);
     let own = listed.remove(&config.id);
+
     let named = record.members.iter().filter(|contact| !contact.name.is_empty());
     for contact in named {
         let found = listed.values().find(|member| member.name == contact.name);
@@ -326,7 +338,10 @@ fn rejoined_config(mut config: NodeConfig, record: &RejoinRecord) -> NodeConfig 
             .members
             .insert(contact.id, found.cloned().unwrap_or_else(recorded));
     }
-    config.members.extend(own.map(|own| (config.id, own)));
+
+    if let Some(own) = own {
+        config.members.insert(config.id, own);
+    }
     config
 }
 
@@ -348,6 +363,7 @@ pub(crate) async fn recover_from_data_loss(
         others: config.members.len().saturating_sub(1),
         hints: &HINTS,
     };
+
     let own = config.members.get(&config.id).map(|me| me.address.clone());
     let request = Rejoin {
         old: config.id,
@@ -357,6 +373,7 @@ pub(crate) async fn recover_from_data_loss(
         tls: config.tls,
         settings: config.settings,
     };
+
     let record = recovery::recover(&local, &request, clock, stop, loss).await?;
     Ok(record.is_some())
 }
@@ -381,6 +398,7 @@ pub(crate) async fn resolve_identity(
     if let Some(record) = record.filter(|record| record.id == config.id) {
         return Ok((rejoined_config(config, &record), joins));
     }
+
     let address = config.members.get(&config.id).map(|me| me.address.clone());
     let others = config.members.iter().filter(|(id, _)| **id != config.id);
     let discovery = Discovery {
@@ -390,12 +408,14 @@ pub(crate) async fn resolve_identity(
         tls: config.tls.clone(),
         settings: config.settings.clone(),
     };
+
     let joined = discovery.run(clock, DISCOVERY_TIMEOUT).await.map_err(identity_error)?;
     tracing::info!(
         id = format!("{:x}", joined.id),
         members = joined.members.len(),
         "discovered this member's id"
     );
+
     config.id = joined.id;
     config.members = joined.members;
     Ok((config, joins))

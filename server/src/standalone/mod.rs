@@ -80,16 +80,17 @@ impl BoundListeners {
             spool: Some(config.data_dir.join("snapshots")),
             ..ListenerSettings::default()
         };
-        let endpoint = |listen_config: &ClientListen, listener, pages_only| EtcdListener {
+        let endpoint = |listen_config: &ClientListen, listener, metrics_only| EtcdListener {
             socket: listener,
             tls: tls.clone().filter(|_| listen_config.tls),
             access_policy: AccessPolicy::Fixed(Access::registry()),
             admin: None,
             settings: ListenerSettings {
-                metrics_only: pages_only,
+                metrics_only,
                 ..settings.clone()
             },
         };
+
         let mut listeners = Self::default();
         for listen_config in &config.clients {
             let (listener, file) = listen(&listen_config.address, "--listen-client-urls").await?;
@@ -113,6 +114,7 @@ impl BoundListeners {
 pub async fn run_store(config: StoreConfig) -> Result<(), ServerError> {
     let supervisor = Supervisor::new(Shutdown::new());
     let clock = SystemClock::shared();
+
     let _lock = files::lock_data_dir(&config.data_dir)?;
     files::check_free_space(&config.data_dir)?;
     let BoundListeners {
@@ -120,6 +122,7 @@ pub async fn run_store(config: StoreConfig) -> Result<(), ServerError> {
         metrics,
         files: _sockets,
     } = BoundListeners::bind_all(&config, &clock).await?;
+
     let started = match start_consensus(&config, &supervisor, &clock).await {
         Err(loss) if recovery::is_data_loss(&loss) => {
             let node_config = config.node_config(&clock)?;
@@ -132,6 +135,7 @@ pub async fn run_store(config: StoreConfig) -> Result<(), ServerError> {
         started => started,
     };
     let (node, joins) = started?;
+
     let member = RunningMember {
         config: &config,
         node: &node,
@@ -143,6 +147,7 @@ pub async fn run_store(config: StoreConfig) -> Result<(), ServerError> {
         outcome = member.serve(joins, clients, metrics) => outcome,
         ended = signals::wait_for_shutdown(&shutdown) => ended,
     };
+
     supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
     tracing::info!("stopped");
     outcome?;
@@ -160,6 +165,7 @@ async fn start_consensus(
 ) -> Result<(Node, bool), ServerError> {
     let listener = bind(&config.peer_listen, "members", "--listen-peer-urls").await?;
     let engine = files::open_engine(&config.data_dir)?;
+
     let (node_config, joins) = resolve_identity(
         config.node_config(clock)?,
         &config.data_dir,
@@ -168,6 +174,7 @@ async fn start_consensus(
         clock,
     )
     .await?;
+
     let deps = NodeDeps {
         writer: LogWriter::start(engine, WriterOptions::default())
             .map_err(|error| ServerError::component("the store", error))?,
@@ -199,11 +206,13 @@ impl RunningMember<'_> {
         let Self {
             config, node, clock, ..
         } = *self;
-        let map_error = |error| ServerError::component("the cluster", error);
         let advertise = config.advertise.join(",").into_bytes();
         node.set_status_extra(move || advertise.clone());
+
         // As in etcd, health probes are served even without a quorum.
         self.spawn_listeners(metrics, "metrics listener", "serving metrics");
+
+        let map_error = |error| ServerError::component("the cluster", error);
         let joined = if joins {
             node.join(CLUSTER_START_TIMEOUT).await
         } else {
@@ -211,6 +220,7 @@ impl RunningMember<'_> {
         };
         joined.map_err(map_error)?;
         node.wait_for_leaders(CLUSTER_START_TIMEOUT).await.map_err(map_error)?;
+
         self.spawn_listeners(clients, "client listener", "ready to serve client requests");
         tokio::join!(
             run_auto_compaction(config.compaction, node, clock),
@@ -264,8 +274,10 @@ async fn run_disk_alarm(path: &Path, node: &Node, clock: &SharedClock) {
                 u64::MAX
             }
         };
+
         // Raise the alarm only when space becomes low, so that an administrator can disarm it and accept the risk.
-        let was_low = std::mem::replace(&mut low, free < files::LOW_FREE_SPACE);
+        let was_low = low;
+        low = free < files::LOW_FREE_SPACE;
         if low && !was_low {
             tracing::error!(
                 free_mib = free >> 20,
@@ -280,6 +292,7 @@ async fn run_disk_alarm(path: &Path, node: &Node, clock: &SharedClock) {
                 low = false;
             }
         }
+
         clock.sleep(DISK_CHECK_INTERVAL).await;
     }
 }
@@ -292,6 +305,7 @@ async fn run_auto_compaction(policy: Compaction, node: &Node, clock: &SharedCloc
     loop {
         clock.sleep(COMPACTION_INTERVAL).await;
         history.record(clock.mono(), store.revision());
+
         let is_leader = leadership
             .as_ref()
             .is_some_and(|leadership| leadership.borrow().is_local);
@@ -301,6 +315,7 @@ async fn run_auto_compaction(policy: Compaction, node: &Node, clock: &SharedCloc
         if !is_leader {
             continue;
         }
+
         match store.compact(&Access::registry(), revision).await {
             Ok(_) => tracing::info!(revision, "automatic compaction finished"),
             Err(StoreError::Compacted { .. }) => {}

@@ -68,6 +68,7 @@ impl Startup<'_> {
         hanse_argocd::register(&mut manager, argocd);
         hanse_snapshots::register(&mut manager, files, self.metrics);
         register_webhooks(&mut manager, self.context, gateway.clone());
+
         let regions = self.start_controllers(manager, shared);
         let polling = regions
             .nodes()
@@ -91,11 +92,10 @@ impl Startup<'_> {
                 supervisor,
                 ..self.clone()
             };
-            (
-                objects.clone(),
-                startup.start_controllers(Manager::regional(regional), shared),
-            )
+            let regions = startup.start_controllers(Manager::regional(regional), shared);
+            (objects.clone(), regions)
         };
+
         let registries = RegionalRegistries {
             server: &self.config.name,
             node: self.node,
@@ -117,6 +117,7 @@ impl Startup<'_> {
         let log = RegionalLog::new(&self.config.name, self.clock, self.rng);
         spool::register(&mut manager, log, self.metrics);
         spool::register(&mut manager, RegionalOutbox, self.metrics);
+
         let node = self.node.clone();
         let deps = RegionsDeps {
             registries: self.registries.clone(),

@@ -99,6 +99,7 @@ pub async fn run(
     let mut manager = Manager::default();
     let objects = open_registry(node.management(), &config.name, &secrets, &context);
     let startup = Startup::new(config, &context, &secrets, &node, &objects, &mut manager);
+
     let (_, signer) = credentials_and_signer(&secrets)?;
     let (backups, storage) = startup.start_backups(Arc::clone(&engine)).await?;
     let handlers = startup.tunnel_handlers()?;
@@ -115,6 +116,7 @@ pub async fn run(
     let regions = startup.start_management_controllers(manager, &shared, files);
     install(&handlers, regions.clone(), gateway.clone());
     startup.spawn_bootstrap();
+
     on_start(Endpoints {
         node: node.clone(),
         gateway,

@@ -50,6 +50,7 @@ impl Lanes {
                 None => free = free.or(Some(lane)),
             }
         }
+
         let lane = free.unwrap_or(lanes.len());
         let claim = Arc::<str>::from(agent);
         match lanes.get_mut(lane) {
@@ -104,6 +105,7 @@ impl TenantEtcd {
         if call.path.len() > MAX_PATH_BYTES {
             return Ok(Status::unimplemented("").into_http());
         }
+
         let class = classify_call(&call.path);
         let headers = &call.headers;
         let mode = if call.needs_leader {
@@ -118,7 +120,9 @@ impl TenantEtcd {
             has_leader: headers.get(HAS_LEADER).is_some_and(|value| value == "true"),
             ..Head::default()
         };
+
         if class == CallClass::Stream {
+            // The body of a stream cannot be sent twice, so find a replica with an empty request first.
             let probe = |replica: Replica, head: Head| async move {
                 let probed = self
                     .send(agent, replica.clone(), head.clone(), headers, Body::empty())
@@ -126,14 +130,17 @@ impl TenantEtcd {
                 probed.map(|_| (replica, head))
             };
             let (replica, mut head) = Box::pin(self.router.route(&head, mode, probe)).await?;
-            (head.method, head.is_read) = (call.path, false);
+            head.method = call.path;
+            head.is_read = false;
             return self.send(agent, replica, head, headers, body).await;
         }
+
         head.method = call.path;
         let message = match read_message(body).await {
             Ok(message) => message,
             Err(status) => return Ok(status.into_http()),
         };
+
         let attempt = |replica, head| self.send(agent, replica, head, headers, Body::new(Full::new(message.clone())));
         self.router.route(&head, mode, attempt).await
     }
@@ -175,12 +182,14 @@ impl TenantEtcd {
                 _ => Ok(Response::new(Body::empty())),
             };
         }
+
         let request = Request::post(&head.method).version(http::Version::HTTP_2);
         let mut request = match request.extension(head.access()).body(body) {
             Ok(request) => request,
             Err(error) => return Ok(Status::invalid_argument(error.to_string()).into_http()),
         };
         *request.headers_mut() = headers;
+
         let Ok(response) = self.services(head.group, store).oneshot(request).await;
         match Status::from_header_map(response.headers()) {
             Some(status) if status.message() == NOT_OWNER => Err(StoreError::NotOwner(head.tenant.clone())),

@@ -172,6 +172,7 @@ async fn execute(store: Arc<dyn Store>, head: &Head, request: Bytes, is_relayed:
     let spaces = LocalKeySpaces::shared(store);
     let access = &head.access();
     let tenant = &head.tenant;
+
     let response = match head.method.as_str() {
         "range" => {
             let mut range: pb::RangeRequest = decode(request)?;

@@ -106,6 +106,7 @@ pub(super) fn serve<S, F>(
             .filter(|store| store.has_leader())?;
         Some(execute(state, store, head, request.into_body()))
     };
+
     node(state).serve_calls(service, move |request| {
         let begun = begin(request);
         Box::pin(async move {

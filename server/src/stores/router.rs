@@ -68,14 +68,19 @@ impl Router {
             Some(store) if store.has_leader() => return vec![Replica::Local(store)],
             local => local,
         };
+
         let voters = self.directory.read(|directory| directory.voters(group).to_vec());
         let mut members = self.node.members();
         members.retain(|_, member| voters.is_empty() || voters.contains(&member.name));
         // Any other replica without a leader may have been removed from its group.
         let belongs = members.remove(&self.node.id()).is_some() || voters.is_empty();
-        if let Some(store) = local.filter(|_| belongs) {
-            return Vec::from_iter((mode != Mode::OwnerWithLeader).then_some(Replica::Local(store)));
+        if belongs && let Some(store) = local {
+            if mode == Mode::OwnerWithLeader {
+                return Vec::new();
+            }
+            return vec![Replica::Local(store)];
         }
+
         let mut ids = Vec::from_iter(members.into_keys());
         let round_trips = self.node.round_trips().current();
         ids.sort_by_key(|id| round_trips.get(id).copied().unwrap_or(Duration::MAX));
@@ -97,6 +102,7 @@ impl Router {
                 Mode::Group(group) => vec![group.0],
                 _ => self.directory.read(|directory| directory.groups_of(&head.tenant)),
             };
+
             let mut is_leaderless = false;
             'groups: for group in groups {
                 for replica in self.replicas(group, mode) {
@@ -108,6 +114,7 @@ impl Router {
                 }
                 is_leaderless = true;
             }
+
             let is_late = self.clock.mono() >= deadline;
             if is_leaderless && (is_late || mode == Mode::OwnerWithLeader) {
                 return Err(StoreError::NoLeader);
@@ -116,7 +123,10 @@ impl Router {
                 tracing::info!(tenant = head.tenant, head.method, "no store group serves the key space");
                 return Err(StoreError::NotOwner(head.tenant.clone()));
             }
-            self.held.inc_by(u64::from(round == 0));
+
+            if round == 0 {
+                self.held.inc();
+            }
             self.clock.sleep(BACKOFF.delay(round)).await;
             round += 1;
         }

@@ -64,10 +64,12 @@ impl Access<'_> {
                 format!("{name} enabled the integration, but {what}; {ENABLE_AGAIN}"),
             )
         };
+
         let resolved = self.deps.authorizer.grantor_principal(&registration.enabled_by).await;
         let principal = resolved
             .map_err(StepError::Rejected)?
             .ok_or_else(|| denied("was deleted or is disabled"))?;
+
         let target = registration.destination.spec.target(self.project);
         let identity = self.deps.authorizer.identity_in(&principal, &target).await;
         Ok(identity.map_err(|_| denied("may not use the cluster in which Argo CD runs"))?)
@@ -82,11 +84,13 @@ impl Access<'_> {
             let message = format!("{name} enabled the integration, but is no project administrator; {ENABLE_AGAIN}");
             return Err(problem("Forbidden", message).into());
         }
+
         let tenant = &registration.destination.spec.virtual_cluster_instance;
         if !tenant.is_empty() && readers.is_empty() {
             let message = format!("tenant cluster {tenant} has no owner; make a project administrator its owner");
             return Err(problem("DestinationShared", message).into());
         }
+
         for reader in readers {
             let subject = Owner::from(reader.clone());
             if !self.is_administrator(&subject).await? {
@@ -112,12 +116,13 @@ impl Access<'_> {
         tenant: &Tenant,
     ) -> Result<AccessKeySpec, SyncError> {
         let project = self.project;
-        let holder = &registration.enabled_by;
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, project_namespace(project), name);
         let stored = self.ctx.objects.get_local(&key).await?;
         let uid = stored.as_ref().and_then(|stored| scope_uid(&stored.value));
         let uid = uid.filter(|uid| uid.starts_with(&tenant.uid));
         let uid = uid.ok_or_else(|| problem("Pending", "it was just deleted"))?;
+
+        let holder = &registration.enabled_by;
         Ok(keys::unissued(
             project,
             name,

@@ -50,6 +50,7 @@ impl<'a> Client<'a> {
                 (store.spec.cluster, Target::Tenant { id })
             }
         };
+
         let recipient = Recipient {
             cluster,
             target,
@@ -108,7 +109,6 @@ impl<'a> Client<'a> {
 
     async fn send<T>(&self, method: &str, request: impl Future<Output = Result<T, ApiError>>) -> Result<T, Problem> {
         let clock = self.access.ctx.clock.as_ref();
-        let namespace = self.destination.spec.namespace();
         let left = self.deadline.checked_sub(clock.mono()).ok_or_else(unavailable)?;
         let code = match timeout(clock, left, request).await.map_err(|_| unavailable())? {
             Ok(response) => return Ok(response),
@@ -118,6 +118,8 @@ impl<'a> Client<'a> {
                 return Err(unavailable());
             }
         };
+
+        let namespace = self.destination.spec.namespace();
         let user = &self.user;
         Err(match (method, code) {
             (_, 403) => problem(

@@ -55,11 +55,13 @@ fn desired(cache: &ArgoCdCache, project: &Project, spec: ArgoCdSpec) -> Result<D
     let message = format!("it is not recorded who enabled the integration; {ENABLE_AGAIN}");
     let status = project.status.argo_cd.as_ref();
     let status = status.ok_or_else(|| problem("Forbidden", message))?;
+
     if is_unreadable(cache, name, &spec) {
         return Err(undecodable("the cluster that spec.argoCD names"));
     }
     let message = "the cluster that spec.argoCD names does not exist; create it, or correct the name";
     let (uid, tenant) = locate(cache, name, &spec).ok_or_else(|| problem("DestinationNotFound", message))?;
+
     Ok(Desired {
         destination: Destination {
             project: name.clone(),
@@ -79,29 +81,39 @@ fn plan(cache: &ArgoCdCache, name: &str, now: Timestamp) -> Plan<SyncProject> {
     if cache.projects.is_unreadable(&ObjectRef::cluster_scoped(name)) {
         return Plan::converged();
     }
+
     let project = cache.projects.get_by_name(name);
     let project = project.filter(|project| project.object.metadata.deletion_timestamp.is_none());
     let spec = project.and_then(|project| project.object.spec.argo_cd.if_enabled());
     let desired = project
         .zip(spec)
         .map(|(project, spec)| desired(cache, &project.object, spec.clone()));
-    let current = desired.iter().flatten().next().map(|desired| desired.destination.id());
+
+    let current = match &desired {
+        Some(Ok(desired)) => Some(desired.destination.id()),
+        Some(Err(_)) | None => None,
+    };
     let mut former = Vec::new();
     for (id, registration) in cache.registrations.iter() {
         let destination = &registration.object.spec.destination;
-        if destination.project == name && Some(&id.name) != current.as_ref() {
-            let cluster = locate(cache, name, &destination.spec);
-            let exists = cluster.is_some_and(|(uid, _)| uid == destination.cluster_uid);
-            let is_unreadable = is_unreadable(cache, name, &destination.spec);
-            if !is_unreadable || spec != Some(&destination.spec) {
-                former.push((destination.clone(), exists || is_unreadable));
-            }
+        if destination.project != name || Some(&id.name) == current.as_ref() {
+            continue;
+        }
+
+        let cluster = locate(cache, name, &destination.spec);
+        let exists = cluster.is_some_and(|(uid, _)| uid == destination.cluster_uid);
+        let is_unreadable = is_unreadable(cache, name, &destination.spec);
+        // A destination that the project still names does not become a former one because it cannot be decoded.
+        if !is_unreadable || spec != Some(&destination.spec) {
+            former.push((destination.clone(), exists || is_unreadable));
         }
     }
+
     let condition = project.and_then(|project| project.object.status.conditions.find(CONDITION_SYNCED));
     if desired.is_none() && former.is_empty() && condition.is_none() {
         return Plan::converged();
     }
+
     let step = SyncProject {
         name: name.to_owned(),
         project: project.cloned(),
@@ -146,12 +158,15 @@ impl Reconciler for ArgoCd {
             ctx,
             project: &step.name,
         };
+
         let mut retired = Vec::new();
         for (destination, exists) in &step.former {
             let mut pass = DestinationSync::start(access, destination).await?;
             pass.retire().await?;
-            retired.push((pass, !exists || retired.len() >= MAX_FORMER_DESTINATIONS));
+            let leave_secrets = !exists || retired.len() >= MAX_FORMER_DESTINATIONS;
+            retired.push((pass, leave_secrets));
         }
+
         let mut result = match &step.desired {
             Some(Ok(desired)) => {
                 let pass = DestinationSync::start(access, &desired.destination).await?;
@@ -160,6 +175,7 @@ impl Reconciler for ArgoCd {
             Some(Err(problem)) => Some(Err(problem.clone())),
             None => None,
         };
+
         for (pass, leave_secrets) in retired {
             if let Err(cause) = split(pass.remove(leave_secrets).await)? {
                 let message = format!("Secrets with revoked keys remain at a former destination: {cause}");
@@ -170,6 +186,7 @@ impl Reconciler for ArgoCd {
                 }
             }
         }
+
         match &step.project {
             Some(project) => report(ctx, project, result).await,
             None => Ok(StepOutcome::Converged),
@@ -193,6 +210,7 @@ async fn report(
     } else {
         conditions.unset(CONDITION_SYNCED);
     }
+
     if conditions == project.object.status.conditions {
         return Ok(StepOutcome::Converged);
     }

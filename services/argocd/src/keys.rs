@@ -34,6 +34,7 @@ pub(crate) fn unissued(project: &str, name: &str, uid: &str, owner: &Owner, owne
         ..Scope::default()
     };
     let objects = scope.objects().into_iter();
+
     AccessKeySpec {
         display_name: format!("Argo CD: {project}/{name}"),
         user: if owner.team.is_empty() {
@@ -77,7 +78,8 @@ pub(crate) fn rotate(key: &mut AccessKeySpec, sha256: String, delivered: Option<
     };
     let mut known = key.previous_secret.take().into_iter().chain([current]);
     key.previous_secret = known.find(|secret| Some(secret.sha256.as_str()) == delivered);
-    (key.rotated, key.expires) = (Some(now), Some(now.plus(LIFETIME)));
+    key.rotated = Some(now);
+    key.expires = Some(now.plus(LIFETIME));
 }
 
 #[cfg(test)]

@@ -52,17 +52,18 @@ pub(crate) fn name(project: &str, tenant: &str) -> String {
 /// Returns the Secret of `tenant`.
 pub(crate) fn render(registration: &RegistrationSpec, tenant: &str, token: &str, ca_pem: Option<&str>) -> Secret {
     let project = &registration.destination.project;
-    let url = &registration.url;
-    let tls = match ca_pem {
-        Some(ca_pem) => json!({ "insecure": false, "caData": STANDARD.encode(ca_pem) }),
-        None => json!({ "insecure": false }),
-    };
     let labels = [
         ("argocd.argoproj.io/secret-type", "cluster"),
         ("hanse.dev/project", project),
         ("hanse.dev/tenant-cluster", tenant),
         (LABEL_PROJECT_UID, &registration.destination.project_uid),
     ];
+
+    let tls = match ca_pem {
+        Some(ca_pem) => json!({ "insecure": false, "caData": STANDARD.encode(ca_pem) }),
+        None => json!({ "insecure": false }),
+    };
+    let url = &registration.url;
     let server = format!("{url}/kubernetes/project/{project}/virtualcluster/{tenant}");
     let config = json!({ "bearerToken": token, "tlsClientConfig": tls }).to_string();
     let data = [
@@ -70,6 +71,7 @@ pub(crate) fn render(registration: &RegistrationSpec, tenant: &str, token: &str,
         ("server", server),
         ("config", config),
     ];
+
     Secret {
         metadata: Metadata {
             name: name(project, tenant),

@@ -61,6 +61,7 @@ impl<'a> DestinationSync<'a> {
         let id = destination.id();
         let stored = ctx.objects.api_of(&ARGOCD_REGISTRATIONS).local().get_opt(&id).await?;
         let (record, revision) = stored.map(|stored| (stored.object, stored.revision)).unzip();
+
         let spec = RegistrationSpec {
             destination: destination.clone(),
             url: access.deps.external_url.trim_end_matches('/').to_owned(),
@@ -84,17 +85,22 @@ impl<'a> DestinationSync<'a> {
         if is_changed && self.revision.is_some() {
             self.commit(None).await?;
         }
+
+        // If the check fails, no key is wanted, and so all are revoked.
         let allowed = split(self.access.check(&self.record.spec, &desired.readers).await)?;
         let wanted = match allowed {
             Ok(()) => self.wanted_keys(desired).await?,
             Err(_) => WantedKeys::new(),
         };
         self.revoke_except(&wanted).await?;
-        let written = match desired.is_ready {
-            true => split(self.write_secrets(&wanted, &desired.tenants).await)?,
-            false => Err(unavailable()),
+
+        let written = if desired.is_ready {
+            split(self.write_secrets(&wanted, &desired.tenants).await)?
+        } else {
+            Err(unavailable())
         };
         allowed.and(written)?;
+
         let total = desired.tenants.len() + self.untouched.len();
         let summary = format!(
             "{} of {total} tenant clusters are registered",
@@ -136,21 +142,27 @@ impl<'a> DestinationSync<'a> {
                 self.failures.insert(name.clone(), undecodable("it"));
             }
         }
+
         let mut wanted = WantedKeys::new();
         let mut ordered = Vec::from_iter(&desired.tenants);
         // New tenant clusters must not displace registered ones at the limit.
         ordered.sort_by_key(|(name, _)| !self.record.spec.keys.contains_key(*name));
         for (name, tenant) in ordered {
-            let key = match wanted.len() + self.untouched.len() < MAX_TENANTS {
-                true => split(self.access.key_for(&self.record.spec, name, tenant).await)?,
-                false => Err(problem(
+            let key = if wanted.len() + self.untouched.len() < MAX_TENANTS {
+                split(self.access.key_for(&self.record.spec, name, tenant).await)?
+            } else {
+                Err(problem(
                     "LimitExceeded",
                     format!("the limit is {MAX_TENANTS}; use another project"),
-                )),
+                ))
             };
             match key {
-                Ok(key) => drop(wanted.insert(name.clone(), key)),
-                Err(problem) => drop(self.failures.insert(name.clone(), problem)),
+                Ok(key) => {
+                    wanted.insert(name.clone(), key);
+                }
+                Err(problem) => {
+                    self.failures.insert(name.clone(), problem);
+                }
             }
         }
         Ok(wanted)
@@ -183,6 +195,7 @@ impl<'a> DestinationSync<'a> {
     async fn write_secrets(&mut self, wanted: &WantedKeys, tenants: &Tenants) -> Result<(), SyncError> {
         let client = Client::new(self.access, &self.record.spec).await?;
         let listed = client.list().await?;
+
         let mut kept = BTreeSet::new();
         kept.extend(self.untouched.iter().map(|one| secret::name(self.access.project, one)));
         for (tenant, key) in wanted {
@@ -194,6 +207,7 @@ impl<'a> DestinationSync<'a> {
             }
             kept.insert(name);
         }
+
         for (name, secret) in &listed {
             if !kept.contains(name) && name.starts_with(&secret::name(self.access.project, "")) {
                 client.delete(name, secret).await?;
@@ -211,19 +225,21 @@ impl<'a> DestinationSync<'a> {
         listed: Option<&Secret>,
     ) -> Result<(), SyncError> {
         let ctx = self.access.ctx;
-        let now = self.access.ctx.clock.wall();
+        let now = ctx.clock.wall();
         let stored = self.stored_key(tenant).await?;
         let (key, revision) = stored.map(|key| (key.object, key.revision)).unzip();
         let mut key = key.unwrap_or_else(|| {
             let suffix: String = ctx.rng.uuid().replace('-', "").chars().take(12).collect();
             AccessKey::new(&ACCESS_KEYS, "", format!("argocd-{suffix}"), wanted.clone()).created(ctx.rng.uuid(), now)
         });
+
         let name = key.metadata.name.clone();
         let uid = key.metadata.uid.clone();
         if key.spec.disabled || key.metadata.deletion_timestamp.is_some() {
             let message = format!("its access key {name} is disabled; enable it, or revoke it to get a new one");
             return Err(problem("KeyDisabled", message).into());
         }
+
         let mut token = listed.and_then(secret::token).unwrap_or_default();
         let delivered = token.strip_prefix(&access_key(&name, ""));
         let delivered = delivered.map(|secret| sha256_hex(secret.as_bytes()));
@@ -233,17 +249,22 @@ impl<'a> DestinationSync<'a> {
             Rotation::Due => {
                 // Do not issue or replace a secret that the destination would reject.
                 client.write(self.render(tenant, "dry-run"), listed, true).await?;
+
                 let secret = ctx.rng.token();
                 token = access_key(&name, &secret);
                 keys::rotate(&mut key.spec, sha256_hex(secret.as_bytes()), delivered.as_deref(), now);
                 // A rotation by a user has bound the key to that user's credential.
                 key.spec.binding.clone_from(&wanted.binding);
                 key.metadata.labels.insert(IGNORE_ACTIVITY.into(), "true".into());
-                key.metadata.generation += i64::from(revision.is_some());
+                if revision.is_some() {
+                    key.metadata.generation += 1;
+                }
+
                 self.record.spec.keys.insert(tenant.into(), KeyReference { name, uid });
                 self.commit(Some(Op::put(key_of(&key), &key, revision)?)).await?;
             }
         }
+
         let rendered = self.render(tenant, &token).refreshed_at(resumed);
         if !listed.is_some_and(|listed| secret::is_current(listed, &rendered)) {
             client.write(rendered, listed, false).await?;

@@ -121,6 +121,7 @@ impl Dispatcher {
         let receiver = self.sender.receiver(webhook).await;
         let metrics = self.metrics.of(&webhook.namespace);
         let deadline = ctx.clock.mono() + BATCH_TIME;
+
         let mut attempts = Vec::new();
         for stored in due {
             let mut delivery = Stored::<Delivery>::decode(&WEBHOOK_DELIVERIES, stored.clone())?;
@@ -129,12 +130,14 @@ impl Dispatcher {
             let attempt = self.sender.attempt(&receiver, &spec.payload).await;
             let succeeded = attempt.succeeded;
             attempts.push(attempt);
+
             if !succeeded {
                 metrics.failures.inc();
                 spec.attempts = spec.attempts.saturating_add(1);
                 ops.push(delivery.update()?);
                 break;
             }
+
             metrics.successes.inc();
             ops.push(delivery.delete());
             if ctx.clock.mono() >= deadline {
@@ -204,6 +207,7 @@ impl Reconciler for Dispatcher {
         let Some(due) = step.read_due(ctx).await?.filter(|_| is_current) else {
             return Ok(StepOutcome::Converged);
         };
+
         let mut ops = Vec::from_iter(step.batch.discarded().map(|pending| Op::Delete {
             key: step.delivery_key(&pending.name),
             expected: pending.revision,
@@ -215,6 +219,7 @@ impl Reconciler for Dispatcher {
             };
             ops.extend(step.status_op(ctx, &webhook, &attempts).await?);
         }
+
         ctx.commit(ops).await?;
         self.report_drops(step);
         Ok(StepOutcome::Converged)

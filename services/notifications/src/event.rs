@@ -61,6 +61,7 @@ fn of_tenant(before: &VciStatus, tenant: &VirtualClusterInstance) -> Vec<Event> 
         data["region"] = json!(after.placement.region);
         events.push(Event { kind, data });
     };
+
     let last_epoch = before.placement.history.last().map(|change| change.epoch);
     if let Some(change) = after.placement.history.last()
         && change.reason == HostChangeReason::Failover
@@ -75,6 +76,7 @@ fn of_tenant(before: &VciStatus, tenant: &VirtualClusterInstance) -> Vec<Event> 
         let data = json!({ "message": message, "fromCluster": change.from, "fromRegion": change.from_region });
         add(WebhookEventType::TenantFailedOver, data);
     }
+
     match after.phase {
         Phase::Ready if before.phase != Phase::Ready => {
             add(
@@ -90,6 +92,7 @@ fn of_tenant(before: &VciStatus, tenant: &VirtualClusterInstance) -> Vec<Event> 
         }
         Phase::Ready | Phase::Failed | Phase::Pending | Phase::Sleeping => {}
     }
+
     if let Some(warning) = deletion_warning(after)
         && deletion_warning(before).is_none_or(|old| (&old.reason, &old.message) != (&warning.reason, &warning.message))
     {

@@ -29,6 +29,7 @@ impl Metrics {
             registry,
             counter_vec("hanse_webhook_events_dropped_total", help, &["scope", "reason"]),
         );
+
         let [project, platform] = ["project", "platform"].map(|scope| ScopeMetrics {
             successes: requests.with_label_values(&[scope, "success"]),
             failures: requests.with_label_values(&[scope, "failure"]),

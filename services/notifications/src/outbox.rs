@@ -129,15 +129,18 @@ impl Outbox {
                 return Ok(Vec::new());
             }
         };
+
         let subscribers = Subscribers::load(objects, &key.namespace).await?;
         if subscribers.webhooks.is_empty() {
             return Ok(Vec::new());
         }
+
         let mut old = objects.get_local(key).await?;
         if old.as_ref().map_or(0, |old| old.revision) != expected {
             // The replica may be behind. If the current revision differs too, the commit fails.
             old = objects.get(key).await?;
         }
+
         let mut ops = Vec::new();
         for event in event::of_change(key.kind, old.as_ref().map(|old| &old.value[..]), value) {
             ops.extend(subscribers.enqueue(event, self.clock.wall(), self.rng.as_ref())?);

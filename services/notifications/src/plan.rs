@@ -56,15 +56,9 @@ pub(crate) enum Decision {
 /// grow with the backlog. Events with fewer attempts go first, so one that the receiver always rejects blocks no other.
 pub(crate) fn decide(webhook: Option<&Webhook>, mut backlog: Vec<&Pending>, now: Timestamp) -> Decision {
     let is_orphaned = |pending: &&Pending| webhook.is_none_or(|webhook| webhook.metadata.uid != pending.webhook_uid);
-    let orphaned = backlog
-        .iter()
-        .copied()
-        .filter(is_orphaned)
-        .take(BATCH_SIZE)
-        .cloned()
-        .collect();
+    let orphaned = backlog.iter().copied().filter(is_orphaned).take(BATCH_SIZE);
     let mut batch = Batch {
-        orphaned,
+        orphaned: orphaned.cloned().collect(),
         ..Batch::default()
     };
     if !batch.orphaned.is_empty() {
@@ -82,11 +76,14 @@ pub(crate) fn decide(webhook: Option<&Webhook>, mut backlog: Vec<&Pending>, now:
     let is_expired = |pending: &Pending| now.since(pending.since) >= MAX_AGE;
     let expired = backlog.partition_point(|pending| is_expired(pending));
     let excess = expired.max(backlog.len().saturating_sub(limit));
+
     // Each project keeps its newest events first, so the excess comes from those with the largest backlogs.
     backlog[expired..].reverse();
     interleave_projects(&mut backlog[expired..]);
     backlog[expired..].reverse();
-    (batch.expired, batch.overflowed) = backlog.drain(..excess.min(BATCH_SIZE)).cloned().partition(is_expired);
+    let (expired, overflowed) = backlog.drain(..excess.min(BATCH_SIZE)).cloned().partition(is_expired);
+    batch.expired = expired;
+    batch.overflowed = overflowed;
     batch.remaining = backlog.len() as u64;
     // A slow receiver must not slow down the trimming of its backlog.
     if excess > BATCH_SIZE {
@@ -109,6 +106,7 @@ pub(crate) fn decide(webhook: Option<&Webhook>, mut backlog: Vec<&Pending>, now:
         batch.test = request;
         batch.due.clear();
     }
+
     if is_changed || excess > 0 || !batch.due.is_empty() || batch.test.is_some() || batch.remaining != status.pending {
         return Decision::Run(batch);
     }
@@ -144,12 +142,14 @@ pub(crate) fn next_status(
         status.consecutive_failures = 0;
         set_delivering(&mut status, None, now);
     }
+
     status.pending = batch.remaining;
     let dropped = (batch.expired.len() + batch.overflowed.len()) as u64;
     if dropped > 0 {
         status.dropped = status.dropped.saturating_add(dropped);
         status.last_drop_time = Some(now);
     }
+
     for attempt in attempts {
         set_delivering(&mut status, Some(attempt), now);
         if attempt.succeeded {
@@ -160,6 +160,7 @@ pub(crate) fn next_status(
             status.last_test = Some(attempt.clone());
             continue;
         }
+
         status.last_attempt = Some(attempt.clone());
         if attempt.succeeded {
             status.delivered = status.delivered.saturating_add(1);
@@ -170,6 +171,7 @@ pub(crate) fn next_status(
             status.next_retry_time = Some(now.plus(backoff.mul_f64(1.0 + jitter / 5.0)));
         }
     }
+
     if status.consecutive_failures == 0 || status.pending == 0 {
         status.next_retry_time = None;
     }

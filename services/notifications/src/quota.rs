@@ -114,6 +114,7 @@ fn evaluate(status: &QuotaStatus, before: &BTreeSet<String>) -> (BTreeSet<String
     let readings = readings(status);
     let high = readings.iter().filter(|reading| reading.reaches(CLEAR_PERCENT));
     let mut raised: BTreeSet<String> = high.map(Reading::id).filter(|id| before.contains(id)).collect();
+
     let mut events = Vec::new();
     for reading in readings.iter().filter(|reading| reading.reaches(RAISE_PERCENT)) {
         if events.len() < MAX_EVENTS && raised.len() < MAX_RAISED && raised.insert(reading.id()) {
@@ -166,9 +167,10 @@ impl Cache for QuotaAlertCache {
             .on(NODE_CLAIMS, |c, delta| c.affected(delta))
             .on(WEBHOOKS, |c, delta| {
                 let is_status_update = |hook: Arc<Webhook>| hook.status.observed_generation == hook.metadata.generation;
-                match delta.object().is_some_and(is_status_update) {
-                    true => Vec::new(),
-                    false => c.affected(delta),
+                if delta.object().is_some_and(is_status_update) {
+                    Vec::new()
+                } else {
+                    c.affected(delta)
                 }
             })
     }
@@ -193,6 +195,7 @@ impl Measurement {
         } else {
             QuotaStatus::default()
         };
+
         let key = ObjectKey::new(&QUOTA_ALERTS, "", &self.project);
         let stored = ctx.objects.get_local(&key).await?;
         let before = stored
@@ -201,12 +204,14 @@ impl Measurement {
             .map(|object| object.spec)
             .filter(|state| state.project_uid == self.uid)
             .unwrap_or_default();
+
         let (raised, events) = evaluate(&status, &before.raised);
         let after = AlertState {
             project_uid: self.uid.clone(),
             raised,
         };
         let after = Object::<_, ()>::new(&QUOTA_ALERTS, "", &self.project, after);
+
         let mut ops = match stored.map(|stored| stored.revision) {
             Some(expected) if after.spec.raised.is_empty() => vec![Op::Delete { key, expected }],
             _ if after.spec.raised == before.raised => Vec::new(),

@@ -100,6 +100,7 @@ impl Sender {
         let seconds = self.clock.wall().as_millis() / 1000;
         let signed = format!("{}.{seconds}.{body}", payload.id);
         let signatures: Vec<String> = receiver.keys.iter().map(|key| sign(key, &signed)).collect();
+
         let request = Request::post(receiver.url.as_str())
             .header(CONTENT_TYPE, "application/json")
             .header(USER_AGENT, format!("hanse/{}", hanse_base::version()))

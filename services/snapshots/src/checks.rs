@@ -116,7 +116,10 @@ pub(crate) async fn check_earlier(
     }
     series.reverse();
 
-    let retention = cache.read(|cache| retention_of(cache.tenant(&tenant)?.1, trigger));
+    let retention = cache.read(|cache| {
+        let (_, settings) = cache.tenant(&tenant)?;
+        retention_of(settings, trigger)
+    });
     let Some(retention) = retention else {
         return Ok(());
     };

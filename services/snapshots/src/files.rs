@@ -53,6 +53,7 @@ impl Files {
                 region => self.storages.regional_storage(region)?,
             });
         };
+
         let namespace = snapshot.metadata.namespace.as_deref().unwrap_or_default();
         let secret = self.sources.project_secret(namespace, &bucket.secret_name).await;
         let secret = secret.map_err(|status| SnapshotError::SecretUnreadable(status.message))?;

@@ -45,6 +45,7 @@ use std::sync::Arc;
 pub fn register(manager: &mut Manager, files: Files, registry: &Registry) {
     let metrics = SnapshotMetrics::register(registry);
     let restores = Restores::new(files.clone(), registry);
+
     let cache = manager.cache(SnapshotCache::default());
     cache.export_gauges(registry, "snapshots", SnapshotCache::gauges);
     let restore_cache = manager.cache(RestoreCache::default());
@@ -52,12 +53,14 @@ pub fn register(manager: &mut Manager, files: Files, registry: &Registry) {
     // A cache exports its gauges while it is in use, and only the fleet's coordinator should.
     let regional = manager.cache(SnapshotCache::default());
     let regional_restores = manager.cache(RestoreCache::default());
+
     manager.on_every_lease(move |tenure| {
         let (region, cache, restore_cache) = match tenure.scope() {
             Scope::Fleet => ("", &cache, &restore_cache),
             Scope::Region(name) if name == files.region => (files.region.as_str(), &regional, &regional_restores),
             Scope::Region(_) => return,
         };
+
         tenure.run(restore_cache, restores.for_region(region));
         let transfers = Transfers::new(files.clone(), region, metrics.clone(), Arc::clone(cache));
         tenure.run(cache, transfers);

@@ -19,11 +19,14 @@ impl SnapshotMetrics {
         let duration = metrics::histogram("hanse_snapshot_duration_seconds", "Time to write a snapshot.", buckets);
         let help = "Deleted snapshots whose file could not be deleted.";
         let abandoned = metrics::counter("hanse_snapshot_files_abandoned_total", help);
+
         let all = Self {
             finished: metrics::register(registry, finished),
             duration: metrics::register(registry, duration),
             abandoned: metrics::register(registry, abandoned),
         };
+
+        // Every series is exported from the start, with a count of zero.
         for trigger in [
             SnapshotTrigger::Manual,
             SnapshotTrigger::Schedule,

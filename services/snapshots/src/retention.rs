@@ -68,6 +68,7 @@ impl Reconciler for SnapshotRetention {
         if snapshots.is_empty() {
             return Plan::converged();
         }
+
         let Some((tenant, settings)) = cache.tenant(key) else {
             return plan_orphans(cache, &snapshots, now);
         };
@@ -75,6 +76,7 @@ impl Reconciler for SnapshotRetention {
         if !plan.steps.is_empty() {
             return plan;
         }
+
         for trigger in [
             SnapshotTrigger::Schedule,
             SnapshotTrigger::Restore,
@@ -117,13 +119,16 @@ impl Reconciler for SnapshotRetention {
                     is_used_by(tenant, &key.name) || newest.is_none() && tenant.metadata.uid == snapshot.spec.tenant_uid
                 };
                 require_no_tenant(ctx, &key.namespace, needs_it).await?;
+
                 snapshot.metadata.deletion_timestamp = Some(ctx.clock.wall());
                 snapshot.metadata.deletion_grace_period_seconds = Some(0);
                 let mut ops = vec![Op::put(key, &snapshot, Some(cached.revision))?];
-                ops.extend(newest.as_ref().map(|newest| Op::Require {
-                    key: key_of(&newest.object),
-                    revision: newest.revision,
-                }));
+                if let Some(newest) = newest {
+                    ops.push(Op::Require {
+                        key: key_of(&newest.object),
+                        revision: newest.revision,
+                    });
+                }
                 ctx.commit(ops).await
             }
         }
@@ -183,7 +188,9 @@ fn follow_tenant(tenant: &VirtualClusterInstance, snapshots: &[&CachedObject<Sna
         let old = cached.object.as_ref();
         if (&old.spec.tenant, &old.spec.owner, old.status.expires) != (name, &owner, None) {
             let mut new = Box::new(old.clone());
-            (new.spec.tenant, new.spec.owner, new.status.expires) = (name.clone(), owner.clone(), None);
+            new.spec.tenant = name.clone();
+            new.spec.owner = owner.clone();
+            new.status.expires = None;
             new.status.expires_uptime_seconds = 0;
             plan = plan.then(
                 "it was undeleted or has a new owner",

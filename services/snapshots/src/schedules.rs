@@ -64,6 +64,7 @@ impl Reconciler for Schedules {
         if is_unused || cached.object.metadata.deletion_timestamp.is_some() {
             return Plan::converged();
         }
+
         let mut tenant = cached.object.as_ref().clone();
         let mut is_due = false;
         match (&settings.schedule, unsupported_reason(&tenant)) {
@@ -73,10 +74,9 @@ impl Reconciler for Schedules {
             }
             (Some(_), Some(reason)) => {
                 tenant.status.snapshots = None;
-                report(
+                report_failure(
                     &mut tenant,
                     now,
-                    false,
                     "Unsupported",
                     &format!("no snapshots are taken: {reason}"),
                 );
@@ -86,10 +86,12 @@ impl Reconciler for Schedules {
                 is_due = advance(&mut tenant, schedule, now);
             }
         }
+
         if tenant.status == cached.object.status {
             let next = tenant.status.snapshots.and_then(|state| state.next_time);
             return Plan::converged().with_requeue(next.filter(|next| *next > now));
         }
+
         let age_under = |(schedule, _): &(Schedule, _)| series_age_seconds(&cache.snapshots_of(key), schedule, now);
         let step = Step {
             tenant,
@@ -99,22 +101,20 @@ impl Reconciler for Schedules {
             bucket: settings.bucket.clone(),
             snapshots_in_project: cache.snapshots.of_namespace(&key.namespace).count() as u64,
         };
-        Plan::one(
-            if is_due {
-                "a snapshot is due"
-            } else {
-                "the state of its schedule has changed"
-            },
-            step,
-        )
+        let reason = if is_due {
+            "a snapshot is due"
+        } else {
+            "the state of its schedule has changed"
+        };
+        Plan::one(reason, step)
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         let mut tenant = step.tenant.clone();
         let now = ctx.clock.wall();
         let mut ops = Vec::new();
-        let namespace = step.tenant.metadata.namespace.as_deref().unwrap_or_default();
         if step.is_due {
+            let namespace = step.tenant.metadata.namespace.as_deref().unwrap_or_default();
             let max = project_limits(ctx, namespace)
                 .await?
                 .limits
@@ -135,9 +135,10 @@ impl Reconciler for Schedules {
                     "the project has reached its limit of {max} snapshots; delete some, or ask an administrator to raise {}",
                     PROJECT_SNAPSHOTS.count.field()
                 );
-                report(&mut tenant, now, false, "QuotaExceeded", &message);
+                report_failure(&mut tenant, now, "QuotaExceeded", &message);
             }
         }
+
         ops.push(Op::put(key_of(&tenant), &tenant, Some(step.revision))?);
         ctx.commit(ops).await
     }
@@ -148,13 +149,15 @@ impl Reconciler for Schedules {
         let Some((PlannedStep { mut step, .. }, (cached, _))) = due.zip(cache.tenant(key)) else {
             return Plan::converged();
         };
-        (step.tenant, step.is_due) = (cached.object.as_ref().clone(), false);
+
+        step.tenant = cached.object.as_ref().clone();
+        step.is_due = false;
         let message = format!("a snapshot is overdue: {failure}");
-        report(&mut step.tenant, now, false, "SnapshotOverdue", &message);
-        match step.tenant.status == cached.object.status {
-            true => Plan::converged(),
-            false => Plan::one("a snapshot cannot be requested", step),
+        report_failure(&mut step.tenant, now, "SnapshotOverdue", &message);
+        if step.tenant.status == cached.object.status {
+            return Plan::converged();
         }
+        Plan::one("a snapshot cannot be requested", step)
     }
 }
 
@@ -163,8 +166,13 @@ pub(crate) fn condition(tenant: &VirtualClusterInstance) -> Option<&Condition> {
     tenant.status.conditions.find(CONDITION_SCHEDULED_SNAPSHOTS)
 }
 
-fn report(tenant: &mut VirtualClusterInstance, now: Timestamp, is_true: bool, reason: &str, message: &str) {
-    let condition = Condition::new(CONDITION_SCHEDULED_SNAPSHOTS, is_true, reason, message);
+fn report_success(tenant: &mut VirtualClusterInstance, now: Timestamp, reason: &str, message: &str) {
+    let condition = Condition::yes(CONDITION_SCHEDULED_SNAPSHOTS, reason, message);
+    tenant.status.conditions.set(condition, tenant.metadata.generation, now);
+}
+
+fn report_failure(tenant: &mut VirtualClusterInstance, now: Timestamp, reason: &str, message: &str) {
+    let condition = Condition::no(CONDITION_SCHEDULED_SNAPSHOTS, reason, message);
     tenant.status.conditions.set(condition, tenant.metadata.generation, now);
 }
 
@@ -175,37 +183,35 @@ fn observe(tenant: &mut VirtualClusterInstance, snapshots: &[&CachedObject<Snaps
     let mut conditions = tenant.status.conditions.iter_mut();
     match conditions.find(|c| c.kind == CONDITION_SCHEDULED_SNAPSHOTS) {
         Some(condition) => condition.observed_generation = tenant.metadata.generation,
-        None => report(tenant, now, true, "Scheduled", "the first snapshot is scheduled"),
+        None => report_success(tenant, now, "Scheduled", "the first snapshot is scheduled"),
     }
+
     let failing_since = condition(tenant)
         .filter(|c| !c.is_true())
         .map(|c| c.last_transition_time);
     let recovery =
         failing_since.and_then(|since| snapshots().find(|s| is_restorable(s) && s.status.taken_at > Some(since)));
+
     let state = tenant.status.snapshots.get_or_insert_default();
     let active = snapshots().find(|snapshot| snapshot.metadata.name == state.active);
     let finished = active.filter(|snapshot| snapshot.status.phase.is_finished());
     if active.is_none() || finished.is_some() {
         state.active.clear();
     }
+
     if let Some(snapshot) = finished.or(recovery) {
         let name = &snapshot.metadata.name;
         let status = &snapshot.status;
-        match status.phase == SnapshotPhase::Completed {
-            true => report(
+        if status.phase == SnapshotPhase::Completed {
+            report_success(
                 tenant,
                 now,
-                true,
                 "SnapshotCompleted",
                 &format!("snapshot {name} has completed"),
-            ),
-            false => report(
-                tenant,
-                now,
-                false,
-                "SnapshotFailed",
-                &format!("snapshot {name} has failed: {}", status.message),
-            ),
+            );
+        } else {
+            let message = format!("snapshot {name} has failed: {}", status.message);
+            report_failure(tenant, now, "SnapshotFailed", &message);
         }
     }
 }
@@ -229,15 +235,18 @@ fn advance(tenant: &mut VirtualClusterInstance, schedule: &Schedule, now: Timest
     let text = schedule.to_string();
     let state = tenant.status.snapshots.get_or_insert_default();
     if state.schedule != text {
-        (state.schedule, state.next_time) = (text, schedule.next_after(now));
+        state.schedule = text;
+        state.next_time = schedule.next_after(now);
     }
     // A time that was set while a clock was ahead would suspend the schedule.
     if state.next_time > schedule.next_after(now.plus(MAX_CLOCK_SKEW)) {
         state.next_time = schedule.next_after(now);
     }
+
     if is_blocked || state.next_time.is_none_or(|next| next > now) {
         return false;
     }
+
     state.next_time = schedule.next_after(now);
     if state.active.is_empty() {
         return true;
@@ -246,6 +255,6 @@ fn advance(tenant: &mut VirtualClusterInstance, schedule: &Schedule, now: Timest
         "a snapshot was skipped, because {} has not finished; check the storage",
         state.active
     );
-    report(tenant, now, false, "SnapshotSkipped", &message);
+    report_failure(tenant, now, "SnapshotSkipped", &message);
     false
 }

@@ -91,9 +91,10 @@ fn awaits_cleanup(snapshot: &Snapshot) -> bool {
 /// a deletion that a region has not finished, because the region may be gone.
 pub(crate) fn responsible_from(region: &str, snapshot: &Snapshot) -> Option<Timestamp> {
     let deleted = snapshot.metadata.deletion_timestamp.filter(|_| region.is_empty());
-    match snapshot.status.region == region {
-        true => Some(Timestamp::default()),
-        false => deleted.map(|at| at.plus(ABANDON_AFTER)),
+    if snapshot.status.region == region {
+        Some(Timestamp::default())
+    } else {
+        deleted.map(|at| at.plus(ABANDON_AFTER))
     }
 }
 
@@ -137,10 +138,13 @@ impl Reconciler for Transfers {
             Some(cached) if is_wanted(&cached.object) => {
                 Plan::one("it was requested", Step::Take(key.clone(), Arc::clone(&cached.object)))
             }
-            Some(cached) if awaits_cleanup(&cached.object) => match cache.is_in_use(&cached.object) {
-                true => Plan::requeue(now.plus(POLL_INTERVAL)),
-                false => Plan::one("it was deleted", Step::Delete(cached.clone())),
-            },
+            Some(cached) if awaits_cleanup(&cached.object) => {
+                if cache.is_in_use(&cached.object) {
+                    Plan::requeue(now.plus(POLL_INTERVAL))
+                } else {
+                    Plan::one("it was deleted", Step::Delete(cached.clone()))
+                }
+            }
             _ => Plan::converged(),
         }
     }
@@ -214,6 +218,7 @@ impl Transfers {
             }
             project => project?.map(|found| found.object.spec.residency).unwrap_or_default(),
         };
+
         let tenants = ctx.objects.api::<VirtualClusterInstance>().within(namespace).local();
         let tenant = tenants.get_opt(&snapshot.spec.tenant).await?;
         let store = tenant.map(|found| found.object.status.store).unwrap_or_default();
@@ -222,6 +227,7 @@ impl Transfers {
             let is_refused = residency.is_bound() && snapshot.status.bucket.is_some();
             return Box::pin(self.take(ctx, snapshot, is_refused.then_some(SnapshotError::OwnBucket))).await;
         }
+
         tracing::info!(namespace, snapshot = snapshot.name(), region, "handing a snapshot over");
         update_status(ctx, snapshot, |status| region.clone_into(&mut status.region)).await
     }
@@ -238,7 +244,8 @@ impl Transfers {
         let uptime_seconds = hanse_controller::uptime::read(&ctx.objects).await?;
         let start = update_status(ctx, snapshot, |status| {
             status.attempts += 1;
-            (status.phase, status.bytes) = (SnapshotPhase::Running, 0);
+            status.phase = SnapshotPhase::Running;
+            status.bytes = 0;
             status.taken_at = Some(ctx.clock.wall());
             status.uptime_seconds = uptime_seconds;
             attempt.store(status.attempts, Ordering::Relaxed);
@@ -247,11 +254,13 @@ impl Transfers {
             return Ok(StepOutcome::Done);
         };
         let attempt = attempt.into_inner();
+
         let tenants = ctx
             .objects
             .api_of::<Box<VirtualClusterInstance>>(&VIRTUAL_CLUSTER_INSTANCES);
         let tenant = tenants.within(namespace).get_opt(&snapshot.spec.tenant).await?;
         let tenant = tenant.filter(|tenant| tenant.metadata.uid == snapshot.spec.tenant_uid);
+
         let result = match refusal {
             _ if tenant.is_none() => Err(SnapshotError::TenantDeleted),
             Some(error) => Err(error),
@@ -280,8 +289,12 @@ impl Transfers {
 
         let written = tenant.as_ref().map(Stored::written).transpose()?;
         let describe = |status: &mut SnapshotStatus| {
-            (status.finished_at, status.sequence) = (Some(ctx.clock.wall()), sequence);
-            if let (true, Some(tenant), Some(written)) = (status.file.is_some(), &tenant, &written) {
+            status.finished_at = Some(ctx.clock.wall());
+            status.sequence = sequence;
+            if status.file.is_some()
+                && let Some(tenant) = &tenant
+                && let Some(written) = &written
+            {
                 record_source(status, tenant, written);
             }
         };
@@ -315,23 +328,37 @@ impl Transfers {
     ) -> Result<(StepOutcome, Result<StoredFile, String>), StepError> {
         let mut result = uploaded.clone();
         let mut guard = None;
-        if let (Ok(file), None) = (uploaded, &snapshot.status.bucket) {
+        if let Ok(file) = uploaded
+            && snapshot.status.bucket.is_none()
+        {
             let (_, max) = self.quota(ctx, snapshot.namespace(), snapshot).await?;
             guard = reserve(&ctx.objects, snapshot.namespace(), file.size_bytes, max).await?;
             if guard.is_none() {
                 result = Err(message(&SnapshotError::QuotaExceeded { max }));
             }
         }
+
         let change = |status: &mut SnapshotStatus| {
             status.file = result.as_ref().ok().cloned();
-            (status.phase, status.bytes, status.message) = match &result {
-                Ok(file) => (SnapshotPhase::Completed, file.size_bytes, String::new()),
-                Err(message) => (SnapshotPhase::Failed, 0, message.clone()),
-            };
+            match &result {
+                Ok(file) => {
+                    status.phase = SnapshotPhase::Completed;
+                    status.bytes = file.size_bytes;
+                    status.message.clear();
+                }
+                Err(message) => {
+                    status.phase = SnapshotPhase::Failed;
+                    status.bytes = 0;
+                    status.message.clone_from(message);
+                }
+            }
             describe(status);
         };
         let outcome = try_update_status(ctx, snapshot, guard, &change).await?;
-        if let (Ok(file), Err(_)) = (uploaded, &result) {
+
+        if let Ok(file) = uploaded
+            && result.is_err()
+        {
             let discard = async {
                 let storage = self.files.storage(snapshot).await?;
                 storage.delete(file).await.map_err(SnapshotError::from)
@@ -362,16 +389,18 @@ impl Transfers {
     ) -> Result<StoredFile, SnapshotError> {
         let storage = self.files.storage(snapshot).await?;
         let backup = self.files.sources.backup(&snapshot.spec.tenant_uid).await;
+
         let written = Arc::new(AtomicU64::new(0));
         let available = max.saturating_sub(used);
         let counter = Arc::clone(&written);
         let content = backup.map_err(SnapshotError::Store)?.map(move |chunk| {
             let size = chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
-            match counter.fetch_add(size, Ordering::Relaxed) + size > available {
-                true => Err(SnapshotError::QuotaExceeded { max }.into()),
-                false => chunk,
+            if counter.fetch_add(size, Ordering::Relaxed) + size > available {
+                return Err(SnapshotError::QuotaExceeded { max }.into());
             }
+            chunk
         });
+
         let path = format!("{}/{}.age", folder(snapshot), ctx.rng.uuid());
         let content = content.boxed();
         let stored = tokio::select! {
@@ -399,6 +428,7 @@ impl Transfers {
         let mut snapshot = cached.object.as_ref().clone();
         let expected = cached.revision;
         require_no_tenant(ctx, &key.namespace, |tenant| is_used_by(tenant, &key.name)).await?;
+
         if let Err(error) = within(ctx, DELETE_MINUTES, Box::pin(self.files.delete(&snapshot))).await {
             let waited = ctx
                 .clock
@@ -414,6 +444,7 @@ impl Transfers {
                 snapshot.status.deletion_error = format!("cannot delete its file: {text}");
                 return ctx.update(key, &snapshot, expected).await;
             }
+
             let namespace = &key.namespace;
             let folder = folder(&snapshot);
             tracing::warn!(
@@ -423,8 +454,11 @@ impl Transfers {
                 error = text,
                 "cannot delete the folder of a snapshot"
             );
-            self.metrics.abandoned.inc_by(has_file.into());
+            if has_file {
+                self.metrics.abandoned.inc();
+            }
         }
+
         snapshot.status.file = None;
         snapshot.metadata.finalizers.retain(|name| name != FINALIZER_SNAPSHOT);
         ctx.commit(vec![update_or_remove(key, &snapshot, expected)?]).await

@@ -97,6 +97,7 @@ impl UsageController {
                 (writer, resumed?)
             }
         };
+
         // The target revision includes every change before the new watermark, and none after the new `now`.
         let until = seconds(ctx.clock.wall()) - WATERMARK_DELAY;
         let target = ctx.objects.revision().await?;
@@ -105,7 +106,9 @@ impl UsageController {
         if cursor.until == 0 {
             cursor.until = until;
         }
-        if !(has_history && history::replay(&mut writer, ctx, target).await?) {
+
+        let is_replayed = has_history && history::replay(&mut writer, ctx, target).await?;
+        if !is_replayed {
             if writer.metering.cursor.revision > 0 {
                 let since = timestamp(writer.metering.cursor.until);
                 tracing::warn!(%since, "changes were compacted before they were metered; usage is estimated");
@@ -114,17 +117,20 @@ impl UsageController {
             history::relist(&mut writer, ctx).await?;
         }
         writer.metering.cursor.until = writer.metering.cursor.until.max(until);
+
         let samples = sampler
             .sample(ctx, &writer.metering, &self.metrics.sample_failures)
             .await;
         writer.apply(ctx, samples).await?;
         let overdue = writer.metering.overdue().take(MAX_OVERDUE).collect();
         writer.apply(ctx, overdue).await?;
+
         match self.group {
             Some(_) if backlog >= MAX_IDLE_BACKLOG => {}
             Some(group) => journal::add_progress(&mut writer, &ctx.objects, group).await?,
             None => journal::consume(&mut writer, ctx).await?,
         }
+
         writer.commit(ctx).await?;
         self.metrics.metered_until.set(writer.metering.cursor.until);
         writer.roll_up(ctx).await?;
@@ -161,6 +167,7 @@ impl Reconciler for UsageController {
         if backlog >= MAX_BACKLOG {
             return Err(StepError::Timeout("waiting for the management group to accept usage"));
         }
+
         let mut state = self.state.lock().await;
         let (writer, sampler) = &mut *state;
         let pass = Box::pin(self.pass(ctx, writer.take(), sampler, backlog));

@@ -1,4 +1,4 @@
-//! Feeds the metering with every change of its registry after its cursor, in order.
+//! Feeds every change of the registry after the cursor to [`Metering`], in order.
 
 use crate::calendar::seconds;
 use crate::metering::{Change, KINDS, Metering, meter_key};
@@ -92,6 +92,7 @@ pub(crate) async fn replay(writer: &mut Writer, ctx: &StepCtx, target: i64) -> R
     };
     let watch = ctx.objects.store().watch(&Access::registry(), request).await;
     let mut watch = watch.map_err(|error| StepError::Management(error.into()))?;
+
     while writer.metering.cursor.revision < target {
         let (revision, events) = match watch.next().await {
             Some(WatchItem::Events { revision, events }) => (revision, events),
@@ -99,9 +100,11 @@ pub(crate) async fn replay(writer: &mut Writer, ctx: &StepCtx, target: i64) -> R
             Some(WatchItem::Compacted { .. }) => return Ok(false),
             Some(WatchItem::Lagged) | None => return Err(StepError::Timeout("reading the history of usage")),
         };
+
         let cursor = &mut writer.metering.cursor;
         let time = events.iter().find_map(write_time).unwrap_or(0);
         cursor.revision_time = cursor.revision_time.max(time.min(cursor.now));
+
         for event in events {
             let is_put = event.r#type == i32::from(pb::event::EventType::Put);
             let kv = event.kv.unwrap_or_default();
@@ -113,6 +116,7 @@ pub(crate) async fn replay(writer: &mut Writer, ctx: &StepCtx, target: i64) -> R
                 }
             }
         }
+
         writer.metering.cursor.revision = revision;
         tokio::task::coop::consume_budget().await;
     }
@@ -125,6 +129,7 @@ pub(crate) async fn relist(writer: &mut Writer, ctx: &StepCtx) -> Result<(), Ste
     let view = View::latest(&ctx.objects).await?;
     read_settings(&mut writer.metering, view).await?;
     writer.metering.cursor.revision_time = writer.metering.cursor.now;
+
     let mut gone: BTreeSet<_> = writer.metering.meters.keys().cloned().collect();
     for kind in [SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES, NODE_CLAIMS] {
         let mut scan = view.scan(kind, "");
@@ -138,9 +143,11 @@ pub(crate) async fn relist(writer: &mut Writer, ctx: &StepCtx) -> Result<(), Ste
             }
         }
     }
+
     let at = writer.metering.cursor.until;
     let ends = gone.into_iter().map(|key| Change { key, at, state: None }).collect();
     writer.apply(ctx, ends).await?;
+
     let cursor = &mut writer.metering.cursor;
     if cursor.revision > 0 {
         cursor.add_gap(cursor.until, cursor.now);

@@ -56,6 +56,7 @@ pub(crate) async fn consume(writer: &mut Writer, ctx: &StepCtx) -> Result<(), St
     let revision = writer.metering.cursor.revision;
     let registries = objects.api::<RegionalRegistry>().local().list().await?;
     let current = BTreeSet::from_iter(registries.iter().map(|r| registry_id(r.spec.group, r.spec.generation)));
+
     let mut scan = View { objects, revision }.scan(USAGE_ENTRIES, "");
     for _ in 0..MAX_PAGES {
         let Some(page) = scan.next().await? else {
@@ -70,6 +71,7 @@ pub(crate) async fn consume(writer: &mut Writer, ctx: &StepCtx) -> Result<(), St
                 writer.apply_regional(ctx, changes).await?;
                 writer.metering.note_progress(entry);
             }
+
             // The deletion commits with the last change. Those before it are not planned again.
             writer.deletions.push(Op::Delete {
                 key: ObjectKey::new(&USAGE_ENTRIES, stored.namespace, stored.name),

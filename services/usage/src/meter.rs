@@ -112,6 +112,7 @@ impl State {
             currency: prices.currency.clone(),
             ..Labels::default()
         };
+
         let mut rates = match &subject {
             Subject::Tenant(tenant) => {
                 let shared = |price| if tenant.has_private_nodes { 0 } else { parse(price) };
@@ -124,10 +125,12 @@ impl State {
                 if gpus > 0 {
                     SHARED_MODEL.clone_into(&mut labels.gpu_model);
                 }
+                // A space has no control plane.
+                let control_planes = if tenant.is_space { 0 } else { 1 };
                 vec![
                     rate(
                         MeteredResource::ControlPlane,
-                        u64::from(!tenant.is_space),
+                        control_planes,
                         parse(&prices.control_plane_hour),
                     ),
                     rate(
@@ -144,7 +147,8 @@ impl State {
                 ]
             }
             Subject::Machine(machine) => {
-                (labels.node_type, labels.gpu_model) = (machine.node_type.clone(), machine.gpu_model.clone());
+                labels.node_type.clone_from(&machine.node_type);
+                labels.gpu_model.clone_from(&machine.gpu_model);
                 vec![
                     rate(MeteredResource::Node, 1, machine.price),
                     rate(
@@ -155,6 +159,7 @@ impl State {
                 ]
             }
         };
+
         rates.retain(|rate| rate.units > 0);
         Self {
             uid: uid.to_owned(),
@@ -230,6 +235,7 @@ impl Meter {
             Some((Activity::Asleep, released)) => Some(state.hourly_cost().saturating_add(released)),
             Some((Activity::Awake, _)) | None => None,
         };
+
         let mut from = self.since.max(Resolution::Month.oldest(now));
         while from < until
             && let Some(resolution) = Resolution::at(from, now)
@@ -238,6 +244,7 @@ impl Meter {
             let to = resolution.end(from).min(until);
             let record = records.entry(resolution.partition(from), &state.labels);
             let seconds = to.abs_diff(from);
+
             if let Some(price) = saving {
                 record.sleep.entry(bucket).or_default().add(Amount::new(seconds, price));
             } else {

@@ -111,8 +111,8 @@ impl Metering {
         let key = meter_key(kind, namespace, name);
         let mut changes = match (kind, value) {
             (PROJECTS, Some(value)) => {
-                self.projects
-                    .insert(name.to_owned(), json::from_slice::<Project>(value)?.metadata.uid);
+                let project: Project = json::from_slice(value)?;
+                self.projects.insert(name.to_owned(), project.metadata.uid);
                 Vec::new()
             }
             (PROJECTS, None) => {
@@ -132,6 +132,7 @@ impl Metering {
             (_, Some(value)) => self.observe_tenant(&key, &json::from_slice(value)?, kind == SPACE_INSTANCES),
             (_, None) => vec![self.change(&key, None, None)],
         };
+
         changes.retain(|change| self.meters.get(&change.key).map(|meter| &meter.state) != change.state.as_ref());
         Ok(changes)
     }
@@ -178,6 +179,7 @@ impl Metering {
         let (activity, since) = observe::activity(vci);
         let old = self.state(key, &meta.uid);
         let before = old.and_then(State::tenant);
+
         // A region stops at the recall. Its last state lasts until the management group has the tenant cluster back.
         let delegation = vci.status.store.delegation;
         let delegation = delegation.filter(|d| self.group.is_none() || d.recalled_at.is_none());
@@ -188,6 +190,7 @@ impl Metering {
             (None, None) => return vec![self.change(key, meta.creation_timestamp.map(seconds), None)],
             (None, placed) => since.max(placed),
         };
+
         let before = before.unwrap_or_default();
         let reported = observe::host_requests(vci);
         let tenant = Tenant {
@@ -205,14 +208,19 @@ impl Metering {
                 0
             },
         };
+
         let old_account = old.map(|old| &old.labels.account);
-        let mut account =
-            (old_account.cloned()).unwrap_or_else(|| self.new_account(&key.namespace, &meta.name, &meta.uid));
+        let mut account = match old_account {
+            Some(account) => account.clone(),
+            None => self.new_account(&key.namespace, &meta.name, &meta.uid),
+        };
         account.owner = observe::owner(vci);
+
         // The machines come first, because a replay does not look at them once the tenant's account is current.
-        let mut changes = match stays && old_account == Some(&account) {
-            true => Vec::new(),
-            false => self.transfer_machines(&key.namespace, &account, delegation),
+        let mut changes = if stays && old_account == Some(&account) {
+            Vec::new()
+        } else {
+            self.transfer_machines(&key.namespace, &account, delegation)
         };
         let state = State::new(&meta.uid, account, Subject::Tenant(tenant), &self.prices);
         changes.push(self.change(key, at, Some(state.delegated(delegation))));
@@ -234,21 +242,25 @@ impl Metering {
     }
 
     fn observe_claim(&self, key: &ObjectRef, claim: &NodeClaim) -> Vec<Change> {
+        let (machine, at) = observe::machine(claim);
+        let Some(machine) = machine else {
+            return self.end_machine(key, at);
+        };
+
         let uid = &claim.metadata.uid;
         let tenant_name = &claim.spec.v_cluster_ref;
         let tenant_uid = &claim.status.tenant_uid;
         let tenant_key = meter_key(VIRTUAL_CLUSTER_INSTANCES, &key.namespace, tenant_name);
         let old = self.state(key, uid);
         let parent = self.state(&tenant_key, tenant_uid);
-        let (machine, at) = observe::machine(claim);
-        if let Some(machine) = machine {
-            let known = parent.or(old).map(|state| state.labels.account.clone());
-            let account = known.unwrap_or_else(|| self.new_account(&key.namespace, tenant_name, tenant_uid));
-            let state = State::new(uid, account, Subject::Machine(machine), &self.prices);
-            let state = state.delegated(parent.and_then(|parent| parent.delegation));
-            return vec![self.change(key, at.filter(|_| old.is_none()), Some(state))];
-        }
-        self.end_machine(key, at)
+        let account = match parent.or(old) {
+            Some(state) => state.labels.account.clone(),
+            None => self.new_account(&key.namespace, tenant_name, tenant_uid),
+        };
+
+        let state = State::new(uid, account, Subject::Machine(machine), &self.prices);
+        let state = state.delegated(parent.and_then(|parent| parent.delegation));
+        vec![self.change(key, at.filter(|_| old.is_none()), Some(state))]
     }
 
     fn end_machine(&self, key: &ObjectRef, at: Option<i64>) -> Vec<Change> {
@@ -256,6 +268,7 @@ impl Metering {
         let Some(Meter { state: old, .. }) = self.meters.get(key) else {
             return changes;
         };
+
         let account = &old.labels.account;
         let tenant_key = meter_key(VIRTUAL_CLUSTER_INSTANCES, &key.namespace, &account.tenant);
         if matches!(&old.subject, Subject::Machine(machine) if machine.is_released_by_sleep)
@@ -263,11 +276,8 @@ impl Metering {
             && let Some(mut tenant) = parent.tenant().filter(|tenant| tenant.activity == Activity::Asleep)
         {
             tenant.released = tenant.released.saturating_add(old.hourly_cost());
-            changes.push(self.change(
-                &tenant_key,
-                at,
-                Some(parent.with(Subject::Tenant(tenant), &self.prices)),
-            ));
+            let state = parent.with(Subject::Tenant(tenant), &self.prices);
+            changes.push(self.change(&tenant_key, at, Some(state)));
         }
         changes
     }
@@ -302,21 +312,21 @@ impl Metering {
             started = old.started;
             old.accrue(since, self.cursor.now, records);
         }
+
         let old = old.as_ref().map(|old| &old.state);
         match self.group {
             Some(_) => self.add_entry(&key, since, old, state.as_ref()),
             None => since = self.hand_over(&key, since, old, state.as_ref()),
         }
+
         if let Some(state) = state {
-            self.meters.insert(
-                key.clone(),
-                Meter {
-                    state,
-                    started,
-                    since,
-                    regional: None,
-                },
-            );
+            let meter = Meter {
+                state,
+                started,
+                since,
+                regional: None,
+            };
+            self.meters.insert(key.clone(), meter);
         }
         self.changed.insert(key);
     }

@@ -89,14 +89,12 @@ pub(crate) fn machine(claim: &NodeClaim) -> (Option<Machine>, Option<i64>) {
                 node_type: SELF_MANAGED.into(),
                 ..Machine::default()
             };
-            (
-                machine,
-                since(REGISTERED),
-                claim.metadata.deletion_timestamp.map(seconds),
-            )
+            let end = claim.metadata.deletion_timestamp.map(seconds);
+            (machine, since(REGISTERED), end)
         }
         None => return (None, None),
     };
+
     match (start, end) {
         (Some(_), None) => (Some(machine), start),
         _ => (None, end),

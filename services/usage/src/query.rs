@@ -46,6 +46,7 @@ impl ReportQuery {
                 let time = time.filter(|time| (0..=MAX_TIME).contains(time));
                 time.ok_or_else(|| invalid("a time such as 2026-01-31T00:00:00Z"))
             };
+
             match name {
                 "start" => query.start = Some(time()?),
                 "end" => query.end = Some(time()?),
@@ -88,6 +89,7 @@ impl ReportQuery {
                 timestamp(start)
             )));
         }
+
         let (Some(first_bucket), Some(last_bucket)) = (Resolution::at(start, now), Resolution::at(last, now)) else {
             let oldest = timestamp(Resolution::Month.oldest(now));
             return Err(bad_request(format!(

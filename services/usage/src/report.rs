@@ -49,10 +49,12 @@ pub async fn report(
     let prices = view.get(&ObjectKey::new(&PRICE_LISTS, "", PRICE_LIST_NAME)).await?;
     let prices = prices.map(|stored| Stored::<PriceList>::decode(&PRICE_LISTS, stored));
     let prices = prices.transpose()?.map(|stored| stored.object).unwrap_or_default();
+
     let now = seconds(now).max(cursor.now);
     let period = query.period(now)?;
     let currency = query.currency.as_ref().unwrap_or(&prices.spec.currency);
     let mut summary = Summary::new(query, period.clone(), currency, now);
+
     let mut partitions = view.partitions().await?;
     partitions.retain(|partition| partition.start < period.end && period.start < partition.end());
     let projects = match visibility {
@@ -64,6 +66,7 @@ pub async fn report(
     for project in projects {
         let prefixes = project.map(|(name, uid)| (format!("{}/", project_namespace(name)), format!("{uid}.")));
         let (meter_prefix, record_prefix) = prefixes.unwrap_or_default();
+
         for partition in &partitions {
             let mut scan = view.scan(USAGE_RECORDS, &format!("{}/{record_prefix}", partition.namespace()));
             while let Some(page) = scan.next().await? {
@@ -72,31 +75,40 @@ pub async fn report(
                 }
             }
         }
+
         let mut scan = view.scan(USAGE_METERS, &meter_prefix);
         while let Some(page) = scan.next().await? {
             let mut unrecorded = Records::default();
             for stored in &page {
                 let meter: Meter = decode(stored)?;
                 let account = &meter.state.labels.account;
-                let mut until = cursor.until;
-                if project.is_none_or(|(_, uid)| *uid == account.project_uid) && query.matches(account) {
-                    if let Some(delegation) = meter.regional.and(meter.state.delegation) {
-                        until = until.min(cursor.regional_watermark(&meter));
-                        let lowest = groups.entry(delegation.group).or_insert(until);
-                        *lowest = until.min(*lowest);
-                    }
-                    meter.accrue(until.min(period.end), now, &mut unrecorded);
+                let is_selected = project.is_none_or(|(_, uid)| *uid == account.project_uid) && query.matches(account);
+                if !is_selected {
+                    continue;
                 }
+
+                let mut until = cursor.until;
+                if meter.regional.is_some()
+                    && let Some(delegation) = meter.state.delegation
+                {
+                    until = until.min(cursor.regional_watermark(&meter));
+                    let lowest = groups.entry(delegation.group).or_insert(until);
+                    *lowest = until.min(*lowest);
+                }
+                meter.accrue(until.min(period.end), now, &mut unrecorded);
             }
             for record in unrecorded.0.values() {
                 summary.add(record)?;
             }
         }
     }
+
     let mut report = summary.finish();
     report.warnings.extend(warnings(&cursor, &period, now));
     let until = groups.values().copied().fold(cursor.until, i64::min);
-    (report.metered_until, report.prices) = (timestamp(until), prices.spec);
+    report.metered_until = timestamp(until);
+    report.prices = prices.spec;
+
     groups.retain(|_, until| *until < period.end.min(cursor.until - MAX_REGIONAL_DELAY));
     for (group, until) in groups {
         report.warnings.push(regional_warning(objects, group, until).await?);

@@ -26,6 +26,14 @@ struct Sample {
     pods: PodRequests,
 }
 
+/// A tenant cluster whose sample is due. Those that have waited longest sort first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DueTenant<'a> {
+    since: Duration,
+    key: &'a ObjectRef,
+    uid: &'a str,
+}
+
 /// The latest sample of each tenant cluster, by UID.
 #[derive(Debug, Default)]
 pub(crate) struct Sampler(BTreeMap<String, Sample>);
@@ -34,7 +42,7 @@ impl Sampler {
     /// Takes the samples that are due. A tenant cluster that cannot be read keeps its previous requests.
     pub(crate) async fn sample(&mut self, ctx: &StepCtx, metering: &Metering, failures: &IntCounter) -> Vec<Change> {
         let mut groups = BTreeMap::<Option<u32>, Vec<_>>::new();
-        for (_, key, uid) in self.due(metering, ctx.clock.mono()) {
+        for DueTenant { key, uid, .. } in self.due(metering, ctx.clock.mono()) {
             let stores = ctx.objects.api::<TenantStore>().within(&key.namespace).local();
             let name = key.name.split_once('.').map_or("", |(_resource, name)| name);
             let group = match stores.get_opt(name).await {
@@ -46,14 +54,16 @@ impl Sampler {
             let pods = self.0.get(uid).map(|sample| sample.pods).unwrap_or_default();
             groups.entry(group).or_default().push((key, uid, pods));
         }
+
         let passes = Vec::from_iter(
             groups
                 .into_iter()
                 .map(|(group, due)| sample_group(ctx, group, due, failures)),
         );
-        let mut changes = Vec::new();
         let sampled = futures::future::join_all(passes).await;
+
         let due = ctx.clock.mono() + INTERVAL;
+        let mut changes = Vec::new();
         for ((key, uid, pods), is_read) in sampled.into_iter().flatten() {
             self.0.insert(uid.to_owned(), Sample { due, pods });
             if is_read {
@@ -64,22 +74,29 @@ impl Sampler {
     }
 
     /// Returns the tenant clusters to sample, and forgets those that are not awake.
-    fn due<'a>(&mut self, metering: &'a Metering, now: Duration) -> Vec<(Duration, &'a ObjectRef, &'a str)> {
+    fn due<'a>(&mut self, metering: &'a Metering, now: Duration) -> Vec<DueTenant<'a>> {
         let mut before = std::mem::take(&mut self.0);
         let mut due = Vec::new();
         for (key, meter) in &metering.meters {
-            if meter
-                .state
-                .tenant()
-                .is_some_and(|tenant| tenant.activity == Activity::Awake && !tenant.is_sampled_by_host)
-                && metering.is_responsible_for(meter)
-            {
-                let uid = meter.state.uid.as_str();
-                let sample = before.remove(uid).unwrap_or_default();
-                due.extend((sample.due <= now).then_some((sample.due, key, uid)));
-                self.0.insert(uid.to_owned(), sample);
+            let Some(tenant) = meter.state.tenant() else {
+                continue;
+            };
+            if tenant.activity != Activity::Awake || tenant.is_sampled_by_host || !metering.is_responsible_for(meter) {
+                continue;
             }
+
+            let uid = meter.state.uid.as_str();
+            let sample = before.remove(uid).unwrap_or_default();
+            if sample.due <= now {
+                due.push(DueTenant {
+                    since: sample.due,
+                    key,
+                    uid,
+                });
+            }
+            self.0.insert(uid.to_owned(), sample);
         }
+
         due.sort_unstable();
         due.truncate(MAX_SAMPLES);
         due
@@ -107,12 +124,14 @@ pub(crate) async fn sample_group<'a>(
             return due.into_iter().map(|tenant| (tenant, false)).collect();
         }
     }
+
     let deadline = ctx.clock.mono() + PASS_BUDGET;
     let mut sampled = Vec::new();
     for (key, uid, mut pods) in due {
         if ctx.clock.mono() >= deadline {
             break;
         }
+
         let access = Access::tenant(uid);
         let refresh = pods.refresh(ctx.tenants.as_ref(), &access);
         let result = timeout(ctx.clock.as_ref(), SAMPLE_TIMEOUT, refresh).await;

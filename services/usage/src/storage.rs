@@ -128,8 +128,10 @@ impl Scan<'_> {
         let Some(last) = page.kvs.last() else {
             return Ok(None);
         };
+        // The next page starts at the smallest key after the last one.
         self.request.key = [&last.key[..], &[0_u8][..]].concat().into();
         tokio::task::yield_now().await;
+
         let objects = page.kvs.into_iter().filter_map(|kv| {
             let (namespace, name) = keys::split_object_key(&self.kind, &kv.key)?;
             Some(StoredObject {

@@ -83,6 +83,7 @@ impl<'a> Summary<'a> {
         if !self.query.matches(&labels.account) {
             return Ok(());
         }
+
         let resources = usage.iter().map(|(resource, buckets)| (Some(*resource), buckets));
         for (resource, buckets) in resources.chain([(None, sleep)]) {
             let mut selected = buckets.range(self.period.clone()).peekable();
@@ -93,6 +94,7 @@ impl<'a> Summary<'a> {
                 self.other_currencies.insert(labels.currency.clone());
                 continue;
             }
+
             let mut sum = Amount::default();
             for (start, amount) in selected {
                 sum.add(*amount);
@@ -103,6 +105,7 @@ impl<'a> Summary<'a> {
                         .add(resource, "", *amount);
                 }
             }
+
             let name = match resource {
                 Some(MeteredResource::Gpu) => &labels.gpu_model,
                 _ => &labels.node_type,
@@ -111,6 +114,7 @@ impl<'a> Summary<'a> {
             let row = group(&labels.account, self.query.group_by);
             self.rows.entry(row).or_default().add(resource, name, sum);
         }
+
         if self.rows.len() > MAX_ROWS {
             return Err(bad_request(format!(
                 "the report has more than {MAX_ROWS} rows; select one project or a shorter period"
@@ -131,10 +135,12 @@ impl<'a> Summary<'a> {
         };
         let warning =
             |currency| format!("usage that was priced in {currency} is omitted; select that currency to see it");
+
         let mut rows = Vec::from_iter(self.rows.into_iter().map(row));
         let total_rows = rows.len();
         rows.sort_by_key(|row| Reverse(row.usage.cost_micros));
         rows.truncate(self.query.limit.unwrap_or(total_rows));
+
         CostReport {
             group_by: self.query.group_by,
             start: timestamp(self.period.start),

@@ -1,5 +1,5 @@
-//! Commits the metering's changes in bounded transactions. Each one is fenced, and replaces the cursor that the previous
-//! one wrote, so no change can be committed twice.
+//! Commits the changes of [`Metering`] in bounded transactions. Each one is fenced, and replaces the cursor that the
+//! previous one wrote, so no change can be committed twice.
 
 use crate::calendar::Resolution;
 use crate::meter::Meter;
@@ -18,7 +18,7 @@ const ROLLUP_PAGE: i64 = 40;
 /// Maximum number of rollup transactions per partition and pass.
 const MAX_ROLLUP_PAGES: usize = 25;
 
-/// The metering and its uncommitted changes. After any error, it must be dropped and loaded again.
+/// The state of metering, and its uncommitted changes. After any error, it must be dropped and loaded again.
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
     pub(crate) metering: Metering,
@@ -38,8 +38,10 @@ impl Writer {
         let view = View::latest(objects).await?;
         let mut writer = Self::default();
         if let Some(stored) = view.get(&cursor_key()).await? {
-            (writer.metering.cursor, writer.stored) = (decode(&stored)?, Some(stored.revision));
+            writer.metering.cursor = decode(&stored)?;
+            writer.stored = Some(stored.revision);
         }
+
         let mut scan = view.scan(USAGE_METERS, "");
         while let Some(page) = scan.next().await? {
             for stored in page {
@@ -102,19 +104,21 @@ impl Writer {
             ops.push(put(key, &entry, None)?);
         }
         ops.push(put(cursor_key(), &self.metering.cursor, self.stored)?);
+
         for name in std::mem::take(&mut self.metering.changed) {
             let key = name.key(USAGE_METERS);
             let revision = view.get(&key).await?.map(|stored| stored.revision);
-            match self
+            let meter = self
                 .metering
                 .meters
                 .get(&name)
-                .or_else(|| self.metering.regional.get(&name))
-            {
+                .or_else(|| self.metering.regional.get(&name));
+            match meter {
                 Some(meter) => ops.push(put(key, meter, revision)?),
                 None => ops.extend(revision.map(|expected| Op::Delete { key, expected })),
             }
         }
+
         for ((partition, labels), mut record) in std::mem::take(&mut self.additions).0 {
             let key = record_key(partition, &labels);
             let stored = view.get(&key).await?;
@@ -132,12 +136,14 @@ impl Writer {
         if now < self.next_rollup {
             return Ok(());
         }
+
         let view = View::latest(&ctx.objects).await?;
         let mut partitions = view.partitions().await?;
         partitions.retain(|partition| partition.start < partition.resolution.oldest(now));
         if partitions.is_empty() {
             self.next_rollup = Resolution::Day.end(now);
         }
+
         for partition in partitions {
             let mut scan = view
                 .scan(USAGE_RECORDS, &format!("{}/", partition.namespace()))

@@ -20,6 +20,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         Some(dir) => Arc::new(RocksEngine::open(Path::new(&dir), &RocksOptions::default())?),
         None => Arc::new(MemoryEngine::new()),
     };
+
     let supervisor = Supervisor::default();
     let deps = LocalStoreDeps {
         writer: LogWriter::start(engine, WriterOptions::default())?,
@@ -29,8 +30,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     let writer = deps.writer.clone();
     let store = LocalStore::open(GroupId::TENANTS, deps)?;
+
     let listener = tokio::net::TcpListener::bind(&address).await?;
     println!("ready to serve client requests on {}", listener.local_addr()?);
+
     let end = async {
         let mut terminated = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate()).ok();
         let terminated = async {
@@ -44,6 +47,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             _ = tokio::signal::ctrl_c() => {}
         }
     };
+
     let failed = supervisor.shutdown_token();
     let ended = async {
         tokio::select! {
@@ -53,6 +57,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     let access = Access::tenant("serve");
     hanse_etcd::serve_plain(listener, store.clone(), access, ended).await?;
+
     supervisor.shut_down(Duration::from_secs(5)).await;
     drop(store);
     tokio::task::spawn_blocking(move || writer.close()).await?;

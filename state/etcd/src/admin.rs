@@ -113,6 +113,7 @@ impl MemberChangeError {
             Self::Rejected { kind, reason } => (kind, reason),
             Self::Store(error) => return error.status(),
         };
+
         let mut status = match kind {
             MemberErrorKind::NotFound => Status::not_found("etcdserver: member not found"),
             MemberErrorKind::IdExists => Status::failed_precondition("etcdserver: member ID already exist"),
@@ -130,6 +131,7 @@ impl MemberChangeError {
             }
             MemberErrorKind::Unhealthy => Status::unavailable("etcdserver: unhealthy cluster"),
         };
+
         if let Ok(reason) = reason.parse::<MetadataValue<Ascii>>() {
             status.metadata_mut().insert(REASON_HEADER, reason);
         }

@@ -101,12 +101,14 @@ impl<W: Write + Seek> BoltWriter<W> {
     fn write_page(&mut self, flags: u16, elements: &[Element]) -> io::Result<u64> {
         let content: usize = elements.iter().map(Element::bytes).sum();
         let pages = (PAGE_HEADER_SIZE + content).div_ceil(PAGE_SIZE);
+
         let mut page = Vec::with_capacity(pages * PAGE_SIZE);
         page.extend_from_slice(&self.pages.to_le_bytes());
         page.extend_from_slice(&flags.to_le_bytes());
         let count = u16::try_from(elements.len()).map_err(|_| too_large("a page"))?;
         page.extend_from_slice(&count.to_le_bytes());
         page.extend_from_slice(&to_u32(pages - 1)?.to_le_bytes());
+
         // An element stores the offset of its data relative to its own position.
         let mut data = elements.len() * ELEMENT_SIZE;
         for (at, element) in elements.iter().enumerate() {
@@ -124,11 +126,13 @@ impl<W: Write + Seek> BoltWriter<W> {
             }
             data += element.key.len() + element.value.len();
         }
+
         for element in elements {
             page.extend_from_slice(&element.key);
             page.extend_from_slice(&element.value);
         }
         page.resize(pages * PAGE_SIZE, 0);
+
         self.out.write_all(&page)?;
         let id = self.pages;
         self.pages += pages as u64;
@@ -170,25 +174,31 @@ impl<W: Write + Seek> BoltWriter<W> {
             top.add(&mut self, &name, head, BUCKET_FLAG)?;
         }
         let root = top.finish(&mut self)?;
+
         let free_list = self.write_page(FREELIST_PAGE, &[])?;
         let end = self.pages;
+
+        // Pages 0 and 1 are the two meta pages. The ID of each is also its transaction ID.
         self.out.seek(SeekFrom::Start(0))?;
         for txid in 0..2u64 {
             let mut page = Vec::with_capacity(PAGE_SIZE);
             page.extend_from_slice(&txid.to_le_bytes());
             page.extend_from_slice(&META_PAGE.to_le_bytes());
             page.resize(PAGE_HEADER_SIZE, 0);
+
             for number in [MAGIC, FORMAT_VERSION, to_u32(PAGE_SIZE)?, 0] {
                 page.extend_from_slice(&number.to_le_bytes());
             }
             for number in [root, 0, free_list, end, txid] {
                 page.extend_from_slice(&number.to_le_bytes());
             }
+
             let sum = fnv1a(&page[PAGE_HEADER_SIZE..]);
             page.extend_from_slice(&sum.to_le_bytes());
             page.resize(PAGE_SIZE, 0);
             self.out.write_all(&page)?;
         }
+
         self.out.seek(SeekFrom::End(0))?;
         Ok((self.out, end * PAGE_SIZE as u64))
     }
@@ -223,12 +233,14 @@ impl Tree {
             ));
         }
         self.last = Some(key.to_vec());
+
         let element = Element {
             key: key.to_vec(),
             value,
             flags,
             child: 0,
         };
+
         if !self.leaf.fits(&element) {
             let full = std::mem::take(&mut self.leaf);
             self.flush(out, 0, LEAF_PAGE, &full)?;
@@ -247,6 +259,7 @@ impl Tree {
     ) -> io::Result<()> {
         let child = out.write_page(flags, &full.elements)?;
         let key = full.elements.first().map(|first| first.key.clone()).unwrap_or_default();
+
         if self.levels.len() == level {
             self.levels.push(PageBuilder::default());
         }
@@ -256,6 +269,7 @@ impl Tree {
             flags: 0,
             child,
         };
+
         if !self.levels[level].fits(&element) {
             let full = std::mem::take(&mut self.levels[level]);
             self.flush(out, level + 1, BRANCH_PAGE, &full)?;

@@ -3,15 +3,14 @@
 //! The functions that write bypass the log, so no state machine of their group may be in use. They are deterministic,
 //! because servers restore a backup independently.
 
-use super::restore_full::write_group;
-use super::take::{group_head, list_spaces, space_record, visit_latest};
+use super::records::{group_head, list_spaces, space_record, visit_latest, write_group};
 use super::{BackupError, version_of};
 use crate::engine::{Cf, Reader, SharedEngine, WriteBatch};
 use crate::keys::{self, GroupId, KeySpace};
-use crate::mvcc::record::{self, SpaceRecord};
-use crate::mvcc::restore::{AWAITING_RESTORE, RestoreState};
+use crate::mvcc::ownership;
+use crate::mvcc::record::{self, AWAITING_RESTORE, RestoreState, SpaceRecord};
 use crate::mvcc::space::DROPPED_FENCE;
-use crate::mvcc::{after_restore, ownership};
+use crate::mvcc::stage::after_restore;
 use crate::pb::KeyValue;
 use crate::pb::command::{Owner, Ownership};
 use hanse_meta::StoreLimits;
@@ -71,8 +70,11 @@ pub fn newest(view: &dyn Reader, groups: &[GroupId]) -> Result<BTreeMap<String, 
                     .is_some(),
                 group,
             };
+
             let best = found.entry(name.tenant().to_owned()).or_default();
-            *best = is_complete(view, group, &record)?.then_some(copy).max(*best);
+            if is_complete(view, group, &record)? {
+                *best = Some(copy).max(*best);
+            }
         }
     }
     Ok(found)
@@ -120,11 +122,13 @@ pub fn assign(
     group: GroupId,
     tenant: &str,
     part: Part,
-    (fence, limits): (u64, StoreLimits),
+    fence: u64,
+    limits: StoreLimits,
 ) -> Result<bool, BackupError> {
     let name = KeySpace::from_tenant(tenant)?;
     let view = engine.as_ref();
     let mut record = space_record(view, group, &name)?;
+
     let before = record.owner.ownership();
     let number = record.owner.number;
     let keeps_data = part != Part::None && is_complete(view, group, &record)?;
@@ -140,6 +144,7 @@ pub fn assign(
             ..Owner::settled(Ownership::Sealed, number)
         },
     };
+
     let mut batch = WriteBatch::new();
     if !keeps_data {
         let prefix = name.engine_prefix(group);
@@ -149,9 +154,12 @@ pub fn assign(
         record.compact_revision = revision;
         record.restore = (part != Part::None).then(|| RestoreState::in_progress(AWAITING_RESTORE, 0, revision));
     }
-    (record.fence, record.limits) = (record.fence.max(fence), limits);
+
+    record.fence = record.fence.max(fence);
+    record.limits = limits;
     batch.put(Cf::Meta, keys::space_meta_key(group, &name), record.encode());
     engine.write(batch, false)?;
+
     Ok(record.restore.is_some_and(|restore| restore.id == AWAITING_RESTORE))
 }
 

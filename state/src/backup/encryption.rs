@@ -68,21 +68,25 @@ pub fn is_encrypted(start: [u8; 8]) -> bool {
 pub fn open<'a>(mut input: impl Read + 'a, passphrase: Option<&Passphrase>) -> Result<Box<dyn Read + 'a>, BackupError> {
     let mut start = Vec::new();
     let read = input.by_ref().take(MAX_HEADER_BYTES).read_to_end(&mut start);
-    let is_whole_file = (read.map_err(BackupError::from_read_error)? as u64) < MAX_HEADER_BYTES;
+    let length = read.map_err(BackupError::from_read_error)?;
     if start.starts_with(MAGIC) {
         return Ok(Box::new(io::Cursor::new(start).chain(input)));
     }
     if !start.starts_with(AGE_MAGIC) {
         return Err(BackupError::NotABackup);
     }
+
     // age buffers a header of any size, so first make sure that it ends within the limit.
+    let is_whole_file = (length as u64) < MAX_HEADER_BYTES;
     if !is_whole_file && matches!(Decryptor::new(start.as_slice()), Err(DecryptError::Io(_))) {
         return Err(BackupError::Damaged("its encryption header is too large".to_owned()));
     }
+
     let decryptor = Decryptor::new(io::Cursor::new(start).chain(input)).map_err(to_backup_error)?;
     if !decryptor.is_scrypt() {
         return Err(BackupError::NotABackup);
     }
+
     let mut identity = scrypt::Identity::new(passphrase.ok_or(BackupError::NeedsPassphrase)?.0.clone());
     identity.set_max_work_factor(MAX_WORK_FACTOR);
     let reader = decryptor.decrypt(iter::once(&identity as &dyn age::Identity));

@@ -21,15 +21,16 @@ pub fn extract(input: impl Read, space: &KeySpace, emit: &mut Emit<'_>) -> Resul
         ..reader.header().clone()
     };
     emit(encoder.frame(Frame::Header(header)))?;
+
     let mut inside = false;
     let mut found = false;
     let mut available = Vec::new();
-    let mut head = None;
+    let mut group_frame = None;
     while let Some(entry) = reader.next_entry()? {
         let frame = match entry {
             BackupEntry::Group(group) => {
-                head = Some(Frame::Group(group));
-                None
+                group_frame = Some(Frame::Group(group));
+                continue;
             }
             BackupEntry::Space(name, header) => {
                 inside = name == *space;
@@ -40,20 +41,27 @@ pub fn extract(input: impl Read, space: &KeySpace, emit: &mut Emit<'_>) -> Resul
                 if inside && header.restore_id != 0 {
                     return Err(BackupError::IncompleteSpace(header.tenant));
                 }
-                inside.then_some(Frame::Space(header))
+                Frame::Space(header)
             }
-            BackupEntry::Rows(rows) => inside.then_some(Frame::Rows(rows)),
-            BackupEntry::SpaceEnd(end) => inside.then_some(Frame::SpaceEnd(SpaceEnd {
+            BackupEntry::Rows(rows) => Frame::Rows(rows),
+            BackupEntry::SpaceEnd(end) => Frame::SpaceEnd(SpaceEnd {
                 keys: end.keys,
                 leases: end.leases,
                 bytes: end.bytes,
                 hash: end.hash,
-            })),
+            }),
         };
-        for frame in head.take_if(|_| frame.is_some()).into_iter().chain(frame) {
-            emit(encoder.frame(frame))?;
+        if !inside {
+            continue;
         }
+
+        // A group is copied only once it turns out to contain the key space.
+        if let Some(group_frame) = group_frame.take() {
+            emit(encoder.frame(group_frame))?;
+        }
+        emit(encoder.frame(frame))?;
     }
+
     if !found {
         let expected = space.tenant().to_owned();
         return Err(BackupError::TenantNotFound { expected, available });

@@ -57,16 +57,19 @@ impl FrameEncoder {
     }
 
     pub(super) fn frame(&mut self, frame: frame::Frame) -> Bytes {
-        let last = matches!(frame, frame::Frame::Trailer(_));
+        let is_trailer = matches!(frame, frame::Frame::Trailer(_));
         let body = Frame { frame: Some(frame) }.encode_to_vec();
         let length = u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes();
+
         let mut out = BytesMut::with_capacity(MAGIC.len() + 4 + body.len());
-        if !std::mem::replace(&mut self.magic_written, true) {
+        if !self.magic_written {
+            self.magic_written = true;
             out.put_slice(MAGIC);
         }
         out.put_slice(&length);
         out.put_slice(&body);
-        if !last {
+
+        if !is_trailer {
             self.checksum.add(length, &body);
         }
         out.freeze()
@@ -95,15 +98,18 @@ pub enum BackupEntry {
 enum ReaderState {
     Start,
     Group(GroupId),
-    Space {
-        group: GroupId,
-        space: KeySpace,
-        dropped: bool,
-        closed: bool,
-        totals: SpaceTotals,
-        last_key: Option<Bytes>,
-    },
+    Space(OpenSpace),
     End,
+}
+
+/// The key space whose rows are being read.
+struct OpenSpace {
+    group: GroupId,
+    space: KeySpace,
+    dropped: bool,
+    closed: bool,
+    totals: SpaceTotals,
+    last_key: Option<Bytes>,
 }
 
 /// Reads and verifies a backup. The file is known to be intact only after its end has been reached.
@@ -139,12 +145,14 @@ impl<R: Read> BackupReader<R> {
             header: Header::default(),
             state: ReaderState::Start,
         };
+
         let mut magic = Vec::new();
         let read = this.input.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic);
         read.map_err(BackupError::from_read_error)?;
         if magic != MAGIC {
             return Err(BackupError::NotABackup);
         }
+
         let frame::Frame::Header(header) = this.read_frame()? else {
             return Err(damaged("the first frame is not a header"));
         };
@@ -167,11 +175,13 @@ impl<R: Read> BackupReader<R> {
         if size > MAX_FRAME_SIZE {
             return Err(damaged(format!("a frame of {size} bytes exceeds the size limit")));
         }
+
         let mut body = vec![0; size];
         self.input.read_exact(&mut body).map_err(BackupError::from_read_error)?;
         let body = Bytes::from(body);
         let frame = Frame::decode(body.clone()).ok().and_then(|frame| frame.frame);
         let frame = frame.ok_or_else(|| damaged("a frame cannot be decoded"))?;
+
         if let frame::Frame::Trailer(trailer) = &frame {
             if *trailer != self.checksum.trailer() {
                 return Err(damaged("checksum mismatch"));
@@ -191,6 +201,7 @@ impl<R: Read> BackupReader<R> {
         if matches!(self.state, ReaderState::End) {
             return Ok(None);
         }
+
         let frame = self.read_frame()?;
         let state = std::mem::replace(&mut self.state, ReaderState::End);
         let (state, entry) = match (state, frame) {
@@ -199,41 +210,13 @@ impl<R: Read> BackupReader<R> {
                 Some(BackupEntry::Group(group)),
             ),
             (ReaderState::Group(group), frame::Frame::Space(header)) => begin_space(group, header)?,
-            (
-                ReaderState::Space {
-                    group,
-                    space,
-                    dropped,
-                    closed,
-                    mut totals,
-                    mut last_key,
-                },
-                frame::Frame::Rows(rows),
-            ) => {
-                add_rows(&mut totals, &mut last_key, &rows)?;
-                let state = ReaderState::Space {
-                    group,
-                    space,
-                    dropped,
-                    closed,
-                    totals,
-                    last_key,
-                };
-                (state, Some(BackupEntry::Rows(rows)))
+            (ReaderState::Space(mut open), frame::Frame::Rows(rows)) => {
+                add_rows(&mut open.totals, &mut open.last_key, &rows)?;
+                (ReaderState::Space(open), Some(BackupEntry::Rows(rows)))
             }
-            (
-                ReaderState::Space {
-                    group,
-                    space,
-                    dropped,
-                    closed,
-                    totals,
-                    ..
-                },
-                frame::Frame::SpaceEnd(end),
-            ) => {
-                let summary = finish_space(group, space, dropped, closed, &totals, &end)?;
-                (ReaderState::Group(group), Some(BackupEntry::SpaceEnd(summary)))
+            (ReaderState::Space(open), frame::Frame::SpaceEnd(end)) => {
+                let summary = finish_space(open, &end)?;
+                (ReaderState::Group(summary.group), Some(BackupEntry::SpaceEnd(summary)))
             }
             (ReaderState::Group(_), frame::Frame::Trailer(_)) => {
                 self.expect_end()?;
@@ -241,6 +224,7 @@ impl<R: Read> BackupReader<R> {
             }
             _ => return Err(damaged("frames are out of order")),
         };
+
         self.state = state;
         Ok(entry)
     }
@@ -258,7 +242,8 @@ fn begin_space(group: GroupId, header: Space) -> Result<(ReaderState, Option<Bac
     if space.check_group(group).is_err() {
         return Err(damaged("a key space is in the wrong group"));
     }
-    let state = ReaderState::Space {
+
+    let open = OpenSpace {
         group,
         space: space.clone(),
         dropped: header.fence == DROPPED_FENCE,
@@ -266,7 +251,7 @@ fn begin_space(group: GroupId, header: Space) -> Result<(ReaderState, Option<Bac
         totals: SpaceTotals::new(),
         last_key: None,
     };
-    Ok((state, Some(BackupEntry::Space(space, header))))
+    Ok((ReaderState::Space(open), Some(BackupEntry::Space(space, header))))
 }
 
 fn add_rows(totals: &mut SpaceTotals, last_key: &mut Option<Bytes>, rows: &Rows) -> Result<(), BackupError> {
@@ -281,22 +266,16 @@ fn add_rows(totals: &mut SpaceTotals, last_key: &mut Option<Bytes>, rows: &Rows)
     Ok(())
 }
 
-fn finish_space(
-    group: GroupId,
-    space: KeySpace,
-    dropped: bool,
-    closed: bool,
-    totals: &SpaceTotals,
-    end: &SpaceEnd,
-) -> Result<SpaceSummary, BackupError> {
-    if *end != totals.to_space_end() {
+fn finish_space(open: OpenSpace, end: &SpaceEnd) -> Result<SpaceSummary, BackupError> {
+    if *end != open.totals.to_space_end() {
         return Err(damaged("the rows of a key space do not match their hash"));
     }
+
     Ok(SpaceSummary {
-        space,
-        group,
-        dropped,
-        closed,
+        space: open.space,
+        group: open.group,
+        dropped: open.dropped,
+        closed: open.closed,
         keys: end.keys,
         leases: end.leases,
         bytes: end.bytes,

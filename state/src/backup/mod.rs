@@ -10,11 +10,13 @@
 //! - [`restore_full`]: restores a full backup into an empty engine.
 //! - [`copies`]: finds the newest copy of a key space, and makes it the only one.
 //! - [`extract()`]: copies one key space into a separate backup.
+//! - `records`: access to the records of a group without a state machine.
 
 pub mod copies;
 pub mod encryption;
 pub mod extract;
 pub mod format;
+mod records;
 pub mod restore_full;
 pub mod take;
 

@@ -3,16 +3,15 @@
 //! A restored store has no history, and its revision is advanced by [`revision_gap`], as etcd recommends for
 //! Kubernetes. Clients may have seen revisions later than the backup. They now get a compaction error and list again,
 //! instead of seeing the same revisions with different contents. The first command raises the revision further (see
-//! `mvcc::after_restore`), in case the same backup was restored before.
+//! `mvcc::stage::after_restore`), in case the same backup was restored before.
 
 use super::format::{BackupEntry, BackupReader};
-use super::take::{group_head, list_spaces};
+use super::records::{group_head, list_spaces, write_group};
 use super::{BackupError, SpaceSummary, Summary};
 use crate::engine::{Cf, SharedEngine, WriteBatch};
 use crate::keys::{self, GroupId, KeySpace};
 use crate::mvcc::Machine;
-use crate::mvcc::record::{self, LeaseRecord, LevelRecord, SpaceRecord, StateRecord};
-use crate::mvcc::restore::RestoreState;
+use crate::mvcc::record::{self, LeaseRecord, RestoreState, SpaceRecord};
 use crate::pb::backup::{Group, Rows, Space};
 use crate::pb::command::{Owner, Ownership};
 use crate::store::Access;
@@ -62,6 +61,7 @@ pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<Restore
             header.store_group
         )));
     }
+
     let mut restored = RestoredEngine {
         summary: Summary {
             header,
@@ -76,10 +76,11 @@ pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<Restore
         let mut batch = WriteBatch::new();
         match entry {
             BackupEntry::Group(group) => {
-                compact_revision = group.revision.saturating_add(revision_gap(GroupId(group.group)));
-                restored.summary.groups.push((GroupId(group.group), group.revision));
+                let id = GroupId(group.group);
+                compact_revision = group.revision.saturating_add(revision_gap(id));
+                restored.summary.groups.push((id, group.revision));
                 write_group(&group, compact_revision, &mut batch);
-                restored.markers.insert(GroupId(group.group), group.marker.clone());
+                restored.markers.insert(id, group.marker.clone());
                 current = group;
             }
             BackupEntry::Space(name, header) => {
@@ -91,6 +92,7 @@ pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<Restore
         }
         engine.write(batch, false)?;
     }
+
     engine.sync()?;
     verify_hashes(engine, &restored.summary)?;
     Ok(restored)
@@ -105,6 +107,7 @@ pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<Restore
 pub fn mark_restored(engine: &SharedEngine, group: GroupId) -> Result<(), BackupError> {
     let head = group_head(engine.as_ref(), group)?;
     let revision = head.revision.saturating_add(revision_gap(group));
+
     let mut batch = WriteBatch::new();
     write_group(&head, revision, &mut batch);
     for (name, mut record) in list_spaces(engine.as_ref(), group)? {
@@ -115,32 +118,17 @@ pub fn mark_restored(engine: &SharedEngine, group: GroupId) -> Result<(), Backup
     Ok(engine.write(batch, true)?)
 }
 
-pub(super) fn write_group(group: &Group, revision: i64, batch: &mut WriteBatch) {
-    let record = StateRecord {
-        revision,
-        clock_millis: group.clock_millis,
-    };
-    let id = GroupId(group.group);
-    batch.put(Cf::Meta, keys::meta_key(id, keys::META_STATE), record.encode());
-    batch.put(
-        Cf::Meta,
-        keys::meta_key(id, keys::META_LEVEL),
-        LevelRecord { level: group.level }.encode(),
-    );
-    batch.put(Cf::Meta, keys::meta_key(id, keys::META_RESTORED), Bytes::new());
-    if group.requires_ownership {
-        batch.put(Cf::Meta, keys::meta_key(id, keys::META_OWNERSHIP), Bytes::new());
-    }
-}
-
 fn write_space(group: &Group, name: &KeySpace, header: &Space, compact_revision: i64, batch: &mut WriteBatch) {
+    let owner = if group.requires_ownership {
+        Owner::settled(Ownership::Active, 0)
+    } else {
+        Owner::default()
+    };
+
     let record = SpaceRecord {
         compact_revision,
         fence: header.fence,
-        owner: match group.requires_ownership {
-            true => Owner::settled(Ownership::Active, 0),
-            false => Owner::default(),
-        },
+        owner,
         // Alarms refer to members that no longer exist.
         alarms: BTreeSet::new(),
         limits: StoreLimits {
@@ -153,6 +141,7 @@ fn write_space(group: &Group, name: &KeySpace, header: &Space, compact_revision:
         restore: (header.restore_id != 0)
             .then(|| RestoreState::in_progress(header.restore_id, header.restore_step, header.restore_revision)),
     };
+
     batch.put(
         Cf::Meta,
         keys::space_meta_key(GroupId(group.group), name),

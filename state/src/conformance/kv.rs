@@ -18,18 +18,21 @@ pub(super) async fn revisions_and_versions(t: &Tenant) {
         (kv.create_revision, kv.mod_revision, kv.version, kv.lease),
         (first, second, 2, 0)
     );
+
     let nothing = t.delete("missing", "").await;
-    let read = t.execute(range_op("a", "")).await.1;
+    let (_, read) = t.execute(range_op("a", "")).await;
     let failed = t
         .txn(txn(vec![mod_revision_is("a", 0)], vec![put_op("a", "x")], vec![]))
         .await;
     assert!(!failed.succeeded && failed.responses.is_empty());
     assert_eq!(t.get("a").await.unwrap().mod_revision, second, "{nothing} {read}");
+
     t.delete("a", "").await;
     assert_eq!(t.get("a").await, None);
     let again = t.put("a", "3").await;
     let kv = t.get("a").await.unwrap();
     assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (again, again, 1));
+
     // All changes of a transaction share one revision.
     let both = t
         .txn(txn(vec![], vec![put_op("b", "1"), put_op("c", "1")], vec![]))
@@ -45,9 +48,11 @@ pub(super) async fn ranges(t: &Tenant) {
     for (key, value) in [("b", "2"), ("a", "9"), ("d", "1"), ("c", "5"), ("c", "6")] {
         revisions.push(t.put(key, value).await);
     }
+
     let all = t.range(range("a", "e")).await;
     assert_eq!(keys(&all.kvs), ["a", "b", "c", "d"]);
     assert_eq!((all.count, all.more), (4, false));
+
     for (key, end, want) in [
         ("b", "d", "bc"),
         ("b", "\0", "bcd"),
@@ -61,8 +66,10 @@ pub(super) async fn ranges(t: &Tenant) {
             "{key:?} {end:?}"
         );
     }
+
     limit_count_and_keys_only(t).await;
     sorted_and_filtered(t, &revisions).await;
+
     let past = t
         .range(pb::RangeRequest {
             revision: revisions[3],
@@ -74,6 +81,7 @@ pub(super) async fn ranges(t: &Tenant) {
         past.header.unwrap().revision >= revisions[4],
         "the header has the present revision"
     );
+
     let past = t
         .range(pb::RangeRequest {
             revision: revisions[1],
@@ -95,6 +103,7 @@ async fn limit_count_and_keys_only(t: &Tenant) {
         (keys(&page.kvs).concat().as_str(), page.count, page.more),
         ("ab", 4, true)
     );
+
     let page = t
         .range(pb::RangeRequest {
             limit: 4,
@@ -102,6 +111,7 @@ async fn limit_count_and_keys_only(t: &Tenant) {
         })
         .await;
     assert_eq!((page.kvs.len(), page.count, page.more), (4, 4, false));
+
     let counted = t
         .range(pb::RangeRequest {
             count_only: true,
@@ -109,6 +119,7 @@ async fn limit_count_and_keys_only(t: &Tenant) {
         })
         .await;
     assert_eq!((counted.kvs.len(), counted.count, counted.more), (0, 4, false));
+
     let bare = t
         .range(pb::RangeRequest {
             keys_only: true,
@@ -125,6 +136,7 @@ async fn sorted_and_filtered(t: &Tenant, revisions: &[i64]) {
         limit: 3,
         ..range("a", "e")
     };
+
     use range_request::{SortOrder as O, SortTarget as T};
     let cases = [
         (T::Key, O::Descend, "dcb"),
@@ -138,6 +150,7 @@ async fn sorted_and_filtered(t: &Tenant, revisions: &[i64]) {
         assert_eq!(keys(&found.kvs).concat(), want, "{target:?} {order:?}");
         assert_eq!((found.count, found.more), (4, true));
     }
+
     let filtered = pb::RangeRequest {
         min_mod_revision: revisions[2],
         max_create_revision: revisions[3],
@@ -155,6 +168,7 @@ pub(super) async fn large_ranges(t: &Tenant) {
             .collect();
         t.txn(txn(vec![], puts, vec![])).await;
     }
+
     // Add old versions of some keys, which the scan must skip.
     let mut pinned = 0;
     for round in 0..10 {
@@ -163,6 +177,7 @@ pub(super) async fn large_ranges(t: &Tenant) {
         }
     }
     t.delete("k0100", "k0110").await;
+
     let all = t.range(range("k", "l")).await;
     assert_eq!((all.kvs.len(), all.count), (590, 590));
     assert!(all.kvs.is_sorted_by(|a, b| a.key < b.key));
@@ -175,6 +190,7 @@ pub(super) async fn large_ranges(t: &Tenant) {
         };
         assert_eq!(kv.value, want);
     }
+
     let mut after = bytes("k");
     let mut seen = 0;
     loop {
@@ -199,6 +215,7 @@ pub(super) async fn large_ranges(t: &Tenant) {
 pub(super) async fn transactions(t: &Tenant) {
     t.put("a", "1").await;
     let before = t.get("a").await.unwrap();
+
     // Reads see earlier writes of the transaction, but compares see the state before it.
     let nested = txn(
         vec![mod_revision_is("b", 0)],
@@ -216,11 +233,13 @@ pub(super) async fn transactions(t: &Tenant) {
             ..put("c", "3")
         })),
     ];
+
     let response = t
         .txn(txn(vec![mod_revision_is("a", before.mod_revision)], ops, vec![]))
         .await;
     assert!(response.succeeded);
     let revision = response.header.unwrap().revision;
+
     let at = |index: usize| response.responses[index].response.clone().unwrap();
     let (Response::ResponseRange(inside), Response::ResponseTxn(nested)) = (at(1), at(2)) else {
         panic!("{response:?}");
@@ -228,6 +247,7 @@ pub(super) async fn transactions(t: &Tenant) {
     assert_eq!(inside.kvs[0].value, "2");
     assert_eq!(inside.kvs[0].mod_revision, revision);
     assert!(nested.succeeded);
+
     let Response::ResponseRange(both) = at(3) else {
         panic!("{response:?}")
     };
@@ -236,7 +256,9 @@ pub(super) async fn transactions(t: &Tenant) {
         panic!("{response:?}")
     };
     assert_eq!((none.deleted, none.prev_kvs.len()), (0, 0));
+
     compares(t, revision).await;
+
     let before = t.get("a").await.unwrap();
     let keep_value = pb::PutRequest {
         ignore_value: true,
@@ -252,6 +274,7 @@ pub(super) async fn transactions(t: &Tenant) {
         (after.value.as_ref(), after.version),
         (b"2".as_slice(), before.version + 1)
     );
+
     let (Response::ResponseDeleteRange(deleted), _) = t.execute(delete_op("a", "c")).await else {
         panic!()
     };
@@ -273,6 +296,7 @@ async fn compares(t: &Tenant, revision: i64) {
                 range_end: Bytes::new(),
             }
         };
+
     use compare::{CompareResult as R, CompareTarget as T, TargetUnion as U};
     let cases = [
         (compare(T::Value, R::Equal, U::Value(bytes("2")), "a"), true),
@@ -299,6 +323,7 @@ async fn compares(t: &Tenant, revision: i64) {
             false,
         ),
     ];
+
     for (compare, want) in cases {
         assert_eq!(
             t.txn(txn(vec![compare.clone()], vec![], vec![])).await.succeeded,
@@ -318,10 +343,12 @@ pub(super) async fn kubernetes_requests(t: &Tenant) {
         })
         .await;
     assert!(empty.kvs.is_empty() && empty.header.unwrap().revision > 0);
+
     let create = || txn(vec![mod_revision_is(key, 0)], vec![put_op(key, "1")], vec![]);
     assert!(t.txn(create()).await.succeeded);
     let again = t.txn(create()).await;
     assert!(!again.succeeded && again.responses.is_empty());
+
     let at = t.get(key).await.unwrap().mod_revision;
     let update = |at: i64, value: &str| {
         txn(
@@ -336,6 +363,7 @@ pub(super) async fn kubernetes_requests(t: &Tenant) {
         panic!("{stale:?}")
     };
     assert_eq!((stale.succeeded, found.kvs[0].value.as_ref()), (false, b"2".as_slice()));
+
     let at = found.kvs[0].mod_revision;
     let delete = txn(
         vec![mod_revision_is(key, at)],
@@ -344,6 +372,7 @@ pub(super) async fn kubernetes_requests(t: &Tenant) {
     );
     assert!(t.txn(delete).await.succeeded);
     assert_eq!(t.get(key).await, None);
+
     // kube-apiserver's compaction lock, which needs a result from the failure branch.
     let version_is = |version: i64| pb::Compare {
         result: compare::CompareResult::Equal.into(),
@@ -359,6 +388,7 @@ pub(super) async fn kubernetes_requests(t: &Tenant) {
             vec![range_op("compact_rev_key", "")],
         )
     };
+
     assert!(t.txn(lock(0)).await.succeeded);
     let lost = t.txn(lock(0)).await;
     let Some(Response::ResponseRange(found)) = lost.responses[0].response.clone() else {
@@ -377,6 +407,7 @@ pub(super) async fn invalid_requests(t: &Tenant) {
         t.try_range(future.clone()).await,
         Err(StoreError::FutureRevision { .. })
     ));
+
     let inside = txn(
         vec![],
         vec![put_op("b", "1"), op(Request::RequestRange(future))],
@@ -387,6 +418,7 @@ pub(super) async fn invalid_requests(t: &Tenant) {
         Err(StoreError::FutureRevision { .. })
     ));
     assert_eq!(t.get("b").await, None, "a refused transaction changes nothing");
+
     assert_eq!(t.try_range(range("", "")).await, Err(StoreError::EmptyKey));
     assert_eq!(
         t.try_range(pb::RangeRequest {
@@ -396,6 +428,7 @@ pub(super) async fn invalid_requests(t: &Tenant) {
         .await,
         Err(StoreError::InvalidSort)
     );
+
     invalid_transactions(t).await;
 }
 
@@ -403,6 +436,7 @@ async fn invalid_transactions(t: &Tenant) {
     let many = |count: usize| (0..count).map(|i| put_op(&format!("k{i}"), "")).collect::<Vec<_>>();
     let too_large = txn(vec![], vec![put_op("a", &"x".repeat(MAX_REQUEST_BYTES))], vec![]);
     let put_with = |put: pb::PutRequest| txn(vec![], vec![op(Request::RequestPut(put))], vec![]);
+
     let cases = [
         (txn(vec![], many(MAX_TXN_OPS + 1), vec![]), StoreError::TooManyOps),
         (
@@ -461,6 +495,7 @@ async fn invalid_transactions(t: &Tenant) {
             StoreError::LeaseProvided,
         ),
     ];
+
     for (req, want) in cases {
         assert_eq!(t.try_txn(req).await, Err(want));
     }
@@ -475,10 +510,12 @@ pub(super) async fn compaction(t: &Tenant) {
     let gone = t.put("gone", "1").await;
     let deleted = t.delete("gone", "").await;
     t.put("b", "1").await;
+
     assert!(matches!(
         t.compact(t.store.revision() + 1_000_000).await,
         Err(StoreError::FutureRevision { .. })
     ));
+
     t.compact(revisions[1]).await.unwrap();
     assert_eq!(
         t.compact(revisions[1]).await,
@@ -486,6 +523,7 @@ pub(super) async fn compaction(t: &Tenant) {
             compact_revision: revisions[1]
         })
     );
+
     let at = |revision: i64, key: &str| pb::RangeRequest {
         revision,
         ..range(key, "")
@@ -498,11 +536,13 @@ pub(super) async fn compaction(t: &Tenant) {
     );
     assert_eq!(t.range(at(revisions[1], "a")).await.kvs[0].value, "2");
     assert_eq!(t.range(at(gone, "gone")).await.count, 1);
+
     // A tombstone at the compact revision still hides the key.
     t.compact(deleted).await.unwrap();
     assert_eq!(t.range(at(deleted, "gone")).await.count, 0);
     assert_eq!(t.range(at(deleted, "a")).await.kvs[0].value, "3");
     assert_eq!(t.get("a").await.unwrap().value, "3");
+
     let inside = txn(
         vec![],
         vec![op(Request::RequestRange(at(gone, "a"))), put_op("c", "1")],
@@ -510,6 +550,7 @@ pub(super) async fn compaction(t: &Tenant) {
     );
     assert!(matches!(t.try_txn(inside).await, Err(StoreError::Compacted { .. })));
     assert_eq!(t.get("c").await, None);
+
     // As in etcd, a negative revision means the current one in a range request, but counts as compacted inside a
     // transaction.
     assert_eq!(t.range(at(-1, "a")).await.kvs[0].value, "3");
@@ -521,6 +562,7 @@ pub(super) async fn compaction(t: &Tenant) {
 pub(super) async fn concurrent_writers(t: &Tenant) {
     const WRITERS: usize = 8;
     const ROUNDS: usize = 25;
+
     t.put("counter", "0").await;
     let write = |writer: usize| async move {
         for round in 0..ROUNDS {
@@ -531,15 +573,14 @@ pub(super) async fn concurrent_writers(t: &Tenant) {
                     put_op("counter", &(value + 1).to_string()),
                     put_op(&format!("w{writer}"), &round.to_string()),
                 ];
-                if t.txn(txn(vec![mod_revision_is("counter", now.mod_revision)], ops, vec![]))
-                    .await
-                    .succeeded
-                {
+                let increment = txn(vec![mod_revision_is("counter", now.mod_revision)], ops, vec![]);
+                if t.txn(increment).await.succeeded {
                     break;
                 }
             }
         }
     };
+
     with_timeout("concurrent writers", futures::future::join_all((0..WRITERS).map(write))).await;
     let counter = t.get("counter").await.unwrap();
     assert_eq!(counter.value, (WRITERS * ROUNDS).to_string());

@@ -23,12 +23,15 @@ pub(super) async fn lifecycle(t: &Tenant) {
         t.store.lease_grant(&t.access, 9, MAX_LEASE_TTL + 1).await,
         Err(StoreError::LeaseTtlTooLarge)
     );
+
     let other = t.store.lease_grant(&t.access, 77, 1).await.unwrap();
     assert_eq!((other.id, other.ttl), (77, MIN_LEASE_TTL));
     assert!(t.store.leases(&t.access).await.unwrap().contains(&id));
+
     for key in ["b", "a", "c", "d"] {
         put_with_lease(t, key, id).await;
     }
+
     // A put without a lease detaches the key, unless `ignore_lease` is set.
     t.put("c", "free").await;
     t.execute(op(Request::RequestPut(pb::PutRequest {
@@ -37,6 +40,7 @@ pub(super) async fn lifecycle(t: &Tenant) {
     })))
     .await;
     t.delete("d", "").await;
+
     let left = t.store.lease_time_to_live(&t.access, id, true).await.unwrap();
     assert_eq!(
         (left.granted_ttl, left.keys.concat().as_slice()),
@@ -45,6 +49,7 @@ pub(super) async fn lifecycle(t: &Tenant) {
     assert!((590..=600).contains(&left.ttl), "{left:?}");
     assert_eq!(t.get("b").await.unwrap().lease, id);
     assert_eq!(t.store.lease_keep_alive(&t.access, id).await.unwrap().ttl, 600);
+
     let mut events = t.watch(watch_from("\0", 0)).await;
     let revision = t.store.lease_revoke(&t.access, id).await.unwrap();
     assert_eq!(
@@ -52,6 +57,7 @@ pub(super) async fn lifecycle(t: &Tenant) {
         (revision, vec!["-a<v".to_owned(), "-b<kept".to_owned()])
     );
     assert!(t.get("a").await.is_none() && t.get("c").await.is_some());
+
     assert_eq!(
         t.store.lease_revoke(&t.access, id).await,
         Err(StoreError::LeaseNotFound)
@@ -66,6 +72,7 @@ pub(super) async fn expiry(t: &Tenant) {
     let mut events = t.watch(watch_from("\0", 0)).await;
     put_with_lease(t, "short", id).await;
     t.txn(txn(vec![], vec![put_op("stays", "v")], vec![])).await;
+
     assert_eq!(events.take(3).await, ["short=v", "stays=v", "-short<v"]);
     assert!(t.get("stays").await.is_some());
     let gone = with_timeout("lease", t.store.lease_time_to_live(&t.access, id, false))

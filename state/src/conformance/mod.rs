@@ -42,12 +42,14 @@ pub async fn store_suite(store: Arc<dyn Store>, prefix: &str) {
         kv::compaction(&tenant("kv-compaction")).await;
         kv::concurrent_writers(&tenant("kv-concurrent")).await;
         lease::lifecycle(&tenant("lease")).await;
+
         watch::watch_replays_history_then_streams(&tenant("watch-past")).await;
         watch::atomic_and_filtered(&tenant("watch-atomic")).await;
         watch::compacted(&tenant("watch-compacted")).await;
         watch::future(&tenant("watch-future")).await;
         watch::slow_reader(&tenant("watch-slow")).await;
         watch::many_watches_under_load(&tenant("watch-load")).await;
+
         spaces::spaces_are_isolated(&tenant("space-a"), &tenant("space-b")).await;
         spaces::fence(&tenant("space-fence")).await;
         spaces::dropped(&tenant("space-dropped")).await;
@@ -56,6 +58,7 @@ pub async fn store_suite(store: Arc<dyn Store>, prefix: &str) {
         spaces::limits(&tenant("limits-a"), &tenant("limits-b")).await;
         spaces::alarms(&tenant("alarm-a"), &tenant("alarm-b")).await;
     };
+
     // These cases wait for timers, so they run concurrently with the others.
     let lease = tenant("lease-expiry");
     let watch = tenant("watch-progress");

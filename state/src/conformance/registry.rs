@@ -51,8 +51,10 @@ pub(super) async fn change_and_events_are_atomic(store: &Arc<dyn Store>, prefix:
     let key = format!("{prefix}-a");
     let one = format!("{prefix}-1");
     let two = format!("{prefix}-2");
+
     let before = head(store).await.map_or(0, |(sequence, _)| sequence);
     let mut watch = store.watch(&Access::registry(), watch_from("\0", 0)).await.unwrap();
+
     let done = create(store, &key, &[&one, &two]).await.unwrap();
     let revision = done.header.unwrap().revision;
     assert!(done.succeeded);
@@ -63,14 +65,17 @@ pub(super) async fn change_and_events_are_atomic(store: &Arc<dyn Store>, prefix:
     );
     assert_eq!(event_revisions(store, &two).await, [revision]);
     assert_eq!(head(store).await, Some((before + 2, revision)));
+
     // A watch receives the change, the audit events and the chain head in one item.
     match with_timeout("the change", watch.next()).await {
         Some(WatchItem::Events { revision: at, events }) => assert_eq!((at, events.len()), (revision, 4)),
         other => panic!("{other:?}"),
     }
+
     // If the compares fail, no audit events are written, even if the failure branch writes.
     let again = create(store, &key, &[&format!("{prefix}-3")]).await.unwrap();
     assert!(!again.succeeded);
+
     let otherwise = txn(
         vec![mod_revision_is(&key, 0)],
         vec![],
@@ -84,6 +89,7 @@ pub(super) async fn change_and_events_are_atomic(store: &Arc<dyn Store>, prefix:
     assert!(event_revisions(store, &format!("{prefix}-3")).await.is_empty());
     assert!(event_revisions(store, &format!("{prefix}-4")).await.is_empty());
     assert_eq!(head(store).await, Some((before + 2, revision)));
+
     oversized_events_are_rejected(store, prefix).await;
 }
 
@@ -101,6 +107,7 @@ async fn oversized_events_are_rejected(store: &Arc<dyn Store>, prefix: &str) {
 pub(super) async fn writers_share_one_chain(store: &Arc<dyn Store>, prefix: &str) {
     const WRITERS: usize = 8;
     const WRITES_PER_WRITER: usize = 5;
+
     let before = head(store).await.map_or(0, |(sequence, _)| sequence);
     let writer = async |writer: usize| {
         for n in 0..WRITES_PER_WRITER {
@@ -109,8 +116,10 @@ pub(super) async fn writers_share_one_chain(store: &Arc<dyn Store>, prefix: &str
         }
     };
     join_all((0..WRITERS).map(writer)).await;
+
     let last = before + u64::try_from(WRITERS * WRITES_PER_WRITER).unwrap();
     assert_eq!(head(store).await.map(|(sequence, _)| sequence), Some(last));
+
     // Revisions ascend in name order, and no event overwrote another.
     let all = audit_log(store).await;
     assert_eq!(u64::try_from(all.len()).unwrap(), last);

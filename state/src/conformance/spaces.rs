@@ -17,6 +17,7 @@ pub(super) async fn spaces_are_isolated(a: &Tenant, b: &Tenant) {
     assert_eq!(b.get("same").await.unwrap().value, "of b");
     assert_eq!(a.range(range("\0", "\0")).await.count, 1);
     assert_eq!(events.take(1).await, ["same=of b"]);
+
     // Each key space has its own compact revision, leases and `compact_rev_key`.
     a.put("same", "2").await;
     let compact_revision = a.put("compact_rev_key", "1").await;
@@ -31,10 +32,12 @@ pub(super) async fn spaces_are_isolated(a: &Tenant, b: &Tenant) {
     ));
     assert_eq!(b.range(past).await.kvs[0].value, "of b");
     assert_eq!(b.get("compact_rev_key").await, None);
+
     a.store.lease_grant(&a.access, 5, 600).await.unwrap();
     b.store.lease_grant(&b.access, 5, 600).await.unwrap();
     a.store.lease_revoke(&a.access, 5).await.unwrap();
     assert_eq!(b.store.leases(&b.access).await.unwrap(), [5]);
+
     let registry = a.store.range(&Access::registry(), range("a", "")).await;
     assert!(matches!(registry, Err(StoreError::WrongGroup { .. })));
     let nameless = a.store.range(&Access::tenant(""), range("a", "")).await;
@@ -51,6 +54,7 @@ pub(super) async fn fence(t: &Tenant) {
                 .await
         }
     };
+
     assert!(write(1).await.is_ok());
     with_timeout("fence", t.store.set_fence(&id, 3)).await.unwrap();
     assert_eq!(
@@ -62,8 +66,10 @@ pub(super) async fn fence(t: &Tenant) {
         })
     );
     assert!(write(3).await.is_ok());
+
     with_timeout("fence", t.store.set_fence(&id, 2)).await.unwrap();
     assert!(write(2).await.is_err(), "a fence only grows");
+
     let stale = t.access.clone().with_epoch(2);
     assert!(matches!(
         t.store.range(&stale, range("a", "")).await,
@@ -88,10 +94,12 @@ pub(super) async fn dropped(t: &Tenant) {
     t.put("a", "1").await;
     t.store.lease_grant(&t.access, 8, 600).await.unwrap();
     let mut events = t.watch(watch_from("\0", 0)).await;
+
     with_timeout("drop", t.store.drop_space(t.access.space.tenant()))
         .await
         .unwrap();
     assert!(matches!(events.item().await, Some(WatchItem::Compacted { .. })));
+
     let after = t.try_txn(txn(vec![], vec![put_op("a", "2")], vec![])).await;
     assert!(
         matches!(after, Err(StoreError::Fenced { fence: u64::MAX, .. })),
@@ -101,9 +109,11 @@ pub(super) async fn dropped(t: &Tenant) {
         t.try_range(range("a", "")).await,
         Err(StoreError::Fenced { .. })
     ));
+
     let host = t.access.clone().with_epoch(u64::MAX - 1);
     let late = t.store.txn(&host, txn(vec![], vec![put_op("a", "3")], vec![])).await;
     assert!(matches!(late, Err(StoreError::Fenced { .. })));
+
     with_timeout("drop", t.store.drop_space(t.access.space.tenant()))
         .await
         .expect("dropping a key space is idempotent");
@@ -123,6 +133,7 @@ pub(super) async fn restored(t: &Tenant, other: &Tenant) {
     t.put("old", "1").await;
     let seen = t.put("kept", "1").await;
     let mut events = t.watch(watch_from("\0", 0)).await;
+
     restore(t, 0, Action::Begin(RestoreBegin {})).await.unwrap();
     let closed = Some(StoreError::Restoring(t.access.space.tenant().to_owned()));
     assert_eq!(t.try_range(range("kept", "")).await.err(), closed);
@@ -132,6 +143,7 @@ pub(super) async fn restored(t: &Tenant, other: &Tenant) {
     );
     assert_eq!(t.store.watch(&t.access, watch_from("\0", 0)).await.err(), closed);
     other.put("meanwhile", "1").await;
+
     let kv = pb::KeyValue {
         key: "kept".into(),
         create_revision: seen,
@@ -144,14 +156,17 @@ pub(super) async fn restored(t: &Tenant, other: &Tenant) {
     let revision = restore(t, 1, Action::Rows(rows)).await.unwrap();
     let opened = restore(t, 2, Action::End(RestoreEnd { keys: 1 })).await.unwrap();
     assert!(opened > revision && revision > seen, "{opened} > {revision} > {seen}");
+
     let all = t.range(range("\0", "\0")).await;
     assert_eq!(all.kvs.len(), 1);
     let back = &all.kvs[0];
     assert_eq!((back.value.as_ref(), back.version), (b"back".as_slice(), 3));
     assert_eq!((back.mod_revision, back.create_revision), (revision, seen));
+
     assert!(matches!(events.item().await, Some(WatchItem::Compacted { .. })));
     let mut late = t.watch(watch_from("\0", seen + 1)).await;
     assert_eq!(late.item().await, Some(WatchItem::Compacted { revision: opened }));
+
     let next = t.put("kept", "next").await;
     assert!(next > opened);
     assert_eq!(other.get("meanwhile").await.unwrap().value, "1");
@@ -166,12 +181,14 @@ pub(super) async fn hashes(a: &Tenant, b: &Tenant) {
         with_timeout("hash", a.store.hash(&a.access)).await.unwrap().hash,
         one.hash
     );
+
     // Writes to another key space do not change the hash.
     b.put("k", "v").await;
     assert_eq!(
         with_timeout("hash", a.store.hash(&a.access)).await.unwrap().hash,
         one.hash
     );
+
     a.put("k", "w").await;
     assert_ne!(
         with_timeout("hash", a.store.hash(&a.access)).await.unwrap().hash,
@@ -185,14 +202,17 @@ pub(super) async fn alarms(a: &Tenant, b: &Tenant) {
         let change = a.store.set_alarm(&a.access, member, kind.into(), raised);
         with_timeout("alarm", change).await.unwrap();
     };
+
     a.put("k", "v").await;
     set(1, Nospace, true).await;
     set(2, Nospace, true).await;
     let put = async || a.try_txn(txn(vec![], vec![put_op("k", "v2")], vec![])).await;
     assert_eq!(put().await, Err(StoreError::NoSpace));
+
     // Other key spaces of the group are not affected.
     b.put("k", "v").await;
     assert_eq!(b.store.machine().alarms(&b.access), Ok(vec![]));
+
     set(1, Nospace, false).await;
     assert_eq!(put().await, Err(StoreError::NoSpace));
     set(2, All, false).await;
@@ -216,27 +236,32 @@ pub(super) async fn limits(a: &Tenant, b: &Tenant) {
             .await
             .map(|_| ())
     };
+
     set(0, 2).await;
     assert_eq!(put("a", "1").await, Ok(()));
     assert_eq!(put("b", "1").await, Ok(()));
     assert_eq!(put("c", "1").await, Err(StoreError::NoSpace));
     b.put("c", "of another space").await;
+
     // Existing keys can be updated, and a delete frees quota immediately, without a compaction or an alarm.
     assert_eq!(put("a", "a longer one").await, Ok(()));
     assert_eq!(a.store.machine().alarms(&a.access), Ok(vec![]));
     a.try_txn(txn(vec![], vec![delete_op("a", "")], vec![])).await.unwrap();
     assert_eq!(put("c", "1").await, Ok(()));
+
     for id in [1, 2] {
         a.store.lease_grant(&a.access, id, 600).await.unwrap();
     }
     let third = a.store.lease_grant(&a.access, 3, 600).await;
     assert_eq!(third, Err(StoreError::NoSpace));
+
     // Above the byte quota, only existing keys may grow, and only into the reserve.
     let used = a.store.machine().usage(&a.access).unwrap().live_bytes;
     set(used, 0).await;
     assert_eq!(put("c", &"x".repeat(100)).await, Err(StoreError::NoSpace));
     assert_eq!(put("c", "12345678901").await, Ok(()));
     assert_eq!(put("d", "").await, Err(StoreError::NoSpace));
+
     set(1, 0).await;
     assert_eq!(put("c", "12345678900").await, Ok(()), "no larger than before");
     assert_eq!(put("c", "123456789001").await, Err(StoreError::NoSpace));
@@ -245,6 +270,7 @@ pub(super) async fn limits(a: &Tenant, b: &Tenant) {
         (usage.live_keys, usage.live_bytes, usage.limits.bytes),
         (2, used + 10, 1)
     );
+
     set(0, 0).await;
     assert_eq!(put("d", &"x".repeat(100_000)).await, Ok(()));
 }

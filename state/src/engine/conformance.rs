@@ -31,6 +31,7 @@ pub fn engine_suite(engine: &dyn Engine) {
     }
     put(&mut batch, Cf::Log, "a", "log");
     engine.write(batch, true).unwrap();
+
     assert_eq!(engine.get(Cf::Key, b"a").unwrap().unwrap(), "1");
     assert_eq!(engine.get(Cf::Log, b"a").unwrap().unwrap(), "log");
     assert_eq!(
@@ -38,6 +39,7 @@ pub fn engine_suite(engine: &dyn Engine) {
         None,
         "column families are independent"
     );
+
     for (from, to, want) in [
         ("", "", "a=1 b=2 c=3 d=4"),
         ("b", "d", "b=2 c=3"),
@@ -54,6 +56,7 @@ pub fn engine_suite(engine: &dyn Engine) {
         );
     }
     assert_eq!(engine.scan(Cf::Key, b"", b"", 2).unwrap().len(), 2);
+
     cursors(engine);
     snapshots(engine);
     deletions(engine);
@@ -63,12 +66,14 @@ pub fn engine_suite(engine: &dyn Engine) {
 fn cursors(engine: &dyn Engine) {
     let mut cursor = engine.cursor(Cf::Key, b"b", b"d").unwrap();
     assert_eq!(cursor.current(), Some((b"b".as_slice(), b"2".as_slice())));
+
     cursor.seek(b"bx").unwrap();
     assert_eq!(cursor.current(), Some((b"c".as_slice(), b"3".as_slice())));
     cursor.advance().unwrap();
     assert_eq!(cursor.current(), None, "a cursor stays within its range");
     cursor.advance().unwrap();
     assert_eq!(cursor.current(), None);
+
     cursor.seek(b"a").unwrap();
     assert_eq!(
         cursor.current(),
@@ -100,6 +105,7 @@ fn deletions(engine: &dyn Engine) {
     put(&mut batch, Cf::Key, "f", "6");
     batch.delete(Cf::Key, Bytes::from_static(b"f"));
     engine.write(batch, false).unwrap();
+
     assert_eq!(all(engine, Cf::Key, "", ""), "b=changed d=again e=5");
     assert_eq!(all(engine, Cf::Log, "", ""), "a=log");
 }

@@ -110,6 +110,7 @@ impl Engine for CrashEngine {
             journal.batches.push(batch.clone());
         }
         called?;
+
         self.inner.write(batch, sync)?;
         if sync {
             journal.durable = journal.batches.len();

@@ -49,14 +49,19 @@ fn read_mark(dir: &Path) -> io::Result<ManifestMark> {
     let Some(text) = marker_file::read(&dir.join(MARK_FILE))? else {
         return Ok(ManifestMark::default());
     };
+
+    parse_mark(&text).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{MARK_FILE} is malformed")))
+}
+
+fn parse_mark(text: &str) -> Option<ManifestMark> {
     let mut lines = text.lines();
-    let header_valid = lines.next() == Some(HEADER);
-    let mut number = || lines.next()?.parse().ok();
-    let mark = number()
-        .zip(number())
-        .map(|(number, bytes)| ManifestMark { number, bytes });
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{MARK_FILE} is malformed"));
-    mark.filter(|_| header_valid).ok_or_else(damaged)
+    if lines.next()? != HEADER {
+        return None;
+    }
+
+    let number = lines.next()?.parse().ok()?;
+    let bytes = lines.next()?.parse().ok()?;
+    Some(ManifestMark { number, bytes })
 }
 
 /// Returns the number of bytes before the first invalid record. Records are those of the WAL, without a log number.
@@ -103,11 +108,13 @@ pub(super) fn update_mark(dir: &Path) -> io::Result<()> {
     let Some((path, number)) = active_manifest(dir)? else {
         return Ok(());
     };
+
     let bytes = fs::metadata(&path)?.len();
     let now = ManifestMark { number, bytes };
     if read_mark(dir).is_ok_and(|mark| mark == now) {
         return Ok(());
     }
+
     // Sync first. Otherwise a power failure could leave the manifest shorter than the recorded length.
     File::open(&path)?.sync_all()?;
     marker_file::write(&dir.join(MARK_FILE), &format!("{HEADER}\n{number}\n{bytes}\n"))

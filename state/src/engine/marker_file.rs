@@ -39,6 +39,7 @@ pub fn read(path: &Path) -> io::Result<Option<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
+
     let damaged = || {
         io::Error::new(
             io::ErrorKind::InvalidData,
@@ -46,10 +47,14 @@ pub fn read(path: &Path) -> io::Result<Option<String>> {
         )
     };
     let lines = text.strip_suffix('\n').ok_or_else(damaged)?;
-    let last = lines.rfind('\n').map_or(0, |before| before + 1);
-    let found = lines[last..].strip_prefix(CHECKSUM_PREFIX).ok_or_else(damaged)?;
-    let valid = found == checksum(&text[..last]);
-    valid.then(|| Some(text[..last].to_owned())).ok_or_else(damaged)
+    let last_line = lines.rfind('\n').map_or(0, |before| before + 1);
+    let found = lines[last_line..].strip_prefix(CHECKSUM_PREFIX).ok_or_else(damaged)?;
+
+    let contents = &text[..last_line];
+    if found != checksum(contents) {
+        return Err(damaged());
+    }
+    Ok(Some(contents.to_owned()))
 }
 
 #[cfg(test)]

@@ -160,6 +160,7 @@ impl Engine for MemoryEngine {
             }
         }
         drop(families);
+
         if sync { self.sync() } else { Ok(()) }
     }
 

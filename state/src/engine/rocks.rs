@@ -74,6 +74,7 @@ fn database_options(options: &RocksOptions) -> Options {
     db.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     db.set_track_and_verify_wals_in_manifest(true);
     db.set_paranoid_checks(true);
+
     // Buffer unsynced writes in memory until the next sync. Their order is preserved, and they need no system call.
     db.set_manual_wal_flush(true);
     // Sync background writes incrementally. One large sync would delay WAL syncs.
@@ -81,6 +82,7 @@ fn database_options(options: &RocksOptions) -> Options {
     // Recycle WAL files, so that a sync does not have to update the file size.
     db.set_recycle_log_file_num(4);
     db.set_max_total_wal_size(options.max_wal);
+
     db.set_max_background_jobs(2);
     db.set_max_open_files(512);
     db.set_keep_log_file_num(4);
@@ -97,12 +99,14 @@ fn family_options(cf: Cf, options: &RocksOptions, cache: &Cache) -> Result<Optio
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_block_size(16 << 10);
     table.set_format_version(6);
+
     // The `rocksdb` crate has no setter for this option.
     let delay_option = format!("bottommost_file_compaction_delay={BOTTOMMOST_COMPACTION_DELAY_SECS}");
     let mut family = Options::default().get_options_from_string(delay_option)?;
     family.set_level_compaction_dynamic_level_bytes(true);
     family.set_write_buffer_size(options.memtable);
     family.set_max_write_buffer_number(3);
+
     if cf == Cf::Key {
         // Point reads of one version are the store's most frequent read.
         table.set_bloom_filter(10.0, false);
@@ -122,6 +126,7 @@ impl RocksEngine {
     pub fn open(path: &Path, options: &RocksOptions) -> Result<Self, EngineError> {
         check_manifest(path)?;
         check_wal(path)?;
+
         let cache = Cache::new_lru_cache(options.block_cache);
         let family = |cf: Cf| {
             let options = family_options(cf, options, &cache)?;
@@ -130,6 +135,7 @@ impl RocksEngine {
         let families: Result<Vec<_>, _> = Cf::ALL.into_iter().map(family).collect();
         let db = families.and_then(|families| DB::open_cf_descriptors(&database_options(options), path, families));
         let db = db.map_err(|error| open_error(path, &error))?;
+
         let mut sync = WriteOptions::default();
         sync.set_sync(true);
         let engine = Self {
@@ -139,6 +145,7 @@ impl RocksEngine {
             no_sync: WriteOptions::default(),
             mark_lock: Mutex::default(),
         };
+
         engine.record_manifest_length()?;
         Ok(engine)
     }
@@ -356,6 +363,7 @@ impl Engine for RocksEngine {
             self.family(Cf::Lease)?,
             self.family(Cf::Meta)?,
         ];
+
         let mut out = rocksdb::WriteBatch::with_capacity_bytes(batch.bytes() + batch.ops().len() * OP_OVERHEAD_BYTES);
         for op in batch.ops() {
             match op {
@@ -368,6 +376,7 @@ impl Engine for RocksEngine {
                 }
             }
         }
+
         if sync {
             hanse_base::fault_injection::delay_disk_sync();
         }

@@ -60,11 +60,14 @@ fn wal_files(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
+
     let number = |path: &Path| path.file_name()?.to_str()?.strip_suffix(".log")?.parse().ok();
     let mut logs = Vec::new();
     for entry in entries {
         let path = entry?.path();
-        logs.extend(number(&path).map(|number| (number, path)));
+        if let Some(number) = number(&path) {
+            logs.push((number, path));
+        }
     }
     logs.sort();
     Ok(logs)
@@ -79,6 +82,7 @@ fn find_end(mut file: impl Read, log: u64) -> io::Result<LogEnd> {
     loop {
         block.clear();
         file.by_ref().take(BLOCK_SIZE as u64).read_to_end(&mut block)?;
+
         let mut rest = block.as_slice();
         while let Some((header, after)) = rest.split_first_chunk() {
             let length = match check_record(*header, after, log) {
@@ -92,10 +96,12 @@ fn find_end(mut file: impl Read, log: u64) -> io::Result<LogEnd> {
             rest = &after[length..];
             at += HEADER_SIZE + length;
         }
+
         if block.len() < BLOCK_SIZE {
             return Ok(LogEnd::Clean(at));
         }
-        flipped_padding = (rest.iter().map(|byte| byte.count_ones()).sum::<u32>() == 1).then_some(at);
+        let padding_bits: u32 = rest.iter().map(|byte| byte.count_ones()).sum();
+        flipped_padding = (padding_bits == 1).then_some(at);
         at += rest.len();
     }
 }

@@ -98,6 +98,7 @@ impl LogWriter {
         let failure = Arc::new(Mutex::new(None));
         let metrics = Arc::new(WriterMetrics::default());
         let after_sync = Arc::default();
+
         let worker = Worker {
             engine: engine.clone(),
             metrics: Arc::clone(&metrics),
@@ -108,6 +109,7 @@ impl LogWriter {
         };
         let thread = spawn_thread("log-writer", move || worker.run())
             .map_err(|error| EngineError::Stopped(format!("cannot start the log writer's thread: {error}")))?;
+
         Ok(Self {
             queue,
             failure,

@@ -6,29 +6,36 @@
 use crate::error::StoreError;
 use crate::key_space::{Access, SpaceUsage};
 use crate::keys::KeySpace;
-use crate::mvcc::index::stored_bytes;
 use crate::mvcc::record::Alarm;
 use crate::mvcc::space::Space;
-use crate::mvcc::{Machine, max_growth, restore};
-use crate::pb::command::{SetAlarm, change_space::Action, command::Op};
+use crate::mvcc::{Machine, max_growth};
+use crate::pb::command::{RestoreSpace, SetAlarm, change_space::Action, command::Op, restore_space};
 use crate::pb::{self, AlarmType};
 
 /// Maximum number of alarms per key space: two for each member of the largest practical group.
 const MAX_ALARMS: usize = 64;
 
-/// Returns whether `op` is a client write, and whether it may add data.
-fn classify(op: &Op) -> (bool, bool) {
+/// How alarms treat an operation.
+struct OpClass {
+    /// True if it is a client write, which CORRUPT rejects.
+    is_write: bool,
+    /// True if it may add data, which NOSPACE rejects.
+    grows: bool,
+}
+
+fn classify(op: &Op) -> OpClass {
+    let client_write = |grows| OpClass { is_write: true, grows };
+    let internal = |grows| OpClass { is_write: false, grows };
+
     match op {
-        Op::Txn(txn) => (true, max_growth(txn) > 0),
-        Op::AuditedTxn(_) => (true, true),
-        Op::LeaseGrant(_) => (true, true),
-        Op::Compact(_) | Op::LeaseRevoke(_) => (true, false),
-        Op::RestoreSpace(restore) => (true, !restore::is_last_step(restore)),
+        Op::Txn(txn) => client_write(max_growth(txn) > 0),
+        Op::AuditedTxn(_) | Op::LeaseGrant(_) => client_write(true),
+        Op::Compact(_) | Op::LeaseRevoke(_) => client_write(false),
+        Op::RestoreSpace(restore) => client_write(!is_last_step(restore)),
         // The last page is small and ends a pause, so nothing may delay it.
-        Op::ChangeSpace(change) => (
-            false,
-            matches!(&change.action, Some(Action::AddPage(page)) if page.sealed.is_none()),
-        ),
+        Op::ChangeSpace(change) => {
+            internal(matches!(&change.action, Some(Action::AddPage(page)) if page.sealed.is_none()))
+        }
         Op::LeaseKeepAlive(_)
         | Op::ExpireLeases(_)
         | Op::ExtendLeases(_)
@@ -36,13 +43,18 @@ fn classify(op: &Op) -> (bool, bool) {
         | Op::DropSpace(_)
         | Op::SetAlarm(_)
         | Op::SetLimits(_)
-        | Op::SetLevel(_) => (false, false),
+        | Op::SetLevel(_) => internal(false),
     }
+}
+
+/// Returns true if this is the last step of a restore.
+fn is_last_step(restore: &RestoreSpace) -> bool {
+    matches!(restore.action, Some(restore_space::Action::End(_)))
 }
 
 /// Returns true if a command may increase storage usage.
 pub fn may_grow(op: &Op) -> bool {
-    classify(op).1
+    classify(op).grows
 }
 
 /// Rejects `op` if an active alarm forbids it.
@@ -51,8 +63,9 @@ pub(crate) fn check(space: &Space, op: &Op) -> Result<(), StoreError> {
     if alarms.is_empty() {
         return Ok(());
     }
+
     let raised = |kind: AlarmType| alarms.iter().any(|alarm| alarm.kind == i32::from(kind));
-    let (is_write, grows) = classify(op);
+    let OpClass { is_write, grows } = classify(op);
     if is_write && raised(AlarmType::Corrupt) {
         return Err(StoreError::CorruptAlarm);
     }
@@ -72,15 +85,11 @@ pub(crate) fn set(space: &Space, change: &SetAlarm) -> Result<bool, StoreError> 
         alarms.retain(|alarm| alarm.member != member || !(all_kinds || alarm.kind == kind));
         return Ok(alarms.len() != before);
     }
+
     if alarms.len() >= MAX_ALARMS {
         return Err(StoreError::Overloaded);
     }
     Ok(alarms.insert(Alarm { member, kind }))
-}
-
-/// Returns the maximum number of bytes that a put adds.
-pub(crate) fn put_bytes(put: &pb::PutRequest) -> u64 {
-    stored_bytes(put.key.len(), put.value.len())
 }
 
 impl Machine {

@@ -1,6 +1,6 @@
 //! Size limits of audited transactions.
 //!
-//! `hanse_meta::audit` defines the hash chain. [`crate::mvcc::txn`] appends events to it when a command is applied.
+//! `hanse_meta::audit` defines the hash chain. The state machine appends events to it when it applies a command.
 //! Only then is their order known, and writers do not have to agree on the chain head in advance.
 
 use crate::error::StoreError;
@@ -32,6 +32,7 @@ pub(crate) fn check(space: &KeySpace, audited: &AuditedTxn) -> Result<(), StoreE
     if *space != KeySpace::Registry {
         return Err(StoreError::InvalidTenant(space.tenant().to_owned()));
     }
+
     let AuditedTxn { txn, events } = audited;
     if events.len() > MAX_EVENTS {
         return Err(StoreError::TooManyOps);
@@ -40,5 +41,6 @@ pub(crate) fn check(space: &KeySpace, audited: &AuditedTxn) -> Result<(), StoreE
     if large || audited.encoded_len() > MAX_REQUEST_BYTES + MAX_EVENT_BYTES {
         return Err(StoreError::TooLarge);
     }
+
     txn.as_ref().map_or(Ok(()), check_txn)
 }

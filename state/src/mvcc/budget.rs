@@ -10,9 +10,10 @@
 use crate::error::StoreError;
 use crate::key_space::Access;
 use crate::keys::KeySpace;
+use crate::mvcc::cost::{change_cost, read_cost, step_cost};
 use crate::mvcc::index::{Index, KeyRange, Version};
-use crate::mvcc::view::{View, read_extent};
-use crate::mvcc::{MAX_REQUEST_BYTES, Machine, read};
+use crate::mvcc::view::{View, published_view, read_extent};
+use crate::mvcc::{MAX_REQUEST_BYTES, Machine};
 use crate::pb::command::command::Op;
 use crate::pb::{self, Command, compare::CompareTarget, request_op::Request};
 use bytes::Bytes;
@@ -36,22 +37,6 @@ pub(crate) const fn limit(space: &KeySpace) -> u64 {
         KeySpace::Registry => REGISTRY_BUDGET,
         KeySpace::Tenant(_) => TENANT_BUDGET,
     }
-}
-
-/// Returns the cost of stepping over a key in the index.
-const fn step_cost(key: &[u8]) -> u64 {
-    32 + key.len() as u64 / 8
-}
-
-/// Returns the cost of copying a key with `value` bytes into a response.
-pub(crate) const fn read_cost(key: &[u8], value: u64) -> u64 {
-    256 + key.len() as u64 + value
-}
-
-/// Returns the cost of replacing or deleting a key whose value has `value` bytes. The key is copied into two records,
-/// the index and the event.
-pub(crate) const fn change_cost(key: &[u8], value: u64) -> u64 {
-    512 + 4 * key.len() as u64 + value
 }
 
 /// Returns the cost of a transaction, whichever branches it takes, or `None` if that exceeds the budget.
@@ -85,9 +70,11 @@ impl Estimator<'_> {
     fn txn(&mut self, req: &pb::TxnRequest) -> Option<u64> {
         let mut cost = 0;
         for compare in &req.compare {
-            let values = u64::from(compare.target == i32::from(CompareTarget::Value));
+            let reads_values = compare.target == i32::from(CompareTarget::Value);
             let range = KeyRange::new(&compare.key, &compare.range_end);
-            self.scan(&range, self.view.at, |key, size| cost += read_cost(key, values * size))?;
+            self.scan(&range, self.view.at, |key, size| {
+                cost += read_cost(key, if reads_values { size } else { 0 })
+            })?;
         }
         Some(cost + self.branch(&req.success)?.max(self.branch(&req.failure)?))
     }
@@ -125,6 +112,7 @@ impl Estimator<'_> {
         let Ok(at) = self.view.read_revision(req) else {
             return Some(0);
         };
+
         let mut keys = 0;
         let mut values = 0;
         let mut largest_key = 0;
@@ -138,6 +126,7 @@ impl Estimator<'_> {
         if req.count_only {
             return Some(0);
         }
+
         // Earlier deletes and the sort order decide which keys a limit selects, so assume the largest.
         let limit = u64::try_from(req.limit).ok().filter(|limit| *limit > 0);
         let limited = |all: u64, largest: u64| limit.map_or(all, |limit| all.min(largest.saturating_mul(limit)));
@@ -146,17 +135,24 @@ impl Estimator<'_> {
             keys = limited(keys, largest_key);
         }
         if !extent.all_values {
-            values = limited(values, largest_value) * u64::from(!req.keys_only);
+            values = if req.keys_only {
+                0
+            } else {
+                limited(values, largest_value)
+            };
         }
         Some(keys + values)
     }
 
     /// Calls `visit` with each key and value size that an operation on `range` may see.
     fn scan(&mut self, range: &KeyRange, at: i64, mut visit: impl FnMut(&[u8], u64)) -> Option<()> {
-        self.scans += usize::from(!matches!(range, KeyRange::One(_)));
+        if !matches!(range, KeyRange::One(_)) {
+            self.scans += 1;
+        }
         if self.scans > MAX_SCANS {
             return None;
         }
+
         for (key, version) in self.index.retained_range(range, at, self.view.compact_revision) {
             self.stepped += step_cost(key);
             if self.stepped > self.limit {
@@ -166,12 +162,14 @@ impl Estimator<'_> {
                 visit(key, u64::from(version.size));
             }
         }
+
         for (key, size) in &self.puts {
             self.stepped += step_cost(key);
             if range.contains(key) {
                 visit(key, *size);
             }
         }
+
         (self.stepped <= self.limit).then_some(())
     }
 }
@@ -191,6 +189,7 @@ pub(crate) fn check_leases(view: &View<'_>, puts: &[&pb::PutRequest]) -> Result<
             change_cost(&put.key, new)
         };
     }
+
     let leases = view.space.leases.lock();
     let limit = limit(&view.space.name);
     let exceeds = |(id, more): (&i64, &u64)| *more > 0 && leases.get(id).is_some_and(|lease| lease.cost + more > limit);
@@ -202,23 +201,37 @@ pub(crate) fn check_leases(view: &View<'_>, puts: &[&pb::PutRequest]) -> Result<
 
 /// Returns an upper bound on the stored bytes that a transaction reads, without looking at the key space.
 fn max_read(req: &pb::TxnRequest) -> u64 {
-    let of = |range_end: &Bytes, reads: bool| {
-        if range_end.is_empty() {
-            MAX_VALUE * u64::from(reads)
-        } else {
-            REGISTRY_BUDGET
-        }
+    let compare = |compare: &pb::Compare| {
+        let reads_values = compare.target == i32::from(CompareTarget::Value);
+        max_range_read(&compare.range_end, reads_values)
     };
-    let compare = |compare: &pb::Compare| of(&compare.range_end, compare.target == i32::from(CompareTarget::Value));
-    let op = |op: &pb::RequestOp| match &op.request {
-        Some(Request::RequestRange(range)) => of(&range.range_end, !range.keys_only || read_extent(range).all_values),
-        Some(Request::RequestPut(put)) => MAX_VALUE * u64::from(put.prev_kv || put.ignore_value),
-        Some(Request::RequestDeleteRange(delete)) => of(&delete.range_end, delete.prev_kv),
-        Some(Request::RequestTxn(txn)) => max_read(txn),
-        None => 0,
-    };
-    let branch = |ops: &[pb::RequestOp]| ops.iter().map(op).sum::<u64>();
+    let branch = |ops: &[pb::RequestOp]| ops.iter().map(max_op_read).sum::<u64>();
+
     req.compare.iter().map(compare).sum::<u64>() + branch(&req.success).max(branch(&req.failure))
+}
+
+fn max_op_read(op: &pb::RequestOp) -> u64 {
+    match &op.request {
+        Some(Request::RequestRange(range)) => {
+            let reads_values = !range.keys_only || read_extent(range).all_values;
+            max_range_read(&range.range_end, reads_values)
+        }
+        Some(Request::RequestPut(put)) if put.prev_kv || put.ignore_value => MAX_VALUE,
+        Some(Request::RequestDeleteRange(delete)) => max_range_read(&delete.range_end, delete.prev_kv),
+        Some(Request::RequestTxn(txn)) => max_read(txn),
+        Some(Request::RequestPut(_)) | None => 0,
+    }
+}
+
+/// Returns an upper bound on the stored bytes that an operation reads. An empty `range_end` stands for a single key.
+fn max_range_read(range_end: &Bytes, reads_values: bool) -> u64 {
+    if !range_end.is_empty() {
+        REGISTRY_BUDGET
+    } else if reads_values {
+        MAX_VALUE
+    } else {
+        0
+    }
 }
 
 /// Returns an upper bound on the stored bytes that applying a command reads. They stay in memory until its batch has
@@ -248,7 +261,7 @@ impl Machine {
         let Ok(space) = self.resolve_space(access) else {
             return 0;
         };
-        let cost = cost(&read::published_view(&self.shared, &space), req).unwrap_or(u64::MAX);
+        let cost = cost(&published_view(&self.shared, &space), req).unwrap_or(u64::MAX);
         usize::try_from(cost / READ_BYTES_PER_WRITTEN_BYTE).map_or(MAX_REQUEST_BYTES, |n| n.min(MAX_REQUEST_BYTES))
     }
 }

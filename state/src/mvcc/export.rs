@@ -63,6 +63,7 @@ impl Machine {
                 break (revision, compact_revision, view);
             }
         };
+
         let view = view.as_ref();
         emit(ExportItem::Head {
             revision,
@@ -109,6 +110,7 @@ fn export_base_versions(
         }
         cursor.advance()?;
     }
+
     live.sort();
     let mut last = 0;
     let mut sub = 0;
@@ -138,6 +140,7 @@ fn export_changes(
     while let Some((key, value)) = cursor.current() {
         let split = key.get(space.prefix.len()..).and_then(keys::split_event_key);
         let (revision, sub) = split.ok_or_else(|| StoreError::Corrupt("an event has a malformed key".to_owned()))?;
+
         let EventRecord { version, key, .. } = EventRecord::decode(value, revision)?;
         let deleted = version.is_tombstone();
         let kv = if deleted {

@@ -3,8 +3,8 @@
 use crate::error::StoreError;
 use crate::key_space::{Access, SpaceHash};
 use crate::mvcc::index::{KeyRange, Version, retained};
-use crate::mvcc::view::View;
-use crate::mvcc::{Machine, read, space::Space};
+use crate::mvcc::view::{View, published_view};
+use crate::mvcc::{Machine, space::Space};
 use crate::pb;
 use bytes::Bytes;
 
@@ -55,6 +55,7 @@ impl Machine {
     pub fn hash(&self, access: &Access) -> Result<SpaceHash, StoreError> {
         let space = self.resolve_space(access)?;
         let _guard = self.shared.install_lock.read();
+
         let compact_revision = space.compact_revision();
         let revision = self.revision();
         let versions = retained_versions(&space, compact_revision, revision);
@@ -66,6 +67,7 @@ impl Machine {
             revision,
             compact_revision,
         };
+
         let mut hasher = Fnv::new();
         for (key, version) in versions {
             match view.value(&key, &version)? {
@@ -78,15 +80,14 @@ impl Machine {
                 }
             }
         }
+
         Ok(SpaceHash {
             hash: hasher.value(),
             revision,
             compact_revision,
         })
     }
-}
 
-impl Machine {
     /// Hashes the keys that are live at `revision`, where 0 means the current revision. Compactions up to that revision
     /// do not affect the result, so members agree regardless of their pruning progress.
     ///
@@ -114,7 +115,7 @@ impl Machine {
     fn hash_space_at(&self, space: &Space, revision: i64) -> Result<SpaceHash, StoreError> {
         let _guard = self.shared.install_lock.read();
         for _ in 0..MAX_ATTEMPTS {
-            let view = read::published_view(&self.shared, space);
+            let view = published_view(&self.shared, space);
             let at = view.read_revision(&pb::RangeRequest {
                 revision,
                 ..Default::default()
@@ -127,6 +128,7 @@ impl Machine {
                     .map(|(key, version)| (Bytes::copy_from_slice(key), *version))
                     .collect()
             };
+
             if let Some(hash) = hash_versions(&view, &hits)?
                 && space.compact_revision() <= at
             {
@@ -137,6 +139,7 @@ impl Machine {
                 });
             }
         }
+
         Err(StoreError::Compacted {
             compact_revision: space.compact_revision(),
         })
@@ -157,15 +160,16 @@ fn hash_versions(view: &View<'_>, hits: &[(Bytes, Version)]) -> Result<Option<u6
 
 fn retained_versions(space: &Space, compact_revision: i64, revision: i64) -> Vec<(Bytes, Version)> {
     let index = space.index.read();
-    let published = |(key, versions): (&[u8], &[Version])| {
-        let visible = versions
+
+    let mut found = Vec::new();
+    for (key, versions) in index.histories() {
+        let published = versions
             .iter()
             .position(|version| version.modified > revision)
             .unwrap_or(versions.len());
-        retained(&versions[..visible], compact_revision)
-            .iter()
-            .map(|version| (Bytes::copy_from_slice(key), *version))
-            .collect::<Vec<_>>()
-    };
-    index.histories().flat_map(published).collect()
+        for version in retained(&versions[..published], compact_revision) {
+            found.push((Bytes::copy_from_slice(key), *version));
+        }
+    }
+    found
 }

@@ -16,7 +16,7 @@ use crate::error::StoreError;
 use crate::key_space::Access;
 use crate::mvcc::Machine;
 use crate::mvcc::index::{Index, stored_bytes};
-use crate::mvcc::shares::Shares;
+use crate::mvcc::shares::{LiveUsage, Shares};
 use crate::mvcc::space::Space;
 use crate::pb::command::SetLimits;
 use crate::pb::request_op::Request;
@@ -95,21 +95,7 @@ pub const fn limits_command(limits: StoreLimits) -> SetLimits {
     }
 }
 
-/// Size and number of live keys with their current values.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LiveUsage {
-    pub(crate) bytes: u64,
-    pub(crate) keys: u64,
-}
-
 impl LiveUsage {
-    const fn plus(self, other: Self) -> Self {
-        Self {
-            bytes: self.bytes.saturating_add(other.bytes),
-            keys: self.keys.saturating_add(other.keys),
-        }
-    }
-
     /// Returns true if `growth` can be added within `limits`.
     const fn has_space_for(self, growth: Self, limits: StoreLimits) -> bool {
         fits(self.bytes, growth.bytes, limits.bytes) && fits(self.keys, growth.keys, limits.keys)
@@ -117,14 +103,6 @@ impl LiveUsage {
 }
 
 impl Shares<LiveUsage> {
-    pub(crate) const fn total(self) -> LiveUsage {
-        self.without_events().plus(self.events)
-    }
-
-    const fn without_events(self) -> LiveUsage {
-        self.workloads.plus(self.system)
-    }
-
     /// Returns the number of bytes above the byte limit.
     const fn bytes_above(self, limits: StoreLimits) -> u64 {
         match limits.bytes {

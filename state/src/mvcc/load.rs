@@ -115,6 +115,7 @@ impl VersionReader<'_> {
         let mut batch: Option<Batch> = None;
         while let Some((raw_key, value)) = self.cursor.current() {
             let malformed = || StoreError::Corrupt("a version has a malformed key".to_owned());
+
             // Most versions belong to the same key space as the previous one, so compare the prefix instead of decoding
             // it.
             let same = batch
@@ -132,6 +133,7 @@ impl VersionReader<'_> {
                 }
             };
             let keys = batch.as_mut().map(|batch| &mut batch.keys).ok_or_else(malformed)?;
+
             let (key, modified) = keys::split_version_key(rest).ok_or_else(malformed)?;
             let revision = self.revision;
             if modified > revision {
@@ -139,6 +141,7 @@ impl VersionReader<'_> {
                     format!("found a version at revision {modified}, but the group is only at revision {revision}");
                 return Err(StoreError::Corrupt(text));
             }
+
             let version = record::decode_version(value, modified)?;
             let full = keys.len() >= BATCH_SIZE;
             match keys.last_mut() {
@@ -165,10 +168,12 @@ fn load_versions(group: GroupId, engine: &dyn Reader, spaces: &mut Spaces, revis
         spaces,
         revision,
     };
+
     let Some(first) = versions.next_batch()? else {
         return Ok(());
     };
     first.insert();
+
     let Some(mut next) = versions.next_batch()? else {
         return Ok(());
     };
@@ -177,6 +182,7 @@ fn load_versions(group: GroupId, engine: &dyn Reader, spaces: &mut Spaces, revis
         let loader = std::thread::Builder::new().name(format!("load-{}", group.0));
         let loader = loader.spawn_scoped(scope, move || queue.into_iter().for_each(Batch::insert));
         loader.map_err(|error| StoreError::Storage(format!("cannot start the index loader thread: {error}")))?;
+
         // The thread receives until the channel closes. If it panics, the scope panics too.
         while batches.send(next).is_ok() {
             match versions.next_batch()? {

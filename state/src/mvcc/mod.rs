@@ -7,36 +7,42 @@
 //!
 //! For each key space, the leases and an index of key versions without values are kept in memory and rebuilt at
 //! startup. Everything else is read from the engine.
+//!
+//! The modules form layers, from the bottom up:
+//!
+//! 1. Data: the `index` of versions, the encoding of each `record`, the `shares` of keys and the `cost` of steps.
+//!    `validate` and `audit` check requests without any state.
+//! 2. The state of a key `space`, with its [`pending_responses`], and the rules that apply to it: [`limits`], `alarm`
+//!    and `ownership`. `load` rebuilds it, and `prune` removes its old versions.
+//! 3. A `view` of a key space at one revision, from which a transaction gets its [`budget`] and its `txn_path`.
+//! 4. Readers, which run concurrently: `read`, `hash`, [`export`], and `transfer` for migrations.
+//! 5. The only writer: `stage`, which executes the commands that the group's [`feature_level`] allows.
+//!
+//! `watch` connects the writer with the clients that wait for its changes.
 
-pub(crate) mod after_restore;
 mod alarm;
 mod audit;
 pub mod budget;
+mod cost;
 pub mod export;
 pub mod feature_level;
 pub(crate) mod hash;
 pub(crate) mod index;
-mod key_map;
 pub mod limits;
 pub(crate) mod load;
 pub(crate) mod ownership;
 pub mod pending_responses;
 mod prune;
 mod read;
-mod read_pool;
 pub(crate) mod record;
-mod replay;
-mod replay_cache;
-pub(crate) mod restore;
 mod shares;
 pub(crate) mod space;
-mod stage;
+pub(crate) mod stage;
 mod transfer;
-mod txn;
+mod txn_path;
 mod validate;
 mod view;
-mod watch_budget;
-mod watchable;
+mod watch;
 
 pub use crate::request_limits::{MAX_LEASE_TTL, MAX_REQUEST_BYTES, MAX_TXN_DEPTH, MAX_TXN_OPS, MIN_LEASE_TTL};
 pub use alarm::may_grow;
@@ -46,11 +52,14 @@ pub use validate::{check_delete, check_put, check_range, check_txn, is_read_only
 
 use crate::engine::{Cf, EngineError, SharedEngine, WriteBatch};
 use crate::error::StoreError;
+use crate::key_space::Access;
 use crate::keys::{self, GroupId, KeySpace};
 use crate::metrics::{self, CommandKind, MachineMetrics};
 use crate::mvcc::record::StateRecord;
 use crate::mvcc::space::Space;
-use crate::mvcc::stage::Stage;
+use crate::mvcc::stage::{Stage, after_restore};
+use crate::mvcc::watch::dispatcher;
+use crate::mvcc::watch::event::Commit;
 use crate::pb::CommandResult;
 use crate::pb::{Command, Outcome, command};
 use crate::watch::WatchItem;
@@ -127,7 +136,7 @@ pub struct Staged {
     /// The changes to write to the machine's engine before publishing.
     pub batch: WriteBatch,
     outcomes: Vec<Outcome>,
-    commits: Vec<(Arc<Space>, Arc<watchable::Commit>)>,
+    commits: Vec<(Arc<Space>, Arc<Commit>)>,
     compactions: Vec<(Arc<Space>, i64)>,
     dropped: Vec<Arc<Space>>,
     closed: Vec<Arc<Space>>,
@@ -135,6 +144,33 @@ pub struct Staged {
     /// Engine keys of the staged values.
     values: Vec<Bytes>,
     revision: i64,
+}
+
+/// The state of a group as it was read from the engine after a snapshot.
+struct ReloadedState {
+    state: StateRecord,
+    spaces: BTreeMap<KeySpace, Arc<Space>>,
+    level: u32,
+    restored: bool,
+    requires_ownership: bool,
+}
+
+impl ReloadedState {
+    fn read(shared: &Shared) -> Result<Self, StoreError> {
+        let engine = shared.engine.as_ref();
+        let level = feature_level::load(shared.group, engine)?;
+        let restored = after_restore::is_pending(shared.group, engine)?;
+        let requires_ownership = ownership::is_required(shared.group, engine)?;
+        let (state, spaces) = load::load(shared.group, engine)?;
+
+        Ok(Self {
+            state,
+            spaces,
+            level,
+            restored,
+            requires_ownership,
+        })
+    }
 }
 
 impl Machine {
@@ -145,9 +181,12 @@ impl Machine {
     /// Returns an error if the state cannot be read, is corrupt, or was written by a newer version.
     pub fn open(group: GroupId, engine: SharedEngine) -> Result<Self, StoreError> {
         let (state, spaces) = load::load(group, engine.as_ref())?;
-        let mut stage = Stage::new(engine.clone(), state, feature_level::load(group, engine.as_ref())?);
+        let level = feature_level::load(group, engine.as_ref())?;
+
+        let mut stage = Stage::new(engine.clone(), state, level);
         stage.restored = after_restore::is_pending(group, engine.as_ref())?;
         stage.load_deadlines(&spaces);
+
         let shared = Arc::new(Shared {
             group,
             requires_ownership: AtomicBool::new(ownership::is_required(group, engine.as_ref())?),
@@ -174,6 +213,18 @@ impl Machine {
         self.shared.revision()
     }
 
+    /// Returns the key space of `access`, after checking the host epoch and that this group serves it.
+    pub(crate) fn resolve_space(&self, access: &Access) -> Result<Arc<Space>, StoreError> {
+        access.space.check_group(self.shared.group)?;
+        let space = self.shared.space(&access.space);
+        space.check_epoch(access.epoch)?;
+        if self.shared.ownership(&space) != command::Ownership::Active {
+            return Err(space.not_owner());
+        }
+        space.check_serving()?;
+        Ok(space)
+    }
+
     /// Returns the marker that was written with the last applied batch.
     ///
     /// # Errors
@@ -193,16 +244,12 @@ impl Machine {
     /// Returns an error if the engine cannot be read.
     pub fn last_write(&self) -> Result<Option<hanse_meta::Timestamp>, StoreError> {
         let key = keys::meta_key(self.shared.group, keys::META_STATE);
-        let state = self
-            .shared
-            .engine
-            .get(Cf::Meta, &key)?
-            .map(|raw| StateRecord::decode(&raw));
-        let millis = state
-            .transpose()?
-            .map(|state| state.clock_millis)
-            .filter(|millis| *millis > 0);
-        Ok(millis.map(hanse_meta::Timestamp::from_millis))
+        let Some(raw) = self.shared.engine.get(Cf::Meta, &key)? else {
+            return Ok(None);
+        };
+
+        let millis = StateRecord::decode(&raw)?.clock_millis;
+        Ok((millis > 0).then(|| hanse_meta::Timestamp::from_millis(millis)))
     }
 
     /// Stages the commands, writes the batch without a sync, and publishes it. The marker is written in the same batch,
@@ -235,6 +282,7 @@ impl Machine {
         if let Some(error) = &stage.failed {
             return Err(error.clone());
         }
+
         let mut outcomes = Vec::with_capacity(commands.len());
         for command in commands {
             let kind = CommandKind::from_command(&command);
@@ -250,6 +298,7 @@ impl Machine {
             self.shared.metrics.record_applied(kind, &outcome);
             outcomes.push(outcome);
         }
+
         let state = StateRecord {
             revision: stage.revision,
             clock_millis: stage.clock_millis,
@@ -263,6 +312,7 @@ impl Machine {
                 .batch
                 .put(Cf::Meta, keys::meta_key(group, keys::META_MARKER), marker);
         }
+
         Ok(Staged {
             batch: std::mem::take(&mut stage.batch),
             outcomes,
@@ -289,6 +339,7 @@ impl Machine {
                 .dispatcher
                 .dispatch(commit, || published.store(commit.revision, Ordering::Release));
         }
+
         for (space, compact_revision) in staged.compactions {
             space.publish_compact_revision(compact_revision);
         }
@@ -304,10 +355,12 @@ impl Machine {
             });
             space.open_if_restored();
         }
+
         let mut stage = self.stage.lock();
         for key in &staged.values {
             stage.pending.remove(key);
         }
+
         published.fetch_max(staged.revision, Ordering::AcqRel);
         for (space, owner) in &staged.owners {
             space.publish_owner(owner);
@@ -331,26 +384,24 @@ impl Machine {
     pub fn replace_state(&self, install: &mut dyn FnMut() -> Result<(), EngineError>) -> Result<(), StoreError> {
         let mut stage = self.stage.lock();
         let guard = self.shared.install_lock.write();
-        let loaded = install().map_err(StoreError::from).and_then(|()| {
-            let engine = self.shared.engine.as_ref();
-            let level = feature_level::load(self.shared.group, engine)?;
-            let restored = after_restore::is_pending(self.shared.group, engine)?;
-            let required = ownership::is_required(self.shared.group, engine)?;
-            Ok((load::load(self.shared.group, engine)?, level, restored, required))
-        });
-        let ((state, loaded), level, restored, required) = match loaded {
+
+        let installed = install().map_err(StoreError::from);
+        let loaded = match installed.and_then(|()| ReloadedState::read(&self.shared)) {
             Ok(loaded) => loaded,
             Err(error) => {
                 stage.failed = Some(error.clone());
                 return Err(error);
             }
         };
-        *stage = Stage::new(self.shared.engine.clone(), state, level);
-        stage.restored = restored;
-        stage.load_deadlines(&loaded);
-        let mut loaded_names = loaded.keys().cloned().collect::<Vec<_>>();
+
+        *stage = Stage::new(self.shared.engine.clone(), loaded.state, loaded.level);
+        stage.restored = loaded.restored;
+        stage.load_deadlines(&loaded.spaces);
+
+        // Watchers refer to the existing key spaces, so only their contents are replaced.
+        let mut loaded_names = loaded.spaces.keys().cloned().collect::<Vec<_>>();
         loaded_names.sort();
-        for (name, loaded_space) in loaded {
+        for (name, loaded_space) in loaded.spaces {
             self.shared.space(&name).replace_contents(&self.shared, &loaded_space);
         }
         for space in self.shared.all_spaces() {
@@ -359,19 +410,23 @@ impl Machine {
                 space.replace_contents(&self.shared, &empty);
             }
         }
-        self.shared.requires_ownership.store(required, Ordering::Release);
-        self.shared.published.store(state.revision, Ordering::Release);
+
+        self.shared
+            .requires_ownership
+            .store(loaded.requires_ownership, Ordering::Release);
+        self.shared.published.store(loaded.state.revision, Ordering::Release);
         for space in self.shared.all_spaces() {
             space.dispatcher.mark_all_unsynced();
             space.publish_owner(&space.record().owner);
         }
+
         drop(guard);
         Ok(())
     }
 
     /// Returns the earliest lease deadline in wall-clock milliseconds, or `None` if there are no leases.
     pub fn next_deadline(&self) -> Option<i64> {
-        self.stage.lock().deadlines.first().map(|(deadline, ..)| *deadline)
+        self.stage.lock().deadlines.first().map(|deadline| deadline.at_millis)
     }
 
     /// Sends progress notifications to idle watchers that requested them. Call it every few seconds.
@@ -395,9 +450,10 @@ impl Machine {
             .iter()
             .filter(|space| self.shared.ownership(space) == command::Ownership::Active)
             .map(|space| (space.name.tenant().to_owned(), space.usage()));
+
         let mut families = self.shared.metrics.metric_families();
         families.extend(metrics::space_metrics(usages.collect()));
-        families.extend(watchable::metric_families(
+        families.extend(dispatcher::metric_families(
             spaces.iter().map(|space| space.dispatcher.stats()).sum(),
         ));
         families

@@ -1,21 +1,14 @@
-//! Which key spaces a group serves, and the steps of a [migration](crate::migration) that change it.
-//!
-//! A key space closes as soon as the step is staged, so that no reader or watcher sees a later revision of the group.
-//! It opens only after the step is published.
+//! Which key spaces a group serves. The steps of a [migration](crate::migration) change this.
 
 use crate::engine::{Cf, Reader};
 use crate::error::StoreError;
 use crate::keys::{self, GroupId, KeySpace};
-use crate::mvcc::index::Index;
 use crate::mvcc::limits::limits_command;
 use crate::mvcc::record::Alarm;
-use crate::mvcc::space::{DROPPED_FENCE, NOT_COMPACTED, PruneProgress, Space};
-use crate::mvcc::stage::Stage;
-use crate::mvcc::{ApplyError, Machine, Shared};
-use crate::pb::command::change_space::Action;
+use crate::mvcc::space::{DROPPED_FENCE, Space};
+use crate::mvcc::{Machine, Shared};
 use crate::pb::command::command::Op;
-use crate::pb::command::{ChangeSpace, ClosedCopy, CreateSpace, Cursor, Owner, Ownership, SetAlarm, SpaceState};
-use bytes::Bytes;
+use crate::pb::command::{ClosedCopy, Owner, Ownership, SetAlarm, SpaceState};
 use hanse_base::fault_injection::{Bug, planted};
 use hanse_base::simulation::is_planted;
 use hanse_meta::StoreLimits;
@@ -30,10 +23,6 @@ impl Owner {
             number,
             ..Self::default()
         }
-    }
-
-    pub(crate) fn is_closed(&self) -> bool {
-        !matches!(self.ownership(), Ownership::Absent | Ownership::Active)
     }
 }
 
@@ -108,6 +97,7 @@ impl Shared {
         if owner.ownership() == Ownership::Absent {
             owner.set_ownership(self.ownership(space));
         }
+
         let record = space.record();
         let usage = space.usage();
         let raise = |Alarm { member, kind }| SetAlarm {
@@ -115,6 +105,7 @@ impl Shared {
             kind,
             raised: true,
         };
+
         SpaceState {
             owner: Some(owner),
             revision: self.revision(),
@@ -137,40 +128,6 @@ impl Shared {
         let name = KeySpace::Tenant(tenant.to_owned());
         name.check_group(self.group)?;
         Ok(self.space(&name))
-    }
-}
-
-impl Space {
-    pub(crate) fn not_owner(&self) -> StoreError {
-        StoreError::NotOwner(self.name.tenant().to_owned())
-    }
-
-    /// Fails if a migration has closed the key space to readers.
-    pub(crate) fn check_serving(&self) -> Result<(), StoreError> {
-        match self.closed.load(Ordering::Acquire) {
-            true => Err(self.not_owner()),
-            false => Ok(()),
-        }
-    }
-
-    /// Sets the ownership. If that closes the key space, reads in progress fail and watches end.
-    pub(crate) fn stage_owner(&self, shared: &Shared, owner: &Owner) {
-        self.owner.lock().clone_from(owner);
-        if owner.is_closed() {
-            self.closed.store(true, Ordering::Release);
-            self.restore_generation.fetch_add(2, Ordering::AcqRel);
-            // The watchers of an orphaned key space have seen none of the real events.
-            self.dispatcher
-                .hand_over(shared, owner.ownership() != Ownership::Importing);
-        }
-    }
-
-    /// Opens the key space if `owner` allows it and no later step is staged.
-    pub(crate) fn publish_owner(&self, owner: &Owner) {
-        let staged = self.owner.lock();
-        if *staged == *owner && !owner.is_closed() {
-            self.closed.store(false, Ordering::Release);
-        }
     }
 }
 
@@ -220,150 +177,5 @@ impl Machine {
     pub(crate) fn owns(&self, tenant: &str) -> bool {
         let space = self.shared.tenant_space(tenant);
         space.is_ok_and(|space| space.owner.lock().ownership() == Ownership::Active)
-    }
-}
-
-impl Stage {
-    /// Applies a change of ownership, and returns the state of the key space afterwards.
-    pub(crate) fn change_space(
-        &mut self,
-        shared: &Shared,
-        tenant: &str,
-        change: ChangeSpace,
-    ) -> Result<SpaceState, ApplyError> {
-        if matches!(change.action, Some(Action::RequireOwnership(_))) && shared.group != GroupId::MANAGEMENT {
-            self.require_ownership(shared);
-            return Ok(SpaceState::default());
-        }
-        let space = shared.tenant_space(tenant).map_err(ApplyError::Rejected)?;
-        match change.action {
-            Some(Action::Create(create)) => self.create(shared, &space, create)?,
-            Some(action) if space.fence() != DROPPED_FENCE => {
-                self.migrate(shared, &space, change.number, action)
-                    .map_err(ApplyError::Rejected)?;
-            }
-            Some(_) | None => {}
-        }
-        Ok(SpaceState {
-            revision: self.revision,
-            ..shared.describe(&space)
-        })
-    }
-
-    pub(crate) fn set_owner(&mut self, shared: &Shared, space: &Arc<Space>, owner: Owner) {
-        space.stage_owner(shared, &owner);
-        self.write_space_record(space);
-        self.owners.push((Arc::clone(space), owner));
-    }
-
-    fn require_ownership(&mut self, shared: &Shared) {
-        for space in shared.all_spaces() {
-            let record = space.record();
-            // Members agree on this: an index is pruned only after a compaction, which changes the record.
-            let unused = record == Space::default_record() && space.usage().keys == 0 && space.leases.lock().is_empty();
-            if unused {
-                space.dispatcher.hand_over(shared, false);
-            } else if record.owner.ownership() == Ownership::Absent && record.fence != DROPPED_FENCE {
-                self.set_owner(shared, &space, Owner::settled(Ownership::Active, 0));
-            }
-        }
-        self.batch.put(
-            Cf::Meta,
-            keys::meta_key(shared.group, keys::META_OWNERSHIP),
-            Bytes::new(),
-        );
-        shared.requires_ownership.store(true, Ordering::Release);
-    }
-
-    fn create(&mut self, shared: &Shared, space: &Arc<Space>, create: CreateSpace) -> Result<(), ApplyError> {
-        space.check_epoch(None).map_err(ApplyError::Rejected)?;
-        let mut owner = space.owner.lock().clone();
-        if owner.is_closed() {
-            return Err(ApplyError::Rejected(space.not_owner()));
-        }
-        self.set_fence(space, create.fence)?;
-        space.set_limits(&create.limits.unwrap_or_default());
-        owner.set_ownership(Ownership::Active);
-        self.set_owner(shared, space, owner);
-        Ok(())
-    }
-
-    fn migrate(&mut self, shared: &Shared, space: &Arc<Space>, number: u64, action: Action) -> Result<(), StoreError> {
-        use Ownership::{Active, Importing, Moved, Sealed};
-        let ownership = shared.ownership(space);
-        let owner = space.record().owner;
-        let is_new = number > owner.number;
-        let in_progress = number == owner.number && owner.floor.is_some();
-        // The source of a new migration has the real data. An empty key space here was created by a deposed leader.
-        let replaceable = is_new && (ownership != Active || (owner.number == 0 && space.live().keys == 0));
-        let settled = |ownership| Owner::settled(ownership, number);
-        match (action, ownership) {
-            (Action::Pin(_), Active) if is_new => {
-                if space.is_restoring() {
-                    return Err(space.restoring_error());
-                }
-                let floor = Some(space.staged_compact_revision());
-                self.set_owner(
-                    shared,
-                    space,
-                    Owner {
-                        floor,
-                        ..settled(Active)
-                    },
-                );
-            }
-            (Action::Unpin(_), Active) if is_new || in_progress => self.set_owner(shared, space, settled(Active)),
-            (Action::Seal(_), Active) if in_progress => {
-                self.pause_leases(space);
-                let mut sealed = settled(Sealed);
-                (sealed.floor, sealed.sealed_at) = (owner.floor, self.revision);
-                self.set_owner(shared, space, sealed);
-            }
-            (Action::Unseal(_), Sealed) if in_progress => {
-                self.resume_leases(space);
-                self.set_owner(shared, space, settled(Active));
-            }
-            (Action::Release(_), Sealed) | (Action::Abort(_), Importing) if in_progress => {
-                self.erase(shared, space, settled(Moved));
-            }
-            (Action::Abort(_), _) if replaceable => self.erase(shared, space, settled(Moved)),
-            (Action::Discard(_), _) if number >= owner.number => self.erase(shared, space, settled(Moved)),
-            (Action::Prepare(source), _) if replaceable => {
-                let floor = source.floor(number).ok_or_else(|| space.not_owner())?;
-                let cursor = Cursor {
-                    revision: floor.max(0),
-                    initial_bytes: source.bytes,
-                    ..Cursor::default()
-                };
-                let mut importing = settled(Importing);
-                (importing.floor, importing.cursor) = (Some(floor), Some(cursor));
-                self.advance_revision(space, self.revision.max(floor));
-                self.erase(shared, space, importing);
-            }
-            (Action::AddPage(page), Importing) if in_progress => self.import(shared, space, owner, page)?,
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// Closes the key space and deletes its data.
-    fn erase(&mut self, shared: &Shared, space: &Arc<Space>, owner: Owner) {
-        space.stage_owner(shared, &owner);
-        self.delete_data(space);
-        // No pruning for an earlier compaction may run on what is imported next.
-        let done = owner.floor.unwrap_or(NOT_COMPACTED);
-        self.compactions.retain(|(other, _)| !Arc::ptr_eq(other, space));
-        let mut pruning = space.pruning.lock();
-        *pruning = PruneProgress { done, running: None };
-        space.stage_compact_revision(done);
-        space.publish_compact_revision(done);
-        space.update_index(|index| *index = Index::default());
-        drop(pruning);
-        // This also ends the wait of a physical compaction.
-        space.pruned.send_replace(owner.floor.unwrap_or(i64::MAX));
-        space.alarms.lock().clear();
-        *space.restore.lock() = None;
-        space.open_if_restored();
-        self.set_owner(shared, space, owner);
     }
 }

@@ -102,12 +102,18 @@ impl PendingResponses {
     /// Adds a response under `id` or a new ID, and returns the ID.
     fn add(&self, id: Option<u64>, response: BufferedResponse) -> u64 {
         let mut state = self.0.lock();
-        let evicted: Vec<_> = std::iter::from_fn(|| state.evict_for(response.size, response.last_read)).collect();
+
+        let mut evicted = Vec::new();
+        while let Some(oldest) = state.evict_for(response.size, response.last_read) {
+            evicted.push(oldest);
+        }
+
         let id = id.unwrap_or(state.next_id);
         state.next_id += 1;
         state.bytes += response.size;
         state.responses.insert(id, response);
         drop(state);
+
         for response in evicted {
             (response.on_evict)();
         }
@@ -142,15 +148,18 @@ impl ResponseHandle {
     pub fn next_chunk(&self, now: Duration) -> Result<Option<Bytes>, Evicted> {
         let mut state = self.pending.0.lock();
         let response = state.responses.get_mut(&self.id).ok_or(Evicted)?;
+
         let rest = response.body.get(response.offset..).unwrap_or_default();
         // Copy the chunk. A slice would keep the whole response in memory until the connection has sent it.
         let chunk = Bytes::copy_from_slice(&rest[..rest.len().min(CHUNK_SIZE)]);
         response.offset += chunk.len();
         response.last_read = now;
+
         if chunk.is_empty() {
             response.body = Bytes::new();
+            return Ok(None);
         }
-        Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
+        Ok(Some(chunk))
     }
 }
 

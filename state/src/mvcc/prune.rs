@@ -21,6 +21,7 @@ impl Machine {
     /// Returns an error if the engine write fails.
     pub fn prune(&self, budget: usize) -> Result<bool, StoreError> {
         let _guard = self.shared.install_lock.read();
+
         // Key spaces take turns, so that one that is compacted constantly does not starve the others.
         let spaces = self.shared.all_spaces();
         let first = self.shared.prune_cursor.load(Ordering::Relaxed);
@@ -40,9 +41,7 @@ impl Machine {
         }
         Ok(false)
     }
-}
 
-impl Machine {
     /// Waits until this member has pruned the key space up to `compact_revision`.
     ///
     /// # Errors
@@ -53,9 +52,7 @@ impl Machine {
         let waited = pruned.wait_for(|done| *done >= compact_revision).await;
         waited.map(|_| ()).map_err(|_| StoreError::Stopped)
     }
-}
 
-impl Machine {
     /// Returns true if this member has pruned the key space up to its compact revision.
     ///
     /// # Errors
@@ -79,6 +76,7 @@ fn prune_step(space: &Space, budget: usize) -> Option<WriteBatch> {
         None if target > pruning.done => (target, Bytes::new()),
         None => return None,
     };
+
     let (removed, next) = space.update_index(|index| index.prune(&from, compact_revision, budget));
     let mut batch = WriteBatch::new();
     for (key, version) in removed {

@@ -4,9 +4,9 @@ use crate::error::StoreError;
 use crate::key_space::Access;
 use crate::mvcc::pending_responses::PendingResponses;
 use crate::mvcc::space::{LARGE_READ_BYTES, Space};
-use crate::mvcc::txn::TxnPath;
-use crate::mvcc::view::{View, header};
-use crate::mvcc::watchable::Subscription;
+use crate::mvcc::txn_path::TxnPath;
+use crate::mvcc::view::{header, published_view};
+use crate::mvcc::watch::subscription::Subscription;
 use crate::mvcc::{Machine, Shared, budget, validate};
 use crate::pb;
 use crate::watch::{Watch, WatchRequest};
@@ -24,16 +24,13 @@ const MAX_RANGE_COST: u64 = 2 << 30;
 const MIN_LARGE_READ_BYTES: u32 = LARGE_READ_BYTES / 16;
 
 impl Machine {
-    /// Returns the key space of `access`, after checking the host epoch and that this group serves it.
-    pub(crate) fn resolve_space(&self, access: &Access) -> Result<Arc<Space>, StoreError> {
-        access.space.check_group(self.shared.group)?;
-        let space = self.shared.space(&access.space);
-        space.check_epoch(access.epoch)?;
-        if self.shared.ownership(&space) != pb::command::Ownership::Active {
-            return Err(space.not_owner());
-        }
-        space.check_serving()?;
-        Ok(space)
+    /// Checks that the key space is open.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is being restored or is otherwise inaccessible.
+    pub fn check_open(&self, access: &Access) -> Result<(), StoreError> {
+        self.resolve_space(access)?.begin_read().map(|_| ())
     }
 
     /// Returns the key space's buffer of pending responses, or `None` if it is inaccessible.
@@ -51,6 +48,7 @@ impl Machine {
         validate::check_range(&req)?;
         let space = self.resolve_space(access)?;
         let mut attempt = try_range(&self.shared, &space, &req, MAX_INLINE_COST)?;
+
         // The range may grow while the read waits, so reserve twice as much for each further attempt.
         let mut reserved = 0;
         for _ in 0..MAX_ATTEMPTS {
@@ -66,12 +64,14 @@ impl Machine {
             } else {
                 share.into()
             };
+
             let shared = self.shared.clone();
             let read_space = space.clone();
             let req = req.clone();
             let read = move || try_range(&shared, &read_space, &req, reserved);
             attempt = run_large_read(&space, share, read).await?;
         }
+
         match attempt {
             ReadAttempt::Done(response) => Ok(response),
             ReadAttempt::TooLarge(_) => Err(StoreError::Overloaded),
@@ -107,6 +107,7 @@ impl Machine {
     pub fn read_txn(&self, access: &Access, req: &pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
         validate::check_txn(req)?;
         let space = self.resolve_space(access)?;
+
         let _guard = self.shared.install_lock.read();
         let generation = space.begin_read()?;
         for _ in 0..MAX_ATTEMPTS {
@@ -124,6 +125,7 @@ impl Machine {
                 });
             }
         }
+
         space.validate_read(generation)?;
         Err(StoreError::Compacted {
             compact_revision: space.compact_revision(),
@@ -139,12 +141,15 @@ impl Machine {
         if req.key.is_empty() {
             return Err(StoreError::EmptyKey);
         }
+
         let space = self.resolve_space(access)?;
         space.begin_read()?;
+
         // Copy the keys, so that the watch does not keep the request's buffer alive.
         let key = Bytes::copy_from_slice(&req.key);
         let range_end = Bytes::copy_from_slice(&req.range_end);
         let req = WatchRequest { key, range_end, ..req };
+
         let (created, subscription) = Subscription::new(self.shared.clone(), space.clone(), req)?;
         // A seal ends only the watches that are already registered.
         space.check_serving()?;
@@ -185,6 +190,7 @@ impl Machine {
     ) -> Result<pb::LeaseTimeToLiveResponse, StoreError> {
         let space = self.resolve_space(access)?;
         space.begin_read()?;
+
         let leases = space.leases.lock();
         let header = header(self.revision());
         let Some(lease) = leases.get(&id) else {
@@ -195,6 +201,7 @@ impl Machine {
                 ..Default::default()
             });
         };
+
         let remaining = lease.record.deadline.saturating_sub(now_millis).max(0) / 1000;
         let attached = if keys {
             lease.keys.iter().cloned().collect()
@@ -220,25 +227,11 @@ enum ReadAttempt {
     Retry,
 }
 
-/// Returns a view of the key space at the published revision.
-pub(crate) fn published_view<'a>(shared: &'a Shared, space: &'a Space) -> View<'a> {
-    // The order matters: a compact revision is published only after the revisions below it.
-    let compact_revision = space.compact_revision();
-    let revision = shared.revision();
-    View {
-        engine: shared.engine.as_ref(),
-        space,
-        pending: None,
-        at: revision,
-        revision,
-        compact_revision,
-    }
-}
-
 fn try_range(shared: &Shared, space: &Space, req: &pb::RangeRequest, max_cost: u64) -> Result<ReadAttempt, StoreError> {
     shared.metrics.ranges.inc();
     let _guard = shared.install_lock.read();
     let generation = space.begin_read()?;
+
     let view = published_view(shared, space);
     let at = view.read_revision(req)?;
     let matches = view.find(req, at);
@@ -246,6 +239,7 @@ fn try_range(shared: &Shared, space: &Space, req: &pb::RangeRequest, max_cost: u
     if cost > max_cost {
         return Ok(ReadAttempt::TooLarge(cost));
     }
+
     let response = view.build_response(req, matches)?;
     // Check this last: versions are removed only after the compact revision has advanced or the key space was closed.
     space.validate_read(generation)?;

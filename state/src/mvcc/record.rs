@@ -5,7 +5,6 @@
 
 use crate::error::StoreError;
 use crate::mvcc::index::Version;
-use crate::mvcc::restore::RestoreState;
 use crate::pb;
 use crate::pb::command::Owner;
 use bytes::Bytes;
@@ -82,11 +81,13 @@ pub(crate) fn decode_version(raw: &[u8], modified: i64) -> Result<Version, Store
     let created = fields.read_i64()?;
     let version = fields.read_i64()?;
     let lease = fields.read_i64()?;
+
     if tombstone != (version == 0) {
         return Err(StoreError::Corrupt(format!(
             "version record at revision {modified} is inconsistent"
         )));
     }
+
     let size = u32::try_from(fields.rest.len()).unwrap_or(u32::MAX);
     Ok(Version {
         modified,
@@ -147,6 +148,7 @@ impl EventRecord {
         let version = fields.read_i64()?;
         let lease = fields.read_i64()?;
         let previous = fields.read_i64()?;
+
         let key = Bytes::copy_from_slice(&raw[EVENT_HEADER_SIZE..]);
         Ok(Self {
             version: Version {
@@ -230,6 +232,55 @@ impl LevelRecord {
     }
 }
 
+/// ID of the unfinished restore that keeps a key space without data closed.
+pub(crate) const AWAITING_RESTORE: u64 = u64::MAX;
+
+/// State of the latest restore of a key space, as stored in its record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RestoreState {
+    pub(crate) id: u64,
+    /// The last completed step.
+    pub(crate) step: u64,
+    /// The revision that the last step returned.
+    pub(crate) revision: i64,
+    pub(crate) done: bool,
+}
+
+impl RestoreState {
+    /// Returns the state of an unfinished restore whose last completed step is `step`.
+    pub(crate) const fn in_progress(id: u64, step: u64, revision: i64) -> Self {
+        Self {
+            id,
+            step,
+            revision,
+            done: false,
+        }
+    }
+
+    pub(crate) const fn is_done(&self) -> bool {
+        self.done
+    }
+
+    fn to_fields(self) -> [i64; 4] {
+        let Self {
+            id,
+            step,
+            revision,
+            done,
+        } = self;
+        [id.cast_signed(), step.cast_signed(), revision, i64::from(done)]
+    }
+
+    const fn from_fields([id, step, revision, done]: [i64; 4]) -> Self {
+        Self {
+            id: id.cast_unsigned(),
+            step: step.cast_unsigned(),
+            revision,
+            done: done != 0,
+        }
+    }
+}
+
 /// Metadata of a key space, in the `meta` column family. The owner, restore and alarms follow the fixed fields.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SpaceRecord {
@@ -300,6 +351,7 @@ impl SpaceRecord {
             let kind = i32::try_from(kind).map_err(|_| fields.truncated())?;
             alarms.insert(Alarm { member, kind });
         }
+
         Ok(Self {
             compact_revision,
             fence,

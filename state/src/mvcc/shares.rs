@@ -61,3 +61,29 @@ impl<T> Shares<T> {
         }
     }
 }
+
+/// Size and number of live keys with their current values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LiveUsage {
+    pub(crate) bytes: u64,
+    pub(crate) keys: u64,
+}
+
+impl LiveUsage {
+    pub(crate) const fn plus(self, other: Self) -> Self {
+        Self {
+            bytes: self.bytes.saturating_add(other.bytes),
+            keys: self.keys.saturating_add(other.keys),
+        }
+    }
+}
+
+impl Shares<LiveUsage> {
+    pub(crate) const fn total(self) -> LiveUsage {
+        self.without_events().plus(self.events)
+    }
+
+    pub(crate) const fn without_events(self) -> LiveUsage {
+        self.workloads.plus(self.system)
+    }
+}

@@ -2,8 +2,7 @@
 
 use super::{MAX_REQUEST_BYTES, MAX_TXN_DEPTH, MAX_TXN_OPS};
 use crate::error::StoreError;
-use crate::mvcc::alarm::put_bytes;
-use crate::mvcc::index::KeyRange;
+use crate::mvcc::index::{KeyRange, stored_bytes};
 use crate::pb::{self, range_request, request_op::Request};
 use crate::request_limits::MAX_TXN_TOTAL_OPS;
 use bytes::Bytes;
@@ -104,7 +103,7 @@ pub fn is_serializable(req: &pb::TxnRequest) -> bool {
 /// Returns the maximum number of bytes that either branch of the transaction adds. It is 0 only if there is no put.
 pub fn max_growth(req: &pb::TxnRequest) -> u64 {
     let op_growth = |op: &pb::RequestOp| match &op.request {
-        Some(Request::RequestPut(put)) => put_bytes(put),
+        Some(Request::RequestPut(put)) => stored_bytes(put.key.len(), put.value.len()),
         Some(Request::RequestTxn(txn)) => max_growth(txn),
         Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => 0,
     };
@@ -118,6 +117,7 @@ fn check_ops(req: &pb::TxnRequest, remaining_ops: usize, remaining_depth: usize)
     if req.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(StoreError::EmptyKey);
     }
+
     for op in req.success.iter().chain(&req.failure) {
         match &op.request {
             Some(Request::RequestRange(range)) => check_range(range)?,
@@ -160,12 +160,14 @@ fn write_set(ops: &[pb::RequestOp]) -> Result<WriteSet, StoreError> {
             all.deletes.push(KeyRange::new(&delete.key, &delete.range_end));
         }
     }
+
     for op in ops {
         let Some(Request::RequestTxn(txn)) = &op.request else {
             continue;
         };
         let then = write_set(&txn.success)?;
         let otherwise = write_set(&txn.failure)?;
+
         for key in &then.puts {
             all.put(key)?;
         }
@@ -174,9 +176,11 @@ fn write_set(ops: &[pb::RequestOp]) -> Result<WriteSet, StoreError> {
                 return Err(StoreError::DuplicateKey);
             }
         }
+
         all.deletes.extend(then.deletes);
         all.deletes.extend(otherwise.deletes);
     }
+
     for op in ops {
         if let Some(Request::RequestPut(put)) = &op.request {
             all.put(&put.key)?;

@@ -2,10 +2,10 @@
 
 use crate::engine::{Cf, Engine};
 use crate::error::StoreError;
-use crate::mvcc::budget::read_cost;
+use crate::mvcc::cost::read_cost;
 use crate::mvcc::index::{Index, KeyRange, Version};
-use crate::mvcc::record;
 use crate::mvcc::space::Space;
+use crate::mvcc::{Shared, record};
 use crate::pb::{self, compare, range_request};
 use bytes::Bytes;
 use std::cmp::Ordering;
@@ -47,6 +47,21 @@ pub(crate) struct View<'a> {
     pub(crate) compact_revision: i64,
 }
 
+/// Returns a view of the key space at the published revision.
+pub(crate) fn published_view<'a>(shared: &'a Shared, space: &'a Space) -> View<'a> {
+    // The order matters: a compact revision is published only after the revisions below it.
+    let compact_revision = space.compact_revision();
+    let revision = shared.revision();
+    View {
+        engine: shared.engine.as_ref(),
+        space,
+        pending: None,
+        at: revision,
+        revision,
+        compact_revision,
+    }
+}
+
 /// The index entries that match a range request, before their values are read.
 pub(crate) struct RangeMatches {
     hits: Vec<(Bytes, Version)>,
@@ -59,8 +74,11 @@ pub(crate) struct RangeMatches {
 impl RangeMatches {
     /// Returns the number of bytes that building the response needs.
     pub(crate) fn cost(&self, req: &pb::RangeRequest) -> u64 {
-        let values = u64::from(!req.keys_only || read_extent(req).all_values);
-        let cost = |(key, version): &(Bytes, Version)| read_cost(key, values * u64::from(version.size));
+        let reads_values = !req.keys_only || read_extent(req).all_values;
+        let cost = |(key, version): &(Bytes, Version)| {
+            let value = if reads_values { u64::from(version.size) } else { 0 };
+            read_cost(key, value)
+        };
         self.hits.iter().map(cost).sum()
     }
 }
@@ -109,6 +127,7 @@ impl View<'_> {
                 ascending: true,
             };
         }
+
         let limit = usize::try_from(req.limit)
             .ok()
             .filter(|limit| *limit > 0)
@@ -117,6 +136,7 @@ impl View<'_> {
         if target == Target::Key && order == Order::Ascending && !has_filters(req) {
             return find_in_order(&index, &range, at, limit);
         }
+
         // Without a sort order, etcd takes `limit + 1` keys and then sorts them. With one, it sorts first.
         let limit_before_sort = req.sort_order == i32::from(range_request::SortOrder::None) && !has_filters(req);
         let mut total = 0;
@@ -128,6 +148,7 @@ impl View<'_> {
             }
         }
         drop(index);
+
         if target == Target::Value {
             return RangeMatches {
                 hits,
@@ -136,12 +157,14 @@ impl View<'_> {
                 ascending: true,
             };
         }
-        sort(&mut hits, order, |a, b| match target {
-            Target::Version => a.1.version.cmp(&b.1.version),
-            Target::Create => a.1.created.cmp(&b.1.created),
-            Target::Mod => a.1.modified.cmp(&b.1.modified),
-            Target::Key | Target::Value => a.0.cmp(&b.0),
+
+        sort(&mut hits, order, |(a_key, a), (b_key, b)| match target {
+            Target::Version => a.version.cmp(&b.version),
+            Target::Create => a.created.cmp(&b.created),
+            Target::Mod => a.modified.cmp(&b.modified),
+            Target::Key | Target::Value => a_key.cmp(b_key),
         });
+
         let more = hits.len() > limit;
         hits.truncate(limit);
         let ascending = target == Target::Key && order == Order::Ascending;
@@ -162,6 +185,7 @@ impl View<'_> {
         let (target, order) = sorting(req);
         let mut more = matches.more;
         let by_value = target == Target::Value;
+
         let kvs = if req.keys_only && !by_value {
             let without_value = |(key, version): (Bytes, Version)| record::key_value(key, &version, Bytes::new());
             Some(matches.hits.into_iter().map(without_value).collect())
@@ -173,6 +197,7 @@ impl View<'_> {
         let Some(mut kvs) = kvs else {
             return Ok(None);
         };
+
         if by_value {
             sort(&mut kvs, order, |a: &pb::KeyValue, b| a.value.cmp(&b.value));
             if let Some(limit) = usize::try_from(req.limit).ok().filter(|limit| *limit > 0) {
@@ -180,9 +205,12 @@ impl View<'_> {
                 kvs.truncate(limit);
             }
             if req.keys_only {
-                kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
+                for kv in &mut kvs {
+                    kv.value = Bytes::new();
+                }
             }
         }
+
         Ok(Some(pb::RangeResponse {
             header: header(self.revision),
             kvs,
@@ -204,13 +232,16 @@ impl View<'_> {
 
     /// Reads the values of `hits`, which must be in ascending order, with one engine scan.
     fn scan_values(&self, hits: Vec<(Bytes, Version)>) -> Result<Option<Vec<pb::KeyValue>>, StoreError> {
-        let (Some(first), Some(last)) = (hits.first(), hits.last()) else {
+        let (Some((first_key, first)), Some((last_key, last))) = (hits.first(), hits.last()) else {
             return Ok(Some(Vec::new()));
         };
-        let start = self.space.version_key(&first.0, first.1.modified);
-        let mut end = self.space.version_key(&last.0, last.1.modified);
+
+        let start = self.space.version_key(first_key, first.modified);
+        let mut end = self.space.version_key(last_key, last.modified);
+        // The end is exclusive, so extend it to the smallest key after the last one.
         end.push(0);
         let mut cursor = self.engine.cursor(Cf::Key, &start, &end)?;
+
         let mut out = Vec::with_capacity(hits.len());
         for (key, version) in hits {
             let target_key = self.space.version_key(&key, version.modified);
@@ -259,11 +290,13 @@ impl View<'_> {
                 .map(|(key, version)| (Bytes::copy_from_slice(key), *version))
                 .collect()
         };
+
         if hits.is_empty() {
             // A value compare always fails for a missing key, even against the empty value.
             let absent = Version::tombstone(0);
             return Ok(target != Some(compare::CompareTarget::Value) && compare_version(compare, target, &absent));
         }
+
         for (key, version) in hits {
             let succeeds = if target == Some(compare::CompareTarget::Value) {
                 let value = self.value(&key, &version)?;
@@ -339,15 +372,12 @@ fn sorting(req: &pb::RangeRequest) -> (Target, Order) {
         Ok(SortTarget::Value) => Target::Value,
         Ok(SortTarget::Key) | Err(_) => Target::Key,
     };
-    let descending = SortOrder::try_from(req.sort_order) == Ok(SortOrder::Descend);
-    (
-        target,
-        if descending {
-            Order::Descending
-        } else {
-            Order::Ascending
-        },
-    )
+    let order = match SortOrder::try_from(req.sort_order) {
+        Ok(SortOrder::Descend) => Order::Descending,
+        Ok(SortOrder::None | SortOrder::Ascend) | Err(_) => Order::Ascending,
+    };
+
+    (target, order)
 }
 
 fn sort<T>(items: &mut [T], order: Order, compare: impl Fn(&T, &T) -> Ordering) {
@@ -372,42 +402,24 @@ fn passes_filters(req: &pb::RangeRequest, version: &Version) -> bool {
 
 fn compare_version(compare: &pb::Compare, target: Option<compare::CompareTarget>, version: &Version) -> bool {
     use compare::{CompareTarget, TargetUnion};
-    let union = compare.target_union.as_ref();
-    let (actual, expected) = match target {
-        Some(CompareTarget::Version) => (
-            version.version,
-            if let Some(TargetUnion::Version(expected)) = union {
-                *expected
-            } else {
-                0
-            },
-        ),
-        Some(CompareTarget::Create) => (
-            version.created,
-            if let Some(TargetUnion::CreateRevision(expected)) = union {
-                *expected
-            } else {
-                0
-            },
-        ),
-        Some(CompareTarget::Mod) => (
-            version.modified,
-            if let Some(TargetUnion::ModRevision(expected)) = union {
-                *expected
-            } else {
-                0
-            },
-        ),
-        Some(CompareTarget::Lease) => (
-            version.lease,
-            if let Some(TargetUnion::Lease(expected)) = union {
-                *expected
-            } else {
-                0
-            },
-        ),
-        Some(CompareTarget::Value) | None => (0, 0),
+
+    let actual = match target {
+        Some(CompareTarget::Version) => version.version,
+        Some(CompareTarget::Create) => version.created,
+        Some(CompareTarget::Mod) => version.modified,
+        Some(CompareTarget::Lease) => version.lease,
+        Some(CompareTarget::Value) | None => 0,
     };
+
+    // An operand that is missing, or that belongs to another target, counts as 0.
+    let expected = match (target, &compare.target_union) {
+        (Some(CompareTarget::Version), Some(TargetUnion::Version(expected)))
+        | (Some(CompareTarget::Create), Some(TargetUnion::CreateRevision(expected)))
+        | (Some(CompareTarget::Mod), Some(TargetUnion::ModRevision(expected)))
+        | (Some(CompareTarget::Lease), Some(TargetUnion::Lease(expected))) => *expected,
+        _ => 0,
+    };
+
     ordering_matches(compare.result, actual.cmp(&expected))
 }
 

@@ -36,6 +36,7 @@ impl Backend for Directory {
         let path = self.root.join(path);
         let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
         let written = blocking(move || Ok(write_file(&path, receiver)?));
+
         let send = async move {
             loop {
                 let chunk = content.try_next().await?;
@@ -46,6 +47,7 @@ impl Backend for Directory {
                 }
             }
         };
+
         let sent: Result<(), StorageError> = send.await;
         sent.and(written.await)
     }

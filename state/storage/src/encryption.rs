@@ -1,4 +1,4 @@
-//! Streaming encryption in the [age](https://age-encryption.org/v1) format, on a thread outside the runtime.
+//! Streaming encryption in the [age](https://age-encryption.org/v1) format, on a thread outside the async runtime.
 //!
 //! Each file has its own identity. Its public half is never stored, so a valid file cannot be forged either.
 
@@ -59,6 +59,7 @@ fn transform(
 ) -> Chunks<'static> {
     let (to_thread, receiver) = mpsc::channel(QUEUED_CHUNKS);
     let (sender, mut from_thread) = mpsc::channel(QUEUED_CHUNKS);
+
     let consumer = sender.clone();
     supervisor.spawn(TaskKind::Session, "storage transfer", async move {
         loop {
@@ -73,20 +74,18 @@ fn transform(
             }
         }
     });
+
     let input = Input {
         receiver,
         chunk: Bytes::new(),
         is_complete: false,
     };
-    let outcome = blocking(move || {
-        work(
-            input,
-            Output {
-                sender,
-                chunk: Vec::new(),
-            },
-        )
-    });
+    let output = Output {
+        sender,
+        chunk: Vec::new(),
+    };
+    let outcome = blocking(move || work(input, output));
+
     let error = stream::once(outcome).filter_map(|outcome| future::ready(outcome.err().map(Err)));
     stream::poll_fn(move |context| from_thread.poll_recv(context))
         .map(Ok)

@@ -139,6 +139,7 @@ impl Storage {
             directory_id: self.directory_id().await?,
             ..StoredFile::default()
         };
+
         let identity = Identity::generate();
         let mut digest = Context::new(&SHA256);
         let plain = content.map_err(source_error).boxed();
@@ -146,10 +147,12 @@ impl Storage {
             digest.update(chunk);
             file.size_bytes += chunk.len() as u64;
         });
+
         let write = self.backend.write(path, encrypted.boxed());
         timeout(&*self.deps.clock, TRANSFER_TIMEOUT, write)
             .await
             .map_err(|_| too_slow())??;
+
         file.sha256 = HEXLOWER.encode(digest.finish().as_ref());
         let key = identity.to_string();
         let sealed = self
@@ -297,6 +300,7 @@ impl Storage {
         }
         let (size, chunks) = opened?;
         require_size(file, size)?;
+
         let download = Download {
             chunks,
             digest: Context::new(&SHA256),

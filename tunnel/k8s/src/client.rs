@@ -173,9 +173,11 @@ impl ApiClient {
         struct Version {
             resources: Option<Vec<Entry>>,
         }
+
         let root = if id.group().is_empty() { "api" } else { "apis" };
         let prefix = format!("/{root}/{}", id.api_version);
         let version: Option<Version> = optional(self.get(&prefix).await)?;
+
         let mut entries = version.and_then(|version| version.resources).into_iter().flatten();
         // This also leaves out subresources, whose names contain a slash.
         let entry = entries.find(|entry| entry.kind == id.kind && hanse_api::name::check_label(&entry.name).is_ok());
@@ -252,9 +254,10 @@ impl ApiClient {
         let mut found = Vec::new();
         let keep = |object: Object| {
             found.push(object.metadata);
-            match found.len() < limit {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+            if found.len() < limit {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
             }
         };
         self.for_each(&Selection::metadata(collection), keep).await?;
@@ -298,14 +301,18 @@ impl ApiClient {
             .with("limit", limit)
             .with("continue", &cursor.last.next_page)
             .path;
+
         let accept = if selection.is_metadata_only {
             METADATA_LIST
         } else {
             JSON
         };
         let page: Page<T> = self.call(Method::GET, &path, accept, None).await?;
+
         let items = page.items.unwrap_or_default();
-        (cursor.pages, cursor.objects, cursor.last) = (cursor.pages + 1, items.len(), page.metadata);
+        cursor.pages += 1;
+        cursor.objects = items.len();
+        cursor.last = page.metadata;
         Ok(Some(items))
     }
 
@@ -483,6 +490,7 @@ impl ApiClient {
     ) -> Result<http::Request<Body>, ApiError> {
         let content_type = body.map_or(JSON, |(content_type, _)| content_type);
         let bytes = body.map(|(_, body)| body.to_string().into_bytes()).unwrap_or_default();
+
         let mut request = http::Request::builder().method(method).uri(path);
         if let Some(Confinement { identity, .. }) = self.confinement.as_deref().filter(|c| !c.is_exempt(path)) {
             request = request.header("impersonate-user", &identity.user);
@@ -490,6 +498,7 @@ impl ApiClient {
                 request = request.header("impersonate-group", group);
             }
         }
+
         let request = request
             .header(ACCEPT, accept)
             .header(CONTENT_TYPE, content_type)
@@ -504,15 +513,18 @@ impl ApiClient {
             reason: String,
             message: String,
         }
+
         let response = self.client.send(request).await.map_err(|error| match error {
             kube::Error::Service(cause) if cause.is::<TooLarge>() => ApiError::Malformed,
             kube::Error::Service(cause) => cause.downcast().map_or(ApiError::Connection, |error| *error),
             _ => ApiError::Connection,
         })?;
+
         let code = response.status();
         if code.is_success() {
             return Ok(response.into_body());
         }
+
         let status: Status = serde_json::from_slice(&read(response.into_body()).await?).unwrap_or_default();
         let cut = |text: &str| text.chars().take(self.bounds.message_chars).collect();
         Err(ApiError::Rejected {

@@ -138,9 +138,10 @@ fn events(body: Body, limits: Limits) -> BoundedBody {
             return Ok::<_, kube::Error>(None);
         };
         let mut kept = Vec::new();
-        match scanner.add_lines(&chunk, limits, &mut kept) {
-            true => Ok(Some((http_body::Frame::data(Bytes::from(kept)), (chunks, scanner)))),
-            false => Err(too_large()),
+        if scanner.add_lines(&chunk, limits, &mut kept) {
+            Ok(Some((http_body::Frame::data(Bytes::from(kept)), (chunks, scanner))))
+        } else {
+            Err(too_large())
         }
     });
     StreamBody::new(frames).boxed_unsync()

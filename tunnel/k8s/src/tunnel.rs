@@ -89,7 +89,6 @@ impl Recipient {
 #[async_trait]
 impl ClusterApi for TunnelClusterApi {
     async fn send(&self, to: &Recipient, request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
-        let (mut request, body) = request.into_parts();
         let request_id = self.rng.uuid();
         let assertion = self.signer.sign(&Claims {
             principal: to.principal.clone(),
@@ -98,9 +97,12 @@ impl ClusterApi for TunnelClusterApi {
             request_id: request_id.clone(),
             not_after: self.clock.wall().plus(ASSERTION_LIFETIME),
         })?;
+
+        let (mut request, body) = request.into_parts();
         if !body.is_empty() {
             request.headers.insert(CONTENT_LENGTH, body.len().into());
         }
+
         let head = RequestHead {
             request_id,
             project: String::new(),

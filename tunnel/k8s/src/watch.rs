@@ -55,6 +55,7 @@ async fn read<T: DeserializeOwned>(lines: &mut Lines<Body>, version: &mut String
         #[serde(default)]
         metadata: ListMetadata,
     }
+
     loop {
         let line = match lines.next().await {
             Ok(Some(line)) => line,
@@ -62,6 +63,7 @@ async fn read<T: DeserializeOwned>(lines: &mut Lines<Body>, version: &mut String
             Err(LineError::TooLong) => return Err(ApiError::Malformed),
             Err(LineError::Connection) => return Err(ApiError::Connection),
         };
+
         // The object of an error is a `Status`, and that of a bookmark has null in place of required lists.
         let head: Line<Versioned> = decode(&line)?;
         *version = head.object.metadata.resource_version;

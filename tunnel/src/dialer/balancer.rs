@@ -3,6 +3,7 @@
 //! While a server has no connection, the URL is dialed with backoff. The TLS handshake shows which server responded,
 //! and the TCP connection is offered to the task that maintains the connection to that server.
 
+use super::link::Link;
 use super::{Inner, ServerAddress};
 use crate::error::TunnelError;
 use crate::identity::Protocol;
@@ -57,9 +58,10 @@ pub(super) async fn run(dialer: &Arc<Inner>, protocol: Protocol) -> Infallible {
     let clock = &*dialer.deps.clock;
     let settings = &dialer.settings;
     let (min, max) = settings.backoff;
+
     let mut backoff = Backoff::new(min, max);
     let mut due = Duration::ZERO;
-    let mut before = None;
+    let mut last_counts = None;
     let mut changed = dialer.changed.subscribe();
     loop {
         let Some(address) = dialer.servers.read().balancer() else {
@@ -67,25 +69,24 @@ pub(super) async fn run(dialer: &Arc<Inner>, protocol: Protocol) -> Infallible {
             let _changed = changed.changed().await;
             continue;
         };
+
         clock.sleep(settings.watchdog_step).await;
         let now = clock.mono();
         let known = dialer.servers.read().all.len();
         let links = dialer.links_of(protocol).into_iter();
-        let healthy = links
-            .filter(|link| {
-                !link.is_draining() && !link.is_suspect() && !link.stores[super::groups::ANY].is_avoided(now)
-            })
-            .count();
-        if before.replace((healthy, known)) != Some((healthy, known)) {
+        let healthy = links.filter(|link| is_healthy(link, now)).count();
+        if last_counts.replace((healthy, known)) != Some((healthy, known)) {
             backoff = Backoff::new(min, if healthy == 0 { max } else { CONNECTED_BACKOFF_MAX });
             due = now;
         }
+
         if now < due || (known > 0 && !dialer.waiters.any(protocol)) {
             continue;
         }
+
         let dialed = Box::pin(dial(dialer, &address, protocol)).await;
         if dialed.as_ref().is_err_and(|error| dialer.must_enrol_again(error)) {
-            dialer.revoked.send_if_modified(|flag| !std::mem::replace(flag, true));
+            dialer.set_revoked(true);
         }
         match dialed {
             Ok(()) => {}
@@ -94,6 +95,11 @@ pub(super) async fn run(dialer: &Arc<Inner>, protocol: Protocol) -> Infallible {
         }
         due = clock.mono() + backoff.next(&*dialer.deps.rng);
     }
+}
+
+/// Returns true if `link` would get calls at the monotonic time `now`.
+fn is_healthy(link: &Link, now: Duration) -> bool {
+    !link.is_draining() && !link.is_suspect() && !link.stores[super::groups::ANY].is_avoided(now)
 }
 
 async fn dial(dialer: &Arc<Inner>, address: &str, protocol: Protocol) -> Result<(), TunnelError> {
@@ -105,6 +111,7 @@ async fn dial(dialer: &Arc<Inner>, address: &str, protocol: Protocol) -> Result<
     )
     .await;
     let path = dialed.map_err(|_elapsed| TunnelError::connect(address, "no response"))??;
+
     let mut is_listed = false;
     dialer.update_servers(|servers| {
         is_listed = servers.all.iter().any(|server| server.name == path.server);
@@ -112,13 +119,15 @@ async fn dial(dialer: &Arc<Inner>, address: &str, protocol: Protocol) -> Result<
         // removed server can issue itself a certificate for any new name.
         let is_new = !is_listed && servers.keys.is_empty() && servers.all.len() < super::MAX_SERVERS;
         if is_new {
-            let name = path.server.clone();
-            let address = String::new();
-            servers.all.push(ServerAddress { name, address });
+            servers.all.push(ServerAddress {
+                name: path.server.clone(),
+                address: String::new(),
+            });
             is_listed = true;
         }
         is_new
     });
+
     if !is_listed {
         return Err(TunnelError::Identity {
             reason: format!(
@@ -128,6 +137,7 @@ async fn dial(dialer: &Arc<Inner>, address: &str, protocol: Protocol) -> Result<
             ),
         });
     }
+
     dialer.waiters.offer(path, protocol);
     Ok(())
 }

@@ -9,6 +9,7 @@
 
 mod balancer;
 mod groups;
+mod lifecycle;
 mod link;
 mod redial;
 mod replica;
@@ -37,7 +38,8 @@ use hanse_api::fleet::server_list::{MAX_SERVERS, ServerEndpoint};
 use hanse_base::backoff::Backoff;
 use hanse_base::shutdown::Phase;
 use hanse_base::supervisor::TaskKind;
-use link::{Link, LinkEnd};
+use lifecycle::LinkEnd;
+use link::Link;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -272,6 +274,7 @@ impl Dialer {
         let identity = own_identity(&config.credentials)?;
         config.servers.check()?;
         let connector = Connector::new(&config.credentials, &config.settings, config.local)?;
+
         let inner = Arc::new(Inner {
             identity,
             boot_id: deps.rng.uuid(),
@@ -300,6 +303,7 @@ impl Dialer {
             last_probe_round: Default::default(),
             groups: groups::Groups::default(),
         });
+
         inner.spawn_tasks();
         inner.set_servers(config.servers);
         Ok(Self { inner })
@@ -419,6 +423,7 @@ impl Uplink for Dialer {
         // The store connection is not used, because a stream that is not read could block every tenant's calls.
         let mut links = inner.links_of(inner.main_protocol());
         links.sort_by_cached_key(|link| (link.is_draining(), !inner.prefers(link), link.conn.rtt()));
+
         let mut outcome = Err(DialError::Unavailable("no server is connected".to_owned()));
         for link in links {
             outcome = relay::dial(&link.conn, &head, relay::CALLER_TIMEOUT, &*inner.deps.clock).await;
@@ -508,13 +513,15 @@ impl Inner {
         if !modify(&mut self.servers.write()) {
             return;
         }
+
         let servers = self.servers.read().clone();
-        let all: BTreeSet<String> = servers.all.iter().map(|server| server.name.clone()).collect();
         for link in self.links.read().iter() {
             if servers.has_other_key(&link.server, &link.key) {
                 link.conn.close(Code::PolicyDenied, "not the key of this server");
             }
         }
+
+        let all: BTreeSet<String> = servers.all.iter().map(|server| server.name.clone()).collect();
         connected_to.retain(|server, removed| {
             let stays = all.contains(server);
             if !stays {
@@ -530,6 +537,7 @@ impl Inner {
                 removed
             });
         }
+
         drop(connected_to);
         self.notify_changed();
     }
@@ -591,17 +599,19 @@ impl Inner {
             if removed.is_cancelled() || stopping.is_cancelled() {
                 return;
             }
+
             let is_revoked = match &end {
                 Ok(end) => end.revoked,
                 Err(error) => matches!(error, TunnelError::Revoked { .. }) || self.must_enrol_again(error),
             };
             if is_revoked {
-                self.revoked.send_if_modified(|flag| !std::mem::replace(flag, true));
+                self.set_revoked(true);
             }
+
             if self.deps.clock.mono().saturating_sub(began) >= self.settings.stable_after {
                 backoff.reset();
             }
-            let first = backoff.is_first();
+            let is_first_attempt = backoff.is_first();
             let mut wait = backoff.next(end.as_ref().err(), &*self.deps.rng);
             match &end {
                 Ok(end) => {
@@ -612,13 +622,14 @@ impl Inner {
                         wait = wait.max(SUPERSEDED_BACKOFF);
                     }
                 }
-                Err(error) if first => {
+                Err(error) if is_first_attempt => {
                     tracing::warn!(server, protocol = protocol.name(), %error, "cannot connect; retrying");
                 }
                 Err(error) => {
                     tracing::debug!(server, protocol = protocol.name(), %error, "cannot connect");
                 }
             }
+
             let is_superseded = end.is_ok_and(|end| end.superseded);
             tokio::select! {
                 () = stopping.cancelled() => return,
@@ -641,29 +652,38 @@ impl Inner {
             peer: server.to_owned(),
         };
         let (link, control) = tokio::select! {
-            linked = Box::pin(link::connect(self, server, protocol, offered)) => linked?,
+            linked = Box::pin(lifecycle::connect(self, server, protocol, offered)) => linked?,
             () = removed.cancelled() => return Err(cancelled()),
             () = stopping.cancelled() => return Err(cancelled()),
         };
-        self.revoked.send_if_modified(|flag| std::mem::replace(flag, false));
+
+        self.set_revoked(false);
         self.links.write().push(Arc::clone(&link));
         let _guard = LinkGuard {
             inner: self,
             id: link.id,
         };
         self.notify_changed();
+
         tracing::info!(
             server,
             protocol = protocol.name(),
             transport = link.conn.transport().name(),
             "connected"
         );
-        let mut serving = std::pin::pin!(link::serve(self, &link, control, removed));
+
+        let mut serving = std::pin::pin!(lifecycle::serve(self, &link, control, removed));
         if let Some(end) = stopping.run_until_cancelled(&mut serving).await {
             return Ok(end);
         }
         link.conn.shut_down(&*self.deps.clock).await;
         Err(cancelled())
+    }
+
+    /// Records whether a server has rejected the agent as revoked. Receivers are notified only of a change.
+    fn set_revoked(&self, is_revoked: bool) {
+        self.revoked
+            .send_if_modified(|flag| std::mem::replace(flag, is_revoked) != is_revoked);
     }
 
     /// Delivers the latest report, to a preferred server if possible, and retries until a server has acknowledged it.
@@ -673,12 +693,14 @@ impl Inner {
         let stopping = self.stopping();
         let (min, max) = self.settings.backoff;
         let mut backoff = Backoff::new(min, max);
+
         loop {
             let report = reports.borrow_and_update().clone();
             let delivered = match report {
                 Some(report) => self.deliver(group, &report, &mut voter).await,
                 None => true,
             };
+
             let retry = async {
                 if delivered {
                     std::future::pending::<()>().await;
@@ -713,7 +735,7 @@ impl Inner {
             )
         });
         for link in links {
-            match link::send_report(self, &link, group, report.clone()).await {
+            match lifecycle::send_report(self, &link, group, report.clone()).await {
                 Ok(()) => {
                     *voter = group.map(|_| link.id);
                     return true;

@@ -8,8 +8,10 @@ use hanse_base::backoff::Backoff;
 use hanse_base::rng::Rng;
 use std::time::Duration;
 
-/// Minimum and maximum backoff after a refusal, as multiples of the usual maximum.
-const OVERLOAD_FACTORS: (u32, u32) = (4, 10);
+/// Minimum backoff after a refusal, as a multiple of the usual maximum.
+const OVERLOAD_MIN_FACTOR: u32 = 4;
+/// Maximum backoff after a refusal, as a multiple of the usual maximum.
+const OVERLOAD_MAX_FACTOR: u32 = 10;
 
 /// Backoff of one connection.
 pub(super) struct Redial {
@@ -21,7 +23,7 @@ impl Redial {
     pub(super) fn new((min, max): (Duration, Duration)) -> Self {
         Self {
             usual: Backoff::new(min, max),
-            overloaded: Backoff::new(max * OVERLOAD_FACTORS.0, max * OVERLOAD_FACTORS.1),
+            overloaded: Backoff::new(max * OVERLOAD_MIN_FACTOR, max * OVERLOAD_MAX_FACTOR),
         }
     }
 

@@ -37,12 +37,14 @@ impl Dialer {
         let clock = &*self.inner.deps.clock;
         inner.state.send_modify(|state| state.is_draining = true);
         inner.exchanges.close();
+
         let is_acknowledged = || {
             let links = inner.links.read();
             links
                 .iter()
                 .all(|link| !link.wants_state || link.knows_of_drain.load(Ordering::Relaxed))
         };
+
         let drained = async {
             inner.wait_until(is_acknowledged).await;
             // An acknowledgement can overtake requests, above all those that another server relays.

@@ -42,8 +42,10 @@ const STREAM_WAIT: Duration = Duration::from_secs(1);
 
 /// Time for which a server is deprioritized after its store could not serve.
 const AVOID_DURATION: Duration = Duration::from_secs(5);
-/// Method and empty gRPC message of the read-only probe.
-const PROBE: (&str, &[u8]) = ("/etcdserverpb.Maintenance/Status", &[0; 5]);
+/// The read-only method that a probe calls.
+const PROBE_PATH: &str = "/etcdserverpb.Maintenance/Status";
+/// The message of a probe: an empty one, in the framing of gRPC.
+const PROBE_MESSAGE: &[u8] = &[0; 5];
 /// Delay before probing a server again that cannot serve. It is short compared with a cross-region election.
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(40);
 
@@ -156,6 +158,20 @@ async fn all_suspect(links: &[Arc<Link>], changed: &mut watch::Receiver<u64>) {
     }
 }
 
+/// Reads the whole body of a unary call, so that it can be sent more than once.
+async fn read_message(body: Body) -> Result<Bytes, TunnelError> {
+    match Limited::new(body, UNARY_MAX).collect().await {
+        Ok(message) => Ok(message.to_bytes()),
+        Err(error) => match error.downcast::<TunnelError>() {
+            Ok(error) => Err(*error),
+            Err(_too_long) => Err(TunnelError::TooLarge {
+                what: "the message of a store call",
+                limit: UNARY_MAX,
+            }),
+        },
+    }
+}
+
 fn encode_head(head: &StoreHead) -> Result<BytesMut, TunnelError> {
     let mut frame = BytesMut::new();
     head.put(&mut frame).map(|()| frame)
@@ -163,12 +179,10 @@ fn encode_head(head: &StoreHead) -> Result<BytesMut, TunnelError> {
 
 impl Inner {
     pub(super) async fn store_call(&self, head: StoreHead, body: Body) -> Outcome {
-        let tenant = head.tenant.clone();
-        let group = self.groups.of(&head.tenant);
         let call = Call {
             dialer: self,
-            tenant,
-            group,
+            tenant: head.tenant.clone(),
+            group: self.groups.of(&head.tenant),
         };
         let response = call.send(head, body).await?;
         self.groups.learn(call.tenant, &call.group, response.headers());
@@ -245,18 +259,8 @@ impl Call<'_> {
             self.find_leader(&head).await?;
             return self.stream(self.named_link(&head), encode_head(&head)?, body).await;
         }
-        let message =
-            Limited::new(body, UNARY_MAX)
-                .collect()
-                .await
-                .map_err(|error| match error.downcast::<TunnelError>() {
-                    Ok(error) => *error,
-                    Err(_too_long) => TunnelError::TooLarge {
-                        what: "the message of a store call",
-                        limit: UNARY_MAX,
-                    },
-                })?;
-        let message = message.to_bytes();
+
+        let message = read_message(body).await?;
         let mut refusals = 0;
         loop {
             // During an election, or without any quorum, the store decides how long to wait for a leader.
@@ -279,13 +283,16 @@ impl Call<'_> {
         let clock = &*self.dialer.deps.clock;
         let best = || self.pick(&BTreeSet::new());
         let now = clock.mono();
-        if best().is_none_or(|link| {
-            !link.stores[self.group.slot].is_avoided(now) && !link.stores[self.group.slot].needs_probe(now)
-        }) {
+        let is_in_doubt = |link: Arc<Link>| {
+            let health = &link.stores[self.group.slot];
+            health.is_avoided(now) || health.needs_probe(now)
+        };
+        if !best().is_some_and(is_in_doubt) {
             return Ok(true);
         }
+
         let probe_head = encode_head(&StoreHead {
-            path: PROBE.0.to_owned(),
+            path: PROBE_PATH.to_owned(),
             needs_leader: true,
             ..call.clone()
         })?;
@@ -302,6 +309,7 @@ impl Call<'_> {
         timeout(clock, self.dialer.settings.hedge_after, Box::pin(round))
             .await
             .ok();
+
         Ok(best().is_none_or(|link| link.stores[self.group.slot].leaderless_since(clock.mono()).is_zero()))
     }
 
@@ -327,7 +335,10 @@ impl Call<'_> {
         if let Some(pause) = pause {
             self.dialer.deps.clock.sleep(pause).await;
         }
-        let outcome = self.exchange(&link, probe_head, Bytes::from_static(PROBE.1)).await;
+
+        let outcome = self
+            .exchange(&link, probe_head, Bytes::from_static(PROBE_MESSAGE))
+            .await;
         self.record_server_outcome(&link, &outcome);
         if let Ok(response) = &outcome {
             // Only a voter serves some calls, and their responses do not name the group.
@@ -335,6 +346,7 @@ impl Call<'_> {
                 .groups
                 .learn(self.tenant.clone(), &self.group, response.headers());
         }
+
         let serves = outcome.is_ok() && !link.stores[self.group.slot].is_avoided(self.dialer.deps.clock.mono());
         (link, serves)
     }
@@ -384,6 +396,7 @@ impl Call<'_> {
         let mut used_links: Vec<Arc<Link>> = Vec::new();
         let mut running = FuturesUnordered::new();
         let mut fallback = None;
+
         loop {
             if used_links.len() < ATTEMPTS_MAX {
                 let next = match (running.is_empty(), &fallback) {
@@ -402,6 +415,7 @@ impl Call<'_> {
                     None => {}
                 }
             }
+
             if running.is_empty() {
                 return fallback.unwrap_or_else(|| {
                     Err(TunnelError::NotConnected {
@@ -409,6 +423,7 @@ impl Call<'_> {
                     })
                 });
             }
+
             tokio::select! {
                 biased;
                 Some(outcome) = running.next() => match outcome {

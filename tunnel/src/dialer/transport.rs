@@ -29,21 +29,18 @@ pub(super) async fn open(dialer: &Inner, server: &str, protocol: Protocol) -> Re
     let settings = &dialer.settings;
     let (address, gateway) = dialer.servers.read().addresses_of(server);
     let has_tcp = gateway.is_some() || dialer.servers.read().url.is_some();
-    let mut tcp_error = if gateway.is_some() {
-        "no response"
-    } else {
-        "its gateway is not known"
-    }
-    .to_owned();
+
     let udp = async {
         let address = address.ok_or_else(|| TunnelError::connect(server, "its address is not known"))?;
-        let connected = timeout(
-            clock,
-            settings.dial_timeout,
-            connector.connect(server, &address, protocol),
-        )
-        .await;
+        let connecting = connector.connect(server, &address, protocol);
+        let connected = timeout(clock, settings.dial_timeout, connecting).await;
         connected.map_err(|_elapsed| TunnelError::connect(&address, "no response"))?
+    };
+
+    let mut tcp_error = if gateway.is_some() {
+        "no response".to_owned()
+    } else {
+        "its gateway is not known".to_owned()
     };
     let outcome = {
         let mut tcp = pin!(async {
@@ -60,6 +57,7 @@ pub(super) async fn open(dialer: &Inner, server: &str, protocol: Protocol) -> Re
                 clock.sleep(TCP_RETRY).await;
             }
         });
+
         let began = clock.mono();
         tokio::select! {
             biased;
@@ -74,6 +72,7 @@ pub(super) async fn open(dialer: &Inner, server: &str, protocol: Protocol) -> Re
             path = &mut tcp => Ok(path),
         }
     };
+
     let path = outcome.map_err(|error| TunnelError::connect(server, format!("UDP: {error}; TCP: {tcp_error}")))?;
     open_over(dialer, path, protocol).await
 }
@@ -99,6 +98,7 @@ async fn replace_failed_paths(dialer: &Inner, link: &Link) -> Infallible {
     let clock = &*dialer.deps.clock;
     let settings = &dialer.settings;
     let keep_alive = crate::quic::liveness(settings, link.protocol).keep_alive;
+
     let mut received = conn.received();
     let mut silent = Duration::ZERO;
     let mut has_searched = false;
@@ -108,12 +108,16 @@ async fn replace_failed_paths(dialer: &Inner, link: &Link) -> Infallible {
         clock.sleep(settings.watchdog_step).await;
         silent += settings.watchdog_step;
         if conn.received() != received {
-            (received, silent, has_searched) = (conn.received(), Duration::ZERO, false);
+            received = conn.received();
+            silent = Duration::ZERO;
+            has_searched = false;
         }
+
         if link.check_path.swap(false, Ordering::Relaxed) {
             conn.ping();
             silent = silent.max(keep_alive);
         }
+
         // Every connection waits as long for the response to a keep-alive as a store connection does.
         let store = settings.store.keep_alive;
         let limit = keep_alive + suspect_after(settings.suspect_after, store, conn.rtt()).saturating_sub(store);
@@ -121,6 +125,7 @@ async fn replace_failed_paths(dialer: &Inner, link: &Link) -> Infallible {
         if !has_ended && (silent < limit || has_searched) {
             continue;
         }
+
         has_searched = true;
         if link.protocol == Protocol::Store {
             // The control connection has rare keep-alives, and would notice much later.
@@ -129,6 +134,7 @@ async fn replace_failed_paths(dialer: &Inner, link: &Link) -> Infallible {
                 control.check_path.store(true, Ordering::Relaxed);
             }
         }
+
         let found = timeout(clock, settings.dial_timeout, find_tcp_path(dialer, link).boxed()).await;
         match found.unwrap_or_else(|elapsed| Err(TunnelError::connect(&link.server, elapsed))) {
             Ok(path) if conn.path_has_ended() || conn.received() == received => migrate(dialer, link, path),
@@ -147,10 +153,11 @@ async fn replace_failed_paths(dialer: &Inner, link: &Link) -> Infallible {
 /// Opens a TCP connection to the server of `link`, at its own gateway or through the load balancer.
 async fn find_tcp_path(dialer: &Inner, link: &Link) -> Result<VerifiedPath, TunnelError> {
     let connector = &dialer.connector();
-    let gateway = dialer.servers.read().addresses_of(&link.server).1;
+    let (_, gateway) = dialer.servers.read().addresses_of(&link.server);
     let balancer = dialer.servers.read().balancer();
     let addresses = std::iter::once(gateway).chain(std::iter::repeat_n(balancer, BALANCED_ATTEMPTS));
     let addresses: Vec<String> = addresses.flatten().collect();
+
     // When UDP is blocked, all connections search at once, and each finds servers that the others need.
     let search = futures::stream::iter(addresses).for_each_concurrent(CONCURRENT_ATTEMPTS, |address| async move {
         match connector.tcp_path(&address).await {
@@ -158,6 +165,7 @@ async fn find_tcp_path(dialer: &Inner, link: &Link) -> Result<VerifiedPath, Tunn
             Err(error) => tracing::debug!(server = link.server, %error, "cannot open a TCP connection"),
         }
     });
+
     let mut offered = pin!(dialer.waiters.wait(&link.server, link.protocol));
     let found = tokio::select! {
         biased;
@@ -178,19 +186,17 @@ async fn return_to_udp(dialer: &Inner, link: &Link) -> Infallible {
             interval = min.max(interval / 2);
             continue;
         }
+
         // The interval also grows after a success, in case a firewall lets only handshakes pass.
         interval = max.min(interval * 2);
-        let Some(address) = dialer.servers.read().addresses_of(&link.server).0 else {
+        let (address, _) = dialer.servers.read().addresses_of(&link.server);
+        let Some(address) = address else {
             continue;
         };
+
         let connector = dialer.connector();
-        match timeout(
-            clock,
-            dialer.settings.dial_timeout,
-            connector.udp_path(&address).boxed(),
-        )
-        .await
-        {
+        let probing = connector.udp_path(&address).boxed();
+        match timeout(clock, dialer.settings.dial_timeout, probing).await {
             Ok(Ok(path)) if path.key == link.key => migrate(dialer, link, path),
             outcome => tracing::trace!(server = link.server, ?outcome, "UDP still does not reach the server"),
         }

@@ -26,13 +26,15 @@ pub(crate) async fn call<S: SendHalf, R: RecvHalf>(
     let mut reader = FrameReader::new(recv, Grammar::Exchange, peer, Code::Cancelled);
     let mut writer = FrameWriter::new(send, peer);
     *writer.buffer() = head;
+
     let mut upload = Box::pin(async move { writer.send_body(body).await });
     let (response, uploading) = tokio::select! {
         biased;
         sent = &mut upload => (after_upload(sent, &mut reader).await?, false),
         response = reader.response() => (response?, true),
     };
-    let guard = uploading.then(|| {
+
+    let guard = if uploading {
         let cancelled = CancellationToken::new();
         let guard = cancelled.clone().drop_guard();
         supervisor.spawn(TaskKind::Session, "tunnel upload", async move {
@@ -48,8 +50,10 @@ pub(crate) async fn call<S: SendHalf, R: RecvHalf>(
             }
             Ok(())
         });
-        guard
-    });
+        Some(guard)
+    } else {
+        None
+    };
     Ok(response.map(|()| IncomingBody::new(reader, guard).boxed_unsync()))
 }
 
@@ -75,12 +79,14 @@ pub(crate) async fn upgrade<S: SendHalf, R: RecvHalf>(
     let mut reader = FrameReader::new(recv, Grammar::Exchange, peer, Code::Cancelled);
     let mut writer = FrameWriter::new(send, peer);
     *writer.buffer() = head;
+
     writer.flush().await?;
     let response = reader.response().await?;
     if response.status() == http::StatusCode::SWITCHING_PROTOCOLS {
         let io = TunnelIo::new(tokio::io::join(RawReader::new(reader), writer.into_inner()));
         return Ok(UpgradeOutcome::Switched { response, io });
     }
+
     if let Err(error) = writer.send_body(empty_body()).await {
         // The response has arrived, so it does not matter that the peer no longer reads.
         tracing::debug!(%error, "failed to finish a request whose upgrade was rejected");

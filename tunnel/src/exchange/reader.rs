@@ -52,6 +52,7 @@ impl<R: RecvHalf> FrameReader<R> {
                     return Poll::Ready(Err(error));
                 }
             }
+
             let Some(recv) = &mut self.recv else {
                 return Poll::Ready(Ok(None));
             };
@@ -62,6 +63,7 @@ impl<R: RecvHalf> FrameReader<R> {
             if self.buffer.capacity() - self.buffer.len() < wanted / 4 {
                 self.buffer.reserve(wanted);
             }
+
             match ready!(tokio_util::io::poll_read_buf(Pin::new(recv), cx, &mut self.buffer)) {
                 Ok(0) => {
                     self.recv = None;
@@ -216,6 +218,7 @@ impl<R: RecvHalf> tokio::io::AsyncRead for RawReader<R> {
             buf.put_slice(&self.buffered.split_to(len));
             return Poll::Ready(Ok(()));
         }
+
         let before = buf.filled().len();
         let Some(recv) = &mut self.recv else {
             return Poll::Ready(Ok(()));

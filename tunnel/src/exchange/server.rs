@@ -119,6 +119,7 @@ impl<S: SendHalf, R: RecvHalf> Exchange<S, R> {
                 return Err(error.into_error("the caller"));
             }
         };
+
         let (response, upstream) = match upgraded {
             UpgradeOutcome::NotSwitched(response) => return respond(&mut writer, response).await,
             UpgradeOutcome::Switched { response, io } => (response, io),
@@ -127,12 +128,14 @@ impl<S: SendHalf, R: RecvHalf> Exchange<S, R> {
             writer.reset(Code::UpstreamReset);
             return Err(TunnelError::malformed("upgrade", "switched without a 101"));
         }
+
         let put = wire::put_response(response.status(), response.headers(), writer.buffer());
         if let Err(error) = put {
             writer.reset(error.code());
             return Err(error);
         }
         writer.flush().await?;
+
         let stream = TunnelIo::new(tokio::io::join(RawReader::new(reader), writer.into_inner()));
         splice(stream, upstream, clock).await
     }
@@ -153,6 +156,7 @@ async fn respond<S: SendHalf>(
         )),
         None => wire::put_response(parts.status, &parts.headers, writer.buffer()),
     };
+
     if let Err(error) = head {
         writer.reset(error.code());
         return Err(error);

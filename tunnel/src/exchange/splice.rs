@@ -35,11 +35,13 @@ pub async fn splice(a: TunnelIo, b: TunnelIo, clock: &dyn Clock) -> Result<(), T
             .map_err(TunnelError::Io)
     };
     tokio::pin!(both);
+
     tokio::select! {
         biased;
         outcome = &mut both => return outcome,
         () = progress.half_closed.notified() => {}
     }
+
     loop {
         let before = progress.bytes_copied.load(Ordering::Relaxed);
         tokio::select! {

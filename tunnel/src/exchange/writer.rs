@@ -122,6 +122,7 @@ impl<S: SendHalf> FrameWriter<S> {
                 }
             };
             let Some(frame) = frame else { break };
+
             match frame.map_err(SendError::Source)?.into_data() {
                 Ok(data) => self.data(data).await?,
                 Err(other) => {

@@ -2,7 +2,13 @@
 //! server.
 //!
 //! There is one session per replica of an agent and protocol, and the newest wins. Sessions exist only in memory.
+//!
+//! - `session`: one connection of an agent. `agents`: its lifecycle. `replicas`: all sessions of one agent.
+//! - `nodes`: the sessions of nodes. `peers`: the relay to agents and nodes that other servers hold.
+//! - `tcp`: connections that arrive through the gateway.
+//! - `renewal`: the certificates of connected agents and nodes. `isolation`: agents that are blocked.
 
+mod agents;
 mod isolation;
 mod nodes;
 mod peers;
@@ -156,6 +162,7 @@ impl Hub {
                 reason: "the tunnel's own certificate is for another key".into(),
             });
         }
+
         let rng = Arc::clone(&deps.rng);
         let authority = events.agent_authority();
         let listener = Listener::bind(
@@ -165,6 +172,7 @@ impl Hub {
             authority.is_some(),
             rng,
         )?;
+
         let pool = |limit, capacity: usize| Pool::new(Capacity::of(capacity as u64), Meter::new(limit));
         let inner = Arc::new(Inner {
             name,
@@ -189,11 +197,13 @@ impl Hub {
             draining: CancellationToken::new(),
             exchanges: TaskTracker::new(),
         });
+
         let supervisor = inner.deps.supervisor.clone();
         let accepting = Arc::clone(&inner);
         supervisor.spawn(TaskKind::Listener, "tunnel listener", async move {
             accepting.accept().await
         });
+
         let draining = Arc::clone(&inner);
         supervisor.spawn(TaskKind::Session, "tunnel backlogs and drain", async move {
             let stopping = draining.deps.supervisor.shutdown_token().phase(Phase::Agents);
@@ -203,6 +213,7 @@ impl Hub {
             draining.drain().await;
             Ok(())
         });
+
         Ok(Self {
             inner: Opaque::new(inner),
         })
@@ -479,6 +490,7 @@ impl Inner {
                 incoming.refuse();
                 continue;
             };
+
             let hub = Arc::clone(&self);
             self.deps
                 .supervisor
@@ -521,7 +533,7 @@ impl Inner {
         match (protocol, name) {
             (Protocol::Enrol, _) => self.enrol(conn).await,
             (Protocol::Node, Some(claim)) => nodes::run(self, conn, claim).await,
-            (_, Some(cluster)) => session::run(self, conn, protocol, cluster).await,
+            (_, Some(cluster)) => agents::run(self, conn, protocol, cluster).await,
             (_, None) => Err(TunnelError::Identity {
                 reason: "no certificate was shown".into(),
             }),
@@ -548,6 +560,7 @@ impl Inner {
         self.draining.cancel();
         self.listener.refuse_new();
         self.exchanges.close();
+
         if !self.sessions.read().is_empty() {
             // Calls that were sent before the agent received the drain notice are rejected without being read.
             self.deps.clock.sleep(DRAIN_NOTICE.min(self.settings.drain_grace)).await;
@@ -559,6 +572,7 @@ impl Inner {
                 "aborting exchanges that did not finish within the grace period"
             );
         }
+
         self.listener
             .close(Code::Draining, "the server is shutting down", &*self.deps.clock)
             .await;

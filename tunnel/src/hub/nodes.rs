@@ -157,6 +157,7 @@ impl Hub {
                 node.name
             ))
         })?;
+
         let head = DialHead {
             address: address.to_owned(),
             ..DialHead::default()
@@ -245,12 +246,14 @@ async fn serve(inner: &Arc<Inner>, conn: &Conn, claim: String) -> Result<(), Tun
     let server = || format!("server {}", inner.name);
     let events = inner.nodes.events.get();
     let events = events.ok_or_else(|| TunnelError::Busy { peer: server() })?;
+
     let certificate = AgentCertificate::of(conn)?;
     let expired_for = inner.deps.clock.wall().since(certificate.expires());
     let authority = inner.authority.as_ref();
     if authority.is_some_and(|authority| expired_for > authority.grace) {
         return Err(TunnelError::Revoked { peer: server() });
     }
+
     let key = conn.peer_key().unwrap_or_default();
     let grant = authorize(inner, events.authorize(&claim, &key)).await?;
     let session = Arc::new(Session {
@@ -262,11 +265,13 @@ async fn serve(inner: &Arc<Inner>, conn: &Conn, claim: String) -> Result<(), Tun
     });
     let _registration = Registration::new(inner, &session)?;
     conn.limit_backlogs(&inner.backlogs);
+
     let clock = &*inner.deps.clock;
     let limit = inner.settings.handshake_timeout;
     let (writer, reader) = timeout(clock, limit, exchange_hello(inner, conn))
         .await
         .map_err(TunnelError::deadline("a node's greeting"))??;
+
     tokio::select! {
         outcome = follow_authorization(inner, &**events, &session) => outcome,
         outcome = write_control(inner, &session.certificate, writer) => outcome,
@@ -352,15 +357,11 @@ async fn exchange_hello(
     let hello: Hello = wire::read(Kind::Hello, bytes)?;
     wire::check_format(conn.peer(), hello.format)?;
 
-    let version = inner.version.clone();
-    wire::put(
-        Kind::Welcome,
-        &Welcome {
-            version,
-            format: hanse_base::format::VERSION,
-        },
-        writer.buffer(),
-    )?;
+    let welcome = Welcome {
+        version: inner.version.clone(),
+        format: hanse_base::format::VERSION,
+    };
+    wire::put(Kind::Welcome, &welcome, writer.buffer())?;
     writer.flush().await?;
     Ok((writer, reader))
 }
@@ -394,7 +395,9 @@ async fn write_control(
                     return Ok(());
                 }
                 let members = members.borrow_and_update().clone();
-                members.map_or(Ok(()), |members| frame::put(Kind::Members, &members, writer.buffer()))?;
+                if let Some(members) = members {
+                    frame::put(Kind::Members, &members, writer.buffer())?;
+                }
             }
             renewed = next_certificate(inner, certificate) => {
                 frame::put(Kind::Certificate, renewed.as_bytes(), writer.buffer())?;
@@ -431,6 +434,7 @@ async fn accept(inner: &Arc<Inner>, events: &Arc<dyn NodeEvents>, session: &Arc<
             server::reject((send, recv), Code::Busy);
             continue;
         };
+
         let hub = Hub {
             inner: Opaque::new(Arc::clone(inner)),
         };
@@ -463,6 +467,7 @@ async fn serve_node_dial(
     let mut reader = FrameReader::new(recv, Grammar::Dial, peer, Code::None);
     let writer = FrameWriter::new(send, peer);
     let head = relay::read_head(&mut reader, hub.inner.settings.handshake_timeout, clock).await?;
+
     let connect = async {
         if head != DialHead::default() {
             return Err(DialError::Failed("a node cannot choose a destination".to_owned()));

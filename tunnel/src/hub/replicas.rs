@@ -138,13 +138,14 @@ impl Inner {
     pub(super) async fn watch_replica(&self, store: &Session) {
         let settings = &self.settings;
         let step = self.settings.watchdog_step;
-        let mut received = 0;
-        let mut silent = Duration::ZERO;
-        let mut silent_alone = Duration::ZERO;
         let is_any_heard = |agent: &AgentSessions| {
             let mut stores = agent.of(Protocol::Store);
             stores.any(|other| !other.is_silent.load(Ordering::Relaxed))
         };
+
+        let mut received = 0;
+        let mut silent = Duration::ZERO;
+        let mut silent_alone = Duration::ZERO;
         loop {
             self.deps.clock.sleep(step).await;
             let limit = suspect_after(settings.suspect_after, settings.store.keep_alive, store.conn.rtt());
@@ -154,23 +155,24 @@ impl Inner {
             } else {
                 Duration::ZERO
             };
+
             let is_silent = silent >= limit;
             if store.is_silent.swap(is_silent, Ordering::Relaxed) != is_silent {
                 self.changes.send_modify(|n| *n += 1);
             }
+
             let is_alone = is_silent && self.with_agent(store, is_any_heard);
             silent_alone = if is_alone { silent_alone + step } else { Duration::ZERO };
             if silent_alone >= limit {
                 break;
             }
         }
+
         self.with_agent(store, |agent| {
-            for session in agent
-                .all
-                .iter()
-                .filter(|other| other.info.boot_id == store.info.boot_id)
-            {
-                session.conn.close(Code::Unresponsive, "liveness check failed");
+            for session in &agent.all {
+                if session.info.boot_id == store.info.boot_id {
+                    session.conn.close(Code::Unresponsive, "liveness check failed");
+                }
             }
         });
     }

@@ -34,13 +34,15 @@ impl Inner {
         let limit = self.settings.handshake_timeout;
         let accepting = handshake.into_stream(Arc::clone(&self.listener.tcp_tls));
         let stream = timeout(clock, limit, accepting).await.map_err(io::Error::other)??;
-        let tcp = stream.get_ref().0;
+
+        let (tcp, _) = stream.get_ref();
         let remote = SocketAddr::new(client, tcp.peer_addr()?.port());
         let peer = self.listener.socket.new_peer(remote, tcp.local_addr()?.ip());
         let closed = peer.stream.closed.clone();
         let closes = closed.clone().drop_guard();
         // It is cancelled when the client has been accepted, or the connection has ended.
         let decided = closed.child_token();
+
         let hub = Arc::clone(self);
         let accepted = decided.clone();
         self.deps
@@ -56,6 +58,7 @@ impl Inner {
                 tokio::join!(hub.listener.socket.serve(&peer, stream), close_when_unused);
                 Ok(())
             });
+
         // The gateway stops before the hub does, and must neither wait for this connection nor close it.
         let stopping = self.deps.supervisor.shutdown_token().phase(Phase::Refuse);
         stopping.run_until_cancelled(decided.cancelled()).await;

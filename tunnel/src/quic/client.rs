@@ -193,6 +193,7 @@ impl Connector {
         // The name lets a load balancer route by SNI.
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(host).map_err(|error| failed(error.to_string()))?;
+
         let tcp = self
             .settings
             .proxy
@@ -200,15 +201,14 @@ impl Connector {
             .boxed()
             .await
             .map_err(|error| failed(error.to_string()))?;
+
         // The second protocol is never selected. It makes the server send its CA, which an enrolling client needs.
         let tls = with_protocols(&self.anonymous, &[TCP_ALPN, Protocol::Enrol.alpn()]);
         let stream = TlsConnector::from(Arc::new(tls)).connect(name, tcp).boxed().await;
         let stream = stream.map_err(|error| failed(explain_tls_error(&error)))?;
-        let cert = stream
-            .get_ref()
-            .1
-            .peer_certificates()
-            .and_then(|chain| chain.first().cloned());
+
+        let (_, session) = stream.get_ref();
+        let cert = session.peer_certificates().and_then(|chain| chain.first().cloned());
         VerifiedPath::new(Path::over_stream(stream), cert.as_ref())
     }
 
@@ -247,6 +247,7 @@ impl Connector {
         if found.as_ref() == Some(&expected) {
             return Ok(conn);
         }
+
         conn.close(Code::PolicyDenied, "not the server that was dialed");
         let found = found.map_or("an unidentified peer".to_owned(), |identity| identity.to_string());
         Err(TunnelError::Identity {
@@ -268,6 +269,7 @@ impl Connector {
     async fn dial_udp(&self, address: &str, config: &quinn::ClientConfig) -> Result<(Dialed, SocketAddr), TunnelError> {
         let found = tokio::net::lookup_host(address).await;
         let found = found.map_err(|error| TunnelError::connect(address, error))?;
+
         let attempt = |(position, target): (u32, SocketAddr)| {
             Box::pin(async move {
                 sleep(NEXT_ADDRESS_DELAY * position).await;
@@ -278,7 +280,8 @@ impl Connector {
         if attempts.is_empty() {
             return Err(TunnelError::connect(address, "the name has no address"));
         }
-        Ok(futures::future::select_ok(attempts).await?.0)
+        let (first, _slower) = futures::future::select_ok(attempts).await?;
+        Ok(first)
     }
 
     fn bind(&self, target: SocketAddr) -> Result<Path, TunnelError> {
@@ -374,6 +377,7 @@ pub(crate) async fn over_stream(
 ) -> Result<Conn, TunnelError> {
     let path = Path::over_stream(io);
     let transport = transport(settings, liveness, streams, side == Side::Client);
+
     let (route, connection) = if side == Side::Client {
         let tls = client_tls(ServerTrust::Authority(ChainVerifier::new(&credentials.ca)?))?.with_no_client_auth();
         handshake(path, client_config(&tls, Protocol::Control, transport)?, &peer).await?
@@ -381,16 +385,16 @@ pub(crate) async fn over_stream(
         let tls = QuicServerConfig::try_from(server_tls(credentials, false)?).map_err(credentials_error(PREPARING))?;
         let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls));
         config.transport_config(Arc::new(transport)).max_incoming(1);
+
         let route = Route::new(path, Some(config))?;
         let incoming = route.endpoint.accept().await;
-        let accepted = incoming
-            .ok_or_else(|| TunnelError::lost(&peer, "the endpoint has stopped"))?
-            .await;
-        (
-            route,
-            accepted.map_err(|error| TunnelError::lost(&peer, describe(&error)))?,
-        )
+        let incoming = incoming.ok_or_else(|| TunnelError::lost(&peer, "the endpoint has stopped"))?;
+        let connection = incoming
+            .await
+            .map_err(|error| TunnelError::lost(&peer, describe(&error)))?;
+        (route, connection)
     };
+
     route.close_with_path();
     Ok(route.into_conn(connection, peer, streams))
 }

@@ -34,6 +34,7 @@ pub(super) fn check_settings() -> Result<()> {
             settings.push((name, value.to_string_lossy().into_owned()));
         }
     }
+
     let root = cargo::root();
     let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     for dir in root.ancestors().map(|dir| dir.join(".cargo")).chain(home) {
@@ -44,6 +45,7 @@ pub(super) fn check_settings() -> Result<()> {
             }
         }
     }
+
     for (source, text) in settings {
         let flags = cpu_flags(&text).join(" ");
         ensure!(
@@ -51,6 +53,7 @@ pub(super) fn check_settings() -> Result<()> {
             "a release must run on older CPUs; remove `{flags}` from {source}"
         );
     }
+
     let macros = stdout(Command::new(rocksdb::cxx()).args(["-dM", "-E", "-xc++", "/dev/null"]))?;
     ensure!(
         !macros.contains("__AVX__"),

@@ -29,19 +29,23 @@ pub(super) fn write(kube_tools: &Path, root: &Path, out: &Path) -> Result<()> {
         stdout(Command::new("cp").arg("-RL").args([source, target]))?;
     }
     copy_tracked(&deploy.join("examples"), &root.join("usr/share/hanse/deploy/examples"))?;
+
     for unit in UNITS {
         let path = root.join("usr/lib/systemd/system").join(unit);
         let text = fs::read_to_string(&path)?;
         fs::write(path, text.replace("=/usr/local/bin/", "=/usr/bin/"))?;
     }
+
     let usage = stdout(Command::new("du").args(["-sk", "--apparent-size"]).arg(root))?;
     let (kibibytes, _) = usage.split_once('\t').context("du printed no size")?;
     fs::write(root.join("DEBIAN/control"), control(kibibytes)?)?;
     stdout(Command::new("chmod").args(["-R", "u+w,go=rX,g-s"]).arg(root))?;
+
     let package = out.join(format!("hanse_{VERSION}_{}.deb", architecture()?));
     let mut build = Command::new("dpkg-deb");
     build.args(["--root-owner-group", "-Zzstd", "-z9", "--build"]);
-    stdout(build.arg(root).arg(package).env("SOURCE_DATE_EPOCH", "1")).map(drop)
+    stdout(build.arg(root).arg(package).env("SOURCE_DATE_EPOCH", "1"))?;
+    Ok(())
 }
 
 /// Copies the files that Git tracks. An example that has been run leaves others, such as OpenTofu state with secrets.

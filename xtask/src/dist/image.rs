@@ -36,24 +36,43 @@ const FILES: [(&str, &str); 3] = [
     ("etc/nsswitch.conf", "hosts: files dns\n"),
 ];
 
-/// A program or another file on this machine, and the directory that has it in the image.
-pub(crate) type Tool = (PathBuf, PathBuf);
+/// A program or another file that is copied into the image.
+pub(crate) struct Tool {
+    /// Its path on this machine.
+    pub(super) source: PathBuf,
+    /// The directory that has it in the image.
+    pub(super) dir: PathBuf,
+}
+
+impl Tool {
+    pub(super) fn new(source: PathBuf, dir: impl Into<PathBuf>) -> Self {
+        Self {
+            source,
+            dir: dir.into(),
+        }
+    }
+
+    /// Returns true if it comes from the distribution.
+    pub(super) fn is_from_system(&self) -> bool {
+        self.dir != Path::new(GO_PROGRAMS)
+    }
+}
 
 /// Returns the tools of an agent, which installs vClusters and apps.
 pub(super) fn agent_tools(helm: PathBuf) -> Vec<Tool> {
-    vec![(helm, GO_PROGRAMS.into())]
+    vec![Tool::new(helm, GO_PROGRAMS)]
 }
 
 /// Returns the tools of an agent and those of a server, which runs OpenTofu.
 pub(super) fn all_tools(helm: PathBuf, tofu: PathBuf) -> Result<Vec<Tool>> {
     let mut tools = agent_tools(helm);
-    tools.push((tofu, GO_PROGRAMS.into()));
+    tools.push(Tool::new(tofu, GO_PROGRAMS));
     for name in SYSTEM_PROGRAMS.split_whitespace() {
         let program = on_path(name).with_context(|| format!("the image needs {name}; install it"))?;
-        tools.push((program, "/usr/bin".into()));
+        tools.push(Tool::new(program, "/usr/bin"));
     }
     let git = PathBuf::from(stdout(Command::new("git").arg("--exec-path"))?.trim());
-    tools.extend(GIT_HELPERS.split(' ').map(|name| (git.join(name), git.clone())));
+    tools.extend(GIT_HELPERS.split(' ').map(|name| Tool::new(git.join(name), &git)));
     Ok(tools)
 }
 
@@ -63,14 +82,17 @@ pub(super) fn write(binary: &Path, tools: &[Tool], version: &str, scratch: &Path
     let layout = scratch.join("layout");
     let blob = scratch.join("blob");
     fill_root(binary, tools, &root)?;
+
     fs::create_dir_all(layout.join("blobs/sha256"))?;
     let add_json = |kind: &str, content: Value| {
         fs::write(&blob, content.to_string())?;
         add_blob(&layout, kind, &blob)
     };
-    // Tools compress the layer when they copy it to a registry.
+
+    // Tools compress the layer when they copy it to an image registry.
     stdout(tar(&root, &blob).arg("."))?;
     let layer = add_blob(&layout, "layer.v1.tar", &blob)?;
+
     let config = json!({
         "architecture": super::architecture()?,
         "os": "linux",
@@ -82,6 +104,7 @@ pub(super) fn write(binary: &Path, tools: &[Tool], version: &str, scratch: &Path
         },
         "rootfs": { "type": "layers", "diff_ids": [layer["digest"]] },
     });
+
     let manifest = json!({
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
@@ -93,10 +116,12 @@ pub(super) fn write(binary: &Path, tools: &[Tool], version: &str, scratch: &Path
         "io.containerd.image.name": format!("localhost/hanse:{version}"),
         "org.opencontainers.image.ref.name": version,
     });
+
     let index = json!({ "schemaVersion": 2, "manifests": [manifest] });
     fs::write(layout.join("index.json"), index.to_string())?;
     fs::write(layout.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
-    stdout(tar(&layout, archive).args(["oci-layout", "index.json", "blobs"])).map(drop)
+    stdout(tar(&layout, archive).args(["oci-layout", "index.json", "blobs"]))?;
+    Ok(())
 }
 
 /// Moves `file` into the layout, and returns its descriptor.
@@ -119,27 +144,32 @@ fn fill_root(binary: &Path, tools: &[Tool], root: &Path) -> Result<()> {
             .arg(target(PROGRAM)?)
             .arg(binary),
     )?;
+
     let mut needed = libraries(binary)?;
     // Before 2.34, glibc has this library, and loads its DNS resolver from another one that `ldd` does not list.
     ensure!(
         !needed.iter().any(|library| library.contains("libpthread.so")),
         "the image needs glibc 2.34 or later; use deploy/Dockerfile instead"
     );
-    for (program, dir) in tools {
-        let path = dir.join(program.file_name().unwrap_or_default());
-        fs::copy(program, target(&path.to_string_lossy())?).with_context(|| format!("copy {}", program.display()))?;
-        needed.extend(libraries(program)?);
+
+    for Tool { source, dir } in tools {
+        let path = dir.join(source.file_name().unwrap_or_default());
+        fs::copy(source, target(&path.to_string_lossy())?).with_context(|| format!("copy {}", source.display()))?;
+        needed.extend(libraries(source)?);
     }
     for library in &needed {
         fs::copy(library, target(library)?).with_context(|| format!("copy {library}"))?;
     }
+
     symlink("usr/bin", target("bin")?)?;
     fs::create_dir(target("usr/share/git-core/templates")?)?;
     symlink("git", target("usr/bin/git-upload-pack")?)?;
+
     let certificates: Result<Vec<_>, _> = ca_files()?.iter().map(fs::read).collect();
     fs::write(target(CA_BUNDLES[0])?, certificates?.join(&b'\n'))?;
     stdout(Command::new("cp").args(["-RP", TIME_ZONES]).arg(target(TIME_ZONES)?))
         .context("install the package tzdata")?;
+
     for (path, content) in FILES {
         fs::write(target(path)?, content)?;
     }
@@ -155,19 +185,16 @@ fn ca_files() -> Result<Vec<PathBuf>> {
     )
 }
 
-/// Returns true if `tool` comes from the distribution.
-pub(super) fn is_from_system((_, dir): &Tool) -> bool {
-    dir != Path::new(GO_PROGRAMS)
-}
-
 /// Returns the distribution's files in the image. One file stands for all time zones.
 pub(super) fn system_files(binary: &Path, tools: &[Tool]) -> Result<BTreeSet<PathBuf>> {
     let mut files = BTreeSet::from_iter(ca_files()?);
     files.insert(Path::new(TIME_ZONES).join("UTC"));
     files.extend(libraries(binary)?.into_iter().map(PathBuf::from));
     for tool in tools {
-        files.extend(libraries(&tool.0)?.into_iter().map(PathBuf::from));
-        files.extend(is_from_system(tool).then(|| tool.0.clone()));
+        files.extend(libraries(&tool.source)?.into_iter().map(PathBuf::from));
+        if tool.is_from_system() {
+            files.insert(tool.source.clone());
+        }
     }
     Ok(files)
 }

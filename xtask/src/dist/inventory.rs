@@ -14,10 +14,25 @@ use serde_json::Value;
 use crate::step::stdout;
 use crate::{cargo, web};
 
-/// Crates that contain a C or C++ library, with its name and licence. RocksDB offers Apache-2.0 or GPL-2.0.
-const NATIVE: [(&str, &str, &str); 2] = [
-    ("librocksdb-sys", "rocksdb", "Apache-2.0 AND BSD-3-Clause"),
-    ("lz4-sys", "lz4", "BSD-2-Clause"),
+/// A crate that contains a C or C++ library.
+struct NativeLibrary {
+    package: &'static str,
+    name: &'static str,
+    license: &'static str,
+}
+
+/// The libraries that get their own entries. RocksDB offers Apache-2.0 or GPL-2.0.
+const NATIVE: [NativeLibrary; 2] = [
+    NativeLibrary {
+        package: "librocksdb-sys",
+        name: "rocksdb",
+        license: "Apache-2.0 AND BSD-3-Clause",
+    },
+    NativeLibrary {
+        package: "lz4-sys",
+        name: "lz4",
+        license: "BSD-2-Clause",
+    },
 ];
 
 /// A library or a program from a third party.
@@ -56,6 +71,7 @@ impl Component {
 pub(super) fn crates(selection: &[&str]) -> Result<Vec<Component>> {
     let metadata = stdout(cargo::command().args(["metadata", "--format-version=1"]))?;
     let metadata: Value = serde_json::from_str(&metadata)?;
+
     let mut tree = cargo::command();
     tree.args(["tree", "--edges=normal,no-proc-macro", "--prefix=none"]);
     let trees = stdout(tree.args(selection))?;
@@ -65,6 +81,7 @@ pub(super) fn crates(selection: &[&str]) -> Result<Vec<Component>> {
         let (name, rest) = line.split_once(" v")?;
         Some((name, rest.split(' ').next()?))
     }));
+
     let rustc = |arg| stdout(Command::new("rustc").arg(arg).current_dir(cargo::root()));
     let docs = Path::new(rustc("--print=sysroot")?.trim()).join("share/doc/rust");
     // The standard texts stand in for those that a crate does not include.
@@ -74,6 +91,7 @@ pub(super) fn crates(selection: &[&str]) -> Result<Vec<Component>> {
             .map(|id| docs.join(format!("licenses/{id}.txt")));
         Vec::from_iter(files.filter(|file| file.is_file()))
     };
+
     let rust = rustc("--version")?;
     let license = "(MIT OR Apache-2.0) AND Unicode-3.0";
     let rust = rust.split(' ').nth(1).context("rustc printed no version")?;
@@ -84,6 +102,7 @@ pub(super) fn crates(selection: &[&str]) -> Result<Vec<Component>> {
         Some(license),
         standard(license),
     )];
+
     for package in metadata["packages"].as_array().into_iter().flatten() {
         let field = |name: &str| package[name].as_str().unwrap_or_default();
         let name = field("name");
@@ -91,17 +110,19 @@ pub(super) fn crates(selection: &[&str]) -> Result<Vec<Component>> {
         if package["source"].is_null() || !linked.contains(&(name, version)) {
             continue;
         }
+
         let mut texts = license_files(&Path::new(field("manifest_path")).with_file_name(""))?;
-        if let Some((_, library, license)) = NATIVE.into_iter().find(|native| native.0 == name) {
+        if let Some(library) = NATIVE.into_iter().find(|library| library.package == name) {
             let version = version.rsplit(['+', '-']).next().unwrap_or(version);
             found.push(Component::new(
                 "generic",
-                library,
+                library.name,
                 version,
-                Some(license),
+                Some(library.license),
                 texts.clone(),
             ));
         }
+
         if texts.is_empty() {
             texts = standard(field("license"));
         }
@@ -121,6 +142,7 @@ pub(super) fn npm_packages() -> Result<Vec<Component>> {
     let web = web::dir();
     web::install_packages(&web)?;
     let lock = read_json(&web.join("package-lock.json"))?;
+
     let mut found = Vec::new();
     for (path, package) in lock["packages"].as_object().into_iter().flatten() {
         if let Some((_, name)) = path.rsplit_once("node_modules/")
@@ -149,8 +171,10 @@ pub(super) fn go_modules(program: &Path) -> Result<Vec<Component>> {
     };
     let info = find(r"^(mod|dep|=>)\t[!-~]+\t[!-~]+")?;
     let release = find(r"Go buildinf:.{19}go\K[0-9.]+")?;
+
     let dirs = stdout(crate::tools::go::command("kube")?.args(["env", "GOMODCACHE", "GOROOT"]))?;
     let (cache, root) = dirs.trim().split_once('\n').context("go env printed no directories")?;
+
     let texts = license_files(&Path::new(root).join("LICENSE"))?;
     let mut found = vec![Component::new(
         "golang",
@@ -159,6 +183,7 @@ pub(super) fn go_modules(program: &Path) -> Result<Vec<Component>> {
         Some("BSD-3-Clause"),
         texts,
     )];
+
     let conda = conda_package(program)?;
     for line in info.lines() {
         let [role, name, version] = Vec::from_iter(line.split_whitespace())[..] else {
@@ -172,9 +197,11 @@ pub(super) fn go_modules(program: &Path) -> Result<Vec<Component>> {
         if version == "(devel)" && (role == "=>" || conda.is_some()) {
             continue;
         }
+        // This line names the replacement of the previous module.
         if role == "=>" {
             found.pop();
         }
+
         // conda-forge collects the licences of all modules in the program's package.
         let texts = match &conda {
             Some(_) => Vec::new(),
@@ -182,6 +209,7 @@ pub(super) fn go_modules(program: &Path) -> Result<Vec<Component>> {
         };
         found.push(Component::new("golang", name, version, None, texts));
     }
+
     let licensed = conda.as_ref().map_or(&found[..], std::slice::from_ref);
     if licensed.iter().any(|module| module.texts.is_empty()) {
         eprintln!(
@@ -189,19 +217,21 @@ pub(super) fn go_modules(program: &Path) -> Result<Vec<Component>> {
             program.display()
         );
     }
+
     found.extend(conda);
     Ok(found)
 }
 
 /// Returns the name of a module's directory in Go's cache.
 fn escape_module(module: &str) -> String {
-    let escape = |c: char| {
-        c.is_ascii_uppercase()
-            .then_some('!')
-            .into_iter()
-            .chain([c.to_ascii_lowercase()])
-    };
-    module.chars().flat_map(escape).collect()
+    let mut escaped = String::new();
+    for c in module.chars() {
+        if c.is_ascii_uppercase() {
+            escaped.push('!');
+        }
+        escaped.push(c.to_ascii_lowercase());
+    }
+    escaped
 }
 
 /// Returns the conda package that has installed `program`, if any.
@@ -213,6 +243,7 @@ fn conda_package(program: &Path) -> Result<Option<Component>> {
         .filter(|file| file.extension().is_some_and(|kind| kind == "json"))
     {
         let record = read_json(record)?;
+
         let field = |name: &str| record[name].as_str().unwrap_or_default();
         let mut files = record["files"]
             .as_array()
@@ -239,6 +270,7 @@ pub(super) fn system_packages(files: &BTreeSet<PathBuf>) -> Result<Vec<Component
     let vendor = stdout(Command::new("sh").args(["-c", ". /etc/os-release; printf deb/$ID"]))?;
     let format = "--showformat=\t${Package} ${Version}\n${db-fsys:Files}";
     let database = stdout(Command::new("dpkg-query").args(["--show", format]))?;
+
     let mut owners = BTreeMap::new();
     for (package, paths) in database.split('\t').filter_map(|entry| entry.split_once('\n')) {
         // /bin and /lib are links into /usr, and the database has either name.
@@ -248,6 +280,7 @@ pub(super) fn system_packages(files: &BTreeSet<PathBuf>) -> Result<Vec<Component
                 .map(|path| (path.trim().trim_start_matches("/usr"), package)),
         );
     }
+
     let mut packages = BTreeSet::new();
     for file in files {
         let file = fs::canonicalize(file)?.display().to_string();
@@ -256,12 +289,14 @@ pub(super) fn system_packages(files: &BTreeSet<PathBuf>) -> Result<Vec<Component
             .and_then(|owner| owner.split_once(' '));
         packages.insert(owner.with_context(|| format!("{file} is in no Debian package; put /usr/bin first in PATH"))?);
     }
+
     let common = web::list_files(Path::new("/usr/share/common-licenses"))?;
     let mut found = Vec::new();
     for (name, version) in packages {
         let copyright = format!("/usr/share/doc/{name}/copyright");
         let text = fs::read(&copyright).with_context(|| format!("read {copyright}"))?;
         let text = String::from_utf8_lossy(&text);
+
         let mut texts = vec![PathBuf::from(copyright)];
         texts.extend(
             common

@@ -64,16 +64,25 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     tools::packages::on_path("dpkg-deb").context("dpkg is missing; build on Debian 12, for example in a container")?;
     tools::packages::install_build_packages()?;
     baseline::check_settings()?;
+
     let target = cargo::target_dir()?;
     let binary = match &options.binary {
         Some(binary) => binary.clone(),
-        None if options.pgo => web::build().and_then(|()| build_with_pgo(&target.join("pgo")))?,
+        None if options.pgo => {
+            web::build()?;
+            build_with_pgo(&target.join("pgo"))?
+        }
         None if options.lto => build::hanse(Profile::Lto)?,
         None => build::hanse(Profile::Release)?,
     };
     baseline::check_program(&binary)?;
-    let client = options.client.clone().map_or_else(build::client, Ok)?;
+
+    let client = match &options.client {
+        Some(client) => client.clone(),
+        None => build::client()?,
+    };
     baseline::check_program(&client)?;
+
     let dist = target.join("dist");
     package(&binary, &client, &dist)?;
     for file in web::list_files(&dist)? {
@@ -125,6 +134,7 @@ fn package(binary: &Path, client: &Path, dist: &Path) -> Result<()> {
     let kwok = kube_tools.join("bin/kwok");
     let mut programs = image_tools()?;
     baseline::check_program(&kwok)?;
+
     replace(dist, |out, scratch| {
         split_symbols(binary, &out.join("hanse"), &out.join("hanse.debug"))?;
         sbom::write(&kwok, &programs, out).context("write the SBOM and the licences")?;
@@ -143,7 +153,9 @@ fn package(binary: &Path, client: &Path, dist: &Path) -> Result<()> {
                 .arg("hanse"),
         )?;
 
-        programs.extend(["LICENSE", IMAGE_LICENSES].map(|file| (out.join(file), "/usr/share/doc/hanse".into())));
+        for file in ["LICENSE", IMAGE_LICENSES] {
+            programs.push(image::Tool::new(out.join(file), "/usr/share/doc/hanse"));
+        }
         write_image_and_charts(&out.join("hanse"), &programs, scratch, out)
     })
 }
@@ -165,10 +177,12 @@ fn replace(dist: &Path, write: impl FnOnce(&Path, &Path) -> Result<()>) -> Resul
     fs::create_dir_all(&scratch).with_context(|| format!("create {}", scratch.display()))?;
     write(&out, &scratch)?;
     tools::cache::remove_dir(&scratch)?;
+
     let files = web::list_files(&out)?;
     let names = files.iter().filter_map(|file| file.file_name());
     let checksums = step::stdout(Command::new("sha256sum").args(names).current_dir(&out))?;
     fs::write(out.join(CHECKSUMS), checksums).context("write the checksums")?;
+
     tools::cache::remove_dir(dist)?;
     fs::rename(&out, dist).with_context(|| format!("create {}", dist.display()))?;
     step.finish("written");
@@ -227,12 +241,14 @@ fn reject_planted_bugs(binary: &Path) -> Result<()> {
 
 fn build_with_pgo(work_dir: &Path) -> Result<PathBuf> {
     let mut merge = Command::new(llvm_profdata()?);
+
     // Counts of an earlier binary do not match this one.
     let counts = work_dir.join("counts");
     tools::cache::remove_dir(&counts)?;
     let live_counts = counts.join("live");
     let generate = [format!("-Cprofile-generate={}", live_counts.display())];
     let instrumented = build_with_flags("instrumented binary", &work_dir.join("instrumented"), &generate)?;
+
     let profile = work_dir.join("hanse.profdata");
     merge.args(["merge", "--sparse", "--output"]).arg(&profile);
     for (index, (benchmark, args, weight)) in WORKLOADS.into_iter().enumerate() {
@@ -242,13 +258,16 @@ fn build_with_pgo(work_dir: &Path) -> Result<PathBuf> {
             args.push(format!("--out={}", work_dir.join("results").display()));
         }
         bench::run_against(&instrumented, benchmark, &args)?;
+
         let recorded = counts.join(index.to_string());
         fs::rename(&live_counts, &recorded).context("the workload recorded no profile")?;
         merge.arg(format!("--weighted-input={weight},{}", recorded.display()));
     }
+
     let step = Step::start("profile", "merging");
     step.run(&mut merge)?;
     step.finish(&format!("written to {}", profile.display()));
+
     let flags = [
         format!("-Cprofile-use={}", profile.display()),
         "-Cllvm-args=-no-pgo-warn-mismatch".to_owned(),
@@ -283,6 +302,7 @@ fn llvm_profdata() -> Result<PathBuf> {
         ensure!(output.status.success(), "rustc --print {what} failed");
         Ok(String::from_utf8(output.stdout)?.trim().to_owned())
     };
+
     let sysroot = print("sysroot")?;
     let host = print("host-tuple")?;
     let program = PathBuf::from(format!("{sysroot}/lib/rustlib/{host}/bin/llvm-profdata"));

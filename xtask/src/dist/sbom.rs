@@ -24,6 +24,7 @@ type Artifact = (&'static str, Vec<Component>);
 pub(super) fn write(kwok: &Path, tools: &[image::Tool], out: &Path) -> Result<()> {
     let mut binary = inventory::crates(&["--package=hanse", UNIFY_FEATURES])?;
     binary.extend(inventory::npm_packages()?);
+
     let client = |flag| inventory::crates(&[&CLIENT[..], &[flag]].concat());
     let mut artifacts = vec![
         ("hanse", binary.clone()),
@@ -36,14 +37,13 @@ pub(super) fn write(kwok: &Path, tools: &[image::Tool], out: &Path) -> Result<()
     fs::write(out.join(LICENSES), licenses(artifacts.iter().flat_map(|(_, all)| all))?)?;
 
     let mut image = binary;
-    image.extend(inventory::system_packages(&image::system_files(
-        &out.join("hanse"),
-        tools,
-    )?)?);
-    for (program, _) in tools.iter().filter(|tool| !image::is_from_system(tool)) {
-        image.extend(inventory::go_modules(program)?);
+    let system_files = image::system_files(&out.join("hanse"), tools)?;
+    image.extend(inventory::system_packages(&system_files)?);
+    for tool in tools.iter().filter(|tool| !tool.is_from_system()) {
+        image.extend(inventory::go_modules(&tool.source)?);
     }
     fs::write(out.join(IMAGE_LICENSES), licenses(&image)?)?;
+
     artifacts.push(("hanse-image", image));
     let file = out.join(format!("hanse-{VERSION}.cdx.json"));
     Ok(fs::write(file, format!("{:#}\n", document(&artifacts)))?)
@@ -54,11 +54,13 @@ fn document(artifacts: &[Artifact]) -> Value {
     let own = |name: &str| json!({ "type": "application", "bom-ref": name, "name": name, "version": VERSION });
     let names = Vec::from_iter(artifacts.iter().map(|(name, _)| name));
     let mut dependencies = vec![json!({ "ref": "hanse-release", "dependsOn": names })];
+
     let mut components = BTreeMap::new();
     for (artifact, contents) in artifacts {
         components.insert((*artifact).to_owned(), own(artifact));
         let purls = BTreeSet::from_iter(contents.iter().map(Component::purl));
         dependencies.push(json!({ "ref": artifact, "dependsOn": purls }));
+
         for component in contents {
             let mut entry = json!({
                 "type": "library",
@@ -73,6 +75,7 @@ fn document(artifacts: &[Artifact]) -> Value {
             components.insert(component.purl(), entry);
         }
     }
+
     json!({
         "bomFormat": "CycloneDX",
         "specVersion": "1.5",
@@ -95,6 +98,7 @@ fn licenses<'a>(components: impl IntoIterator<Item = &'a Component>) -> Result<S
             component.version,
             license.unwrap_or_default()
         );
+
         for file in &component.texts {
             let text = fs::read(file).with_context(|| format!("read {}", file.display()))?;
             let text = String::from_utf8_lossy(&text).trim().to_owned();
@@ -102,15 +106,14 @@ fn licenses<'a>(components: impl IntoIterator<Item = &'a Component>) -> Result<S
         }
         index.insert(title);
     }
+
     let mut sections = vec![format!(
         "Third-party software in Hanse {VERSION}\n\n{}",
         String::from_iter(index)
     )];
-    sections.extend(
-        texts
-            .into_iter()
-            .map(|(text, titles)| format!("{}\n{text}\n", String::from_iter(titles))),
-    );
+    for (text, titles) in texts {
+        sections.push(format!("{}\n{text}\n", String::from_iter(titles)));
+    }
     Ok(sections.join(&format!("\n{}\n", "=".repeat(80))))
 }
 

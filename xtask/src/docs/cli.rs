@@ -17,6 +17,7 @@ pub(super) fn add_reference(hanse: &Path, pages: &mut BTreeMap<PathBuf, String>)
         "the help of {} lists no commands",
         hanse.display()
     );
+
     for name in commands {
         pages.insert(format!("docs/cli/{name}.md").into(), section(hanse, &[name])?);
     }

@@ -18,6 +18,7 @@ pub(super) fn summary(pages: &BTreeMap<PathBuf, String>) -> Result<String> {
     let index = unlisted
         .remove(Path::new(INDEX))
         .context("the index of the guides is missing")?;
+
     let mut summary = format!("[Hanse](README.md)\n[Contents]({INDEX})\n");
     let mut indent = "";
     for line in index.lines() {
@@ -31,6 +32,7 @@ pub(super) fn summary(pages: &BTreeMap<PathBuf, String>) -> Result<String> {
             let page = links::resolve(Path::new(INDEX), link).filter(|page| unlisted.remove(page).is_some());
             let page = page.with_context(|| format!("{INDEX} lists {link} twice, or that page does not exist"))?;
             summary += &format!("{indent}- [{title}]({})\n", page.display());
+
             let is_child = |other: &Path| page.ends_with("README.md") && other.parent() == page.parent();
             for (child, text) in unlisted.extract_if(.., |other, _| is_child(other)) {
                 let title = text.lines().find_map(|line| line.strip_prefix("# "));
@@ -39,6 +41,7 @@ pub(super) fn summary(pages: &BTreeMap<PathBuf, String>) -> Result<String> {
             }
         }
     }
+
     ensure!(unlisted.is_empty(), "add these pages to {INDEX}: {:?}", unlisted.keys());
     Ok(summary)
 }

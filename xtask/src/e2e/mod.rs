@@ -141,10 +141,11 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if options.suite.is_some_and(Suite::needs_root) {
         chaos::require_root()?;
     }
-    let suites = options
-        .suite
-        .as_ref()
-        .map_or(Suite::value_variants(), std::slice::from_ref);
+
+    let suites = match &options.suite {
+        Some(suite) => std::slice::from_ref(suite),
+        None => Suite::value_variants(),
+    };
     let mut all = Vec::new();
     for &suite in suites {
         let title = format!("e2e {}", suite.name());
@@ -169,19 +170,22 @@ fn run_suite(suite: Suite, options: &Options, summary: &mut Summary) -> Result<(
     if matches!(suite, Suite::Pod) {
         return pod::run(name, |steps| run_tests(steps, options, summary));
     }
+
     tools::ensure_build_dependencies()?;
     tools::ensure_test_tools()?;
     web::build()?;
     if suite.needs_root() {
         packages::install_chaos_packages()?;
     }
+
     let mut tests = test::nextest("run")?;
     tests.args(["--workspace", "--ignore-default-filter"]).args(name);
     tests.arg(format!("--filterset=test(/(^|::)e2e_{}::/)", suite.name()));
-    match build::prebuilt()?.filter(|_| !suite.ignores_prebuilt()) {
-        Some(binary) => tests.env("HANSE_BIN", binary),
-        None => tests.env_remove("HANSE_BIN"),
+    match build::prebuilt()? {
+        Some(binary) if !suite.ignores_prebuilt() => tests.env("HANSE_BIN", binary),
+        _ => tests.env_remove("HANSE_BIN"),
     };
+
     match suite {
         Suite::Etcd => return etcd::run(name, &mut summary.failures),
         Suite::Web => return run_tests(Set::Slow.command()?.args(name), options, summary),
@@ -212,6 +216,7 @@ fn run_suite(suite: Suite, options: &Options, summary: &mut Summary) -> Result<(
         Suite::Install => prepare_install(&mut tests)?,
         _ => {}
     }
+
     run_tests(&mut tests, options, summary)
 }
 

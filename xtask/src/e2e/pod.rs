@@ -27,9 +27,11 @@ pub(super) fn suite_dir(name: &str) -> Result<(PathBuf, File)> {
     fs::create_dir_all(dir.join("bin")).with_context(|| format!("create {}", dir.display()))?;
     let lock = File::create(dir.join("lock")).context("create the lock file")?;
     lock.try_lock().context("this suite is already running")?;
+
     packages::install_chaos_packages()?;
     let hanse = build::under_test(Profile::Dev)?;
     cache::relink(&dir.join("bin/hanse"), &hanse)?;
+
     let tools = kubernetes::ensure_default()?.context("HANSE_KUBE_TOOLS must name a directory")?;
     cache::relink(&dir.join("bin/kubectl"), &tools.join("bin/kubectl"))?;
     cache::relink(&dir.join("kube-tools"), &tools)?;

@@ -30,25 +30,29 @@ pub(super) fn with_installation(tests: impl FnOnce(&Path) -> Result<()>) -> Resu
     if let Some(home) = std::env::var_os(HOME_VARIABLE).map(PathBuf::from) {
         return tests(&std::path::absolute(home)?);
     }
+
     // The directory is always the same, so that a run removes what an interrupted one has left.
     let dir = cache::root()?.join("e2e-vcluster");
     fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
     let lock = File::create(dir.join("lock")).context("create the lock file")?;
     lock.try_lock().context("this suite is already running")?;
+
     let clusters = LocalClusters::isolated(&dir);
-    let run_hanse = |args: &[&str], result: &str| {
+    let run_hanse = |args: &[&str], result: &str| -> Result<()> {
         let step = Step::start("test installation", &format!("hanse {}", args.join(" ")));
-        step.run(clusters.command(&hanse).args(args))
-            .map(|()| step.finish(result))
+        step.run(clusters.command(&hanse).args(args))?;
+        step.finish(result);
+        Ok(())
     };
     let remove = || {
-        clusters
-            .remove_all()
-            .and_then(|()| run_hanse(&["down", "--delete", "--yes"], "removed"))
+        clusters.remove_all()?;
+        run_hanse(&["down", "--delete", "--yes"], "removed")
     };
+
     if clusters.home().exists() {
         remove()?;
     }
+
     let home = clusters.home().display();
     eprintln!("if you interrupt this suite, clean up with `HANSE_HOME={home} cargo xtask down --delete`");
     let block = lease::AddressBlock::lease()?;
@@ -60,6 +64,7 @@ pub(super) fn with_installation(tests: impl FnOnce(&Path) -> Result<()>) -> Resu
     if outcome.is_ok() {
         return remove();
     }
+
     let stopped = clusters
         .remove_all()
         .and(run_hanse(&["down"], &format!("stopped; its logs are in {home}")));

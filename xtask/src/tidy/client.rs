@@ -59,9 +59,10 @@ fn check_module(file: &Path, files: &[(PathBuf, String)], findings: &mut Vec<Fin
     let Some((_, code)) = files.iter().find(|(path, _)| path == file) else {
         return;
     };
-    let dir = match ["main.rs", "lib.rs", "mod.rs"].iter().any(|name| file.ends_with(name)) {
-        true => file.with_file_name(""),
-        false => file.with_extension(""),
+    let dir = if ["main.rs", "lib.rs", "mod.rs"].iter().any(|name| file.ends_with(name)) {
+        file.with_file_name("")
+    } else {
+        file.with_extension("")
     };
     let excluded = source::item_lines(code, &EXCLUSIONS);
     for (number, line) in (1..).zip(code.lines()) {

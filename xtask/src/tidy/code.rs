@@ -48,6 +48,8 @@ const SINGLE_USE: &[(&str, &str)] = &[
 /// The constructors of Kubernetes clients, which do not limit responses, and the file that agents use instead.
 const KUBE_CONSTRUCTORS: [&str; 3] = ["Client::try_from", "Client::try_default", "ClientBuilder::try_from"];
 const KUBE_CLIENT: &str = "tunnel/k8s/src/limits.rs";
+/// The folders in which those constructors are rejected.
+const AGENT_SOURCES: [&str; 3] = ["agent/src", "agent/applier/src", "agent/tenant-nodes/src"];
 
 /// Checks the length of a source file in any language.
 pub(super) fn check_length(file: &Path, text: &str) -> Option<Finding> {
@@ -70,8 +72,10 @@ pub(super) fn check_paths(file: &Path, text: &str) -> Option<Finding> {
 pub(super) fn check(file: &Path, code: &str) -> Vec<Finding> {
     let mut findings = Vec::from_iter(check_length(file, code));
     let mut add = |line, rule, message: String| findings.push(Finding::new(file, line, rule, message));
+
     let test_lines = source::test_lines(code);
     let is_test = |line: usize| source::is_test_file(file) || test_lines.iter().any(|range| range.contains(&line));
+
     let lines = Vec::from_iter(code.lines());
     for source::Function { name, first, last } in source::functions(code) {
         let length = lines[first - 1..last]
@@ -91,20 +95,24 @@ pub(super) fn check(file: &Path, code: &str) -> Vec<Finding> {
             );
         }
     }
+
     for (line, text) in (1..).zip(code.lines()) {
         for (name, remedy) in BANNED.iter().filter(|(name, _)| contains_name(text, name)) {
             add(line, "banned", format!("`{name}`: {remedy}"));
         }
+
         if is_test(line) || file.starts_with("base") || file.starts_with("xtask") {
             continue;
         }
         for (name, remedy) in BASE_ONLY.iter().filter(|(name, _)| contains_name(text, name)) {
             add(line, "base-only", format!("`{name}`: {remedy}"));
         }
-        let is_agent = file.starts_with("agent/src");
+
+        let is_agent = AGENT_SOURCES.iter().any(|dir| file.starts_with(dir));
         if is_agent && KUBE_CONSTRUCTORS.iter().any(|name| contains_name(text, name)) {
             add(line, "single-use", format!("use {KUBE_CLIENT}, which limits responses"));
         }
+
         for (library, owner) in SINGLE_USE {
             if !file.with_extension("").starts_with(owner.trim_end_matches(".rs")) && uses_library(text, library) {
                 add(

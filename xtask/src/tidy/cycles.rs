@@ -1,8 +1,9 @@
 //! Finds import cycles between the modules of each crate.
 //!
-//! A folder whose `mod.rs` only declares and re-exports modules is a group, and each of its members counts on its own.
-//! Any other module counts together with its children, which may share its types. A re-exported name belongs to the
-//! module that defines it. Tests do not count.
+//! A parent and its children may use each other. Siblings may not form a cycle, at any depth, and each of them counts
+//! together with its descendants. The exception is a group: a folder whose `mod.rs` only declares and re-exports
+//! modules, and whose members count on their own. A re-exported name belongs to the module that defines it. Tests do
+//! not count.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -42,6 +43,7 @@ pub(super) fn check(files: &[(PathBuf, String)]) -> Vec<Finding> {
             crates.entry(crate_dir).or_default().insert(path, parse(file, code));
         }
     }
+
     let mut findings = Vec::new();
     for graph in crates.values().map(build_graph) {
         for (from, edges) in &graph {
@@ -140,23 +142,38 @@ fn resolve<'a>(modules: &Modules<'a>, from: &[&'a str], path: &[&'a str], budget
 }
 
 fn build_graph<'a>(modules: &Modules<'a>) -> Graph<'a> {
-    let node = |path: &[&'a str]| {
-        let is_group = |end: usize| modules.get(&path[..end]).is_some_and(|module| module.is_group);
-        let end = (2..path.len()).find(|&end| !is_group(end)).unwrap_or(path.len());
-        path[usize::from(end > 1)..end].join("/")
-    };
     let mut graph = Graph::new();
-    for (path, module) in modules {
-        let from = node(path);
-        let edges = graph.entry(from.clone()).or_default();
-        for (used, line) in &module.uses {
-            let to = node(&resolve(modules, path, used, MAX_REEXPORTS));
-            if to != from {
-                edges.entry(to).or_insert((module.file, *line));
+
+    for (user, module) in modules {
+        for (path, line) in &module.uses {
+            let used = resolve(modules, user, path, MAX_REEXPORTS);
+            let shared = user.iter().zip(&used).take_while(|(a, b)| a == b).count();
+
+            // The crate root is no parent in this sense, because every module would be its child.
+            let is_family = shared > 1 && shared == user.len().min(used.len());
+            if is_family || *user == used {
+                continue;
             }
+
+            let edges = graph.entry(node(modules, user, shared)).or_default();
+            edges
+                .entry(node(modules, &used, shared))
+                .or_insert((module.file, *line));
         }
     }
+
     graph
+}
+
+/// Returns the name under which `module` counts in an import whose two ends have `shared` segments in common.
+fn node<'a>(modules: &Modules<'a>, module: &[&'a str], shared: usize) -> String {
+    let is_group = |end: usize| modules.get(&module[..end]).is_some_and(|module| module.is_group);
+    let end = (shared + 1..module.len()).find(|&end| !is_group(end));
+
+    match &module[..end.unwrap_or(module.len())] {
+        ["crate", inner @ ..] if !inner.is_empty() => inner.join("/"),
+        root => root.join("/"),
+    }
 }
 
 /// Returns the shortest path from `from` to `to`, including both, by breadth-first search.
@@ -225,15 +242,32 @@ mod tests {
     }
 
     #[test]
-    fn members_of_a_group_count_on_their_own() {
+    fn siblings_form_a_cycle_at_any_depth() {
         let x = ("a/x.rs", "use super::Y;");
         let y = ("a/y.rs", "use crate::a::x::X;");
-        let found = |parent| cycles(&[("a/mod.rs", parent), x, y]);
-        assert_eq!(
-            found("mod x; mod y; pub use y::Y;"),
-            ["a/x -> a/y -> a/x", "a/y -> a/x -> a/y"]
-        );
-        assert_eq!(found("mod x; mod y; pub use y::Y; struct A;"), [""; 0]);
+
+        for parent in ["mod x; mod y; pub use y::Y;", "mod x; mod y; pub use y::Y; struct A;"] {
+            let found = cycles(&[("a/mod.rs", parent), x, y]);
+            assert_eq!(found, ["a/x -> a/y -> a/x", "a/y -> a/x -> a/y"], "{parent}");
+        }
+    }
+
+    #[test]
+    fn parent_and_child_may_use_each_other() {
+        let parent = ("a/mod.rs", "mod x; struct A(x::X);");
+        let child = ("a/x.rs", "use super::A;");
+        assert_eq!(cycles(&[parent, child]), [""; 0]);
+    }
+
+    #[test]
+    fn members_of_a_group_count_on_their_own() {
+        let x = ("a/x.rs", "use crate::b::B;");
+        let y = ("a/y.rs", "struct Y;");
+        let b = ("b.rs", "use crate::a::y::Y;");
+        let found = |parent| cycles(&[("a/mod.rs", parent), x, y, b]);
+
+        assert_eq!(found("mod x; mod y;"), [""; 0]);
+        assert_eq!(found("mod x; mod y; struct A;"), ["a -> b -> a", "b -> a -> b"]);
     }
 
     #[test]

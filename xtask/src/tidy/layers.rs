@@ -67,7 +67,13 @@ const LAYERS: &[(&str, &str)] = &[
         "meta api template base crypto telemetry shares state tunnel controller ledger quota providers nodes",
     ),
     ("node", "meta api base crypto os net tunnel"),
-    ("agent", "meta api base crypto os net telemetry shares tunnel k8s"),
+    ("agent-testing", "base crypto testkit tunnel k8s"),
+    ("applier", "meta api k8s"),
+    ("tenant-nodes", "meta api base crypto net tunnel k8s applier"),
+    (
+        "agent",
+        "meta api base crypto os net telemetry shares tunnel k8s applier tenant-nodes",
+    ),
     (
         "server",
         "meta api base crypto os net telemetry shares storage state etcd tunnel k8s consensus controller quota \
@@ -101,9 +107,12 @@ const LAYERS: &[(&str, &str)] = &[
 
 /// Additional edges that only tests may use. The gateway's tests of deletion and expiry need the controllers, and
 /// end-to-end tests use the workloads and faults of the chaos tests. The installer's tests load its server files.
-/// The agent's tests compare the planner with kube-scheduler.
+/// The tests of `applier` and `tenant-nodes` need an API server, and the latter compare the planner with
+/// kube-scheduler.
 const DEV_EDGES: &[(&str, &str)] = &[
-    ("agent", "autoscaler"),
+    ("applier", "agent-testing"),
+    ("tenant-nodes", "agent-testing"),
+    ("tenant-nodes", "autoscaler"),
     ("gateway", "controller"),
     ("gateway", "regions"),
     ("regions", "k8s"),

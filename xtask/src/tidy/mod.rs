@@ -33,6 +33,7 @@ pub(crate) fn check(root: &Path) -> Result<Vec<Finding>> {
         let Ok(text) = fs::read_to_string(root.join(&file)) else {
             continue;
         };
+
         findings.extend(prose::check(&file, &text));
         if file.extension().is_some_and(|extension| extension == "rs") {
             let code = source::code_only(&text);
@@ -46,6 +47,7 @@ pub(crate) fn check(root: &Path) -> Result<Vec<Finding>> {
             findings.extend(bindings::check(&file, &text));
         }
     }
+
     findings.extend(client::check(root, &rust_files)?);
     findings.extend(cycles::check(&rust_files));
     findings.sort_by(|a, b| (&a.file, a.line).cmp(&(&b.file, b.line)));

@@ -59,6 +59,7 @@ pub(super) fn check(file: &Path, text: &str) -> Vec<Finding> {
     if file == Path::new(EXEMPT_FILE) {
         return Vec::new();
     }
+
     let extension = file
         .extension()
         .and_then(|extension| extension.to_str())
@@ -66,6 +67,7 @@ pub(super) fn check(file: &Path, text: &str) -> Vec<Finding> {
     let is_typescript = source::is_typescript(file);
     let is_ours = is_typescript || ["rs", "md", "proto", "toml", "mjs", "go", "css"].contains(&extension);
     let is_generated = file.starts_with(GENERATED_DOCS) || text.contains(GENERATED_RESULTS);
+
     let mut in_code_block = false;
     let mut findings = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
@@ -76,6 +78,7 @@ pub(super) fn check(file: &Path, text: &str) -> Vec<Finding> {
                 format!("`{path}` exists on only one machine: find the path at run time"),
             );
         }
+
         if !is_ours {
             continue;
         }
@@ -85,6 +88,7 @@ pub(super) fn check(file: &Path, text: &str) -> Vec<Finding> {
                 "fix it now, or open an issue and remove the marker".to_owned(),
             );
         }
+
         let trimmed = line.trim_start();
         in_code_block ^= extension == "md" && trimmed.starts_with("```");
         let is_prose = match extension {
@@ -93,6 +97,7 @@ pub(super) fn check(file: &Path, text: &str) -> Vec<Finding> {
             _ if is_typescript => ["//", "/*", "* "].iter().any(|start| trimmed.starts_with(start)),
             _ => trimmed.starts_with("//"),
         };
+
         // HTML and ARIA have their own vocabulary.
         if is_typescript && !is_prose {
             continue;
@@ -100,6 +105,7 @@ pub(super) fn check(file: &Path, text: &str) -> Vec<Finding> {
         for message in word_problems(line, is_prose) {
             add("retired-word", message);
         }
+
         // Table rows, indented code in Markdown and long links cannot be wrapped.
         let can_wrap =
             !(trimmed.starts_with('|') || extension == "md" && line.starts_with("    ")) && trimmed.contains(' ');

@@ -45,6 +45,7 @@ fn literal_end(bytes: &[u8], at: usize) -> usize {
     if rest[0] == b'\'' {
         return char_end(bytes, at);
     }
+
     // Raw strings such as r"..", r#".."# and br"..". The prefix must not be the end of a longer name.
     if !(at > 0 && is_word(bytes[at - 1])) {
         let prefix = rest.iter().take_while(|b| matches!(b, b'b' | b'c' | b'r')).count();
@@ -114,6 +115,7 @@ pub(crate) fn is_word(byte: u8) -> bool {
 /// Returns all functions that have a body. `code` is the output of [`code_only`].
 pub(crate) fn functions(code: &str) -> Vec<Function> {
     let mut found = Vec::new();
+    // For each open brace, the name and first line of the function whose body it begins, if any.
     let mut open: Vec<Option<(String, usize)>> = Vec::new();
     let mut signature: Option<(String, usize)> = None;
     let mut parens = 0_i32;
@@ -145,6 +147,7 @@ pub(crate) fn functions(code: &str) -> Vec<Function> {
             _ => {}
         }
     }
+
     found.sort_by_key(|f| f.first);
     found
 }

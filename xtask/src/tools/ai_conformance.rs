@@ -31,6 +31,7 @@ pub(super) fn ensure(gpu_tools: &Path) -> Result<()> {
         format!("traefik={}", versions.prebuilt.traefik),
         format!("prometheus={}", versions.prebuilt.prometheus),
     ];
+
     let parent = cache::root()?.join("local-node");
     let key = local_node::cache_key(BUILDER, &(&inputs, &packages))?;
     let dir = cache::ensure("AI images", &parent, &key, &["images/ray.tar"], |step, out| {

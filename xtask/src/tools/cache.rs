@@ -38,6 +38,7 @@ pub(crate) fn ensure(
     if is_complete(&dir) {
         return Ok(dir);
     }
+
     let step = Step::start(name, "");
     fs::create_dir_all(parent).with_context(|| format!("create {}", parent.display()))?;
     // The lock is released when the process ends, even if it is killed.
@@ -46,12 +47,15 @@ pub(crate) fn ensure(
         step.report("waiting for another process that installs it");
         lock.lock().context("lock the cache entry")?;
     }
+
+    // Another process may have installed it while this one waited for the lock.
     if !is_complete(&dir) {
         let scratch = parent.join(format!(".{key}.part"));
         remove_dir(&scratch)?;
         fs::create_dir(&scratch).with_context(|| format!("create {}", scratch.display()))?;
         step.log_to(&parent.join(format!("{key}.log")))?;
         install(&step, &scratch)?;
+
         ensure!(
             is_complete(&scratch),
             "the installation in {} is incomplete",
@@ -60,6 +64,7 @@ pub(crate) fn ensure(
         remove_dir(&dir)?;
         fs::rename(&scratch, &dir).with_context(|| format!("publish {}", dir.display()))?;
     }
+
     step.finish(&format!("installed in {}", dir.display()));
     Ok(dir)
 }

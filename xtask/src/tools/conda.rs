@@ -31,9 +31,11 @@ pub(super) fn install(step: &Step, out: &Path, packages: &[String], programs: &[
         "--channel=conda-forge",
         "--prefix",
     ]);
+
     step.report(&format!("downloading {} from conda-forge", packages.join(", ")));
     let _guard = PACKAGE_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
     step.run(create.arg(out.join("env")).args(packages))?;
+
     let bin = out.join("bin");
     fs::create_dir_all(&bin).with_context(|| format!("create {}", bin.display()))?;
     for program in programs {

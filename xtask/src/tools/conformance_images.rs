@@ -1,4 +1,4 @@
-//! Builds the images with which nodes that reach no registry run Kubernetes' conformance tests.
+//! Builds the images with which nodes that reach no image registry run Kubernetes' conformance tests.
 
 use std::path::PathBuf;
 use std::process::Command;

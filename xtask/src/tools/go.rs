@@ -23,6 +23,7 @@ pub(crate) fn ensure() -> Result<PathBuf> {
         packages::install_go()?;
         return Ok("go".into());
     }
+
     let version = Versions::read()?.prebuilt.go;
     let parent = cache::root()?.join("tools");
     let key = format!("go-{version}");
@@ -71,6 +72,7 @@ fn compile(
         Optimization::On => "-gcflags=all=-dwarf=false",
         Optimization::Off => "-gcflags=all=-dwarf=false -N -l",
     };
+
     let mut go = command(module)?;
     go.args(subcommand);
     // Beside a Rust build, the compiler gets the cores that Cargo leaves idle. Downloads keep their priority.
@@ -89,6 +91,7 @@ pub(crate) fn module_dir(module: &str, dependency: &str) -> Result<PathBuf> {
         "cannot download {dependency}: {}",
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
     );
+
     let info: serde_json::Value = serde_json::from_slice(&output.stdout).context("parse go's output")?;
     let dir = info["Dir"].as_str().map(PathBuf::from);
     dir.with_context(|| format!("go reports no directory for {dependency}"))

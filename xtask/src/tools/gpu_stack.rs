@@ -26,6 +26,7 @@ pub(crate) fn ensure() -> Result<()> {
         fake_gpu()?,
         from_go("kueue", &version, "gpu", "sigs.k8s.io/kueue/cmd/kueue", "")?,
     ];
+
     let parent = cache::root()?.join("local-node");
     let key = local_node::cache_key(BUILDER, &inputs)?;
     let dir = cache::ensure("GPU images", &parent, &key, &["cpu/images/kueue.tar"], |step, out| {
@@ -33,6 +34,7 @@ pub(crate) fn ensure() -> Result<()> {
         let mut build = Command::new(cargo::root().join(BUILDER));
         step.run(build.arg(out).args(&inputs).arg(&version).arg(chart))
     })?;
+
     cache::relink(&parent.join("gpu"), &dir)?;
     ai_conformance::ensure(&dir)
 }

@@ -24,6 +24,7 @@ pub(crate) fn ensure() -> Result<()> {
             conda::install(step, out, &[format!("{package}={version}")], &[name])
         })?;
     }
+
     ensure_provider(KUBERNETES_PROVIDER, &prebuilt.kubernetes_provider)?;
     let key = format!("{}-java{}", versions.maven.keycloak, prebuilt.java);
     programs::ensure("kc.sh", &key, |step, out| install_keycloak(step, out, &versions)).map(drop)
@@ -68,11 +69,13 @@ fn install_keycloak(step: &Step, out: &Path, versions: &Versions) -> Result<()> 
         format!("maven={}", prebuilt.maven),
     ];
     conda::install(step, out, &packages, &[])?;
+
     let command = |program: &str| {
         let mut command = Command::new(out.join(program));
         command.env("JAVA_HOME", out.join("env/lib/jvm"));
         command
     };
+
     let plugin = &maven.dependency_plugin;
     let version = &maven.keycloak;
     step.report(&format!("downloading Keycloak {version} with Maven"));
@@ -86,10 +89,12 @@ fn install_keycloak(step: &Step, out: &Path, versions: &Versions) -> Result<()> 
         &format!("-Dartifact=org.keycloak:keycloak-quarkus-dist:{version}:tar.gz"),
         "-DoutputDirectory=download",
     ]))?;
+
     let archive = format!("download/keycloak-quarkus-dist-{version}.tar.gz");
     step.run(Command::new("tar").current_dir(out).args(["-xzf", &archive]))?;
     cache::remove_dir(&out.join("download"))?;
     fs::rename(out.join(format!("keycloak-{version}")), out.join("keycloak")).context("rename Keycloak's directory")?;
+
     step.report("building Keycloak's configuration");
     step.run(command("keycloak/bin/kc.sh").args(["build", "--db=dev-mem"]))?;
     cache::relink(&out.join("bin/kc.sh"), Path::new("../keycloak/bin/kc.sh"))

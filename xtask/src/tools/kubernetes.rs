@@ -36,22 +36,19 @@ pub(crate) fn ensure_default() -> Result<Option<PathBuf>> {
     if let Some(choice) = std::env::var_os(OVERRIDE_VARIABLE).filter(|value| !value.is_empty()) {
         return check_override(Path::new(&choice));
     }
+
     let versions = Versions::read()?;
     let from_source = || install(&versions, &versions.go.kubernetes);
-    let dir = match versions
-        .prebuilt
-        .kubernetes
-        .first()
-        .filter(|_| conda::client().is_some())
-    {
-        Some(newest) => install(&versions, newest).or_else(|error| {
+    let dir = match versions.prebuilt.kubernetes.first() {
+        Some(newest) if conda::client().is_some() => install(&versions, newest).or_else(|error| {
             progress::print(&format!(
                 "Kubernetes: no prebuilt package, building from source instead: {error:#}"
             ));
             from_source()
         })?,
-        None => from_source()?,
+        _ => from_source()?,
     };
+
     cache::relink(&dir.with_file_name("current"), &dir)?;
     Ok(Some(dir))
 }
@@ -71,6 +68,7 @@ pub(super) fn ensure_older() -> Result<Vec<PathBuf>> {
     if is_overridden || conda::client().is_none() {
         return Ok(dirs);
     }
+
     let versions = Versions::read()?;
     for version in versions.prebuilt.kubernetes.iter().skip(1) {
         match install(&versions, version) {

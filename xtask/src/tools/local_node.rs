@@ -25,8 +25,10 @@ pub(crate) fn ensure() -> Result<PathBuf> {
         "the Kubernetes programs include no kubelet; put micromamba on PATH, or set HANSE_KUBE_TOOLS to a directory \
          whose bin/ also has kubelet and kube-proxy",
     )?;
+
     let older = kubernetes::ensure_older()?.into_iter().map(|dir| dir.join("env/bin"));
     let kubernetes = std::env::join_paths([kubernetes].into_iter().chain(older))?;
+
     let installer = cargo::root().join(INSTALLER);
     let probe = programs::node_probe()?;
     let parent = cache::root()?.join("local-node");
@@ -45,6 +47,7 @@ pub(crate) fn ensure() -> Result<PathBuf> {
 pub(crate) fn ensure_with_addons() -> Result<PathBuf> {
     let tools = ensure()?;
     let addons = programs::addons()?;
+
     let parent = cache::root()?.join("local-node");
     let key = cache_key(ADDONS, &(&tools, &addons))?;
     let dir = cache::ensure("add-on images", &parent, &key, &FILES, |step, out| {
@@ -63,6 +66,7 @@ pub(crate) fn ensure_with_addons() -> Result<PathBuf> {
 pub(crate) fn ensure_control_plane() -> Result<PathBuf> {
     let mut versions = kubernetes::ensure_older()?;
     versions.extend(kubernetes::ensure_default()?);
+
     let parent = cache::root()?.join("local-node");
     let key = cache_key(CONTROL_PLANE, &versions)?;
     let dir = cache::ensure("control plane images", &parent, &key, &["busybox"], |step, out| {
@@ -77,6 +81,7 @@ pub(crate) fn ensure_control_plane() -> Result<PathBuf> {
 pub(crate) fn ensure_stock_os() -> Result<()> {
     const RELEASE: &str = "bookworm";
     const PACKAGES: &str = "systemd,curl,ca-certificates,iptables";
+
     let parent = cache::root()?.join("local-node");
     let key = format!("{RELEASE}-{PACKAGES}");
     packages::install_debootstrap()?;

@@ -61,6 +61,7 @@ fn install() -> Result<PathBuf> {
 /// is downloaded too.
 fn install_with_npm(step: &Step, out: &Path, versions: &NodeVersions) -> Result<()> {
     packages::install_npm()?;
+
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "x64" };
     let package = format!("node-linux-{architecture}");
     step.report(&format!("downloading {package} {} from npm", versions.node));
@@ -68,6 +69,7 @@ fn install_with_npm(step: &Step, out: &Path, versions: &NodeVersions) -> Result<
     install.args(["install", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix"]);
     install.arg(out).arg(format!("{package}@{}", versions.node));
     step.run(install.arg(format!("npm@{}", versions.npm)))?;
+
     let bin = out.join("bin");
     fs::create_dir_all(&bin).with_context(|| format!("create {}", bin.display()))?;
     let modules = Path::new("../node_modules");

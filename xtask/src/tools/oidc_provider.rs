@@ -43,6 +43,7 @@ fn key() -> Result<String> {
     let lock: Value = serde_json::from_str(&text).with_context(|| format!("parse {}", path.display()))?;
     let version = lock["packages"][format!("node_modules/{PACKAGE}")]["version"].as_str();
     let version = version.with_context(|| format!("{} does not pin {PACKAGE}", path.display()))?;
+
     // FNV-1a: stable across machines and Rust versions. It only names a directory.
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

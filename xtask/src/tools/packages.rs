@@ -185,6 +185,7 @@ fn install_all(title: &'static str, requirements: &[Requirement]) -> Result<()> 
     if missing.is_empty() {
         return Ok(());
     }
+
     let packages = missing.iter().map(|n| n.package).collect::<Vec<_>>().join(" ");
     let step = Step::start(title, &format!("installing {packages}"));
     let prefix = match root_prefix() {
@@ -201,6 +202,7 @@ fn install_all(title: &'static str, requirements: &[Requirement]) -> Result<()> 
     let mut args = vec!["install", "--yes", "--no-install-recommends"];
     args.extend(missing.iter().map(|n| n.package));
     step.run(&mut apt(&prefix, &args)).context("install packages")?;
+
     if let Some(need) = missing.iter().find(|n| !(n.present)()) {
         bail!(
             "{} is still missing after the package {} was installed",

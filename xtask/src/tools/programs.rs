@@ -81,31 +81,28 @@ pub(super) fn addons() -> Result<Vec<(PathBuf, String)>> {
         (from_go("coredns", &go.coredns, "coredns", ".", "")?, go.coredns),
         (flanneld(&format!("{}-r{}", go.flannel, go.recipe))?, go.flannel),
     ];
-    for (name, version, package) in [
-        (
-            "kube-router",
-            go.kube_router,
-            "github.com/cloudnativelabs/kube-router/v2/cmd/kube-router",
-        ),
-        (
-            "local-path-provisioner",
-            go.local_path_provisioner,
-            "github.com/rancher/local-path-provisioner",
-        ),
-        (
-            "metallb-controller",
-            go.metallb.clone(),
-            "go.universe.tf/metallb/controller",
-        ),
-        ("metallb-speaker", go.metallb, "go.universe.tf/metallb/speaker"),
-        (
-            "metrics-server",
-            go.metrics_server,
-            "sigs.k8s.io/metrics-server/cmd/metrics-server",
-        ),
-    ] {
-        programs.push((from_go(name, &version, "addons", package, "")?, version));
-    }
+
+    let mut add = |name: &'static str, version: &str, package: &str| -> Result<()> {
+        programs.push((from_go(name, version, "addons", package, "")?, version.to_owned()));
+        Ok(())
+    };
+    add(
+        "kube-router",
+        &go.kube_router,
+        "github.com/cloudnativelabs/kube-router/v2/cmd/kube-router",
+    )?;
+    add(
+        "local-path-provisioner",
+        &go.local_path_provisioner,
+        "github.com/rancher/local-path-provisioner",
+    )?;
+    add("metallb-controller", &go.metallb, "go.universe.tf/metallb/controller")?;
+    add("metallb-speaker", &go.metallb, "go.universe.tf/metallb/speaker")?;
+    add(
+        "metrics-server",
+        &go.metrics_server,
+        "sigs.k8s.io/metrics-server/cmd/metrics-server",
+    )?;
     Ok(programs)
 }
 
@@ -196,6 +193,7 @@ pub(crate) fn prometheus() -> Result<PathBuf> {
     if let Some(program) = packages::on_path("promtool").and(packages::on_path("prometheus")) {
         return Ok(program);
     }
+
     let program = ensure("prometheus", "debian", |step, out| {
         packages::unpack(step, "prometheus", out)?;
         // It has its own package since Debian 13.
@@ -205,6 +203,7 @@ pub(crate) fn prometheus() -> Result<PathBuf> {
         cache::relink(&out.join("bin"), Path::new("usr/bin"))
     });
     let program = program.context("install Prometheus; without apt-get, put prometheus and promtool on PATH")?;
+
     let link = cache::root()?.join("tools/bin/promtool");
     cache::relink(&link, &program.with_file_name("promtool"))?;
     Ok(program)

@@ -119,6 +119,7 @@ fn locate_or_build(opt_level: u8) -> Result<PathBuf> {
     if cfg!(not(target_os = "linux")) {
         bail!("it is supported only on Linux");
     }
+
     let sources = sources()?;
     let compression = if sources.lz4.is_some() { "lz4" } else { "plain" };
     // state/build.rs recognizes the unoptimized library by the end of this name.
@@ -127,6 +128,7 @@ fn locate_or_build(opt_level: u8) -> Result<PathBuf> {
         sources.version,
         compiler()?
     );
+
     let parent = cache::root()?.join("rocksdb");
     cache::ensure("RocksDB", &parent, &key, &REQUIRED_FILES, |step, out| {
         step.report("building");
@@ -212,7 +214,8 @@ pub(crate) fn cxx() -> String {
 fn build(step: &Step, sources: &Sources, opt_level: u8, out: &Path) -> Result<()> {
     let scratch = out.join("scratch");
     fs::create_dir(&scratch).context("create the build directory")?;
-    // The build writes next to its sources, so it works on a copy and leaves Cargo's registry untouched.
+
+    // The build writes next to its sources, so it works on a copy and leaves Cargo's downloads untouched.
     let source = scratch.join("src");
     let copy = |from: &Path, to: &Path| step.run(Command::new("cp").arg("-r").arg(from).arg(to));
     copy(&sources.dir, &source)?;
@@ -230,6 +233,7 @@ fn build(step: &Step, sources: &Sources, opt_level: u8, out: &Path) -> Result<()
         }
         flags.push_str(&format!(" -DLZ4 -I{}", lz4.display()));
     }
+
     let build = scratch.join("build");
     let mut cmake = Command::new("cmake");
     // These could select a newer CPU, and are not part of the cache key.
@@ -262,11 +266,13 @@ fn build(step: &Step, sources: &Sources, opt_level: u8, out: &Path) -> Result<()
         cmake.arg(format!("-DWITH_{part}=0"));
     }
     step.run(&mut cmake)?;
+
     // By default, ninja runs two more compilers than there are cores, and each needs up to 2 GiB.
     let jobs = format!("-j{}", std::thread::available_parallelism().map_or(1, usize::from));
     // Through a pipe, ninja prints nothing until the first file is done.
     step.report("compiling the first of a few large files");
     step.run(Command::new("ninja").args([&jobs, "rocksdb"]).current_dir(&build))?;
+
     fs::create_dir_all(out.join("lib")).context("create the library directory")?;
     fs::rename(build.join("librocksdb.a"), out.join("lib/librocksdb.a")).context("the build left no librocksdb.a")?;
     fs::rename(source.join("include"), out.join("include")).context("keep the headers")?;
@@ -306,11 +312,13 @@ fn write_cargo_config(dir: Option<&Path>) -> Result<()> {
             _ => Ok(()),
         };
     };
+
     let settings = variables(dir).map(|(name, value)| format!("{name} = {}\n", toml::Value::String(value)));
     let text = format!(
         "# Written by `cargo xtask rocksdb`. Delete it and cargo builds the library from source.\n[env]\n{}",
         settings.concat()
     );
+
     if fs::read_to_string(&path).is_ok_and(|old| old == text) {
         return Ok(());
     }

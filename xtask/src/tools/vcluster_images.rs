@@ -1,4 +1,4 @@
-//! Builds the images and the chart repository with which a cluster that has no registry runs vCluster.
+//! Builds the images and the chart repository with which a cluster that has no image registry runs vCluster.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -24,6 +24,7 @@ pub(crate) fn ensure() -> Result<PathBuf> {
     for version in &kubernetes_versions()? {
         inputs.push(kubernetes::ensure_version(version)?.join("bin"));
     }
+
     let parent = cache::root()?.join("vcluster");
     let key = local_node::cache_key(BUILDER, &inputs)?;
     cache::ensure("vCluster images", &parent, &key, &FILES, |step, out| {

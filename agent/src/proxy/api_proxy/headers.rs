@@ -135,6 +135,7 @@ pub(super) fn token_request_headers(from: &HeaderMap) -> Result<HeaderMap, Forwa
     let (Some(token), None) = (tokens.next(), tokens.next()) else {
         return Err(ForwardError::Token);
     };
+
     let mut headers = permitted_headers(from, 1)?;
     headers.insert(AUTHORIZATION, token.clone());
     for (name, value) in from {
@@ -155,11 +156,13 @@ fn permitted_headers(from: &HeaderMap, additional: usize) -> Result<HeaderMap, F
         }
     }
     check_length(&headers)?;
+
     for value in from.get_all(SEC_WEBSOCKET_PROTOCOL) {
         if let Some(value) = without_bearer(value) {
             headers.append(SEC_WEBSOCKET_PROTOCOL, value);
         }
     }
+
     // The client address as reported by the gateway. The API server records it in its audit log.
     if let Some(address) = single_address(from) {
         headers.insert(FORWARDED_FOR, address);
@@ -218,6 +221,7 @@ fn add_identity(headers: &mut HeaderMap, principal: &Principal, names: &Identity
     let value = |attribute: &'static str, text: &str| {
         HeaderValue::from_bytes(text.as_bytes()).map_err(|_bad| ForwardError::Identity { attribute })
     };
+
     headers.insert(names.user, value("user name", &principal.user)?);
     if let Some(name) = names.uid.filter(|_| !principal.uid.is_empty()) {
         headers.insert(name, value("uid", &principal.uid)?);

@@ -62,6 +62,13 @@ impl fmt::Debug for ApiProxy {
     }
 }
 
+/// A request whose caller is authenticated, and whose API server accepts requests.
+struct Admitted {
+    caller: Arc<VerifiedAssertion>,
+    target: Arc<ApiTarget>,
+    in_flight: InFlight,
+}
+
 impl ApiProxy {
     /// Creates the proxy of `cluster` for the API servers in `targets`.
     pub fn new(cluster: &str, verifier: Verifier, targets: Arc<Targets>, clock: SharedClock) -> Self {
@@ -94,7 +101,11 @@ impl ApiProxy {
     }
 
     async fn forward_request(&self, head: RequestHead, body: Body) -> Response<Body> {
-        let (caller, target, in_flight) = match self.admit(&head) {
+        let Admitted {
+            caller,
+            target,
+            in_flight,
+        } = match self.admit(&head) {
             Ok(admitted) => admitted,
             Err(status) => return status_response(&status),
         };
@@ -102,8 +113,10 @@ impl ApiProxy {
             Ok(request) => request,
             Err(status) => return status_response(&status),
         };
+
         let bodiless = matches!(head.method, Method::GET | Method::HEAD) && !head.headers.contains_key(CONTENT_LENGTH);
         *request.body_mut() = if bodiless { empty_body() } else { body };
+
         match target.send(request).await {
             Ok(response) if quota::may_be_denial(&head.method, &response) => {
                 let translated = quota::translate(self.buffer_rejection(response, &target).await).await;
@@ -136,7 +149,12 @@ impl ApiProxy {
     }
 
     async fn forward_upgrade(&self, head: RequestHead) -> UpgradeOutcome {
-        let admitted = self.admit(&head).and_then(|(caller, target, in_flight)| {
+        let admitted = self.admit(&head).and_then(|admitted| {
+            let Admitted {
+                caller,
+                target,
+                in_flight,
+            } = admitted;
             let protocol = upgrade_protocol(&head.headers).map_err(|error| bad_request(&error))?;
             let mut request = build_request(&head, &caller.claims.principal, &target)?;
             request
@@ -166,6 +184,7 @@ impl ApiProxy {
             let text = format!("the agent of cluster {:?} refused the request: {reason}", self.cluster);
             Box::new(Status::new(Reason::Forbidden, text))
         };
+
         let expected = Expected {
             cluster: &self.cluster,
             target: &head.target,
@@ -178,6 +197,7 @@ impl ApiProxy {
                 tracing::warn!(request_id = head.request_id, %error, "rejected a request with an invalid assertion");
                 forbidden(error.to_string())
             })?;
+
         check_policy(&verified.claims.principal).map_err(|status| {
             let reason = status.message;
             tracing::warn!(
@@ -192,11 +212,15 @@ impl ApiProxy {
     }
 
     /// Authenticates the caller and resolves the target API server.
-    fn admit(&self, head: &RequestHead) -> ApiResult<(Arc<VerifiedAssertion>, Arc<ApiTarget>, InFlight)> {
+    fn admit(&self, head: &RequestHead) -> ApiResult<Admitted> {
         let caller = self.authenticate(head)?;
         match &head.target {
             Target::Cluster => match &self.cluster_api {
-                Some(cluster_api) => Ok((caller, cluster_api.get()?, InFlight::default())),
+                Some(cluster_api) => Ok(Admitted {
+                    caller,
+                    target: cluster_api.get()?,
+                    in_flight: InFlight::default(),
+                }),
                 None => Err(no_cluster_api(&self.cluster)),
             },
             Target::Logs { .. } | Target::GpuSamples => {
@@ -212,11 +236,20 @@ impl ApiProxy {
                     return Err(unavailable(target.display_name(), "its API server is being started"));
                 }
                 if matches!(head.target, Target::Tenant { .. }) {
-                    return Ok((caller, target, in_flight));
+                    return Ok(Admitted {
+                        caller,
+                        target,
+                        in_flight,
+                    });
                 }
+
                 let anonymous = target.anonymous();
-                let anonymous = anonymous.ok_or_else(|| unavailable(target.display_name(), "it accepts no tokens"))?;
-                Ok((caller, anonymous, in_flight))
+                let target = anonymous.ok_or_else(|| unavailable(target.display_name(), "it accepts no tokens"))?;
+                Ok(Admitted {
+                    caller,
+                    target,
+                    in_flight,
+                })
             }
         }
     }
@@ -227,35 +260,32 @@ impl ApiProxy {
         protocol: &str,
         target: &ApiTarget,
     ) -> UpgradeOutcome {
-        let same = response
-            .headers()
-            .get(UPGRADE)
-            .is_some_and(|v| v.as_bytes().eq_ignore_ascii_case(protocol.as_bytes()));
-        if !same {
-            return UpgradeOutcome::NotSwitched(status_response(&Status::new(
-                Reason::BadGateway,
-                format!(
-                    "the API server of {} switched to a protocol that was not requested",
-                    target.display_name()
-                ),
-            )));
+        let switched_to = response.headers().get(UPGRADE);
+        if !switched_to.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(protocol.as_bytes())) {
+            let text = format!(
+                "the API server of {} switched to a protocol that was not requested",
+                target.display_name()
+            );
+            return UpgradeOutcome::NotSwitched(status_response(&Status::new(Reason::BadGateway, text)));
         }
-        match hyper::upgrade::on(&mut response).await {
-            Ok(io) => {
-                let mut head = Response::new(());
-                *head.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-                *head.headers_mut() = response_headers(response.headers().clone());
-                head.headers_mut()
-                    .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-                if let Some(protocol) = response.headers().get(UPGRADE) {
-                    head.headers_mut().insert(UPGRADE, protocol.clone());
-                }
-                UpgradeOutcome::Switched {
-                    response: head,
-                    io: TunnelIo::new(TokioIo::new(io)),
-                }
-            }
-            Err(error) => UpgradeOutcome::NotSwitched(refuse(TunnelError::Body(error.into()))),
+
+        let io = match hyper::upgrade::on(&mut response).await {
+            Ok(io) => io,
+            Err(error) => return UpgradeOutcome::NotSwitched(refuse(TunnelError::Body(error.into()))),
+        };
+
+        let mut headers = response_headers(response.headers().clone());
+        headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+        if let Some(protocol) = response.headers().get(UPGRADE) {
+            headers.insert(UPGRADE, protocol.clone());
+        }
+
+        let mut head = Response::new(());
+        *head.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+        *head.headers_mut() = headers;
+        UpgradeOutcome::Switched {
+            response: head,
+            io: TunnelIo::new(TokioIo::new(io)),
         }
     }
 
@@ -292,6 +322,7 @@ fn build_request(head: &RequestHead, principal: &Principal, target: &ApiTarget) 
         let text = "the path of the request does not start with /";
         return Err(Box::new(Status::new(Reason::BadRequest, text)));
     }
+
     let mut request = Request::new(empty_body());
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = http::Uri::from(head.path_and_query.clone());
@@ -323,6 +354,7 @@ pub(crate) async fn forward_as(
     request: Request<Body>,
 ) -> ApiResult<Response<Body>> {
     check_policy(principal)?;
+
     let (head, body) = request.into_parts();
     let mut request = Request::new(body);
     *request.method_mut() = head.method;
@@ -333,6 +365,7 @@ pub(crate) async fn forward_as(
         .map(http::Uri::from)
         .unwrap_or_default();
     *request.headers_mut() = impersonating(target, &head.headers, principal).map_err(|error| bad_request(&error))?;
+
     let request = address_to(target, request)?;
     let response = target.send(request).await.map_err(|error| {
         let text = format!("{} cannot be reached: {error}", target.display_name());
@@ -423,6 +456,7 @@ fn sanitize_response(mut response: Response<Body>, target: &ApiTarget) -> Respon
             return status_response(&Status::new(Reason::BadGateway, text));
         }
     }
+
     let (parts, body) = response.into_parts();
     let mut sanitized = Response::new(body);
     *sanitized.status_mut() = parts.status;
@@ -435,6 +469,7 @@ pub(crate) fn status_response(status: &Status) -> Response<Body> {
     let text = serde_json::to_vec(status).unwrap_or_else(|_never| b"{}".to_vec());
     let mut response = Response::new(full_body(Bytes::from(text)));
     *response.status_mut() = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -22,6 +22,7 @@ const MAX_GROUPS: usize = 1000;
 /// Returns the reason if the user or a group is empty or reserved, or if there are too many groups.
 pub fn check(principal: &Principal) -> ApiResult<()> {
     let forbidden = |message: String| Box::new(Status::new(Reason::Forbidden, message));
+
     // The API server ignores spaces around a header's value.
     let user = principal.user.trim();
     if user.is_empty() {
@@ -30,6 +31,7 @@ pub fn check(principal: &Principal) -> ApiResult<()> {
     if DENIED_USERS.contains(&user) || has_denied_prefix(user) {
         return Err(forbidden(format!("user {user:?} is reserved")));
     }
+
     if principal.groups.len() > MAX_GROUPS {
         return Err(forbidden(format!("user {user:?} has more than {MAX_GROUPS} groups")));
     }

@@ -222,10 +222,12 @@ pub fn client_tls(
         owner: display_name.to_owned(),
         reason: error.to_string(),
     };
+
     let mut roots = rustls::RootCertStore::empty();
     for cert in authorities {
         roots.add(cert).map_err(tls_error)?;
     }
+
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -306,12 +308,14 @@ impl ApiTarget {
     ) -> Result<Self, AgentError> {
         let name = replicas.and_then(|_| ServerName::try_from(replicas::SERVER_NAME).ok());
         let faults = watch::Sender::<replicas::Faults>::default();
+
         let display_name = super::tenant_display_name(tenant);
         let keys = || AgentError::keys(&display_name);
         let identity = (
             load_certs(&identity.cert).map_err(keys())?,
             load_key(&identity.key).map_err(keys())?,
         );
+
         let target = |identity| {
             let endpoint = ApiEndpoint {
                 address: (address.ip().to_string(), address.port()),
@@ -327,6 +331,7 @@ impl ApiTarget {
                 ..target
             })
         };
+
         Ok(Self {
             anonymous: Some(Arc::new(target(None)?)),
             ..target(Some(identity))?
@@ -356,6 +361,7 @@ impl ApiTarget {
             what: "address",
             reason: error.to_string(),
         })?;
+
         Ok(Self {
             tenant: tenant.to_owned(),
             display_name,
@@ -556,6 +562,7 @@ impl ApiTarget {
                 },
             }
         }
+
         // Boxed because connecting is rare, and the handshake state would otherwise enlarge every request's future.
         let mut connection = match Box::pin(self.connect()).await {
             Ok(connection) => connection,
@@ -590,12 +597,14 @@ impl ApiTarget {
         if self.connections() >= MAX_CONNECTIONS {
             return Err(TargetError::Busy);
         }
+
         let stream = self.bounded(Box::pin(self.dial_tls())).await?;
         let (sender, connection) = http1::Builder::new()
             .max_headers(MAX_HEADERS)
             .handshake(TokioIo::new(stream))
             .await
             .map_err(TargetError::Unsent)?;
+
         let open = ConnectionGuard::new(self.open.clone());
         let closed = self.closed.clone();
         let shutdown = self.supervisor.shutdown_token().phase(TaskKind::Session.phase());
@@ -638,7 +647,10 @@ impl ApiTarget {
                 let server = server.path_and_query("/").build().map_err(io::Error::other)?;
                 proxy.connect(server, None).await?
             }
-            None => TcpStream::connect((self.address.0.as_str(), self.address.1)).await?,
+            None => {
+                let (host, port) = &self.address;
+                TcpStream::connect((host.as_str(), *port)).await?
+            }
         };
         stream.set_nodelay(true)?;
         Ok(stream)

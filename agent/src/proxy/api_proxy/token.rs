@@ -61,6 +61,7 @@ impl Token {
         {
             return Ok(header.clone());
         }
+
         let file = self.file.clone().unwrap_or_default();
         let content = files::read_optional(&file)?.unwrap_or_default();
         let fresh = header(&String::from_utf8_lossy(&content))?;
@@ -74,10 +75,12 @@ fn header(token: &str) -> Result<HeaderValue, AgentError> {
         what: "token for the API server",
         reason: reason.to_owned(),
     };
+
     let token = token.trim();
     if token.is_empty() {
         return Err(malformed("it is empty"));
     }
+
     let mut header = HeaderValue::from_str(&format!("Bearer {token}"))
         .map_err(|_secret| malformed("it contains characters that are invalid in a header"))?;
     header.set_sensitive(true);

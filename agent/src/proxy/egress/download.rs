@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 pub(crate) async fn resolve_download(allow: &[Rule], host: &str, port: u16) -> Option<Vec<SocketAddr>> {
     let authority = format!("{host}:{port}");
     let target = Target::parse(&authority)?;
+
     let policy = Policy {
         allow: allow.to_vec(),
         tenant_ports: 0..=0,
@@ -17,8 +18,10 @@ pub(crate) async fn resolve_download(allow: &[Rule], host: &str, port: u16) -> O
     let is_allowed = |address: &SocketAddr| {
         let ip = address.ip().to_canonical();
         let on_host = locate(ip).on_host;
-        Scope::of(ip) == Scope::Public && !on_host || policy.allows(&target, ip, on_host)
+        let is_public = Scope::of(ip) == Scope::Public && !on_host;
+        is_public || policy.allows(&target, ip, on_host)
     };
+
     let resolved = tokio::net::lookup_host(&authority).await.ok()?;
     let allowed: Vec<SocketAddr> = resolved.take(MAX_ADDRESSES).filter(is_allowed).collect();
     (!allowed.is_empty()).then_some(allowed)

@@ -23,14 +23,14 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 pub(crate) const CLIENT_NAME: &str = "front-proxy-client";
 /// Start and length, in days, of the CA's validity. They are fixed, so that every host derives the same certificate.
 /// The CA is replaced together with the tenant's CA.
-const CA_VALIDITY: (Timestamp, u32) = (Timestamp::from_millis(1_600_000_000_000), 36_500);
+const CA_VALID_FROM: Timestamp = Timestamp::from_millis(1_600_000_000_000);
+const CA_DAYS: u32 = 36_500;
 
 /// Derives the CA that aggregated APIs trust to name the user. It must differ from `tenant_ca`, which signs any
 /// approved certificate request. Deriving it gives every tenant one, on every host, without storing anything.
 pub(crate) fn derive_ca(tenant_ca: &KeyPair) -> Result<Ca, PkiError> {
-    let (start, days) = CA_VALIDITY;
     let secret = format!("hanse front-proxy CA\0{}", tenant_ca.key);
-    Ca::derive("front-proxy-ca", secret.as_bytes(), days, start)
+    Ca::derive("front-proxy-ca", secret.as_bytes(), CA_DAYS, CA_VALID_FROM)
 }
 
 /// Returns the spec of a client certificate of that CA, which is valid for `days`.
@@ -77,6 +77,7 @@ fn tls(tenant_ca: &KeyPair, now: Timestamp) -> Result<(TlsAcceptor, TlsConnector
         ..LeafSpec::default()
     };
     let pair = ca.issue(&spec, now)?;
+
     let provider = Arc::new(default_provider());
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(load_certs(ca.cert_pem())?);
@@ -85,10 +86,12 @@ fn tls(tenant_ca: &KeyPair, now: Timestamp) -> Result<(TlsAcceptor, TlsConnector
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_single_cert(load_certs(&pair.cert)?, load_key(&pair.key)?)?;
+
     // The availability check itself accepts any server certificate, and negotiates no protocol with the agent.
     let mut client = tls_config(&Trust::Insecure)?;
     client.alpn_protocols.clear();
     let identity = CertifiedKey::from_der(load_certs(&pair.cert)?, load_key(&pair.key)?, &provider)?;
     client.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
+
     Ok((Arc::new(server).into(), Arc::new(client).into()))
 }

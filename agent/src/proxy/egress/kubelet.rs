@@ -47,14 +47,17 @@ impl SimulatedKubelet {
         let Ok(Ok(mut kwok)) = timeout(clock, SETUP_TIMEOUT, Box::pin(self.connect(ca))).await else {
             return Ok(reject(&mut client, 502, NOT_RUNNING).await?);
         };
+
         let acceptor = self.acceptor(ca, clock)?;
         client.write_all(ESTABLISHED).await?;
         let mut client = BufReader::new(timeout(clock, SETUP_TIMEOUT, acceptor.accept(client)).await??);
+
         // No timeout: the API server may keep a new connection in its pool before it uses it.
         let head = read_head(&mut client, MAX_HEAD_BYTES).await?;
         if let Some(message) = request_line(&head).and_then(|(_, path)| refusal(path, self.exec_on_host)) {
             return Ok(reject(&mut client, 400, message).await?);
         }
+
         kwok.write_all(&head).await?;
         kwok.flush().await?;
         Box::pin(relay(client, kwok, clock)).await;
@@ -69,6 +72,7 @@ impl SimulatedKubelet {
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth();
+
         let stream = TcpStream::connect(self.address).await?;
         stream.set_nodelay(true)?;
         let connector = TlsConnector::from(Arc::new(config));

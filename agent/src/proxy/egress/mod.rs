@@ -22,7 +22,7 @@ mod stream;
 pub(crate) use download::resolve_download;
 pub use hanse_net::address::Rule;
 pub(crate) use kubelet::SimulatedKubelet;
-pub(crate) use nodes::{ClusterRanges, NodeAccess, NodeDirectory, RealNode, UNENFORCED_POLICY, UNSUPPORTED_HOST};
+pub(crate) use nodes::{NodeAccess, UNENFORCED_POLICY};
 pub use route::{EgressConfig, Policy};
 
 use futures::StreamExt;
@@ -207,16 +207,14 @@ impl Egress {
             // This does not wait, because the socket's buffer is empty.
             return Ok(reject(&mut client, 503, TOO_MANY).await?);
         };
+
         let head = timeout(&*self.clock, SETUP_TIMEOUT, read_head(&mut client, MAX_CONNECT_BYTES)).await??;
         let target = request_line(&head).filter(|(method, _)| *method == "CONNECT");
         let Some(target) = target.and_then(|(_, target)| Target::parse(target)) else {
-            return Ok(reject(
-                &mut client,
-                400,
-                "egress denied: the destination is not a valid host and port",
-            )
-            .await?);
+            let message = "egress denied: the destination is not a valid host and port";
+            return Ok(reject(&mut client, 400, message).await?);
         };
+
         let info = self.info.lock().clone();
         let address = info.kubelet.as_ref().map(|kubelet| kubelet.address);
         let is_simulated = address.is_some_and(|a| target.host == Host::Ip(a.ip()) && target.port == a.port());
@@ -227,6 +225,7 @@ impl Egress {
         {
             return Box::pin(nodes.serve(client, &self.tenant, route, &*self.clock)).await;
         }
+
         let mut addresses = self.resolve(&target).await;
         for address in &mut addresses {
             address.on_host |= self.is_in_cluster && Scope::of(address.ip.to_canonical()) == Scope::Private;
@@ -234,6 +233,7 @@ impl Egress {
         if addresses.is_empty() && self.policy.lists_name(&target) {
             return Ok(reject(&mut client, 502, "the agent cannot resolve the destination's name").await?);
         }
+
         let route = self.policy.route(address, &target, &addresses);
         match route.and_then(|destination| destination.outside(info.services)) {
             Ok(Destination::SimulatedKubelet) => {
@@ -290,6 +290,7 @@ impl Egress {
         };
         server.set_nodelay(true)?;
         client.write_all(ESTABLISHED).await?;
+
         // A webhook may point at the API server's own proxy subresources. That webhook client bypasses the egress
         // selector and follows redirects, so a proxied server could send it anywhere. The aggregator passes on no
         // redirects.
@@ -300,6 +301,7 @@ impl Egress {
             if hello.first() != Some(&TLS_HANDSHAKE) {
                 return Ok(reject(&mut client, 403, ONLY_SERVICES).await?);
             }
+
             if !is_service_call(target, server_name.as_deref()) {
                 let (read, write) = tokio::io::split(client);
                 let client = tokio::io::join(io::Cursor::new(hello).chain(read), write);

@@ -8,74 +8,18 @@ use super::stream::{reject, relay};
 use crate::proxy::node_relay::dial_from_node;
 use hanse_base::BoxError;
 use hanse_base::clock::Clock;
-use hanse_net::address::{Host, Scope, Target};
+use hanse_net::address::{Host, Target};
+use hanse_tenant_nodes::{ClusterRanges, RealNode, SharedNodes};
 use hanse_tunnel::{TunnelIo, Uplink};
-use ipnet::IpNet;
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use tokio::io::{AsyncWriteExt, BufReader};
 
 /// Maximum number of nodes that are tried for one connection.
 const MAX_ATTEMPTS: usize = 3;
-/// Why a host refuses real nodes (docs/design/0031-tenant-egress.md).
-pub(crate) const UNSUPPORTED_HOST: &str = "the host of this tenant cluster cannot confine its API server, so it \
-     refuses real nodes; ask the operator to run the agent on Linux 6.7 or later, with Landlock enabled";
-/// The same for a control plane in pods.
+/// Why a control plane in pods may not connect to real nodes.
 pub(crate) const UNENFORCED_POLICY: &str = "the host cluster of this tenant cluster does not enforce NetworkPolicies, \
      so its API server may not connect to nodes; ask the operator to turn them on in the cluster's network plugin";
-
-/// A registered node whose claim has a machine.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RealNode {
-    pub(crate) name: String,
-    /// The addresses that its kubelet reports.
-    pub(crate) addresses: Vec<IpAddr>,
-    /// The range of its pods.
-    pub(crate) pods: Option<IpNet>,
-    /// True if it is ready, and is not being drained.
-    pub(crate) is_available: bool,
-}
-
-/// The latest real nodes of one tenant.
-pub(crate) type SharedNodes = Arc<Mutex<Vec<RealNode>>>;
-
-/// Connects the task that watches a tenant's nodes with its egress proxy. Either can be replaced without the other.
-#[derive(Debug, Default)]
-pub(crate) struct NodeDirectory(Mutex<BTreeMap<String, Weak<Mutex<Vec<RealNode>>>>>);
-
-impl NodeDirectory {
-    /// Returns the nodes of `tenant`. They are forgotten when the last reference is dropped.
-    pub(crate) fn of(&self, tenant: &str) -> SharedNodes {
-        let mut tenants = self.0.lock();
-        if let Some(nodes) = tenants.get(tenant).and_then(Weak::upgrade) {
-            return nodes;
-        }
-        tenants.retain(|_, nodes| nodes.strong_count() > 0);
-        let nodes = SharedNodes::default();
-        tenants.insert(tenant.to_owned(), Arc::downgrade(&nodes));
-        nodes
-    }
-}
-
-/// The address ranges of a tenant's pods and Services.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ClusterRanges {
-    pub(crate) pods: IpNet,
-    pub(crate) services: IpNet,
-}
-
-impl ClusterRanges {
-    fn contains(&self, ip: IpAddr) -> bool {
-        self.pods.contains(&ip) || self.services.contains(&ip)
-    }
-
-    /// Returns true if a node may have the address `ip`. With any other, it could pose as a Service or the API server.
-    pub(crate) fn allows_node_address(&self, ip: IpAddr) -> bool {
-        matches!(Scope::of(ip), Scope::Private | Scope::Public) && !self.contains(ip)
-    }
-}
 
 /// Why a connection to a real node is denied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -97,14 +41,17 @@ fn route(nodes: &[RealNode], ranges: ClusterRanges, ip: IpAddr) -> Option<Result
             None => Ok(vec![owner]),
         });
     }
+
     if nodes.is_empty() || !ranges.contains(ip) {
         return None;
     }
+
     let has_pod = |node: &&RealNode| ranges.pods.contains(&ip) && node.pods.is_some_and(|pods| pods.contains(&ip));
     let mut owners = nodes.iter().filter(has_pod);
     if let (Some(owner), None) = (owners.next(), owners.next()) {
         return Some(Ok(vec![owner.name.clone()]));
     }
+
     // Every node reaches every Service, and also the pods of a network plugin that assigns addresses by itself.
     let available = nodes.iter().filter(|node| node.is_available).take(MAX_ATTEMPTS);
     let names = Vec::from_iter(available.map(|node| node.name.clone()));
@@ -160,6 +107,7 @@ impl NodeAccess {
             Ok(nodes) => nodes,
             Err(denial) => return Ok(reject(&mut client, 502, &denial.to_string()).await?),
         };
+
         let address = route.address.to_string();
         let mut failure = String::new();
         for node in &nodes {
@@ -181,7 +129,9 @@ mod tests {
     use super::super::stream::read_head;
     use super::*;
     use hanse_base::clock::SystemClock;
+    use hanse_tenant_nodes::UNSUPPORTED_HOST;
     use hanse_tunnel::{Body, DialError, DialHead, StoreHead, TunnelError};
+    use parking_lot::Mutex;
 
     fn ranges() -> ClusterRanges {
         ClusterRanges {
@@ -272,15 +222,5 @@ mod tests {
             assert!(head.starts_with(status.as_bytes()), "{head:?}");
             assert_eq!(*recorder.0.lock(), attempts);
         }
-    }
-
-    #[test]
-    fn tenants_do_not_share_nodes_and_leave_none_behind() {
-        let registry = NodeDirectory::default();
-        let first = registry.of("a");
-        first.lock().push(node("n", "192.0.2.1", "", true));
-        assert_eq!((registry.of("a").lock().len(), registry.of("b").lock().len()), (1, 0));
-        drop(first);
-        assert!(registry.of("a").lock().is_empty());
     }
 }

@@ -2,16 +2,19 @@
 
 use hanse_net::address::{Host, Hosts, Rule, Scope, Target};
 use ipnet::IpNet;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 /// Destinations outside a tenant that its API server may connect to.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EgressConfig {
-    /// Servers of webhooks and aggregated APIs. The list applies to all tenants of the agent.
+    /// [Servers of webhooks and aggregated APIs](docs/guides/agents.md#allow-webhooks-and-aggregated-apis) that tenants
+    /// may call. The list applies to all tenants of the agent.
     #[serde(default)]
+    #[schemars(with = "Vec<String>")]
     pub allow: Vec<Rule>,
 }
 
@@ -104,16 +107,21 @@ impl Policy {
                 return Err(Denial::Simulated);
             }
         }
-        let allowed: Vec<SocketAddr> = addresses
-            .iter()
-            .map(|address| (address.ip.to_canonical(), address.on_host))
-            .filter(|(ip, on_host)| self.allows(target, *ip, *on_host))
-            .map(|(ip, _)| SocketAddr::new(ip, target.port))
-            .collect();
-        match (allowed.is_empty(), self.lists_name(target)) {
-            (false, _) => Ok(Destination::Allowed(allowed)),
-            (true, true) => Err(Denial::NotPublic),
-            (true, false) => Err(Denial::NotAllowed),
+
+        let mut allowed = Vec::new();
+        for address in addresses {
+            let ip = address.ip.to_canonical();
+            if self.allows(target, ip, address.on_host) {
+                allowed.push(SocketAddr::new(ip, target.port));
+            }
+        }
+
+        if !allowed.is_empty() {
+            Ok(Destination::Allowed(allowed))
+        } else if self.lists_name(target) {
+            Err(Denial::NotPublic)
+        } else {
+            Err(Denial::NotAllowed)
         }
     }
 

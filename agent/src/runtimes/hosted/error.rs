@@ -1,9 +1,9 @@
 //! Failures of the `helm` and `pod` runtimes, and the messages that users see for them.
 
+use crate::connected_cluster::host_limits::LimitsError;
+use crate::connected_cluster::host_namespace::NamespaceError;
 use crate::error::AgentError;
 use crate::helm::HelmError;
-use crate::host_limits::LimitsError;
-use crate::host_namespace::NamespaceError;
 use hanse_api::tenants::kubernetes_version::VersionError;
 use hanse_base::supervisor::error_chain;
 use std::time::Duration;

@@ -2,11 +2,13 @@
 //!
 //! - `reader`: reads and watches the objects of one control plane, and its logs.
 //! - `observed`: a summary of those objects.
+//! - `obstacle`: why the pods are not ready.
 //! - `starts`: keeps the tenant's own objects from blocking a pod that starts.
 //! - `error`: failures and their remedies.
 
 pub(crate) mod error;
 pub(crate) mod observed;
+pub(crate) mod obstacle;
 pub(crate) mod reader;
 pub(crate) mod starts;
 

@@ -1,9 +1,9 @@
 //! A summary of the objects that a tenant has in the connected cluster.
 
 use super::error::with_remedy;
-use crate::host_namespace::{self, Owner};
-use crate::plan::Component;
+use crate::connected_cluster::host_namespace::{self, Owner};
 use crate::tenant::audit;
+use crate::tenant::component::Component;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{self as core, ContainerStatus, Namespace};
 use kube::api::ObjectMeta;
@@ -195,6 +195,7 @@ impl From<core::Pod> for Pod {
             .chain(&status.container_statuses)
             .flatten();
         let condition = |name: &str| status.conditions.iter().flatten().find(|found| found.type_ == name);
+
         let is_terminating = meta.deletion_timestamp.is_some();
         let is_ready = !is_terminating && condition("Ready").is_some_and(|ready| ready.status == "True");
         let instance = Instance {
@@ -206,12 +207,15 @@ impl From<core::Pod> for Pod {
                 .map(|container| container.restart_count.unsigned_abs())
                 .fold(0, u32::saturating_add),
         };
+
         let unscheduled = condition("PodScheduled").and_then(|scheduled| scheduled.message.as_ref());
         let unscheduled =
             unscheduled.map(|reason| Problem::Unschedulable(format!("its pod cannot be scheduled: {reason}")));
+
         let api_server = containers.clone().find(|found| {
             found.name == Component::ApiServer.name() && found.state.iter().any(|state| state.running.is_some())
         });
+
         // Nothing updates the containers of a lost node. Only the pod's condition changes.
         let is_lost = !is_ready && containers.clone().all(|container| container.ready);
         let address = status.pod_ip.as_ref().and_then(|ip| ip.parse().ok());
@@ -219,6 +223,7 @@ impl From<core::Pod> for Pod {
             .clone()
             .find(|found| found.name == Component::Scheduler.name());
         let scheduler = scheduler.filter(|found| found.ready && !is_lost && !is_terminating);
+
         let mut unready = containers.filter(|container| !container.ready);
         Self {
             address,
@@ -239,11 +244,14 @@ impl From<core::Pod> for Pod {
 
 fn container_problem(pod: &Instance, container: &ContainerStatus) -> Option<Problem> {
     let state = container.state.as_ref()?;
-    let exits = container
-        .restart_count
-        .saturating_add(i32::from(state.running.is_none()));
+    let mut exits = container.restart_count;
+    if state.running.is_none() {
+        exits = exits.saturating_add(1);
+    }
     let last_exit = container.last_state.as_ref().and_then(|last| last.terminated.as_ref());
-    if let Some(exit) = state.terminated.as_ref().or(last_exit).filter(|_| exits >= MAX_EXITS) {
+    if exits >= MAX_EXITS
+        && let Some(exit) = state.terminated.as_ref().or(last_exit)
+    {
         return Some(Problem::Crashing {
             pod: pod.clone(),
             container: container.name.clone(),
@@ -253,16 +261,15 @@ fn container_problem(pod: &Instance, container: &ContainerStatus) -> Option<Prob
             },
         });
     }
+
     let waiting = state.waiting.as_ref()?;
     let reason = waiting.reason.as_deref()?;
     let message = format!("{reason}: {}", waiting.message.as_ref()?);
-    Some(match FATAL_REASONS.contains(&reason) {
-        true => Problem::Fatal(with_remedy(
-            &message,
-            "check the version, the values and the image registry",
-        )),
-        false => Problem::Waiting(message),
-    })
+    if FATAL_REASONS.contains(&reason) {
+        let remedy = "check the version, the values and the image registry";
+        return Some(Problem::Fatal(with_remedy(&message, remedy)));
+    }
+    Some(Problem::Waiting(message))
 }
 
 impl Observed {

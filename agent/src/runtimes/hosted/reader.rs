@@ -3,7 +3,7 @@
 use super::ConnectedCluster;
 use super::error::Error;
 use super::observed::{Instance, NamespaceState, Observed, Problem, Workload, exit_cause, rejection};
-use crate::host_namespace::Owner;
+use crate::connected_cluster::host_namespace::Owner;
 use crate::runtimes::log_request::LogOptions;
 use futures::stream::{self, BoxStream, StreamExt};
 use hanse_k8s::{Event, Relayed, Selection};
@@ -85,6 +85,7 @@ impl Reader<'_> {
             if !observed.namespace.is_usable() {
                 return Ok::<_, kube::Error>(observed);
             }
+
             let select = |labels: &str| ListParams::default().labels(labels).limit(MAX_OBJECTS);
             let workloads = select(&self.workloads);
             // An evicted pod stays until it is garbage collected.
@@ -97,8 +98,10 @@ impl Reader<'_> {
             observed.workloads.extend(deployments.into_iter().map(Workload::from));
             observed.workloads.extend(sets.into_iter().map(Workload::from));
             observed.pods = live.into_iter().map(Into::into).collect();
+
             let replica_sets = self.api::<ReplicaSet>().list(&workloads).await?;
             observed.rejections = replica_sets.into_iter().filter_map(rejection).collect();
+
             if with_synced_pods {
                 let synced = pods.list_metadata(&select(LABEL_SYNCED).limit(1)).await?;
                 observed.has_synced_pods = !synced.items.is_empty();
@@ -155,6 +158,7 @@ impl Reader<'_> {
         let request = kube::core::Request::new(self.api::<Pod>().resource_url()).logs(name, &params);
         let mut request = request.map_err(kube::Error::BuildRequest)?.map(Into::into);
         request.extensions_mut().insert(Relayed);
+
         let response = self.connected.bounded("read a log", self.client.send(request)).await?;
         match response.status().as_u16() {
             200 => Ok(response.into_body()),

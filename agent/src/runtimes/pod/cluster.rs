@@ -3,16 +3,16 @@
 use super::manifests::{self, APP, LABEL, Manifests, PKI_SECRET, PULL_SECRET, STORE_SECRET};
 use super::secrets;
 use super::state::State;
-use crate::host_namespace::{self, Owner, OwnerKind};
-use crate::host_secrets::{Files, ensure};
+use crate::connected_cluster::host_namespace::{self, Owner, OwnerKind};
+use crate::connected_cluster::host_secrets::{Files, ensure};
 use crate::paths::short_hash;
-use crate::plan::Component;
 use crate::runtimes::hosted::ConnectedCluster;
 use crate::runtimes::hosted::error::Error;
 use crate::runtimes::hosted::observed::ANNOTATION_FINGERPRINT;
 use crate::runtimes::hosted::reader::Reader;
 use crate::runtimes::log_request::LogOptions;
 use crate::store::service::StoreGrant;
+use crate::tenant::component::Component;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::fleet::intent::TenantIntent;
@@ -33,7 +33,9 @@ const STATE: &str = "state";
 
 /// The connected cluster, limited to the namespace of one tenant.
 #[derive(Clone)]
-pub(super) struct Cluster<'a>(pub(super) Reader<'a>);
+pub(super) struct Cluster<'a> {
+    pub(super) reader: Reader<'a>,
+}
 
 fn owner<'a>(connected: &'a ConnectedCluster, tenant: &'a str) -> Owner<'a> {
     Owner {
@@ -72,14 +74,15 @@ pub(super) async fn delete_orphans(
 
 impl<'a> Cluster<'a> {
     async fn new(connected: &'a ConnectedCluster, tenant: &'a str, namespace: String) -> Result<Self, Error> {
-        Ok(Self(Reader {
+        let reader = Reader {
             connected,
             client: connected.client().await?,
             owner: owner(connected, tenant),
             namespace,
             workloads: format!("{LABEL}={APP}"),
             pods: format!("{LABEL}={APP}"),
-        }))
+        };
+        Ok(Self { reader })
     }
 
     /// Finds the tenant's namespace, unless that is terminating.
@@ -103,19 +106,19 @@ impl<'a> Cluster<'a> {
 
     /// Returns a stream that yields whenever the objects or the stored state may have changed.
     pub(super) fn watch(&self) -> BoxStream<'static, ()> {
-        let state = Selection::of(Some(self.0.namespace.as_str())).named(STATE);
-        stream::select(self.0.watch(false), self.0.changes::<Secret>(state)).boxed()
+        let state = Selection::of(Some(self.reader.namespace.as_str())).named(STATE);
+        stream::select(self.reader.watch(false), self.reader.changes::<Secret>(state)).boxed()
     }
 
     /// Returns a stream that yields whenever the result of [`Self::find`] may have changed.
     pub(super) fn watch_namespaces(&self) -> BoxStream<'static, ()> {
-        self.0
-            .changes::<Namespace>(Selection::of(None).labels(&self.0.owner.selector()))
+        self.reader
+            .changes::<Namespace>(Selection::of(None).labels(&self.reader.owner.selector()))
     }
 
     pub(super) async fn ensure_namespace(&self) -> Result<(), Error> {
-        let ensure = host_namespace::ensure(&self.0.client, &self.0.namespace, self.0.owner);
-        self.0
+        let ensure = host_namespace::ensure(&self.reader.client, &self.reader.namespace, self.reader.owner);
+        self.reader
             .connected
             .bounded("create the host namespace", ensure)
             .await
@@ -124,26 +127,26 @@ impl<'a> Cluster<'a> {
 
     /// Deletes the namespace, and its pods at once. They have lost their store, so they have nothing to finish.
     pub(super) async fn delete(&self) -> Result<(), Error> {
-        let host = &self.0.connected.host;
+        let host = &self.reader.connected.host;
         host.leadership.confirm(&*host.clock).await?;
         let delete = async {
-            if !host_namespace::delete(&self.0.client, &self.0.namespace, self.0.owner).await? {
+            if !host_namespace::delete(&self.reader.client, &self.reader.namespace, self.reader.owner).await? {
                 let params = DeleteParams::default().grace_period(1);
-                self.0
+                self.reader
                     .api::<Pod>()
                     .delete_collection(&params, &ListParams::default())
                     .await?;
             }
             Ok::<_, Error>(())
         };
-        self.0.connected.bounded("delete the host namespace", delete).await
+        self.reader.connected.bounded("delete the host namespace", delete).await
     }
 
     pub(super) async fn has_running_pods(&self) -> Result<bool, Error> {
-        let api = self.0.api::<Pod>();
+        let api = self.reader.api::<Pod>();
         let running = ListParams::default().fields("status.phase=Running");
         let pods = self
-            .0
+            .reader
             .connected
             .bounded("list pods", api.list_metadata(&running))
             .await?;
@@ -152,22 +155,26 @@ impl<'a> Cluster<'a> {
 
     /// Reads the stored state. A corrupt one is ignored, because the intent has what last worked.
     pub(super) async fn load_state(&self) -> Result<Option<State>, Error> {
-        let api = self.0.api::<Secret>();
-        let secret = self.0.connected.bounded("read a Secret", api.get_opt(STATE)).await?;
+        let api = self.reader.api::<Secret>();
+        let secret = self
+            .reader
+            .connected
+            .bounded("read a Secret", api.get_opt(STATE))
+            .await?;
         let content = secret.and_then(|secret| secret.data?.remove(STATE));
         let parsed = content.map(|content| serde_json::from_slice(&content.0));
         Ok(parsed.transpose().unwrap_or_else(|_may_quote_a_key| {
-            tracing::warn!(namespace = self.0.namespace, "ignored the corrupt Secret {STATE}");
+            tracing::warn!(namespace = self.reader.namespace, "ignored the corrupt Secret {STATE}");
             None
         }))
     }
 
     pub(super) async fn save_state(&self, state: &State) -> Result<(), Error> {
-        let api = self.0.api();
+        let api = self.reader.api();
         let save = ensure(&api, STATE, |_| {
             Ok(Files::from([(STATE.into(), json!(state).to_string())]))
         });
-        self.0.connected.bounded("write a Secret", save).await
+        self.reader.connected.bounded("write a Secret", save).await
     }
 
     async fn apply_object<K>(&self, mut object: Value) -> Result<(), kube::Error>
@@ -178,7 +185,7 @@ impl<'a> Cluster<'a> {
         object["kind"] = K::kind(&()).into();
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         let params = PatchParams::apply("hanse-agent").force();
-        self.0
+        self.reader
             .api::<K>()
             .patch(name, &params, &Patch::Apply(&object))
             .await
@@ -188,13 +195,13 @@ impl<'a> Cluster<'a> {
     /// Copies the Secret `name` from the agent's namespace. Only the kubelet reads the copy.
     pub(super) async fn copy_pull_secret(&self, name: &str) -> Result<(), Error> {
         let copy = async {
-            let source = Api::<Secret>::default_namespaced(self.0.client.clone())
+            let source = Api::<Secret>::default_namespaced(self.reader.client.clone())
                 .get(name)
                 .await?;
             let copy = json!({"metadata": {"name": PULL_SECRET}, "type": source.type_, "data": source.data});
             self.apply_object::<Secret>(copy).await
         };
-        self.0.connected.bounded("copy the image pull Secret", copy).await
+        self.reader.connected.bounded("copy the image pull Secret", copy).await
     }
 
     /// Creates or repairs all objects, and renews the certificates. No pod starts before its NetworkPolicy exists.
@@ -204,23 +211,26 @@ impl<'a> Cluster<'a> {
         manifests: &Manifests,
         grant: &StoreGrant,
     ) -> Result<(), Error> {
-        let connected = self.0.connected;
-        let api = self.0.api();
+        let connected = self.reader.connected;
+        let api = self.reader.api();
         let now = connected.host.clock.wall();
         let lifetime = connected.host.certificate_lifetime;
+
         let apply = async {
             let service = connected.store_service.as_deref().ok_or(Error::NoStoreService)?;
-            let service = Api::<Service>::default_namespaced(self.0.client.clone())
+            let service = Api::<Service>::default_namespaced(self.reader.client.clone())
                 .get(service)
                 .await?;
             self.apply_object::<NetworkPolicy>(manifests::network_policy(&service))
                 .await?;
+
             let pki = |mut files: Files| {
                 files.extend(manifests.keys.clone());
                 secrets::pki(files, intent, lifetime, now)
             };
             ensure(&api, PKI_SECRET, pki).await?;
             ensure(&api, STORE_SECRET, |files| secrets::store(files, grant, now)).await?;
+
             self.apply_object::<Secret>(manifests.config_secret.clone()).await?;
             self.apply_object::<Deployment>(manifests.deployment.clone()).await?;
             self.apply_object::<PodDisruptionBudget>(manifests::disruption_budget())
@@ -235,19 +245,24 @@ impl<'a> Cluster<'a> {
         let others = format!("{ANNOTATION_FINGERPRINT},{ANNOTATION_FINGERPRINT}!={fingerprint}");
         let params = DeleteParams::default();
         let others = ListParams::default().labels(&others);
-        let api = self.0.api::<Secret>();
+        let api = self.reader.api::<Secret>();
         let delete = api.delete_collection(&params, &others);
-        self.0.connected.bounded("delete old Secrets", delete).await.map(drop)
+        self.reader
+            .connected
+            .bounded("delete old Secrets", delete)
+            .await
+            .map(drop)
     }
 
     /// Opens the log of every pod whose container has started and whose node responds.
     pub(super) async fn open_logs(&self, options: LogOptions) -> Result<Vec<kube::client::Body>, Error> {
         let container = options.component.unwrap_or(Component::ApiServer).name();
-        let pods = self.0.observe(false).await?.pods;
+        let pods = self.reader.observe(false).await?.pods;
         let mut requests = Vec::new();
         for pod in &pods {
-            requests.push(self.0.stream_log(&pod.instance.name, container, options));
+            requests.push(self.reader.stream_log(&pod.instance.name, container, options));
         }
+
         let mut logs = Vec::new();
         let mut failure = Error::NoPod;
         for opened in join_all(requests).await {

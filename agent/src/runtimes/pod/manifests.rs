@@ -2,16 +2,16 @@
 
 use super::state::revision;
 use crate::config::PodConfig;
+use crate::connected_cluster::host_secrets::Files;
 use crate::error::AgentError;
-use crate::host_secrets::Files;
 use crate::paths::{Layout, TenantDir, short_hash};
-use crate::plan::Component;
 use crate::process::ProcessSpec;
 use crate::proxy::egress;
 use crate::runtimes::config::Config;
 use crate::runtimes::hosted::observed::ANNOTATION_FINGERPRINT;
 use crate::runtimes::traffic::{API_PORT, CANARY_PORT};
 use crate::store::service::PORT;
+use crate::tenant::component::Component;
 use crate::tenant::component_health::STARTED_PATH;
 use crate::tenant::render::{HostInfo, RenderedTenant, TenantPorts, Wiring, render_with};
 use crate::tools::KubeTools;
@@ -181,6 +181,7 @@ fn pod_spec(intent: &TenantIntent, rendered: &RenderedTenant, settings: &PodConf
     let tolerations = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].map(
         |key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": LOST_NODE_SECONDS}),
     );
+
     let specs = rendered.specs.iter();
     json!({
         "containers": Vec::from_iter(specs.map(|(component, spec)| container(intent, *component, spec, settings))),
@@ -233,6 +234,7 @@ fn container(intent: &TenantIntent, component: Component, spec: &ProcessSpec, se
     };
     let part = |amount: u64| (amount.saturating_mul(share) / 8).max(1);
     let amounts = |cpu, memory| json!({"cpu": format!("{}m", part(cpu)), "memory": part(memory).to_string()});
+
     let name = component.name();
     let size = intent.size;
     let mount = |name| json!({"name": name, "mountPath": format!("{ROOT}/{name}"), "readOnly": true});
@@ -251,6 +253,7 @@ fn container(intent: &TenantIntent, component: Component, spec: &ProcessSpec, se
         },
         "volumeMounts": Vec::from_iter(volumes.iter().map(mount)),
     });
+
     if component == Component::ApiServer {
         let request = json!({"scheme": "HTTPS", "port": API_PORT, "path": READINESS_PATH});
         container["readinessProbe"] = json!({"httpGet": request, "periodSeconds": 2, "timeoutSeconds": 5});

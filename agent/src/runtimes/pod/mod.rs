@@ -22,9 +22,9 @@ use super::hosted::ConnectedCluster;
 use super::hosted::error::Error;
 use super::log_request;
 use crate::config::PodConfig;
-use crate::plan::Component;
 use crate::proxy::api_proxy::{tenant_display_name, unavailable};
 use crate::tenant::audit;
+use crate::tenant::component::Component;
 use bytes::Bytes;
 use cluster::Cluster;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -89,6 +89,7 @@ impl Collector {
             connected,
             tenants: watch::Sender::default(),
         });
+
         let collector = started.clone();
         let shutdown = supervisor.shutdown_token();
         supervisor.spawn(TaskKind::BestEffort, "orphaned control planes", async move {
@@ -160,6 +161,7 @@ impl PodRuntime {
                 "container: Invalid value: the pod runtime has no simulated nodes",
             ));
         }
+
         let cluster = Cluster::find(&self.connected, tenant).await.map_err(failed)?;
         let cluster = cluster.ok_or(Error::NoPod).map_err(failed)?;
         let is_audit = options.component.is_none();
@@ -169,11 +171,13 @@ impl PodRuntime {
                 return Err(reject(log_request::NO_AUDIT_LOG));
             }
         }
+
         let mut lines = stream::SelectAll::new();
         for log in cluster.open_logs(options).await.map_err(failed)? {
             let log = StreamReader::new(TryStreamExt::map_err(BodyDataStream::new(log), std::io::Error::other));
             lines.push(StreamExt::boxed(audit::separate(log, is_audit)));
         }
+
         let frames = lines.map(move |line| {
             let _held_until_the_body_is_dropped = &permit;
             let line = line.map_err(|error| TunnelError::Body(error.into()));

@@ -2,8 +2,8 @@
 
 use super::manifests::Strategy;
 use super::state::State;
-use crate::plan::Component;
 use crate::runtimes::hosted::observed::{Instance, Observed, Pod, Problem};
+use crate::tenant::component::Component;
 use std::time::Duration;
 
 /// The pods that should run.

@@ -1,7 +1,7 @@
 //! The content of the Secrets that change while the pods keep running.
 
+use crate::connected_cluster::host_secrets::{Files, add_pair};
 use crate::error::AgentError;
-use crate::host_secrets::{Files, add_pair};
 use crate::proxy::egress::Selector;
 use crate::store::service::StoreGrant;
 use crate::tenant::api_tasks::keys;

@@ -77,6 +77,7 @@ impl Downloader {
                 }
                 !expired.is_empty()
             });
+
             let releases = changes.borrow_and_update().clone();
             let missing = releases.missing();
             // A corrected mirror or checksum takes effect at once.
@@ -85,12 +86,14 @@ impl Downloader {
             {
                 tracing::warn!(error = error_chain(&error), "failed to remove a Kubernetes version");
             }
+
             for (version, artifacts) in missing {
                 jobs.entry(version).or_insert_with(|| Job {
                     future: self.install(version, artifacts.clone()).boxed(),
                     artifacts,
                 });
             }
+
             let work = std::future::poll_fn(|context| {
                 jobs.retain(|_, job| job.future.poll_unpin(context).is_pending());
                 Poll::Pending
@@ -143,6 +146,7 @@ impl Downloader {
             DownloadState::Downloading,
             format!("downloading Kubernetes {version}"),
         );
+
         // The progress of a retry must not hide a failure that needs an administrator.
         while let Err(error) = self.attempt(version, &artifacts, is_transient).await {
             let state = match &error {
@@ -152,10 +156,12 @@ impl Downloader {
             let message = format!("Kubernetes {version}: {}", error_chain(&error));
             tracing::warn!(error = message, "failed to install a Kubernetes version");
             self.publish(version, state, message);
+
             is_transient = matches!(&error, AgentError::Download(error) if error.retryable());
             let backoff = if is_transient { &mut transient } else { &mut lasting };
             self.host.clock.sleep(backoff.next(&*self.host.rng)).await;
         }
+
         tracing::info!(%version, "installed a Kubernetes version");
     }
 
@@ -165,6 +171,7 @@ impl Downloader {
         let name = version.to_string();
         let partial = self.dir(&format!("{name}{PARTIAL}"));
         files::private_dir(&partial)?;
+
         let next_report = Mutex::new(clock.mono());
         for (index, artifact) in artifacts.iter().enumerate() {
             let progress = |bytes: u64| {
@@ -183,17 +190,20 @@ impl Downloader {
                 downloaded.map_err(|error| AgentError::Download(Box::new(error)))?;
             }
         }
+
         self.remove_files(&name)?;
         files::rename(&partial, &self.dir(&name))?;
         let tools = self
             .host
             .isolation
             .share_version(KubeTools::downloaded(&self.dir(&name)))?;
+
         let info = with_programs(&self.host.info, tools);
         let actual = version_of(&info, &self.host.isolation, &**clock).await?;
         if actual != version {
             return Err(AgentError::WrongDownload(actual));
         }
+
         self.releases
             .send_modify(|releases| Arc::make_mut(releases).insert(version, info));
         Ok(())

@@ -2,9 +2,9 @@
 //! subresource.
 
 use super::record::Record;
-use crate::plan::Component;
 use crate::proxy::api_proxy::{self, unavailable};
 use crate::runtimes::log_request;
+use crate::tenant::component::Component;
 use crate::tenant::{Host, audit};
 use bytes::Bytes;
 use futures::stream;
@@ -30,6 +30,7 @@ const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> ApiResult<Response<Body>> {
     let reject = |reason, message: String| Box::new(Status::new(reason, message));
     let (options, permit) = log_request::admit(tenant, head)?;
+
     let dir = host.info.layout.tenant(tenant);
     let audit_log = host.info.layout.audit_log(tenant);
     let successor = options.component.is_none().then(|| audit_log.clone());
@@ -44,6 +45,7 @@ pub(super) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> ApiRe
         open(&dir.log().join(format!("{name}.log")), options.lines)
     });
     let opened = opened.await;
+
     let (file, offset) = match opened {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound && successor.is_some() => {
@@ -63,6 +65,7 @@ pub(super) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> ApiRe
         }
         Err(error) => return Err(reject(Reason::InternalError, format!("the log was not read: {error}"))),
     };
+
     let reader = LogReader {
         file,
         offset,
@@ -108,6 +111,7 @@ fn tail_offset(file: &File, lines: u64) -> io::Result<(u64, u64)> {
     if lines == 0 {
         return Ok((end, 0));
     }
+
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut from = end;
     let mut seen = 0;
@@ -115,21 +119,24 @@ fn tail_offset(file: &File, lines: u64) -> io::Result<(u64, u64)> {
         let size = usize::try_from(from).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
         from -= size as u64;
         file.read_exact_at(&mut chunk[..size], from)?;
-        for (offset, _) in chunk[..size]
-            .iter()
-            .enumerate()
-            .rev()
-            .filter(|(_, byte)| **byte == b'\n')
-        {
+        for (offset, byte) in chunk[..size].iter().enumerate().rev() {
             let next = from + offset as u64 + 1;
             // The newline that terminates the last line does not start another one.
-            seen += u64::from(next < end);
+            if *byte != b'\n' || next == end {
+                continue;
+            }
+            seen += 1;
             if seen == lines {
                 return Ok((next, 0));
             }
         }
     }
-    Ok((0, lines - seen - u64::from(end > 0)))
+
+    // No newline precedes the first line.
+    if end > 0 {
+        seen += 1;
+    }
+    Ok((0, lines - seen))
 }
 
 struct LogReader {
@@ -160,20 +167,24 @@ impl LogReader {
                 let truncated = size == 0 && file.metadata()?.len() < offset;
                 Ok::<_, io::Error>((file, chunk, truncated))
             });
+
             let (file, chunk, rotated) = read
                 .await
                 .map_err(io::Error::other)
                 .flatten()
                 .map_err(|error| TunnelError::Body(error.into()))?;
             self.file = file;
+
             if !chunk.is_empty() {
                 self.offset += chunk.len() as u64;
                 return Ok(Some((Frame::data(chunk.into()), self)));
             }
-            match &self.follow {
-                _ if rotated => self.offset = 0,
-                Some(clock) => clock.sleep(FOLLOW_POLL_INTERVAL).await,
-                None => return Ok(None),
+            if rotated {
+                self.offset = 0;
+            } else if let Some(clock) = &self.follow {
+                clock.sleep(FOLLOW_POLL_INTERVAL).await;
+            } else {
+                return Ok(None);
             }
         }
     }

@@ -2,13 +2,15 @@
 //!
 //! - `releases`: the Kubernetes versions of the host.
 //! - `downloads`: the task that downloads and removes them.
-//! - `worker`: the task that executes the [plans](crate::plan) of one tenant.
+//! - `plan`: the pure planner, which computes the next steps for one tenant.
+//! - `worker`: the task that executes them.
 //! - `record`, `observation`: the stored rollout of a tenant, and its view of the processes.
 //! - `logs`: the logs of the processes.
 
 mod downloads;
 mod logs;
 mod observation;
+mod plan;
 mod record;
 mod releases;
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! The processes of a tenant, as its rollout sees them.
 
-use crate::plan::{DesiredState, ObservedState, Plan, Standby};
+use crate::runtimes::process::plan::{ObservedState, Plan, Standby};
 use crate::runtimes::rollout::{ActiveState, Observation, Successor};
+use crate::tenant::render::DesiredState;
 use std::time::Duration;
 
-/// Returns the observation at `now`. `plan` is what [`crate::plan::plan`] returns for the other arguments.
+/// Returns the observation at `now`. `plan` is what [`super::plan::plan`] returns for the other arguments.
 pub(super) fn observe(
     desired: &DesiredState,
     candidate: Option<&str>,

@@ -55,23 +55,27 @@ impl Releases {
         for name in files::list_names(&host.layout.downloads())? {
             let downloaded = KubeTools::downloaded(&host.layout.downloads().join(&name));
             let is_complete = downloaded.programs().iter().all(|program| program.is_file());
-            if let Some(version) = Version::parse(&name).filter(|_| is_complete) {
+            if is_complete && let Some(version) = Version::parse(&name) {
                 expected.push(Some(version));
                 tools.push(downloaded);
             }
         }
+
         let tools = isolation.share_tools(tools)?;
         let mut host = host.clone();
         host.tools.kwok = tools.first().and_then(|default| default.kwok.clone());
         let infos = Vec::from_iter(tools.into_iter().map(|tools| with_programs(&host, tools)));
         let versions = join_all(infos.iter().map(|info| version_of(info, isolation, clock))).await;
+
         let mut releases = Self::default();
         for ((version, expected), info) in versions.into_iter().zip(expected).zip(infos) {
             // A busy host must not lose a verified download, which it may be unable to repeat.
             match version.or_else(|error| expected.ok_or(error)) {
                 Ok(version) if expected.is_some_and(|expected| expected != version) => {}
                 Ok(version) => {
-                    releases.local.extend(expected.is_none().then_some(version));
+                    if expected.is_none() {
+                        releases.local.push(version);
+                    }
                     releases.installed.entry(version).or_insert(info);
                 }
                 Err(error) if releases.local.is_empty() => return Err(error),
@@ -134,17 +138,20 @@ impl Releases {
         next.catalog = Some(intent.catalog.clone());
         let in_use = intent.catalog.iter().filter(|entry| entry.in_use);
         next.needed = in_use.map(|entry| entry.version).collect();
+
         if let Some(versions) = next.versions() {
             for tenant in intent.tenants.iter().filter(|tenant| tenant.external.is_none()) {
                 let previous = tenant.previous.iter().map(|previous| &previous.kubernetes_version);
-                let requests = previous.chain([&tenant.kubernetes_version]);
-                next.needed
-                    .extend(requests.filter_map(|requested| match requested.as_str() {
-                        "" => Some(versions.default),
-                        requested => choose(requested, None, &versions.available).ok(),
-                    }));
+                for requested in previous.chain([&tenant.kubernetes_version]) {
+                    if requested.is_empty() {
+                        next.needed.insert(versions.default);
+                    } else if let Ok(version) = choose(requested, None, &versions.available) {
+                        next.needed.insert(version);
+                    }
+                }
             }
         }
+
         next.progress.retain(|version, _| next.needed.contains(version));
         (next.catalog != self.catalog || next.needed != self.needed).then_some(next)
     }
@@ -210,6 +217,7 @@ pub(super) async fn version_of(
         what: "Kubernetes version",
         reason: format!("`{} --version` {reason}", program.display()),
     };
+
     let output = process::version_output(program, user, info.read_only);
     let text = match timeout(clock, VERSION_TIMEOUT, output).await {
         Ok(Ok(text)) => text,

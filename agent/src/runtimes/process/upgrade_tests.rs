@@ -1,10 +1,11 @@
 //! Tests of the rollout together with the plans for processes.
 
 use super::observation::observe;
-use crate::plan::Component::{ApiServer, Scheduler};
-use crate::plan::{ComponentState, DesiredState, ObservedState, Plan, Standby, Step, plan};
+use crate::runtimes::process::plan::{ComponentState, ObservedState, Plan, Standby, Step, plan};
 use crate::runtimes::rollout::tests::{self as fixtures, Named, failed_config, proven, request, trying, waiting};
 use crate::runtimes::rollout::{Action, Permit, Rollout};
+use crate::tenant::component::Component::{ApiServer, Scheduler};
+use crate::tenant::render::DesiredState;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::time::Duration;

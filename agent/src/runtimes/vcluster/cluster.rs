@@ -2,8 +2,8 @@
 
 use super::record::Record;
 use super::shared::HelmRuntime;
+use crate::connected_cluster::host_namespace::{self, Owner, OwnerKind};
 use crate::helm::{Destination, Release};
-use crate::host_namespace::{self, Owner, OwnerKind};
 use crate::runtimes::hosted::ConnectedCluster;
 use crate::runtimes::hosted::error::{Error, INSTALLER_GROUP};
 use crate::runtimes::hosted::observed::{ANNOTATION_AWAKE_REPLICAS, Instance, Workload};
@@ -44,7 +44,8 @@ impl<'a> Cluster<'a> {
     pub(super) async fn connect(runtime: &'a HelmRuntime, tenant: &'a str, record: &Record) -> Result<Self, Error> {
         let connected = &*runtime.connected;
         let client = connected.client().await?;
-        let (_, target) = connected.host.cluster_access.wait().await;
+        let target = &connected.host.cluster_access.wait().await.target;
+
         let workloads = format!("release={},!{LABEL_SYNCED}", record.release);
         Ok(Self {
             connected,
@@ -76,6 +77,7 @@ impl<'a> Cluster<'a> {
     pub(super) async fn ensure_namespace(&self) -> Result<(), Error> {
         let ensure = host_namespace::ensure(&self.reader.client, &self.release.namespace, self.reader.owner);
         self.connected.bounded("create the host namespace", ensure).await?;
+
         let group = "rbac.authorization.k8s.io";
         let binding = Patch::Apply(json!({
             "apiVersion": format!("{group}/v1"),
@@ -117,9 +119,10 @@ impl<'a> Cluster<'a> {
         let params = PatchParams::default();
         let patch = Patch::Merge(patch);
         let request = async {
-            match workload.is_stateful {
-                true => self.api::<StatefulSet>().patch(name, &params, &patch).await.map(drop),
-                false => self.api::<Deployment>().patch(name, &params, &patch).await.map(drop),
+            if workload.is_stateful {
+                self.api::<StatefulSet>().patch(name, &params, &patch).await.map(drop)
+            } else {
+                self.api::<Deployment>().patch(name, &params, &patch).await.map(drop)
             }
         };
         self.connected.bounded("update the control plane", request).await

@@ -37,22 +37,28 @@ struct ChartStatus {
 pub(super) async fn forget(api: &ApiClient, before: &Value, after: &Value, has_other_pod: bool) -> Result<(), Error> {
     let unavailable = |_| Error::WouldUninstall;
     let record = optional(api.get::<ConfigMap>(RECORD).await).map_err(unavailable)?;
+
     let before = releases(before);
     let after = releases(after);
     if has_other_pod || record.is_some_and(|record| !has_installed(&record, &before)) {
         for (namespace, name) in before.difference(&after) {
             // Other names cannot have been installed, and do not belong in a path.
-            let is_valid = check_subdomain(namespace).and(check_subdomain(name)).is_ok();
+            if check_subdomain(namespace).is_err() || check_subdomain(name).is_err() {
+                continue;
+            }
+
             let selector = format!("owner=helm,status=deployed,name={name}");
             let revisions = format!("/api/v1/namespaces/{namespace}/secrets?labelSelector={selector}");
-            if is_valid && !api.list(&revisions, 1).await.map_err(unavailable)?.is_empty() {
-                return Err(match has_other_pod {
-                    true => Error::WouldUninstall,
-                    false => Error::StillDeploying((*name).to_owned()),
-                });
+            if api.list(&revisions, 1).await.map_err(unavailable)?.is_empty() {
+                continue;
             }
+            if has_other_pod {
+                return Err(Error::WouldUninstall);
+            }
+            return Err(Error::StillDeploying((*name).to_owned()));
         }
     }
+
     api.delete_with(RECORD, &json!({})).await.map_err(unavailable)
 }
 

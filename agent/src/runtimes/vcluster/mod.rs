@@ -32,11 +32,11 @@ pub use shared::HelmRuntime;
 
 use super::hosted::error::Error;
 use super::{KubernetesVersions, TenantRuntime, log_request};
+use crate::connected_cluster::host_limits::NamespaceLimits;
+use crate::connected_cluster::host_namespace::{Owner, OwnerKind};
 use crate::error::AgentError;
-use crate::host_limits::NamespaceLimits;
-use crate::host_namespace::{Owner, OwnerKind};
-use crate::plan::Component;
 use crate::proxy::api_proxy::{tenant_display_name, unavailable};
+use crate::tenant::component::Component;
 use async_trait::async_trait;
 use cluster::Cluster;
 use hanse_api::fleet::intent::TenantIntent;
@@ -87,6 +87,7 @@ impl TenantRuntime for HelmRuntime {
                            runtime keeps no log of a tenant cluster that sleeps";
             return Err(Box::new(Status::new(Reason::BadRequest, message)));
         }
+
         let open = async {
             let record = Record::load(&self.connected.host.releases, tenant).await?;
             let record = record.ok_or(Error::NoPod)?;
@@ -96,6 +97,7 @@ impl TenantRuntime for HelmRuntime {
         let log = open
             .await
             .map_err(|error: Error| unavailable(&tenant_display_name(tenant), &error.message()))?;
+
         let body = log.map_err(move |error| {
             let _held_until_the_body_is_dropped = &permit;
             TunnelError::Body(error.into())

@@ -179,6 +179,7 @@ fn change(progress: &Progress<'_>, observed: &Observed) -> Option<Change> {
     let Some(workload) = observed.control_plane() else {
         return Some(Change::Apply);
     };
+
     // A running pod would load the new certificate from its volume, and act on its old caches.
     if progress.is_from_other_epoch {
         return match workload.replicas {
@@ -186,18 +187,21 @@ fn change(progress: &Progress<'_>, observed: &Observed) -> Option<Change> {
             _ => Some(Change::ScaleDown(workload.clone())),
         };
     }
+
     if !progress.is_prepared || observed.namespace == NamespaceState::Unprotected {
         return Some(Change::Prepare);
     }
     if let Some(asleep) = observed.workloads.iter().find(|found| found.awake_replicas.is_some()) {
         return Some(Change::ScaleUp(asleep.clone()));
     }
+
     // New keys replace the pod without a candidate.
     let is_replaced = progress.serving.is_some_and(|pod| pod.fingerprint != progress.target());
     let needs_hold = !workload.is_stateful && (progress.candidate.is_some() || is_replaced || progress.is_draining);
     if needs_hold && !workload.is_held {
         return Some(Change::Hold(workload.clone(), true));
     }
+
     let target = progress.target();
     if progress.applied != Some(target) || workload.fingerprint.as_deref() != Some(target) {
         return Some(Change::Apply);
@@ -205,6 +209,7 @@ fn change(progress: &Progress<'_>, observed: &Observed) -> Option<Change> {
     if workload.is_held && !needs_hold {
         return Some(Change::Hold(workload.clone(), false));
     }
+
     // A StatefulSet may not replace a pod that never became ready (kubernetes/kubernetes#67250).
     let mut unready = observed
         .pods

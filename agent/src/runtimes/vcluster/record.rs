@@ -5,7 +5,7 @@
 
 use super::values::{Config, Defaults};
 use crate::error::AgentError;
-use crate::records::Records;
+use crate::replica::records::Records;
 use crate::runtimes::hosted::error::Error;
 use crate::runtimes::rollout::{Request, Rollout, Upgrade};
 use hanse_api::Timestamp;

@@ -2,8 +2,8 @@
 
 use super::values::Defaults;
 use crate::config::{AgentConfig, HelmConfig};
+use crate::connected_cluster::host_limits::Desired;
 use crate::error::AgentError;
-use crate::host_limits::Desired;
 use crate::runtimes::hosted::ConnectedCluster;
 use crate::tenant::Host;
 use hanse_api::fleet::intent::TenantIntent;

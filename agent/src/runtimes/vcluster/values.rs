@@ -3,9 +3,9 @@
 //! Later layers win: the built-in defaults, the administrator's defaults, the tenant's values, and the values that
 //! connect the vCluster to its store and keys.
 
+use crate::connected_cluster::host_limits::CONTROL_PLANE_CLASS;
 use crate::error::AgentError;
 use crate::helm::{ChartSource, RemoteChart};
-use crate::host_limits::CONTROL_PLANE_CLASS;
 use crate::paths::short_hash;
 use crate::runtimes::KubernetesVersions;
 use crate::runtimes::hosted::error::Error;
@@ -80,9 +80,11 @@ impl Config {
         let mut values = self.values.clone();
         state.add_to(&mut values);
         values.sort_all_objects();
+
         let fingerprint = short_hash(&json!([self.chart, values]).to_string());
         let pods = json!({"annotations": {ANNOTATION_FINGERPRINT: fingerprint}});
         merge(&mut values, json!({"controlPlane": {"statefulSet": {"pods": pods}}}));
+
         Rendered {
             chart: self.chart.clone(),
             values: values.to_string(),
@@ -114,6 +116,7 @@ impl Defaults {
                 },
             },
         });
+
         if let Some(path) = &settings.values_file {
             let text = std::fs::read_to_string(path).map_err(files::file_error("read", path))?;
             let parsed = serde_saphyr::from_str::<Option<Map<String, Value>>>(&text);
@@ -124,6 +127,7 @@ impl Defaults {
             })?;
             merge(&mut values, parsed.unwrap_or_default().into());
         }
+
         let default = settings
             .kubernetes_versions
             .first()
@@ -132,6 +136,7 @@ impl Defaults {
             what: "helm.kubernetes_versions",
             reason: "it must start with a complete version".into(),
         })?;
+
         Ok(Self {
             chart: ChartRef {
                 repo: settings.chart_repository.clone(),
@@ -158,17 +163,20 @@ impl Defaults {
             Some(requested) => choose(requested, running, &self.versions.available)
                 .map_err(|reason| Error::Version(requested.to_owned(), reason))?,
         };
+
         let mut values = self.values.clone();
         merge(&mut values, own);
         let k8s = json!({"version": "", "image": {"tag": format!("v{version}")}});
         merge(&mut values, json!({"controlPlane": {"distro": {"k8s": k8s}}}));
         disable_leader_election(&mut values);
+
         // The quota of the namespace would count a control plane without a class.
         let class = values.pointer("/controlPlane/statefulSet/scheduling/priorityClassName");
         if class.and_then(Value::as_str).is_none_or(str::is_empty) {
             let scheduling = json!({"scheduling": {"priorityClassName": CONTROL_PLANE_CLASS}});
             merge(&mut values, json!({"controlPlane": {"statefulSet": scheduling}}));
         }
+
         Ok(Config {
             digest: desired.digest(),
             chart: desired.chart.clone(),
@@ -181,6 +189,7 @@ impl Defaults {
     pub(super) fn source(&self, chart: &ChartRef) -> ChartSource {
         let or_default = |own: &str, default: &str| if own.is_empty() { default } else { own }.to_owned();
         let name = or_default(&chart.name, &self.chart.name);
+
         let directory = Path::new(&self.chart.repo);
         let file = format!("{name}-{}.tgz", chart.version);
         if chart.repo.is_empty() && directory.is_absolute() && !file.contains('/') && !file.starts_with('.') {
@@ -189,6 +198,7 @@ impl Defaults {
             let is_unpacked = chart.version == self.chart.version && !packaged.exists() && unpacked.exists();
             return ChartSource::Path(if is_unpacked { unpacked } else { packaged });
         }
+
         ChartSource::Remote(RemoteChart {
             repo: or_default(&chart.repo, &self.chart.repo),
             name,

@@ -34,6 +34,7 @@ impl Handshakes {
             BUSY..MAX_TOTAL => MIN_PER_ADDRESS,
             _ => return None,
         };
+
         let count = counts.entry(address).or_default();
         if *count >= limit {
             return None;

@@ -27,13 +27,16 @@ impl StoreService {
             what: "store Service",
             reason: format!("{name} has no cluster IP; install the agent chart again"),
         })?;
+
         let ca = Box::pin(load_or_create_ca(client, &service, host.clock.wall())).await?;
+
         let address = match ip {
             IpAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT)),
             IpAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT)),
         };
         let listener = TcpListener::bind(address).await;
         let listener = listener.map_err(|source| AgentError::Bind { address, source })?;
+
         let uplink = host.uplink.clone();
         let clock = host.clock.clone();
         Self::start(
@@ -57,6 +60,7 @@ async fn load_or_create_ca(client: &Client, service: &Service, now: Timestamp) -
         Some(secret) => secret,
         None => create_ca(&secrets, &name, service, now).await?,
     };
+
     let data = secret.data.unwrap_or_default();
     let [cert, key] = ["tls.crt", "tls.key"].map(|key| data.get(key).map(|pem| String::from_utf8_lossy(&pem.0)));
     let owner = format!("the Secret {name} (delete it and restart the agent's pods to get new ones)");

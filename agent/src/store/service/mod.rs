@@ -11,8 +11,8 @@ mod in_cluster;
 
 use super::key_space::KeySpace;
 use super::socket::Forwarder;
+use crate::connected_cluster::host_secrets::{Files, add_pair};
 use crate::error::AgentError;
-use crate::host_secrets::{Files, add_pair};
 use crate::metrics::StoreServiceMetrics;
 use crate::proxy::api_proxy::Targets;
 use crate::proxy::egress::{Egress, Policy, Selector};
@@ -110,6 +110,7 @@ impl StoreService {
             owner: OWNER.to_owned(),
             reason: error.to_string(),
         })?;
+
         let shutdown = supervisor.shutdown_token().phase(TaskKind::Session.phase());
         let stop = shutdown.child_token();
         let shared = Arc::new(Shared {
@@ -124,6 +125,7 @@ impl StoreService {
             draining: CancellationToken::new(),
             stop: stop.clone(),
         });
+
         shared.spawn("store Service", accept(listener, shared.clone()));
         Ok(Self {
             shared,
@@ -153,6 +155,7 @@ impl StoreService {
         if let Some(grant) = grants.get(&uri).and_then(Weak::upgrade) {
             return StoreGrant(grant);
         }
+
         let grant = Arc::new(Grant {
             tenant: tenant.to_owned(),
             epoch,
@@ -304,6 +307,7 @@ fn acceptor(ca: &Ca, address: SocketAddr, now: Timestamp) -> Result<TlsAcceptor,
         ..LeafSpec::default()
     };
     let pair = ca.issue(&spec, now)?;
+
     let provider = Arc::new(default_provider());
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(load_certs(ca.cert_pem())?);
@@ -355,6 +359,7 @@ async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr, permit:
         }
     };
     drop(permit);
+
     let forwarder = match access {
         Access::Store(forwarder) => forwarder,
         Access::Egress(egress, selector) => {
@@ -362,19 +367,22 @@ async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr, permit:
             return revoked.run_until_cancelled(serve).await.unwrap_or_default();
         }
     };
-    if let Some(connection) = forwarder.admit() {
-        // The client may have written through another replica of the agent.
-        forwarder.require_barrier();
-        let _open = GaugeGuard::new(&shared.metrics.connections);
-        let turn = DRAIN_SPREAD * u32::from(peer.port() % 256) / 256;
-        tokio::select! {
-            biased;
-            () = revoked.cancelled() => {}
-            () = shared.draining_for(turn + DRAIN_GRACE) => {}
-            () = connection.serve(stream, Some(KEEP_ALIVE), shared.draining_for(turn)) => {}
-        }
-    } else {
+
+    let Some(connection) = forwarder.admit() else {
         shared.metrics.over_limit.inc();
+        return;
+    };
+    // The client may have written through another replica of the agent.
+    forwarder.require_barrier();
+    let _open = GaugeGuard::new(&shared.metrics.connections);
+
+    // The client's port decides its turn in a drain, so that the connections do not all move at once.
+    let turn = DRAIN_SPREAD * u32::from(peer.port() % 256) / 256;
+    tokio::select! {
+        biased;
+        () = revoked.cancelled() => {}
+        () = shared.draining_for(turn + DRAIN_GRACE) => {}
+        () = connection.serve(stream, Some(KEEP_ALIVE), shared.draining_for(turn)) => {}
     }
 }
 
@@ -403,10 +411,13 @@ impl Shared {
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, KEEP_ALIVE)?;
         sockopt::set_tcp_keepintvl(&stream, HANDSHAKE_TIMEOUT)?;
+
         let stream = timeout(&*self.clock, HANDSHAKE_TIMEOUT, Box::pin(self.tls.accept(stream))).await??;
-        let cert = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let (_tcp, session) = stream.get_ref();
+        let cert = session.peer_certificates().and_then(<[_]>::first);
         let spec = cert_spec(cert.ok_or("the client has no certificate")?)?;
         let uri = spec.uris.first().ok_or("the certificate names no key space")?;
+
         let deadline = self.clock.mono() + GRANT_TIMEOUT;
         while self.access(uri).is_err() && self.clock.mono() < deadline {
             self.clock.sleep(CHECK_INTERVAL).await;
@@ -419,6 +430,7 @@ impl Shared {
         let (uri, name) = uri.split_once('#').unwrap_or((uri, ""));
         let grant = self.grants.lock().get(uri).and_then(Weak::upgrade);
         let grant = grant.ok_or_else(|| format!("this cluster does not host {uri}"))?;
+
         let selector = Selector::ALL.into_iter().find(|selector| selector.name() == name);
         let access = match grant.egress.get().zip(selector) {
             Some((egress, selector)) => Access::Egress(egress.clone(), selector),

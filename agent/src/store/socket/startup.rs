@@ -130,15 +130,18 @@ impl Startup {
         if head.path != RANGE && head.path != TXN {
             return self.keys.uplink.store_call(head, body).await;
         }
+
         let frame = Limited::new(body, MAX_REQUEST_BYTES).collect().await;
         let frame = frame.map_err(TunnelError::Body)?.to_bytes();
         if head.path == TXN {
             return self.write(head, frame).await;
         }
+
         if let Some(response) = self.read_nearby(head.clone(), &frame).await {
             return Ok(response);
         }
-        Ok(self.send(head, frame).await?.0)
+        let (response, _revision) = self.send(head, frame).await?;
+        Ok(response)
     }
 
     /// Returns the response of the nearby replica, unless it fails or is behind.
@@ -147,11 +150,13 @@ impl Startup {
         if self.is_shared && SHARED_KEYS.into_iter().any(names) {
             return None;
         }
+
         let frame = key_space::frame(&[key_space::message(frame)?, SERIALIZABLE].concat());
         let barrier = self.state.lock().barrier.clone();
         if !*barrier.get_or_init(|| self.barrier()).await {
             return None;
         }
+
         let required = self.state.lock().revision;
         let (response, revision) = self.send(head, frame).await.ok()?;
         (revision? >= required).then_some(response)
@@ -164,7 +169,8 @@ impl Startup {
         match self.keys.look_up(&key).await {
             Ok((exists, revision)) => {
                 let mut state = self.state.lock();
-                (state.is_new, state.revision) = (!exists, state.revision.max(revision));
+                state.is_new = !exists;
+                state.revision = state.revision.max(revision);
                 // With the binding, the other pod may have admitted a user, whose write can commit after this barrier.
                 !(self.is_shared && exists)
             }
@@ -197,13 +203,15 @@ impl Startup {
         let sent_at = self.keys.clock.mono();
         let response = self.keys.uplink.store_call(head, full_body(frame)).await?;
         let (response, revision) = peek_revision(response).await?;
+
         if let Some(revision) = revision {
             let latency = self.keys.clock.mono().saturating_sub(sent_at);
             let mut state = self.state.lock();
             state.revision = state.revision.max(revision);
-            let fastest = match is_write {
-                true => &mut state.fastest_write,
-                false => &mut state.fastest_read,
+            let fastest = if is_write {
+                &mut state.fastest_write
+            } else {
+                &mut state.fastest_read
             };
             *fastest = Some(fastest.unwrap_or(latency).min(latency));
         }
@@ -215,6 +223,7 @@ impl Startup {
 async fn peek_revision(response: Response<Body>) -> Result<(Response<Body>, Option<i64>), TunnelError> {
     let (parts, body) = response.into_parts();
     let mut rest = futures::StreamExt::fuse(BodyStream::new(body));
+
     let mut frames = Vec::new();
     let mut start = Vec::<u8>::new();
     while start.len() < HEADER_BYTES {
@@ -226,11 +235,13 @@ async fn peek_revision(response: Response<Body>) -> Result<(Response<Body>, Opti
         }
         frames.push(Ok(frame));
     }
+
     // The header is the first field of every response.
     let header = match start.split_at_checked(FRAME_HEADER_BYTES) {
         Some(([0, ..], [0x0a, header @ ..])) => ResponseHeader::decode_length_delimited(header).ok(),
         _ => None,
     };
+
     let body = StreamBody::new(stream::iter(frames).chain(rest)).boxed_unsync();
     Ok((Response::from_parts(parts, body), header.map(|header| header.revision)))
 }

@@ -13,8 +13,8 @@ pub(crate) use values::KUBE_API_SERVER_PORT;
 pub use values::StateValues;
 
 use super::service::StoreGrant;
+use crate::connected_cluster::host_secrets;
 use crate::error::AgentError;
-use crate::host_secrets;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::{TenantIntent, TenantPki};
 use kube::{Api, Client};
@@ -35,13 +35,16 @@ pub async fn apply(
 ) -> Result<StateValues, AgentError> {
     let api = Api::namespaced(client.clone(), namespace);
     let pki = keys(intent)?;
+
     let owner = format!("tenant {}", intent.tenant);
     let certs = |current| secrets::pki_files(current, pki, namespace, release, now).map_err(AgentError::keys(&owner));
     Box::pin(host_secrets::ensure(&api, &format!("{release}-certs"), certs)).await?;
+
     if let Some(grant) = grant {
         let store = |current| Ok(secrets::with_encryption(grant.files(current, now)?, &pki.encryption));
         Box::pin(host_secrets::ensure(&api, &store_secret(release), store)).await?;
     }
+
     StateValues::new(release, intent, grant)
 }
 

@@ -1,6 +1,6 @@
 //! The host Secrets of a vCluster. They are not part of its release, so that helm never stores or prints their keys.
 
-use crate::host_secrets::{Files, add_pair};
+use crate::connected_cluster::host_secrets::{Files, add_pair};
 use crate::proxy::egress::front_proxy;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -40,9 +40,10 @@ pub(super) fn pki_files(
     release: &str,
     now: Timestamp,
 ) -> Result<Files, PkiError> {
-    let mut files = match current.get("ca.crt") == Some(&pki.ca.cert) {
-        true => current,
-        false => issue_all(pki, namespace, release, now)?,
+    let mut files = if current.get("ca.crt") == Some(&pki.ca.cert) {
+        current
+    } else {
+        issue_all(pki, namespace, release, now)?
     };
     files.insert("sa.key".into(), pki.service_account.key.clone());
     files.insert("sa.pub".into(), pki.service_account.cert.clone());
@@ -56,6 +57,7 @@ fn issue_all(pki: &TenantPki, namespace: &str, release: &str, now: Timestamp) ->
     // Neither needs to move with the tenant. The API server publishes its front-proxy CA when it starts.
     let front_proxy_ca = Ca::generate("vcluster-front-proxy-ca", CERTIFICATE_DAYS, now)?;
     let etcd_ca = Ca::generate("etcd-ca", CERTIFICATE_DAYS, now)?;
+
     let mut files = Files::new();
     for name in ["ca", "server-ca", "client-ca"] {
         add_pair(&mut files, name, pki.ca.clone());
@@ -82,6 +84,7 @@ fn issue_all(pki: &TenantPki, namespace: &str, release: &str, now: Timestamp) ->
     ] {
         add_pair(&mut files, name, issuer.issue(&spec, now)?);
     }
+
     let syncer = LeafSpec {
         organizations: vec!["system:masters".into()],
         ..client("kubernetes-super-admin")

@@ -73,22 +73,26 @@ impl StateValues {
         let Some((address, secret)) = &self.store else {
             return expose_kube_api_server(values);
         };
+
         let file = |name| format!("{MOUNT_PATH}/{name}");
         *entry(plane, &["backingStore"]) = json!({ "etcd": { "external": {
             "enabled": true,
             "endpoint": address.to_string(),
             "tls": { "caFile": file("ca.crt"), "certFile": file("tls.crt"), "keyFile": file("tls.key") },
         } } });
+
         if let Some(keys) = encryption {
             *entry(plane, &["statefulSet", "pods", "annotations", KEYS_ANNOTATION]) = json!(keys.version);
             let flag = format!("{PROVIDER_CONFIG_FLAG}={MOUNT_PATH}/{}", keys.file);
             append(entry(plane, &["distro", "k8s", "apiServer", "extraArgs"]), json!(flag));
         }
+
         let persistence = entry(plane, &["statefulSet", "persistence"]);
         let volume = json!({ "name": VOLUME, "secret": { "secretName": secret } });
         append(entry(persistence, &["addVolumes"]), volume);
         let mount = json!({ "name": VOLUME, "mountPath": MOUNT_PATH, "readOnly": true });
         append(entry(persistence, &["addVolumeMounts"]), mount);
+
         // A component that cannot renew its lease for ten seconds ends the whole container, so an agent restart would
         // restart every tenant. A single replica needs no election, and vCluster's syncer then holds none either.
         let replicas = plane.pointer("/statefulSet/highAvailability/replicas");

@@ -4,11 +4,11 @@
 //! It is kept beside those objects, so that it outlives the agent's files, but where the tenant can neither delete it
 //! nor block its changes.
 
-use crate::applier::Content;
 use crate::store::key_space::KeySpace;
 use hanse_api::tenants::config::objects::{
     DATA_KINDS, INVENTORY_KEY, LIMIT_RANGE_NAME, MAX_OBJECTS, ObjectId, may_own_claims,
 };
+use hanse_applier::Content;
 use hanse_base::BoxError;
 use hanse_k8s::{ApiClient, Resource};
 use serde::{Deserialize, Serialize};

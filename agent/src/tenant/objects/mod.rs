@@ -54,11 +54,20 @@ pub(crate) async fn release(api: ApiClient, storage: Storage) -> Result<(), Stri
     released.unwrap_or_else(|_elapsed| Err("the API server is too slow".to_owned()))
 }
 
-/// The host epoch and the digest of the objects.
-type Target = (u64, String);
+/// Identifies the objects that a tenant should have.
+#[derive(PartialEq, Eq)]
+struct Target {
+    /// The host epoch.
+    epoch: u64,
+    /// Digest of the objects. Empty if there are none.
+    digest: String,
+}
 
 fn target_of(intent: Option<&TenantIntent>) -> Option<Target> {
-    intent.map(|intent| (intent.epoch, intent.objects_digest.clone()))
+    intent.map(|intent| Target {
+        epoch: intent.epoch,
+        digest: intent.objects_digest.clone(),
+    })
 }
 
 /// Task that keeps the objects of one tenant in sync.
@@ -114,8 +123,8 @@ impl ObjectSyncer {
             };
             let is_managed = match &target {
                 // A pass can be dropped at any point, because it records objects before it applies them.
-                Some(target @ (epoch, _digest)) => tokio::select! {
-                    () = self.sync(&api, target, storage(*epoch)) => false,
+                Some(target) => tokio::select! {
+                    () = self.sync(&api, target, storage(target.epoch)) => false,
                     is_managed = changed => is_managed,
                 },
                 None => changed.await,
@@ -136,19 +145,19 @@ impl ObjectSyncer {
         let clock = self.host.clock.clone();
         let mut tracker = Tracker::new(api.clone(), storage);
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-        let mut last_outcome = None;
+        let mut last_outcome: Option<(String, String)> = None;
         while self.health.wait_for(|health| health.ready).await.is_ok() {
             let passed = timeout(&*clock, PASS_TIMEOUT, tracker.pass(&objects)).await;
             let result =
                 passed.unwrap_or_else(|_elapsed| Err("the API server is too slow to apply all objects".into()));
             let is_settled = result.is_ok() && tracker.is_watching_all();
 
-            let error = result.err().map(|error| error.to_string());
-            let outcome = (error.unwrap_or_default(), tracker.retained());
-            let has_changed = last_outcome
-                .replace(outcome.clone())
-                .is_some_and(|last| last != outcome);
-            self.report(target, outcome.0, outcome.1);
+            let error = result.err().map(|error| error.to_string()).unwrap_or_default();
+            let retained = tracker.retained();
+            let outcome = (error.clone(), retained.clone());
+            let has_changed = last_outcome.as_ref().is_some_and(|last| *last != outcome);
+            last_outcome = Some(outcome);
+            self.report(target, error, retained);
 
             let pause = if has_changed { REPORT_INTERVAL } else { PASS_INTERVAL };
             tracker.observe_for(pause).await;
@@ -161,9 +170,9 @@ impl ObjectSyncer {
         }
     }
 
-    fn report(&self, (_, digest): &Target, error: String, retained: String) {
+    fn report(&self, target: &Target, error: String, retained: String) {
         let result = ApplyResult {
-            digest: digest.clone(),
+            digest: target.digest.clone(),
             error,
             retained,
         };
@@ -173,7 +182,7 @@ impl ObjectSyncer {
 
     /// Gets the objects from a server, and retries until it succeeds.
     async fn fetch(&self, target: &Target) -> DesiredObjects {
-        if target.1.is_empty() {
+        if target.digest.is_empty() {
             return DesiredObjects::default();
         }
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
@@ -196,7 +205,7 @@ impl ObjectSyncer {
     }
 
     /// Makes the store call. The error never quotes the response, which may contain secrets.
-    async fn fetch_once(&self, (epoch, digest): &Target) -> Result<DesiredObjects, &'static str> {
+    async fn fetch_once(&self, Target { epoch, digest }: &Target) -> Result<DesiredObjects, &'static str> {
         let head = StoreHead {
             tenant: self.tenant.clone(),
             epoch: *epoch,
@@ -204,11 +213,13 @@ impl ObjectSyncer {
             headers: http::HeaderMap::new(),
             needs_leader: false,
         };
+
         let response = self.host.uplink.store_call(head, full_body(digest.clone())).await;
         let response = response.map_err(|_unreachable| "no server accepts the call")?;
         if !response.status().is_success() {
             return Err("the server is busy, or has another definition");
         }
+
         let body = Limited::new(response.into_body(), MAX_BUNDLE_BYTES).collect().await;
         let bytes = body.map_err(|_failed| "the response is incomplete")?.to_bytes();
         let bundle = serde_json::from_slice::<ObjectBundle>(&bytes).ok();

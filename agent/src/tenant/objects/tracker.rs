@@ -6,15 +6,15 @@
 
 use super::inventory::{self, Inventory, Removal, Storage, limit_range_id};
 use super::runs::{self, Existing, Step};
-use crate::applier::{Applier, ApplyError, Entry, Goal};
-use crate::tenant::settings::ADDON_NAMESPACES;
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
 use hanse_api::tenants::config::objects::{MAX_CLAIMS, Manifest, ObjectBundle, ObjectId, parse_manifests};
+use hanse_applier::{Applier, ApplyError, Entry, Goal};
 use hanse_base::BoxError;
 use hanse_base::clock::timeout;
 use hanse_base::supervisor::error_chain;
 use hanse_k8s::{ApiClient, ApiError, Change, Metadata, Object, Resource, Selection, optional};
+use hanse_tenant_nodes::ADDON_NAMESPACES;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -276,23 +276,27 @@ impl Tracker {
         self.watch(&resource, false).await;
         let namespaces = self.api.list(&resource.collection(None), MAX_NAMESPACES + 1).await;
         let namespaces = namespaces.map_err(|error| format!("cannot list the namespaces: {error}"))?;
+
         let too_many = namespaces.len() > MAX_NAMESPACES;
         let mut first_error = too_many.then(|| format!("only {MAX_NAMESPACES} namespaces can get the LimitRange"));
         for namespace in namespaces.iter().take(MAX_NAMESPACES) {
-            if namespace.deletion_timestamp.is_none() {
-                let mut manifest = Manifest {
-                    id: limit_range_id(&namespace.name),
-                    body: limit_range.body.clone(),
-                };
-                // A minimum would reject the pods of add-ons, which request nothing.
-                if ADDON_NAMESPACES.contains(&namespace.name.as_str())
-                    && let Some(Value::Object(limits)) = manifest.body.pointer_mut("/spec/limits/0")
-                {
-                    limits.remove("min");
-                }
-                let error = self.apply(&manifest).await.err();
-                first_error = first_error.or(error);
+            if namespace.deletion_timestamp.is_some() {
+                continue;
             }
+
+            let mut manifest = Manifest {
+                id: limit_range_id(&namespace.name),
+                body: limit_range.body.clone(),
+            };
+            // A minimum would reject the pods of add-ons, which request nothing.
+            if ADDON_NAMESPACES.contains(&namespace.name.as_str())
+                && let Some(Value::Object(limits)) = manifest.body.pointer_mut("/spec/limits/0")
+            {
+                limits.remove("min");
+            }
+
+            let error = self.apply(&manifest).await.err();
+            first_error = first_error.or(error);
         }
         first_error.map_or(Ok(()), Err)
     }
@@ -445,16 +449,19 @@ impl Tracker {
         let Some(found) = found.filter(|found| found.deletion_timestamp.is_none()) else {
             return Ok(());
         };
+
         let mut is_kept = found.annotations.prune.as_deref() != Some("true");
         if is_kept && removal == Removal::UnlessOwner {
-            let collection = match resource.is_namespaced {
-                true => format!("/api/v1/namespaces/{}/persistentvolumeclaims", id.namespace),
-                false => "/api/v1/persistentvolumeclaims".to_owned(),
+            let collection = if resource.is_namespaced {
+                format!("/api/v1/namespaces/{}/persistentvolumeclaims", id.namespace)
+            } else {
+                "/api/v1/persistentvolumeclaims".to_owned()
             };
             let claims = self.api.list(&collection, MAX_CLAIMS + 1).await?;
             let mut owners = claims.iter().flat_map(|claim| &claim.owner_references);
             is_kept = claims.len() > MAX_CLAIMS || owners.any(|owner| owner.uid == found.uid);
         }
+
         if !is_kept {
             return self.api.delete(&path, &found.uid).await;
         }
@@ -487,11 +494,13 @@ impl Tracker {
         if let Some(known) = self.resources.get(&key) {
             return known.clone();
         }
+
         let mut resource = self.api.discover(id).await;
         while resource == Ok(None) && self.api.clock.mono() < self.await_kinds_until {
             self.api.clock.sleep(ESTABLISH_INTERVAL).await;
             resource = self.api.discover(id).await;
         }
+
         self.resources.insert(key, resource.clone());
         resource
     }

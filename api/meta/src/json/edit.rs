@@ -43,8 +43,10 @@ fn merge(written: &Value, before: &Value, after: &Value) -> Value {
             let mut merged = written.clone();
             merged.retain(|key, _| after.contains_key(key) || !before.contains_key(key));
             for (key, after) in after.iter().filter(|(key, after)| before.get(*key) != Some(after)) {
-                let old = written.get(key).zip(before.get(key));
-                let value = old.map_or_else(|| after.clone(), |(written, before)| merge(written, before, after));
+                let value = match (written.get(key), before.get(key)) {
+                    (Some(written), Some(before)) => merge(written, before, after),
+                    _ => after.clone(),
+                };
                 merged.insert(key.clone(), value);
             }
             merged.into()

@@ -104,9 +104,10 @@ impl Limit {
 
     /// Formats an amount of what this limit counts, for a message.
     pub fn format(&self, amount: u64) -> String {
-        match self.name.ends_with("-bytes") || self.name.ends_with("-size") {
-            true => crate::quantity::format_bytes(amount),
-            false => amount.to_string(),
+        if self.name.ends_with("-bytes") || self.name.ends_with("-size") {
+            crate::quantity::format_bytes(amount)
+        } else {
+            amount.to_string()
         }
     }
 
@@ -115,21 +116,28 @@ impl Limit {
         if text == "unlimited" && self.allows_unlimited {
             return Ok(UNLIMITED);
         }
+
         let suffixes = [("Ki", 1 << 10), ("Mi", MIB), ("Gi", 1 << 30)];
         let scaled = suffixes
             .into_iter()
             .find_map(|(suffix, factor)| Some((text.strip_suffix(suffix)?, factor)));
         let (digits, factor) = scaled.unwrap_or((text, 1));
-        let (min, max) = self.range;
         let value = digits.parse::<u64>().ok().and_then(|n| n.checked_mul(factor));
-        value.filter(|n| (min..=max).contains(n)).ok_or_else(|| {
-            let alternative = if self.allows_unlimited {
-                ", or \"unlimited\""
-            } else {
-                ""
-            };
-            format!("Invalid value: {text:?}: must be a whole number from {min} to {max}{alternative}")
-        })
+
+        let (min, max) = self.range;
+        if let Some(value) = value
+            && (min..=max).contains(&value)
+        {
+            return Ok(value);
+        }
+        let alternative = if self.allows_unlimited {
+            ", or \"unlimited\""
+        } else {
+            ""
+        };
+        Err(format!(
+            "Invalid value: {text:?}: must be a whole number from {min} to {max}{alternative}"
+        ))
     }
 }
 
@@ -247,11 +255,12 @@ fn value_error(scope: Option<LimitScope>, name: &str, text: &str) -> Option<Stri
         return limit.parse(text).err();
     }
     let names: Vec<&str> = in_scope().map(|limit| limit.name).collect();
-    Some(match names.is_empty() {
-        true => "Invalid value: limits are set on users, teams, projects and clusters, or with the prefix \"user.\" \
-                 or \"project.\" in the installation's defaults"
-            .to_owned(),
-        false => format!("Invalid value: unknown limit; supported limits: {}", names.join(", ")),
+    Some(if names.is_empty() {
+        "Invalid value: limits are set on users, teams, projects and clusters, or with the prefix \"user.\" \
+         or \"project.\" in the installation's defaults"
+            .to_owned()
+    } else {
+        format!("Invalid value: unknown limit; supported limits: {}", names.join(", "))
     })
 }
 

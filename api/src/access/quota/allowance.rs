@@ -185,6 +185,7 @@ impl Allowance {
         if is_asking || has_responded || next.allotted.iter().all(is_same) {
             return next;
         }
+
         Allotment {
             keep: next.keep,
             offer: old.offer.or(Some(id)),
@@ -198,18 +199,21 @@ impl Allowance {
         next.offer = self.allotment.offer;
         next.used = total(&demand.consumers);
         next.used.retain(|key, _| demand.limits.contains_key(key));
+
         let counts = |(key, used): (&String, &Quantity)| *used > Quantity::ZERO && demand.limits.contains_key(key);
         let counted = demand
             .consumers
             .iter()
             .filter(|one| !one.id.is_empty() && one.used.iter().any(counts));
         next.consumers = counted.map(|one| one.id.clone()).collect();
+
         next.returned.retain(|key, _| self.allotment.allotted.contains_key(key));
         let usable = self.usable();
         for (key, held) in self.held() {
             let kept = next.used.get(&key).map(|used| amount(&usable, &key).max(*used));
             advance(&mut next.returned, &key, held.minus(kept.unwrap_or_default()));
         }
+
         next.forget_requests(&total(&demand.consumers), now);
         raise(&mut next.wanted, &demand.wanted);
         next
@@ -241,13 +245,38 @@ struct Party {
     ceiling: Option<Quantity>,
 }
 
+/// What the management group knows of one regional registry while it divides the limits.
+struct RegionUsage<'a> {
+    allowance: &'a Allowance,
+    used: Amounts,
+    held: Amounts,
+}
+
+impl RegionUsage<'_> {
+    /// Returns the region's position in the limit `key`.
+    fn party(&self, key: &str) -> Party {
+        let Allowance { allotment, report } = self.allowance;
+        // A counter that was removed starts again only after the region has removed its own.
+        let may_count = allotment.allotted.contains_key(key) || !report.returned.contains_key(key);
+        let used = amount(&self.used, key);
+        Party {
+            is_active: report.used.contains_key(key) && may_count,
+            need: used,
+            wanted: amount(&report.wanted, key),
+            has: amount(&self.held, key).max(used),
+            ..Party::default()
+        }
+    }
+}
+
 /// Returns the next allotment for each of `allowances`, given the `demand` in the management group.
 pub fn distribute(allowances: &[&Allowance], demand: &Demand) -> Vec<Allotment> {
     let all = total(&demand.consumers);
+    // The management group's own usage is what remains after that of the copies which the regions report.
     let mut own = all.clone();
     let mut allotments = Vec::new();
     let mut regions = Vec::new();
-    for allowance in allowances {
+    for &allowance in allowances {
         let report = &allowance.report;
         let mut allotted = allowance.allotment.allotted.clone();
         allotted.retain(|key, counter| report.used.contains_key(key) || report.returned.get(key) != Some(&*counter));
@@ -255,25 +284,22 @@ pub fn distribute(allowances: &[&Allowance], demand: &Demand) -> Vec<Allotment> 
             allotted,
             ..Allotment::default()
         });
+
         let mut used = allowance.covered(&demand.consumers);
         own = growth(&used, &own);
         raise(&mut used, &report.used);
-        regions.push((allowance, used, allowance.held()));
+        regions.push(RegionUsage {
+            allowance,
+            used,
+            held: allowance.held(),
+        });
     }
+
+    let announced = allowances.iter().map(|one| &one.report.announced[..]);
+    let announced = Vec::from_iter(announced.chain([&demand.announced[..]]));
+
     for (key, &limit) in &demand.limits {
-        let mut parties = Vec::from_iter(
-            regions
-                .iter()
-                .map(|(Allowance { allotment, report }, used, held)| Party {
-                    // A counter that was removed starts again only after the region has removed its own.
-                    is_active: report.used.contains_key(key)
-                        && (allotment.allotted.contains_key(key) || !report.returned.contains_key(key)),
-                    need: amount(used, key),
-                    wanted: amount(&report.wanted, key),
-                    has: amount(held, key).max(amount(used, key)),
-                    ..Party::default()
-                }),
-        );
+        let mut parties = Vec::from_iter(regions.iter().map(|region| region.party(key)));
         let need = amount(&own, key);
         let more = amount(&demand.wanted, key).minus(amount(&all, key));
         parties.push(Party {
@@ -283,25 +309,26 @@ pub fn distribute(allowances: &[&Allowance], demand: &Demand) -> Vec<Allotment> 
             has: need,
             ..Party::default()
         });
-        let announced = allowances.iter().map(|one| &one.report.announced[..]);
-        let announced = Vec::from_iter(announced.chain([&demand.announced[..]]));
+
         want_announced(key, limit, &announced, &mut parties);
         let fits = parties.iter().map(|p| p.has).fold(Quantity::ZERO, Quantity::plus) <= limit;
-        divide(
-            limit,
-            demand.units.get(key).copied().unwrap_or(Quantity::ONE),
-            &mut parties,
-        );
-        for ((party, allotment), (_, _, held)) in parties.iter().zip(&mut allotments).zip(&regions) {
-            if party.is_active {
-                let has = if fits {
-                    party.keep.unwrap_or(party.has)
-                } else {
-                    Quantity::ZERO
-                };
-                advance(&mut allotment.allotted, key, has.minus(amount(held, key)));
-                allotment.keep.extend(party.keep.map(|keep| (key.clone(), keep)));
-                allotment.ceiling.extend(party.ceiling.map(|most| (key.clone(), most)));
+        let unit = demand.units.get(key).copied().unwrap_or(Quantity::ONE);
+        divide(limit, unit, &mut parties);
+
+        for ((party, allotment), region) in parties.iter().zip(&mut allotments).zip(&regions) {
+            if !party.is_active {
+                continue;
+            }
+            // While the parties have more than the limit, nothing more is allotted.
+            if fits {
+                let has = party.keep.unwrap_or(party.has);
+                advance(&mut allotment.allotted, key, has.minus(amount(&region.held, key)));
+            }
+            if let Some(keep) = party.keep {
+                allotment.keep.insert(key.clone(), keep);
+            }
+            if let Some(ceiling) = party.ceiling {
+                allotment.ceiling.insert(key.clone(), ceiling);
             }
         }
     }
@@ -317,13 +344,15 @@ fn want_announced(key: &str, limit: Quantity, announced: &[&[Amounts]], parties:
     {
         return;
     }
+
     let mut idle = Vec::from_iter(parties.iter_mut().zip(announced).filter(|(p, _)| p.wanted <= p.need));
     for turn in 0..announced.iter().map(|groups| groups.len()).max().unwrap_or(0) {
         for (party, groups) in &mut idle {
             if let Some(more) = groups.get(turn).map(|group| amount(group, key))
                 && more <= free
             {
-                (free, party.wanted) = (free.minus(more), party.wanted.max(party.need).plus(more));
+                free = free.minus(more);
+                party.wanted = party.wanted.max(party.need).plus(more);
             }
         }
     }
@@ -336,6 +365,7 @@ fn divide(limit: Quantity, unit: Quantity, parties: &mut [Party]) {
     let mut free = limit.minus(used);
     let mut unheld = limit.minus(taken);
     let mut is_short = used > limit;
+
     // A request is met entirely or not at all, so that two registries never hold half a machine each.
     let mut waiting = Vec::from_iter(parties.iter_mut().rev().filter(|p| p.is_active && p.wanted > p.need));
     waiting.sort_by_key(|p| p.wanted.minus(p.has));
@@ -346,12 +376,17 @@ fn divide(limit: Quantity, unit: Quantity, parties: &mut [Party]) {
             party.ceiling = Some(party.need.plus(free));
             continue;
         }
-        (free, party.need) = (free.minus(more), party.wanted);
-        match missing <= unheld {
-            true => (unheld, party.has) = (unheld.minus(missing), party.has.plus(missing)),
-            false => is_short = true,
+
+        free = free.minus(more);
+        party.need = party.wanted;
+        if missing <= unheld {
+            unheld = unheld.minus(missing);
+            party.has = party.has.plus(missing);
+        } else {
+            is_short = true;
         }
     }
+
     let Some((management, regions)) = parties.split_last_mut() else {
         return;
     };
@@ -361,21 +396,30 @@ fn divide(limit: Quantity, unit: Quantity, parties: &mut [Party]) {
     let units = if is_short { 0 } else { free.in_units_of(unit) };
     let count = regions.len() as u64 + 1;
     for (index, party) in (0_u64..).zip(&mut regions) {
-        party.share = unit.times(units / count + u64::from(index < units % count));
+        let own_units = if index < units % count {
+            units / count + 1
+        } else {
+            units / count
+        };
+        party.share = unit.times(own_units);
     }
     management.share = unit.times(units / count);
+
+    // Amounts move only if a request cannot be met, the limit is exceeded, or a party is low on its share.
     let is_low = |spare: Quantity, share: Quantity| spare.times(2) < share || spare < share.min(unit);
     let is_uneven = is_low(unheld, management.share) || regions.iter().any(|p| is_low(p.has.minus(p.need), p.share));
     if !(is_short || is_uneven || taken > limit) {
         return;
     }
+
     unheld = unheld.minus(management.share);
     for party in regions {
         let target = party.need.plus(party.share).minus(used.minus(limit));
         party.keep = (party.has > target).then_some(target);
         if !is_short {
             let more = target.minus(party.has).min(unheld);
-            (unheld, party.has) = (unheld.minus(more), party.has.plus(more));
+            unheld = unheld.minus(more);
+            party.has = party.has.plus(more);
         }
     }
 }

@@ -65,13 +65,15 @@ impl HostShare {
     #[must_use]
     pub fn next(&self, usage: &HostUsage, limits: Amounts, revision: i64) -> Self {
         // Until the host confirms the latest allotment, it may still enforce any earlier one.
-        let mut held = match usage.version == self.allotment.version {
-            true => self.allotment.limits.clone(),
-            false => self.held.clone(),
+        let mut held = if usage.version == self.allotment.version {
+            self.allotment.limits.clone()
+        } else {
+            self.held.clone()
         };
         raise(&mut held, &usage.used);
         raise(&mut held, &limits);
         held.retain(|name, _| limits.contains_key(name));
+
         let version = if limits == self.allotment.limits {
             self.allotment.version
         } else {

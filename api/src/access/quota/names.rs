@@ -61,6 +61,7 @@ impl CountedResource {
         if let Some(resource) = COUNTED_RESOURCES.iter().find(counted) {
             return Some(*resource);
         }
+
         if let Some((class, rest)) = name.split_once(".storageclass.storage.k8s.io/") {
             let is_valid = check_subdomain(class).is_ok() && [Self::CLAIMS.name, "requests.storage"].contains(&rest);
             return is_valid.then_some(Self::CLAIMS);
@@ -70,8 +71,9 @@ impl CountedResource {
             "services.nodeports" | "services.loadbalancers" => return Some(Self::SERVICES),
             _ => {}
         }
+
         let base = base_name(name);
-        let is_qualified = base_name(name) != name;
+        let is_qualified = base != name;
         let is_standard = ["cpu", "memory", "ephemeral-storage"].contains(&base) || is_huge_pages(base);
         let is_extended = is_qualified && base.contains('/') && qualified_name_errors(base).is_empty();
         (is_standard || is_extended).then_some(Self::PODS)
@@ -117,9 +119,10 @@ pub fn share_unit(name: &str) -> Quantity {
 
 /// Formats an amount in the unit that is usual for `name`.
 pub fn format_amount(name: &str, amount: Quantity) -> String {
-    match is_bytes(name) {
-        true => amount.to_bytes_string(),
-        false => amount.to_string(),
+    if is_bytes(name) {
+        amount.to_bytes_string()
+    } else {
+        amount.to_string()
     }
 }
 

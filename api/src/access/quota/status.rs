@@ -99,9 +99,13 @@ impl QuotaStatus {
         let mut names = quotas.instance_limits().names();
         names.extend(quotas.compute_limits().names());
         let all: Vec<&Holding> = tenants.iter().map(|(_, holding)| holding).collect();
+
         let mut status = Self::default();
-        (status.project.limit, status.user.limit) = (quotas.project.clone(), quotas.user.clone());
-        (status.project.used, status.user.used) = (total(&names, &all), by_owner(&names, &all));
+        status.project.limit = quotas.project.clone();
+        status.project.used = total(&names, &all);
+        status.user.limit = quotas.user.clone();
+        status.user.used = by_owner(&names, &all);
+
         let mut by_cluster: BTreeMap<&String, Vec<&Holding>> = BTreeMap::new();
         for (cluster, holding) in tenants.iter().filter(|(cluster, _)| !cluster.is_empty()) {
             by_cluster.entry(cluster).or_default().push(holding);
@@ -159,6 +163,7 @@ fn by_owner(names: &BTreeSet<String>, holdings: &[&Holding]) -> OwnerUsage {
             owned.or_default().push(holding);
         }
     }
+
     let totals = |owners: Owned<'_>| -> BTreeMap<String, Texts> {
         owners
             .into_iter()

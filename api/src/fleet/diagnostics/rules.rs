@@ -13,8 +13,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(86_400);
-/// Clock offsets in milliseconds that cause a warning and a failure. Assertions tolerate five seconds.
-const CLOCK_LIMITS_MS: (u64, u64) = (1_000, 5_000);
+/// Clock offset in milliseconds that causes a warning.
+const CLOCK_WARNING_MS: u64 = 1_000;
+/// Clock offset in milliseconds that causes a failure. Assertions tolerate five seconds.
+const CLOCK_FAILURE_MS: u64 = 5_000;
 /// Sync latency in milliseconds above which writes are noticeably slow. It is the bound of a histogram bucket.
 const SLOW_FSYNC_MS: f64 = 16.0;
 /// Free space in bytes below which there is a warning, whatever the size of the disk.
@@ -70,18 +72,27 @@ impl Finding {
         }
     }
 
+    fn warn(self, remedy: &str) -> Self {
+        self.raise(Severity::Warning, remedy)
+    }
+
+    fn fail(self, remedy: &str) -> Self {
+        self.raise(Severity::Failed, remedy)
+    }
+
     fn warn_if(self, condition: bool, remedy: &str) -> Self {
-        self.raise_if(condition, Severity::Warning, remedy)
+        if condition { self.warn(remedy) } else { self }
     }
 
     fn fail_if(self, condition: bool, remedy: &str) -> Self {
-        self.raise_if(condition, Severity::Failed, remedy)
+        if condition { self.fail(remedy) } else { self }
     }
 
-    /// Of the conditions with the highest severity, the first one determines the remedy.
-    fn raise_if(mut self, condition: bool, status: Severity, remedy: &str) -> Self {
-        if condition && status > self.status {
-            (self.status, self.remedy) = (status, remedy.to_owned());
+    /// Of the problems with the highest severity, the first one determines the remedy.
+    fn raise(mut self, status: Severity, remedy: &str) -> Self {
+        if status > self.status {
+            self.status = status;
+            remedy.clone_into(&mut self.remedy);
         }
         self
     }
@@ -91,8 +102,9 @@ impl Finding {
 pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     let mut findings = Vec::new();
     for problem in &facts.problems {
-        findings.push(Finding::new(problem.check, &facts.observer, &problem.message).fail_if(true, &problem.remedy));
+        findings.push(Finding::new(problem.check, &facts.observer, &problem.message).fail(&problem.remedy));
     }
+
     findings.extend(quorum(facts));
     for (name, voters) in &facts.regional_groups {
         // Voters that do not respond here may still have their quorum.
@@ -103,7 +115,7 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     for (name, since) in &facts.cut_off_groups {
         let message = format!("cut off since {since} ({} ago)", age(now.since(*since)));
         let remedy = "Start its voters or repair the network. If its region is gone, run `hanse region write-off`.";
-        findings.push(Finding::new(Check::Quorum, &format!("store group {name}"), message).fail_if(true, remedy));
+        findings.push(Finding::new(Check::Quorum, &format!("store group {name}"), message).fail(remedy));
     }
 
     findings.extend(versions(facts));
@@ -118,33 +130,28 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
         let finding = Finding::new(Check::Networks, &format!("node provider {name}"), cause);
         let remedy = "Until tenant clusters are separated, allow these node types only to projects that trust each \
                       other. See \"Separate tenants\" in docs/guides/node-providers.md.";
-        findings.push(finding.warn_if(true, remedy));
+        findings.push(finding.warn(remedy));
     }
+
     findings.extend(facts.backups.as_ref().map(|status| backups(None, status, now)));
     for (name, command) in &facts.restore_commands {
         let finding = Finding::new(Check::Backups, &format!("store group {name}"), "it waits for a restore");
         let remedy = format!("Run `{command}`. See \"Regional store groups\" in docs/guides/backup.md.");
-        findings.push(finding.fail_if(true, &remedy));
+        findings.push(finding.fail(&remedy));
     }
     if facts.lacks_backups {
         let remedy = "Run `hanse backup schedule @daily` (see docs/guides/backup.md).";
         let finding = Finding::new(Check::Backups, INSTALLATION, "there is no scheduled backup");
-        findings.push(finding.warn_if(true, remedy));
+        findings.push(finding.warn(remedy));
     }
     let of_group = |(name, status): (&String, _)| backups(Some(name), status, now);
     findings.extend(facts.group_backups.iter().map(of_group));
 
     for server in &facts.servers {
         findings.extend(ports(server, &facts.observer));
-        findings.extend(
-            [
-                lag(server, &facts.servers),
-                settings(server),
-                clock(server, &facts.observer),
-            ]
-            .into_iter()
-            .flatten(),
-        );
+        findings.extend(lag(server, &facts.servers));
+        findings.extend(settings(server));
+        findings.extend(clock(server, &facts.observer));
         if let Some(health) = &server.health {
             findings.extend(certificates(&server.name, health, now));
             findings.extend(fsync(&server.name, health));
@@ -152,17 +159,22 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
             findings.extend(round_trip(server, health, &facts.servers));
         }
     }
+
     findings.sort_by_key(|finding| finding.check);
     findings
 }
 
 fn quorum(facts: &InstallationFacts) -> Option<Finding> {
     let servers = &facts.servers;
-    servers.first()?;
+    if servers.is_empty() {
+        return None;
+    }
+
     let voters = || servers.iter().filter(|server| server.voter);
     let total = voters().count();
     let up = voters().filter(|server| !server.groups.is_empty()).count();
     let needed = total / 2 + 1;
+
     let groups = || servers.iter().flat_map(|server| &server.groups);
     let leaderless = groups()
         .filter(|(name, _)| !facts.regional_groups.contains_key(*name))
@@ -172,6 +184,7 @@ fn quorum(facts: &InstallationFacts) -> Option<Finding> {
         (_, Some((name, _))) => format!("the {name} group has no leader"),
         (Some(margin), None) => format!("{margin} more may fail"),
     };
+
     let no_quorum = "Start the other servers or repair the network. Only if they are lost for good, follow \
                      \"Recover from the loss of a majority\" in the runbook.";
     let finding = Finding::new(
@@ -249,7 +262,7 @@ fn stuck_move(running: &MoveFacts, now: Timestamp) -> Option<Finding> {
              {project} --abort`."
         )
     };
-    Some(Finding::new(Check::Moves, &format!("{project}/{name}"), message).warn_if(true, &remedy))
+    Some(Finding::new(Check::Moves, &format!("{project}/{name}"), message).warn(&remedy))
 }
 
 fn lag(server: &ServerFacts, all: &[ServerFacts]) -> Option<Finding> {
@@ -276,7 +289,7 @@ fn settings(server: &ServerFacts) -> Option<Finding> {
         server.differing_settings.iter().any(|key| key == DIRECTORY_SETTING),
         "Mount the same file system at storage.url on every server and restart them, or use a bucket.",
     );
-    Some(finding.warn_if(true, remedy))
+    Some(finding.warn(remedy))
 }
 
 /// Checks the scheduled backups of a regional store `group`, or else of the installation.
@@ -292,7 +305,9 @@ fn backups(group: Option<&str>, status: &BackupStatus, now: Timestamp) -> Findin
         Some(latest) => format!("the newest complete backup is {} old", age(now.since(latest.time))),
         None => "there is no complete backup".to_owned(),
     };
-    message.extend(status.failure().map(|failure| format!("; {}", failure.message)));
+    if let Some(failure) = status.failure() {
+        message = format!("{message}; {}", failure.message);
+    }
 
     Finding::new(Check::Backups, &subject, message)
         .fail_if(
@@ -318,6 +333,7 @@ fn ports(server: &ServerFacts, observer: &str) -> Vec<Finding> {
                 (TCP) to the other servers.";
     let gateway = "Check the DNS name, and open the gateway's port (TCP) to clients, agents and the load balancer.";
     let tunnel = "Open the tunnel's port (UDP) to agents. Without it, they fall back to TCP, which is slower.";
+
     let mut findings = Vec::new();
     let mut open = Vec::new();
     // Servers need only each other's Raft port. A firewall may close the others to them alone.
@@ -332,12 +348,13 @@ fn ports(server: &ServerFacts, observer: &str) -> Vec<Finding> {
                 error: Some(error),
             }) => {
                 let message = format!("{name} port {address}, from {observer}: {error}");
-                findings.push(Finding::new(Check::Ports, &server.name, message).raise_if(true, severity, remedy));
+                findings.push(Finding::new(Check::Ports, &server.name, message).raise(severity, remedy));
             }
             Some(_) => open.push(name),
             None => {}
         }
     }
+
     if findings.is_empty() {
         let message = format!("reachable from {observer}: {}", open.join(", "));
         let remedy = "A server did not report its health. Wait until it has started, or upgrade it.";
@@ -348,10 +365,11 @@ fn ports(server: &ServerFacts, observer: &str) -> Vec<Finding> {
 
 /// Returns a finding for each certificate that needs attention, or else for the one that expires first.
 fn certificates(server: &str, health: &Health, now: Timestamp) -> Vec<Finding> {
-    // Renewal is due at half of the lifetime.
-    let overdue = Duration::from_secs(health.certificate_lifetime_seconds / 3);
     let mut all: Vec<_> = health.certificates.iter().collect();
     all.sort_by_key(|(_, certificate)| certificate.expires);
+    // Renewal is due at half of the lifetime.
+    let overdue = Duration::from_secs(health.certificate_lifetime_seconds / 3);
+
     let findings = all.into_iter().map(|(role, certificate)| {
         let (notice, remedy) = match role.as_str() {
             "ca" => (DAY * 180, "Rotate the CA with `hanse server keyring rotate-ca`."),
@@ -368,14 +386,12 @@ fn certificates(server: &str, health: &Health, now: Timestamp) -> Vec<Finding> {
         } else {
             format!("expires in {}", age(left))
         };
-        Finding::new(
-            Check::Certificates,
-            server,
-            format!("{role} certificate ({}) {state}", certificate.name),
-        )
-        .fail_if(expired, remedy)
-        .warn_if(left < notice, remedy)
+        let message = format!("{role} certificate ({}) {state}", certificate.name);
+        Finding::new(Check::Certificates, server, message)
+            .fail_if(expired, remedy)
+            .warn_if(left < notice, remedy)
     });
+
     let (mut passed, others): (Vec<_>, Vec<_>) = findings.partition(|finding| finding.status == Severity::Passed);
     passed.truncate(1);
     if others.is_empty() { passed } else { others }
@@ -389,8 +405,8 @@ fn clock(server: &ServerFacts, observer: &str) -> Option<Finding> {
         &server.name,
         format!("{offset:+} ms relative to {observer}"),
     )
-    .fail_if(offset.unsigned_abs() >= CLOCK_LIMITS_MS.1, remedy)
-    .warn_if(offset.unsigned_abs() >= CLOCK_LIMITS_MS.0, remedy);
+    .fail_if(offset.unsigned_abs() >= CLOCK_FAILURE_MS, remedy)
+    .warn_if(offset.unsigned_abs() >= CLOCK_WARNING_MS, remedy);
     Some(finding)
 }
 
@@ -406,7 +422,7 @@ fn fsync(server: &str, health: &Health) -> Option<Finding> {
 fn disk(server: &str, health: &Health) -> Finding {
     let Some(space) = health.disk else {
         let finding = Finding::new(Check::Disk, server, "the data directory cannot be examined");
-        return finding.fail_if(true, "Check that data_dir exists and that its volume is mounted.");
+        return finding.fail("Check that data_dir exists and that its volume is mounted.");
     };
     let [free, total] = [space.free_bytes, space.total_bytes].map(|bytes| bytes as f64 / f64::from(1 << 30));
     let remedy = "Enlarge the volume or delete other files. A server stops when its disk is nearly full.";
@@ -426,8 +442,9 @@ fn round_trip(server: &ServerFacts, health: &Health, all: &[ServerFacts]) -> Opt
             &server.name,
             format!("no response from {}", peer.name),
         );
-        return Some(finding.warn_if(true, "Open the Raft port between all servers, in both directions."));
+        return Some(finding.warn("Open the Raft port between all servers, in both directions."));
     }
+
     let (peer, time) = server.round_trips_ms.iter().max_by_key(|(_, time)| **time)?;
     let remedy = "Set raft.election_ms to twice the longest round trip on every server, or use closer regions.";
     let message = format!("{time} ms to {peer}; the election timeout is {} ms", health.election_ms);
@@ -443,6 +460,7 @@ fn versions(facts: &InstallationFacts) -> Vec<Finding> {
     if versions.is_empty() {
         return Vec::new();
     }
+
     let has_skew = |version: &str, skew| versions.iter().any(|server| Skew::of(version, server) == skew);
     let message = format!("servers run {}", Vec::from_iter(versions.clone()).join(", "));
     let remedy = "Finish the upgrade of all servers, one server and one minor version at a time.";
@@ -450,6 +468,7 @@ fn versions(facts: &InstallationFacts) -> Vec<Finding> {
         .fail_if(versions.iter().any(|version| has_skew(version, Skew::TooOld)), remedy)
         .warn_if(versions.len() > 1, remedy);
     let mut findings = vec![servers];
+
     for (skew, severity, state, remedy) in [
         (Skew::TooOld, Severity::Failed, "too old", "Upgrade these agents now."),
         (
@@ -465,9 +484,10 @@ fn versions(facts: &InstallationFacts) -> Vec<Finding> {
             "Upgrade these agents before the next upgrade of the servers.",
         ),
     ] {
-        let found = names(&facts.agents, |agent| has_skew(&agent.version, skew));
-        let finding = found.map(|names| Finding::new(Check::Versions, "agents", format!("{state}: {names}")));
-        findings.extend(finding.map(|finding| finding.raise_if(true, severity, remedy)));
+        if let Some(names) = names(&facts.agents, |agent| has_skew(&agent.version, skew)) {
+            let finding = Finding::new(Check::Versions, "agents", format!("{state}: {names}"));
+            findings.push(finding.raise(severity, remedy));
+        }
     }
     findings
 }
@@ -476,7 +496,7 @@ fn agents(agents: &[AgentFacts]) -> Option<Finding> {
     agents.first()?;
     let remedy = "Start these agents, and read their logs. They must reach a server's tunnel or gateway port.";
     Some(match names(agents, |agent| !agent.online) {
-        Some(names) => Finding::new(Check::Agents, INSTALLATION, format!("offline: {names}")).warn_if(true, remedy),
+        Some(names) => Finding::new(Check::Agents, INSTALLATION, format!("offline: {names}")).warn(remedy),
         None => Finding::new(Check::Agents, INSTALLATION, format!("{} connected", agents.len())),
     })
 }
@@ -485,14 +505,14 @@ fn agents(agents: &[AgentFacts]) -> Option<Finding> {
 fn stores(state: &str, tenants: &[String]) -> Option<Finding> {
     let names = first_names(tenants.iter().map(String::as_str))?;
     let remedy = "Delete objects in these tenant clusters, or raise their limits (see docs/guides/limits.md).";
-    Some(Finding::new(Check::Stores, INSTALLATION, format!("{state}: {names}")).warn_if(true, remedy))
+    Some(Finding::new(Check::Stores, INSTALLATION, format!("{state}: {names}")).warn(remedy))
 }
 
 fn blocked_tenants(tenants: &[String]) -> Option<Finding> {
     let names = first_names(tenants.iter().map(String::as_str))?;
     let message = format!("blocked by an object of their own: {names}");
     let remedy = "`hanse get NAME --project PROJECT` names the object (see docs/guides/repair.md).";
-    Some(Finding::new(Check::Tenants, INSTALLATION, message).warn_if(true, remedy))
+    Some(Finding::new(Check::Tenants, INSTALLATION, message).warn(remedy))
 }
 
 /// Reports the tenant clusters that their region has not handed back. No controller acts on them meanwhile.
@@ -503,7 +523,7 @@ fn stuck_handovers(facts: &InstallationFacts, now: Timestamp) -> Option<Finding>
 
     let message = format!("not handed back by their region, although it is connected: {names}");
     let remedy = "Until then, they cannot sleep, move or release machines. Read the logs of that region's servers.";
-    Some(Finding::new(Check::Tenants, INSTALLATION, message).fail_if(true, remedy))
+    Some(Finding::new(Check::Tenants, INSTALLATION, message).fail(remedy))
 }
 
 /// Lists the agents that match, or returns `None` if there are none.

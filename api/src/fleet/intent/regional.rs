@@ -36,6 +36,7 @@ impl Intent {
             let Some(scope) = intent.regional.as_ref().filter(|scope| self.honours(scope)) else {
                 continue;
             };
+
             let mut tenants = BTreeMap::from_iter(self.tenants.drain(..).map(|it| (it.tenant.clone(), it)));
             for (id, epoch) in &scope.absent {
                 // A vCluster that is not listed is uninstalled, which only a move justifies.
@@ -50,6 +51,7 @@ impl Intent {
                 }
             }
             self.tenants.extend(tenants.into_values());
+
             for (name, role) in &intent.roles {
                 self.roles.entry(name.clone()).or_insert_with(|| role.clone());
             }

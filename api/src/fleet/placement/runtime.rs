@@ -46,11 +46,13 @@ pub fn runtime_problem(
             && tenant.status.deletion.previous_cluster == cluster.metadata.name
         {
             let reason = "the project now has compute quotas, which do not work with backingStore: Cluster";
-            return (!project.spec.quotas.compute_limits().names().is_empty()).then_some((reason, "remove them"));
+            let has_quota = !project.spec.quotas.compute_limits().names().is_empty();
+            return has_quota.then_some((reason, "remove them"));
         }
         let reason = "the tenant cluster cannot move, because its state is stored in its host (backingStore: Cluster)";
         return Some((reason, RECREATE));
     }
+
     match (tenant.status.runtime, runtime_on(cluster, tenant, config)) {
         (Some(Runtime::Helm), Runtime::Process | Runtime::Pod) => {
             Some(("it does not have the tenant cluster's runtime, helm", RECREATE))

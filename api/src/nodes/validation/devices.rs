@@ -32,7 +32,6 @@ fn check_name(findings: &mut Findings, field: &str, key: &str) {
 
 fn check_values(findings: &mut Findings, field: &str, devices: &Devices) {
     let attributes = format!("{field}.attributes");
-    let capacity = format!("{field}.capacity");
     if !findings.at_most(
         &attributes,
         devices.attributes.len() + devices.capacity.len(),
@@ -40,10 +39,13 @@ fn check_values(findings: &mut Findings, field: &str, devices: &Devices) {
     ) {
         return;
     }
+
+    let capacity = format!("{field}.capacity");
     findings.resources(&capacity, &devices.capacity);
     for key in devices.capacity.keys() {
         check_name(findings, &capacity, key);
     }
+
     for (key, value) in &devices.attributes {
         check_name(findings, &attributes, key);
         let is_valid = match (&value.string, &value.version, value.int, value.bool) {
@@ -64,9 +66,9 @@ pub(super) fn check(findings: &mut Findings, field: &str, all: &[Devices], resou
     if !findings.at_most(field, all.len(), MAX_KINDS) {
         return;
     }
+
     for (index, devices) in all.iter().enumerate() {
         let field = format!("{field}[{index}]");
-        let resource = devices.resource();
         if !is_domain(&devices.driver) {
             let problem = "must be the name of a DRA driver, such as gpu.nvidia.com";
             findings.invalid(&format!("{field}.driver"), &devices.driver, problem);
@@ -75,6 +77,8 @@ pub(super) fn check(findings: &mut Findings, field: &str, all: &[Devices], resou
             let problem = format!("must be from 1 to {MAX_COUNT}");
             findings.invalid(&format!("{field}.count"), &devices.count.to_string(), &problem);
         }
+
+        let resource = devices.resource();
         if resource.ends_with(['/', '-']) {
             let remedy = "set type, as in `type: {string: gpu}`, and for the type mig also profile";
             findings.required(&format!("{field}.attributes"), remedy);
@@ -86,6 +90,7 @@ pub(super) fn check(findings: &mut Findings, field: &str, all: &[Devices], resou
             let problem = "the GPUs would be counted twice; declare them either in resources or in devices";
             findings.forbidden(&field, problem);
         }
+
         check_values(findings, &field, devices);
     }
 }

@@ -35,17 +35,18 @@ pub(super) fn check_profile(findings: &mut Findings, spec: &NodeProfileSpec) {
         findings.label_value(&field("recommendedAction"), &rule.recommended_action);
         check_duration(findings, &field("tolerance"), &rule.tolerance, 0);
     }
+
     let Some(validation) = &spec.validation else { return };
     check_duration(findings, "spec.validation.timeout", &validation.timeout, 1);
+
     let field = "spec.validation.template";
-    let pod = &validation.template["spec"];
     if validation.template.to_string().len() > MAX_TEMPLATE_BYTES {
         findings.forbidden(field, "it is larger than 8 KiB; move scripts into the image");
     }
-    if !["name", "image"]
-        .iter()
-        .all(|key| pod["containers"][0][key].is_string())
-    {
+
+    let pod = &validation.template["spec"];
+    let container = &pod["containers"][0];
+    if !container["name"].is_string() || !container["image"].is_string() {
         findings.required(
             &format!("{field}.spec.containers"),
             "add a container with a name and an image",

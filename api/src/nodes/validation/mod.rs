@@ -35,6 +35,7 @@ pub fn validate_claim(old: Option<&NodeClaim>, new: &NodeClaim) -> Vec<Cause> {
     let mut findings = Findings::default();
     findings.text("spec.displayName", &new.spec.display_name);
     health::check_power(&mut findings, old, new);
+
     let request = |claim: &NodeClaim| NodeClaimSpec {
         display_name: String::new(),
         power: new.spec.power.clone(),
@@ -108,6 +109,7 @@ pub fn validate_reservation(old: Option<&GpuReservation>, new: &GpuReservation) 
     if spec.gpus == 0 {
         findings.required("spec.gpus", "reserve at least one GPU");
     }
+
     let created = new.metadata.creation_timestamp.filter(|_| old.is_none());
     match spec.end {
         None => findings.required("spec.end", "set the end of the window"),
@@ -120,6 +122,7 @@ pub fn validate_reservation(old: Option<&GpuReservation>, new: &GpuReservation) 
         }
         Some(_) => {}
     }
+
     if let Some(old) = old.map(|old| &old.spec) {
         for (field, is_allowed) in [
             ("spec.project", spec.project == old.project),

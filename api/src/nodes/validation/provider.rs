@@ -35,6 +35,7 @@ pub fn validate_provider(old: Option<&NodeProvider>, new: &NodeProvider) -> Vec<
     findings.dns_label("metadata.name", &new.metadata.name);
     findings.text("spec.displayName", &spec.display_name);
     check_properties(&mut findings, "spec.properties", &spec.properties);
+
     let [kind] = kinds(spec)[..] else {
         findings.required("spec", "set exactly one of simulated, terraform, kubeVirt and metal3");
         return findings.0;
@@ -51,6 +52,7 @@ pub fn validate_provider(old: Option<&NodeProvider>, new: &NodeProvider) -> Vec<
         let problem = "this kind of provider destroys its machines, and quarantines none; remove the field";
         findings.forbidden("spec.maxQuarantinedPerProject", problem);
     }
+
     let field = format!("spec.{kind}.nodeTypes");
     let types = spec.node_types();
     if !findings.at_most(&field, types.len(), MAX_NODE_TYPES) {
@@ -65,6 +67,7 @@ pub fn validate_provider(old: Option<&NodeProvider>, new: &NodeProvider) -> Vec<
         }
         check_type(&mut findings, &field, kind, declared);
     }
+
     if let Some(reference) = cluster_ref(spec) {
         findings.dns_label(&format!("spec.{kind}.clusterRef.cluster"), &reference.cluster);
         findings.dns_label(&format!("spec.{kind}.clusterRef.namespace"), &reference.namespace);
@@ -147,6 +150,7 @@ fn check_type(findings: &mut Findings, field: &str, kind: &str, declared: &Provi
     findings.resources(&resources_field, resources);
     findings.resources(&reserved_field, reserved);
     super::devices::check(findings, &format!("{field}.devices"), &declared.devices, resources);
+
     for name in ["cpu", "memory"] {
         if amount(resources, name) == Quantity::ZERO {
             findings.required(&entry(&resources_field, name), "set the capacity of one machine");
@@ -161,6 +165,7 @@ fn check_type(findings: &mut Findings, field: &str, kind: &str, declared: &Provi
             );
         }
     }
+
     let replaced = &declared.virtual_machine_template;
     let merged = &declared.merge_virtual_machine_template;
     for (name, owner, is_set) in [
@@ -173,6 +178,7 @@ fn check_type(findings: &mut Findings, field: &str, kind: &str, declared: &Provi
             findings.forbidden(&format!("{field}.{name}"), &format!("only a {owner} provider has it"));
         }
     }
+
     if let Some(hosts) = &declared.bare_metal_hosts {
         let field = format!("{field}.bareMetalHosts.selector.matchLabels");
         findings.match_labels(&field, &hosts.selector.match_labels);
@@ -208,16 +214,15 @@ fn check_terraform(findings: &mut Findings, provider: &TerraformProvider) {
         if let Some(module) = &template.kubernetes {
             check_module(findings, &format!("{field}.kubernetes"), module);
         }
-        match (
-            &template.infrastructure,
-            template.deprecated != TerraformTemplate::default(),
-        ) {
+        let has_deprecated = template.deprecated != TerraformTemplate::default();
+        match (&template.infrastructure, has_deprecated) {
             (Some(_), true) => findings.forbidden(field, "set inline, git and timeout only below infrastructure"),
             (Some(module), false) => check_module(findings, &format!("{field}.infrastructure"), module),
             (None, true) => check_module(findings, field, &template.deprecated),
             (None, false) => {}
         }
     }
+
     for (i, declared) in provider.node_types.iter().enumerate() {
         let field = format!("spec.terraform.nodeTypes[{i}].nodeTemplate");
         match (&declared.node_template, &provider.node_template) {
@@ -257,6 +262,7 @@ fn check_git(findings: &mut Findings, field: &str, git: &GitSource) {
     } else if user.is_some_and(|(user, _)| user.contains(':') || git.repository.starts_with("http")) {
         findings.forbidden(&repository, "the URL must not contain credentials");
     }
+
     let revisions = [("branch", &git.branch), ("tag", &git.tag), ("commit", &git.commit)];
     if revisions.iter().filter(|(_, value)| !value.is_empty()).count() > 1 {
         findings.forbidden(field, "set at most one of branch, tag and commit");
@@ -266,6 +272,7 @@ fn check_git(findings: &mut Findings, field: &str, git: &GitSource) {
             findings.invalid(&format!("{field}.{name}"), value, "must be the name of a Git revision");
         }
     }
+
     if git.sub_path.starts_with('/') || git.sub_path.split('/').any(|part| part == "..") {
         let problem = "must be a relative path within the repository";
         findings.invalid(&format!("{field}.subPath"), &git.sub_path, problem);
@@ -279,12 +286,12 @@ fn check_kube_virt(findings: &mut Findings, provider: &KubeVirtProvider) {
     if shared.as_ref().is_some_and(lacks_spec) {
         findings.required("spec.kubeVirt.virtualMachineTemplate.spec", remedy);
     }
+
     for (i, declared) in provider.node_types.iter().enumerate() {
         let field = |name: &str| format!("spec.kubeVirt.nodeTypes[{i}].{name}");
-        match (
-            &declared.virtual_machine_template,
-            &declared.merge_virtual_machine_template,
-        ) {
+        let replaced = &declared.virtual_machine_template;
+        let merged = &declared.merge_virtual_machine_template;
+        match (replaced, merged) {
             (Some(_), Some(_)) => {
                 findings.forbidden(
                     &field("mergeVirtualMachineTemplate"),

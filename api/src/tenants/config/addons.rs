@@ -15,22 +15,25 @@ const RESERVED_NETWORKS: [&str; 4] = ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/1
 /// Reads the settings, with the defaults of vCluster.
 pub(super) fn read(values: &mut Reader, config: &ControlPlaneConfig) -> Addons {
     let mut addons = Addons::default();
-    let mut section = |section: &str, default: bool, images: &[&str]| {
+    let mut section = |section: &str, is_on_by_default: bool, images: &[&str]| {
         let switch = values.boolean(&format!("{section}.enabled"));
         // Without an explicit `false`, the other settings are reported, because the switch may have been forgotten.
         if switch == Some(false) {
             values.take(section);
         }
-        if !switch.unwrap_or(default) {
+        if !switch.unwrap_or(is_on_by_default) {
             return false;
         }
+
         addons.enabled.insert(section.to_owned());
         for path in images.iter().map(|image| format!("{section}.{image}")) {
-            let image = plain(values, &path, "an image, such as registry.example.com/name:tag");
-            addons.images.extend(image.map(|image| (path, image)));
+            if let Some(image) = plain(values, &path, "an image, such as registry.example.com/name:tag") {
+                addons.images.insert(path, image);
+            }
         }
         true
     };
+
     section("deploy.kubeProxy", true, &["image"]);
     let has_flannel = section("deploy.cni.flannel", true, &["image"]);
     // Most other network plugins enforce policies themselves.
@@ -45,6 +48,7 @@ pub(super) fn read(values: &mut Reader, config: &ControlPlaneConfig) -> Addons {
     if has_volumes {
         addons.volume_path = volume_path(values).unwrap_or_default();
     }
+
     let registry = plain(
         values,
         REGISTRY,
@@ -90,6 +94,7 @@ fn load_balancer_ranges(values: &mut Reader, config: &ControlPlaneConfig) -> Opt
         ("the range of Services", config.service_cidr()),
     ];
     taken.extend(RESERVED_NETWORKS.map(|network| ("a reserved range", network)));
+
     let mut ranges = Vec::new();
     for text in &texts {
         let quoted = printable(text);
@@ -97,6 +102,7 @@ fn load_balancer_ranges(values: &mut Reader, config: &ControlPlaneConfig) -> Opt
             let reason = format!("{quoted:?}: must be an IPv4 range, such as 192.0.2.0/28 or 192.0.2.10-192.0.2.20");
             return values.reject(ADDRESSES, &reason);
         };
+
         let overlaps = |other: &str| parse_range(other).is_some_and(|other| overlap(range, other));
         if let Some((what, other)) = taken.iter().find(|(_, other)| overlaps(other)) {
             return values.reject(

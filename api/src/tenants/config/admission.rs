@@ -1,5 +1,7 @@
 //! The errors and warnings with which the API answers a change of a tenant cluster's definition.
 
+pub use crate::tenants::virtual_cluster_instance::definition_path;
+
 use super::helm::{self, CHART_VERSION};
 use super::{MAX_FINDINGS, TenantConfig, arguments, network, reader, size, unsupported};
 use crate::compatibility::{self, Finding, Impact};
@@ -12,14 +14,6 @@ const INLINE: &str = "spec.template";
 /// Fields that the `vcluster` CLI sets in every definition. Its user cannot remove them, so a warning would not help.
 const ALWAYS_SENT: [&str; 3] = ["forwardToken", CHART_VERSION, "pro.enabled"];
 
-/// Returns the path of a tenant cluster's definition.
-pub fn definition_path(vci: &VirtualClusterInstance) -> &'static str {
-    match template_name(vci) {
-        Some(_) => "status.virtualCluster",
-        None => INLINE,
-    }
-}
-
 /// Validates the inline definition of `new`. Errors that `old` already has are left out, so that they do not block
 /// other changes. A template's definition is validated when it is rendered.
 pub fn validate(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstance) -> Vec<Cause> {
@@ -27,6 +21,7 @@ pub fn validate(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
     if template_name(new).is_some() || old.is_some_and(is_unchanged) {
         return Vec::new();
     }
+
     let config = TenantConfig::of(new);
     let mut errors = config.errors.clone();
     if let Some(old) = old {
@@ -35,14 +30,13 @@ pub fn validate(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
         let is_readable = |error: &Cause| error.field != "helmRelease.values" && !error.field.contains("[networking.");
         if errors.iter().all(is_readable) {
             let known = check_network(old, &before);
-            errors.extend(
-                check_network(old, &config)
-                    .into_iter()
-                    .filter(|error| !known.contains(error)),
-            );
+            let mut changes = check_network(old, &config);
+            changes.retain(|error| !known.contains(error));
+            errors.extend(changes);
         }
         errors.retain(|error| !before.errors.contains(error));
     }
+
     let switches = arguments::privileged_switches(&config.control_plane).into_iter();
     errors.extend(switches.take(MAX_FINDINGS).map(|(field, switch)| {
         let message = format!("Forbidden: only a template may set {switch}; ask an administrator for one that does");
@@ -52,6 +46,7 @@ pub fn validate(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
         let message = format!("Forbidden: {}", size::NEEDS_TEMPLATE);
         errors.push(Cause::forbidden(reader::field(size::SECTION), message));
     }
+
     for error in &mut errors {
         error.field = format!("{INLINE}.{}", error.field);
     }
@@ -81,11 +76,12 @@ pub fn findings(vci: &VirtualClusterInstance) -> Vec<Finding> {
     if vci.status.runtime.is_some() || helm::resolve(vci, &config, "").is_err() {
         return findings;
     }
+
     let always = [unsupported::in_spec(vci), helm::unsupported_fields(vci, &config)].concat();
-    for finding in findings
-        .iter_mut()
-        .filter(|own| always.iter().all(|other| other.field != own.field))
-    {
+    for finding in &mut findings {
+        if always.iter().any(|other| other.field == finding.field) {
+            continue;
+        }
         let verb = match finding.impact {
             Impact::Harmless => "is needed",
             Impact::Lost => "has an effect",
@@ -102,17 +98,18 @@ pub fn property_findings(vci: &VirtualClusterInstance, providers: &[NodeProvider
     for pool in TenantConfig::of(vci).private_nodes.unwrap_or_default().pools {
         let provider = providers.iter().find(|provider| provider.name() == pool.provider);
         for (key, value) in &pool.properties {
+            let is_permitted = match provider {
+                Some(provider) => properties::is_permitted(provider, key, value),
+                None => !properties::is_reserved(key),
+            };
+            if is_permitted {
+                continue;
+            }
+
             let field = reader::field(&format!("privateNodes.autoNodes[].properties[{key}]"));
-            let finding = Finding::new(
-                field,
-                Impact::Lost,
-                &properties::not_permitted(&pool.provider, provider, key),
-            );
-            let finding = finding.below(definition_path(vci));
-            let is_permitted = provider.map_or(!properties::is_reserved(key), |own| {
-                properties::is_permitted(own, key, value)
-            });
-            if !is_permitted && !findings.contains(&finding) && findings.len() < super::MAX_FINDINGS {
+            let reason = properties::not_permitted(&pool.provider, provider, key);
+            let finding = Finding::new(field, Impact::Lost, &reason).below(definition_path(vci));
+            if !findings.contains(&finding) && findings.len() < MAX_FINDINGS {
                 findings.push(finding);
             }
         }
@@ -126,6 +123,7 @@ pub fn warnings(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
     if old.is_some_and(|old| old.spec == new.spec) || crate::tenants::external::is_external(new) {
         return Vec::new();
     }
+
     let prefix = definition_path(new);
     let before = old.map(findings).unwrap_or_default();
     let mut known = Vec::from_iter(before.into_iter().map(|finding| finding.field));
@@ -133,13 +131,11 @@ pub fn warnings(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
     let mut added = findings(new);
     added.retain(|finding| !known.contains(&finding.field));
     let mut warnings = compatibility::warnings(added);
+
     let version = chart_version(new);
-    if !version.is_empty()
-        && new.status.helm.is_none()
-        && old
-            .map(chart_version)
-            .is_some_and(|old| !old.is_empty() && old != version)
-    {
+    let old_version = old.map_or("", chart_version);
+    let is_changed = !version.is_empty() && !old_version.is_empty() && old_version != version;
+    if is_changed && new.status.helm.is_none() {
         warnings.push(format!(
             "{prefix}.{CHART_VERSION} has no effect, because no chart is installed; to upgrade Kubernetes, set \
              controlPlane.distro.k8s.version"

@@ -187,12 +187,14 @@ pub(super) fn read(values: &mut Reader, list: &AllowList) -> Vec<String> {
     let Some(value) = values.take(list.path) else {
         return Vec::new();
     };
+
     let arguments = serde_json::from_value::<Vec<String>>(value).ok();
     let fits = |arguments: &Vec<String>| arguments.iter().map(|text| text.len() + 1).sum::<usize>() <= MAX_TOTAL_BYTES;
     let Some(arguments) = arguments.filter(fits) else {
         let reason = format!("must be a list of strings with at most {MAX_TOTAL_BYTES} bytes in total");
         return values.reject(list.path, &reason).unwrap_or_default();
     };
+
     let reasons: BTreeSet<String> = arguments.iter().filter_map(|text| list.check(text).err()).collect();
     for reason in &reasons {
         values.reject::<()>(list.path, reason);
@@ -255,6 +257,7 @@ impl AllowList {
         let Some(name) = flag.strip_prefix("--") else {
             return Err("each argument must have the form --name=value".to_owned());
         };
+
         let rules = self.rules.iter().chain(COMMON);
         let Some((_, rule)) = rules.clone().find(|(allowed, _)| *allowed == name) else {
             let allowed = Vec::from_iter(rules.map(|(allowed, _)| *allowed)).join(", ");
@@ -263,6 +266,7 @@ impl AllowList {
                 printable(flag)
             ));
         };
+
         if rule.accepts(value) {
             return Ok(());
         }

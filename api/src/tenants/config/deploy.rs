@@ -1,7 +1,7 @@
 //! `experimental.deploy.vcluster`: manifests and charts that are installed inside the tenant cluster.
 //!
 //! They are added to the definition's `objects` and `charts`, so the same limits, permissions and guards apply under
-//! both runtimes. What those cannot express stays in the document, for the vCluster chart or to be reported.
+//! all runtimes. What those cannot express stays in the document, for the vCluster chart or to be reported.
 
 use super::objects::parse_manifests;
 use super::reader::{Reader, field};
@@ -64,15 +64,15 @@ pub(super) fn read(values: &mut Reader) -> Deploy {
     let errors_before = values.errors.len();
     let section = Some(values.peek(SECTION)).filter(|section| !section.is_null());
     let digest = section.map(|section| Sha256::digest(section.to_string()).into());
+
     let mut manifests = document(values, MANIFESTS);
     // Inside a template, the actions have already been evaluated.
-    if !values
-        .peek(MANIFESTS_TEMPLATE)
-        .as_str()
-        .is_some_and(|text| text.contains("{{"))
-    {
+    let template = values.peek(MANIFESTS_TEMPLATE).as_str();
+    let has_actions = template.is_some_and(|text| text.contains("{{"));
+    if !has_actions {
         manifests = concatenate(&manifests, &document(values, MANIFESTS_TEMPLATE));
     }
+
     let items = match values.take(HELM) {
         None => Vec::new(),
         Some(Value::Array(items)) if items.len() <= embedded::MAX_ENTRIES && items.iter().all(Value::is_object) => {
@@ -83,6 +83,7 @@ pub(super) fn read(values: &mut Reader) -> Deploy {
             values.reject(HELM, &reason).unwrap_or_default()
         }
     };
+
     let mut charts = Vec::new();
     let mut unread = Vec::new();
     for (index, item) in items.into_iter().enumerate() {
@@ -91,12 +92,14 @@ pub(super) fn read(values: &mut Reader) -> Deploy {
             unread.push(item);
             continue;
         }
+
         let mut item = values.nested(&format!("{HELM}[{index}]"), item);
         charts.push((index, chart(&mut item)));
         report_remaining(&mut item);
         values.errors.append(&mut item.errors);
         values.unsupported.append(&mut item.unsupported);
     }
+
     if !unread.is_empty() {
         values.remaining["experimental"]["deploy"]["vcluster"]["helm"] = unread.into();
     }

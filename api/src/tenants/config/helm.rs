@@ -6,7 +6,6 @@
 #[cfg(test)]
 mod tests;
 
-use super::admission::definition_path;
 use super::helm_policy::privileged;
 use super::reader::{Reader, field, printable};
 use super::{MAX_FINDINGS, TenantConfig, arguments, control_plane, network, unsupported};
@@ -17,7 +16,7 @@ use crate::quantity::format_bytes;
 use crate::status::Cause;
 use crate::tenants::VirtualClusterInstance;
 use crate::tenants::definition::{Definition, HelmChart};
-use crate::tenants::virtual_cluster_instance::template_name;
+use crate::tenants::virtual_cluster_instance::{definition_path, template_name};
 use serde_json::{Map, Value};
 
 /// Maximum size in bytes, as JSON, of the values that only the chart interprets. They are part of the host's intent.
@@ -63,6 +62,7 @@ impl HelmSettings {
         for path in WITHHELD {
             unsupported::report(&mut withheld, path, &rest.take(path).unwrap_or_default());
         }
+
         let settings = &config.control_plane;
         let has_scheduler = rest.peek("controlPlane.distro.k8s.scheduler.enabled").as_bool() == Some(true);
         for (is_ignored, path) in [
@@ -81,19 +81,20 @@ impl HelmSettings {
                 withheld.unsupported.push(finding);
             }
         }
+
         let mut own = unsupported::in_definition(definition, &config.sleep);
         own.retain(|finding| ![CHART_NAME, CHART_REPO, CHART_VERSION].contains(&finding.field.as_str()));
-        for finding in own
-            .iter_mut()
-            .filter(|finding| finding.field.starts_with("helmRelease.chart."))
-        {
-            *finding = Finding::new(
-                &finding.field,
-                Impact::Lost,
-                "the chart is fetched with the agent's settings",
-            );
+        for finding in &mut own {
+            if finding.field.starts_with("helmRelease.chart.") {
+                *finding = Finding::new(
+                    &finding.field,
+                    Impact::Lost,
+                    "the chart is fetched with the agent's settings",
+                );
+            }
         }
         let unsupported = unsupported::most_serious([own, withheld.unsupported, values.unsupported.clone()].concat());
+
         remove_empty_sections(&mut rest.remaining);
         let is_too_large = rest.remaining.to_string().len() > MAX_CHART_VALUES_BYTES;
         Self {
@@ -120,6 +121,7 @@ impl HelmSettings {
                 return Some(path.to_owned());
             }
         }
+
         let known = privileged(&other.values);
         let added = privileged(&self.values)
             .into_iter()
@@ -137,6 +139,7 @@ impl HelmSettings {
             );
             errors.push(Cause::invalid("helmRelease.values", message));
         }
+
         let ChartRef { repo, name, .. } = &self.chart;
         for (path, text, is_valid, form) in [
             (
@@ -161,6 +164,7 @@ impl HelmSettings {
                 errors.push(Cause::invalid(path, format!("Invalid value: must be {form}")));
             }
         }
+
         if !is_template {
             let settings = privileged(&self.values).into_iter().take(MAX_FINDINGS);
             errors.extend(settings.map(|setting| forbidden(&field(&setting.keys.join(".")), &setting.reason())));
@@ -199,13 +203,14 @@ fn forbidden(field: &str, reason: &str) -> Cause {
 /// Returns the three numbers of an exact chart version, such as `0.36.1` or `0.37.0-rc.1`.
 pub fn parse_chart_version(text: &str) -> Option<[u32; 3]> {
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c));
-    let release = text
-        .split('-')
-        .next()
-        .filter(|_| is_plain && text.len() <= MAX_VERSION_BYTES)?;
-    let number = |part: &str| part.parse::<u32>().ok().filter(|number| number.to_string() == part);
-    let numbers: Option<Vec<u32>> = release.split('.').map(number).collect();
-    numbers?.try_into().ok()
+    if !is_plain || text.len() > MAX_VERSION_BYTES {
+        return None;
+    }
+
+    // Only the numbers are parsed. The name of a pre-release may be any plain text.
+    let release = semver::Version::parse(text.split('-').next()?).ok()?;
+    let number = |number: u64| u32::try_from(number).ok();
+    Some([number(release.major)?, number(release.minor)?, number(release.patch)?])
 }
 
 /// Returns the requested chart version, or else the one that runs, or else the host's `default`.
@@ -213,6 +218,7 @@ fn chart_version<'a>(vci: &'a VirtualClusterInstance, defined: &'a str, default:
     let running = vci.status.helm.as_ref().map(|helm| helm.chart_version.as_str());
     let running = running.filter(|version| !version.is_empty());
     let current = running.unwrap_or(default);
+
     let setting = vci.spec.settings.chart_version.as_deref();
     let defined_in = format!("{}.{CHART_VERSION}", definition_path(vci));
     let (path, requested) = match setting.map(|text| text.trim_start_matches('v')) {
@@ -220,10 +226,15 @@ fn chart_version<'a>(vci: &'a VirtualClusterInstance, defined: &'a str, default:
         Some(setting) if setting != defined => ("spec.chartVersion".to_owned(), setting),
         _ => (defined_in, defined),
     };
+
     let problem = match parse_chart_version(requested) {
         None => "must be an exact chart version, such as 0.36.1".to_owned(),
         Some(_) if !defined.is_empty() && requested != defined => {
-            let source = template_name(vci).map_or("spec.template", |_| "the template");
+            let source = if template_name(vci).is_some() {
+                "the template"
+            } else {
+                "spec.template"
+            };
             format!(
                 "{source} sets the chart version to {}; change it there",
                 printable(defined)
@@ -235,7 +246,11 @@ fn chart_version<'a>(vci: &'a VirtualClusterInstance, defined: &'a str, default:
         Some(_) if requested.contains('-') => "only a template may choose a pre-release".to_owned(),
         numbers if numbers >= parse_chart_version(current) => return Ok(requested),
         Some(_) => {
-            let which = running.map_or("the default of the connected cluster", |_| "the version that runs");
+            let which = if running.is_some() {
+                "the version that runs"
+            } else {
+                "the default of the connected cluster"
+            };
             format!("must not be older than {current}, {which}, unless a template sets it")
         }
     };
@@ -265,14 +280,15 @@ pub fn resolve(
         Ok(version) if errors.is_empty() => version.to_owned(),
         result => return Err(errors.into_iter().chain(result.err()).collect()),
     };
+
     let mut values = settings.values.clone();
-    let shared = config.control_plane_of(vci);
-    if let Some(Value::Object(section)) = values
-        .get_mut("controlPlane")
-        .filter(|_| !vci.status.has_state_in_cluster())
+    if !vci.status.has_state_in_cluster()
+        && let Some(Value::Object(section)) = values.get_mut("controlPlane")
     {
         section.remove("backingStore");
     }
+
+    let shared = config.control_plane_of(vci);
     for (path, arguments) in [
         (arguments::API_SERVER.path, &shared.api_server_args),
         (arguments::CONTROLLER_MANAGER.path, &shared.controller_manager_args),
@@ -289,6 +305,7 @@ pub fn resolve(
             shared.pod_security.as_str().into(),
         );
     }
+
     // Otherwise, a user could turn network policies off by not using a template.
     set_default(&mut values, unsupported::NETWORK_POLICY, true.into());
     let chart = ChartRef {

@@ -25,7 +25,7 @@ enum Rule {
     DomainName,
 }
 
-/// The sections that both runtimes share, such as extra arguments, have their own checks and are not listed.
+/// The sections that all runtimes share, such as extra arguments, have their own checks and are not listed.
 const ALLOWED: &[(&str, Rule)] = &[
     ("controlPlane.coredns.deployment.replicas", Rule::Count(3)),
     ("controlPlane.coredns.enabled", Rule::Boolean),

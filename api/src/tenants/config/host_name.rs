@@ -14,15 +14,21 @@ pub(super) fn read(values: &mut Reader) -> Option<HostNameSettings> {
     let known_errors = values.errors.len();
     let is_enabled = values.boolean("controlPlane.hostName.enabled").unwrap_or_default();
     let is_restricted = values.peek(SECTION).get("allowedSources").is_some();
+
     let mut allowed_sources = Vec::new();
     for text in values.string_list(SOURCES) {
-        let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-        let reason = format!(
-            "{:?}: must be an IP address or a range such as 192.0.2.0/24",
-            printable(&text)
-        );
-        allowed_sources.extend(network.ok().or_else(|| values.reject(SOURCES, &reason)));
+        match text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)) {
+            Ok(network) => allowed_sources.push(network),
+            Err(_) => {
+                let reason = format!(
+                    "{:?}: must be an IP address or a range such as 192.0.2.0/24",
+                    printable(&text)
+                );
+                values.reject::<()>(SOURCES, &reason);
+            }
+        }
     }
+
     if values.take(SECTION).is_some_and(|rest| rest != json!({})) {
         return values.reject(SECTION, "must be a mapping with only enabled and allowedSources");
     }

@@ -70,6 +70,7 @@ pub(super) fn sleep(values: &mut Reader) -> AutoSleep {
     } else {
         &PLATFORM
     };
+
     let sleep = AutoSleep {
         after_inactivity: if form.in_seconds {
             values.seconds(form.after_inactivity)
@@ -80,6 +81,7 @@ pub(super) fn sleep(values: &mut Reader) -> AutoSleep {
         wakeup_schedule: values.string(form.wakeup_schedule),
         timezone: values.string(form.timezone),
     };
+
     let errors = sleep.validate();
     if errors.is_empty() {
         return sleep;

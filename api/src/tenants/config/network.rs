@@ -41,11 +41,12 @@ pub(super) fn read(values: &mut Reader, config: &mut ControlPlaneConfig) {
     let services = cidr(values, SERVICE_CIDR, &SERVICE_PREFIXES).unwrap_or_default();
     let pods = cidr(values, POD_CIDR, &POD_PREFIXES).unwrap_or_default();
     set(config, [&services, &pods, &domain(values).unwrap_or_default()]);
+
     let services = config.service_cidr();
     let pods = config.pod_cidr();
-    if parse_cidr(services)
-        .zip(parse_cidr(pods))
-        .is_some_and(|(a, b)| overlap(a.0, b.0))
+    if let Some((service_range, _)) = parse_cidr(services)
+        && let Some((pod_range, _)) = parse_cidr(pods)
+        && overlap(service_range, pod_range)
     {
         let path = if config.pod_cidr.is_empty() {
             SERVICE_CIDR

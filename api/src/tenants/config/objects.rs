@@ -192,10 +192,12 @@ impl Manifest {
             },
             name: text(&metadata["name"]),
         };
+
         id.check()?;
         if !metadata["labels"].is_null() && !metadata["labels"].is_object() {
             return Err("metadata.labels must be a mapping");
         }
+
         if let Some(metadata) = body["metadata"].as_object_mut() {
             for name in [
                 "creationTimestamp",
@@ -228,6 +230,7 @@ pub fn parse_manifests(text: &str) -> Result<Vec<Manifest>, InvalidYaml> {
     if bodies.len() > MAX_OBJECTS {
         return Err(InvalidYaml(format!("must have at most {MAX_OBJECTS} objects")));
     }
+
     let mut manifests = Vec::new();
     let mut names = BTreeSet::new();
     let mut kinds = BTreeSet::new();
@@ -243,6 +246,7 @@ pub fn parse_manifests(text: &str) -> Result<Vec<Manifest>, InvalidYaml> {
         kinds.insert((id.api_version.clone(), id.kind.clone()));
         manifests.push(manifest);
     }
+
     if kinds.len() > MAX_KINDS {
         return Err(InvalidYaml(format!("must have at most {MAX_KINDS} different kinds")));
     }

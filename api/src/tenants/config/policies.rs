@@ -62,6 +62,7 @@ pub(super) fn quota_and_limit_range(values: &mut Reader) -> (StringMap, String) 
             values.take(section);
         }
     }
+
     let quota = quota(values);
     let range = limit_range(values);
     // Without entries, these ask for the defaults of the chart.
@@ -107,6 +108,7 @@ fn limit_range(values: &mut Reader) -> String {
         return String::new();
     }
     check_amounts(values, &amounts);
+
     let mut metadata = json!({ "name": LIMIT_RANGE_NAME });
     for name in ["labels", "annotations"] {
         let path = format!("{LIMIT_RANGE}.{name}");
@@ -127,6 +129,7 @@ fn limit_range(values: &mut Reader) -> String {
     if values.errors.len() > errors_before {
         return String::new();
     }
+
     let mut limit = json!({ "type": "Container" });
     for (name, resources) in amounts.iter().filter(|(_, resources)| !resources.is_empty()) {
         limit[*name] = json!(resources);

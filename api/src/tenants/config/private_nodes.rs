@@ -33,6 +33,7 @@ pub(super) fn read(values: &mut Reader) -> Option<PrivateNodes> {
         values.take("privateNodes");
         return None;
     }
+
     let entries = values.peek(AUTO_NODES).as_array().into_iter().flatten();
     let lists = entries.flat_map(|entry| [&entry["static"], &entry["dynamic"]]);
     // Pools are counted before they are read, because each can have several schedules to check.
@@ -40,11 +41,13 @@ pub(super) fn read(values: &mut Reader) -> Option<PrivateNodes> {
         values.take(AUTO_NODES);
         values.reject::<()>(AUTO_NODES, &format!("must have at most {MAX_POOLS} pools"));
     }
+
     let mut names = BTreeSet::new();
     let entries = list(values, AUTO_NODES, MAX_POOLS, |entry| {
         Some(provider_pools(entry, &mut names))
     });
     let mut pools: Vec<Pool> = entries.into_iter().flatten().collect();
+
     let quantities = pools.iter().filter_map(|pool| pool.quantity);
     if quantities.map(|quantity| quantity as usize).sum::<usize>() > MAX_NODES {
         values.reject::<()>(
@@ -108,35 +111,47 @@ fn provider_pools(entry: &mut Reader, names: &mut BTreeSet<String>) -> Vec<Pool>
         findings.reference("provider", &shared.provider);
         findings.member_properties("properties", &shared.properties);
     });
+
+    // The pools of an invalid entry are still read, so that their errors are reported too.
     let is_valid = entry.errors.is_empty();
-    let mut pools = list(entry, "static", MAX_POOLS, |item| pool(item, &shared, true, names));
+    let mut pools = list(entry, "static", MAX_POOLS, |item| {
+        pool(item, &shared, PoolKind::Static, names)
+    });
     pools.extend(list(entry, "dynamic", MAX_POOLS, |item| {
-        pool(item, &shared, false, names)
+        pool(item, &shared, PoolKind::Dynamic, names)
     }));
-    pools.retain(|_| is_valid);
-    pools
+    if is_valid { pools } else { Vec::new() }
 }
 
-fn pool(item: &mut Reader, shared: &Pool, is_static: bool, names: &mut BTreeSet<String>) -> Option<Pool> {
+/// The list of an entry of `autoNodes` that a pool is in.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PoolKind {
+    Static,
+    Dynamic,
+}
+
+fn pool(item: &mut Reader, shared: &Pool, kind: PoolKind, names: &mut BTreeSet<String>) -> Option<Pool> {
     let mut pool = Pool {
         name: required(item, "name").unwrap_or_default(),
         node_type_selector: list(item, "nodeTypeSelector", MAX_ENTRIES, |item| Some(requirement(item))),
         profile: item.string("profile").unwrap_or_default(),
         node_labels: item.string_map("nodeLabels"),
         taints: list(item, "taints", MAX_ENTRIES, |item| Some(taint(item))),
-        disruption: disruption(item, is_static),
+        disruption: disruption(item, kind),
         ..shared.clone()
     };
+
     let properties = item.string_map("properties");
     validate(item, |findings| findings.member_properties("properties", &properties));
     pool.properties.extend(properties);
-    if is_static {
+    if kind == PoolKind::Static {
         let reason = "must be a whole number of nodes";
         pool.quantity =
             required(item, "quantity").and_then(|n| n.parse().ok().or_else(|| item.reject("quantity", reason)));
     } else {
         pool.limits = item.string_map("limits");
     }
+
     validate(item, |findings| {
         if !pool.name.is_empty() {
             findings.dns_label("name", &pool.name);
@@ -214,7 +229,7 @@ fn seconds_or_never(values: &mut Reader, path: &str, default: Option<u64>) -> Op
 }
 
 /// Reads when a pool's nodes are removed. A static pool is not consolidated, so such settings are reported.
-fn disruption(item: &mut Reader, is_static: bool) -> Disruption {
+fn disruption(item: &mut Reader, kind: PoolKind) -> Disruption {
     let mut disruption = Disruption {
         consolidate_after_seconds: Some(DEFAULT_CONSOLIDATE_AFTER_SECONDS),
         termination_grace_period_seconds: seconds_or_never(item, "terminationGracePeriod", None),
@@ -222,7 +237,7 @@ fn disruption(item: &mut Reader, is_static: bool) -> Disruption {
         budgets: list(item, "disruption.budgets", MAX_BUDGETS, budget),
         ..Disruption::default()
     };
-    if !is_static {
+    if kind == PoolKind::Dynamic {
         let policies = [
             ("WhenEmpty", ConsolidationPolicy::WhenEmpty),
             (
@@ -234,12 +249,14 @@ fn disruption(item: &mut Reader, is_static: bool) -> Disruption {
         disruption.consolidation_policy = choice(item, "disruption.consolidationPolicy", &policies);
         disruption.consolidate_after_seconds = seconds_or_never(item, "disruption.consolidateAfter", default);
     }
+
     if disruption
         .expire_after_seconds
         .is_some_and(|seconds| seconds < MIN_LIFETIME_SECONDS)
     {
         item.reject::<()>("expireAfter", "must be Never, or at least 10m");
     }
+
     if disruption.budgets.is_empty() {
         disruption.budgets.push(Budget {
             nodes: DEFAULT_BUDGET_PERCENT,
@@ -255,20 +272,26 @@ fn budget(item: &mut Reader) -> Option<Budget> {
     if !reasons.iter().all(|reason| BUDGET_REASONS.contains(&reason.as_str())) {
         item.reject::<()>("reasons", "must be Empty, Underutilized or Drifted");
     }
+
     let schedule = item.string("schedule");
     let duration = item.duration("duration");
     if schedule.is_some() != duration.is_some() {
         item.reject::<()>("duration", "set both schedule and duration, or neither");
     }
-    if (schedule.as_deref()).is_some_and(|schedule| last_occurrence(schedule, SCHEDULE_PROBE).is_none()) {
+    if let Some(schedule) = &schedule
+        && last_occurrence(schedule, SCHEDULE_PROBE).is_none()
+    {
         item.reject::<()>("schedule", "must be a cron expression in UTC, such as \"0 9 * * 1-5\"");
     }
+
     let text = required(item, "nodes")?;
     let is_percentage = text.ends_with('%');
     let nodes = text.strip_suffix('%').unwrap_or(&text).parse::<u32>().ok();
-    let nodes = nodes.filter(|nodes| !is_percentage || *nodes <= 100);
+    let Some(nodes) = nodes.filter(|nodes| !is_percentage || *nodes <= 100) else {
+        return item.reject("nodes", "must be a whole number, or a percentage such as 10%");
+    };
     Some(Budget {
-        nodes: nodes.or_else(|| item.reject("nodes", "must be a whole number, or a percentage such as 10%"))?,
+        nodes,
         is_percentage,
         reasons,
         schedule: schedule.unwrap_or_default(),

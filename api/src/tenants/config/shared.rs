@@ -40,11 +40,13 @@ impl TenantConfig {
         if let Some(config) = interner.by_digest.get(&digest).and_then(Weak::upgrade) {
             return config;
         }
+
         let copy = definition.clone();
         let config = Arc::new(LazyConfig::new(Box::new(move || Self::parse(&copy))));
         if definition.is_empty() {
             LazyLock::force(&config);
         }
+
         if interner.by_digest.len() >= interner.sweep_at {
             interner.by_digest.retain(|_, config| config.strong_count() > 0);
             interner.sweep_at = 2 * interner.by_digest.len();

@@ -21,11 +21,13 @@ pub(super) fn read(values: &mut Reader) -> ControlPlaneSize {
         let count = text.parse::<u32>().ok().filter(|n| (1..=MAX_REPLICAS).contains(n));
         count.or_else(|| values.reject(REPLICAS, &format!("must be a whole number from 1 to {MAX_REPLICAS}")))
     });
+
     let cpu = [default.cpu_request, default.cpu_limit];
     let [cpu_request, cpu_limit] = request_and_limit(values, "cpu", ["50m", "64"], cpu);
     let memory = [default.memory_request, default.memory_limit].map(|bytes| bytes * 1000);
     let [memory_request, memory_limit] =
         request_and_limit(values, "memory", ["64Mi", "256Gi"], memory).map(|millis| millis / 1000);
+
     ControlPlaneSize {
         replicas: replicas.unwrap_or(default.replicas),
         cpu_request,
@@ -36,18 +38,25 @@ pub(super) fn read(values: &mut Reader) -> ControlPlaneSize {
 }
 
 /// Reads one resource, in thousandths of its unit. A default gives way to the other amount, if that is set.
-fn request_and_limit(values: &mut Reader, name: &str, [min, max]: [&str; 2], defaults: [u64; 2]) -> [u64; 2] {
+fn request_and_limit(
+    values: &mut Reader,
+    name: &str,
+    [min, max]: [&str; 2],
+    [default_request, default_limit]: [u64; 2],
+) -> [u64; 2] {
     let millis = |text: &str| text.parse().ok().map(Quantity::as_millis);
     let paths = ["requests", "limits"].map(|kind| format!("{RESOURCES}.{kind}.{name}"));
     let [request, limit] = paths.each_ref().map(|path| {
         let amount = millis(&values.string(path)?).filter(|n| (millis(min)..=millis(max)).contains(&Some(*n)));
         amount.or_else(|| values.reject(path, &format!("must be a quantity from {min} to {max}")))
     });
-    let limit = limit.unwrap_or(defaults[1].max(request.unwrap_or(0)));
+
+    let limit = limit.unwrap_or(default_limit.max(request.unwrap_or(0)));
     if request > Some(limit) {
-        values.reject::<()>(&paths[0], "must not exceed the limit");
+        let [request_path, _] = &paths;
+        values.reject::<()>(request_path, "must not exceed the limit");
     }
-    [request.unwrap_or(defaults[0]).min(limit), limit]
+    [request.unwrap_or(default_request).min(limit), limit]
 }
 
 /// Returns true if only a template may request `size`.

@@ -31,6 +31,7 @@ pub(super) fn read(values: &mut Reader) -> SnapshotSettings {
         schedule: schedule(&mut section),
         bucket: bucket(&mut section),
     };
+
     if section.errors.is_empty() {
         report_remaining(&mut section);
         let message = "Invalid value: this field is not supported, or does not belong to storage.type; remove it";
@@ -40,6 +41,7 @@ pub(super) fn read(values: &mut Reader) -> SnapshotSettings {
         });
         section.errors.extend(errors);
     }
+
     if section.errors.is_empty() {
         return settings;
     }
@@ -88,14 +90,17 @@ fn bucket(section: &mut Reader) -> Option<ProjectBucket> {
             return section.reject(STORAGE_TYPE, reason);
         }
     };
+
     let [url_path, name_path, namespace_path] = [url_field, "credential.secretName", "credential.secretNamespace"]
         .map(|field| format!("auto.storage.{kind}.{field}"));
+
     let url = section.string(&url_path).unwrap_or_default();
     match BucketUrl::parse(&url) {
         Ok(parsed) if parsed.service == service => {}
         Ok(_) => return section.reject(&url_path, &format!("must be a URL for the storage type {kind}")),
         Err(reason) => return section.reject(&url_path, &reason.0),
     }
+
     if section.take(&namespace_path).is_some() {
         let reason = "the secret is always a ProjectSecret of the tenant cluster's project; remove this field";
         return section.reject(&namespace_path, reason);

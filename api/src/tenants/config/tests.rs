@@ -455,7 +455,8 @@ fn service_range_cannot_change_once_it_is_in_use() {
 #[test]
 fn pod_range_and_domain_cannot_change_once_they_are_in_use() {
     let mut old = tenant(json!({}));
-    (old.status.pod_cidr, old.status.cluster_domain) = ("10.244.0.0/16".into(), "cluster.local".into());
+    old.status.pod_cidr = "10.244.0.0/16".into();
+    old.status.cluster_domain = "cluster.local".into();
     let values = "networking: {podCIDR: 10.32.0.0/12, advanced: {clusterDomain: shop.internal}}";
     let new = tenant(json!({ "helmRelease": { "values": values } }));
     assert_eq!(admission::validate(None, &new), []);

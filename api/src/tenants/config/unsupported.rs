@@ -107,6 +107,7 @@ pub(super) fn in_spec(vci: &VirtualClusterInstance) -> Vec<Finding> {
         let reason = "Hanse always connects through the host's agent";
         findings.push(Finding::new("spec.networkPeer", Impact::Harmless, reason));
     }
+
     // Placement fills in this name for the clients that display it. Only the `helm` runtime creates the namespace.
     let project = vci.metadata.namespace.as_deref().and_then(project_of_namespace);
     let generated = format!("loft-{}-v-{}", project.unwrap_or_default(), vci.metadata.name);
@@ -165,12 +166,14 @@ pub(super) fn in_values(values: &mut Reader) -> Vec<Finding> {
     for path in WITHOUT_REQUEST {
         values.take(path);
     }
+
     for (path, fact) in VALUES_FACTS {
         let is_fact = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned) == fact;
         if values.take(path).is_some_and(|value| !is_fact(&value)) {
             values.ignore(path);
         }
     }
+
     report_remaining(values);
     std::mem::take(&mut values.unsupported)
 }
@@ -190,6 +193,7 @@ pub(super) fn report(values: &mut Reader, path: &str, value: &Value) {
     let Value::Object(fields) = value else {
         return values.ignore(path);
     };
+
     let section = values.general_path(path);
     let count = values.unsupported.len();
     let mut has_known_keys_only = true;
@@ -206,6 +210,7 @@ pub(super) fn report(values: &mut Reader, path: &str, value: &Value) {
             None => report(values, &join(path, key), child),
         }
     }
+
     if has_known_keys_only && !path.is_empty() && values.unsupported.len() > count && settings::is_uniform(&section) {
         values.unsupported.truncate(count);
         values.ignore(path);

@@ -89,21 +89,20 @@ pub fn stage(vci: &VirtualClusterInstance, config: &TenantConfig, now: Timestamp
             remedy,
         };
     }
+
     let postponed = vci.status.deletion.postponed_at.filter(|at| *at >= last_activity(vci));
-    let deadline = round_up(
-        postponed
-            .unwrap_or_else(|| last_activity(vci))
-            .plus(limit)
-            .plus(RECORDING_MARGIN),
-    );
+    let idle_since = postponed.unwrap_or_else(|| last_activity(vci));
+    let deadline = round_up(idle_since.plus(limit).plus(RECORDING_MARGIN));
+
     let notice = (limit / 8).clamp(MIN_NOTICE, MAX_NOTICE);
     let final_warning = minus(deadline, notice * 2);
     let first_warning = minus(deadline, (limit / 4).min(MAX_EARLY_NOTICE)).min(final_warning);
-    if let Some(until) = postponed
-        .map(|at| first_warning.max(at.plus(MIN_NOTICE)))
-        .filter(|until| now < *until)
-    {
-        return Stage::Postponed { until };
+
+    if let Some(at) = postponed {
+        let until = first_warning.max(at.plus(MIN_NOTICE));
+        if now < until {
+            return Stage::Postponed { until };
+        }
     }
     if now < first_warning {
         return Stage::Active { until: first_warning };
@@ -114,6 +113,7 @@ pub fn stage(vci: &VirtualClusterInstance, config: &TenantConfig, now: Timestamp
             until: final_warning,
         };
     }
+
     let scheduled = vci.status.deletion.scheduled_at;
     match scheduled.filter(|at| *at >= deadline && now <= at.plus(MAX_DELAY)) {
         Some(at) if now >= at => Stage::Delete,

@@ -49,6 +49,7 @@ pub fn restored(record: &DeletedProject) -> Option<Value> {
     ] {
         meta.remove(field);
     }
+
     // Scoped keys are bound to this number, so those that ended with the deletion stay invalid.
     let restores = project["status"]["deletion"]["restores"].as_i64().unwrap_or(0);
     let status = project.as_object_mut()?.entry("status").or_insert_with(|| json!({}));

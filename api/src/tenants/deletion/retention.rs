@@ -43,12 +43,17 @@ pub fn stand_in(store: &TenantStore, release: Option<&HelmIntent>) -> VirtualClu
     vci.metadata.namespace.clone_from(&store.metadata.namespace);
     vci.metadata.uid.clone_from(&store.spec.tenant);
     vci.metadata.generation = 1;
+
     let status = &mut vci.status;
     status.deletion.previous_cluster.clone_from(&store.spec.cluster);
     // Each deletion raises the epoch, so no scoped key is bound to this number of restores.
     status.deletion.restores = store.spec.epochs.current().cast_signed();
     status.encryption = store.spec.encryption.as_ref().map(|keys| Box::new(keys.status.clone()));
-    status.runtime = Some(release.map_or(Runtime::Process, |_| Runtime::Helm));
+    status.runtime = Some(if release.is_some() {
+        Runtime::Helm
+    } else {
+        Runtime::Process
+    });
     status.helm = release.map(|release| {
         Box::new(HelmStatus {
             namespace: release.namespace.clone(),
@@ -74,6 +79,7 @@ pub fn record(
     let mut spec = vci.spec.clone();
     // Only the owner is at the top level, so that users with whom it was shared have no access to the record.
     let owner = spec.owner.take();
+
     let kept = VciStatus {
         kubernetes_version: status.kubernetes_version.clone(),
         control_plane: status.control_plane.clone(),
@@ -105,6 +111,7 @@ pub fn record(
         "" => status.deletion.previous_cluster.as_str(),
         cluster => cluster,
     };
+
     Object {
         api_version: DELETED_VIRTUAL_CLUSTERS.api_version(),
         kind: DELETED_VIRTUAL_CLUSTERS.kind.to_owned(),
@@ -146,6 +153,7 @@ pub fn restored(
     let mut vci = spec.instance()?;
     vci.api_version = VIRTUAL_CLUSTER_INSTANCES.api_version();
     vci.kind = VIRTUAL_CLUSTER_INSTANCES.kind.to_owned();
+
     let meta = &mut vci.metadata;
     meta.name = name.to_owned();
     meta.namespace.clone_from(&record.metadata.namespace);
@@ -154,6 +162,7 @@ pub fn restored(
     meta.finalizers = vec![FINALIZER_TENANT.to_owned()];
     meta.annotations
         .retain(|key, _| !SLEEP_ANNOTATIONS.contains(&key.as_str()));
+
     vci.spec.owner.clone_from(&spec.owner);
     let host = &mut vci.spec.cluster_ref;
     host.cluster.clear();
@@ -161,6 +170,7 @@ pub fn restored(
         host.namespace.clear();
         host.virtual_cluster = name.to_owned();
     }
+
     vci.status.sleep.last_activity = Some(now);
     vci.status.deletion = DeletionStatus {
         restores: vci.status.deletion.restores + 1,

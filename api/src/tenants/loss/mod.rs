@@ -180,6 +180,7 @@ fn can_lose_machine(claim: &NodeClaim, claims: &[NodeClaim], before: &[Pool], af
     let (Some(old), Some(new)) = (before.iter().find(is_own), after.iter().find(is_own)) else {
         return true;
     };
+
     let size = || claims.iter().filter(|other| other.status.pool == new.name).count();
     let shrinks = old.quantity != new.quantity && new.quantity.is_some_and(|quantity| (quantity as usize) < size());
     let selects = |pool: &Pool| {
@@ -203,18 +204,21 @@ pub fn assess(
     if super::external::is_external(instance) {
         return Loss::default();
     }
+
     let nodes = affected_nodes(instance, operation, claims);
     let is_awake = !instance.status.is_asleep();
     let is_update = matches!(operation, Update(_));
     let stops_all = shares_nodes(instance) && is_awake && !is_update;
     let stops_some = stops_all || !nodes.is_empty() || matches!(operation, AutoSleep | AutoDelete | Delete);
     let releases = matches!(operation, Sleep | Update(_) | Delete);
+
     let loses_volumes = match operation {
         // The disks of private nodes outlast their machines, and a restore forgets the newer ones.
         Restore => shares_nodes(instance) || !claims.is_empty() || TenantConfig::of(instance).private_nodes.is_some(),
         Move | Delete => shares_nodes(instance),
         Sleep | AutoSleep | AutoDelete | Update(_) => false,
     };
+
     let is_lost = |pod: &&Pod| {
         let is_on_machine = nodes.contains(&pod.node);
         match operation {
@@ -224,13 +228,13 @@ pub fn assess(
             _ => (stops_all || is_on_machine) && pod.is_work(),
         }
     };
+
     let only_if = |condition: bool, names: &[String]| if condition { names.to_vec() } else { Vec::new() };
     let mut volumes = only_if(loses_volumes, &workloads.volumes);
-    let local = workloads
-        .nodes_with_volumes
-        .iter()
-        .filter(|node| nodes.contains(*node) && !matches!(operation, Restore));
-    volumes.extend(local.map(|node| format!("local storage of {node}")));
+    if !matches!(operation, Restore) {
+        let local = workloads.nodes_with_volumes.iter().filter(|node| nodes.contains(*node));
+        volumes.extend(local.map(|node| format!("local storage of {node}")));
+    }
 
     let stops = |pod: &WebhookPod| operation.is_sleep() && (stops_all || nodes.contains(&pod.node));
     Loss {
@@ -273,10 +277,12 @@ pub fn changes_pools(old: &VirtualClusterInstance, new: &VirtualClusterInstance)
 impl Loss {
     /// Returns the value that records a confirmation of this loss. It is empty if nothing is lost.
     pub fn fingerprint(&self) -> String {
-        match self.is_incomplete {
-            true => ANY_LOSS.to_owned(),
-            false if self.is_empty() => String::new(),
-            false => digest(&json!([self.machines, self.volumes, self.webhooks, self.idleness()])),
+        if self.is_incomplete {
+            ANY_LOSS.to_owned()
+        } else if self.is_empty() {
+            String::new()
+        } else {
+            digest(&json!([self.machines, self.volumes, self.webhooks, self.idleness()]))
         }
     }
 
@@ -302,23 +308,30 @@ impl Loss {
             ("pod", &self.pods),
             ("volume", &self.volumes),
         ];
-        let line = |(noun, names): (&str, &Vec<String>)| {
+        let line = |noun: &str, names: &[String]| {
             let count = names.len();
-            let listed = names[..names.len().min(MAX_NAMES)].join(", ");
+            let listed = names[..count.min(MAX_NAMES)].join(", ");
             let plural = if count == 1 { "" } else { "s" };
             let more = if count > MAX_NAMES { ", ..." } else { "" };
-            (count > 0).then(|| format!("{count} {noun}{plural}: {listed}{more}"))
+            format!("{count} {noun}{plural}: {listed}{more}")
         };
-        let unread = self
-            .is_incomplete
-            .then(|| "workloads that cannot be listed now".to_owned());
-        let webhooks = line(("webhook", &self.webhooks))
-            .map(|listed| format!("{listed} (a stopped webhook that fails closed blocks its own restart)"));
-        let apis = self.removed_apis.iter().flat_map(RemovedApis::lines);
-        apis.chain(kinds.into_iter().filter_map(line))
-            .chain(webhooks)
-            .chain(unread)
-            .collect()
+
+        let mut lines = Vec::from_iter(self.removed_apis.iter().flat_map(RemovedApis::lines));
+        for (noun, names) in kinds {
+            if !names.is_empty() {
+                lines.push(line(noun, names));
+            }
+        }
+        if !self.webhooks.is_empty() {
+            let listed = line("webhook", &self.webhooks);
+            lines.push(format!(
+                "{listed} (a stopped webhook that fails closed blocks its own restart)"
+            ));
+        }
+        if self.is_incomplete {
+            lines.push("workloads that cannot be listed now".to_owned());
+        }
+        lines
     }
 
     /// Checks that nothing is lost, or that `code` confirms this loss. `place` says where the caller passes a code.
@@ -336,6 +349,7 @@ impl Loss {
         if self.is_empty() {
             return Ok(());
         }
+
         let meta = &instance.metadata;
         let status = &instance.status;
         let (action, target) = match operation {
@@ -345,6 +359,7 @@ impl Loss {
             Operation::Update(new) => ("this change", pools(new)),
             Operation::Delete | Operation::AutoDelete => ("the deletion", Vec::new()),
         };
+
         // Every operation changes a part of this state. The names of pods are left out, as they may keep changing.
         let restore = status.restore.as_ref().map(|restore| &restore.id);
         let state = json!([
@@ -361,11 +376,13 @@ impl Loss {
         if code == expected {
             return Ok(());
         }
+
         let message = format!(
             "{action} of {} {:?} can lose {self}; to accept that, repeat the request with {place}={expected}",
             InstanceKind::of(instance),
             meta.name
         );
+
         let cause = |reason: &str, message| Cause {
             reason: reason.to_owned(),
             message,

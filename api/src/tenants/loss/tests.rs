@@ -18,7 +18,9 @@ fn with_pools(pools: &str) -> VirtualClusterInstance {
 fn claims() -> [NodeClaim; 2] {
     [("m1", "dc", "gpu"), ("own", "", "")].map(|(name, provider, pool)| {
         let mut claim = NodeClaim::default();
-        (claim.metadata.name, claim.spec.provider_ref, claim.status.pool) = (name.into(), provider.into(), pool.into());
+        claim.metadata.name = name.into();
+        claim.spec.provider_ref = provider.into();
+        claim.status.pool = pool.into();
         claim
     })
 }

@@ -19,8 +19,10 @@ pub const NO_ACTIVITY_HEADER: &str = "x-hanse-no-activity";
 pub const MAX_WATCHERS: usize = 128;
 /// Time after a manual sleep for which its watchers cannot wake a tenant cluster, unless its spec sets it.
 const DEFAULT_IGNORE_WATCHERS: Duration = Duration::from_secs(1800);
-/// Minimum and maximum time between two records of a tenant cluster's activity.
-const RECORDING_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// Minimum time between two records of a tenant cluster's activity.
+const MIN_RECORDING_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum time between two records of a tenant cluster's activity.
+const MAX_RECORDING_INTERVAL: Duration = Duration::from_secs(60);
 /// First segments of the paths of probes.
 const PROBES: [&str; 4] = ["healthz", "readyz", "livez", "version"];
 
@@ -141,11 +143,10 @@ impl ActivityFilter {
 /// Returns the time that may pass between two records of activity, given the inactivity limits of a tenant cluster. It
 /// is a fraction of the shortest one, so the record of an active tenant cluster never reaches a limit.
 pub fn recording_interval(limits: impl IntoIterator<Item = Duration>) -> Duration {
-    let (min, max) = RECORDING_INTERVALS;
-    limits
-        .into_iter()
-        .min()
-        .map_or(max, |limit| (limit / 4).clamp(min, max))
+    match limits.into_iter().min() {
+        Some(limit) => (limit / 4).clamp(MIN_RECORDING_INTERVAL, MAX_RECORDING_INTERVAL),
+        None => MAX_RECORDING_INTERVAL,
+    }
 }
 
 /// Returns the digest that identifies a client: its access key, which may be empty, its user and its user agent.

@@ -56,6 +56,7 @@ pub fn mirror(vci: &mut VirtualClusterInstance) {
     let annotations = &mut vci.metadata.annotations;
     let sleep = &vci.status.sleep;
     annotations.retain(|key, _| key != LAST_ACTIVITY && !REPORTED.contains(&key.as_str()));
+
     let unix = |time: Option<Timestamp>| time.map(|time| unix_seconds(time).to_string());
     let copies = [
         (SLEEPING_SINCE, unix(sleep.sleeping_since)),
@@ -64,14 +65,15 @@ pub fn mirror(vci: &mut VirtualClusterInstance) {
         (SCHEDULED_WAKEUP, unix(sleep.scheduled_wakeup)),
         (FORCE, sleep.is_manual().then(|| "true".to_owned())),
     ];
-    annotations.extend(
-        copies
-            .into_iter()
-            .filter_map(|(key, value)| Some((key.to_owned(), value?))),
-    );
+    for (key, value) in copies {
+        if let Some(value) = value {
+            annotations.insert(key.to_owned(), value);
+        }
+    }
     if !sleep.is_manual() {
         annotations.retain(|key, value| key != FORCE || *value != "true");
     }
+
     if sleep.sleep_type == Some(SleepType::ForcedDuration) {
         let duration = sleep.forced_until.zip(sleep.sleeping_since);
         let seconds = duration.map_or(0, |(end, start)| end.since(start).as_secs());

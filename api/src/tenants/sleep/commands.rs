@@ -43,17 +43,20 @@ pub fn validate_annotations(
 ) -> Vec<Cause> {
     let annotations = &vci.metadata.annotations;
     let zone = schedule::parse_zone(annotations.get(TIMEZONE).map(String::as_str)).unwrap_or(TimeZone::UTC);
+
     let mut errors = Vec::new();
     for (key, value) in annotations {
         if !key.starts_with(PREFIX) || old.get(key) == Some(value) {
             continue;
         }
+
         // The `vcluster` CLI always sends its time zone, so that one cannot be rejected.
         let is_setting = [SLEEP_AFTER, SLEEP_SCHEDULE, WAKEUP_SCHEDULE].contains(&key.as_str());
         let is_from_definition = || instance_metadata::of(definition(vci)).annotations.get(key) == Some(value);
-        let result = match is_setting && !is_from_definition() && defined().overrides(definition(vci), key) {
-            true => Err("the tenant cluster's template or vcluster.yaml decides this; change it there".to_owned()),
-            false => validate_value(key, value, &zone),
+        let result = if is_setting && !is_from_definition() && defined().overrides(definition(vci), key) {
+            Err("the tenant cluster's template or vcluster.yaml decides this; change it there".to_owned())
+        } else {
+            validate_value(key, value, &zone)
         };
         if let Err(reason) = result {
             let message = format!("Invalid value: {:?}: {reason}", bounded(value));
@@ -64,7 +67,7 @@ pub fn validate_annotations(
 }
 
 fn validate_value(key: &str, value: &str, zone: &TimeZone) -> Result<(), String> {
-    let require = |is_valid: bool, reason: &str| is_valid.then_some(()).ok_or_else(|| reason.to_owned());
+    let require = |is_valid: bool, reason: &str| if is_valid { Ok(()) } else { Err(reason.to_owned()) };
     let is_short = value.len() <= MAX_LIST_BYTES;
     match key {
         FORCE | IGNORE_ALL | IGNORE_ACTIVE_CONNECTIONS => {
@@ -113,6 +116,7 @@ pub fn command(
     let is_forced = |annotations: &StringMap| annotations.get(FORCE).is_some_and(|value| value == "true");
     let duration = new.get(FORCE_DURATION).and_then(|text| text.parse::<u64>().ok());
     let sleep = &vci.status.sleep;
+
     // A manifest from before this sleep lacks its annotations, but does not ask to end it.
     let knows_state = !changed(SLEEPING_SINCE);
     let unforced = is_forced(old) && !is_forced(new) && knows_state;
@@ -121,6 +125,7 @@ pub fn command(
         || (changed(FORCE_DURATION) && is_forced(new) && knows_state);
     // A manifest that was exported during an earlier sleep does not ask for another one.
     let forced = forced && (knows_state || !new.contains_key(SLEEPING_SINCE) || sleep.last_wake.is_none());
+
     let reported = new.get(LAST_ACTIVITY).filter(|_| changed(LAST_ACTIVITY));
     let reported = reported.and_then(|text| text.parse().ok()).map(from_unix_seconds);
     let is_active = reported.is_some_and(|time| {
@@ -135,7 +140,11 @@ pub fn command(
     } else if forced {
         Some(TenantRequest::Sleep {
             time: now,
-            sleep_type: duration.map_or(SleepType::Forced, |_| SleepType::ForcedDuration),
+            sleep_type: if duration.is_some() {
+                SleepType::ForcedDuration
+            } else {
+                SleepType::Forced
+            },
             seconds: duration.unwrap_or(0),
             confirmed_loss: vci.status.confirmed_loss.clone(),
         })

@@ -13,12 +13,14 @@ const MAX_DAYS: i64 = 31;
 fn seconds_by_day(sleep: &SleepStatus, now: i64) -> BTreeMap<i64, i64> {
     let today = now.div_euclid(DAY_SECONDS);
     let days = today - MAX_DAYS + 1..=today;
+
     let mut seconds = BTreeMap::new();
     if let Some(history) = &sleep.history {
         let recorded = (unix_seconds(history.start).div_euclid(DAY_SECONDS)..).zip(&history.seconds);
         let recent = recorded.filter(|(day, _)| days.contains(day));
         seconds.extend(recent.map(|(day, slept)| (day, (*slept).clamp(0, DAY_SECONDS))));
     }
+
     if let Some(since) = sleep.sleeping_since.map(unix_seconds) {
         for day in days {
             let slept = now.min((day + 1) * DAY_SECONDS) - since.max(day * DAY_SECONDS);
@@ -27,6 +29,7 @@ fn seconds_by_day(sleep: &SleepStatus, now: i64) -> BTreeMap<i64, i64> {
             }
         }
     }
+
     seconds.retain(|_, slept| *slept > 0);
     seconds
 }
@@ -47,12 +50,14 @@ pub fn percent_asleep(sleep: &SleepStatus, created: Timestamp, days: u8, now: Ti
     let created = unix_seconds(created);
     let now = unix_seconds(now);
     let start = created.max(now - i64::from(days) * DAY_SECONDS);
+
     let in_period = |(day, slept): (i64, i64)| {
         let day_start = created.max(day * DAY_SECONDS);
         let day_end = now.min((day + 1) * DAY_SECONDS);
         let covered = (day_end - day_start.max(start)).max(0);
         slept as f64 * covered as f64 / (day_end - day_start).max(1) as f64
     };
+
     let slept = seconds_by_day(sleep, now)
         .into_iter()
         .map(in_period)

@@ -63,7 +63,6 @@ pub fn sleep_mode_config(
     let flag = |key: &str| text(key).map(|value| value == "true");
     let forced = sleep.forced_until.zip(sleep.sleeping_since);
     let forced = forced.map_or(0, |(end, start)| end.since(start).as_secs());
-    let created = vci.metadata.creation_timestamp.unwrap_or(now);
     let spec = SleepModeSpec {
         force_sleep: sleep.is_manual().then_some(true),
         force_sleep_duration: (sleep.sleep_type == Some(SleepType::ForcedDuration)).then_some(forced),
@@ -81,6 +80,8 @@ pub fn sleep_mode_config(
         ignore_resource_names: text(IGNORE_RESOURCE_NAMES),
         ignore_user_agents: text(IGNORE_USER_AGENTS),
     };
+
+    let created = vci.metadata.creation_timestamp.unwrap_or(now);
     let status = SleepModeStatus {
         last_activity: unix_seconds(last_activity(vci)),
         last_activity_info: sleep.last_activity_info.clone(),

@@ -52,6 +52,7 @@ impl Schedule<'_> {
     fn parse(&self, time: Timestamp) -> Result<(croner::Cron, Zoned), String> {
         let start = jiff::Timestamp::from_second(unix_seconds(time)).map_err(|error| error.to_string())?;
         let start = start.to_zoned(self.zone.clone());
+
         let expression = self.expression.trim();
         if expression.len() > MAX_EXPRESSION_BYTES || !expression.is_ascii() {
             return Err(format!("must have at most {MAX_EXPRESSION_BYTES} ASCII characters"));
@@ -65,6 +66,7 @@ impl Schedule<'_> {
             }
             _ => return Err("must be a cron expression with five fields, such as \"0 20 * * 1-5\"".to_owned()),
         };
+
         let cron = CronParser::builder().sloppy_ranges(true).build().parse(&pattern);
         let cron = cron.map_err(|error| format!("not a cron expression: {error}"))?;
         if !can_match(&cron.pattern) {

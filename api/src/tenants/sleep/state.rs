@@ -67,9 +67,10 @@ pub fn fall_asleep(vci: &mut VirtualClusterInstance, kind: SleepType, duration: 
     status.sleep.sleeping_since = Some(since);
     status.sleep.sleep_type = Some(kind);
     status.sleep.forced_until = duration.map(|duration| since.plus(duration));
-    let (phase, reason) = match status.sleep.is_stopped() {
-        true => (Phase::Sleeping, REASON_SLEEPING),
-        false => (Phase::Pending, REASON_FALLING_ASLEEP),
+    let (phase, reason) = if status.sleep.is_stopped() {
+        (Phase::Sleeping, REASON_SLEEPING)
+    } else {
+        (Phase::Pending, REASON_FALLING_ASLEEP)
     };
     let message = describe_sleep(vci);
     set_not_serving(vci, phase, (reason, &message), now);
@@ -88,16 +89,22 @@ pub fn wake(vci: &mut VirtualClusterInstance, cause: WakeCause, client: Client<'
         InstanceKind::Space => "the space",
     };
     let message = format!("woken {}; {starting} is starting", describe_wake(&wake));
+
     let sleep = &mut vci.status.sleep;
     history::end_sleep(sleep, now);
-    sleep.transition = Some(match sleep.is_stopped() {
-        true => SleepTransition::Starting,
-        false => SleepTransition::Restarting,
+    sleep.transition = Some(if sleep.is_stopped() {
+        SleepTransition::Starting
+    } else {
+        SleepTransition::Restarting
     });
-    (sleep.sleeping_since, sleep.sleep_type, sleep.forced_until) = (None, None, None);
+    sleep.sleeping_since = None;
+    sleep.sleep_type = None;
+    sleep.forced_until = None;
     sleep.watchers.clear();
-    (sleep.last_activity, sleep.last_activity_info) = (Some(now), None);
+    sleep.last_activity = Some(now);
+    sleep.last_activity_info = None;
     sleep.last_wake = Some(Box::new(wake));
+
     set_not_serving(vci, Phase::Pending, (REASON_WAKING, &message), now);
 }
 
@@ -106,9 +113,12 @@ fn set_not_serving(vci: &mut VirtualClusterInstance, phase: Phase, (reason, mess
         InstanceKind::Tenant => &SERVING_CONDITIONS,
         InstanceKind::Space => &SPACE_CONDITIONS,
     };
+
     let status = &mut vci.status;
-    (status.phase, status.online) = (phase, false);
-    (status.reason, status.message) = (reason.to_owned(), message.to_owned());
+    status.phase = phase;
+    status.online = false;
+    status.reason = reason.to_owned();
+    status.message = message.to_owned();
     for &kind in conditions {
         status
             .conditions

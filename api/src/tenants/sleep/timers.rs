@@ -71,20 +71,24 @@ pub fn run_timers(
     let sleep = &mut vci.status.sleep;
     let fired = advance_schedules(sleep, settings, now);
     let (sleep_at, wake_at) = fired.clone().unwrap_or_default();
+
     // Only the most recent event counts, whether it is a scheduled time, a sleep or a wake.
     let last_change = sleep.sleeping_since.max(sleep.last_wake.as_ref().map(|wake| wake.time));
     let should_sleep = sleep_at > last_change && sleep_at >= wake_at;
     let should_wake = wake_at > last_change.max(sleep_at) && wake_at.is_some_and(|at| !sleep.is_locked(at));
+
     if sleep.forced_until.is_some_and(|end| end <= now) {
         sleep.forced_until = None;
         sleep.sleep_type = sleep.sleep_type.map(|_| SleepType::Forced);
     }
     annotations::mirror(vci);
+
     let is_asleep = vci.status.is_asleep();
     if is_asleep && should_wake && may_wake {
         wake(vci, WakeCause::Schedule, Client::default(), now);
         return TimerOutcome::Woken;
     }
+
     let kind = match fired {
         Err(reason) => return TimerOutcome::InvalidSchedule(reason.to_string()),
         Ok(_) if !is_asleep && should_sleep => SleepType::Scheduled,
@@ -122,14 +126,15 @@ fn advance_schedules(
     now: Timestamp,
 ) -> Result<(Option<Timestamp>, Option<Timestamp>), ScheduleError> {
     let digest = settings.schedule_digest();
-    let stored = (sleep.scheduled_sleep.take(), sleep.scheduled_wakeup.take());
+    let mut stored_sleep = sleep.scheduled_sleep.take();
+    let mut stored_wake = sleep.scheduled_wakeup.take();
     // The times of other schedules do not count.
-    let stored = if sleep.schedule_digest == digest {
-        stored
-    } else {
-        (None, None)
-    };
+    if sleep.schedule_digest != digest {
+        stored_sleep = None;
+        stored_wake = None;
+    }
     sleep.schedule_digest = digest;
+
     let advance = |expression: Option<&str>, stored: Option<Timestamp>, next: &mut Option<Timestamp>| {
         let Some(expression) = expression else {
             return Ok::<_, ScheduleError>(None);
@@ -143,8 +148,12 @@ fn advance_schedules(
         let due = stored.filter(|time| *time <= now);
         Ok(due.and_then(|due| schedule.last_until(now).max(Some(due))))
     };
-    let on_sleep = settings.schedule.as_deref();
-    let on_wake = settings.wakeup_schedule.as_deref();
-    let sleep_at = advance(on_sleep, stored.0, &mut sleep.scheduled_sleep)?;
-    Ok((sleep_at, advance(on_wake, stored.1, &mut sleep.scheduled_wakeup)?))
+
+    let sleep_at = advance(settings.schedule.as_deref(), stored_sleep, &mut sleep.scheduled_sleep)?;
+    let wake_at = advance(
+        settings.wakeup_schedule.as_deref(),
+        stored_wake,
+        &mut sleep.scheduled_wakeup,
+    )?;
+    Ok((sleep_at, wake_at))
 }

@@ -130,6 +130,7 @@ fn slice(cx: &mut Context, arguments: &[Value]) -> Result<Value> {
     let end = arguments
         .get(2)
         .map_or(Ok(cx.length(whole).unwrap_or(0)), Value::size)?;
+
     if let Value::Text(text) = whole {
         let text = cx.read(text)?;
         return substring(cx, &text, start, end);

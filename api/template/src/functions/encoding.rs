@@ -74,11 +74,15 @@ fn write_json(cx: &mut Context, out: &mut String, value: &Value, style: JsonStyl
         Value::Nil => return push(out, "null"),
         other => return push(out, &show(cx, other)?),
     };
+
     let is_pretty = style == JsonStyle::Pretty && !children.is_empty();
     let line_break = |depth: usize| if is_pretty { new_line(2 * depth) } else { String::new() };
+
     push(out, open)?;
     for (index, (key, child)) in children.iter().enumerate() {
-        push(out, if index > 0 { "," } else { "" })?;
+        if index > 0 {
+            push(out, ",")?;
+        }
         push(out, &line_break(depth + 1))?;
         if let Some(key) = key {
             push(out, &json_string(&cx.read(key)?, style))?;
@@ -126,6 +130,7 @@ fn write_yaml(cx: &mut Context, out: &mut String, value: &Value, indent: usize, 
                     push(out, &new_line(indent))?;
                 }
                 push(out, &yaml_string(cx, key)?)?;
+
                 let inner = if matches!(item, Value::Map(_)) {
                     indent + 2
                 } else {

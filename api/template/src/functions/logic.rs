@@ -28,7 +28,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
         Ok(Value::Bool(a.iter().any(|value| cx.is_true(value))))
     }),
     function("ternary", 3, 3, |_, a| match &a[2] {
-        Value::Bool(condition) => Ok(a[usize::from(!*condition)].clone()),
+        Value::Bool(true) => Ok(a[0].clone()),
+        Value::Bool(false) => Ok(a[1].clone()),
         other => Err(other.mismatch("a boolean")),
     }),
     function("kindOf", 1, 1, |cx, a| cx.new_string(a[0].kind())),

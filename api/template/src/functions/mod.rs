@@ -117,9 +117,11 @@ pub(crate) fn call(cx: &mut Context, name: &str, arguments: &[Value]) -> Result<
     if !(entry.min_arguments..=entry.max_arguments).contains(&arguments.len()) {
         return Err(format!("{name}: wrong number of arguments: {}", arguments.len()).into());
     }
+
     cx.budget.charge(STEP)?;
     cx.saw_untrusted = false;
     let result = (entry.body)(cx, arguments).map_err(|error| format!("{name}: {error}"))?;
+
     if entry.composes && cx.saw_untrusted {
         cx.reads_masked = true;
         let masked = (entry.body)(cx, arguments);

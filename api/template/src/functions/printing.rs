@@ -159,12 +159,13 @@ fn parse_directive(text: &str) -> Result<(Directive<'_>, &str)> {
     let flags = &text[..text.len() - rest.len()];
     let width = take_number(&mut rest);
     check_size(width)?;
+
     let mut precision = None;
-    let mut position = None;
     if let Some(after) = rest.strip_prefix('.') {
         rest = after;
         precision = Some(take_number(&mut rest));
     }
+    let mut position = None;
     if let Some(after) = rest.strip_prefix('[') {
         rest = after;
         position = Some(take_number(&mut rest));
@@ -172,6 +173,7 @@ fn parse_directive(text: &str) -> Result<(Directive<'_>, &str)> {
             .strip_prefix(']')
             .ok_or("the format has an invalid argument index")?;
     }
+
     let mut chars = rest.chars();
     let verb = chars.next().ok_or("the format ends with an incomplete verb")?;
     let directive = Directive {
@@ -199,6 +201,7 @@ fn printf(cx: &mut Context, arguments: &[Value]) -> Result<Value> {
             push(&mut out, "%")?;
             continue;
         }
+
         is_reordered |= directive.position.is_some();
         next = directive.position.unwrap_or(next);
         let value = arguments
@@ -208,6 +211,7 @@ fn printf(cx: &mut Context, arguments: &[Value]) -> Result<Value> {
         push(&mut out, &pad(&directive, value, &apply_verb(cx, &directive, value)?))?;
         next += 1;
     }
+
     if next < arguments.len() && !is_reordered {
         return Err("there are more arguments than verbs".into());
     }

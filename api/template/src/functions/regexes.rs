@@ -83,6 +83,7 @@ fn substrings(cx: &mut Context, text: &str, spans: &[Span]) -> Result<Value> {
 fn split(cx: &mut Context, arguments: &[Value]) -> Result<Value> {
     let limit = limit(&arguments[2])?;
     let (text, separators) = find(cx, arguments, limit)?;
+
     let mut parts = Vec::new();
     let mut position = 0;
     // An empty match at either end of the text separates nothing.
@@ -103,12 +104,14 @@ fn replace(cx: &mut Context, arguments: &[Value], expand: bool) -> Result<Value>
     let text = cx.str(&arguments[1])?;
     let replacement = cx.str(&arguments[2])?;
     let references = if expand { replacement.matches('$').count() } else { 0 };
+
     let mut out = String::new();
     let mut position = 0;
     let mut work = 0;
     for_each_match(cx, (&*source, &*text), usize::MAX, &mut |(start, end), captures| {
         push(&mut out, &text[position..start])?;
         position = end;
+
         // A reference may scan the replacement, and expands to at most the whole match.
         work += replacement.len() + references * (replacement.len() + end - start);
         check_size(work)?;
@@ -118,6 +121,7 @@ fn replace(cx: &mut Context, arguments: &[Value], expand: bool) -> Result<Value>
         captures.expand(&replacement, &mut out);
         Ok(())
     })?;
+
     cx.budget.charge(work)?;
     push(&mut out, &text[position..])?;
     cx.new_string(&out)

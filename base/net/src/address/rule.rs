@@ -73,6 +73,7 @@ impl FromStr for Rule {
                  \"10.1.0.0/16:8443\" or \"[fd12::/64]:443\""
             ))
         };
+
         let (hosts, port) = split_port(text).ok_or_else(malformed)?;
         let hosts = match (hosts.parse::<IpNet>(), Host::parse(hosts)) {
             (Ok(network), _) => Hosts::Network(network.trunc()),
@@ -80,6 +81,7 @@ impl FromStr for Rule {
             (_, Some(Host::Name(name))) => Hosts::Name(name),
             (Err(_), None) => return Err(malformed()),
         };
+
         // Reject a rule that could never match. Networks wider than /8 always contain usable addresses.
         if let Hosts::Network(network) = &hosts
             && network.prefix_len() >= 8

@@ -86,6 +86,7 @@ impl TransportError {
         if let Some(reason) = error_chain(cause).strip_prefix("tunnel error: ") {
             return Self::new(FailureStage::Connect, format!("proxy error: {reason}"));
         }
+
         let root = root_cause(cause);
         let io_kind = root.downcast_ref::<io::Error>().map(io::Error::kind);
         let stage = if error.is_dns() {

@@ -9,6 +9,7 @@ use hanse_base::clock::{SharedClock, timeout};
 use parking_lot::Mutex;
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -27,13 +28,15 @@ const SERVER_LOOKUP_TTL: Duration = Duration::from_secs(30);
 const SERVER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The `[outbound]` section of `server.toml`. By default, only public HTTPS destinations are allowed.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct OutboundConfig {
     /// Further destinations, which may also use plain HTTP. A loopback address or an address of a server is allowed
     /// only by a rule for exactly that address.
+    #[schemars(with = "Vec<String>")]
     pub allow: Vec<Rule>,
     /// Public networks that are treated like private ones. `allow` makes exceptions from them.
+    #[schemars(with = "Vec<String>")]
     pub deny: Vec<Network>,
 }
 
@@ -233,6 +236,7 @@ fn destination(url: &Url) -> Result<(Host, Route), Blocked> {
     if !url.username().is_empty() || url.password().is_some() {
         return Err(Blocked::Credentials);
     }
+
     let host = url
         .host_str()
         .and_then(|host| Host::parse(host.trim_matches(['[', ']'])));

@@ -156,11 +156,13 @@ impl Client {
         let Some(guard) = &self.settings.guard else {
             return Ok(self.pool.lock().client.clone());
         };
+
         let rejected = |reason: String| TransportError::new(FailureStage::Resolve, reason);
         let route = guard
             .check_request(url)
             .await
             .map_err(|error| rejected(error.to_string()))?;
+
         let mut pool = self.pool.lock();
         if pool.route != route {
             *pool = self
@@ -253,6 +255,7 @@ impl Settings {
         // The default would end an upload when the server stops reading for 30 s. Callers set their own timeouts.
         #[cfg(target_os = "linux")]
         let builder = builder.tcp_user_timeout(None);
+
         let builder = match &self.proxy {
             Some(proxy) => builder.proxy(proxy.clone()),
             None => builder.no_proxy(),
@@ -265,6 +268,7 @@ impl Settings {
             Some(guard) => builder.dns_resolver(std::sync::Arc::new(GuardedResolver(guard.clone(), route))),
             None => builder,
         };
+
         let client = builder.build().map_err(|error| ConfigError::Tls(error.to_string()))?;
         Ok(Pool { client, route })
     }
@@ -273,9 +277,11 @@ impl Settings {
 fn convert_request(request: Request<impl Into<Body>>, allows_http: bool) -> Result<reqwest::Request, TransportError> {
     let invalid = |reason: &str| TransportError::new(FailureStage::Resolve, reason);
     let uri = request.uri().clone();
-    if uri.scheme_str() != Some("https") && !(allows_http && uri.scheme_str() == Some("http")) {
+    let is_allowed = uri.scheme_str() == Some("https") || (allows_http && uri.scheme_str() == Some("http"));
+    if !is_allowed {
         return Err(invalid("the URL scheme is not https"));
     }
+
     let request = reqwest::Request::try_from(request).map_err(|_| invalid("the URL is invalid"))?;
     // URL parsing resolves `..`, which would send a request for an object of that name to the object's parent.
     if !percent_decode_str(request.url().path()).eq(percent_decode_str(uri.path())) {

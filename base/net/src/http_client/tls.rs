@@ -36,6 +36,7 @@ pub fn tls_config(trust: &Trust) -> Result<ClientConfig, ConfigError> {
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|e| ConfigError::Tls(e.to_string()))?;
+
     let builder = match trust {
         Trust::Insecure => builder
             .dangerous()
@@ -52,6 +53,7 @@ pub fn tls_config(trust: &Trust) -> Result<ClientConfig, ConfigError> {
             builder.with_root_certificates(roots.ok_or(ConfigError::NoSystemCa)?)
         }
     };
+
     let mut config = builder.with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)

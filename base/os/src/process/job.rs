@@ -44,6 +44,7 @@ pub async fn output(
     };
     command.stdin(stdin).kill_on_drop(true);
     let mut child = spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()))?;
+
     let stdout = read_bounded(child.stdout.take(), MAX_STDOUT_BYTES);
     let stderr = read_bounded(child.stderr.take(), MAX_STDERR_BYTES);
     let stdin = child.stdin.take();
@@ -55,6 +56,7 @@ pub async fn output(
     };
     let (written, ended) = join(write, try_join3(child.wait(), stdout, stderr)).await;
     let (status, (stdout, is_cut), (stderr, _)) = ended?;
+
     // A program that fails may not read its input, and its own message says more than a broken pipe.
     if status.success() {
         written?;

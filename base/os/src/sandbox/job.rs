@@ -116,7 +116,8 @@ impl JobSandbox {
     pub fn spawn(&self, command: &mut Command, access: &JobAccess) -> io::Result<Child> {
         // Rust sets this flag on its own descriptors, but not on those of C libraries or of the parent process.
         close_fds::set_fds_cloexec_threadsafe(3, &[]);
-        let runtime = tokio::runtime::Handle::current();
+
+        let async_runtime = tokio::runtime::Handle::current();
         // `RLIMIT_DATA` lets one mapping of any size pass if it replaces a reservation, as all of Go's heap does.
         let max_mapping = access.memory_bytes.map(|bytes| bytes / 8);
         let child = run_restricted(false, &[], || {
@@ -132,11 +133,15 @@ impl JobSandbox {
             set_capabilities(None, none)?;
             if self.seccomp.is_ok() {
                 system_calls::restrict(access.runs_plugins)?;
-                max_mapping.map_or(Ok(()), system_calls::limit_mappings)?;
+                if let Some(max_mapping) = max_mapping {
+                    system_calls::limit_mappings(max_mapping)?;
+                }
             }
-            let _runtime = runtime.enter();
+
+            let _entered = async_runtime.enter();
             command.spawn()
         })?;
+
         let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         let maximum = access.memory_bytes.zip(max_mapping).map(|(all, last)| all - last);
         if pid.is_some() && maximum.is_some() {

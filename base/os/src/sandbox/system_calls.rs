@@ -100,12 +100,14 @@ fn rule(index: u8, comparison: SeccompCmpOp, values: &[c_int]) -> Result<Seccomp
 
 fn denied_calls(runs_plugins: bool) -> Result<Calls, BackendError> {
     let mut denied: Calls = DENIED.iter().map(|call| (*call, Vec::new())).collect();
+
     // Multipath TCP and TCP Fast Open would bypass Landlock's rules for ports.
     let mut sockets = vec![rule(2, Gt, &[libc::IPPROTO_UDP])?];
-    for (call, flags) in [(libc::SYS_sendto, 3), (libc::SYS_sendmsg, 2), (libc::SYS_sendmmsg, 3)] {
+    for (call, flags_argument) in [(libc::SYS_sendto, 3), (libc::SYS_sendmsg, 2), (libc::SYS_sendmmsg, 3)] {
         let is_set = MaskedEq(libc::MSG_FASTOPEN.unsigned_abs().into());
-        denied.insert(call, vec![rule(flags, is_set, &[libc::MSG_FASTOPEN])?]);
+        denied.insert(call, vec![rule(flags_argument, is_set, &[libc::MSG_FASTOPEN])?]);
     }
+
     let mut families = vec![libc::AF_INET, libc::AF_INET6];
     if runs_plugins {
         families.extend([libc::AF_UNIX, libc::AF_NETLINK]);
@@ -118,6 +120,7 @@ fn denied_calls(runs_plugins: bool) -> Result<Calls, BackendError> {
             sockets.push(datagrams);
         }
     }
+
     sockets.push(rule(0, Ne, &families)?);
     denied.insert(libc::SYS_socket, sockets);
     Ok(denied)

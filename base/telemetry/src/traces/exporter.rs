@@ -45,15 +45,18 @@ pub(super) fn from_variables(
         variable(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
             .or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
     };
+
     let is_disabled = variable("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"));
     let Some(endpoint) = setting("ENDPOINT").filter(|_| !is_disabled) else {
         return Ok(None);
     };
+
     let url = Url::parse(&endpoint).map_err(|_| TraceConfigError::Endpoint)?;
     // The library logs the URL when an export fails.
     if !matches!(url.scheme(), "http" | "https") || url.authority().contains('@') {
         return Err(TraceConfigError::Endpoint);
     }
+
     let ca = setting("CERTIFICATE").map(std::fs::read_to_string).transpose();
     let ca = ca.map_err(TraceConfigError::Certificate)?;
     Ok(Some(match setting("PROTOCOL").as_deref() {

@@ -42,6 +42,7 @@ pub fn init(service: &'static str, instance: &str, clock: SharedClock) -> Result
     let Some(exporter) = exporter::from_variables(variable, clock.clone())? else {
         return Ok(());
     };
+
     let resource = Resource::builder()
         .with_service_name(variable("OTEL_SERVICE_NAME").unwrap_or_else(|| service.to_owned()))
         .with_attribute(KeyValue::new("service.instance.id", instance.to_owned()))
@@ -123,8 +124,14 @@ struct Recorder {
     provider: SdkTracerProvider,
     tracer: SdkTracer,
     clock: SharedClock,
-    /// The current second of the monotonic clock, and the number of spans that were recorded in it.
-    window: Mutex<(u64, u32)>,
+    window: Mutex<Window>,
+}
+
+/// The spans that were recorded in the current second of the monotonic clock.
+#[derive(Default)]
+struct Window {
+    second: u64,
+    spans: u32,
 }
 
 impl Recorder {
@@ -144,15 +151,12 @@ impl Recorder {
             headers.remove(TRACEPARENT);
             return None;
         }
-        if headers
-            .get_all(TRACESTATE)
-            .iter()
-            .map(|value| value.len())
-            .sum::<usize>()
-            > MAX_VALUE_BYTES
-        {
+
+        let state_bytes: usize = headers.get_all(TRACESTATE).iter().map(|value| value.len()).sum();
+        if state_bytes > MAX_VALUE_BYTES {
             headers.remove(TRACESTATE);
         }
+
         let propagator = TraceContextPropagator::new();
         let parent = propagator.extract_with_context(&Context::new(), &HeaderExtractor(headers));
         let builder = self.tracer.span_builder(name.to_string()).with_kind(kind);
@@ -161,17 +165,17 @@ impl Recorder {
         if !context.span().is_recording() {
             return None;
         }
-        self.window.lock().1 += 1;
+        self.window.lock().spans += 1;
         Some(context)
     }
 
     fn has_budget(&self) -> bool {
         let second = self.clock.mono().as_secs();
         let mut window = self.window.lock();
-        if window.0 < second {
-            *window = (second, 0);
+        if window.second < second {
+            *window = Window { second, spans: 0 };
         }
-        window.1 < MAX_SPANS_PER_SECOND
+        window.spans < MAX_SPANS_PER_SECOND
     }
 }
 

@@ -9,7 +9,7 @@ use anyhow::Result;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_agent::intent_store::{AcceptOutcome, IntentStore};
-use hanse_api::fleet::intent::{AgentReport, ApplyResult, TenantReport, TenantState};
+use hanse_api::fleet::intent::{AgentReport, ApplyResult, TenantIntent, TenantReport, TenantState};
 use hanse_server::simulated::Endpoints;
 use hanse_tunnel::{AgentEvents, AgentHub as _, Body, RequestHead, Settings, Target, UpgradeOutcome, empty_body};
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ const KUBERNETES_VERSION: &str = "1.36.3";
 
 /// Starts the agents of all connected clusters.
 pub(super) fn start_all() -> Result<()> {
-    for (index, (cluster, _)) in CLUSTERS.into_iter().enumerate() {
+    for (index, cluster) in CLUSTERS.map(|cluster| cluster.name).into_iter().enumerate() {
         std::fs::create_dir(cluster)?;
         let agent = Agent {
             intents: IntentStore::open(Path::new(cluster).join("intent.json"), cluster)?,
@@ -56,7 +56,7 @@ struct Connection {
 #[async_trait]
 impl AgentEvents for Connection {
     async fn request(&self, _server: &str, head: RequestHead, body: Body) -> http::Response<Body> {
-        let region = CLUSTERS[self.agent].1;
+        let region = CLUSTERS[self.agent].region;
         network::travel(self.server, region).await;
         let response = match &head.target {
             Target::Tenant { id } => control_plane::serve(self.agent, id, &head, body).await,
@@ -90,7 +90,8 @@ async fn keep_running(index: usize) {
 
 /// Connects to `server` and receives its intents, or lets the connection time out.
 fn maintain_session(index: usize, server: usize) {
-    let (cluster, region) = CLUSTERS[index];
+    let cluster = CLUSTERS[index].name;
+    let region = CLUSTERS[index].region;
     let hub = machine(server, |machine| Arc::clone(&machine.process.hub));
     let is_connected = hub.reachable().contains(cluster);
     if !is_connected {
@@ -113,11 +114,18 @@ fn maintain_session(index: usize, server: usize) {
         hub.connect(cluster, Arc::new(Connection { agent: index, server }));
     }
 
-    let sent_before = step_start().saturating_sub(network::latency(server, region));
+    receive_intents(index, server);
+}
+
+/// Accepts the intents from `server` that have been in flight for the latency of the link.
+fn receive_intents(index: usize, server: usize) {
+    let cluster = CLUSTERS[index].name;
+    let sent_before = step_start().saturating_sub(network::latency(server, CLUSTERS[index].region));
+
     fleet(|fleet| {
         let in_flight = &mut fleet.agents[index].sessions[server].in_flight;
         let arrived = Vec::from_iter(in_flight.extract_if(.., |_, (sent_at, _)| *sent_at <= sent_before));
-        for (_, (_, intent)) in arrived {
+        for (_registry, (_sent_at, intent)) in arrived {
             match fleet.agents[index].intents.accept(&intent) {
                 Ok(AcceptOutcome::Stored) => fleet.agents[index].accepted += 1,
                 Ok(AcceptOutcome::Stale) => {}
@@ -129,10 +137,11 @@ fn maintain_session(index: usize, server: usize) {
 
 /// Starts and stops control planes.
 fn follow_intent(index: usize) {
-    let cluster = CLUSTERS[index].0;
+    let cluster = CLUSTERS[index].name;
     agent(index, |agent| {
         let intent = agent.intents.last().filter(|_| !agent.is_down);
         let desired = intent.map_or(&[][..], |intent| &intent.tenants);
+
         agent.control_planes.retain(|uid, running| {
             let epoch = running.intent.epoch;
             let stays = desired
@@ -151,28 +160,33 @@ fn follow_intent(index: usize) {
         });
 
         for tenant in desired.iter().filter(|tenant| tenant.pki.is_some()) {
-            let start = || {
-                let uid = tenant.tenant.clone();
-                let epoch = tenant.epoch;
-                tracing::info!(epoch, uid, "{cluster} starts {}/{}", tenant.project, tenant.name);
-                let host = Host {
-                    agent: index,
-                    uid,
-                    epoch,
-                };
-                let running = control_plane::run(host, tenant.project.clone(), tenant.name.clone());
-                ControlPlane {
-                    intent: tenant.clone(),
-                    wrote_at: None,
-                    task: spawn_local(running).abort_handle(),
-                }
-            };
-            let running = agent.control_planes.entry(tenant.tenant.clone()).or_insert_with(start);
+            let entry = agent.control_planes.entry(tenant.tenant.clone());
+            let running = entry.or_insert_with(|| start_control_plane(index, tenant));
             if running.intent != *tenant {
                 running.intent = tenant.clone();
             }
         }
     });
+}
+
+/// Starts a control plane for `tenant` on the agent with this index.
+fn start_control_plane(index: usize, tenant: &TenantIntent) -> ControlPlane {
+    let cluster = CLUSTERS[index].name;
+    let uid = tenant.tenant.clone();
+    let epoch = tenant.epoch;
+    tracing::info!(epoch, uid, "{cluster} starts {}/{}", tenant.project, tenant.name);
+
+    let host = Host {
+        agent: index,
+        uid,
+        epoch,
+    };
+    let running = control_plane::run(host, tenant.project.clone(), tenant.name.clone());
+    ControlPlane {
+        intent: tenant.clone(),
+        wrote_at: None,
+        task: spawn_local(running).abort_handle(),
+    }
 }
 
 fn state_of(control_plane: &ControlPlane) -> TenantState {
@@ -212,7 +226,7 @@ fn reports(index: usize, is_regional: bool) -> Vec<(Option<u32>, AgentReport)> {
     agent(index, |agent| {
         let intent = agent.intents.last();
         let report = AgentReport {
-            cluster: CLUSTERS[index].0.to_owned(),
+            cluster: CLUSTERS[index].name.to_owned(),
             version: hanse_base::version().to_owned(),
             kubernetes_versions: vec![KUBERNETES_VERSION.to_owned()],
             default_kubernetes_version: KUBERNETES_VERSION.to_owned(),
@@ -267,8 +281,10 @@ async fn keep_reporting(index: usize, is_regional: bool) {
 
 /// Tries one server after another, and returns true if one has taken the report.
 async fn deliver(index: usize, group: Option<u32>, report: AgentReport) -> bool {
-    let (cluster, region) = CLUSTERS[index];
+    let cluster = CLUSTERS[index].name;
+    let region = CLUSTERS[index].region;
     let bytes = Bytes::from(serde_json::json!(report).to_string());
+
     for server in servers_of(index) {
         let bytes = bytes.clone();
         let receive = async move |Endpoints { tunnel, .. }| {

@@ -76,7 +76,7 @@ async fn fail_over() -> Result<()> {
         first.context("a tenant cluster is missing")?,
         "/status/placement/cluster",
     );
-    let index = CLUSTERS.iter().position(|(name, _)| *name == cluster);
+    let index = CLUSTERS.iter().position(|candidate| candidate.name == cluster);
     agent(index.context("the host is unknown")?, |agent| agent.is_down = true);
 
     sleep(FAILOVER_TIME - Duration::from_secs(2)).await;
@@ -107,11 +107,8 @@ pub(super) async fn check(size: usize) -> Result<String> {
     let mut excess = Vec::new();
     for (operation, counts) in measured {
         let row = format!("{size:<4}{operation:<12}");
-        writeln!(
-            report,
-            "{row}{}",
-            String::from_iter(counts.map(|count| format!("{count:>12}")))
-        )?;
+        let cells = String::from_iter(counts.map(|count| format!("{count:>12}")));
+        writeln!(report, "{row}{cells}")?;
 
         let budgets = BUDGETS
             .lines()
@@ -125,6 +122,7 @@ pub(super) async fn check(size: usize) -> Result<String> {
             }
         }
     }
+
     ensure!(
         excess.is_empty(),
         "budget: {}; remove the cause, or raise chaos-tests/sim/budgets.txt and say why. The counts are:\n{report}",

@@ -1,6 +1,6 @@
 //! The invariants of `docs/ARCHITECTURE.md` that must hold at all times, judged by what clients and fakes have seen.
 
-use super::state::{CLOUD_MACHINES, Fleet, OWNER_PODS, Owner, PROJECT_MACHINES, PROJECT_PODS};
+use super::state::{AcknowledgedWrite, CLOUD_MACHINES, Fleet, OWNER_PODS, Owner, PROJECT_MACHINES, PROJECT_PODS};
 use crate::world::step_start;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -13,8 +13,9 @@ const PROTECTED_AGE: Duration = Duration::from_secs(3);
 /// Invariant 7: no host writes after one with a higher epoch has. Records an acknowledged write.
 pub(super) fn write(fleet: &mut Fleet, uid: &str, revision: i64, epoch: u64) {
     let tenant = fleet.tenant(uid);
-    let (last_revision, last_epoch) = tenant.last_write;
-    tenant.last_write = tenant.last_write.max((revision, epoch));
+    let last_revision = tenant.last_write.revision;
+    let last_epoch = tenant.last_write.epoch;
+    tenant.last_write = tenant.last_write.max(AcknowledgedWrite { revision, epoch });
 
     let is_ordered = if revision > last_revision {
         epoch >= last_epoch
@@ -62,7 +63,9 @@ pub(super) fn pod_quotas(fleet: &mut Fleet) {
 pub(super) fn machines(fleet: &mut Fleet, elapsed: Duration) {
     let cloud = Arc::clone(&fleet.cloud);
     let cloud = cloud.0.lock();
-    if let Some(violation) = cloud.violations.first().filter(|_| !fleet.has_lost_region) {
+    if !fleet.has_lost_region
+        && let Some(violation) = cloud.violations.first()
+    {
         fleet.violate("cloud", violation);
     }
 
@@ -89,7 +92,10 @@ pub(super) fn machines(fleet: &mut Fleet, elapsed: Duration) {
             }
         }
     }
-    if let Some(details) = lost.filter(|_| !fleet.has_lost_region && !fleet.has_reservation) {
+    if !fleet.has_lost_region
+        && !fleet.has_reservation
+        && let Some(details) = lost
+    {
         fleet.violate("lost work", details);
     }
 }

@@ -132,9 +132,13 @@ impl Client {
             self.user,
             response.code
         );
-        fleet(|fleet| match response.is_success() {
-            true => fleet.accepted_requests += 1,
-            false => fleet.other_requests += 1,
+
+        fleet(|fleet| {
+            if response.is_success() {
+                fleet.accepted_requests += 1;
+            } else {
+                fleet.other_requests += 1;
+            }
         });
         response
     }

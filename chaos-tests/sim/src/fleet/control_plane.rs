@@ -29,7 +29,7 @@ const NODE_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Runs a control plane until its task is aborted.
 pub(super) async fn run(host: Host, project: String, name: String) {
     fleet(|fleet| {
-        let region = CLUSTERS[host.agent].1;
+        let region = CLUSTERS[host.agent].region;
         fleet.homes.insert((project.clone(), name.clone()), region);
 
         let tenant = fleet.tenant(&host.uid);
@@ -57,7 +57,7 @@ async fn renew_lease(host: &Host, revision: Option<i64>) -> Result<Option<i64>> 
     let revision = match revision {
         Some(revision) => revision,
         None => {
-            let acknowledged = fleet(|fleet| fleet.tenant(&host.uid).last_write.0);
+            let acknowledged = fleet(|fleet| fleet.tenant(&host.uid).last_write.revision);
             let found = host.list(LEASES).await?.pop().map_or(0, |lease| lease.mod_revision);
             fleet(|fleet| checks::read(fleet, &host.uid, acknowledged, found));
             found
@@ -72,6 +72,7 @@ async fn renew_lease(host: &Host, revision: Option<i64>) -> Result<Option<i64>> 
     let Some(revision) = written.await? else {
         return Ok(None);
     };
+
     fleet(|fleet| {
         checks::write(fleet, &host.uid, revision, host.epoch);
         if let Some(running) = fleet.agents[host.agent].control_planes.get_mut(&host.uid) {
@@ -112,7 +113,7 @@ pub(super) async fn serve(index: usize, uid: &str, head: &RequestHead, body: Bod
     });
     let Some(epoch) = epoch else {
         return refuse(TunnelError::NotDialed {
-            peer: CLUSTERS[index].0.to_owned(),
+            peer: CLUSTERS[index].name.to_owned(),
             reason: "the API server does not run".to_owned(),
         });
     };
@@ -157,6 +158,7 @@ async fn serve_pods(host: &Host, head: &RequestHead, body: Body) -> Result<Value
         let key = format!("{PODS}{}", pod_name(&oldest.key));
         host.swap(key, oldest.mod_revision, None).await?;
     }
+
     Ok(json!({ "names": Vec::from_iter(pods.iter().map(|pod| pod_name(&pod.key))) }))
 }
 
@@ -230,9 +232,9 @@ impl Scheduler {
 
                 let is_here = |pod: &Pod| pod.machine.as_ref() == Some(&node.claim_uid);
                 if node.drain.is_some() {
-                    pods.values_mut()
-                        .filter(|pod| is_here(pod))
-                        .for_each(|pod| pod.machine = None);
+                    for pod in pods.values_mut().filter(|pod| is_here(pod)) {
+                        pod.machine = None;
+                    }
                 }
                 if !node.is_cordoned()
                     && !pods.values().any(is_here)

@@ -74,7 +74,7 @@ async fn place_pending() -> Result<()> {
     };
     for tenant in tenants.iter().filter(has_no_group) {
         let path = format!("{}/move", path_of(tenant));
-        for (cluster, _) in CLUSTERS {
+        for cluster in CLUSTERS.map(|cluster| cluster.name) {
             if OPERATOR.post(&path, &json!({ "cluster": cluster })).await.is_success() {
                 break;
             }
@@ -104,10 +104,10 @@ pub(super) async fn settled_tenants() -> Result<()> {
     let tenants = tenants().await?;
     let mut hosts = BTreeMap::<String, Vec<(&str, bool)>>::new();
     fleet(|fleet| {
-        for (agent, (cluster, _)) in fleet.agents.iter().zip(CLUSTERS) {
+        for (agent, cluster) in fleet.agents.iter().zip(CLUSTERS) {
             for (uid, running) in &agent.control_planes {
                 let serves = running.wrote_at.is_some_and(|time| time + RECENT > step_start());
-                hosts.entry(uid.clone()).or_default().push((cluster, serves));
+                hosts.entry(uid.clone()).or_default().push((cluster.name, serves));
             }
         }
     });
@@ -129,6 +129,7 @@ fn check_settled(tenant: &Value, running: &[(&str, bool)]) -> Result<()> {
     let status = &tenant["status"];
     ensure!(tenant["metadata"]["deletionTimestamp"].is_null(), "it is being deleted");
     ensure!(status["store"]["migration"].is_null(), "it is migrating");
+
     let restore = text(status, "/restore/phase");
     ensure!(
         matches!(restore, "" | "Completed" | "Failed"),
@@ -206,15 +207,14 @@ async fn all_serve() -> Result<()> {
         for holder in [(project.to_owned(), PROJECT_PODS), (owner.to_owned(), OWNER_PODS)] {
             *used.entry(holder).or_default() += found.len();
         }
+
         fleet(|fleet| {
             let uid = text(&tenant, "/metadata/uid");
-            let lost = fleet
-                .tenant(uid)
-                .pods
-                .keys()
-                .find(|name| !found.contains(*name))
-                .cloned();
-            if let Some(name) = lost.filter(|_| !fleet.may_have_lost_data(uid)) {
+            let mut acknowledged = fleet.tenant(uid).pods.keys();
+            let lost = acknowledged.find(|name| !found.contains(*name)).cloned();
+            if let Some(name) = lost
+                && !fleet.may_have_lost_data(uid)
+            {
                 fleet.violate("lost write", format_args!("{name} is missing in {}", describe(&tenant)));
             }
         });
@@ -222,7 +222,9 @@ async fn all_serve() -> Result<()> {
 
     fleet(|fleet| {
         let excess = used.iter().find(|((_, limit), pods)| *pods > limit);
-        if let Some(((holder, limit), pods)) = excess.filter(|_| !fleet.has_lost_region) {
+        if !fleet.has_lost_region
+            && let Some(((holder, limit), pods)) = excess
+        {
             fleet.violate("quota", format_args!("{holder} has {pods} pods, and may have {limit}"));
         }
     });
@@ -259,7 +261,9 @@ fn one_group_each() -> Result<()> {
         let mut groups = BTreeSet::<&GroupId>::new();
         for (group, store) in replicas.iter().filter(|(group, _)| *group != GroupId::MANAGEMENT) {
             let owner = store.machine().describe(&uid)?.owner.unwrap_or_default();
-            groups.extend((owner.ownership() == Ownership::Active).then_some(group));
+            if owner.ownership() == Ownership::Active {
+                groups.insert(group);
+            }
         }
         ensure!(groups.len() <= 1, "{uid} is active in {groups:?}");
     }

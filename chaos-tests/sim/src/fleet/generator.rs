@@ -66,6 +66,7 @@ impl History {
     /// Generates `count` steps of the named workload, or of one that the seed chooses.
     pub(crate) fn random(seed: u64, count: usize, workload: Option<&str>) -> Result<Self> {
         let mut rng = StdRng::seed_from_u64(seed);
+        // The draw is made even if the workload is named, so that the later draws are the same.
         let chosen = *WORKLOADS.choose_weighted(&mut rng, |workload| workload.weight)?;
         let workload = workload.map_or(Ok(chosen), Workload::named)?;
         workload.validate()?;
@@ -74,6 +75,7 @@ impl History {
         let mut generator = Generator::new(rng, workload);
         generator.open();
         generator.create_all();
+
         while generator.steps.len() < count {
             let tenant = generator.any_tenant();
             if generator.rng.random_bool(episode_share) {
@@ -267,9 +269,10 @@ impl Generator {
 
     fn fault(&mut self, tenant: Slot) {
         let wait = self.pause();
-        let target = match self.rng.random_bool(0.7) {
-            true => self.workload.target,
-            false => self.any_server(),
+        let target = if self.rng.random_bool(0.7) {
+            self.workload.target
+        } else {
+            self.any_server()
         };
         if let Some(fault) = self.simple_fault() {
             self.push(wait, fault, target, tenant);
@@ -284,9 +287,10 @@ impl Generator {
     }
 
     fn heal(&mut self, tenant: Slot) {
-        let wait = match self.rng.random_bool(0.3) {
-            true => self.time(LONG),
-            false => self.pause(),
+        let wait = if self.rng.random_bool(0.3) {
+            self.time(LONG)
+        } else {
+            self.pause()
         };
         self.heal_after(wait, tenant);
     }
@@ -302,9 +306,10 @@ impl Generator {
     }
 
     fn push(&mut self, wait: Wait, enabled: Enabled, target: Target, tenant: Slot) {
-        let choice = match self.rng.random() {
-            true => enabled.favorite,
-            false => self.rng.random_range(0..CHOICES),
+        let choice = if self.rng.random::<bool>() {
+            enabled.favorite
+        } else {
+            self.rng.random_range(0..CHOICES)
         };
         self.steps.push(Entry {
             wait,
@@ -316,7 +321,7 @@ impl Generator {
     }
 
     fn pause(&mut self) -> Wait {
-        let range = if self.rng.random() { BRIEF } else { SHORT };
+        let range = if self.rng.random::<bool>() { BRIEF } else { SHORT };
         self.time(range)
     }
 

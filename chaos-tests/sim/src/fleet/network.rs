@@ -22,7 +22,7 @@ pub(super) fn is_reachable(from: usize, server: usize) -> bool {
 
 /// Returns the servers that respond to an agent, beginning with that of its region.
 pub(super) fn servers_of(index: usize) -> Vec<usize> {
-    let region = CLUSTERS[index].1;
+    let region = CLUSTERS[index].region;
     let servers = (0..REGIONS).map(|offset| (region + offset) % REGIONS);
     servers.filter(|server| is_reachable(region, *server)).collect()
 }

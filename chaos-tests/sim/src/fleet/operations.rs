@@ -87,7 +87,7 @@ impl Step {
 
     /// Records that a request may put the tenant cluster into the store group `group`.
     fn may_enter(&self, group: &str) {
-        if REGIONAL_GROUPS.iter().any(|(name, ..)| *name == group) {
+        if REGIONAL_GROUPS.iter().any(|regional| regional.name == group) {
             let name = (self.tenant.project.name, self.tenant.name);
             fleet(|fleet| fleet.regional_names.insert(name));
         }
@@ -390,7 +390,7 @@ async fn request_move(step: Step, request: Value) -> Result<()> {
 }
 
 async fn move_host(step: Step) -> Result<()> {
-    request_move(step, json!({ "cluster": step.choose(&CLUSTERS).0 })).await
+    request_move(step, json!({ "cluster": step.choose(&CLUSTERS).name })).await
 }
 
 async fn migrate(step: Step) -> Result<()> {
@@ -399,8 +399,8 @@ async fn migrate(step: Step) -> Result<()> {
 
 /// Migrates to the regional store group of the server's region, if it has one.
 async fn make_regional(step: Step) -> Result<()> {
-    let found = REGIONAL_GROUPS.iter().find(|(_, region, _)| *region == step.server);
-    let (group, ..) = found.unwrap_or(&REGIONAL_GROUPS[0]);
+    let found = REGIONAL_GROUPS.iter().find(|group| group.voter == step.server);
+    let group = found.unwrap_or(&REGIONAL_GROUPS[0]).name;
     request_move(step, json!({ "storeGroup": group })).await
 }
 
@@ -447,8 +447,8 @@ async fn restore_backup(step: Step) -> Result<()> {
 
     // Like the command, it sends the data of a regional group to that region.
     let group = text(&tenant, "/status/store/group");
-    let regional = REGIONAL_GROUPS.iter().find(|(name, ..)| *name == group);
-    let operator = Client::operator(regional.map_or(step.server, |(_, region, _)| *region));
+    let regional = REGIONAL_GROUPS.iter().find(|regional| regional.name == group);
+    let operator = Client::operator(regional.map_or(step.server, |regional| regional.voter));
     operator.upload(&format!("/restore?{query}"), file).await.map(drop)
 }
 
@@ -471,7 +471,7 @@ async fn undelete(step: Step) -> Result<()> {
     let name = text(&deleted[step.choice % deleted.len()], "/metadata/name");
 
     // It may return to any group.
-    step.may_enter(REGIONAL_GROUPS[0].0);
+    step.may_enter(REGIONAL_GROUPS[0].name);
     let request = json!({ "spec": { "name": step.tenant.name } });
     let response = step.customer().post(&format!("{path}/{name}/restore"), &request).await;
     response.ok().map(drop)
@@ -674,8 +674,8 @@ pub(super) fn heal_all() {
         set_clock_skew(host, 0);
     }
     fleet(|fleet| {
-        for (agent, (_, region)) in fleet.agents.iter_mut().zip(CLUSTERS) {
-            agent.is_down = fleet.abandoned == Some(region);
+        for (agent, cluster) in fleet.agents.iter_mut().zip(CLUSTERS) {
+            agent.is_down = fleet.abandoned == Some(cluster.region);
         }
         fleet.healed_at.get_or_insert(step_start());
         fleet.machine_changes.push(MachineChange::Heal);
@@ -690,8 +690,8 @@ impl Outage {
         fleet(|fleet| {
             ensure!(fleet.abandoned.is_none(), "another region is down");
             fleet.abandoned = Some(region);
-            for (agent, (_, home)) in fleet.agents.iter_mut().zip(CLUSTERS) {
-                agent.is_down |= home == region;
+            for (agent, cluster) in fleet.agents.iter_mut().zip(CLUSTERS) {
+                agent.is_down |= cluster.region == region;
             }
             fleet.machine_changes.push(MachineChange::Inject {
                 fault: Fault::PowerLoss,
@@ -713,8 +713,8 @@ impl Drop for Outage {
     }
 }
 
-/// Moves a new tenant cluster with pods into a regional group and straight out again, while one of its allotments is held,
-/// and a neighbor in that group takes whatever the project's quotas leave.
+/// Moves a new tenant cluster with pods into a regional group and straight out again, while one of its allotments is
+/// held, and a neighbor in that group takes whatever the project's quotas leave.
 async fn bounce_move(step: Step) -> Result<()> {
     let mover = Step {
         choice: MULTI_REGION_CHOICE,
@@ -737,6 +737,7 @@ async fn bounce(step: Step, mover: Step, neighbor: Step) -> Result<()> {
         let stopping = join_all(SLOTS.map(|tenant| stop_all_pods(Step { tenant, ..step })));
         tokio::join!(stopping, tokio::time::sleep(Duration::from_secs(1)));
     }
+
     tokio::try_join!(start_pod(mover), start_pod(mover))?;
     tokio::time::sleep(Duration::from_secs(2)).await;
     start_pod(neighbor).await.ok();
@@ -744,8 +745,10 @@ async fn bounce(step: Step, mover: Step, neighbor: Step) -> Result<()> {
     let source = step.choose(&["compute", "nodes", "nodes"]);
     let allotments = &*format!("allotments/p-{}/{source}", step.tenant.project.name).leak();
     let is_regional = step.choose(&[true, false, false, false]);
-    request_move(mover, json!({ "storeGroup": REGIONAL_GROUPS[0].0 })).await?;
+
+    request_move(mover, json!({ "storeGroup": REGIONAL_GROUPS[0].name })).await?;
     fleet(|fleet| fleet.healed_at = None);
+
     // The first write after a handover is only an offer.
     hold_writes(allotments, step.choose(&[0, 1, 1, 1, 1]), is_regional);
     wait_for_autonomy(mover, true).await?;
@@ -779,7 +782,10 @@ async fn wait_for_autonomy(step: Step, expected: bool) -> Result<()> {
 
 /// Loses the target of a migration, and aborts that. It must end without the target, unless its source is sealed.
 async fn strand_move(step: Step) -> Result<()> {
-    let (group, region, _) = step.choose(&REGIONAL_GROUPS);
+    let target = step.choose(&REGIONAL_GROUPS);
+    let group = target.name;
+    let region = target.voter;
+
     let step = Step {
         server: (region + 1) % REGIONS,
         ..step
@@ -814,16 +820,16 @@ async fn abandon(region: usize, method: Method, path: String, body: Value) -> Re
 }
 
 async fn write_off(step: Step) -> Result<()> {
-    let (_, region, _) = step.choose(&REGIONAL_GROUPS);
+    let region = step.choose(&REGIONAL_GROUPS).voter;
     let path = format!("{HANSE}/regions/{}/writeoff", HOSTS[region]);
     abandon(region, Method::POST, path, json!({})).await
 }
 
 async fn promote(step: Step) -> Result<()> {
-    let (group, region, _) = step.choose(&REGIONAL_GROUPS);
-    let path = format!("{HANSE}/storegroups/{group}");
+    let group = step.choose(&REGIONAL_GROUPS);
+    let path = format!("{HANSE}/storegroups/{}", group.name);
     abandon(
-        region,
+        group.voter,
         Method::PATCH,
         path,
         json!({ "spec": { "promoteLearner": true } }),

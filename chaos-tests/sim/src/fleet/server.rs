@@ -136,6 +136,7 @@ pub(super) async fn run(host: usize, supervisor: Supervisor) -> Result<()> {
         wrap_registry: Arc::new(wrap_registry),
         supervisor,
     });
+
     let on_start = |endpoints: simulated::Endpoints| {
         if host == 0 {
             coverage::observe(&endpoints);

@@ -42,13 +42,13 @@ pub(super) async fn prepare() -> Result<()> {
 
 async fn create_infrastructure() -> Result<()> {
     let mut objects = Vec::new();
-    for (name, region) in CLUSTERS {
-        let cluster = named(name, &json!({ "networkPeer": true, "region": HOSTS[region] }));
-        objects.push((format!("{LOFT}/clusters"), cluster));
+    for cluster in CLUSTERS {
+        let spec = json!({ "networkPeer": true, "region": HOSTS[cluster.region] });
+        objects.push((format!("{LOFT}/clusters"), named(cluster.name, &spec)));
     }
-    for (name, voter, learner) in REGIONAL_GROUPS {
-        let spec = json!({ "class": "Regional", "region": HOSTS[voter], "learner": HOSTS[learner] });
-        objects.push((format!("{HANSE}/storegroups"), named(name, &spec)));
+    for group in REGIONAL_GROUPS {
+        let spec = json!({ "class": "Regional", "region": HOSTS[group.voter], "learner": HOSTS[group.learner] });
+        objects.push((format!("{HANSE}/storegroups"), named(group.name, &spec)));
     }
 
     let module = json!({ "inline": "# The fake cloud runs no module." });
@@ -63,8 +63,8 @@ async fn create_infrastructure() -> Result<()> {
     try_join_all(objects.into_iter().map(|(path, object)| create(path, object))).await?;
 
     let autonomy = json!({ "spec": { "autonomySeconds": 3600 } });
-    for (_, voter, _) in REGIONAL_GROUPS {
-        let path = format!("{HANSE}/regions/{}", HOSTS[voter]);
+    for group in REGIONAL_GROUPS {
+        let path = format!("{HANSE}/regions/{}", HOSTS[group.voter]);
         eventually("setup", async || OPERATOR.patch(&path, &autonomy).await.ok()).await?;
     }
     Ok(())

@@ -17,10 +17,38 @@ use tokio::task::AbortHandle;
 
 /// Number of regions. Each has one server, with the name of the region.
 pub(super) const REGIONS: usize = 3;
-/// The connected clusters, each with the index of its region.
-pub(super) const CLUSTERS: [(&str, usize); 4] = [("eu-a", 0), ("eu-b", 0), ("us-a", 1), ("ap-a", 2)];
-/// The regional store groups, each with the indexes of its voter and its learner.
-pub(super) const REGIONAL_GROUPS: [(&str, usize, usize); 2] = [("eu-local", 0, 1), ("us-local", 1, 2)];
+/// The connected clusters.
+pub(super) const CLUSTERS: [ConnectedCluster; 4] = [
+    ConnectedCluster {
+        name: "eu-a",
+        region: 0,
+    },
+    ConnectedCluster {
+        name: "eu-b",
+        region: 0,
+    },
+    ConnectedCluster {
+        name: "us-a",
+        region: 1,
+    },
+    ConnectedCluster {
+        name: "ap-a",
+        region: 2,
+    },
+];
+/// The regional store groups.
+pub(super) const REGIONAL_GROUPS: [RegionalGroup; 2] = [
+    RegionalGroup {
+        name: "eu-local",
+        voter: 0,
+        learner: 1,
+    },
+    RegionalGroup {
+        name: "us-local",
+        voter: 1,
+        learner: 2,
+    },
+];
 /// The operator of the installation.
 pub(super) const OPERATOR: &str = "admin";
 /// The wall clock at the start.
@@ -114,6 +142,32 @@ pub(super) struct Pod {
     pub(super) machine: Option<String>,
 }
 
+/// A connected cluster of the installation.
+#[derive(Clone, Copy)]
+pub(super) struct ConnectedCluster {
+    pub(super) name: &'static str,
+    /// The index of its region.
+    pub(super) region: usize,
+}
+
+/// A regional store group of the installation.
+#[derive(Clone, Copy)]
+pub(super) struct RegionalGroup {
+    pub(super) name: &'static str,
+    /// The index of the region of its voter.
+    pub(super) voter: usize,
+    /// The index of the region of its learner.
+    pub(super) learner: usize,
+}
+
+/// A write that the store has acknowledged. Writes are ordered by their revision first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct AcknowledgedWrite {
+    pub(super) revision: i64,
+    /// The host epoch of the writer.
+    pub(super) epoch: u64,
+}
+
 /// What is known of one tenant cluster, wherever it runs.
 #[derive(Debug, Default)]
 pub(super) struct Tenant {
@@ -123,8 +177,8 @@ pub(super) struct Tenant {
     pub(super) pods: BTreeMap<String, Pod>,
     /// The name of a node that its users have seen last.
     pub(super) last_node: Option<String>,
-    /// The revision and the host epoch of the acknowledged write with the highest revision.
-    pub(super) last_write: (i64, u64),
+    /// The acknowledged write with the highest revision.
+    pub(super) last_write: AcknowledgedWrite,
     /// True once a request may have deleted it, after which its pods may not count against quotas.
     pub(super) may_be_deleted: bool,
     /// True once a request may have replaced its objects with older ones.

@@ -37,7 +37,8 @@ pub(super) enum Read {
 impl Host {
     /// Calls the first server that does not refuse, and returns the body of its response.
     pub(super) async fn call(&self, path: &str, body: Bytes, read: Read) -> Result<Bytes> {
-        let (cluster, region) = CLUSTERS[self.agent];
+        let cluster = CLUSTERS[self.agent].name;
+        let region = CLUSTERS[self.agent].region;
         let mut headers = HeaderMap::new();
         headers.insert("content-type", HeaderValue::from_static("application/grpc"));
 
@@ -57,6 +58,7 @@ impl Host {
                     None => Some(read_body(response, read).await),
                 }
             };
+
             let response = timeout(TIMEOUT, network::call(region, server, serve)).await?;
             if let Some(outcome) = response.context("the connection was lost")? {
                 return outcome;
@@ -114,10 +116,10 @@ impl Host {
         };
 
         let response: pb::TxnResponse = self.etcd("Txn", &request).await?;
-        Ok(response
-            .header
-            .filter(|_| response.succeeded)
-            .map(|header| header.revision))
+        if !response.succeeded {
+            return Ok(None);
+        }
+        Ok(response.header.map(|header| header.revision))
     }
 }
 

@@ -16,6 +16,8 @@ use tokio::time::sleep;
 /// The namespace, the key of the limit, and the name of each registry's account.
 const GPUS: &str = "gpus";
 const LIMIT: u64 = 8;
+/// The index of the management group among the two sides. The other side is the regional registry.
+const MANAGEMENT_SIDE: usize = 0;
 
 fn gpus(count: u64) -> Amounts {
     [(GPUS.to_owned(), Quantity::whole(count))].into()
@@ -97,24 +99,32 @@ async fn adjust(objects: &Objects) -> Result<(), ObjectError> {
     Ok(())
 }
 
-/// Copies the allotment down or the report up. The copy is read first, so that it is never replaced by an older version.
+/// Copies the allotment down or the report up. The copy is read first, so that it is never replaced by an older
+/// version.
 async fn copy(sides: &[Objects; 2], from: usize) -> Result<(), ObjectError> {
-    let kind = [ALLOTMENTS, ALLOWANCE_REPORTS][from];
-    let key = ObjectKey::new(&kind, GPUS, format!("{}.{}.0", Class::Compute.name(), REGIONAL_GROUP.0));
-    let old = sides[1 - from]
-        .get_local(&key)
-        .await?
-        .map(|old| (old.value, old.revision));
-    let new = sides[from]
-        .get(&key)
-        .await?
-        .filter(|_| !world(|world| world.is_sync_cut[from]));
-    let op = match (old, new.map(|new| new.value)) {
-        (None, Some(value)) => Op::Create { key, value },
-        (Some((old, expected)), Some(value)) if old != value => Op::Update { key, value, expected },
-        _ => return Ok(()),
+    let source = &sides[from];
+    let target = &sides[1 - from];
+    let kind = if from == MANAGEMENT_SIDE {
+        ALLOTMENTS
+    } else {
+        ALLOWANCE_REPORTS
     };
-    sides[1 - from].commit(vec![op]).await.map(drop)
+    let key = ObjectKey::new(&kind, GPUS, format!("{}.{}.0", Class::Compute.name(), REGIONAL_GROUP.0));
+
+    let old = target.get_local(&key).await?.map(|old| (old.value, old.revision));
+    let Some(value) = source.get(&key).await?.map(|new| new.value) else {
+        return Ok(());
+    };
+    if world(|world| world.is_sync_cut[from]) {
+        return Ok(());
+    }
+
+    let op = match old {
+        None => Op::Create { key, value },
+        Some((old, expected)) if old != value => Op::Update { key, value, expected },
+        Some(_) => return Ok(()),
+    };
+    target.commit(vec![op]).await.map(drop)
 }
 
 /// Changes the usage of one side, or waits for more. After growth, returns a sum that both sides had at one instant.
@@ -126,19 +136,23 @@ async fn consume(sides: &[Objects; 2], side: usize) -> Result<Option<Quantity>, 
         account: mut spec,
         written,
     } = load(own).await?;
+
     let mut next = std::mem::take(&mut spec.reserved);
     if next.is_empty() || rand::random_bool(0.3) {
         next = gpus(rand::random_range(0..=LIMIT));
     }
     let before = amount(&spec.counted, GPUS);
     let after = amount(&next, GPUS);
+
     let fits = ledger
         .reserve(GPUS, &Holding::unowned(next.clone()), Timestamp::default())
         .is_ok();
-    match fits {
-        true => spec.counted = next,
-        false => spec.reserved = next,
+    if fits {
+        spec.counted = next;
+    } else {
+        spec.reserved = next;
     }
+
     let object = QuotaAccount::new(&QUOTA_ACCOUNTS, GPUS, GPUS, spec);
     let put = Op::put(ObjectKey::new(&QUOTA_ACCOUNTS, GPUS, GPUS), &object, written)?;
     let written = own.commit([vec![put], ledger.guard()].concat()).await?;
@@ -146,8 +160,11 @@ async fn consume(sides: &[Objects; 2], side: usize) -> Result<Option<Quantity>, 
         return Ok(None);
     }
     world(|world| world.admissions[side] += 1);
+
+    // If this side's account is unchanged after the other's was read, both amounts held at the time of that read.
     other.revision().await?;
     let sum = amount(&load(other).await?.account.counted, GPUS).plus(after);
     own.revision().await?;
-    Ok((load(own).await?.written == Some(written)).then_some(sum))
+    let is_unchanged = load(own).await?.written == Some(written);
+    Ok(is_unchanged.then_some(sum))
 }

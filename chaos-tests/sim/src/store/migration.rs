@@ -1,6 +1,6 @@
 //! Migrates the clients' key space back and forth between two groups, and checks that it has one owner.
 
-use crate::world::{Move, REGIONAL_GROUP, STORE_GROUPS, TENANT, random_millis, world};
+use crate::world::{Move, OwnerState, REGIONAL_GROUP, STORE_GROUPS, TENANT, random_millis, world};
 use anyhow::{Result, ensure};
 use hanse_consensus::{GroupMembers, GroupSpec, Node};
 use hanse_state::key_spaces::require_ownership;
@@ -66,6 +66,7 @@ pub(crate) async fn drive(node: &Node) -> Result<()> {
         if let Err(error) = erase_leftovers(node).await {
             tracing::info!(%error, "cannot erase a leftover");
         }
+
         let Some(cached) = cached else { continue };
         let progress = step(node, cached).await;
         tracing::info!(?cached, ?progress, "migration");
@@ -74,10 +75,14 @@ pub(crate) async fn drive(node: &Node) -> Result<()> {
             Ok(Progress::Aborted { .. }) => false,
             Ok(Progress::Copying { .. }) | Err(_) => continue,
         };
+
         world(|world| {
             let directory = &mut world.directory;
             match directory.running.take_if(|running| running.number == cached.number) {
-                Some(_) if has_moved => (directory.owner, directory.moves) = (1 - cached.source, directory.moves + 1),
+                Some(_) if has_moved => {
+                    directory.owner = 1 - cached.source;
+                    directory.moves += 1;
+                }
                 Some(running) => {
                     ensure!(running.abort, "no user has aborted {running:?}, but it is {progress:?}");
                     directory.aborts += 1;
@@ -94,15 +99,19 @@ async fn step(node: &Node, Move { number, source, abort }: Move) -> Result<Progr
     let source = key_spaces(node, source)?;
     let migration = Migration::new(source.as_ref(), target.as_ref(), TENANT, number);
     let migration = migration.with_page_bytes(4096 << rand::random_range(0..5_u32));
-    let progress = match abort {
-        true => migration.abort().await?,
-        false => migration.step().await?,
+
+    let progress = if abort {
+        migration.abort().await?
+    } else {
+        migration.step().await?
     };
+
     if progress == Progress::Activated {
         // A coordinator that finds the source down leaves its copy behind.
-        match rand::random_bool(0.5) {
-            true => migration.confirm().await?,
-            false => migration.finish().await?,
+        if rand::random_bool(0.5) {
+            migration.confirm().await?;
+        } else {
+            migration.finish().await?;
         }
     }
     Ok(progress)
@@ -133,14 +142,19 @@ pub(crate) fn check_one_owner() -> Result<()> {
             for (group, latest) in STORE_GROUPS.into_iter().zip(&mut world.ownership) {
                 let Some(store) = node.store(group) else { continue };
                 let owner = store.machine().describe(TENANT)?.owner.unwrap_or_default();
-                let is = |state| owner.ownership() == state;
-                let position = (owner.number, owner.floor.is_none(), is(Ownership::Sealed));
-                *latest = (position, is(Ownership::Active)).max(*latest);
+                let state = OwnerState {
+                    number: owner.number,
+                    has_ended: owner.floor.is_none(),
+                    is_sealed: owner.ownership() == Ownership::Sealed,
+                    is_active: owner.ownership() == Ownership::Active,
+                };
+                *latest = state.max(*latest);
             }
         }
+
         let states = world.ownership;
         ensure!(
-            states.iter().any(|(_, is_active)| !is_active),
+            states.iter().any(|state| !state.is_active),
             "the key space has two owners: {states:?}"
         );
         Ok(())
@@ -151,15 +165,14 @@ pub(crate) fn check_one_owner() -> Result<()> {
 pub(crate) fn check_settled() -> Result<()> {
     world(|world| {
         let directory = &world.directory;
-        let (_, is_active) = world.ownership[world.directory.owner];
+        let is_active = world.ownership[directory.owner].is_active;
         ensure!(
             directory.running.is_none() && is_active,
             "the migration is stuck: {directory:?}, {:?}",
             world.ownership
         );
 
-        let (position, _) = world.ownership[1 - directory.owner];
-        let (number, has_ended, _) = position;
+        let OwnerState { number, has_ended, .. } = world.ownership[1 - directory.owner];
         ensure!(has_ended, "migration {number} has left a copy behind");
         Ok(())
     })

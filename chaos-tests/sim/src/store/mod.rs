@@ -96,7 +96,8 @@ impl Scenario {
         for (host, &id) in members.keys().enumerate() {
             let members = members.clone();
             machine(host, |machine| {
-                (machine.identity, machine.role) = (Some(JoinInfo { id, members }), Role::Founder)
+                machine.identity = Some(JoinInfo { id, members });
+                machine.role = Role::Founder;
             });
         }
         for name in HOSTS {
@@ -199,17 +200,24 @@ impl Scenario {
     }
 
     fn inject(&mut self, fault: Fault) -> Result<()> {
-        let mut servers = hosts(|machine| machine.identity.is_some());
         let group = pick(&[STORE_GROUPS[0], STORE_GROUPS[1], GroupId::MANAGEMENT]);
         let leads = |node: &Node| node.leadership(group).is_some_and(|leader| leader.borrow().is_local);
         let leader = hosts(|machine| machine.process.node.as_ref().is_some_and(leads)).pop();
-        let host = leader.filter(|_| rand::random()).unwrap_or_else(|| pick(&servers));
+
+        // At least half of the faults hit the group's leader, if it has one.
+        let mut servers = hosts(|machine| machine.identity.is_some());
+        let host = match leader {
+            Some(leader) if rand::random::<bool>() => leader,
+            _ => pick(&servers),
+        };
         servers.retain(|peer| *peer != host);
         let peer = pick(&servers);
+
         // A second loss of a member before the first is repaired could destroy the majority.
         if matches!(fault, Fault::WipeDisk | Fault::ChangeMembers) && check_membership().is_err() {
             return Ok(());
         }
+
         tracing::info!(?fault, host = HOSTS[host], peer = HOSTS[peer], "injecting");
         match fault {
             Fault::Machine(fault) => self.cluster.inject(fault, host, peer)?,
@@ -253,7 +261,10 @@ impl Scenario {
 
     fn wipe(&mut self, host: usize, role: Role) -> Result<()> {
         self.cluster.reboot(host, false);
-        machine(host, |machine| (machine.engine, machine.role) = (Arc::default(), role));
+        machine(host, |machine| {
+            machine.engine = Arc::default();
+            machine.role = role;
+        });
         Ok(std::fs::remove_dir_all(HOSTS[host])?)
     }
 }
@@ -295,6 +306,7 @@ fn close_revision_gaps(operations: &mut [Operation], watches: &[Watch]) {
     let last = watches.iter().map(Watch::position).max().unwrap_or_default();
     let gaps = Vec::from_iter((FIRST_REVISION + 1..=last).filter(|revision| !changes.contains(revision)));
     tracing::info!(?gaps, "the linearizability checker omits these revisions");
+
     let renumber = |revision: &mut i64| *revision -= gaps.partition_point(|gap| *gap <= *revision) as i64;
     for operation in operations {
         if let OpInput::Swap { expected_revision, .. } = &mut operation.input {
@@ -302,10 +314,9 @@ fn close_revision_gaps(operations: &mut [Operation], watches: &[Watch]) {
         }
         if let Some((_, output)) = &mut operation.completion {
             renumber(&mut output.revision);
-            output
-                .found
-                .values_mut()
-                .for_each(|found| renumber(&mut found.mod_revision));
+            for found in output.found.values_mut() {
+                renumber(&mut found.mod_revision);
+            }
         }
     }
 }
@@ -325,10 +336,12 @@ fn check(world: World) -> Result<String> {
         CheckResult::Violation(details) => bail!("the history is not linearizable: {details}"),
         CheckResult::Unknown => bail!("the search for a linearization reached its limit"),
     }
+
     let mut summary = format!("{} operations, {} leases", history.operations.len(), world.tokens.len());
     summary += &format!(", {} moves, {} aborts", world.directory.moves, world.directory.aborts);
     let [global, regional] = world.admissions;
     summary += &format!(", {global} global and {regional} regional admissions");
+
     for result in check_all(&world.history) {
         if matches!(result.name.as_str(), "watches" | "fencing") {
             ensure!(

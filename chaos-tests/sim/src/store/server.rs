@@ -42,6 +42,7 @@ async fn serve(host: usize, mut identity: JoinInfo, supervisor: &Supervisor) -> 
     let (role, engine) = machine(host, |machine| (machine.role, Arc::clone(&machine.engine)));
     let me = member(host);
     let clock = SystemClock::shared();
+
     if role == Role::Rejoining {
         let rejoin = Rejoin {
             old: identity.id,
@@ -54,9 +55,11 @@ async fn serve(host: usize, mut identity: JoinInfo, supervisor: &Supervisor) -> 
         identity = rejoin.run(&clock, JOIN_TIMEOUT).await?;
         tracing::info!(id = identity.id, "rejoined");
         machine(host, |machine| {
-            (machine.identity, machine.role) = (Some(identity.clone()), Role::Member)
+            machine.identity = Some(identity.clone());
+            machine.role = Role::Member;
         });
     }
+
     let config = NodeConfig {
         id: identity.id,
         name: me.name,
@@ -76,11 +79,13 @@ async fn serve(host: usize, mut identity: JoinInfo, supervisor: &Supervisor) -> 
         listener: None,
     };
     let node = Node::start(config, deps).await?;
+
     if role == Role::Founder {
         node.initialize(JOIN_TIMEOUT).await?;
     } else {
         node.join(JOIN_TIMEOUT).await?;
     }
+
     migration::prepare(&node).await;
     machine(host, |machine| machine.process.node = Some(node.clone()));
     workloads::run(host, &node, supervisor).await

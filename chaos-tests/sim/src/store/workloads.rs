@@ -40,12 +40,14 @@ fn now() -> Result<Duration> {
 /// A client stays with a group until that rejects it, so its routing is as stale as possible.
 async fn send_requests(host: usize, client: usize, node: &Node) -> Result<()> {
     let generator = Generator(SeededRng::new(rand::random()));
-    let mut group = 0;
     let access = Access::tenant(TENANT);
+    let mut group = 0;
     let mut previous = None;
+
     loop {
         sleep(random_millis(if client == 0 { 1..=300 } else { 1..=800 })).await;
         let Ok(store) = key_spaces(node, group) else { continue };
+
         let number = world(|world| {
             world.last_operation += 1;
             world.last_operation
@@ -61,8 +63,10 @@ async fn send_requests(host: usize, client: usize, node: &Node) -> Result<()> {
             call_time: now()?,
             completion: None,
         };
+
         // After a crash, the operation remains indeterminate.
         world(|world| world.operations.insert(number, operation.clone()));
+
         match execute_on_store(store.as_ref(), &access, &operation.input).await {
             Ok(output) => {
                 if output.changed {
@@ -73,7 +77,9 @@ async fn send_requests(host: usize, client: usize, node: &Node) -> Result<()> {
                 world(|world| world.operations.insert(number, operation.clone()));
             }
             Err(error) if error.outcome_unknown() => tracing::info!(%error, "{operation}"),
-            Err(StoreError::NoLeader | StoreError::Overloaded) => drop(world(|world| world.operations.remove(&number))),
+            Err(StoreError::NoLeader | StoreError::Overloaded) => {
+                world(|world| world.operations.remove(&number));
+            }
             Err(StoreError::NotOwner { .. }) => {
                 world(|world| world.operations.remove(&number));
                 group = 1 - group;
@@ -103,6 +109,7 @@ async fn watch(host: usize, node: &Node) -> Result<()> {
             Err(StoreError::NotOwner { .. }) => continue,
             opened => opened?,
         };
+
         while let Some(item) = watch.next().await {
             let (revision, name) = match item {
                 // The checker compares the names, so it also detects members that apply different changes.
@@ -154,24 +161,29 @@ async fn compete_for_lease(host: usize, node: &Node, supervisor: &Supervisor) ->
     let mut manager = Manager::default();
     let cache = manager.cache(Leases::default());
     manager.start(&writer.objects, &writer.clock, &writer.rng, supervisor);
+
     let scope = Scope::Region(HOSTS[0].to_owned());
     let rank = u32::try_from(host)?.checked_sub(1);
     let preference = rank.map_or(LeasePreference::Local, LeasePreference::Fallback);
+
     let mut watcher = LeaseWatcher::new(writer.clock.mono());
     let mut held = None;
     loop {
         machine(host, |machine| machine.process.holds_lease = held.is_some());
         sleep(Duration::from_millis(500)).await;
+
         let now = writer.clock.mono();
         let mut observed =
             cache.read(|cache| watcher.observe(&cache.0, &scope, |holder| holder == HOSTS[0], held, now));
         if let Some(adopted) = watcher.adopt(&writer.server) {
             tracing::info!(?adopted, "lease");
             held = Some(hold(host, &writer, &scope, adopted)?);
-            (observed.held, observed.is_adopted) = (held, true);
+            observed.held = held;
+            observed.is_adopted = true;
         }
         let lost = node.lost_members();
         observed.holder_is_lost = observed.lease.as_ref().is_some_and(|(holder, _)| lost.contains(holder));
+
         let written = match (decide(&observed, now, &writer.server, preference), held) {
             (LeaseAction::Acquire, _) if cache.is_live() => writer.acquire(&scope, &observed).await,
             (LeaseAction::Renew, Some(held)) => writer.renew(&scope, held).await,
@@ -179,6 +191,7 @@ async fn compete_for_lease(host: usize, node: &Node, supervisor: &Supervisor) ->
             _ => continue,
         };
         tracing::info!(?written, "lease");
+
         match written {
             Ok(lease) => held = Some(hold(host, &writer, &scope, lease)?),
             Err(StepError::Fenced(_)) => held = None,
@@ -213,6 +226,7 @@ async fn write_until_fenced(writer: LeaseWriter, scope: Scope, token: i64) {
             let put = Op::put(ObjectKey::new(&REGION_LEASES, "", name), &object, None)?;
             writer.objects.commit(vec![fence, put]).await
         };
+
         match commit.await {
             Ok(revision) => {
                 let write = StoreWrite {
@@ -225,6 +239,7 @@ async fn write_until_fenced(writer: LeaseWriter, scope: Scope, token: i64) {
             Err(ObjectError::PreconditionFailed { .. }) => return,
             Err(error) => tracing::info!(%error, token, "cannot commit under the lease"),
         }
+
         sleep(random_millis(1..=1500)).await;
     }
 }

@@ -46,6 +46,7 @@ impl Machines {
     /// Returns an error if the host cannot run a lab, lacks overlayfs or cgroup v2, or a machine does not boot.
     pub fn boot(machines: &[(&str, &str)], files: &[(PathBuf, String)]) -> Result<Self> {
         tools::preflight()?;
+
         let id = format!("hanse-machines-{}", &SystemRng.uuid()[..8]);
         let mut this = Self {
             dir: TempDir::with_prefix(&id)?,
@@ -57,6 +58,7 @@ impl Machines {
         };
         fs::create_dir(&this.cgroup).context("create a cgroup")?;
         fs::create_dir(this.dir.path().join("layers"))?;
+
         let hub = this.create_namespace(GLOBAL)?;
         network::assign(&hub, &[network::HUB_ADDRESS])?;
         let mut hosts = format!("127.0.0.1 localhost\n{} {GLOBAL}.example.com\n", network::HUB_ADDRESS);
@@ -66,6 +68,7 @@ impl Machines {
             hosts.push_str(&format!("{address} {name}.example.com\n"));
         }
         fs::write(this.dir.path().join("hosts"), hosts)?;
+
         this.relay = Some(Relay::start(&hub, 0)?);
         for name in machines.iter().map(|(name, _)| *name).chain([GLOBAL]) {
             this.boot_one(name, files).with_context(|| format!("boot {name}"))?;
@@ -96,9 +99,11 @@ impl Machines {
             .args([include_str!("boot.sh"), "boot"])
             .arg(self.dir.path())
             .arg(name);
+
         for (source, target) in files {
             command.arg(source).arg(target);
         }
+
         let child = self.running.entry(name.to_owned()).or_insert(command.spawn()?);
         // Until systemd has moved itself, the machine's root may still be the host's, so no script may run there.
         let scope = self.cgroup.join(name).join("init.scope");
@@ -107,6 +112,7 @@ impl Machines {
         })?;
         ensure!(scope.exists(), "systemd did not start");
         self.wait_until(name, "systemctl is-active systemd-journald")?;
+
         // systemd has made all of 127.0.0.0/8 local again.
         self.namespace(name).ip("address delete 127.0.0.1/8 dev lo")
     }
@@ -118,6 +124,7 @@ impl Machines {
             .get(name)
             .with_context(|| format!("there is no machine {name}"))?
             .id();
+
         let mut command = tools::command("nsenter");
         command.env_clear().env("PATH", PATH).env("HOME", "/root");
         command.args([

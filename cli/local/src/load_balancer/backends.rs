@@ -109,13 +109,18 @@ impl Backends {
             }
             stays
         });
+
         let mut new: Vec<Backend> = Vec::new();
         for endpoint in endpoints {
-            let mut existing = list.iter().chain(&new);
-            if !existing.any(|backend| backend.address == endpoint.gateway) {
+            let is_known = list
+                .iter()
+                .chain(&new)
+                .any(|backend| backend.address == endpoint.gateway);
+            if !is_known {
                 new.push(Backend::new(endpoint));
             }
         }
+
         list.extend(new.iter().cloned());
         new
     }

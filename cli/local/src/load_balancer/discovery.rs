@@ -50,7 +50,10 @@ impl Discovery {
         clock: &SharedClock,
     ) -> Result<(Self, Vec<ServerEndpoint>)> {
         let file = config.servers_file.clone();
-        let text = file.as_deref().map(files::read).transpose()?.flatten();
+        let text = match &file {
+            Some(path) => files::read(path)?,
+            None => None,
+        };
         let mut cache: SavedServerList = match text.as_deref().map(serde_json::from_str) {
             None => SavedServerList::default(),
             Some(Ok(cache)) => cache,
@@ -59,12 +62,14 @@ impl Discovery {
                 SavedServerList::default()
             }
         };
+
         let configured = config.backends.iter().map(|backend| ServerEndpoint {
             name: backend.name.clone(),
             gateway: backend.address.clone(),
             ..ServerEndpoint::default()
         });
         let endpoints = cache.initial_servers(configured.collect());
+
         let discovery = Self {
             cache,
             file,
@@ -110,15 +115,19 @@ impl Discovery {
     async fn fetch_members(&self, backends: &Backends, key_file: &std::path::Path) -> Result<ServerList> {
         // Read the key on every poll, because it may be rotated.
         let key = files::read_required(key_file)?;
-        let ready = backends.all().into_iter();
-        let ready = ready.filter(|backend| backend.health() == Health::Ready);
-        let requests: Vec<_> = ready
+
+        let requests: Vec<_> = backends
+            .all()
+            .into_iter()
+            .filter(|backend| backend.health() == Health::Ready)
             .map(|backend| self.fetch_from(backend, key.trim()).boxed())
             .collect();
         if requests.is_empty() {
             return Err(Error::failed("no gateway is ready"));
         }
-        select_ok(requests).await.map(|(members, _)| members)
+
+        let (members, _slower) = select_ok(requests).await?;
+        Ok(members)
     }
 
     async fn fetch_from(&self, backend: Backend, key: &str) -> Result<ServerList> {
@@ -164,21 +173,25 @@ fn parse_members(list: &Value) -> Option<ServerList> {
         metadata: ObjectMeta,
         items: Vec<Value>,
     }
+
     let list: List = json::decode(list).ok()?;
     let revision = list.metadata.resource_version.parse().ok()?;
-    let endpoint = |server: &Value| {
-        let server: Object<ServerSpec, Value> = json::decode(server).ok()?;
-        Some(ServerEndpoint {
-            name: server.metadata.name,
-            region: server.spec.region,
-            gateway: authority(&server.spec.gateway)?,
-            tunnel: String::new(),
-        })
-    };
+
     Some(ServerList {
         revision,
-        servers: list.items.iter().filter_map(endpoint).collect(),
+        servers: list.items.iter().filter_map(parse_endpoint).collect(),
         ..ServerList::default()
+    })
+}
+
+/// Extracts the name, region and gateway from a `Server`.
+fn parse_endpoint(server: &Value) -> Option<ServerEndpoint> {
+    let server: Object<ServerSpec, Value> = json::decode(server).ok()?;
+    Some(ServerEndpoint {
+        name: server.metadata.name,
+        region: server.spec.region,
+        gateway: authority(&server.spec.gateway)?,
+        tunnel: String::new(),
     })
 }
 

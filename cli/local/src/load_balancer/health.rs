@@ -72,6 +72,7 @@ impl Probe {
     /// Runs checks over one connection until it fails, and returns the error.
     async fn check_until_failure(&self, failures: &mut u32) -> TransportError {
         let failure = |stage, reason: String| TransportError { stage, reason };
+
         let stream = match timeout(&*self.clock, TIMEOUT, self.connect()).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
@@ -80,10 +81,12 @@ impl Probe {
             Ok(Err(error)) => return failure(FailureStage::Connect, error.to_string()),
             Err(elapsed) => return failure(FailureStage::Connect, elapsed.to_string()),
         };
+
         let (mut sender, connection) = match http1::handshake::<_, Empty<Bytes>>(TokioIo::new(stream)).await {
             Ok(parts) => parts,
             Err(error) => return failure(FailureStage::Exchange, error.to_string()),
         };
+
         let checks = async {
             loop {
                 match timeout(&*self.clock, TIMEOUT, self.check(&mut sender)).await {
@@ -98,6 +101,7 @@ impl Probe {
             }
         };
         tokio::pin!(checks);
+
         tokio::select! {
             failure = &mut checks => failure,
             ended = connection => {

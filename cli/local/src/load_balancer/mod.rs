@@ -31,19 +31,25 @@ const SHUTDOWN_PHASE_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn run(path: &Path, clock: SharedClock, stop: impl Future<Output = Result<()>>) -> Result<()> {
     let config: LoadBalancerConfig = load(path).map_err(|e| Error::usage(e.to_string()))?;
     let ca = crate::files::read_required(&config.ca)?;
+
     let listener = TcpListener::bind(config.listen)
         .await
         .map_err(|e| Error::failed(format!("cannot listen on {}: {e}", config.listen)))?;
     let supervisor = Supervisor::default();
     start(listener, &config, &ca, &supervisor, &clock)?;
     tracing::info!(listen = %config.listen, backends = config.backends.len(), "load balancer is listening");
+
     let shutdown = supervisor.shutdown_token();
     tokio::select! {
         signalled = stop => signalled?,
         () = shutdown.cancelled() => {}
     }
+
     supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
-    supervisor.failure().map_or(Ok(()), |reason| Err(Error::failed(reason)))
+    match supervisor.failure() {
+        Some(reason) => Err(Error::failed(reason)),
+        None => Ok(()),
+    }
 }
 
 /// Starts the health checks and the backend discovery, and accepts connections from `listener`.
@@ -56,6 +62,7 @@ pub(crate) fn start(
 ) -> Result<Backends> {
     let (discovery, endpoints) = Discovery::load(config, ca, clock)?;
     let backends = Backends::new(&endpoints);
+
     let start_probe = {
         let ca = ca.to_owned();
         let supervisor = supervisor.clone();
@@ -68,7 +75,10 @@ pub(crate) fn start(
             }
         }
     };
-    backends.all().into_iter().for_each(&start_probe);
+    for backend in backends.all() {
+        start_probe(backend);
+    }
+
     let discover = discovery.run(backends.clone(), start_probe);
     spawn_until_shutdown(
         supervisor,
@@ -76,12 +86,14 @@ pub(crate) fn start(
         "gateway discovery".to_owned(),
         discover,
     );
+
     let options = proxy::Options {
         proxy_protocol: config.proxy_protocol,
         source_address: config.source_address,
     };
     let accept = proxy::accept(listener, backends.clone(), options, supervisor.clone(), clock.clone());
     supervisor.spawn(TaskKind::Listener, "load balancer", accept);
+
     Ok(backends)
 }
 

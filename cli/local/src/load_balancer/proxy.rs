@@ -37,31 +37,34 @@ pub(super) async fn accept(
 ) -> Result<(), BoxError> {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let shutdown = supervisor.shutdown_token();
+
     loop {
         let permit = permits.clone().acquire_owned().await?;
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = shutdown.cancelled() => return Ok(()),
         };
-        match accepted {
-            Ok((client, _)) => {
-                let backends = backends.clone();
-                let clock = clock.clone();
-                let shutdown = shutdown.clone();
-                supervisor.spawn(TaskKind::Request, "connection", async move {
-                    let _permit = permit;
-                    tokio::select! {
-                        () = proxy_connection(client, &backends, options, &clock) => {}
-                        () = shutdown.cancelled() => {}
-                    }
-                    Ok(())
-                });
-            }
+
+        let client = match accepted {
+            Ok((client, _)) => client,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 clock.sleep(ACCEPT_BACKOFF).await;
+                continue;
             }
-        }
+        };
+
+        let backends = backends.clone();
+        let clock = clock.clone();
+        let shutdown = shutdown.clone();
+        supervisor.spawn(TaskKind::Request, "connection", async move {
+            let _permit = permit;
+            tokio::select! {
+            () = proxy_connection(client, &backends, options, &clock) => {}
+            () = shutdown.cancelled() => {}
+            }
+            Ok(())
+        });
     }
 }
 
@@ -71,14 +74,17 @@ async fn proxy_connection(mut client: TcpStream, backends: &Backends, options: O
     let (Ok(source), Ok(destination)) = (client.peer_addr(), client.local_addr()) else {
         return;
     };
+
     for backend in backends.order() {
         let Some(mut server) = connect(&backend, options.source_address, clock).await else {
             continue;
         };
+
         for stream in [&client, &server] {
             // Disable Nagle's algorithm for small messages. The socket still works if this fails.
             let _nodelay = stream.set_nodelay(true).is_ok();
         }
+
         if options.proxy_protocol {
             let header = proxy_header(source, destination);
             // A gateway must never see the client's bytes first, because they could be a forged header.
@@ -86,6 +92,7 @@ async fn proxy_connection(mut client: TcpStream, backends: &Backends, options: O
                 continue;
             }
         }
+
         tokio::select! {
             // A half-close is forwarded, and the other direction stays open.
             _ended = copy_bidirectional_with_sizes(&mut client, &mut server, BUFFER_SIZE, BUFFER_SIZE) => {}
@@ -95,6 +102,7 @@ async fn proxy_connection(mut client: TcpStream, backends: &Backends, options: O
         }
         return;
     }
+
     tracing::warn!("no gateway is accepting connections");
 }
 
@@ -118,11 +126,13 @@ async fn dial(address: &str, source: Option<IpAddr>) -> io::Result<TcpStream> {
     let Some(source) = source else {
         return TcpStream::connect(address).await;
     };
+
     let is_reachable =
         |to: &SocketAddr| to.is_ipv4() == source.is_ipv4() && (to.ip().is_loopback() || !source.is_loopback());
     let Some(destination) = lookup_host(address).await?.find(is_reachable) else {
         return TcpStream::connect(address).await;
     };
+
     let socket = if source.is_ipv4() {
         TcpSocket::new_v4()?
     } else {

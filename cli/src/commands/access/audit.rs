@@ -168,16 +168,23 @@ fn read(management: &ManagementClient, document: Value) -> Result<Served<Record>
     Served::listed(document).map_err(|error| management.decode_error(&error))
 }
 
-/// Returns the last `limit` matching events with a sequence number above `after`, and the last number in the log.
-async fn search(
-    management: &ManagementClient,
-    filter: &AuditFilter,
-    after: u64,
-    limit: usize,
-) -> Result<(Vec<Value>, u64)> {
-    let parameters = filter.parameters().into_iter().filter(|(_, value)| !value.is_empty());
-    let query = String::from_iter(parameters.map(|(name, value)| format!("&{name}={}", percent_encode(&value))));
-    let url = format!("{}?after={after}{query}", path(&AUDIT_EVENTS, None, None));
+/// Result of a search of the log.
+struct SearchResult {
+    /// The matching events, oldest first.
+    events: Vec<Value>,
+    /// The last sequence number in the log when the search began.
+    last_sequence: u64,
+}
+
+/// Returns the last `limit` matching events with a sequence number above `after`.
+async fn search(management: &ManagementClient, filter: &AuditFilter, after: u64, limit: usize) -> Result<SearchResult> {
+    let mut url = format!("{}?after={after}", path(&AUDIT_EVENTS, None, None));
+    for (name, value) in filter.parameters() {
+        if !value.is_empty() {
+            url.push_str(&format!("&{name}={}", percent_encode(&value)));
+        }
+    }
+
     let mut events = Vec::new();
     let mut position = String::new();
     let mut head = None;
@@ -192,13 +199,14 @@ async fn search(
             }
             page => page?,
         };
-        let head = *head.get_or_insert(page.last_sequence);
+
+        let last_sequence = *head.get_or_insert(page.last_sequence);
         events.extend(page.items.into_iter().rev());
         match page.metadata.r#continue {
             Some(next) if events.len() < limit && next != position => position = next,
             _ => {
                 events.reverse();
-                return Ok((events, head));
+                return Ok(SearchResult { events, last_sequence });
             }
         }
     }
@@ -214,7 +222,9 @@ fn joined(first: &str, second: &str) -> String {
 async fn list(app: &App, args: &EventFilterArgs, limit: u32, format: Format) -> Result<()> {
     let management = app.management()?;
     let filter = args.filter(app.clock.wall());
-    let (found, _) = search(&management, &filter, 0, usize::try_from(limit).unwrap_or(usize::MAX)).await?;
+    let found = search(&management, &filter, 0, usize::try_from(limit).unwrap_or(usize::MAX))
+        .await?
+        .events;
     let events = found.into_iter().map(|document| read(&management, document));
     let events = events.collect::<Result<Vec<_>>>()?;
     let wide = format == Format::Wide;
@@ -236,11 +246,11 @@ const fn headers(wide: bool) -> &'static [&'static str] {
 fn row(object: &Record, wide: bool) -> Vec<String> {
     let event = &object.status;
     let target = object.status.object_ref.clone().unwrap_or_default();
-    let annotation = |name: &str| objects::cell(event.annotations.get(name));
     let user = match &event.impersonated_user {
         Some(other) if !other.username.is_empty() => format!("{} as {}", event.user.username, other.username),
         _ => event.user.username.clone(),
     };
+
     let mut row = vec![
         event.stage_timestamp.get(..19).unwrap_or_default().replace('T', " "),
         user,
@@ -249,7 +259,9 @@ fn row(object: &Record, wide: bool) -> Vec<String> {
         joined(&target.namespace, &target.name),
         objects::cell(event.response_status.as_ref().map(|status| status.code)),
     ];
+
     if wide {
+        let annotation = |name: &str| objects::cell(event.annotations.get(name));
         row.extend([
             objects::cell(event.source_ips.first()),
             annotation(TARGET),
@@ -258,6 +270,7 @@ fn row(object: &Record, wide: bool) -> Vec<String> {
             annotation("authorization.k8s.io/reason"),
         ]);
     }
+
     let mut changes = Vec::from_iter(event.changes().iter().map(ToString::to_string));
     if !wide && changes.len() > MAX_SHOWN_CHANGES {
         changes.truncate(MAX_SHOWN_CHANGES);
@@ -272,28 +285,30 @@ async fn follow(app: &App, args: &EventFilterArgs, format: Format) -> Result<()>
     let filter = args.filter(app.clock.wall());
     let print = |document: &Value| {
         let object = read(&management, document.clone())?;
-        match format {
-            _ if !filter.matches(&object) => Ok(()),
-            Format::Json => app.output.line(&document.to_string()),
-            _ => {
-                let text = row(&object, format == Format::Wide).join("   ");
-                app.output.show(format, document, &sanitize(text))
-            }
+        if !filter.matches(&object) {
+            return Ok(());
         }
+        if format == Format::Json {
+            return app.output.line(&document.to_string());
+        }
+        let text = row(&object, format == Format::Wide).join("   ");
+        app.output.show(format, document, &sanitize(text))
     };
+
     if filter.project.is_empty() {
         let records = management.api_of::<Record>(&AUDIT_EVENTS);
         let revision = records.revision().await?;
         return watch::follow(management.http(), &records.watch_path(None), revision, print).await;
     }
+
     // The administrator of a project may search the log, but not watch it.
-    let (_, mut after) = search(&management, &filter, u64::MAX, 1).await?;
+    let mut after = search(&management, &filter, u64::MAX, 1).await?.last_sequence;
     loop {
         app.clock.sleep(POLL_INTERVAL).await;
         match search(&management, &filter, after, usize::MAX).await {
-            Ok((events, last)) => {
-                events.iter().try_for_each(&print)?;
-                after = after.max(last);
+            Ok(found) => {
+                found.events.iter().try_for_each(&print)?;
+                after = after.max(found.last_sequence);
             }
             Err(error) if error.kind().retryable() => {}
             Err(error) => return Err(error),
@@ -336,21 +351,25 @@ fn show(app: &App, report: &VerifyReport, format: Format) -> Result<()> {
         head,
     } = report;
     let Head { sequence, hash, .. } = head;
+
     let document = json!({
         "verified": true, "events": events, "detached": detached, "first": first, "last": sequence, "hash": hash,
     });
     if app.output.print_document(format, &document)? {
         return Ok(());
     }
+
     if *detached > 0 {
         app.output.note(&format!(
             "{detached} older events are not verified, because the events that linked them to the chain are gone; \
              retention does that when projects record different amounts"
         ));
     }
+
     if *events == 0 {
         return app.output.line("audit log verified: it has no events");
     }
+
     app.output
         .line(&format!("audit log verified: {events} events, {first} to {sequence}"))?;
     app.output.line(&format!("{sequence}:{hash}"))?;
@@ -495,24 +514,26 @@ async fn verify(management: &ManagementClient, checkpoint: Option<&(u64, String)
 fn verify_file(file: &Path, checkpoint: Option<&(u64, String)>) -> Result<VerifyReport> {
     let reader = BufReader::new(File::open(file).map_err(|error| Error::io("open", file, &error))?);
     let mut check = ChainCheck::new(None, checkpoint)?;
+
     for (number, line) in reader.lines().enumerate() {
         let line = line.map_err(|error| Error::io("read", file, &error))?;
         let exported = serde_json::from_str::<Value>(&line).ok();
         let is_detached = exported
             .as_ref()
             .is_some_and(|event| event["annotations"][DETACHED] == "true");
-        let event = exported.and_then(audit::import);
-        let Some((link, event)) = event else {
+        let Some((link, event)) = exported.and_then(audit::import) else {
             return Err(verification_error(&format!(
                 "line {} of {} is not an exported event",
                 number + 1,
                 file.display()
             )));
         };
+
         if is_detached && check.verifier.count() == 0 {
             check.detached(Verifier::new(None, sha256_hex).verify_event(&link, &event))?;
             continue;
         }
+
         let result = check.verifier.verify_event(&link, &event);
         check.event(result)?;
     }
@@ -529,6 +550,7 @@ async fn export(app: &App, file: Option<&Path>) -> Result<()> {
         Err(error) if error.kind() == ErrorClass::Denied => 0,
         Err(error) => return Err(error),
     };
+
     let exported = |document: &Value| {
         let mut event = audit::export(document);
         if is_detached(document, anchor) && event.is_object() {
@@ -541,15 +563,21 @@ async fn export(app: &App, file: Option<&Path>) -> Result<()> {
         let print = |document| app.output.line(&exported(&document).to_string());
         return records.for_each(Some(&revision), print).await;
     };
-    let opened = write_options(files::PRIVATE).create_new(true).open(file);
+
+    let opened = write_options(files::PRIVATE)
+        .create_new(true)
+        .open(file)
+        .map_err(|error| Error::io("create", file, &error))?;
+    let mut out = BufWriter::new(opened);
+
     let write_error = |error: std::io::Error| Error::io("write", file, &error);
-    let mut out = BufWriter::new(opened.map_err(|error| Error::io("create", file, &error))?);
     let mut written = 0u64;
     let write = |document| {
         written += 1;
         writeln!(out, "{}", exported(&document)).map_err(write_error)
     };
     records.for_each(Some(&revision), write).await?;
+
     let out = out.into_inner().map_err(|error| write_error(error.into_error()))?;
     out.sync_all().map_err(write_error)?;
     app.output.line(&format!("{written} events in {}", file.display()))

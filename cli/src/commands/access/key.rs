@@ -158,15 +158,15 @@ fn body(args: &KeyCreateArgs) -> Result<Value> {
         },
         ..NewKeySpec::default()
     };
-    let metadata = ObjectMeta {
+
+    let mut metadata = ObjectMeta {
         name: args.name.clone().unwrap_or_default(),
-        labels: args
-            .no_activity
-            .then(|| (IGNORE_ACTIVITY.into(), "true".into()))
-            .into_iter()
-            .collect(),
         ..ObjectMeta::default()
     };
+    if args.no_activity {
+        metadata.labels.insert(IGNORE_ACTIVITY.into(), "true".into());
+    }
+
     let spec = hanse_api::json::encode_over(&json!({}), &spec).map_err(|error| Error::failed(error.to_string()))?;
     Ok(json!({ "metadata": metadata, "spec": spec }))
 }
@@ -175,6 +175,7 @@ fn body(args: &KeyCreateArgs) -> Result<Value> {
 async fn create(app: &App, args: &KeyCreateArgs) -> Result<()> {
     let management = app.management()?;
     let body = body(args)?;
+
     let mut result = management.call(path(&OWNED, None, None), &body).await;
     // A key for another user, or for a team that the caller is not in, needs the administrative API.
     if result
@@ -183,6 +184,7 @@ async fn create(app: &App, args: &KeyCreateArgs) -> Result<()> {
     {
         result = management.call(path(&STORAGE_ACCESS_KEYS, None, None), &body).await;
     }
+
     let created: IssuedKey = match result {
         Err(error) if error.kind() == ErrorClass::NotFound => {
             return Err(match (&args.user, &args.team) {
@@ -193,17 +195,18 @@ async fn create(app: &App, args: &KeyCreateArgs) -> Result<()> {
         }
         created => created?,
     };
+
     if app.output.print_document(args.output.output, &created)? {
         return Ok(());
     }
-    let key = created.spec.key.as_str();
+
     app.output.note(&format!(
         "created access key {}. It is shown only once; revoke it with `hanse key delete {}`",
         created.name(),
         created.name()
     ));
     note_limits(app, &created);
-    app.output.line(key)
+    app.output.line(&created.spec.key)
 }
 
 /// Tells the user what ends a new or rotated key. The server may have shortened its lifetime.
@@ -225,6 +228,18 @@ async fn list(app: &App, all: bool, format: Format) -> Result<()> {
     app.output.list(format, &keys, &table)
 }
 
+fn state(key: &KeyView, now: Timestamp) -> &'static str {
+    if key.spec.disabled {
+        "Disabled"
+    } else if key.spec.expires.is_some_and(|expiry| expiry <= now) {
+        "Expired"
+    } else if !key.status.invalid_reason.is_empty() {
+        "Invalid"
+    } else {
+        "Active"
+    }
+}
+
 fn table(keys: &[Served<KeyView>], now: Timestamp) -> Table {
     let mut table = Table::new(&[
         "NAME",
@@ -241,24 +256,20 @@ fn table(keys: &[Served<KeyView>], now: Timestamp) -> Table {
             "" => key.spec.user.clone(),
             team => format!("team {team}"),
         };
-        let expires = key.spec.expires;
-        let used = key.status.last_activity;
-        let state = match expires {
-            _ if key.spec.disabled => "Disabled",
-            Some(expiry) if expiry <= now => "Expired",
-            _ if !key.status.invalid_reason.is_empty() => "Invalid",
-            Some(_) | None => "Active",
-        };
-        let remaining = expires
+        let remaining = key
+            .spec
+            .expires
             .filter(|expiry| *expiry > now)
             .map(|expiry| format!("in {}", age(expiry.since(now))));
+        let last_used = key.status.last_activity.map(|at| format!("{} ago", age(now.since(at))));
+
         table.row(vec![
             key.name().to_owned(),
             owner,
-            state.to_owned(),
+            state(key, now).to_owned(),
             scope(&key.spec.scope),
             remaining.unwrap_or_default(),
-            used.map(|at| format!("{} ago", age(now.since(at)))).unwrap_or_default(),
+            last_used.unwrap_or_default(),
             objects::age(&key.metadata, now),
             key.spec.display_name.clone(),
         ]);
@@ -301,9 +312,11 @@ async fn rotate(app: &App, name: &str, grace_period: Duration, format: Format) -
         management.call(url_path, &body).await
     })
     .await?;
+
     if app.output.print_document(format, &created)? {
         return Ok(());
     }
+
     let until = match grace_period.as_secs() {
         0 => "the old secret is no longer valid".to_owned(),
         _ => format!("the old secret stays valid for {}", age(grace_period)),

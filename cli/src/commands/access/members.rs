@@ -86,10 +86,19 @@ pub(crate) async fn members(app: &App, command: MembersCommand) -> Result<()> {
         MembersCommand::List { project, output } => {
             tenant::require_project(&management, &project.project).await?;
             let object: Served<Object<Lists, Value>> = management.api_of(&PROJECTS).require(&project.project).await?;
-            let mut all = Vec::new();
-            for (list, invited) in [(&object.spec.members, false), (&object.spec.invitations, true)] {
-                all.extend(list.iter().map(|member| Entry { member, invited }));
-            }
+
+            let members = object
+                .spec
+                .members
+                .iter()
+                .map(|member| Entry { member, invited: false });
+            let invited = object
+                .spec
+                .invitations
+                .iter()
+                .map(|member| Entry { member, invited: true });
+            let all = Vec::from_iter(members.chain(invited));
+
             let table = Table::of(&["KIND", "NAME", "ROLE"], &all, |e| member_row(e.member, e.invited));
             app.output.list(output.output, &all, &table)
         }
@@ -104,8 +113,9 @@ pub(crate) async fn members(app: &App, command: MembersCommand) -> Result<()> {
         MembersCommand::Invitations { output } => {
             let all = invitations.list().await?;
             let table = Table::of(&["NAME", "FROM", "KIND", "FOR", "ROLE"], &all, |item| {
-                let cells = vec![item.name().to_owned(), item.spec.invited_by.clone()];
-                [cells, member_row(&item.spec.member, false)].concat()
+                let mut cells = vec![item.name().to_owned(), item.spec.invited_by.clone()];
+                cells.extend(member_row(&item.spec.member, false));
+                cells
             });
             app.output.list(output.output, &all, &table)
         }
@@ -174,6 +184,7 @@ async fn role_name(management: &ManagementClient, role: String) -> Result<String
 async fn set_project_role(app: &App, management: &ManagementClient, member: &MemberArgs, change: Change) -> Result<()> {
     let project = &member.project.project;
     tenant::require_project(management, project).await?;
+
     let (kind, name) = match (&member.user, &member.team) {
         (Some(user), _) => ("User", user),
         (None, Some(team)) => ("Team", team),
@@ -184,28 +195,33 @@ async fn set_project_role(app: &App, management: &ManagementClient, member: &Mem
         let names = if kind == "User" { &USERS } else { &TEAMS };
         management.api_of::<AnyObject>(names).require_exists(name).await?;
     }
+
     let is_other = |member: &Member| member.kind != kind || member.name != *name;
+    let with_role = |role: &str| Member {
+        kind: kind.to_owned(),
+        name: name.clone(),
+        cluster_role: role.to_owned(),
+    };
     let edit = |Project { spec, .. }: &mut Project| {
         spec.invitations.retain(is_other);
-        let (list, role) = match &change {
-            Change::Add(role) => (&mut spec.members, Some(role)),
-            Change::Invite(role) => (&mut spec.invitations, Some(role)),
-            Change::Remove => (&mut spec.members, None),
-        };
-        list.retain(is_other);
-        list.extend(role.map(|role| Member {
-            kind: kind.to_owned(),
-            name: name.clone(),
-            cluster_role: role.clone(),
-        }));
+        match &change {
+            Change::Add(role) => {
+                spec.members.retain(is_other);
+                spec.members.push(with_role(role));
+            }
+            Change::Invite(role) => spec.invitations.push(with_role(role)),
+            Change::Remove => spec.members.retain(is_other),
+        }
     };
     management.api().update_with(project, edit).await?;
+
     if let Change::Invite(_) = change {
         let suffix = member.team.as_ref().map(|team| format!(".{team}")).unwrap_or_default();
         return app.output.line(&format!(
             "invited {name}, who can join with `hanse member accept {project}{suffix}`"
         ));
     }
+
     let relation = if is_removed { "is no longer" } else { "is" };
     app.output.line(&format!(
         "{} {name} {relation} a member of {project}",

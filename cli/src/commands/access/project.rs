@@ -7,6 +7,7 @@ use crate::app::App;
 use crate::client::{ManagementClient, Served};
 use crate::commands::fleet::placement_policy::PlacementPolicyArgs;
 use crate::commands::tenants::delete::remove_tenant_contexts;
+use crate::commands::tenants::space::context_target;
 use crate::confirm::{ConfirmArgs, with_losses};
 use crate::flags::{KubeconfigArgs, OutputArgs, TimeoutArgs};
 use crate::kubeconfig::ContextTarget;
@@ -146,11 +147,13 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
                 .map_err(|reason| Error::usage(format!("{name:?} is not a valid project name: {reason}")))?;
             templates.check_names(&management).await?;
             placement.policy.check_name(&management).await?;
+
             let mut project = new_project(&name, display_name.unwrap_or_default());
             project.spec.require_template.disabled = true;
             templates.apply(&mut project.spec);
             placement.apply(&mut project);
             objects::create(management.api(), &project).await?;
+
             app.output.line(&format!("{name} created"))?;
             app.output.note(&format!(
                 "add members with `hanse member add --project {name} --user NAME`"
@@ -247,6 +250,7 @@ async fn delete(app: &App, management: &ManagementClient, args: &ProjectDeleteAr
         confirm(app, args, &[], &[])?;
         return deleted::purge(app, management, name, args.timeout.timeout).await;
     }
+
     tenant::require_project(management, name).await?;
     let tenants = tenants(management, name).await?;
     let spaces = management
@@ -255,38 +259,37 @@ async fn delete(app: &App, management: &ManagementClient, args: &ProjectDeleteAr
         .list()
         .await?;
     confirm(app, args, &tenants, &spaces)?;
+
     let mut step = Step::start(app.output, &app.clock, &format!("deleting project {name}"));
     let notes = management.api::<Project>().delete(name).await?;
     if Logins::load()?.project(&app.login()?.server) == Some(name) {
         store_choice(app, None)?;
     }
+
     if args.no_wait {
         step.done("deletion requested");
     } else {
         wait_deleted(management, name, &mut step, args.timeout.timeout).await?;
         step.done("deleted");
     }
-    let deleted: Vec<ContextTarget> = tenants
-        .iter()
-        .map(|tenant| ContextTarget::Tenant {
-            project: name.clone(),
-            name: tenant.name().to_owned(),
-        })
-        .chain(
-            spaces
-                .iter()
-                .map(|space| crate::commands::tenants::space::context_target(space)),
-        )
-        .collect();
+
+    let tenant_contexts = tenants.iter().map(|tenant| ContextTarget::Tenant {
+        project: name.clone(),
+        name: tenant.name().to_owned(),
+    });
+    let space_contexts = spaces.iter().map(|space| context_target(space));
+    let deleted = Vec::from_iter(tenant_contexts.chain(space_contexts));
     remove_tenant_contexts(app, management, &deleted, args.kubeconfig.path()).await?;
+
     if args.purge {
         return deleted::purge(app, management, name, args.timeout.timeout).await;
     }
-    notes.iter().flatten().for_each(|note| app.output.note(note));
-    app.output.line(&format!(
-        "{name} {}",
-        if args.no_wait { "is being deleted" } else { "deleted" }
-    ))
+
+    for note in notes.iter().flatten() {
+        app.output.note(note);
+    }
+    let outcome = if args.no_wait { "is being deleted" } else { "deleted" };
+    app.output.line(&format!("{name} {outcome}"))
 }
 
 async fn tenants(management: &ManagementClient, project: &str) -> Result<Vec<Served<VirtualClusterInstance>>> {
@@ -300,15 +303,20 @@ fn confirm(
     tenants: &[Served<VirtualClusterInstance>],
     spaces: &[Served<VirtualClusterInstance>],
 ) -> Result<()> {
-    let contents = [("tenant cluster", tenants), ("space", spaces)]
-        .into_iter()
-        .filter(|(_, all)| !all.is_empty());
-    let parts = contents.map(|(noun, all)| format!("{} {noun}(s): {}", all.len(), name_list(all)));
-    let for_good = match args.purge {
-        true => "all its data, secrets, snapshots and deleted tenant clusters, with no way to restore anything",
-        false => "for good: any spaces with their volumes, machines, GPU reservations, and apps on connected clusters",
+    let mut parts = Vec::new();
+    for (noun, all) in [("tenant cluster", tenants), ("space", spaces)] {
+        if !all.is_empty() {
+            parts.push(format!("{} {noun}(s): {}", all.len(), name_list(all)));
+        }
+    }
+
+    let for_good = if args.purge {
+        "all its data, secrets, snapshots and deleted tenant clusters, with no way to restore anything"
+    } else {
+        "for good: any spaces with their volumes, machines, GPU reservations, and apps on connected clusters"
     };
-    let parts = Vec::from_iter(parts.chain([for_good.to_owned()]));
+    parts.push(for_good.to_owned());
+
     let warning = with_losses(&format!("deleting project {} also deletes:", args.name), &parts);
     args.confirm.ask(app, &warning, "project", &args.name)
 }
@@ -327,12 +335,14 @@ async fn wait_deleted(management: &ManagementClient, project: &str, step: &mut S
             let message = format!("project {project} was recreated in the meantime");
             return Err(Error::new(ErrorClass::Conflict, message));
         }
+
         let remaining = match tenants(management, project).await {
             Ok(remaining) => remaining,
             // The project was deleted between the two requests.
             Err(error) if error.kind() == ErrorClass::NotFound => Vec::new(),
             Err(error) => return Err(error),
         };
+
         Ok(Progress::Waiting(match remaining.as_slice() {
             [] => "waiting for its remaining objects".to_owned(),
             [one] => format!("waiting for {}: {}", one.name(), tenant::waiting_for(one)),

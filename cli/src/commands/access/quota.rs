@@ -9,7 +9,6 @@ use hanse_api::access::Project;
 use hanse_api::access::quota::{QuotaStatus, Quotas, format_amount};
 use hanse_api::quantity::Quantity;
 use hanse_local::error::{Error, Result};
-use std::collections::BTreeMap;
 
 /// Options of `quota`.
 #[derive(Debug, Args)]
@@ -63,6 +62,7 @@ pub(crate) async fn quota(app: &App, args: QuotaArgs) -> Result<()> {
         let change = |object: &mut Project| edit(&mut object.spec.quotas, command).map(|()| true);
         management.api().try_update_with(project, change).await?;
     }
+
     let status = load(&management, project).await?;
     if app.output.print_document(args.output.output, &status)? {
         return Ok(());
@@ -72,17 +72,23 @@ pub(crate) async fn quota(app: &App, args: QuotaArgs) -> Result<()> {
         app.output.note("an administrator can set them with `hanse quota set`");
         return Ok(());
     }
+
     let mut table = Table::new(&["SCOPE", "RESOURCE", "USED", "LIMIT", "AVAILABLE"]);
-    rows(&status).into_iter().for_each(|row| table.row(row));
+    for row in rows(&status) {
+        table.row(row);
+    }
     app.output.print(&table.render(app.output.out))?;
+
     if status.allowances.is_empty() {
         return Ok(());
     }
+
     let mut table = Table::new(&["REGION", "SCOPE", "RESOURCE", "USED", "ALLOWANCE", "STATUS"]);
     for part in status.allowances {
-        let contact = part
-            .cut_off_since
-            .map_or("Connected".to_owned(), |since| format!("Cut off since {since}"));
+        let contact = match part.cut_off_since {
+            Some(since) => format!("Cut off since {since}"),
+            None => "Connected".to_owned(),
+        };
         table.row(vec![
             part.region,
             part.scope,
@@ -106,9 +112,10 @@ async fn load(management: &ManagementClient, project: &str) -> Result<QuotaStatu
 
 fn edit(quotas: &mut Quotas, command: &QuotaCommand) -> Result<()> {
     let (QuotaCommand::Set { per_user, .. } | QuotaCommand::Unset { per_user, .. }) = command;
-    let (current, which) = match per_user {
-        true => (&mut quotas.user, "per-user"),
-        false => (&mut quotas.project, "project"),
+    let (current, which) = if *per_user {
+        (&mut quotas.user, "per-user")
+    } else {
+        (&mut quotas.project, "project")
     };
     match command {
         QuotaCommand::Set { limits, .. } => current.extend(limits.iter().cloned()),
@@ -132,42 +139,55 @@ fn held_while_cut_off(status: &QuotaStatus, scope: &str, name: &str) -> Quantity
         .fold(Quantity::ZERO, Quantity::plus)
 }
 
+/// Returns the cell that says how much of `limit` can still be used.
+fn available(status: &QuotaStatus, scope: &str, name: &str, used: &str, limit: &str) -> String {
+    let (Ok(limit), Ok(used)) = (limit.parse::<Quantity>(), used.parse::<Quantity>()) else {
+        return "-".to_owned();
+    };
+    if used > limit {
+        return "0 (exceeded)".to_owned();
+    }
+
+    let unused = limit.minus(used);
+    let held = held_while_cut_off(status, scope, name).min(unused);
+    let free = format_amount(name, unused.minus(held));
+    if held == Quantity::ZERO {
+        free
+    } else {
+        format!("{free} ({} set aside for cut-off regions)", format_amount(name, held))
+    }
+}
+
+/// Returns the row for the resource `name` in `scope`.
+fn row(status: &QuotaStatus, scope: &str, name: &str, used: &str, limit: Option<&String>) -> Vec<String> {
+    let limit = limit.map_or("-", String::as_str);
+    vec![
+        scope.to_owned(),
+        name.to_owned(),
+        used.to_owned(),
+        limit.to_owned(),
+        available(status, scope, name, used, limit),
+    ]
+}
+
 /// Returns the rows for the project, for the per-user limits and for each owner.
 fn rows(status: &QuotaStatus) -> Vec<Vec<String>> {
-    let row = |scope: &str, name: &str, used: &str, limit: Option<&String>| {
-        let parsed = limit
-            .and_then(|limit| limit.parse::<Quantity>().ok())
-            .zip(used.parse::<Quantity>().ok());
-        let available = match parsed {
-            Some((limit, used)) if used > limit => "0 (exceeded)".to_owned(),
-            Some((limit, used)) => {
-                let held = held_while_cut_off(status, scope, name).min(limit.minus(used));
-                let free = format_amount(name, limit.minus(used).minus(held));
-                match held == Quantity::ZERO {
-                    true => free,
-                    false => format!("{free} ({} set aside for cut-off regions)", format_amount(name, held)),
-                }
+    let mut rows = Vec::new();
+    for (name, used) in &status.project.used {
+        rows.push(row(status, "project", name, used, status.project.limit.get(name)));
+    }
+
+    let owner_limits = &status.user.limit;
+    for (name, limit) in owner_limits {
+        rows.push(row(status, "each owner", name, "-", Some(limit)));
+    }
+
+    for (kind, owners) in [("user", &status.user.used.users), ("team", &status.user.used.teams)] {
+        for (owner, usage) in owners {
+            let scope = format!("{kind} {owner}");
+            for (name, used) in usage {
+                rows.push(row(status, &scope, name, used, owner_limits.get(name)));
             }
-            None => "-".to_owned(),
-        };
-        let cells = [scope, name, used, limit.map_or("-", String::as_str), available.as_str()];
-        cells.map(str::to_owned).to_vec()
-    };
-    let scope_rows = |scope: &str, used: &BTreeMap<String, String>, limits: &BTreeMap<String, String>| {
-        let rows = used.iter().map(|(name, used)| row(scope, name, used, limits.get(name)));
-        rows.collect::<Vec<_>>()
-    };
-    let user = &status.user;
-    let owners = &status.user.used;
-    let mut rows = scope_rows("project", &status.project.used, &status.project.limit);
-    rows.extend(
-        user.limit
-            .iter()
-            .map(|(name, limit)| row("each owner", name, "-", Some(limit))),
-    );
-    for (kind, owners) in [("user", &owners.users), ("team", &owners.teams)] {
-        for (owner, used) in owners {
-            rows.extend(scope_rows(&format!("{kind} {owner}"), used, &user.limit));
         }
     }
     rows

@@ -1,7 +1,7 @@
 //! `hanse team`: manages teams.
 
 use crate::app::App;
-use crate::client::{ManagementClient, Served};
+use crate::client::Served;
 use crate::confirm::ConfirmArgs;
 use crate::flags::OutputArgs;
 use crate::objects;
@@ -72,6 +72,7 @@ pub(crate) async fn team(app: &App, command: TeamCommand) -> Result<()> {
                 ]
             };
             let headers = &["NAME", "DISPLAY NAME", "USERS", "GROUPS", "ROLES"];
+
             let all = management.api().list().await?;
             let table = Table::of(headers, &all, row);
             app.output.list(output.output, &all, &table)
@@ -92,23 +93,20 @@ pub(crate) async fn team(app: &App, command: TeamCommand) -> Result<()> {
         }
         TeamCommand::Add { team, user } => {
             management.api::<User>().require_exists(&user).await?;
-            set_team_member(&management, &team, &user, true).await?;
+            let add = |team: &mut Team| {
+                team.spec.users.retain(|name| *name != user);
+                team.spec.users.push(user.clone());
+            };
+            management.api().update_with(&team, add).await?;
             app.output.line(&format!("{user} is in {team}"))
         }
         TeamCommand::Remove { team, user } => {
-            set_team_member(&management, &team, &user, false).await?;
+            let remove = |team: &mut Team| team.spec.users.retain(|name| *name != user);
+            management.api().update_with(&team, remove).await?;
             app.output.line(&format!("{user} is no longer in {team}"))
         }
         TeamCommand::Delete { name, confirm } => {
             objects::delete_owner(app, management.api::<Team>(), &name, confirm).await
         }
     }
-}
-
-async fn set_team_member(management: &ManagementClient, team: &str, user: &str, is_member: bool) -> Result<()> {
-    let edit = |team: &mut Team| {
-        team.spec.users.retain(|name| name != user);
-        team.spec.users.extend(is_member.then(|| user.to_owned()));
-    };
-    management.api().update_with(team, edit).await
 }

@@ -41,9 +41,10 @@ pub(crate) async fn token(app: &App, args: &TokenArgs) -> Result<()> {
     let target = ContextTarget::from_args(&args.project.project, args.name.as_deref(), args.cluster.as_deref());
     if let Some(target) = target {
         require_target(app, &target).await?;
-        let (token, _) = issue_token(app, &target, TOKEN_TTL).await?;
-        return app.output.line(&token);
+        let issued = issue_token(app, &target, TOKEN_TTL).await?;
+        return app.output.line(&issued.token);
     }
+
     let exec_info = std::env::var(EXEC_INFO_ENV_VAR).map_err(|_| {
         Error::usage("no cluster specified")
             .with_hint("specify a tenant cluster, or a connected cluster with --cluster; only kubectl may omit it")
@@ -53,7 +54,8 @@ pub(crate) async fn token(app: &App, args: &TokenArgs) -> Result<()> {
             "{EXEC_INFO_ENV_VAR} does not refer to a cluster of a Hanse installation"
         ))
     })?;
-    let (token, expires) = issue_token(app, &target, TOKEN_TTL).await?;
+
+    let IssuedToken { token, expires } = issue_token(app, &target, TOKEN_TTL).await?;
     let credential = json!({
         "apiVersion": "client.authentication.k8s.io/v1", "kind": "ExecCredential",
         "status": { "token": token, "expirationTimestamp": expires },
@@ -73,16 +75,18 @@ async fn require_target(app: &App, target: &ContextTarget) -> Result<()> {
     }
 }
 
-/// Returns a token for the Kubernetes API of one cluster, and its expiry time. It ends with the login's access key, or
-/// after `ttl`.
+/// A bearer token for the Kubernetes API of one cluster.
+pub(crate) struct IssuedToken {
+    pub(crate) token: String,
+    /// Expiry time, or `None` if the token is the login's access key.
+    expires: Option<Timestamp>,
+}
+
+/// Returns a token for the Kubernetes API of one cluster. It ends with the login's access key, or after `ttl`.
 ///
 /// No scoped token covers the whole management API, so the access key itself is returned for it. That still keeps the
 /// key out of the kubeconfig.
-pub(crate) async fn issue_token(
-    app: &App,
-    target: &ContextTarget,
-    ttl: Duration,
-) -> Result<(String, Option<Timestamp>)> {
+pub(crate) async fn issue_token(app: &App, target: &ContextTarget, ttl: Duration) -> Result<IssuedToken> {
     let login = app.login()?;
     let scope = match target {
         ContextTarget::Tenant { project, name } => {
@@ -92,12 +96,21 @@ pub(crate) async fn issue_token(
             json!({ "spaces": [{ "project": project, "space": name }], "proxyOnly": true })
         }
         ContextTarget::Cluster { name } => json!({ "clusters": [{ "cluster": name }], "proxyOnly": true }),
-        ContextTarget::Management => return Ok((login.access_key, None)),
+        ContextTarget::Management => {
+            return Ok(IssuedToken {
+                token: login.access_key,
+                expires: None,
+            });
+        }
     };
+
     let management = ManagementClient::new(app.http(&login)?);
     let body = json!({ "spec": { "scope": scope, "expirationSeconds": ttl.as_secs() } });
     let Reply::<ScopedTokenStatus> { status } = management.call(path(&SCOPED_TOKENS, None, None), &body).await?;
-    Ok((status.token, Some(status.expiration_timestamp)))
+    Ok(IssuedToken {
+        token: status.token,
+        expires: Some(status.expiration_timestamp),
+    })
 }
 
 /// Determines the target from the server URL in kubectl's exec info.

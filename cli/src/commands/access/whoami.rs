@@ -20,8 +20,10 @@ pub(crate) async fn whoami(app: &App, format: Format) -> Result<()> {
         }
         project => Some(project?),
     };
+
     let user = me.user.unwrap_or_default();
     let teams = Vec::from_iter(user.teams.into_iter().chain(me.team).map(|team| team.name));
+
     let lines = [
         ("User:", user.name.clone()),
         ("Teams:", teams.join(", ")),
@@ -30,6 +32,7 @@ pub(crate) async fn whoami(app: &App, format: Format) -> Result<()> {
         ("Access key:", me.access_key.clone()),
     ];
     let text = lines.map(|(label, value)| format!("{label:<12} {}", sanitize(value)));
+
     let document = json!({
         "user": user.name, "teams": teams, "project": project, "server": server, "accessKey": me.access_key,
     });

@@ -123,18 +123,18 @@ impl ContentArgs {
             spec.parameters.remove(name);
             set_path(&mut spec.parameters, name, value);
         }
+
         if let Some(definition) = &mut spec.template {
             if definition.parameters.is_empty() && !spec.parameters.is_empty() {
                 return Err(Error::usage("this app has no parameters").with_hint("pass Helm values with --values"));
             }
+
             let config = &mut definition.config;
-            for (text, path) in [
-                (&mut config.values, &self.values),
-                (&mut config.manifests, &self.manifests),
-            ] {
-                if let Some(path) = path {
-                    *text = files::read_required(path)?;
-                }
+            if let Some(path) = &self.values {
+                config.values = files::read_required(path)?;
+            }
+            if let Some(path) = &self.manifests {
+                config.manifests = files::read_required(path)?;
             }
             if let Some(version) = &self.version {
                 config.chart.version.clone_from(version);
@@ -155,11 +155,13 @@ pub(super) async fn install(app: &App, management: &ManagementClient, args: &Ins
         name: args.name.clone().unwrap_or_else(|| args.app.clone()),
         project: args.project.clone(),
     };
+
     let (kind, name) = match (&args.tenant, &args.space) {
         (Some(tenant), _) => (DestinationKind::Tenant, tenant.as_str()),
         (None, Some(space)) => (DestinationKind::Space, space.as_str()),
         (None, None) => (DestinationKind::Cluster, args.cluster.as_deref().unwrap_or_default()),
     };
+
     let destinations = management.api_of::<AnyObject>(&kind.names());
     if !destinations.project(&args.project.project).exists(name).await? {
         return Err(
@@ -169,6 +171,7 @@ pub(super) async fn install(app: &App, management: &ManagementClient, args: &Ins
     for name in &args.depends_on {
         target.api(management).require(name).await?;
     }
+
     let mut spec = AppInstanceSpec {
         depends_on: args.depends_on.clone(),
         destination: AppDestination::new(kind, name, args.namespace.as_deref().unwrap_or_default()),
@@ -177,12 +180,14 @@ pub(super) async fn install(app: &App, management: &ManagementClient, args: &Ins
     if args.repo.is_some() || args.content.manifests.is_some() {
         let chart = &mut spec.template.insert(Box::<AppDefinition>::default()).config.chart;
         if let Some(repo) = &args.repo {
-            (chart.name, chart.repo_url) = (args.app.clone(), repo.clone());
+            chart.name = args.app.clone();
+            chart.repo_url = repo.clone();
         }
     } else {
         spec.template_ref = Some(latest(management, &args.app).await?);
     }
     args.content.apply(&mut spec)?;
+
     let object = AppInstance::new(&APP_INSTANCES, "", &target.name, spec);
     match target.api(management).create(&object).await {
         Ok(_) => wait(app, management, &target, &args.wait, Goal::Deployed { replaces: "" }).await,
@@ -284,16 +289,22 @@ impl Goal<'_> {
     /// Returns the summary or the error, once there is one.
     fn outcome(self, instance: &AppInstance) -> Option<Result<String>> {
         let status = &instance.status;
-        let destination = instance.spec.destination.label();
         let failed = || Err(Error::failed(format!("{}: {}", status.reason, status.message)));
+
         let Self::Deployed { replaces } = self else {
             let is_blocked = status.phase == AppPhase::Deleting && status.deploy_attempts > 1;
             return is_blocked.then(failed);
         };
+
         let is_unresolved = status.conditions.unmet("Synced").is_some();
         let is_current = status.observed_generation == instance.metadata.generation;
+        let shows_previous_deployment = status.input_digest == replaces && !is_unresolved;
+        if !is_current || shows_previous_deployment {
+            return None;
+        }
+
+        let destination = instance.spec.destination.label();
         match status.phase {
-            _ if !is_current || status.input_digest == replaces && !is_unresolved => None,
             AppPhase::Ready => Some(Ok(format!(
                 "revision {} in {destination}, namespace {}",
                 status.revision, status.release_namespace
@@ -319,6 +330,7 @@ async fn wait(
     if args.no_wait {
         return app.output.line(&format!("{name} accepted; {hint}"));
     }
+
     let action = if goal == Goal::Removed {
         "uninstalling"
     } else {
@@ -337,6 +349,7 @@ async fn wait(
         None if goal == Goal::Removed => Ok(Progress::Done("removed".to_owned())),
         None => Err(Error::not_found(format!("app {name} was deleted in the meantime"))),
     });
+
     let summary = match outcome.await {
         // An owner's permission to read the object ends with the object.
         Err(error) if goal == Goal::Removed && error.kind() == ErrorClass::Denied => "removed".to_owned(),

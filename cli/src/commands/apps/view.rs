@@ -38,6 +38,7 @@ pub(super) async fn list(
         .within(project.map(project_namespace).as_deref())
         .list()
         .await?;
+
     if app.output.print_document(format, &all)? {
         return Ok(());
     }
@@ -46,6 +47,7 @@ pub(super) async fn list(
             .note("no apps are installed; `hanse app catalog` shows what you can install");
         return Ok(());
     }
+
     let mut table = Table::new(&[
         "NAME",
         "PROJECT",
@@ -78,14 +80,17 @@ pub(super) fn status(app: &App, instance: &Served<AppInstance>, format: Format) 
     if app.output.print_document(format, instance)? {
         return Ok(());
     }
+
     let status = &instance.status;
     let (source, version) = source(instance);
+    let owner = instance.spec.owner();
+    let (_, owner_name) = owner.kind_and_name();
     let count = |number: u32| if number == 0 { String::new() } else { number.to_string() };
     let fields = [
         ("Name:", instance.metadata.name.clone()),
         ("App:", source),
         ("Version:", version),
-        ("Owner:", instance.spec.owner().kind_and_name().1.to_owned()),
+        ("Owner:", owner_name.to_owned()),
         ("Destination:", instance.spec.destination.label()),
         ("Namespace:", status.release_namespace.clone()),
         ("Release:", status.release_name.clone()),
@@ -99,8 +104,13 @@ pub(super) fn status(app: &App, instance: &Served<AppInstance>, format: Format) 
         ("Reason:", status.reason.clone()),
         ("Message:", status.message.clone()),
     ];
-    let mut shown = fields.into_iter().filter(|(_, value)| !value.is_empty());
-    shown.try_for_each(|(label, value)| app.output.line(&format!("{label:<14}{}", sanitize(value))))
+
+    for (label, value) in fields {
+        if !value.is_empty() {
+            app.output.line(&format!("{label:<14}{}", sanitize(value)))?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns what an instance installs, and its version.

@@ -89,9 +89,10 @@ fn run_subcommand(app: &App, command: &AgentCommand) -> Result<()> {
         #[cfg(feature = "server")]
         AgentCommand::Join(args) => {
             let config = block_on(super::agent_join::join(app, args))?;
-            match args.start {
-                true => super::agent_process::run(&crate::daemon::ProcessArgs { config, pid_file: None }),
-                false => Ok(()),
+            if args.start {
+                super::agent_process::run(&crate::daemon::ProcessArgs { config, pid_file: None })
+            } else {
+                Ok(())
             }
         }
         AgentCommand::List(output) => block_on(list(app, output.output)),
@@ -159,9 +160,11 @@ async fn token(app: &App, cluster: &str, region: Option<&str>, ttl: Option<Durat
     let management = app.management()?;
     let region = find_or_create(&management, cluster, region).await?;
     let created = enrolment_token(&management, cluster, ttl).await?;
+
     if app.output.print_document(format, &created)? {
         return Ok(());
     }
+
     app.output.note(&format!(
         "enrolment token for one agent of cluster {cluster}, valid until {}. It is shown only once. Save it on the \
          host with mode 0600, and run there:\n  hanse agent join {} --token-file FILE{}",

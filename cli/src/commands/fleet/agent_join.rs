@@ -120,6 +120,7 @@ pub(crate) async fn join(app: &App, args: &AgentJoinArgs) -> Result<PathBuf> {
     let mut settings = Settings::new(args)?;
     // Mistakes must be reported before the token is spent.
     settings.validated_text()?;
+
     let _lock = files::lock_dir(&settings.data_dir)?;
     let config_file = settings.data_dir.join(CONFIG_FILE);
     if !config_file.exists() {
@@ -129,12 +130,13 @@ pub(crate) async fn join(app: &App, args: &AgentJoinArgs) -> Result<PathBuf> {
     } else if args.in_cluster {
         // The file cannot be edited in a pod, so it follows the values of the chart.
         let current: AgentConfig = load(&config_file).map_err(|error| Error::usage(error.to_string()))?;
-        (settings.cluster, settings.enrolment_token_file) = (
-            current.cluster,
-            current.enrolment_token_file.unwrap_or(settings.enrolment_token_file),
-        );
+        settings.cluster = current.cluster;
+        if let Some(file) = current.enrolment_token_file {
+            settings.enrolment_token_file = file;
+        }
         files::write(&config_file, settings.validated_text()?.as_bytes(), files::PUBLIC)?;
     }
+
     if !args.start {
         let command = if args.dir == Path::new(DEFAULT_DIR) {
             "systemctl enable --now hanse-agent".to_owned()
@@ -155,28 +157,40 @@ async fn enrol(app: &App, args: &AgentJoinArgs, mut settings: Settings) -> Resul
                     .with_hint("without --kube-tools and HANSE_KUBE_TOOLS, the agent downloads the programs")
             })?;
     }
+
     let config = parse_text(&settings.validated_text()?, Path::new(CONFIG_FILE));
     let config: AgentConfig = config.map_err(|error| Error::usage(error.to_string()))?;
+
     let failed = |error: AgentError| enrolment_error(&error);
     let state = replica::open_state(&config, &app.clock).await.map_err(failed)?;
     let shared = identity::shared_enrolment(&state).await.map_err(failed)?;
-    let start = || Step::start(app.output, &app.clock, "enrol the agent");
-    let (enrolled, token, step) = match shared {
-        Some(enrolled) => (enrolled, None, start()),
+
+    let mut step;
+    let mut new_token = None;
+    let enrolled = match shared {
+        Some(enrolled) => {
+            step = Step::start(app.output, &app.clock, "enrol the agent");
+            enrolled
+        }
         None => {
+            // The prompt comes before the progress line, which a terminal redraws.
             let token = secret::read(TOKEN_LABEL, args.token_file.as_deref())?;
-            let mut step = start();
+            step = Step::start(app.output, &app.clock, "enrol the agent");
             step.set_status(&format!("contacting {}", settings.url));
+
             let enrolment = identity::enrol_at(&settings.url, &token, &state, args.in_cluster, &app.clock);
             let enrolled = Box::pin(enrolment).await.map_err(failed)?;
-            (enrolled, Some(token), step)
+            new_token = Some(token);
+            enrolled
         }
     };
+
     settings.cluster = enrolled.cluster;
     files::write(&settings.ca_file, enrolled.ca_pem.as_bytes(), files::PUBLIC)?;
-    if let Some(token) = token {
+    if let Some(token) = new_token {
         store_token(&settings.enrolment_token_file, &token)?;
     }
+
     let text = settings.validated_text()?;
     files::write(&settings.data_dir.join(CONFIG_FILE), text.as_bytes(), files::PUBLIC)?;
     step.done(&format!("connected cluster {}", settings.cluster));
@@ -195,16 +209,16 @@ fn enrolment_error(error: &AgentError) -> Error {
 fn store_new_token(app: &App, args: &AgentJoinArgs, url: &str, config_file: &Path) -> Result<()> {
     let config: AgentConfig = load(config_file).map_err(|error| Error::usage(error.to_string()))?;
     let state = format!("this is already the agent of {}", config.cluster);
-    let Some(file) = config
-        .enrolment_token_file
-        .filter(|_| config.url.as_deref() == Some(url))
-    else {
+    let has_same_url = config.url.as_deref() == Some(url);
+    let Some(file) = config.enrolment_token_file.filter(|_| has_same_url) else {
         let message = format!("{state}, with another url or without an enrolment_token_file");
         let hint = format!("edit {}, or choose another --dir", config_file.display());
         return Err(Error::new(ErrorClass::Conflict, message).with_hint(hint));
     };
+
     app.output.note(&format!("{state}; its configuration is unchanged"));
-    if store_token(&file, &secret::read(TOKEN_LABEL, args.token_file.as_deref())?)? {
+    let token = secret::read(TOKEN_LABEL, args.token_file.as_deref())?;
+    if store_token(&file, &token)? {
         app.output
             .note("saved the new token, which the agent uses if the servers reject its certificate");
     }

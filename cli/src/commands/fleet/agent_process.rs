@@ -1,6 +1,6 @@
 //! `hanse agent --config`: the agent process.
 
-use crate::daemon::{ProcessArgs, build_runtime};
+use crate::daemon::{ProcessArgs, build_async_runtime};
 use crate::signal::shutdown_signal;
 use hanse_agent::{Agent, AgentConfig, Deps};
 use hanse_base::clock::SystemClock;
@@ -24,9 +24,11 @@ pub(super) fn run(args: &ProcessArgs) -> Result<()> {
     let config: AgentConfig = load(&args.config).map_err(|e| Error::usage(e.to_string()))?;
     let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
     logging::init(config.log_format);
-    agent_runtime()?.block_on(async {
+
+    agent_async_runtime()?.block_on(async {
         hanse_telemetry::traces::init("hanse-agent", &config.cluster, SystemClock::shared())
             .map_err(|e| Error::usage(error_chain(&e)))?;
+
         let supervisor = Supervisor::default();
         let deps = Deps {
             clock: SystemClock::shared(),
@@ -34,24 +36,29 @@ pub(super) fn run(args: &ProcessArgs) -> Result<()> {
             supervisor: supervisor.clone(),
             version: hanse_base::version().to_owned(),
         };
+
         let mut signalled = Ok(());
         let outcome = Agent::run_until(config, deps, async { signalled = shutdown_signal().await }).await;
         let outcome = outcome.map_err(|e| Error::failed(error_chain(&e))).and(signalled);
         if let Err(error) = &outcome {
             tracing::error!(%error, "agent is stopping after an error");
         }
+
         supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
         hanse_telemetry::traces::shut_down().await;
         outcome?;
-        supervisor.failure().map_or(Ok(()), |reason| Err(Error::failed(reason)))
+        match supervisor.failure() {
+            Some(reason) => Err(Error::failed(reason)),
+            None => Ok(()),
+        }
     })
 }
 
-/// Builds the runtime for an agent, with few worker threads.
+/// Builds the async runtime for an agent, with few worker threads.
 ///
 /// The agent only forwards requests, which cost the control planes on the same machine far more to process. With fewer
 /// threads, there are also fewer cross-thread wake-ups.
-fn agent_runtime() -> Result<Runtime> {
+fn agent_async_runtime() -> Result<Runtime> {
     let processors = available_parallelism().map_or(1, usize::from);
-    build_runtime(Builder::new_multi_thread().worker_threads(processors.div_ceil(CPUS_PER_AGENT_THREAD)))
+    build_async_runtime(Builder::new_multi_thread().worker_threads(processors.div_ceil(CPUS_PER_AGENT_THREAD)))
 }

@@ -100,21 +100,23 @@ pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
     check_new_file(&args.file)?;
     let tenants = tenant_names(app, args).await?;
     let passphrase = args.encryption.passphrase()?;
+
     let mut partial = PartialFile::create(&args.file)?;
     let sink = partial.sink(passphrase.as_ref())?;
-    match args.config.as_ref().zip(args.store_group.as_ref()) {
-        Some((config, group)) => {
-            read_stopped_server(app, config, group, sink).map_err(|error| Error::failed(error_chain(&*error)))?
-        }
-        None => download(app, args, sink).await?,
+    if let (Some(config), Some(group)) = (&args.config, &args.store_group) {
+        read_stopped_server(app, config, group, sink).map_err(|error| Error::failed(error_chain(&*error)))?;
+    } else {
+        download(app, args, sink).await?;
     }
     partial.sync()?;
+
     // Verify the data on disk before giving the file its final name.
     let mut step = Step::start(app.output, &app.clock, "verify");
     let summary = restore::verify(&partial.path, passphrase.as_ref()).map_err(backup_error)?;
     step.set_status(&format!("hash {:016x}", summary.hash()));
     partial.persist(&args.file)?;
     step.done("read back from disk and complete");
+
     print_summary(&app.output, args.output.output, &args.file, &summary, &tenants)
 }
 
@@ -141,6 +143,7 @@ pub(crate) fn check_new_file(file: &Path) -> Result<()> {
     if file.exists() {
         return Err(exists_error(file));
     }
+
     let directory = match file.parent() {
         Some(directory) if !directory.as_os_str().is_empty() => directory,
         _ => return Ok(()),
@@ -148,9 +151,11 @@ pub(crate) fn check_new_file(file: &Path) -> Result<()> {
     if directory.is_dir() {
         return Ok(());
     }
-    let reason = match directory.exists() {
-        true => "is not a directory",
-        false => "does not exist",
+
+    let reason = if directory.exists() {
+        "is not a directory"
+    } else {
+        "does not exist"
     };
     let message = format!("cannot write {}: {} {reason}", file.display(), directory.display());
     Err(Error::usage(message).with_hint("create the directory first, or choose a file in an existing one"))
@@ -216,6 +221,7 @@ async fn download(app: &App, args: &BackupArgs, mut sink: BackupWriter) -> Resul
         .rate
         .map(|mib| RateLimiter::new(u64::from(mib) << 20, app.clock.mono()));
     let http = app.http(&app.login()?)?;
+
     let mut step = Step::start(app.output, &app.clock, "backup");
     let mut bytes = 0u64;
     let mut reported = 0u64;
@@ -230,6 +236,7 @@ async fn download(app: &App, args: &BackupArgs, mut sink: BackupWriter) -> Resul
             sink.write_all(chunk).map_err(|error| Error::io("write", file, &error))
         })
         .await;
+
     if let Some(reply) = received? {
         return Err(status_error(&http.base().to_string(), &reply));
     }
@@ -412,6 +419,7 @@ fn document(file: &Path, summary: &Summary, tenants: &TenantNames) -> Value {
             })
         })
         .collect();
+
     json!({
         "file": file.display().to_string(),
         "takenAtMillis": summary.header.taken_at_millis,

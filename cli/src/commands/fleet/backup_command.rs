@@ -90,20 +90,21 @@ async fn list_from_server(app: &App, store_group: Option<&str>, format: Format) 
         Some(name) => facts.group_backups.get(name),
         None => facts.backups.as_ref(),
     };
-    for name in facts
-        .group_backups
-        .keys()
-        .filter(|_| store_group.is_none() || status.is_none())
-    {
-        app.output.note(&format!(
-            "a regional store group has its own backups: --store-group {name}"
-        ));
+
+    if store_group.is_none() || status.is_none() {
+        for name in facts.group_backups.keys() {
+            app.output.note(&format!(
+                "a regional store group has its own backups: --store-group {name}"
+            ));
+        }
     }
+
     let status = status.ok_or_else(|| match store_group {
         Some(name) if facts.backups.is_some() => Error::not_found(format!("there is no regional store group {name}")),
         _ => Error::not_found("backups are not scheduled")
             .with_hint("run `hanse backup schedule @daily`, or pass --config to list earlier backups in the storage"),
     })?;
+
     if app.output.print_document(format, status)? {
         return Ok(());
     }
@@ -136,6 +137,7 @@ fn print_table(app: &App, url: &str, backups: &[Backup]) -> Result<()> {
             url => app.output.line(&format!("no backups in {url}")),
         };
     }
+
     let mut table = Table::new(&["NAME", "AGE", "SIZE", "STATUS"]);
     for backup in backups {
         let size = match backup.size_bytes {
@@ -148,6 +150,7 @@ fn print_table(app: &App, url: &str, backups: &[Backup]) -> Result<()> {
             Some(defect) if backup.problem.is_some() => format!("Unreadable: {defect}"),
             Some(defect) => format!("Incomplete: {defect}"),
         };
+
         table.row(vec![
             backup.name.clone(),
             age(app.clock.wall().since(backup.time)),
@@ -177,10 +180,11 @@ async fn download(
     };
 
     let saved = match name {
-        Some(name) => download
-            .save(name)
-            .await
-            .and_then(|outcome| outcome.map_err(|bad| failed(name, bad))),
+        Some(name) => match download.save(name).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(bad_file)) => Err(failed(name, bad_file)),
+            Err(error) => Err(error),
+        },
         None => download.save_newest().await,
     };
     saved.map_err(|error| {

@@ -39,17 +39,20 @@ pub(crate) async fn down(app: &App, args: &DownArgs) -> Result<()> {
         ));
         return Ok(());
     }
+
     if args.delete && std::io::stdin().is_terminal() {
         let home = layout.home().display();
         let warning = format!("this deletes the installation \"local\" in {home}, with all its tenant clusters");
         args.confirm.ask(app, &warning, "installation", "local")?;
     }
+
     let lock = InstallationLock::acquire(&layout, &*app.clock).await?;
     stop_all(app, &layout).await?;
     if !args.delete {
         app.output.note("stopped; run `hanse up` to restart with the same data");
         return Ok(());
     }
+
     // An unreadable plan must not prevent the removal of everything else.
     if let Ok(Some(installation)) = Installation::load(&layout) {
         let server = installation.plan.url();
@@ -60,6 +63,7 @@ pub(crate) async fn down(app: &App, args: &DownArgs) -> Result<()> {
             logins.save()?;
         }
     }
+
     let step = Step::start(app.output, &app.clock, "files");
     cleanup::remove_all(&layout)?;
     step.done("removed");
@@ -71,23 +75,28 @@ pub(crate) async fn down(app: &App, args: &DownArgs) -> Result<()> {
 async fn stop_all(app: &App, layout: &Layout) -> Result<()> {
     let regions = cleanup::regions_on_disk(layout)?;
     stop_role(app, layout, &regions, Role::Agent, "agents").await?;
+
     let step = Step::start(app.output, &app.clock, "tenants");
     let stops = regions
         .iter()
         .map(|region| cleanup::stop(layout, region, cleanup::SHUTDOWN_GRACE, &*app.clock));
     let count: usize = try_join_all(stops).await?.into_iter().sum();
     step.done(&stopped_summary(count, "process", "processes"));
+
     // Stop servers one at a time, so that each transfers leadership to a server that is still running.
     for region in &regions {
         let server = std::slice::from_ref(region);
         stop_role(app, layout, server, Role::Server, &format!("server of {region}")).await?;
     }
+
     let step = Step::start(app.output, &app.clock, "load balancer");
     let was_running = Service::load_balancer(layout).stop(&*app.clock).await?;
     step.done(if was_running { "stopped" } else { "not running" });
+
     // A server that is still running could create another node.
-    if let count @ 1.. = real_nodes::apply(layout, Action::Halt).await? {
-        app.output.note(&stopped_summary(count, "real node", "real nodes"));
+    let halted = real_nodes::apply(layout, Action::Halt).await?;
+    if halted > 0 {
+        app.output.note(&stopped_summary(halted, "real node", "real nodes"));
     }
     Ok(())
 }

@@ -121,10 +121,27 @@ pub(crate) async fn region(app: &App, command: &RegionCommand) -> Result<()> {
             if *dry_run {
                 return app.output.line(&format!("{region} would be undrained (dry run)"));
             }
+
             set_drain(&management, region, false).await?;
             app.output
                 .note("tenant clusters that requested this region return, unless their policy turns failback off");
             app.output.line(&format!("{region} undrained"))
+        }
+    }
+}
+
+/// Size of a set of servers, and how many of them are online.
+struct ServerCount {
+    online: usize,
+    total: usize,
+}
+
+impl ServerCount {
+    fn of(servers: &[Served<Server>], is_counted: impl Fn(&Server) -> bool) -> Self {
+        let counted = Vec::from_iter(servers.iter().filter(|server| is_counted(server)));
+        Self {
+            online: counted.iter().filter(|server| server.status.online).count(),
+            total: counted.len(),
         }
     }
 }
@@ -139,28 +156,25 @@ pub(crate) fn state(
     if let Some(time) = region.status.cut_off_since {
         return format!("CutOff {}", partition::since(time, now));
     }
+
+    let own = ServerCount::of(servers, |server| server.spec.region == region.name());
+    let voters = ServerCount::of(servers, |server| server.status.role == MemberRole::Voter);
     let has_tenants = tenants.iter().any(|vci| tenant::region(vci) == region.name());
-    let count = |is_counted: &dyn Fn(&Server) -> bool| {
-        let counted = Vec::from_iter(servers.iter().filter(|server| is_counted(server)));
-        (
-            counted.iter().filter(|server| server.status.online).count(),
-            counted.len(),
-        )
+
+    let state = if own.total > 0 && own.online == 0 {
+        "Offline"
+    } else if voters.total > 0 && voters.online <= voters.total / 2 {
+        "NoQuorum"
+    } else if region.spec.drain && has_tenants {
+        "Draining"
+    } else if region.spec.drain {
+        "Drained"
+    } else if own.online < own.total {
+        "Degraded"
+    } else {
+        "Active"
     };
-    let (online, total) = count(&|server| server.spec.region == region.name());
-    let (online_voters, voters) = count(&|server| server.status.role == MemberRole::Voter);
-    let states = [
-        ("Offline", online == 0 && total > 0),
-        ("NoQuorum", online_voters <= voters / 2 && voters > 0),
-        ("Draining", region.spec.drain && has_tenants),
-        ("Drained", region.spec.drain),
-        ("Degraded", online < total),
-    ];
-    states
-        .iter()
-        .find(|(_, applies)| *applies)
-        .map_or("Active", |(state, _)| *state)
-        .to_owned()
+    state.to_owned()
 }
 
 async fn set_drain(management: &ManagementClient, name: &str, drain: bool) -> Result<()> {
@@ -172,19 +186,20 @@ async fn list(app: &App, management: &ManagementClient, format: Format) -> Resul
     let regions = management.api::<Region>().list().await?;
     let servers = management.api::<Server>().list().await?;
     let tenants = management.api::<VirtualClusterInstance>().list().await?;
+
     let row = |region: &Served<Region>| {
         let name = region.name();
-        let own: Vec<_> = servers.iter().filter(|s| s.spec.region == name).collect();
-        let online = own.iter().filter(|server| server.status.online).count();
+        let own = ServerCount::of(&servers, |server| server.spec.region == name);
         let hosted = tenants.iter().filter(|vci| tenant::region(vci) == name).count();
         vec![
             name.to_owned(),
             state(region, &servers, &tenants, app.clock.wall()),
-            format!("{online}/{}", own.len()),
+            format!("{}/{}", own.online, own.total),
             region.status.coordinator.clone(),
             hosted.to_string(),
         ]
     };
+
     let headers = ["NAME", "STATE", "SERVERS", "COORDINATOR", "TENANTS"];
     let table = Table::of(&headers, &regions, row);
     app.output.list(format, &regions, &table)
@@ -203,6 +218,7 @@ async fn drain(app: &App, management: &ManagementClient, args: &DrainArgs) -> Re
         let message = format!("region {name} cannot be drained: {}", plan.refusal);
         return Err(Error::new(ErrorClass::Conflict, message));
     }
+
     if args.dry_run {
         if !app.output.print_document(args.output.unwrap_or_default(), &plan)? {
             app.output.print(&table(&plan).render(app.output.out))?;
@@ -210,12 +226,14 @@ async fn drain(app: &App, management: &ManagementClient, args: &DrainArgs) -> Re
         app.output.note("dry run: nothing was changed");
         return check_unblocked(&plan, name);
     }
+
     if !was_drained {
         set_drain(management, name, true).await?;
     }
     if args.no_wait {
         return app.output.line(&format!("{name} is being drained"));
     }
+
     let mut step = Step::start(app.output, &app.clock, &format!("draining region {name}"));
     let left = wait(management, args, &mut step).await?;
     if let Err(error) = check_unblocked(&left, name) {
@@ -223,6 +241,7 @@ async fn drain(app: &App, management: &ManagementClient, args: &DrainArgs) -> Re
         app.output.print(&table(&left).render(app.output.out))?;
         return Err(error.context("the drain is in effect but incomplete"));
     }
+
     step.done("no leader, coordinator or tenant cluster is left");
     app.output.line(&format!("{name} drained"))
 }
@@ -254,9 +273,10 @@ async fn observe(management: &ManagementClient, region: &str) -> Result<Progress
         let starting = tenants.iter().filter(|vci| is_starting_elsewhere(vci, region));
         pending.extend(starting.map(|vci| format!("{} to start on {}", vci.name(), host(vci))));
     }
-    Ok(match pending.is_empty() {
-        true => Progress::Done(plan),
-        false => Progress::Polling(summary(&pending, blocked(&plan).count())),
+    Ok(if pending.is_empty() {
+        Progress::Done(plan)
+    } else {
+        Progress::Polling(summary(&pending, blocked(&plan).count()))
     })
 }
 

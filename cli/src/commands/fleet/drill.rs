@@ -87,8 +87,10 @@ async fn region_loss(app: &App, management: &ManagementClient, args: &RegionLoss
     let region = &args.region;
     let seconds = args.seconds;
     let format = args.output.output;
+
     let autonomy = management.api::<Region>().require(region).await?.spec.autonomy_seconds;
     let servers = management.api::<Server>().list().await?;
+
     // The warning is optional, and a server or a role may be older than store groups.
     let groups = management.api::<StoreGroup>().list().await.unwrap_or_default();
     if autonomy < seconds && groups.iter().any(|g| g.spec.is_regional() && g.spec.region == *region) {
@@ -97,6 +99,7 @@ async fn region_loss(app: &App, management: &ManagementClient, args: &RegionLoss
              them beforehand with `hanse region update {region} --autonomy TIME`"
         ));
     }
+
     let name = drill_name(app.clock.wall());
     let spec = DrillSpec {
         region: region.clone(),
@@ -108,13 +111,14 @@ async fn region_loss(app: &App, management: &ManagementClient, args: &RegionLoss
         ErrorClass::Unreachable => error.with_hint("check with `hanse drill list` whether the drill has started"),
         _ => error,
     })?;
+
     if args.dry_run {
         drain::check_tenants_can_leave(management, region).await?;
         let outcome = format!("region {region} would be isolated for {seconds} s; the others have a quorum (dry run)");
         return app.output.show(format, &created, &outcome);
     }
+
     let limit = Duration::from_secs(seconds.into()) + RESULT_TIMEOUT;
-    let hint = format!("the drill continues, and {region} is restored on time; see `hanse drill get {name}`");
     let mut step = Step::start(app.output, &app.clock, &format!("drill {name}"));
     // The gateway of the login may be, or lead to, a server that the drill isolates.
     let finished = Wait::new(&mut step, limit, |waited, _| {
@@ -126,11 +130,14 @@ async fn region_loss(app: &App, management: &ManagementClient, args: &RegionLoss
         Some(drill) => Ok(Progress::Waiting(progress(&drill))),
         None => Err(Error::not_found(format!("drill {name} was deleted in the meantime"))),
     });
+
     let followed = tokio::select! {
         followed = finished => followed,
         signalled = shutdown_signal() => signalled.and(Err(Error::failed("interrupted"))),
     };
+    let hint = format!("the drill continues, and {region} is restored on time; see `hanse drill get {name}`");
     let drill = followed.map_err(|error| error.with_hint(hint))?;
+
     if drill.status.phase == DrillPhase::Succeeded {
         step.done("succeeded");
         return print(app, &drill, format);
@@ -210,13 +217,16 @@ fn describe(drill: &Drill, paint: Painter) -> String {
         ("Started:", time(status.started_at)),
         ("Finished:", time(status.finished_at)),
     ];
+
     let mut out = String::new();
     for (label, value) in fields.into_iter().filter(|(_, value)| !value.is_empty()) {
         out.push_str(&format!("{label:<12} {}\n", paint.state(&sanitize(value))));
     }
+
     if status.probes.is_empty() {
         return out;
     }
+
     let mut table = Table::new(&[
         "TARGET",
         "REQUESTS",

@@ -97,6 +97,7 @@ async fn take_step(app: &App, step: KeyringStep, force: bool, timeout: Duration)
     );
     let status: KeyringStatus = management.call(path, &()).await?;
     update_login(app, &status).await?;
+
     let mut progress = Step::start(app.output, &app.clock, step.name());
     let status = Wait::new(&mut progress, timeout, |_, reason| format!("still {reason}"))
         .hint("the servers continue by themselves; follow them with `hanse server keyring get`")
@@ -108,10 +109,14 @@ async fn take_step(app: &App, step: KeyringStep, force: bool, timeout: Duration)
             } else {
                 current
             };
-            Ok(waiting_for(&current).map_or(Progress::Done(current), Progress::Polling))
+            Ok(match waiting_for(&current) {
+                Some(reason) => Progress::Polling(reason),
+                None => Progress::Done(current),
+            })
         })
         .await?;
     progress.done("every server has stored the keyring");
+
     print_status(app, &status)?;
     app.output
         .note("save `hanse server keyring export` from a server in a safe place: later backups need it for a restore");
@@ -142,6 +147,7 @@ async fn update_login(app: &App, status: &KeyringStatus) -> Result<()> {
     if pinned == current || !pinned.iter().any(|ca| current.contains(ca)) {
         return Ok(());
     }
+
     login.ca = Some(status.ca_bundle.clone());
     if let Err(error) = app.http(&login)?.check_connection().await {
         // The login may also pin the CA of a public certificate.
@@ -150,9 +156,11 @@ async fn update_login(app: &App, status: &KeyringStatus) -> Result<()> {
         ));
         return Ok(());
     }
+
     let mut logins = Logins::load()?;
     logins.set_ca(&login.server, &status.ca_bundle);
     logins.save()?;
+
     app.output
         .note("updated the CAs of this login; run `hanse connect` again to update kubeconfig contexts");
     Ok(())
@@ -172,6 +180,7 @@ fn print_status(app: &App, status: &KeyringStatus) -> Result<()> {
             ]);
         }
     }
+
     let mut holders = Table::new(&["KIND", "NAME", "STATE"]);
     for server in &status.servers {
         holders.row(vec![
@@ -185,7 +194,9 @@ fn print_status(app: &App, status: &KeyringStatus) -> Result<()> {
             holders.row(vec![kind.to_owned(), name.clone(), "Pending".to_owned()]);
         }
     }
-    let [keys, holders] = [keys, holders].map(|table| table.render(app.output.out));
+
+    let keys = keys.render(app.output.out);
+    let holders = holders.render(app.output.out);
     app.output.line(&format!("{keys}\n{holders}\n{}", advice(status)))
 }
 

@@ -13,5 +13,5 @@ pub(crate) fn run(args: &ProcessArgs) -> Result<()> {
     let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
     logging::init(Format::Json);
     let balancer = load_balancer::run(&args.config, SystemClock::shared(), signal::shutdown_signal());
-    daemon::runtime()?.block_on(balancer)
+    daemon::async_runtime()?.block_on(balancer)
 }

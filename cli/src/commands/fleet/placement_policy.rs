@@ -132,6 +132,7 @@ pub(crate) async fn placement_policy(app: &App, command: &PlacementPolicyCommand
         PlacementPolicyCommand::Get { name, output } => objects::get::<PlacementPolicy>(app, name, output.output).await,
         PlacementPolicyCommand::Create(args) => {
             check_policy_name(&args.name)?;
+
             let seconds = |wait: Duration| u32::try_from(wait.as_secs()).unwrap_or(u32::MAX);
             let spec = PlacementPolicySpec {
                 allowed_regions: args.allowed_regions.clone(),
@@ -147,6 +148,7 @@ pub(crate) async fn placement_policy(app: &App, command: &PlacementPolicyCommand
                     after_seconds: args.failover_after.map(seconds),
                 },
             };
+
             let policy = PlacementPolicy::new(&PLACEMENT_POLICIES, "", &args.name, spec);
             objects::create(management.api(), &policy).await?;
             app.output.line(&format!("{} created", args.name))
@@ -170,24 +172,27 @@ fn table(policies: &[Served<PlacementPolicy>]) -> Table {
     ]);
     for policy in policies {
         let spec = &policy.spec;
-        let failover = &policy.spec.failover;
-        let enabled = failover.enabled.map(|enabled| if enabled { "yes" } else { "no" });
+        let failover = match spec.failover.enabled {
+            Some(true) => "yes",
+            Some(false) => "no",
+            None => "",
+        };
+        let failover_after = spec.failover.after_seconds.map(|seconds| format!("{seconds} s"));
+        let failback = match (spec.failback.enabled, spec.failback.after_seconds) {
+            (Some(false), _) => "no".to_owned(),
+            (_, Some(seconds)) => format!("after {seconds} s"),
+            (Some(true), None) => "yes".to_owned(),
+            (None, None) => String::new(),
+        };
+
         table.row(vec![
             policy.metadata.name.clone(),
             spec.allowed_regions.join(","),
             spec.preferred_regions.join(","),
-            enabled.unwrap_or_default().to_owned(),
-            failover
-                .after_seconds
-                .map(|seconds| format!("{seconds} s"))
-                .unwrap_or_default(),
+            failover.to_owned(),
+            failover_after.unwrap_or_default(),
             spec.backing_store.map(|store| format!("{store:?}")).unwrap_or_default(),
-            match (spec.failback.enabled, spec.failback.after_seconds) {
-                (Some(false), _) => "no".to_owned(),
-                (_, Some(seconds)) => format!("after {seconds} s"),
-                (Some(true), None) => "yes".to_owned(),
-                (None, None) => String::new(),
-            },
+            failback,
         ]);
     }
     table

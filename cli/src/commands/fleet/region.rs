@@ -25,11 +25,13 @@ pub(crate) async fn kill(app: &App, args: &RegionArgs) -> Result<()> {
     let layout = app.layout()?;
     let installation = require_region(&layout, region)?;
     let _lock = InstallationLock::acquire(&layout, &*app.clock).await?;
+
     let step = Step::start(app.output, &app.clock, &format!("kill -9 of region {region}"));
     let server = Service::in_region(&layout, region, Role::Server);
     let agent = Service::in_region(&layout, region, Role::Agent);
     let (server, agent) = futures::try_join!(server.kill(&*app.clock), agent.kill(&*app.clock))?;
     let processes = cleanup::stop(&layout, region, Duration::ZERO, &*app.clock).await?;
+
     let describe = |killed: bool, label: &str| {
         if killed {
             format!("{label} killed")
@@ -42,6 +44,7 @@ pub(crate) async fn kill(app: &App, args: &RegionArgs) -> Result<()> {
         describe(server, "server"),
         describe(agent, "agent")
     ));
+
     let names = &installation.plan.regions;
     let is_running = |name: &&String| Service::in_region(&layout, name, Role::Server).running().is_some();
     let running = names.iter().filter(is_running).count();
@@ -70,6 +73,7 @@ pub(crate) async fn start(app: &App, args: &RegionArgs) -> Result<()> {
     let layout = app.layout()?;
     let installation = require_region(&layout, region)?;
     let lock = InstallationLock::acquire(&layout, &*app.clock).await?;
+
     let planned = installation.plan.region(region)?;
     let server = Service::in_region(&layout, region, Role::Server);
     server.wait_while_exiting(&*app.clock).await;
@@ -78,10 +82,12 @@ pub(crate) async fn start(app: &App, args: &RegionArgs) -> Result<()> {
             ports::check(address, protocol, &format!("{label} of {region}"))?;
         }
     }
+
     let launcher = Launcher::new(app, &installation, &lock)?;
-    launcher.start_servers(std::slice::from_ref(&planned)).await?;
-    launcher.start_agents(std::slice::from_ref(&planned)).await?;
-    launcher.wait_for_tenants_in(std::slice::from_ref(&planned)).await?;
+    let regions = std::slice::from_ref(&planned);
+    launcher.start_servers(regions).await?;
+    launcher.start_agents(regions).await?;
+    launcher.wait_for_tenants_in(regions).await?;
     launcher.report_failovers_from(region).await
 }
 

@@ -75,12 +75,12 @@ pub(crate) struct RestoreArgs {
 
 /// Runs `hanse backup restore`.
 pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
-    let passphrase = match &args.passphrase.passphrase_file {
-        Some(_) => Some(read_passphrase(&args.passphrase, false)?),
-        None if is_encrypted(&args.file)? => Some(read_passphrase(&args.passphrase, false)?),
-        None => None,
+    let passphrase = if args.passphrase.passphrase_file.is_some() || is_encrypted(&args.file)? {
+        Some(Arc::new(read_passphrase(&args.passphrase, false)?))
+    } else {
+        None
     };
-    let passphrase = passphrase.map(Arc::new);
+
     if let Some(group) = &args.store_group {
         return restore_group(app, args, group, passphrase).await;
     }
@@ -97,9 +97,11 @@ pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
             &TenantNames::new(),
         );
     };
+
     let step = Step::start(app.output, &app.clock, "restore");
     let restored = offline::restore(config, &args.file, passphrase.as_deref()).map_err(backup_error)?;
     step.done(&format!("hash {:016x} matches the backup", restored.summary.hash()));
+
     for warning in &restored.warnings {
         app.output.note(&format!("warning: {warning}"));
     }
@@ -111,6 +113,7 @@ pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
             restored.servers.join(", ")
         ));
     }
+
     print_summary(
         &app.output,
         args.output.output,
@@ -126,9 +129,11 @@ async fn restore_tenant(app: &App, args: &RestoreArgs, name: &str, passphrase: O
     for name in [project.as_str(), name] {
         check_label(name).map_err(|reason| Error::usage(format!("{name:?} is not a valid name: {reason}")))?;
     }
+
     let step = Step::start(app.output, &app.clock, "verify");
     let summary = offline::verify(&args.file, passphrase.as_deref()).map_err(backup_error)?;
     step.done("the backup is complete");
+
     let management = app.management()?;
     let instance = Instance::tenant(&management, project, name);
     let vci = instance.require().await?;
@@ -141,8 +146,10 @@ async fn restore_tenant(app: &App, args: &RestoreArgs, name: &str, passphrase: O
          created later are deleted for good"
     );
     args.confirm.ask(app, &warning, "tenant cluster", name)?;
+
     let http = member_client(app, &vci.status.store.group).await?;
     let restored = import(app, &http, args, instance, space, passphrase).await?;
+
     let mut table = Table::new(&COLUMNS);
     table.row(restored.cells(format!("{project}/{name}")));
     app.output.list(args.output.output, &restored, &table)
@@ -157,6 +164,7 @@ async fn restore_group(app: &App, args: &RestoreArgs, group: &str, passphrase: O
     if tenants.is_empty() {
         return Err(Error::not_found(format!("no tenant cluster is in store group {group}")));
     }
+
     let warning = format!(
         "this replaces the objects of every tenant cluster in {group} with those in the backup; pods, volume claims \
          and other objects that were created later are deleted for good"
@@ -175,6 +183,7 @@ async fn restore_group(app: &App, args: &RestoreArgs, group: &str, passphrase: O
             failures.push(format!("{project}/{name}: it is not in this file"));
             continue;
         };
+
         let instance = Instance::tenant(&management, project, name);
         match import(app, &http, args, instance, space, passphrase.clone()).await {
             Ok(restored) => {
@@ -211,33 +220,37 @@ async fn member_client(app: &App, group: &str) -> Result<HttpClient> {
 
 /// Returns the tenant's key space in the backup, if it can be restored.
 fn find_key_space<'a>(args: &RestoreArgs, summary: &'a Summary, name: &str, id: &str) -> Result<&'a SpaceSummary> {
-    let matching = summary.spaces.iter().find(|space| space.space.tenant() == id);
+    if let Some(space) = summary.spaces.iter().find(|space| space.space.tenant() == id) {
+        if space.dropped {
+            return Err(Error::failed(error_chain(&BackupError::TenantDropped(id.to_owned()))));
+        }
+        if space.closed {
+            return Err(Error::failed(error_chain(&BackupError::IncompleteSpace(id.to_owned()))));
+        }
+        return Ok(space);
+    }
+
+    let available: Vec<&str> = summary
+        .spaces
+        .iter()
+        .filter(|space| !space.dropped)
+        .map(|space| space.space.tenant())
+        .filter(|id| !id.is_empty())
+        .take(MAX_LISTED_KEY_SPACES)
+        .collect();
+    let hint = if available.is_empty() {
+        "it contains no tenant key spaces".to_owned()
+    } else {
+        format!(
+            "it contains {}; a tenant cluster that was deleted and recreated has a new key space",
+            available.join(", ")
+        )
+    };
+
     let file = args.file.display();
     let project = &args.project.project;
-    match matching {
-        Some(space) if space.dropped => Err(Error::failed(error_chain(&BackupError::TenantDropped(id.to_owned())))),
-        Some(space) if space.closed => Err(Error::failed(error_chain(&BackupError::IncompleteSpace(id.to_owned())))),
-        Some(space) => Ok(space),
-        None => {
-            let message = format!("{file} does not contain the key space of tenant cluster {project}/{name} ({id})");
-            let available: Vec<&str> = summary
-                .spaces
-                .iter()
-                .filter(|space| !space.dropped)
-                .map(|space| space.space.tenant())
-                .filter(|id| !id.is_empty())
-                .take(MAX_LISTED_KEY_SPACES)
-                .collect();
-            let hint = match available.is_empty() {
-                true => "it contains no tenant key spaces".to_owned(),
-                false => format!(
-                    "it contains {}; a tenant cluster that was deleted and recreated has a new key space",
-                    available.join(", ")
-                ),
-            };
-            Err(Error::not_found(message).with_hint(hint))
-        }
-    }
+    let message = format!("{file} does not contain the key space of tenant cluster {project}/{name} ({id})");
+    Err(Error::not_found(message).with_hint(hint))
 }
 
 fn restore_path(instance: Instance<'_>) -> String {
@@ -285,10 +298,11 @@ async fn upload(
         sent_bytes: Arc::clone(&sent_bytes),
     };
     // Use a dedicated thread, because reading, decrypting and sending to the channel all block.
-    let thread = std::thread::Builder::new().name("restore".to_owned());
-    let thread = thread
+    let thread = std::thread::Builder::new()
+        .name("restore".to_owned())
         .spawn(move || reader.run(id))
         .map_err(|error| Error::failed(format!("cannot start a thread: {error}")))?;
+
     let request = HttpRequest {
         method: Method::POST,
         path,

@@ -34,7 +34,10 @@ pub(crate) async fn status(app: &App, format: Format) -> Result<()> {
 
 async fn show(app: &App, format: Format) -> Result<()> {
     let management = app.management()?;
-    let apis = (management.api(), management.api(), management.api(), management.api());
+    let regions = management.api::<Region>();
+    let servers = management.api::<Server>();
+    let clusters = management.api::<Cluster>();
+    let tenants = management.api::<VirtualClusterInstance>();
     let groups = Box::pin(async {
         match management.api::<StoreGroup>().list().await {
             // A server or a role may be older than store groups.
@@ -42,13 +45,15 @@ async fn show(app: &App, format: Format) -> Result<()> {
             listed => listed,
         }
     });
-    let lists_result = futures::try_join!(apis.0.list(), apis.1.list(), groups, apis.2.list(), apis.3.list());
+
+    let lists_result = futures::try_join!(regions.list(), servers.list(), groups, clusters.list(), tenants.list());
     #[cfg(feature = "server")]
     let lists_result = lists_result.map_err(|error| match local_hint(app) {
         Some(hint) if error.kind() == ErrorClass::Unreachable => error.with_hint(hint),
         _ => error,
     });
     let (regions, servers, store_groups, clusters, tenants) = lists_result?;
+
     let server = management.http().base().to_string();
     let status = StatusReport {
         server,
@@ -86,48 +91,42 @@ fn local_hint(app: &App) -> Option<String> {
 }
 
 fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> String {
-    let mut out = String::new();
-    let mut section = |title: &str, table: Option<Table>, rest: &str| {
-        if !out.is_empty() {
-            out.push('\n');
-        }
-        out.push_str(&format!("{}\n", paint.bold(title)));
-        match table {
-            Some(table) => out.push_str(&table.render(paint)),
-            None if rest.is_empty() => out.push_str("none yet\n"),
-            None => {}
-        }
-        out.push_str(rest);
-    };
-    let non_empty = |count: usize, table: Table| (count > 0).then_some(table);
-    let table = regions(status, now);
-    section("Regions", non_empty(status.regions.len(), table), "");
-    section(
-        "Servers",
-        non_empty(status.servers.len(), servers(&status.servers, wide)),
-        &super::server::settings_warnings(&status.servers),
-    );
+    let mut sections = Vec::new();
+
+    let table = (!status.regions.is_empty()).then(|| regions(status, now));
+    sections.push(section("Regions", table, "", paint));
+
+    let table = (!status.servers.is_empty()).then(|| servers(&status.servers, wide));
+    let warnings = super::server::settings_warnings(&status.servers);
+    sections.push(section("Servers", table, &warnings, paint));
+
     if !status.store_groups.is_empty() {
-        section(
-            "Store groups",
-            Some(super::store_group::table(&status.store_groups)),
-            "",
-        );
+        let table = super::store_group::table(&status.store_groups);
+        sections.push(section("Store groups", Some(table), "", paint));
     }
-    let table = agents(&status.clusters, &status.servers, &status.tenants, wide);
-    section(
-        "Agents",
-        non_empty(status.clusters.len(), table),
-        &agent_messages(&status.clusters),
-    );
-    let tenants = list::table(&status.tenants, now, wide);
-    let hint = if status.tenants.is_empty() {
-        "none; create one with `hanse create NAME`\n"
+
+    let table = (!status.clusters.is_empty()).then(|| agents(&status.clusters, &status.servers, &status.tenants, wide));
+    sections.push(section("Agents", table, &agent_messages(&status.clusters), paint));
+
+    if status.tenants.is_empty() {
+        let hint = "none; create one with `hanse create NAME`\n";
+        sections.push(section("Tenants", None, hint, paint));
     } else {
-        ""
+        let table = list::table(&status.tenants, now, wide);
+        sections.push(section("Tenants", Some(table), "", paint));
+    }
+
+    sections.join("\n")
+}
+
+/// Renders a title, the table if there is one, and the lines of `notes`.
+fn section(title: &str, table: Option<Table>, notes: &str, paint: Painter) -> String {
+    let body = match table {
+        Some(table) => table.render(paint),
+        None if notes.is_empty() => "none yet\n".to_owned(),
+        None => String::new(),
     };
-    section("Tenants", non_empty(status.tenants.len(), tenants), hint);
-    out
+    format!("{}\n{body}{notes}", paint.bold(title))
 }
 
 fn regions(status: &StatusReport, now: Timestamp) -> Table {
@@ -149,16 +148,19 @@ fn servers(servers: &[Served<Server>], wide: bool) -> Table {
         headers.extend(["LEADER", "REVISION", "VERSION", "GATEWAY"]);
     }
     let mut table = Table::new(&headers);
+
     for server in servers {
         let spec = &server.spec;
         let status = &server.status;
-        for group in status
-            .groups
-            .iter()
-            .filter(|group| wide || group.group <= BUILT_IN_ID)
-            .map(Some)
-            .chain(status.groups.is_empty().then_some(None))
-        {
+
+        let shown = status.groups.iter().filter(|group| wide || group.group <= BUILT_IN_ID);
+        let mut groups = Vec::from_iter(shown.map(Some));
+        // A server that reports no group still gets a row.
+        if status.groups.is_empty() {
+            groups.push(None);
+        }
+
+        for group in groups {
             let cell = |read: fn(&GroupProgress) -> String| group.map(read).unwrap_or_default();
             table.row(vec![
                 server.name().to_owned(),
@@ -215,10 +217,12 @@ pub(crate) fn agents(
         headers.push("MESSAGE");
     }
     let mut table = Table::new(&headers);
+
     for cluster in clusters {
         let name = cluster.name();
         let hosted = tenants.iter().filter(|t| host(t) == name).count();
         let sessions = sessions(servers, name);
+
         let mut row = vec![
             name.to_owned(),
             cluster.spec.region.clone(),

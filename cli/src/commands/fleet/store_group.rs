@@ -118,16 +118,18 @@ pub(crate) async fn run(app: &App, command: &StoreGroupCommand) -> Result<()> {
             members,
             multi_region,
         } => {
+            let class = if *multi_region {
+                StoreClass::MultiRegion
+            } else {
+                StoreClass::Regional
+            };
             let mut spec = StoreGroupSpec {
-                class: if *multi_region {
-                    StoreClass::MultiRegion
-                } else {
-                    StoreClass::Regional
-                },
+                class,
                 region: region.clone(),
                 ..StoreGroupSpec::default()
             };
             members.apply(&mut spec);
+
             objects::create(api, &StoreGroup::new(&STORE_GROUPS, "", &group.name, spec)).await?;
             finish(app, group, "created").await
         }
@@ -158,6 +160,7 @@ async fn promote(app: &App, name: &str, confirm: ConfirmArgs) -> Result<()> {
     if shown.spec.promote_learner {
         return Ok(());
     }
+
     let edit = |group: &mut StoreGroup| {
         if group.spec != shown.spec {
             return Err(Error::new(
@@ -168,12 +171,11 @@ async fn promote(app: &App, name: &str, confirm: ConfirmArgs) -> Result<()> {
         group.spec.promote_learner = true;
         Ok(true)
     };
+    // The dry run reports a refusal before the user is asked.
     api().dry_run(true).try_update_with(name, edit).await?;
+
     let warning = promotion_warning(&shown);
-    match confirm.yes {
-        true => app.output.note(&warning),
-        false => confirm.ask(app, &warning, "store group", name)?,
-    }
+    confirm.show_and_ask(app, &warning, "store group", name)?;
     api().try_update_with(name, edit).await.map(drop)
 }
 
@@ -198,11 +200,9 @@ fn promotion_warning(group: &StoreGroup) -> String {
     let status = &group.status;
     let learner = status.members.iter().find(|member| member.server == spec.learner);
     let revision = learner.map_or(0, |member| member.revision);
-    let time = objects::cell(
-        learner
-            .and_then(|member| member.last_write)
-            .map(|time| format!(" ({time})")),
-    );
+    let last_write = learner.and_then(|member| member.last_write);
+    let time = objects::cell(last_write.map(|time| format!(" ({time})")));
+
     let mut losses = vec![
         format!(
             "every write of its {} tenant cluster(s) after revision {revision}{time}",
@@ -213,18 +213,13 @@ fn promotion_warning(group: &StoreGroup) -> String {
             spec.voters.join(", ")
         ),
     ];
-    let ahead = status.members.iter().filter(|member| member.revision > revision);
-    losses.extend(ahead.map(|m| {
-        format!(
-            "{} revision(s) that {} is known to have",
-            m.revision - revision,
-            m.server
-        )
-    }));
-    with_losses(
-        &format!("making {} the only voter of {} loses:", spec.learner, group.name()),
-        &losses,
-    )
+    for member in status.members.iter().filter(|member| member.revision > revision) {
+        let ahead = member.revision - revision;
+        losses.push(format!("{ahead} revision(s) that {} is known to have", member.server));
+    }
+
+    let heading = format!("making {} the only voter of {} loses:", spec.learner, group.name());
+    with_losses(&heading, &losses)
 }
 
 /// Waits until a change has taken effect, and reports its `outcome`.
@@ -233,6 +228,7 @@ async fn finish(app: &App, args: &GroupArgs, outcome: &str) -> Result<()> {
     if args.no_wait {
         return app.output.line(&format!("{name} is being {outcome}"));
     }
+
     let api = app.management()?.api::<StoreGroup>();
     let mut step = Step::start(app.output, &app.clock, &format!("store group {name}"));
     let message = |waited: &str, status: &str| format!("store group {name} is not ready after {waited}: {status}");
@@ -242,14 +238,19 @@ async fn finish(app: &App, args: &GroupArgs, outcome: &str) -> Result<()> {
         ))
         .poll(async || {
             let group = api.require(name).await?;
-            Ok(pending(&group).map_or(Progress::Done(group), Progress::Polling))
+            Ok(match pending(&group) {
+                Some(reason) => Progress::Polling(reason),
+                None => Progress::Done(group),
+            })
         })
         .await?;
     step.done(&format!("led by {}", group.status.leader));
+
     if !group.status.redundant {
-        let remedy = match group.spec.is_regional() {
-            true => format!("name three servers with `hanse store-group update {name} --voters A,B,C`"),
-            false => "add servers until there are three".to_owned(),
+        let remedy = if group.spec.is_regional() {
+            format!("name three servers with `hanse store-group update {name} --voters A,B,C`")
+        } else {
+            "add servers until there are three".to_owned()
         };
         app.output.note(&format!(
             "warning: {name} is not redundant, and stops if one voter fails; {remedy}"
@@ -270,15 +271,19 @@ fn pending(group: &StoreGroup) -> Option<String> {
     let voters = BTreeSet::from_iter(spec.voters.iter().map(String::as_str));
     let learners = BTreeSet::from_iter(Some(spec.learner.as_str()).filter(|name| !name.is_empty()));
     let differs = servers(group, MemberRole::Voter) != voters || servers(group, MemberRole::Learner) != learners;
-    let reasons = [
-        (group.metadata.deletion_timestamp.is_some(), "it is being deleted"),
-        (spec.promote_learner, "its learner is being promoted"),
-        (!status.ready, status.message.as_str()),
-        (spec.is_regional() && differs, "its servers are changing"),
-    ];
-    reasons
-        .into_iter()
-        .find_map(|(applies, reason)| applies.then(|| reason.to_owned()))
+
+    let reason = if group.metadata.deletion_timestamp.is_some() {
+        "it is being deleted"
+    } else if spec.promote_learner {
+        "its learner is being promoted"
+    } else if !status.ready {
+        status.message.as_str()
+    } else if spec.is_regional() && differs {
+        "its servers are changing"
+    } else {
+        return None;
+    };
+    Some(reason.to_owned())
 }
 
 fn state(group: &StoreGroup) -> String {
@@ -286,13 +291,21 @@ fn state(group: &StoreGroup) -> String {
     if status.ready && !status.restore_command.is_empty() {
         return restore_notice(&status.restore_command);
     }
+
     let mut parts = vec![if status.ready { "Ready" } else { "Not ready" }.to_owned()];
-    parts.extend(pending(group));
-    parts.extend(status.cut_off_since.map(|time| format!("cut off since {time}")));
+    if let Some(reason) = pending(group) {
+        parts.push(reason);
+    }
+    if let Some(time) = status.cut_off_since {
+        parts.push(format!("cut off since {time}"));
+    }
+
     if status.ready {
         let offline = status.members.iter().filter(|member| !member.online);
         parts.extend(offline.map(|member| format!("{} is offline", member.server)));
-        parts.extend((!status.redundant).then(|| "not redundant".to_owned()));
+        if !status.redundant {
+            parts.push("not redundant".to_owned());
+        }
     }
     parts.join(", ")
 }

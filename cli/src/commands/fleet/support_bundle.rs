@@ -68,24 +68,28 @@ pub(crate) async fn support_bundle(app: &App, args: &SupportBundleArgs) -> Resul
         let message = format!("{} already exists", args.file.display());
         return Err(Error::new(ErrorClass::Conflict, message).with_hint("name another file"));
     }
+
     let report = doctor::examine(app, &args.source).await?;
     let mut entries = vec![
         ("doctor.txt".to_owned(), report.render(Painter::new(false)).into_bytes()),
         ("doctor.json".to_owned(), document::json(&report)?.into_bytes()),
     ];
-    match (&args.source.config, report.facts.servers.is_empty()) {
-        (Some(_), _) => {}
-        (None, true) => app
-            .output
-            .note("warning: no gateway provides diagnostics; use --config on a server's host"),
-        (None, false) => entries.extend(from_gateway(app, &app.management()?).await),
+    if args.source.config.is_none() {
+        if report.facts.servers.is_empty() {
+            app.output
+                .note("warning: no gateway provides diagnostics; use --config on a server's host");
+        } else {
+            entries.extend(from_gateway(app, &app.management()?).await);
+        }
     }
+
     let time = app.clock.wall().as_millis().unsigned_abs() / 1000;
     let archive = pack(&entries, time).map_err(|error| Error::io("create", &args.file, &error))?;
     if to_stdout {
         return app.output.write_bytes(&archive);
     }
-    files::write(&args.file, &archive, 0o600)?;
+
+    files::write(&args.file, &archive, files::PRIVATE)?;
     app.output
         .note("the archive contains names and addresses, but no secrets and no logs");
     app.output.line(&args.file.display().to_string())
@@ -97,6 +101,7 @@ async fn from_gateway(app: &App, management: &ManagementClient) -> Entries {
     let metrics = management.send(&HttpRequest::get("/metrics")).await;
     let metrics = metrics.and_then(|response| Ok(management.check_status(response)?.body.to_vec()));
     let mut parts = vec![("metrics.txt".to_owned(), metrics)];
+
     for (kind, fields) in KINDS {
         let fields: Vec<&str> = COMMON_FIELDS
             .split_whitespace()
@@ -106,8 +111,10 @@ async fn from_gateway(app: &App, management: &ManagementClient) -> Entries {
         let text = objects.and_then(|objects| document::json(&select(&Value::Array(objects), &fields)));
         parts.push((format!("{}.json", kind.plural), text.map(String::into_bytes)));
     }
+
     let collected = parts.iter().filter(|(_, content)| content.is_ok()).count();
     step.done(&format!("{collected} of {} parts", parts.len()));
+
     let entries = parts.into_iter().map(|(name, content)| match content {
         Ok(content) => (name, content),
         Err(error) => (format!("{name}.error"), error.to_string().into_bytes()),

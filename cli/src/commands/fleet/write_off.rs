@@ -18,15 +18,14 @@ pub(super) async fn write_off(app: &App, name: &str, confirm: ConfirmArgs) -> Re
         let hint = format!("to empty a region that is in contact, run `hanse region drain {name}`");
         return Err(Error::new(ErrorClass::Conflict, message).with_hint(hint));
     };
+
     let heading = format!(
         "region {name} is cut off {}. If it still runs, a write-off lets projects exceed their quotas. It loses:",
         partition::since(time, app.clock.wall())
     );
     let warning = with_losses(&heading, &losses(&management, name).await?);
-    match confirm.yes {
-        true => app.output.note(&warning),
-        false => confirm.ask(app, &warning, "region", name)?,
-    }
+    confirm.show_and_ask(app, &warning, "region", name)?;
+
     let path = format!("{}/writeoff", regions.path(name));
     management.post(path, &serde_json::json!({})).await?;
     app.output
@@ -59,6 +58,7 @@ async fn losses(management: &ManagementClient, region: &str) -> Result<Vec<Strin
             ));
         }
     }
+
     for project in management.api::<Project>().list().await? {
         let parts = project.status.quotas.iter().flat_map(|quotas| &quotas.allowances);
         for part in parts.filter(|part| part.region == region && part.cut_off_since.is_some()) {

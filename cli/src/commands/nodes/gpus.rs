@@ -51,8 +51,7 @@ pub(crate) async fn gpus(app: &App, args: &GpusArgs) -> Result<()> {
         check_label(project).map_err(|reason| Error::usage(format!("--project is not a valid name: {reason}")))?;
         url = format!("{url}?project={project}");
     }
-    let by = args.by.or(args.project.as_ref().map(|_| Grouping::Tenant));
-    let by = by.unwrap_or_default();
+
     let report: Report = app.management()?.fetch(&url).await?;
     let mut models = report.items;
     if let Some(model) = &args.model {
@@ -65,15 +64,25 @@ pub(crate) async fn gpus(app: &App, args: &GpusArgs) -> Result<()> {
     if app.output.print_document(args.output.output, &models)? {
         return Ok(());
     }
+
+    let by = match args.by {
+        Some(by) => by,
+        None if args.project.is_some() => Grouping::Tenant,
+        None => Grouping::default(),
+    };
     let rows = Vec::from_iter(models.iter().flat_map(|model| rows(model, by)));
     if rows.is_empty() {
-        app.output.note(match models.is_empty() {
-            true => "no node type that you may use has GPUs; see `hanse node types`",
-            false if matches!(by, Grouping::Tenant) => "no GPUs are allocated; `hanse gpus` lists the models",
-            false => "no GPUs are allocated, reserved or limited; `hanse gpus` lists the models",
-        });
+        let note = if models.is_empty() {
+            "no node type that you may use has GPUs; see `hanse node types`"
+        } else if matches!(by, Grouping::Tenant) {
+            "no GPUs are allocated; `hanse gpus` lists the models"
+        } else {
+            "no GPUs are allocated, reserved or limited; `hanse gpus` lists the models"
+        };
+        app.output.note(note);
         return Ok(());
     }
+
     if args.project.is_none() && models.iter().any(|model| model.own_projects_only) {
         app.output.note("these numbers count only your projects");
     }
@@ -82,8 +91,11 @@ pub(crate) async fn gpus(app: &App, args: &GpusArgs) -> Result<()> {
         app.output
             .note("a GPU is unknown unless NVIDIA's DCGM exporter responds on its node; simulated nodes have none");
     }
+
     let mut table = Table::new(headers(by));
-    rows.into_iter().for_each(|row| table.row(row));
+    for row in rows {
+        table.row(row);
+    }
     app.output.print(&table.render(app.output.out))
 }
 
@@ -128,6 +140,7 @@ fn headers(by: Grouping) -> &'static [&'static str] {
 fn rows(gpus: &GpuCapacity, by: Grouping) -> Vec<Vec<String>> {
     let count = |number: Option<u64>, unset: &str| number.map_or_else(|| unset.to_owned(), |n| n.to_string());
     let unset = if gpus.own_projects_only { "-" } else { "unlimited" };
+
     let mut rows = Vec::new();
     match by {
         Grouping::Model => rows.push(vec![

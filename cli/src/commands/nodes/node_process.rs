@@ -2,7 +2,7 @@
 
 use crate::app::App;
 use crate::commands::version;
-use crate::daemon::build_runtime;
+use crate::daemon::build_async_runtime;
 use crate::duration::parse_ttl;
 use crate::output::secret;
 use crate::signal::shutdown_signal;
@@ -71,7 +71,7 @@ pub(crate) struct JoinArgs {
 pub(crate) fn run(app: &App, command: NodeProcessCommand) -> Result<()> {
     logging::init(logging::Format::default());
     // One thread is enough for relaying, and the machine's CPUs belong to the tenant's pods.
-    build_runtime(&mut Builder::new_current_thread())?.block_on(async {
+    build_async_runtime(&mut Builder::new_current_thread())?.block_on(async {
         let deps = TunnelDeps {
             clock: SystemClock::shared(),
             rng: SystemRng::shared(),
@@ -93,9 +93,11 @@ async fn join(app: &App, args: JoinArgs, deps: &TunnelDeps) -> Result<()> {
         systemd: !args.foreground && hanse_node::has_systemd(),
         timeout: args.timeout,
     };
+
     let token = secret::read("the join token", args.token_file.as_deref())?;
     let failed = |error: NodeError| {
-        if let Some((path, report)) = args.failure_file.as_ref().zip(error.report())
+        if let Some(path) = &args.failure_file
+            && let Some(report) = error.report()
             && let Err(error) = std::fs::write(path, report)
         {
             app.output.note(&format!("cannot write {}: {error}", path.display()));
@@ -104,6 +106,7 @@ async fn join(app: &App, args: JoinArgs, deps: &TunnelDeps) -> Result<()> {
     };
     let name = hanse_node::join(&options, &token, deps).await.map_err(failed)?;
     drop(token);
+
     let finish = async {
         hanse_node::finish(&options, &*deps.clock).await.map_err(failed)?;
         app.output.line(&format!("joined as node {name}"))
@@ -114,6 +117,7 @@ async fn join(app: &App, args: JoinArgs, deps: &TunnelDeps) -> Result<()> {
             Err(error) = finish => Err(error),
         };
     }
+
     let hanse = std::env::current_exe().map_err(|e| Error::failed(format!("cannot find this program: {e}")))?;
     let started = hanse_node::start(&options.data_dir, &hanse, &*deps.clock).await;
     let logs = started.map_err(failed)?;

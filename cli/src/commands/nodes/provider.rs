@@ -98,6 +98,7 @@ async fn list(app: &App, format: Format) -> Result<()> {
         // A shared network must not hide a failure.
         let unmet = status.conditions.iter().filter(|condition| !condition.is_true());
         let unmet = unmet.min_by_key(|condition| condition.kind == hanse_api::nodes::provider::TENANTS_SEPARATED);
+
         table.row(vec![
             provider.metadata.name.clone(),
             kinds.into_iter().flatten().collect(),
@@ -107,6 +108,7 @@ async fn list(app: &App, format: Format) -> Result<()> {
             unmet.map(|condition| condition.message.clone()).unwrap_or_default(),
         ]);
     }
+
     let if_empty = "no node providers found; create one with `hanse provider create -f FILE`";
     app.output.list(format, &providers, &table.or_note(if_empty))
 }
@@ -116,25 +118,20 @@ async fn quarantined(app: &App, format: Format) -> Result<()> {
     let mut table = Table::new(&["PROVIDER", "MACHINE", "TYPE", "PROJECT", "NODE", "SINCE", "FAULT"]);
     let mut machines = Vec::new();
     for provider in &providers {
-        for m in &provider.status.quarantined {
-            let name = &provider.metadata.name;
-            let since = &m.since.to_string();
-            table.row(
-                [
-                    name,
-                    &m.provider_id,
-                    &m.node_type,
-                    &m.project,
-                    &m.claim,
-                    since,
-                    &m.fault,
-                ]
-                .map(String::clone)
-                .into(),
-            );
-            machines.push(m);
+        for machine in &provider.status.quarantined {
+            table.row(vec![
+                provider.metadata.name.clone(),
+                machine.provider_id.clone(),
+                machine.node_type.clone(),
+                machine.project.clone(),
+                machine.claim.clone(),
+                machine.since.to_string(),
+                machine.fault.clone(),
+            ]);
+            machines.push(machine);
         }
     }
+
     app.output
         .list(format, &machines, &table.or_note("no machine is quarantined"))
 }
@@ -185,17 +182,22 @@ async fn test(app: &App, name: &str, format: Format) -> Result<()> {
         .wait_for(providers, name, async |found| {
             let provider = found.filter(|found| found.status.requested_test > 0);
             let provider = provider.ok_or_else(|| Error::failed("the test was dismissed, or the provider deleted"))?;
-            let test = requested_test(&provider).cloned();
-            Ok(test.map_or(Progress::Waiting(String::new()), Progress::Done))
+            Ok(match requested_test(&provider) {
+                Some(test) => Progress::Done(test.clone()),
+                None => Progress::Waiting(String::new()),
+            })
         })
         .await?;
     match test.failure() {
         None => step.done("no check failed"),
+        // A step that is dropped is shown as failed.
         Some(_) => drop(step),
     }
+
     let row = |c: &ProviderCheck| vec![objects::variant(c.result), c.check.clone(), c.message.clone()];
     let table = Table::of(&["RESULT", "CHECK", "MESSAGE"], &test.checks, row);
     app.output.list(format, &test, &table)?;
+
     let Some(failed) = test.failure() else { return Ok(()) };
     for line in &test.log {
         app.output.note(&sanitize(line.clone()));

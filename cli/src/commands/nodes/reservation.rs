@@ -97,8 +97,10 @@ pub(crate) async fn reservation(app: &App, command: &ReservationCommand) -> Resu
             let name = &args.name;
             let spec = args.spec(app.clock.wall());
             check_subdomain(name).map_err(|problem| Error::usage(format!("invalid name {name:?}: {problem}")))?;
+
             let reservation = GpuReservation::new(&GPU_RESERVATIONS, "", name, spec.clone());
             objects::create(management.api(), &reservation).await?;
+
             let gpus = spec.gpus;
             let model = &spec.model;
             let project = &spec.project;
@@ -146,6 +148,7 @@ fn table(reservations: &[Served<GpuReservation>]) -> Table {
         let status = &reservation.status;
         let unmet = status.conditions.iter().find(|condition| condition.is_false());
         let phase = if unmet.is_some() { "Degraded" } else { &status.phase };
+
         table.row(vec![
             reservation.metadata.name.clone(),
             spec.project.clone(),

@@ -42,26 +42,26 @@ pub(crate) async fn follow(app: &App, instance: Instance<'_>, timeout: Duration)
         .api_of::<Object<Value, NodePoolSetStatus>>(&NODE_POOL_SETS)
         .project(instance.project);
     let read = async || -> Result<Rollout> {
-        Ok(sets
-            .get(name)
-            .await?
-            .map(|set| set.into_inner().status.rollout)
-            .unwrap_or_default())
+        let set = sets.get(name).await?;
+        Ok(set.map(|set| set.into_inner().status.rollout).unwrap_or_default())
     };
     let mut rollout = match read().await {
         Ok(rollout) if rollout.nodes > 0 => rollout,
         Err(error) if !sets.is_denied("get", Some(name)).await => return Err(error),
         _ => return Ok(()),
     };
+
     let running = Version::parse(&instance.api().require(name).await?.status.kubernetes_version);
+    let is_stale = |rollout: &Rollout| rollout.nodes > 0 && Version::parse(&rollout.kubernetes_version) < running;
+    let is_unfinished = |rollout: &Rollout| is_stale(rollout) || !rollout.outdated.is_empty();
     let hint = format!(
         "run `hanse node list {name} --project {}` to see the progress",
         instance.project
     );
+
     let mut step = Step::start(app.output, &app.clock, &format!("nodes of {name}"));
     let mut active_at = Duration::ZERO;
-    let is_stale = |rollout: &Rollout| rollout.nodes > 0 && Version::parse(&rollout.kubernetes_version) < running;
-    while step.elapsed() < timeout.min(active_at + PATIENCE) && (is_stale(&rollout) || !rollout.outdated.is_empty()) {
+    while step.elapsed() < timeout.min(active_at + PATIENCE) && is_unfinished(&rollout) {
         let is_active = rollout
             .outdated
             .iter()
@@ -69,19 +69,24 @@ pub(crate) async fn follow(app: &App, instance: Instance<'_>, timeout: Duration)
         if is_active || is_stale(&rollout) {
             active_at = step.elapsed();
         }
+
         if let Some(first) = rollout.outdated.first() {
             if first.state == RolloutState::Failed && !is_stale(&rollout) {
                 return Err(Error::failed(format!("{}: {}", summary(&rollout), first.message)).with_hint(hint));
             }
             step.set_status(&format!("{}; {}: {}", summary(&rollout), first.node, first.message));
         }
+
         app.clock.sleep(POLL_INTERVAL).await;
         rollout = read().await?;
     }
-    match is_stale(&rollout) || !rollout.outdated.is_empty() {
-        true => step.done(&format!("not waiting for the rest; {hint}")),
-        false => step.done("done"),
+
+    if is_unfinished(&rollout) {
+        step.done(&format!("not waiting for the rest; {hint}"));
+    } else {
+        step.done("done");
     }
+
     if !is_stale(&rollout) {
         app.output.line(&summary(&rollout))?;
     }

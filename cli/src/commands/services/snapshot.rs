@@ -128,6 +128,7 @@ async fn create(app: &App, args: &CreateArgs) -> Result<()> {
     let project = &args.project.project;
     let tenant = &args.tenant;
     let instance = Instance::tenant(&management, project, tenant).require().await?;
+
     let spec = SnapshotSpec {
         tenant: tenant.clone(),
         tenant_uid: instance.metadata.uid.clone(),
@@ -135,9 +136,12 @@ async fn create(app: &App, args: &CreateArgs) -> Result<()> {
         ..SnapshotSpec::default()
     };
     let mut object = Snapshot::new(&SNAPSHOTS, "", args.snapshot.clone().unwrap_or_default(), spec);
-    object.metadata.generate_name = args.snapshot.is_none().then(|| name_prefix(tenant, app.clock.wall()));
+    if args.snapshot.is_none() {
+        object.metadata.generate_name = Some(name_prefix(tenant, app.clock.wall()));
+    }
     let mut snapshot = management.api().project(project).create(&object).await?;
     let name = snapshot.metadata.name.clone();
+
     if !args.no_wait {
         let mut step = Step::start(app.output, &app.clock, &format!("taking a snapshot of {tenant}"));
         let queued_at = app.clock.mono() + QUEUED_AFTER;
@@ -162,11 +166,10 @@ async fn create(app: &App, args: &CreateArgs) -> Result<()> {
         step.done(&format_mib(snapshot.status.bytes));
     }
 
-    let text = match args.no_wait {
-        true => format!("{name} requested; check it with `hanse snapshot list {tenant} --project {project}`"),
-        false => {
-            format!("{name} created; restore it with `hanse snapshot restore {tenant} {name} --project {project}`")
-        }
+    let text = if args.no_wait {
+        format!("{name} requested; check it with `hanse snapshot list {tenant} --project {project}`")
+    } else {
+        format!("{name} created; restore it with `hanse snapshot restore {tenant} {name} --project {project}`")
     };
     app.output.show(args.output.output, &snapshot, &text)
 }
@@ -204,6 +207,7 @@ async fn list(app: &App, args: &ListArgs) -> Result<()> {
     let scope = (!args.all_projects).then_some(project.as_str());
     let mut all = tenant::list_in(management.api::<Snapshot>(), scope).await?;
     all.sort_by_key(|snapshot| (!snapshot.status.phase.is_finished(), snapshot.status.sequence));
+
     let mut notes = Vec::new();
     if let Some(name) = &args.tenant {
         all.retain(|snapshot| snapshot.spec.tenant == *name);
@@ -221,6 +225,7 @@ async fn list(app: &App, args: &ListArgs) -> Result<()> {
             }
         }
     }
+
     if app.output.print_document(args.output.output, &all)? {
         return Ok(());
     }
@@ -233,7 +238,9 @@ async fn list(app: &App, args: &ListArgs) -> Result<()> {
             .print(&table(&all, app.clock.wall(), is_wide).render(app.output.out))?;
     }
 
-    notes.iter().for_each(|note| app.output.note(note));
+    for note in &notes {
+        app.output.note(note);
+    }
     Ok(())
 }
 
@@ -245,6 +252,7 @@ pub(crate) async fn warn_of_missing_secret(app: &App, project: &str, name: &str)
     let Some(bucket) = tenant.and_then(|tenant| TenantConfig::of(&tenant).snapshots.bucket) else {
         return Ok(());
     };
+
     let secret = bucket.secret_name;
     match management.api::<ProjectSecret>().project(project).exists(&secret).await {
         Ok(false) => app.output.note(&format!(
@@ -281,8 +289,11 @@ fn storage(snapshot: &Snapshot) -> String {
 
 fn table(snapshots: &[Served<Snapshot>], now: Timestamp, is_wide: bool) -> Table {
     let mut headers = vec!["NAME", "TENANT", "PHASE", "TRIGGER", "SIZE", "VERSION", "AGE"];
-    headers.extend(is_wide.then_some("STORAGE"));
+    if is_wide {
+        headers.push("STORAGE");
+    }
     headers.push("NOTE");
+
     let mut table = Table::new(&headers);
     for snapshot in snapshots {
         let meta = &snapshot.metadata;
@@ -300,7 +311,10 @@ fn table(snapshots: &[Served<Snapshot>], now: Timestamp, is_wide: bool) -> Table
             status.kubernetes_version.clone(),
             age(now.since(meta.creation_timestamp.unwrap_or(now))),
         ];
-        row.extend(is_wide.then(|| storage(snapshot)));
+        if is_wide {
+            row.push(storage(snapshot));
+        }
+
         let expiry = status
             .expires
             .map(|time| format!("tenant cluster deleted; kept until {time}"));
@@ -322,20 +336,26 @@ async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
     let project = &args.project.project;
     let tenant = &args.tenant;
     check_label(project).map_err(|problem| Error::usage(format!("invalid project {project:?}: {problem}")))?;
+
     let snapshots = management.api::<Snapshot>().project(project);
     let mut selected = Vec::new();
     for name in &args.snapshots {
         let found = snapshots.get(name).await?;
-        selected.push(found.filter(|found| found.spec.tenant == *tenant).ok_or_else(|| {
-            Error::not_found(format!("tenant cluster {tenant:?} has no snapshot {name:?}"))
-                .with_hint(format!("see `hanse snapshot list --project {project}`"))
-        })?);
+        let Some(snapshot) = found.filter(|found| found.spec.tenant == *tenant) else {
+            return Err(
+                Error::not_found(format!("tenant cluster {tenant:?} has no snapshot {name:?}"))
+                    .with_hint(format!("see `hanse snapshot list --project {project}`")),
+            );
+        };
+        selected.push(snapshot);
     }
+
     let warning = format!(
         "this deletes these snapshots of {tenant} for good: {}",
         args.snapshots.join(", ")
     );
     args.confirm.ask(app, &warning, "tenant cluster", tenant)?;
+
     for snapshot in selected {
         let name = snapshot.metadata.name.clone();
         snapshots.delete(&name).await?;
@@ -343,6 +363,7 @@ async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
             app.output.line(&format!("{name} is being deleted"))?;
             continue;
         }
+
         let mut step = Step::start(app.output, &app.clock, &format!("deleting {name}"));
         wait(&management, &snapshot, &mut step, args.timeout, |latest| {
             deletion_progress(latest.as_deref())

@@ -49,10 +49,13 @@ pub(crate) struct SnapshotRestoreArgs {
 
 /// Runs `hanse snapshot restore`.
 pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()> {
-    args.into.as_deref().map(check_name).transpose()?;
+    if let Some(into) = &args.into {
+        check_name(into)?;
+    }
     let management = app.management()?;
     let name = args.into.as_ref().unwrap_or(&args.tenant);
     let project = &args.project.project;
+
     let url = format!("{}/restore", source_path(&management, args).await?);
     let mut request = RestoreRequest {
         snapshot: args.snapshot.clone().unwrap_or_default(),
@@ -60,6 +63,7 @@ pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()>
         skip_safety_snapshot: args.skip_safety_snapshot,
         ..RestoreRequest::default()
     };
+
     if !args.confirm.yes && args.into.is_none() {
         // The response names the snapshot, and repeats the code for the loss that was shown.
         request = send(app, args.confirm.or(true), name, &format!("{url}?dryRun=All"), &request).await?;
@@ -71,16 +75,19 @@ pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()>
         );
         args.confirm.ask(app, &warning, "tenant cluster", name)?;
     }
+
     let RestoreRequest { snapshot, id, .. } = send(app, args.confirm, name, &url, &request).await?;
     let summary = if args.no_wait {
         format!("{name} is being restored from {snapshot}; see `hanse get {name} --project {project} -o yaml`")
     } else {
-        let next = match wait(app, &management, args, name, &id).await?.safety_snapshot.as_str() {
+        let restored = wait(app, &management, args, name, &id).await?;
+        let next = match restored.safety_snapshot.as_str() {
             "" => format!("use it with `hanse connect {name} --project {project}`"),
             safety => format!("undo this with `hanse snapshot restore {name} {safety} --project {project}`"),
         };
         format!("{name} restored from {snapshot}; {next}")
     };
+
     let instance = Instance::tenant(&management, project, name).require().await?;
     app.output.show(args.output.output, &instance, &summary)
 }
@@ -114,15 +121,17 @@ async fn source_path(management: &ManagementClient, args: &SnapshotRestoreArgs) 
     if live.is_ok() && (args.into.is_none() || args.snapshot.is_none()) {
         return Ok(own);
     }
+
     let mut all: Vec<Snapshot> = match management.api().within(Some(&namespace)).list_strictly().await {
         Ok(all) => all,
         Err(error) => return Err(live.err().unwrap_or(error)),
     };
+    all.retain(|found| found.spec.tenant == args.tenant);
     all.retain(|found| match &args.snapshot {
-        _ if found.spec.tenant != args.tenant => false,
         Some(name) => found.metadata.name == *name,
         None => is_restorable(found) && found.status.trigger != SnapshotTrigger::Restore,
     });
+
     match (live, all.iter().max_by_key(|found| found.status.sequence)) {
         (live, None) => live.map(|_| own),
         (Ok(live), Some(found)) if live.metadata.uid == found.spec.tenant_uid => Ok(own),
@@ -143,14 +152,17 @@ async fn wait(
 ) -> Result<RestoreStatus> {
     let project = &args.project.project;
     let timeout = args.timeout.timeout;
+
     let mut step = Step::start(app.output, &app.clock, &format!("restoring {name}"));
     let instance = Instance::tenant(management, project, name);
     let status = wait_for_data(instance, &mut step, timeout, id).await?;
+
     let is_asleep = status.is_asleep();
     if !is_asleep {
         let remaining = timeout.saturating_sub(step.elapsed());
         instance.wait_ready(&mut step, remaining).await?;
     }
+
     step.done(if is_asleep {
         "restored; it stays asleep"
     } else {

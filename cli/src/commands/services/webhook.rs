@@ -144,10 +144,10 @@ pub(crate) async fn run(app: &App, command: &WebhookCommand) -> Result<()> {
         WebhookCommand::Get { webhook, output } => {
             let found = webhook.api(management).get(&webhook.name).await?;
             let found = found.ok_or_else(|| webhook.not_found())?;
-            match app.output.print_document(output.output, &found)? {
-                true => Ok(()),
-                false => print(app, &[found], output.output),
+            if app.output.print_document(output.output, &found)? {
+                return Ok(());
             }
+            print(app, &[found], output.output)
         }
         WebhookCommand::Delete { webhook: args, confirm } => {
             let warning = format!("this deletes webhook {} with its secret and pending events", args.name);
@@ -169,6 +169,7 @@ async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> 
         app.rng.fill(&mut key);
         SigningSecret::from_key(&key)
     };
+
     let is_selected = |kind: &WebhookEventType| args.events.iter().any(|name| name == kind.as_str());
     let ca = args.ca_file.as_deref().map(files::read_required).transpose()?;
     let spec = WebhookSpec {
@@ -179,6 +180,7 @@ async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> 
     };
     let object = Webhook::new(&WEBHOOKS, "", name, spec);
     args.webhook.api(management).create(&object).await?;
+
     let flag = scope.flag();
     app.output.note(&format!(
         "webhook {name} created; try it with `hanse webhook test {name} {flag}`"
@@ -188,7 +190,8 @@ async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> 
     }
     app.output
         .note("give the signing secret to the receiver; it is shown only once");
-    app.output.line(&object.spec.secret.0)
+    let SigningSecret(secret) = &object.spec.secret;
+    app.output.line(secret)
 }
 
 fn print(app: &App, webhooks: &[Served<Webhook>], format: Format) -> Result<()> {
@@ -209,6 +212,7 @@ fn print(app: &App, webhooks: &[Served<Webhook>], format: Format) -> Result<()> 
         let project = metadata.namespace.as_deref().and_then(project_of_namespace);
         let events = Vec::from_iter(spec.events.iter().map(|kind| kind.as_str()));
         let result = status.conditions.first().map(|condition| condition.message.clone());
+
         table.row(vec![
             metadata.name.clone(),
             project.unwrap_or("(platform)").to_owned(),
@@ -227,6 +231,7 @@ fn print(app: &App, webhooks: &[Served<Webhook>], format: Format) -> Result<()> 
             result.unwrap_or_default(),
         ]);
     }
+
     let table = table.or_note("no webhooks found; add one with `hanse webhook create NAME --url URL`");
     app.output.list(format, &webhooks, &table)
 }
@@ -245,11 +250,13 @@ async fn test(app: &App, management: &ManagementClient, args: &WebhookArgs) -> R
     .hint("check the servers with `hanse status`")
     .wait_for(webhooks, name, async |found| {
         let Webhook { status, .. } = found.ok_or_else(|| args.not_found())?.into_inner();
-        let is_current = status.observed_test >= request;
-        let attempt = status.last_test.filter(|_| is_current);
-        Ok(attempt.map_or(Progress::Waiting(String::new()), Progress::Done))
+        Ok(match status.last_test {
+            Some(attempt) if status.observed_test >= request => Progress::Done(attempt),
+            _ => Progress::Waiting(String::new()),
+        })
     })
     .await?;
+
     let message = sanitize(attempt.message);
     if !attempt.succeeded {
         return Err(Error::failed(format!("the test event was not delivered: {message}")));

@@ -62,34 +62,36 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
     let target = &target.unwrap_or(ContextTarget::Management);
     let login = app.login()?;
     let management = ManagementClient::new(app.http(&login)?);
+
     if let ContextTarget::Tenant { project, name } = target {
-        let mut vci = Instance::tenant(&management, project, name).require().await?;
+        let instance = Instance::tenant(&management, project, name);
+        let mut vci = instance.require().await?;
         if vci.status.is_asleep() {
             tenant::require_not_terminating(&vci)?;
             let message = vci.status.message.as_str();
             app.output.note(&format!("{name} is asleep: {message}"));
         } else if tenant::phase(&vci) != "Ready" {
             let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {name}"));
-            Instance::tenant(&management, project, name)
-                .wait_ready(&mut step, args.timeout.timeout)
-                .await?;
+            instance.wait_ready(&mut step, args.timeout.timeout).await?;
             step.done("ready");
-            vci = Instance::tenant(&management, project, name).require().await?;
+            vci = instance.require().await?;
         }
+
         if args.direct {
-            return app
-                .output
-                .print(&direct_kubeconfig(&management, target, project, name).await?);
+            let kubeconfig = direct_kubeconfig(&management, target, project, name).await?;
+            return app.output.print(&kubeconfig);
         }
         if let Some(warning) = tenant::nodes_warning(&vci) {
             app.output.note(&warning);
         }
     }
+
     if let ContextTarget::Cluster { name } = target {
         management.api::<Cluster>().require_exists(name).await?;
         // Fail here if the cluster has no API. kubectl would only report that a resource was not found.
         let _version: Value = management.fetch(&format!("{}/version", target.path())).await?;
     }
+
     let options = ContextOptions {
         no_switch: args.no_switch,
         no_key: args.no_key,
@@ -108,14 +110,11 @@ async fn direct_kubeconfig(
 ) -> Result<String> {
     let path = management.api::<VirtualClusterInstance>().project(project).path(name);
     let tenant: VirtualClusterInstance = management.fetch(&format!("{path}?extended=true")).await?;
-    if let Some(closed) = tenant
-        .status
-        .conditions
-        .iter()
-        .find(|found| found.kind == HOST_NAME_OPEN)
-    {
+    let conditions = &tenant.status.conditions;
+    if let Some(closed) = conditions.iter().find(|found| found.kind == HOST_NAME_OPEN) {
         return Err(Error::failed(closed.message.clone()));
     }
+
     let url = &tenant.status.direct_url;
     if url.is_empty() {
         return Err(
@@ -124,6 +123,7 @@ async fn direct_kubeconfig(
             ),
         );
     }
+
     let path = format!(
         "{}/api/v1/namespaces/default/configmaps/kube-root-ca.crt",
         target.path()
@@ -153,19 +153,22 @@ pub(crate) async fn add_context(
     let credentials = if args.no_key {
         exec_plugin(&login)?
     } else {
-        json!({ "token": issue_token(app, target, CONTEXT_TOKEN_TTL).await?.0 })
+        json!({ "token": issue_token(app, target, CONTEXT_TOKEN_TTL).await?.token })
     };
     let access = connection_info(&login, credentials, management).await?;
+
     if args.print {
         let config = json!({});
         let text = edit::apply("", &entries::connect(&config, &access, target, true))?;
         return app.output.print(&text);
     }
+
     let switch = !args.no_switch;
     let store = KubeconfigStore::find(args.kubeconfig, &app.clock)?;
     store
         .change(|config| entries::connect(config, &access, target, switch))
         .await?;
+
     let context = target.context();
     let file = store.primary_path().display();
     if switch {
@@ -175,6 +178,7 @@ pub(crate) async fn add_context(
     } else {
         app.output.note(&format!("added context {context} ({file})"));
     }
+
     let regions: Vec<String> = access
         .regions
         .iter()

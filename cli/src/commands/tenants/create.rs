@@ -124,19 +124,24 @@ pub(crate) async fn create(app: &App, args: CreateArgs) -> Result<()> {
     };
     check_name(&new_tenant.name)?;
     let management = app.management()?;
+
     let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", new_tenant.name));
     create_instance(&management, &new_tenant).await?;
     if args.no_wait {
         step.done("created; not waiting for it to become ready");
         return app.output.line(&format!("{} created", new_tenant.name));
     }
+
     let instance = Instance::tenant(&management, &new_tenant.project, &new_tenant.name);
     instance.wait_ready(&mut step, args.timeout.timeout).await?;
     let NewTenant { name, project, .. } = &new_tenant;
     let mut warnings = instance.wait_applied(&mut step, args.timeout.timeout).await?;
     warnings.extend(template_apps::wait(&management, project, name, &mut step, args.timeout.timeout).await?);
     step.done("ready");
-    warnings.iter().for_each(|warning| app.output.note(warning));
+
+    for warning in &warnings {
+        app.output.note(warning);
+    }
     app.output.line(&format!(
         "{name} is ready; use it with `hanse connect {project}/{name}`"
     ))
@@ -160,6 +165,7 @@ pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &
         hosts::require(management, &new_tenant.project, &CLUSTERS, cluster).await?;
     }
     new_tenant.placement.check_name(management).await?;
+
     let mut body = body(new_tenant);
     new_tenant.placement.apply(&mut body.spec.settings.placement_policy);
     new_tenant.deletion.apply(&mut body.metadata);
@@ -167,6 +173,7 @@ pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &
         .definition
         .define(management, InstanceKind::Tenant, &new_tenant.project, &mut body.spec)
         .await?;
+
     match management.api().project(&new_tenant.project).create(&body).await {
         Err(error) if error.kind() == ErrorClass::Conflict && error.to_string().contains("already exists") => {
             Err(name_taken(management, new_tenant).await)

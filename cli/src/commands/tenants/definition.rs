@@ -83,7 +83,8 @@ impl DefinitionArgs {
     /// unless the template changes.
     pub(crate) fn apply(&self, spec: &mut VciSpec, unset: &[String]) -> Result<()> {
         if let Some(path) = &self.values {
-            (spec.template_ref, spec.parameters) = Default::default();
+            spec.template_ref = None;
+            spec.parameters.clear();
             let release = &mut spec.template.get_or_insert_default().helm_release;
             release.values = self.read(path)?;
             // `vcluster create --upgrade` requires this chart name.
@@ -91,20 +92,26 @@ impl DefinitionArgs {
                 release.chart.name = "vcluster".into();
             }
         }
+
         if let Some(name) = &self.template
             && spec.template_ref.as_ref().is_none_or(|current| current.name != *name)
         {
-            (spec.template, spec.parameters) = Default::default();
+            spec.template = None;
+            spec.parameters.clear();
             spec.template_ref.insert(TemplateRef::default()).name.clone_from(name);
         }
+
         let reference = spec.template_ref.as_mut().filter(|current| !current.name.is_empty());
         if reference.is_none() && (self.uses_template() || !unset.is_empty()) {
             return Err(Error::usage("parameters and versions need a template")
                 .with_hint("name one with --template; `hanse template list` shows them"));
         }
-        if let Some((reference, version)) = reference.zip(self.template_version.clone()) {
-            reference.version = version;
+        if let Some(reference) = reference
+            && let Some(version) = &self.template_version
+        {
+            reference.version.clone_from(version);
         }
+
         if self.params.is_none() && self.set.is_empty() && unset.is_empty() {
             return Ok(());
         }
@@ -121,12 +128,14 @@ impl DefinitionArgs {
         if self.set.is_empty() && unset.is_empty() {
             return Ok(text);
         }
+
         let parsed: Option<Map<String, Value>> = match text.trim() {
             "" => None,
             _ => serde_saphyr::from_str(&text)
                 .map_err(|e| Error::usage(format!("the parameters are not a YAML map: {e}")))?,
         };
         let mut values = parsed.unwrap_or_default();
+
         for name in unset {
             if !remove_path(&mut values, name) {
                 return Err(Error::usage(format!("--unset: parameter {name:?} is not set")));
@@ -135,6 +144,7 @@ impl DefinitionArgs {
         for (name, value) in &self.set {
             set_path(&mut values, name, value);
         }
+
         if values.is_empty() {
             return Ok(String::new());
         }
@@ -153,10 +163,12 @@ pub(crate) async fn explain_refusal(
     if !is_restricted || instance.spec.template_ref.is_some() {
         return error;
     }
+
     let project = objects::project(&instance.metadata);
     let Ok(allowed) = allowed_in(management, project).await else {
         return error;
     };
+
     let names = name_list(match kind {
         InstanceKind::Tenant => &allowed.virtual_cluster_templates,
         InstanceKind::Space => &allowed.space_templates,

@@ -57,19 +57,11 @@ async fn delete_one(app: &App, args: &DeleteArgs, instance: Instance<'_>) -> Res
     let name = instance.name;
     let vci = match instance.require().await {
         Err(error) if args.purge && error.kind() == ErrorClass::NotFound => {
-            let found = undelete::find(management, project, name).await;
-            let record = match found {
-                Err(denied) if denied.kind() == ErrorClass::Denied => return Err(error),
-                found => found?.ok_or(error)?,
-            };
-            let warning = format!("this drops the data of the deleted tenant cluster {name} for good");
-            args.confirm.ask(app, &warning, "tenant cluster", name)?;
-            let records = management.api::<DeletedVirtualCluster>().project(project);
-            records.delete(record.name()).await?;
-            return app.output.line(&format!("{name} purged"));
+            return purge_deleted(app, args, instance, error).await;
         }
         vci => vci?,
     };
+
     if args.purge {
         check_purge(management, project, name).await?;
     }
@@ -77,19 +69,48 @@ async fn delete_one(app: &App, args: &DeleteArgs, instance: Instance<'_>) -> Res
         args.confirm
             .ask(app, &warning(instance, args).await?, "tenant cluster", name)?;
     }
+
     let notes = delete_instance(app, instance, args, &vci).await?;
     let target = ContextTarget::Tenant {
         project: project.to_owned(),
         name: name.to_owned(),
     };
     remove_tenant_contexts(app, management, &[target], args.kubeconfig.path()).await?;
-    notes.iter().for_each(|note| app.output.note(note));
-    let outcome = match (args.purge, !args.no_wait) {
-        (true, _) => "purged",
-        (false, true) => "deleted",
-        (false, false) => "is being deleted",
+
+    for note in &notes {
+        app.output.note(note);
+    }
+    let outcome = if args.purge {
+        "purged"
+    } else if args.no_wait {
+        "is being deleted"
+    } else {
+        "deleted"
     };
     app.output.line(&format!("{name} {outcome}"))
+}
+
+/// Drops the retained data of a tenant cluster that is already deleted. Fails with `not_found` if the caller sees none.
+async fn purge_deleted(app: &App, args: &DeleteArgs, instance: Instance<'_>, not_found: Error) -> Result<()> {
+    let Instance {
+        management,
+        project,
+        name,
+        ..
+    } = instance;
+    let record = match undelete::find(management, project, name).await {
+        Ok(Some(record)) => record,
+        Ok(None) => return Err(not_found),
+        Err(error) if error.kind() == ErrorClass::Denied => return Err(not_found),
+        Err(error) => return Err(error),
+    };
+
+    let warning = format!("this drops the data of the deleted tenant cluster {name} for good");
+    args.confirm.ask(app, &warning, "tenant cluster", name)?;
+
+    let records = management.api::<DeletedVirtualCluster>().project(project);
+    records.delete(record.name()).await?;
+    app.output.line(&format!("{name} purged"))
 }
 
 /// Returns what the deletion removes, and whether it can be undone.
@@ -99,10 +120,12 @@ async fn warning(instance: Instance<'_>, args: &DeleteArgs) -> Result<String> {
         losses: Vec<String>,
         notice: String,
     }
+
     let project = instance.project;
     let name = instance.name;
     let object = instance.path();
     let plan: Plan = instance.management.fetch(&format!("{object}/deletionplan")).await?;
+
     let with = if plan.losses.is_empty() { "" } else { ", which has:" };
     let notice = if args.purge {
         "its data is dropped for good"
@@ -126,6 +149,7 @@ async fn delete_instance(
     let management = instance.management;
     let project = instance.project;
     let name = instance.name;
+
     let mut step = Step::start(app.output, &app.clock, &format!("deleting {name}"));
     let mut notes = Vec::new();
     if args.force {
@@ -137,6 +161,7 @@ async fn delete_instance(
         step.done("deletion requested");
         return Ok(notes);
     }
+
     // Its data is retained before the finalizer is removed. A purge need not wait for other finalizers.
     let remains = |meta: &ObjectMeta| !args.purge || meta.finalizers.iter().any(|name| name == FINALIZER_TENANT);
     let waited = Wait::new(&mut step, args.timeout.timeout, |waited, status| {
@@ -154,6 +179,7 @@ async fn delete_instance(
         }
     })
     .await;
+
     let records = management.api::<DeletedVirtualCluster>().project(project);
     let id = record_name(name, vci.metadata.uid.as_str());
     if args.purge {
@@ -166,6 +192,7 @@ async fn delete_instance(
         step.done("purged");
         return Ok(Vec::new());
     }
+
     waited?;
     step.done("deleted");
     // The caller may have been allowed to delete it without being allowed to see or restore it.

@@ -57,7 +57,7 @@ pub(crate) async fn run(app: &App, command: &EncryptionCommand) -> Result<()> {
             let vci = Instance::tenant(&app.management()?, &project.project, name)
                 .require()
                 .await?;
-            let text = format!("{name}: {}", progress(&vci).1);
+            let text = format!("{name}: {}", describe(&vci));
             app.output.show(output.output, &vci.status.encryption, &text)
         }
     }
@@ -85,9 +85,12 @@ async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
         format!("the rotation is not complete after {waited}: {status}")
     });
     let wait = wait.hint(format!("it continues; {follow}"));
-    let rotated = instance.wait_for(wait, async |vci| match progress(vci) {
-        (true, text) => Ok(Progress::Done(text)),
-        (false, text) => Ok(Progress::Waiting(text)),
+    let rotated = instance.wait_for(wait, async |vci| {
+        if is_settled(vci) {
+            Ok(Progress::Done(describe(vci)))
+        } else {
+            Ok(Progress::Waiting(describe(vci)))
+        }
     });
     let text = rotated.await?;
 
@@ -95,13 +98,21 @@ async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
     app.output.line(&format!("{name}: {text}"))
 }
 
-/// Returns true if no rotation is requested or in progress, and a description.
-fn progress(vci: &VirtualClusterInstance) -> (bool, String) {
+/// Returns true if the Secrets are encrypted, and no rotation is requested or in progress.
+fn is_settled(vci: &VirtualClusterInstance) -> bool {
+    vci.status.encryption.as_ref().is_some_and(|status| {
+        status.phase == EncryptionPhase::Encrypted && vci.status.requested_key_rotation <= status.request
+    })
+}
+
+/// Describes the key, or the progress of its rotation.
+fn describe(vci: &VirtualClusterInstance) -> String {
     let Some(status) = &vci.status.encryption else {
-        return (false, NOT_ENCRYPTED.to_owned());
+        return NOT_ENCRYPTED.to_owned();
     };
+
     let is_requested = vci.status.requested_key_rotation > status.request;
-    let text = match status.phase {
+    match status.phase {
         _ if !status.message.is_empty() => status.message.clone(),
         EncryptionPhase::Encrypted if is_requested => "waiting for the rotation to start".to_owned(),
         EncryptionPhase::Encrypted => {
@@ -120,6 +131,5 @@ fn progress(vci: &VirtualClusterInstance) -> (bool, String) {
         }
         EncryptionPhase::Distributing => "step 1 of 3: giving the new key to its API server".to_owned(),
         EncryptionPhase::Activating => "step 2 of 3: switching its API server to the new key".to_owned(),
-    };
-    (status.phase == EncryptionPhase::Encrypted && !is_requested, text)
+    }
 }

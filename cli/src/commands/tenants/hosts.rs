@@ -30,6 +30,7 @@ pub(crate) async fn names(
             listed => return Ok(Vec::from_iter(listed?.iter().map(|object| object.name().to_owned()))),
         }
     }
+
     let Some(project) = project else {
         return Ok(Vec::new());
     };
@@ -37,14 +38,16 @@ pub(crate) async fn names(
         Err(error) if error.kind().retryable() => return Err(error),
         allowed => allowed.unwrap_or_default(),
     };
-    let names = allowed.into_iter().filter_map(|Cluster { metadata, spec, .. }| {
-        if *kind == REGIONS {
-            Some(spec.region).filter(|region| !region.is_empty())
-        } else {
-            Some(metadata.name)
+
+    let mut names = BTreeSet::new();
+    for Cluster { metadata, spec, .. } in allowed {
+        if *kind != REGIONS {
+            names.insert(metadata.name);
+        } else if !spec.region.is_empty() {
+            names.insert(spec.region);
         }
-    });
-    Ok(Vec::from_iter(BTreeSet::from_iter(names)))
+    }
+    Ok(Vec::from_iter(names))
 }
 
 /// Checks the name of a region or cluster. If the caller sees none, the check is left to the server.

@@ -72,27 +72,23 @@ async fn list_all(app: &App, args: &ListArgs) -> Result<()> {
     if args.deleted {
         return super::undelete::list(app, &management, project, format).await;
     }
+
     let api = || management.api().selecting(args.selector.as_deref());
     let mut tenants = tenant::list_in(api(), project).await?;
     if args.selector.is_none() && !args.watch {
         tenant::add_summaries(&management, project, &mut tenants).await?;
     }
+
     let table = table(&tenants, app.clock.wall(), format == Format::Wide)
         .or_note("no tenant clusters found; create one with `hanse create NAME`");
     app.output.list(format, &tenants, &table)?;
     partition::warn_about(app, tenants.iter().map(|vci| &*vci.status.store));
-    match args.watch {
-        true => {
-            watch(
-                app,
-                api().within(project.map(project_namespace).as_deref()),
-                tenants,
-                format,
-            )
-            .await
-        }
-        false => Ok(()),
+
+    if args.watch {
+        let api = api().within(project.map(project_namespace).as_deref());
+        watch(app, api, tenants, format).await?;
     }
+    Ok(())
 }
 
 /// Prints each tenant cluster whose row has changed, and notes those that are gone. It outlasts an outage.
@@ -106,12 +102,11 @@ async fn watch(
     let wide = format == Format::Wide;
     let id = |vci: &Served<VirtualClusterInstance>| format!("{}/{}", objects::project(&vci.metadata), vci.name());
     // At a fixed time, the age is no change.
-    let row = |vci: &_| {
-        (
-            id(vci),
-            table(std::slice::from_ref(vci), start, wide).render(Painter::new(false)),
-        )
+    let row = |vci: &Served<VirtualClusterInstance>| {
+        let text = table(std::slice::from_ref(vci), start, wide).render(Painter::new(false));
+        (id(vci), text)
     };
+
     let mut shown = BTreeMap::from_iter(tenants.iter().map(row));
     let mut is_down = false;
     let mut changes = Changes::new(vec![api.watch_path(None)], MIN_READ_INTERVAL);
@@ -119,26 +114,33 @@ async fn watch(
         changes.next(api.client.http(), Duration::MAX).await;
         let tenants = match api.list().await {
             Err(error) if error.kind().retryable() => {
-                if !std::mem::replace(&mut is_down, true) {
+                if !is_down {
                     app.output.note(&format!("{error}; trying again"));
                 }
+                is_down = true;
                 changes.close();
                 continue;
             }
             listed => listed?,
         };
+
         let current = BTreeMap::from_iter(tenants.iter().map(row));
         let text = table(&tenants, app.clock.wall(), wide).render(app.output.out);
         for (vci, line) in tenants.iter().zip(text.lines().skip(1)) {
             if shown.get(&id(vci)) != current.get(&id(vci)) {
-                app.output.print(if format == Format::Yaml { "---\n" } else { "" })?;
+                if format == Format::Yaml {
+                    app.output.print("---\n")?;
+                }
                 app.output.show(format, vci, line)?;
             }
         }
+
         for gone in shown.keys().filter(|id| !current.contains_key(*id)) {
             app.output.note(&format!("{gone} is no longer listed"));
         }
-        (shown, is_down) = (current, false);
+
+        shown = current;
+        is_down = false;
     }
 }
 
@@ -150,6 +152,7 @@ pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, 
     if wide {
         headers.extend(["RUNTIME", "TEMPLATE", "STORE", "MESSAGE"]);
     }
+
     let mut table = Table::new(&headers);
     for vci in tenants {
         let mut row = vec![
@@ -181,7 +184,9 @@ pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, 
 
 /// Returns the name of the user or team that owns a tenant cluster or a space.
 fn owner(vci: &VirtualClusterInstance) -> &str {
-    vci.spec.owner.as_ref().map_or("", |owner| owner.kind_and_name().1)
+    let Some(owner) = &vci.spec.owner else { return "" };
+    let (_kind, name) = owner.kind_and_name();
+    name
 }
 
 /// Returns the template of a tenant cluster, with the version that is applied or else the one that is requested.
@@ -220,6 +225,7 @@ pub(crate) async fn get(app: &App, args: &GetArgs) -> Result<()> {
     let project = &args.project.project;
     let format = args.output.output;
     let management = app.management()?;
+
     let show = async {
         let vci = Instance::tenant(&management, project, name).require().await?;
         let text = describe(&vci, app.clock.wall(), app.output.out);
@@ -236,26 +242,30 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
             out.push_str(&format!("{:<12} {}\n", format!("{key}:"), paint.state(value)));
         }
     };
+
     line("Name", vci.name());
     line("Project", objects::project(&vci.metadata));
     line("Owner", owner(vci));
     line("Cluster", host(vci));
     line("Region", tenant::region(vci));
+
     let placement = &vci.status.placement;
     line("Away from", &placement.displaced_from);
     line("Moving to", &placement.requested_cluster);
     let policy = vci.spec.settings.placement_policy.as_deref().unwrap_or_default();
     line("Placement", policy);
+
     line("Phase", tenant::shown_phase(vci));
-    let cut_off = |time| partition::since(time, now) + "; this status is from then";
-    line("Cut off", &objects::cell(vci.status.store.cut_off_since.map(cut_off)));
     let store = &vci.status.store;
+    let cut_off = |time| partition::since(time, now) + "; this status is from then";
+    line("Cut off", &objects::cell(store.cut_off_since.map(cut_off)));
     if store.cut_off_since.is_some() && !store.autonomous {
         line("Autonomy", "not confirmed; it may not work in its region either");
     }
+
     line("Version", &vci.status.kubernetes_version);
     line("Runtime", &objects::variant(vci.status.runtime));
-    if let Some((ready, requested)) = vci.status.ready_replicas.zip(vci.status.replicas) {
+    if let (Some(ready), Some(requested)) = (vci.status.ready_replicas, vci.status.replicas) {
         line("Replicas", &format!("{ready} of {requested} up to date and ready"));
     }
     line("Nodes", &objects::variant(vci.status.nodes));
@@ -263,11 +273,11 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
         "Warning",
         vci.status.nodes.and_then(NodeKind::warning).unwrap_or_default(),
     );
+
     let helm = vci.status.helm.as_deref();
     line("Chart", helm.map_or("", |helm| &helm.chart_version));
     line("Namespace", host_namespace(vci));
     line("Store", &objects::variant(helm.map(|helm| helm.backing_store)));
-    let store = &vci.status.store;
     line("Store group", &store.group);
     if let Some(usage) = &vci.status.store_usage {
         line("Store usage", &usage.objects.to_string());
@@ -276,16 +286,14 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     if let Some(pressure) = vci.status.conditions.met(STORE_PRESSURE) {
         line("Warning", &pressure.message);
     }
-    line(
-        "Store move",
-        super::move_tenant::describe_migration(store)
-            .as_ref()
-            .unwrap_or(&store.error),
-    );
+    let migration = super::move_tenant::describe_migration(store);
+    line("Store move", migration.as_ref().unwrap_or(&store.error));
+
     line("Template", &template(vci));
     line("Direct URL", &vci.status.direct_url);
     line("Issuer", &vci.status.service_account_issuer);
     line("Age", &objects::age(&vci.metadata, now));
+
     if !store.restore_command.is_empty() {
         line("Problem", &format!("it {}", restore_notice(&store.restore_command)));
     } else if tenant::is_degraded(vci) {
@@ -296,6 +304,7 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     for (label, value) in [super::sleep::describe(vci, now), super::deletion::describe(vci)].concat() {
         line(label, &value);
     }
+
     out.push_str(&objects::conditions(&vci.status.conditions, now, paint));
     if !placement.history.is_empty() {
         out.push('\n');

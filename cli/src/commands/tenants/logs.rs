@@ -35,6 +35,7 @@ pub(crate) async fn logs(app: &App, args: &LogsArgs) -> Result<()> {
     // If the tenant cluster does not exist, this error lists the ones that do.
     let instance = Instance::tenant(&management, project, &args.name);
     instance.require().await?;
+
     let object = instance.path();
     let container = &args.component;
     let lines = args.tail;
@@ -42,6 +43,7 @@ pub(crate) async fn logs(app: &App, args: &LogsArgs) -> Result<()> {
     let request = HttpRequest::get(format!(
         "{object}/log?container={container}&tailLines={lines}&follow={follow}"
     ));
+
     let mut print = |chunk: &[u8]| app.output.write_bytes(chunk);
     match management.http().download(&request, None, &mut print).await? {
         None => Ok(()),

@@ -71,21 +71,21 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
     let management = app.management()?;
     let before = Instance::tenant(&management, project, name).require().await?;
     tenant::require_not_terminating(&before)?;
+
     let Some(to) = &args.to else {
         return move_store(app, &management, args, &before).await;
     };
+
     let placement = &before.status.placement;
-    if !before.status.is_unschedulable()
-        && !to.is_empty()
-        && host(&before) == to
-        && placement.requested_cluster.is_empty()
-        && placement.displaced_from.is_empty()
-    {
+    let is_settled = placement.requested_cluster.is_empty() && placement.displaced_from.is_empty();
+    if !before.status.is_unschedulable() && !to.is_empty() && host(&before) == to && is_settled {
         return app.output.line(&format!("{name} is already on {to}"));
     }
+
     if !to.is_empty() {
         super::hosts::require(&management, project, &CLUSTERS, to).await?;
     }
+
     let object = Instance::tenant(&management, project, name).path();
     let query = if args.dry_run { "?dryRun=All" } else { "" };
     let client = &management;
@@ -104,12 +104,14 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
         .send(app, InstanceKind::Tenant, name, request)
         .await?;
     let MoveRequest { from, .. } = management.parse(&response)?;
+
     if from == *to {
         let region = &placement.displaced_from;
         let note = if args.dry_run { " (dry run)" } else { "" };
         let outcome = format!("{name} stays on {to}, and does not return to region {region}{note}");
         return app.output.line(&outcome);
     }
+
     let route = match from.as_str() {
         "" => format!("to {to}"),
         from => format!("from {from} to {to}"),
@@ -120,6 +122,7 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
     if args.no_wait {
         return app.output.line(&format!("{name} is moving {route}"));
     }
+
     let step = Step::start(app.output, &app.clock, &format!("tenant cluster {name}"));
     wait(&management, args, &from, to, placement.epoch, step).await?;
     app.output.line(&format!("{name} moved {route}"))
@@ -137,6 +140,7 @@ async fn wait(
     let name = &args.name;
     let timeout = args.timeout.timeout;
     let instance = Instance::tenant(management, &args.project.project, name);
+
     let details = format!("run {} for details", instance.get_command());
     let wait = Wait::new(&mut step, timeout, |waited, status| {
         format!("the move of {name} is not complete after {waited}: {status}")
@@ -149,6 +153,7 @@ async fn wait(
         ),
     };
     let wait = wait.hint(format!("it continues in the background; {details}{undo}"));
+
     let moved = instance.wait_for(wait, async |vci| match progress(vci, to, epoch) {
         MoveState::Waiting(status) => Ok(Progress::Waiting(status)),
         MoveState::Failed(reason) => {
@@ -156,6 +161,7 @@ async fn wait(
         }
         state => Ok(Progress::Done(state)),
     });
+
     if moved.await? == MoveState::Reassigned {
         step.done(&format!("asleep; it starts on {to} when it wakes"));
     } else {
@@ -207,22 +213,20 @@ async fn move_store(
             .output
             .line(&format!("{name} is already in store group {}", before.group));
     }
+
     let instance = Instance::tenant(management, &args.project.project, name);
     let request = MoveRequest {
         store_group: args.store_group.clone().unwrap_or_default(),
         abort: args.abort,
         ..MoveRequest::default()
     };
-    let path = format!(
-        "{}/move{}",
-        instance.path(),
-        if args.dry_run { "?dryRun=All" } else { "" }
-    );
+    let query = if args.dry_run { "?dryRun=All" } else { "" };
+    let path = format!("{}/move{query}", instance.path());
     let MoveRequest { from, .. } = management.call(path, &request).await?;
-    let (wanted, [planned, started, done]) = match &args.store_group {
-        Some(to) => (to, ["would move to", "is moving to", "moved to"]),
-        None => (&from, ["would stay in", "is requested to stay in", "stays in"]),
-    };
+
+    let stays = args.store_group.is_none();
+    let wanted = args.store_group.as_ref().unwrap_or(&from);
+
     if !args.abort && (args.dry_run || args.no_wait) {
         // Project members may not read store groups, so the target's region is known only after the move.
         app.output.note(&format!(
@@ -230,14 +234,22 @@ async fn move_store(
             tenant::region(vci)
         ));
     }
+
     if args.dry_run {
+        let planned = if stays { "would stay in" } else { "would move to" };
         return app
             .output
             .line(&format!("{name} {planned} store group {wanted} (dry run)"));
     }
     if args.no_wait {
+        let started = if stays {
+            "is requested to stay in"
+        } else {
+            "is moving to"
+        };
         return app.output.line(&format!("{name} {started} store group {wanted}"));
     }
+
     let mut step = Step::start(app.output, &app.clock, &format!("objects of {name}"));
     let wait = Wait::new(&mut step, args.timeout.timeout, |waited, status| {
         format!("the move of {name} is not complete after {waited}: {status}")
@@ -247,14 +259,17 @@ async fn move_store(
          administrator how to end the move",
         instance.get_command()
     ));
+
     let region = instance
         .wait_for(wait, async |vci| store_progress(&vci.status.store, wanted))
         .await?;
     step.done("");
+
     if !region.is_empty() && region != tenant::region(vci) {
         app.output
             .note(&format!("{wanted} is in region {region}, so {HOST_CHANGE}"));
     }
+    let done = if stays { "stays in" } else { "moved to" };
     app.output.line(&format!("{name} {done} store group {wanted}"))
 }
 

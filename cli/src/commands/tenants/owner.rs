@@ -85,6 +85,7 @@ pub(crate) async fn owner(app: &App, command: OwnerCommand) -> Result<()> {
                 ..AccessEntry::default()
             };
             update(&management, &object, Some(offer), None).await?;
+
             let name = object.name;
             let project = object.project.project;
             app.output.line(&format!(
@@ -99,12 +100,12 @@ pub(crate) async fn owner(app: &App, command: OwnerCommand) -> Result<()> {
         OwnerCommand::Take { object, team } => {
             let me = caller(&management).await?;
             let user = me.user.unwrap_or_default().name;
-            let (field, owner, name) = match team.or(me.team.map(|team| team.name)) {
-                Some(team) => ("team", Owner::team(&team), team),
-                None => ("user", Owner::user(&user), user),
+            let (owner, label) = match team.or(me.team.map(|team| team.name)) {
+                Some(team) => (Owner::team(&team), format!("team {team}")),
+                None => (Owner::user(&user), format!("user {user}")),
             };
             update(&management, &object, None, Some(owner)).await?;
-            app.output.line(&format!("{field} {name} owns {}", object.name))
+            app.output.line(&format!("{label} owns {}", object.name))
         }
     }
 }
@@ -168,18 +169,25 @@ async fn update(
     owner: Option<Owner>,
 ) -> Result<()> {
     let (noun, name) = args.name.split_once('/').unwrap_or(("tenant", &args.name));
-    let kind = match (noun, check_subdomain(name).is_ok()) {
-        ("tenant", true) => &VIRTUAL_CLUSTER_INSTANCES,
-        ("space", true) => &SPACE_INSTANCES,
-        ("secret", true) => &PROJECT_SECRETS,
+    let is_valid = check_subdomain(name).is_ok();
+    let kind = match noun {
+        "tenant" if is_valid => &VIRTUAL_CLUSTER_INSTANCES,
+        "space" if is_valid => &SPACE_INSTANCES,
+        "secret" if is_valid => &PROJECT_SECRETS,
         _ => return Err(Error::usage("expected NAME, space/NAME or secret/NAME")),
     };
+
     tenant::require_project(management, &args.project.project).await?;
     let edit = |Object { spec, .. }: &mut Object<Sharing, Value>| {
         spec.access.retain(|entry| entry.name != OWNERSHIP_OFFER);
-        spec.access.extend(offer.clone());
-        spec.owner = owner.clone().or(spec.owner.take());
+        if let Some(offer) = &offer {
+            spec.access.push(offer.clone());
+        }
+        if owner.is_some() {
+            spec.owner.clone_from(&owner);
+        }
     };
+
     let api = management.api_of(kind).project(&args.project.project);
     api.update_with(name, edit).await.map_err(|error| match error.kind() {
         ErrorClass::NotFound => Error::not_found(format!("there is no {noun} {name:?} that you can see")),

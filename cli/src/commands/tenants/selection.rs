@@ -25,6 +25,7 @@ impl SelectionArgs {
     pub(crate) async fn for_each(&self, app: &App, action: impl AsyncFn(Instance<'_>) -> Result<()>) -> Result<()> {
         let management = app.management()?;
         let current = &self.project.project;
+
         let mut names = self.names.clone();
         if let Some(selector) = &self.selector {
             let api = management.api::<VirtualClusterInstance>().selecting(Some(selector));
@@ -35,16 +36,22 @@ impl SelectionArgs {
             }
             names.extend(selected.iter().map(|tenant| tenant.name().to_owned()));
         }
+
         let mut failure = None;
         for name in &names {
             let (project, name) = flags::split_name(name);
             let instance = Instance::tenant(&management, project.unwrap_or(current), name);
+            // The caller prints the error that is returned, so only the earlier ones are printed here.
             if let Err(error) = Box::pin(action(instance)).await
                 && let Some(earlier) = failure.replace(error)
             {
                 app.output.print_error(&earlier);
             }
         }
-        failure.map_or(Ok(()), Err)
+
+        match failure {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 }

@@ -51,11 +51,13 @@ pub(crate) async fn share(app: &App, args: &ShareArgs) -> Result<()> {
     let project = &args.project.project;
     let name = &args.name;
     Instance::tenant(&management, project, name).require().await?;
+
     let api: Api<Object<Sharing, Value>> = management.api_of(&VIRTUAL_CLUSTER_INSTANCES).project(project);
     if !args.user.is_empty() || !args.team.is_empty() {
         let change = |tenant: &mut Object<Sharing, Value>| edit(&mut tenant.spec.extra_access_rules, args);
         api.try_update_with(name, change).await?;
     }
+
     let rules = api.require(name).await?.into_inner().spec.extra_access_rules;
     let mut table = Table::new(&["KIND", "NAME", "ROLE"]);
     for rule in &rules {
@@ -76,14 +78,18 @@ fn edit(rules: &mut Vec<RoleRule>, args: &ShareArgs) -> Result<bool> {
         rule.users.retain(|name| !args.user.contains(name));
         rule.teams.retain(|name| !args.team.contains(name));
     }
+
     if args.remove && *rules == before {
         return Err(Error::not_found(format!("{} is not shared with them", args.name)));
     }
+
     rules.retain(|rule| !rule.users.is_empty() || !rule.teams.is_empty());
-    rules.extend((!args.remove).then(|| RoleRule {
-        users: args.user.clone(),
-        teams: args.team.clone(),
-        cluster_role: args.role.clone(),
-    }));
+    if !args.remove {
+        rules.push(RoleRule {
+            users: args.user.clone(),
+            teams: args.team.clone(),
+            cluster_role: args.role.clone(),
+        });
+    }
     Ok(*rules != before)
 }

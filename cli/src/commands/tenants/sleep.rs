@@ -133,7 +133,8 @@ async fn sleep_one(app: &App, args: &SleepArgs, instance: Instance<'_>) -> Resul
             if let Some(time) = args.ignore_watchers {
                 vci.spec.settings.ignore_watchers_seconds = Some(time.as_secs().try_into().unwrap_or(u32::MAX));
             }
-            let changes = [sleep_changes(args, vci), vec![(ANNOTATION_CONFIRM, code.clone())]].concat();
+            let mut changes = sleep_changes(args, vci);
+            changes.push((ANNOTATION_CONFIRM, code.clone()));
             Ok(apply_changes(changes, vci) || args.ignore_watchers.is_some())
         };
         instance.update(false, edit).await.map(drop)
@@ -142,12 +143,14 @@ async fn sleep_one(app: &App, args: &SleepArgs, instance: Instance<'_>) -> Resul
     if args.no_wait {
         return app.output.line(&format!("{name} is being put to sleep"));
     }
+
     let mut step = Step::start(app.output, &app.clock, &format!("putting {name} to sleep"));
     let wait = Wait::new(&mut step, args.timeout.timeout, |waited, status| {
         format!("tenant cluster {name} has not stopped after {waited}: {status}")
     });
     let stopped = instance.wait_for(wait.hint("it stops in the background"), async |vci| {
         tenant::require_not_terminating(vci)?;
+
         if !vci.status.is_asleep() {
             if let Some(rejection) = vci.status.conditions.iter().find(|c| c.kind == REQUEST_REJECTED) {
                 return Err(Error::new(ErrorClass::Conflict, rejection.message.clone()));
@@ -157,18 +160,22 @@ async fn sleep_one(app: &App, args: &SleepArgs, instance: Instance<'_>) -> Resul
             return Err(Error::new(ErrorClass::Conflict, message)
                 .with_hint("use --for or --until-woken to reject requests while it sleeps"));
         }
-        if vci.status.sleep.is_stopped() && crate::partition::is_outdated(app, &vci.status.store).await {
+
+        let is_stopped = vci.status.sleep.is_stopped();
+        if is_stopped && crate::partition::is_outdated(app, &vci.status.store).await {
             let message = format!("tenant cluster {name} was asleep when a region was cut off, but may be awake now");
             return Err(Error::failed(message).with_hint("repeat the command when the region is connected again"));
         }
-        Ok(match vci.status.reason.as_str() {
-            _ if vci.status.sleep.is_stopped() => Progress::Done(describe_sleep(vci)),
-            hanse_api::tenants::sleep::REASON_FALLING_ASLEEP => {
-                Progress::Waiting("the control plane is stopping".to_owned())
-            }
-            _ => Progress::Waiting(vci.status.message.clone()),
+
+        Ok(if is_stopped {
+            Progress::Done(describe_sleep(vci))
+        } else if vci.status.reason == hanse_api::tenants::sleep::REASON_FALLING_ASLEEP {
+            Progress::Waiting("the control plane is stopping".to_owned())
+        } else {
+            Progress::Waiting(vci.status.message.clone())
         })
     });
+
     let how = stopped.await?;
     step.done("asleep");
     app.output.line(&format!("{name} was {how}"))
@@ -198,11 +205,11 @@ pub(crate) async fn wake(app: &App, args: &WakeArgs) -> Result<()> {
 
 async fn wake_one(app: &App, args: &WakeArgs, instance: Instance<'_>) -> Result<()> {
     let name = instance.name;
-    let changes = |vci: &VirtualClusterInstance| wake_changes(app, vci);
-    annotate(instance, changes).await?;
+    annotate(instance, |vci| wake_changes(app, vci)).await?;
     if args.no_wait {
         return app.output.line(&format!("{name} is waking"));
     }
+
     let mut step = Step::start(app.output, &app.clock, &format!("waking {name}"));
     instance.wait_ready(&mut step, args.timeout.timeout).await?;
     step.done("ready");
@@ -239,6 +246,7 @@ pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
     if !setting_changes(args).is_empty() {
         annotate(instance, |_| setting_changes(args)).await?;
     }
+
     let mut vci = instance.require().await?.into_inner();
     let config = TenantConfig::of(&vci);
     let now = app.clock.wall();
@@ -250,9 +258,11 @@ pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
         ));
         return Err(error.with_hint("change `sleep.auto` there; it takes precedence over this command"));
     }
+
     // The coordinator may not have computed the next times of new schedules yet.
     hanse_api::tenants::sleep::preview_schedules(&mut vci.status.sleep, &settings, now);
     let document = sleep_mode_config(&vci, &settings, policy.delete_after, now);
+
     let state = match vci.status.sleep.sleeping_since {
         Some(since) => format!("asleep for {}; {}", age(now.since(since)), describe_sleep(&vci)),
         None => "awake".to_owned(),
@@ -266,12 +276,12 @@ pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
         let effect = "released by each sleep, which waits for unfinished Jobs and do-not-disrupt pods";
         lines.push(("Machines", effect.to_owned()));
     }
-    let line = |(label, value): &(&str, String)| format!("{:<12} {value}\n", format!("{label}:"));
-    app.output.show(
-        args.output.output,
-        &document,
-        &lines.iter().map(line).collect::<String>(),
-    )
+
+    let mut text = String::new();
+    for (label, value) in lines {
+        text.push_str(&format!("{:<12} {value}\n", format!("{label}:")));
+    }
+    app.output.show(args.output.output, &document, &text)
 }
 
 /// Returns the labels and values that `hanse get` shows about sleep.
@@ -291,17 +301,25 @@ fn details(vci: &VirtualClusterInstance, settings: &AutoSleep, now: Timestamp) -
     if let Some(limit) = settings.after_inactivity {
         lines.push(("Sleeps", format!("after {} without activity", age(limit))));
     }
+
     let zone = settings.timezone.as_deref().unwrap_or("UTC");
     for (label, schedule, next) in [
         ("Sleeps", &settings.schedule, sleep.scheduled_sleep),
         ("Wakes", &settings.wakeup_schedule, sleep.scheduled_wakeup),
     ] {
-        let next = next.map(|time| format!(", next in {} ({time})", age(time.since(now))));
-        let describe = |schedule: &String| format!("on \"{schedule}\" in {zone}{}", next.unwrap_or_default());
-        lines.extend(schedule.as_ref().map(describe).map(|value| (label, value)));
+        if let Some(schedule) = schedule {
+            let next = next.map(|time| format!(", next in {} ({time})", age(time.since(now))));
+            lines.push((
+                label,
+                format!("on \"{schedule}\" in {zone}{}", next.unwrap_or_default()),
+            ));
+        }
     }
-    let blocked = vci.status.conditions.find(AUTO_SLEEP_BLOCKED);
-    lines.extend(blocked.map(|condition| ("Postponed", condition.message.clone())));
+
+    if let Some(blocked) = vci.status.conditions.find(AUTO_SLEEP_BLOCKED) {
+        lines.push(("Postponed", blocked.message.clone()));
+    }
+
     if let Some(time) = sleep.last_activity {
         let what = sleep.last_activity_info.as_deref().map(describe_activity);
         let ago = age(now.since(time));
@@ -311,9 +329,11 @@ fn details(vci: &VirtualClusterInstance, settings: &AutoSleep, now: Timestamp) -
         let ago = age(now.since(wake.time));
         lines.push(("Last woken", format!("{ago} ago {}", describe_wake(wake))));
     }
+
     if sleep.history.is_some() || sleep.sleeping_since.is_some() {
         let created = vci.metadata.creation_timestamp.unwrap_or(now);
-        let [week, month] = [7, 30].map(|days| percent_asleep(sleep, created, days, now));
+        let week = percent_asleep(sleep, created, 7, now);
+        let month = percent_asleep(sleep, created, 30, now);
         lines.push(("Slept", format!("{week}% of the last 7 days, {month}% of the last 30")));
     }
     lines

@@ -230,15 +230,21 @@ pub(crate) fn context_target(space: &VirtualClusterInstance) -> ContextTarget {
 async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> Result<()> {
     let (project, name) = args.space.id();
     tenant::require_project(management, project).await?;
+
     let mut spec = VciSpec::default();
     spec.cluster_ref.cluster = args.cluster.clone().unwrap_or_default();
     spec.cluster_ref.namespace = args.namespace.clone().unwrap_or_default();
-    let mut manifests = Vec::from_iter(args.objects.as_deref().map(files::read_required).transpose()?);
+
+    let mut manifests = Vec::new();
+    if let Some(path) = &args.objects {
+        manifests.push(files::read_required(path)?);
+    }
     if !args.quota.is_empty() {
         let spec = json!({ "hard": BTreeMap::from_iter(args.quota.iter().cloned()) });
         let quota = json!({ "apiVersion": "v1", "kind": "ResourceQuota", "metadata": { "name": name }, "spec": spec });
         manifests.push(crate::output::document::yaml(&quota)?);
     }
+
     if manifests.is_empty() {
         let definition = DefinitionArgs {
             template: args.template.clone(),
@@ -251,12 +257,14 @@ async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> 
     } else {
         spec.template.get_or_insert_default().objects = manifests.join("\n---\n");
     }
+
     let mut space = Object::new(&SPACE_INSTANCES, "", name, spec);
     let seconds = objects::cell(args.sleep_after.map(|limit| limit.as_secs()));
     objects::annotate(&mut space.metadata, SLEEP_AFTER, &seconds);
     if let Err(error) = args.space.instance(management).api().create(&space).await {
         return Err(explain_refusal(management, KIND, &space, error).await);
     }
+
     args.space.finish(app, management, Goal::Ready, &args.wait).await?;
     app.output
         .note(&format!("use it with `hanse space connect {name} --project {project}`"));
@@ -265,24 +273,23 @@ async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> 
 
 async fn list(app: &App, management: &ManagementClient, project: Option<&str>, format: Format) -> Result<()> {
     let spaces = tenant::list_in::<VirtualClusterInstance>(management.api_of(&SPACE_INSTANCES), project).await?;
+
     let mut headers = vec!["NAME", "PROJECT", "CLUSTER", "NAMESPACE", "PHASE", "AGE"];
     if format == Format::Wide {
         headers.extend(["TEMPLATE", "MESSAGE"]);
     }
+    // The table drops the cells for which it has no header.
     let table = Table::of(&headers, &spaces, |space| {
-        let age = objects::age(&space.metadata, app.clock.wall());
-        let template = super::list::template(space);
-        let cells = [
-            space.name(),
-            objects::project(&space.metadata),
-            host(space),
-            space.spec.cluster_ref.namespace.as_str(),
-            tenant::phase(space),
-            &age,
-            &template,
-            space.status.message.as_str(),
-        ];
-        cells.into_iter().take(headers.len()).map(str::to_owned).collect()
+        vec![
+            space.name().to_owned(),
+            objects::project(&space.metadata).to_owned(),
+            host(space).to_owned(),
+            space.spec.cluster_ref.namespace.clone(),
+            tenant::phase(space).to_owned(),
+            objects::age(&space.metadata, app.clock.wall()),
+            super::list::template(space),
+            space.status.message.clone(),
+        ]
     });
     let table = table.or_note("no spaces found; create one with `hanse space create NAME`");
     app.output.list(format, &spaces, &table)
@@ -327,10 +334,13 @@ async fn delete(app: &App, management: &ManagementClient, args: &DeleteArgs) -> 
     let instance = args.space.instance(management);
     let name = &args.space.name;
     let space = instance.require().await?;
+
     let warning = format!("this deletes space {name} with all its objects, pods and volumes; it cannot be restored");
     args.confirm.ask(app, &warning, "space", name)?;
+
     instance.api().delete(name).await?;
     remove_tenant_contexts(app, management, &[context_target(&space)], args.kubeconfig.path()).await?;
+
     if args.force {
         args.space.remove_finalizer(management).await?;
         let namespace = space.spec.cluster_ref.namespace.as_str();
@@ -404,6 +414,7 @@ impl SpaceArgs {
         if wait.no_wait {
             return app.output.line(&format!("{name} is {ongoing}"));
         }
+
         let hint = format!("run `hanse space get {name} --project {project}` for details");
         let mut step = Step::start(app.output, &app.clock, &format!("space {name}"));
         let spaces = self.instance(management).api().lenient(goal == Goal::Deleted);
@@ -419,6 +430,7 @@ impl SpaceArgs {
             Err(reason) => Err(Error::failed(format!("space {name} is not {done}: {reason}")).with_hint(&hint)),
         })
         .await?;
+
         step.done(done);
         app.output.line(&format!("{name} is {done}"))
     }

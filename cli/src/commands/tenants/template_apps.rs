@@ -21,6 +21,7 @@ pub(super) async fn wait(
     timeout: Duration,
 ) -> Result<Option<String>> {
     let left = timeout.saturating_sub(step.elapsed());
+
     let mut problem = None;
     let api = management.api::<AppInstance>().project(project);
     let wait = Wait::new(step, left, |_, _| String::new());
@@ -31,12 +32,14 @@ pub(super) async fn wait(
             let status = api.get(&instance).await?.map(|app| app.status.clone());
             apps.push((spec.release_name, status.unwrap_or_default()));
         }
+
         problem = obstacle(&apps);
         Ok(match &problem {
             Some((phase, message)) if *phase != AppPhase::Failed => Progress::Polling(message.clone()),
             _ => Progress::Done(()),
         })
     });
+
     match installed.await {
         Err(error) if !matches!(error.kind(), ErrorClass::TimedOut | ErrorClass::Denied) => Err(error),
         _ => Ok(problem.map(|(_, message)| format!("warning: {message}; see `hanse app list --project {project}`"))),

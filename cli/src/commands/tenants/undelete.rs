@@ -38,7 +38,10 @@ pub(crate) struct UndeleteArgs {
 
 /// Runs `hanse undelete`.
 pub(crate) async fn undelete(app: &App, args: &UndeleteArgs) -> Result<()> {
-    args.new_name.as_deref().map(check_name).transpose()?;
+    if let Some(new_name) = &args.new_name {
+        check_name(new_name)?;
+    }
+
     let management = app.management()?;
     let name = &args.name;
     let project = &args.project.project;
@@ -50,19 +53,21 @@ pub(crate) async fn undelete(app: &App, args: &UndeleteArgs) -> Result<()> {
             "see `hanse list --deleted`; a tenant cluster appears there once its host has stopped it, until it expires",
         ));
     };
+
     let name = args.new_name.as_deref().unwrap_or(&record.spec.name);
     let mut step = Step::start(app.output, &app.clock, &format!("restoring {name}"));
     let path = management
         .api::<DeletedVirtualCluster>()
         .project(project)
         .path(record.name());
-    let restored = management
-        .post(format!("{path}/restore"), &json!({ "spec": { "name": name } }))
-        .await;
-    restored.map_err(|error| match error.to_string().contains("already exists") {
-        true => error.with_hint("add --as NEW-NAME"),
-        false => error,
-    })?;
+    let body = json!({ "spec": { "name": name } });
+    if let Err(error) = management.post(format!("{path}/restore"), &body).await {
+        if error.to_string().contains("already exists") {
+            return Err(error.with_hint("add --as NEW-NAME"));
+        }
+        return Err(error);
+    }
+
     if args.no_wait {
         step.done("restored; not waiting for it to become ready");
     } else {
@@ -71,6 +76,7 @@ pub(crate) async fn undelete(app: &App, args: &UndeleteArgs) -> Result<()> {
             .await?;
         step.done("ready");
     }
+
     let instance = Instance::tenant(&management, project, name).api().get(name).await?;
     let text = format!("{name} restored; use it with `hanse connect {name} --project {project}`");
     app.output.show(args.output.output, &instance, &text)
@@ -85,12 +91,14 @@ fn select(mut records: Vec<Record>, name: &str) -> Result<Option<Record>> {
     if let Some(position) = records.iter().position(|record| record.name() == name) {
         return Ok(Some(records.swap_remove(position)));
     }
+
     records.retain(|record| record.spec.name == name);
     if records.len() <= 1 {
         return Ok(records.pop());
     }
-    let describe = |record: &Record| format!("{} (deleted at {})", record.name(), deleted_at(record));
+
     records.sort_by_key(|record| std::cmp::Reverse(record.metadata.creation_timestamp));
+    let describe = |record: &Record| format!("{} (deleted at {})", record.name(), deleted_at(record));
     let choices: Vec<String> = records.iter().map(describe).collect();
     let message = format!("{} deleted tenant clusters are named {name:?}", records.len());
     Err(Error::new(ErrorClass::Conflict, message).with_hint(format!("use one of these IDs: {}", choices.join(", "))))
@@ -111,22 +119,28 @@ pub(super) async fn list(
     let headers = ["NAME", "PROJECT", "OWNER", "REASON", "AGE", "EXPIRES", "ID"];
     let table = Table::of(&headers, &records, |record| {
         let spec = &record.spec;
-        let reason = match (spec.automatic, spec.orphaned, spec.with_project) {
-            (true, ..) => "Inactive",
-            (_, true, _) => "Orphaned",
-            (.., true) => "ProjectDeleted",
-            _ => "Deleted",
+        let reason = if spec.automatic {
+            "Inactive"
+        } else if spec.orphaned {
+            "Orphaned"
+        } else if spec.with_project {
+            "ProjectDeleted"
+        } else {
+            "Deleted"
         };
+        let owner = spec.owner.as_ref().map(|owner| owner.kind_and_name());
+
         vec![
             spec.name.clone(),
             objects::project(&record.metadata).to_owned(),
-            objects::cell(spec.owner.as_ref().map(|owner| owner.kind_and_name().1)),
+            objects::cell(owner.map(|(_, name)| name)),
             reason.to_owned(),
             objects::age(&record.metadata, app.clock.wall()),
             spec.expires.map_or_else(|| "never".to_owned(), |time| time.to_string()),
             record.name().to_owned(),
         ]
     });
+
     let table = table.or_note("no deleted tenant clusters can be restored");
     app.output.list(format, &records, &table)
 }

@@ -57,13 +57,16 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
         return Err(Error::usage("nothing to change")
             .with_hint("`hanse update --help` lists the settings; `hanse upgrade` changes the Kubernetes version"));
     }
+
     let management = app.management()?;
     args.placement.check_name(&management).await?;
     let name = &args.name;
     let confirm = args.confirm.or(args.dry_run);
     let instance = Instance::tenant(&management, &args.project.project, name);
     let old = instance.require().await?;
+
     let template = template_name(&old).unwrap_or_default();
+    // The code of a loss that was already shown, so that the user is asked only once.
     let mut shown = String::new();
     if definition.values.is_some() && !template.is_empty() {
         let warning = format!(
@@ -73,14 +76,12 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
             app.output.note(&warning);
         } else {
             let check = |code| write(instance, args, code, true);
-            shown = confirm
-                .or(true)
-                .send(app, instance.kind, name, check)
-                .await?
-                .unwrap_or_default();
+            let accepted = confirm.or(true).send(app, instance.kind, name, check).await?;
+            shown = accepted.unwrap_or_default();
             confirm.ask(app, &warning, "tenant cluster", name)?;
         }
     }
+
     let request = |code: String| {
         let code = if code.is_empty() { shown.clone() } else { code };
         write(instance, args, code, args.dry_run)
@@ -91,6 +92,7 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
     if args.dry_run {
         return app.output.line(&format!("{name} would be updated (dry run)"));
     }
+
     if !args.no_wait && definition.values.is_some() {
         let step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", args.name));
         super::upgrade::wait(app, instance, old.metadata.generation, step, args.timeout.timeout).await?;
@@ -104,6 +106,7 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
         }
         step.done("template applied");
     }
+
     app.output.line(&format!("{} updated", args.name))?;
     crate::commands::services::snapshot::warn_of_missing_secret(app, &args.project.project, &args.name).await
 }
@@ -113,17 +116,26 @@ async fn write(instance: Instance<'_>, args: &UpdateArgs, code: String, dry_run:
     let written = instance.update(dry_run, |vci| {
         let old = vci.clone();
         args.definition.apply(&mut vci.spec, &args.unset)?;
-        let values = vci.spec.template.as_ref().filter(|_| args.definition.values.is_some());
-        if values.is_some_and(|inline| super::upgrade::version_in(&inline.helm_release.values).is_some()) {
+
+        if args.definition.values.is_some()
+            && let Some(inline) = &vci.spec.template
+            && super::upgrade::version_in(&inline.helm_release.values).is_some()
+        {
             vci.spec.settings.kubernetes_version = None;
         }
+
         args.placement.apply(&mut vci.spec.settings.placement_policy);
         args.deletion.apply(&mut vci.metadata);
         args.deletion.check(vci)?;
+
         if args.sync {
-            let missing = || Error::usage(format!("tenant cluster {} has no template to sync", args.name));
-            let reference = vci.spec.template_ref.as_mut().filter(|r| !r.name.is_empty());
-            reference.ok_or_else(missing)?.sync_once = true;
+            let Some(reference) = vci.spec.template_ref.as_mut().filter(|r| !r.name.is_empty()) else {
+                return Err(Error::usage(format!(
+                    "tenant cluster {} has no template to sync",
+                    args.name
+                )));
+            };
+            reference.sync_once = true;
         }
 
         let definition = &args.definition;
@@ -149,8 +161,10 @@ async fn wait_resolved(
     let wait = Wait::new(step, timeout, |waited, _| {
         format!("the template of {name} is not applied after {waited}")
     });
+
     let resolved = instance.wait_for(wait.hint(&hint), async |vci| {
         tenant::require_not_terminating(vci)?;
+
         let awaits_region = vci.status.requests.is_pending() && vci.status.store.cut_off_since.is_none();
         let resolved = vci.status.conditions.find("TemplateResolved");
         match resolved.filter(|c| c.observed_generation >= vci.metadata.generation) {

@@ -83,6 +83,7 @@ pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
     let management = app.management()?;
     let name = &args.name;
     let instance = Instance::tenant(&management, &args.project.project, name);
+
     let values = values.as_deref();
     let old_generation = instance.require().await?.metadata.generation;
     let send = |code: String| {
@@ -97,11 +98,13 @@ pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
         })
     };
     args.confirm.send(app, InstanceKind::Tenant, name, send).await?;
+
     let step = Step::start(app.output, &app.clock, &format!("upgrade of {name}"));
     if args.no_wait {
         step.done("requested; not waiting for it to finish");
         return app.output.line(&format!("upgrade of {name} requested"));
     }
+
     let timeout = args.timeout.timeout;
     wait(app, instance, old_generation, step, timeout).await?;
     Box::pin(rollout::follow(app, instance, timeout)).await
@@ -122,6 +125,7 @@ pub(crate) async fn wait(
     let wait = Wait::new(&mut step, timeout, |waited, status| {
         format!("tenant cluster {name} is not upgraded after {waited}: {status}")
     });
+
     let running = instance.wait_for(wait.hint(hint), async |vci| {
         tenant::require_not_terminating(vci)?;
         match progress(vci, old_generation) {
@@ -145,15 +149,19 @@ pub(crate) async fn wait(
             }
         }
     });
+
     let Some(version) = running.await? else {
         step.done("requested");
         return app
             .output
             .line(&format!("{name} is asleep; it is upgraded when it wakes"));
     };
+
     let warnings = instance.wait_applied(&mut step, timeout).await?;
     step.done("done");
-    warnings.iter().for_each(|warning| app.output.note(warning));
+    for warning in &warnings {
+        app.output.note(warning);
+    }
     app.output.line(&format!("{name} runs Kubernetes {version}"))
 }
 
@@ -181,17 +189,22 @@ fn edit(vci: &mut VirtualClusterInstance, version: Option<&str>, values: Option<
         ));
         return Err(error.with_hint("use `hanse update` with --set or --template, or change the template"));
     }
+
     let current = vci.spec.template.as_ref().map_or("", |t| &t.helm_release.values);
-    let rewritten = version.filter(|_| values.is_none() && template.is_empty());
-    let rewritten = rewritten.and_then(|version| with_version(current, version));
-    let setting = version.filter(|_| rewritten.is_none());
+    let rewritten = match version {
+        Some(version) if values.is_none() && template.is_empty() => with_version(current, version),
+        _ => None,
+    };
+
     if let Some(values) = rewritten.as_deref().or(values) {
         vci.spec.template.get_or_insert_default().helm_release.values = values.into();
         if version_in(values).is_some() {
             vci.spec.settings.kubernetes_version = None;
         }
     }
-    if let Some(version) = setting {
+    if rewritten.is_none()
+        && let Some(version) = version
+    {
         vci.spec.settings.kubernetes_version = Some(version.into());
     }
     Ok(())
@@ -252,18 +265,21 @@ fn progress(vci: &VirtualClusterInstance, old_generation: i64) -> State {
     if vci.status.is_asleep() {
         return State::Asleep;
     }
+
     let Some(condition) = vci.status.conditions.find("ConfigurationApplied") else {
         return State::Waiting(tenant::waiting_for(vci));
     };
-    let reason = condition.reason.as_str();
+
+    if condition.observed_generation < vci.metadata.generation {
+        return State::Waiting("waiting for its controller".to_owned());
+    }
+
     let message = condition.message.as_str();
-    let is_for_spec = condition.observed_generation >= vci.metadata.generation;
-    let resizing = vci.status.conditions.find("ReplicasReady");
-    let resizing = resizing.filter(|replicas| replicas.reason == "Resizing");
-    match reason {
-        _ if !is_for_spec => State::Waiting("waiting for its controller".to_owned()),
+    let replicas = vci.status.conditions.find("ReplicasReady");
+    let is_resizing = replicas.is_some_and(|replicas| replicas.reason == "Resizing");
+    match condition.reason.as_str() {
         // The failure is that of the previous size.
-        "StartFailed" if resizing.is_some() => State::Waiting("waiting for its new size".to_owned()),
+        "StartFailed" if is_resizing => State::Waiting("waiting for its new size".to_owned()),
         "Applied" if tenant::phase(vci) == "Ready" => State::Done,
         "Applied" => State::Waiting(tenant::waiting_for(vci)),
         "Upgrading" | "Pending" => State::Waiting(message.to_owned()),
@@ -286,6 +302,26 @@ struct Offer {
     download: Option<Download>,
 }
 
+impl Offer {
+    fn cells(&self) -> Vec<String> {
+        let status = match self.download.as_ref().map(|download| download.message.as_str()) {
+            None => "ready",
+            Some("") => "downloaded on demand",
+            Some(message) => message,
+        };
+        let version = self.version.clone() + if self.default { " (default)" } else { "" };
+
+        vec![
+            self.cluster.clone(),
+            self.region.clone(),
+            self.runtime.to_string(),
+            version,
+            self.end_of_life.clone(),
+            status.to_owned(),
+        ]
+    }
+}
+
 /// Runs `hanse tenant versions`.
 pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
     let management = app.management()?;
@@ -293,51 +329,31 @@ pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
     tenant::require_project(&management, project).await?;
     let allowed = super::hosts::allowed_in(&management, project).await?;
     let catalog = management.api::<KubernetesVersion>().list().await?;
+
     let mut offers = Vec::new();
-    let runtimes = allowed
-        .iter()
-        .flat_map(|host| host.status.runtimes().map(move |runtime| (host, runtime)));
-    for (
-        Cluster {
-            metadata, spec, status, ..
-        },
-        runtime,
-    ) in runtimes
+    for Cluster {
+        metadata, spec, status, ..
+    } in &allowed
     {
-        let (versions, default) = status.versions_of(runtime);
-        for version in Version::parse_all(versions) {
-            let entry = end_of_life(catalog.iter().map(|entry| &**entry), version);
-            offers.push(Offer {
-                cluster: metadata.name.clone(),
-                region: spec.region.clone(),
-                version: version.to_string(),
-                runtime,
-                default: Version::parse(default) == Some(version),
-                end_of_life: entry.map(|entry| entry.end_of_life.clone()).unwrap_or_default(),
-                download: Download::find(&status.kubernetes_downloads, version).cloned(),
-            });
+        for runtime in status.runtimes() {
+            let (versions, default) = status.versions_of(runtime);
+            for version in Version::parse_all(versions) {
+                let entry = end_of_life(catalog.iter().map(|entry| &**entry), version);
+                offers.push(Offer {
+                    cluster: metadata.name.clone(),
+                    region: spec.region.clone(),
+                    version: version.to_string(),
+                    runtime,
+                    default: Version::parse(default) == Some(version),
+                    end_of_life: entry.map(|entry| entry.end_of_life.clone()).unwrap_or_default(),
+                    download: Download::find(&status.kubernetes_downloads, version).cloned(),
+                });
+            }
         }
     }
-    let table = Table::of(
-        &["CLUSTER", "REGION", "RUNTIME", "VERSION", "END OF LIFE", "STATUS"],
-        &offers,
-        |offer| {
-            let status = match offer.download.as_ref().map(|download| download.message.as_str()) {
-                None => "ready",
-                Some("") => "downloaded on demand",
-                Some(message) => message,
-            };
-            let version = offer.version.clone() + if offer.default { " (default)" } else { "" };
-            vec![
-                offer.cluster.clone(),
-                offer.region.clone(),
-                offer.runtime.to_string(),
-                version,
-                offer.end_of_life.clone(),
-                status.to_owned(),
-            ]
-        },
-    );
+
+    let headers = ["CLUSTER", "REGION", "RUNTIME", "VERSION", "END OF LIFE", "STATUS"];
+    let table = Table::of(&headers, &offers, Offer::cells);
     app.output.list(args.output.output, &offers, &table)
 }
 

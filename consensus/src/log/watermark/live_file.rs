@@ -56,9 +56,11 @@ impl LiveFile {
         if is_new {
             sync_parent_dir(path)?;
         }
+
         let mut content = Vec::new();
         (&mut file).take(FILE_BYTES as u64 + 1).read_to_end(&mut content)?;
         let stored = decode(&content).unwrap_or_default();
+
         let live_file = Self {
             file: Arc::new(file),
             stored,

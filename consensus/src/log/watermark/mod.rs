@@ -160,6 +160,7 @@ impl LogWatermark {
         if *checkpointed == position {
             return Ok(());
         }
+
         if let Some(path) = &self.path {
             marker_file::write(path, &format!("{HEADER}\n{next_index}\n{TERM_PREFIX}{term}\n"))?;
         }
@@ -173,17 +174,20 @@ fn read_checkpoint(path: &Path) -> io::Result<DurablePosition> {
     let Some(text) = marker_file::read(path)? else {
         return Ok(DurablePosition::default());
     };
+
+    parse_checkpoint(&text)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "invalid or damaged log watermark"))
+}
+
+fn parse_checkpoint(text: &str) -> Option<DurablePosition> {
     let mut lines = text.lines();
-    let next_index = (lines.next() == Some(HEADER))
-        .then(|| lines.next().and_then(|line| line.parse().ok()))
-        .flatten();
-    let term = lines
-        .next()
-        .and_then(|line| line.strip_prefix(TERM_PREFIX)?.parse().ok());
-    let position = next_index
-        .zip(term)
-        .map(|(next_index, term)| DurablePosition { next_index, term });
-    position.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "invalid or damaged log watermark"))
+    if lines.next()? != HEADER {
+        return None;
+    }
+
+    let next_index = lines.next()?.parse().ok()?;
+    let term = lines.next()?.strip_prefix(TERM_PREFIX)?.parse().ok()?;
+    Some(DurablePosition { next_index, term })
 }
 
 #[cfg(test)]

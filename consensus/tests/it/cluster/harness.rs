@@ -1,6 +1,6 @@
-//! Test cluster in one process. Each server has its own runtime, and they connect with real TLS over loopback.
+//! Test cluster in one process. Each server has its own async runtime, and they connect over TLS on loopback.
 //!
-//! Killing a server drops its runtime with all tasks, timers and sockets, which is the closest equivalent of `kill -9`.
+//! Killing a server drops that async runtime with all tasks, timers and sockets, which comes closest to `kill -9`.
 //!
 //! Tests use [`patient`] settings, with which leaders change only when a test kills or moves them. A test that needs a
 //! timeout to expire opts in with [`short_elections`] or [`short_timeouts`], and must expect an election at any time.
@@ -67,7 +67,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Runs `task` on the server's runtime. Returns `None` if the server is killed meanwhile.
+    /// Runs `task` on the server's async runtime. Returns `None` if the server is killed meanwhile.
     pub async fn run<T, F>(&self, task: impl FnOnce(Node) -> F) -> Option<T>
     where
         F: Future<Output = T> + Send + 'static,
@@ -97,7 +97,7 @@ impl Drop for Process {
 /// Cancels all tasks of `runtime` and waits for its threads. RocksDB aborts if one of them still uses it when the test
 /// process exits.
 fn shut_down(runtime: tokio::runtime::Runtime) {
-    // Waiting for a runtime is not allowed in async code, so another thread does it.
+    // Waiting for an async runtime is not allowed in async code, so another thread does it.
     let shutdown = std::thread::spawn(move || runtime.shutdown_timeout(TIMEOUT));
     shutdown.join().unwrap();
 }
@@ -435,7 +435,7 @@ impl Cluster {
 }
 
 async fn bind(address: SocketAddr) -> TcpListener {
-    // The runtime of a killed server closes its sockets asynchronously.
+    // The async runtime of a killed server closes its sockets asynchronously.
     eventually("the port", async move || TcpListener::bind(address).await)
         .await
         .unwrap()

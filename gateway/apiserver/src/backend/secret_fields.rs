@@ -59,20 +59,24 @@ pub(crate) fn encode(backend: &Backend, kind: &dyn Kind, object: &Value) -> ApiR
     let Some(field) = kind.info().secret_field else {
         return Ok(object.to_string().into());
     };
+
     let mut stored = object.clone();
+    let secret = secret_container(kind, &mut stored).remove(field);
+    let annotations = stored
+        .pointer_mut("/metadata/annotations")
+        .and_then(Value::as_object_mut);
     let payload = SealedPayload {
-        field: secret_container(kind, &mut stored).remove(field),
-        last_applied: stored
-            .pointer_mut("/metadata/annotations")
-            .and_then(Value::as_object_mut)
-            .and_then(|all| all.remove(LAST_APPLIED)),
+        field: secret,
+        last_applied: annotations.and_then(|annotations| annotations.remove(LAST_APPLIED)),
     };
+
     let plain = serde_json::to_vec(&payload).map_err(|error| seal_error(kind, object, &error))?;
     let plain = Zeroizing::new(plain);
     let sealed = backend
         .sealer
         .seal(backend.rng.as_ref(), &plain, &associated_data(kind, object));
     let sealed = sealed.map_err(|error| seal_error(kind, object, &error))?;
+
     stored[SEALED_FIELD] = STANDARD.encode(sealed).into();
     Ok(stored.to_string().into())
 }
@@ -85,10 +89,12 @@ pub(crate) fn open(backend: &Backend, kind: &dyn Kind, mut object: Value) -> Api
     let Some(sealed) = object.as_object_mut().and_then(|o| o.remove(SEALED_FIELD)) else {
         return Err(seal_error(kind, &object, &"it is not sealed"));
     };
+
     let sealed = STANDARD.decode(sealed.as_str().unwrap_or_default()).unwrap_or_default();
     let plain = backend.sealer.open(&sealed, &associated_data(kind, &object));
     let payload = plain.and_then(|plain| serde_json::from_slice::<SealedPayload>(&plain).map_err(|_| SealError::Open));
     let payload = payload.map_err(|error| seal_error(kind, &object, &error))?;
+
     if let Some(value) = payload.field {
         secret_container(kind, &mut object).insert(field.to_owned(), value);
     }
@@ -101,5 +107,6 @@ pub(crate) fn open(backend: &Backend, kind: &dyn Kind, mut object: Value) -> Api
             annotations.insert(LAST_APPLIED.to_owned(), value);
         }
     }
+
     Ok(object)
 }

@@ -76,16 +76,19 @@ pub(crate) async fn list_response(renderer: Renderer, list: ListResult, now: Tim
 async fn encode_chunks(encoder: &Encoder, list: ListResult, now: Timestamp) -> ApiResult<Vec<Bytes>> {
     let mut chunks = Vec::new();
     let mut chunk = encoder.renderer.list_prefix(&list.meta).into_bytes();
+
     for (index, item) in list.items.into_iter().enumerate() {
         if chunk.len() + item.size() > CHUNK_SIZE {
             chunks.push(std::mem::replace(&mut chunk, Vec::with_capacity(CHUNK_SIZE)).into());
             tokio::task::yield_now().await;
         }
+
         if index > 0 {
             chunk.push(b',');
         }
         encoder.element(item, now, &mut chunk)?;
     }
+
     chunk.extend_from_slice(b"]}");
     chunks.push(chunk.into());
     Ok(chunks)

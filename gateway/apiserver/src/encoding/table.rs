@@ -130,10 +130,13 @@ impl Renderer {
                 (kind, format!("meta.k8s.io/{version}"), "items")
             }
         };
+
         let mut head = json!({ "kind": kind, "apiVersion": version, "metadata": meta.json() });
         if matches!(self.format, ResponseFormat::Table(_)) {
             head["columnDefinitions"] = self.columns().into();
         }
+
+        // Replace the closing brace with the start of the elements.
         let mut text = head.to_string();
         text.truncate(text.len() - 1);
         text.push_str(&format!(r#","{elements}":["#));

@@ -31,19 +31,23 @@ pub(crate) struct ApplyRequest {
 pub(crate) fn read(call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<(ApplyRequest, Vec<String>)> {
     let (mut config, warnings) = field_validation::check(call, decode_as(MEDIA_TYPE, body)?, Vec::new())?;
     crate::object::drop_nulls(&mut config);
+
     let bad_request = |message: &str| Err(Box::new(Status::new(Reason::BadRequest, message)));
     if config["apiVersion"].as_str().is_none_or(str::is_empty) || config["kind"].as_str().is_none_or(str::is_empty) {
         return bad_request("apiVersion and kind must be set in an object to be applied");
     }
-    crate::handlers::create::check_type(call, &config)?;
+    conformance::check_type(call, &config)?;
+
     if config["metadata"].get("managedFields").is_some() {
         return bad_request("metadata.managedFields must be nil");
     }
     conformance::check(call, &config)?;
+
     let node = &schema::for_kind(call.kind).root;
     if let Some(path) = typed::duplicate_item(node, &config) {
         return bad_request(&format!("duplicate entries for key {path}"));
     }
+
     let manager = manager(call, Operation::Apply);
     let force = call.query.flag("force");
     Ok((ApplyRequest { config, force, manager }, warnings))
@@ -118,25 +122,30 @@ pub(crate) fn track_update(
     let tracked = match live {
         // An object without managed fields stays untracked until its first apply.
         Some(_) if base.is_empty() => base,
-        Some(live) => base.record_update(
-            &write_context(call, now),
-            &without_managed_fields(live),
-            &without_managed_fields(new),
-            &manager(call, Operation::Update),
-        ),
-        None => base.record_update(
-            &write_context(call, now),
-            &call
-                .kind
-                .info()
-                .native
-                .map_or_else(|| json!({}), |native| native.message.empty()),
-            &without_managed_fields(new),
-            &manager(call, Operation::Update),
-        ),
+        _ => {
+            let before = match live {
+                Some(live) => without_managed_fields(live),
+                None => empty_object(call),
+            };
+            base.record_update(
+                &write_context(call, now),
+                &before,
+                &without_managed_fields(new),
+                &manager(call, Operation::Update),
+            )
+        }
     };
+
     set_managed_fields(live, new, &tracked);
     Ok(())
+}
+
+/// Returns the object with which a new one is compared, to find the fields that its creator has set.
+fn empty_object(call: &ResourceRequest<'_>) -> Value {
+    match call.kind.info().native {
+        Some(native) => native.message.empty(),
+        None => json!({}),
+    }
 }
 
 /// Writes `managed` into `new`. Keeps the old entries if only their timestamps would change.
@@ -198,28 +207,34 @@ fn conflict_error(conflicts: &[Conflict]) -> Box<Status> {
         field: conflict.path.clone(),
     };
     let causes: Vec<Cause> = conflicts.iter().take(MAX_CONFLICTS).map(cause).collect();
-    let message = if let [one] = conflicts {
-        format!(
-            "Apply failed with 1 conflict: conflict with {}: {}",
-            one.manager, one.path
-        )
-    } else {
-        let mut by_manager: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-        for conflict in conflicts.iter().take(MAX_CONFLICTS) {
-            by_manager
-                .entry(conflict.manager.to_string())
-                .or_default()
-                .push(&conflict.path);
-        }
-        let lines: Vec<String> = by_manager
-            .into_iter()
-            .map(|(manager, paths)| format!("conflicts with {manager}:\n- {}", paths.join("\n- ")))
-            .collect();
-        format!("Apply failed with {} conflicts: {}", conflicts.len(), lines.join("\n"))
-    };
+
     let details = Details {
         causes,
         ..Details::default()
     };
-    Box::new(Status::new(Reason::Conflict, message).with_details(details))
+    Box::new(Status::new(Reason::Conflict, conflict_message(conflicts)).with_details(details))
+}
+
+/// Describes the conflicts, grouped by manager.
+fn conflict_message(conflicts: &[Conflict]) -> String {
+    if let [one] = conflicts {
+        return format!(
+            "Apply failed with 1 conflict: conflict with {}: {}",
+            one.manager, one.path
+        );
+    }
+
+    let mut by_manager: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for conflict in conflicts.iter().take(MAX_CONFLICTS) {
+        by_manager
+            .entry(conflict.manager.to_string())
+            .or_default()
+            .push(&conflict.path);
+    }
+
+    let lines: Vec<String> = by_manager
+        .into_iter()
+        .map(|(manager, paths)| format!("conflicts with {manager}:\n- {}", paths.join("\n- ")))
+        .collect();
+    format!("Apply failed with {} conflicts: {}", conflicts.len(), lines.join("\n"))
 }

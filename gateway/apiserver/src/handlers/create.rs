@@ -5,7 +5,6 @@ use super::delete::ObjectRef;
 use super::{ResourceRequest, conformance, field_validation, owner_references, unsupported_fields};
 use crate::backend::Backend;
 use crate::body::Response;
-use crate::kind::api_version;
 use crate::managed_fields::managers::ManagedFields;
 use crate::object::{self, drop_nulls};
 use crate::server::ApiServer;
@@ -26,13 +25,16 @@ const MAX_NAME_PREFIX_LEN: usize = 58;
 /// Handles `POST` on a collection.
 pub(crate) async fn create(server: &ApiServer, call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<Response> {
     let renderer = call.renderer()?;
+
     let (mut object, mut warnings) = field_validation::read(call, body)?;
     drop_nulls(&mut object);
     warnings.extend(object::deduplicate_owners(&mut object));
-    check_type(call, &object)?;
+    conformance::check_type(call, &object)?;
     conformance::check(call, &object)?;
+
     let created = insert(server, call, object, None).await?;
     warnings.extend(unsupported_fields::warnings(server, call, &Value::Null, &created).await);
+
     let response = response::json(
         StatusCode::CREATED,
         &renderer.object(created, server.backend.clock.wall()),
@@ -62,6 +64,7 @@ async fn insert(
     apply: Option<&ApplyRequest>,
 ) -> ApiResult<Value> {
     check_meta(call, &mut object)?;
+
     let generated = object::name(&object).is_empty();
     let result = retry_on_conflict(|| async {
         let mut attempt = object.clone();
@@ -70,13 +73,13 @@ async fn insert(
         }
         match commit(server, call, attempt, apply).await {
             Err(ObjectError::PreconditionFailed { index: 0, .. }) if !generated => {
-                Err(already_exists(&server.backend, call, object::name(&object))
-                    .await
-                    .into())
+                let status = already_exists(&server.backend, call, object::name(&object)).await;
+                Err(status.into())
             }
             result => result,
         }
     });
+
     let created = result.await.map_err(|error| match error {
         ObjectError::PreconditionFailed { .. } => {
             let message = "objects that this one depends on keep changing; try again";
@@ -84,6 +87,7 @@ async fn insert(
         }
         error => error.into(),
     })?;
+
     let mut items = [created];
     server.hooks.decorate(call.kind, call.caller(), &mut items).await;
     let [created] = items;
@@ -109,83 +113,21 @@ async fn already_exists(backend: &Backend, call: &ResourceRequest<'_>, name: &st
     Box::new(status)
 }
 
-/// Rejects a body whose type differs from that of the URL.
-pub(crate) fn check_type(call: &ResourceRequest<'_>, object: &Value) -> ApiResult<()> {
-    check_version(call, object)?;
-    check_kind(call, object)?;
-    check_values(call, object)
-}
-
-/// Rejects values of the wrong type in built-in kinds, which Kubernetes would fail to decode.
-pub(crate) fn check_values(call: &ResourceRequest<'_>, object: &Value) -> ApiResult<()> {
-    let errors = call
-        .kind
-        .info()
-        .native
-        .map(|native| native.message.type_errors(object, ""));
-    let Some(error) = errors.into_iter().flatten().next() else {
-        return Ok(());
-    };
-    let names = call.kind.names();
-    let message = format!(
-        "{kind} in version {version:?} cannot be handled as a {kind}: {}: {}",
-        error.field,
-        error.message,
-        kind = names.kind,
-        version = names.version
-    );
-    Err(Box::new(Status::new(Reason::BadRequest, message)))
-}
-
-/// Rejects a body whose group or version differs from that of the URL.
-pub(crate) fn check_version(call: &ResourceRequest<'_>, object: &Value) -> ApiResult<()> {
-    let names = call.kind.names();
-    let version = api_version(names);
-    let actual = object["apiVersion"].as_str().unwrap_or_default();
-    if !actual.is_empty() && actual != version {
-        let message =
-            format!("the API version in the data ({actual}) does not match the expected API version ({version})");
-        return Err(Box::new(Status::new(Reason::BadRequest, message)));
-    }
-    Ok(())
-}
-
-/// Rejects a body whose kind differs from that of the URL. This is a validation error (422), reported after URL
-/// mismatches.
-pub(crate) fn check_kind(call: &ResourceRequest<'_>, object: &Value) -> ApiResult<()> {
-    let names = call.kind.names();
-    let actual = object["kind"].as_str().unwrap_or_default();
-    if !actual.is_empty() && actual != names.kind {
-        let message = format!("Invalid value: {actual:?}: must be {}", names.kind);
-        let errors = vec![Cause::invalid("kind", message)];
-        return Err(Box::new(Status::invalid(
-            names.group,
-            actual,
-            object::name(object),
-            errors,
-        )));
-    }
-    Ok(())
-}
-
 /// Rejects `metadata` that contradicts the URL, and sets the namespace from the URL.
 fn check_meta(call: &ResourceRequest<'_>, object: &mut Value) -> ApiResult<()> {
     let bad_request = |message: String| Err(Box::new(Status::new(Reason::BadRequest, message)));
     if !object::meta_str(object, "resourceVersion").is_empty() {
         return bad_request("resourceVersion should not be set on objects to be created".into());
     }
+
     let namespace = object::meta_str(object, "namespace").to_owned();
     check_namespace(call, &namespace)?;
+
     if object::name(object).is_empty() && object::meta_str(object, "generateName").is_empty() {
-        return Err(errors::invalid(
-            call.kind.names(),
-            "",
-            vec![Cause::required(
-                "metadata.name",
-                "Required value: name or generateName is required",
-            )],
-        ));
+        let cause = Cause::required("metadata.name", "Required value: name or generateName is required");
+        return Err(errors::invalid(call.kind.names(), "", vec![cause]));
     }
+
     let meta = object::meta_mut(object);
     if call.kind.names().namespaced {
         meta.insert("namespace".into(), call.namespace().into());
@@ -214,12 +156,10 @@ pub(crate) fn check_namespace(call: &ResourceRequest<'_>, namespace: &str) -> Ap
 fn generate_name(rng: &dyn Rng, call: &ResourceRequest<'_>, object: &mut Value) -> ApiResult<()> {
     let prefix = object::meta_str(object, "generateName").to_owned();
     if !prefix.is_ascii() {
-        return Err(errors::invalid(
-            call.kind.names(),
-            "",
-            vec![Cause::invalid("metadata.generateName", "Invalid value: must be ASCII")],
-        ));
+        let cause = Cause::invalid("metadata.generateName", "Invalid value: must be ASCII");
+        return Err(errors::invalid(call.kind.names(), "", vec![cause]));
     }
+
     let mut bytes = [0; NAME_SUFFIX_LEN];
     rng.fill(&mut bytes);
     let random = bytes
@@ -247,6 +187,7 @@ async fn commit(
     } else {
         object::member_mut(&mut object, "spec");
     }
+
     // The kind adds its own finalizer next.
     let added_finalizer = object::validate_owned_finalizers(call.kind.stored_as(), &Value::Null, &object);
     call.kind.prepare(None, &mut object, call.principal)?;
@@ -254,11 +195,13 @@ async fn commit(
         .hooks
         .mutate(call.kind, call.principal, None, &mut object)
         .await?;
+
     let mut errors = object::validate_metadata(&object);
     errors.extend(added_finalizer);
     errors.extend(call.kind.validate(None, &object));
     let name = object::name(&object).to_owned();
     errors::require_valid(names, &name, errors)?;
+
     let now = server.backend.clock.wall();
     super::commands::apply(call, None, &mut object, now)?;
     unsupported_fields::admit(call, &Value::Null, &mut object, now)?;
@@ -266,6 +209,7 @@ async fn commit(
         Some(apply) => apply::set_managed_fields(None, &mut object, &apply::initial_managed_fields(call, apply, now)),
         None => apply::track_update(call, ManagedFields::default(), None, &mut object, now)?,
     }
+
     let value = conformance::encode(&server.backend, call, &object, 0)?;
     owner_references::admit(server, call.principal, names, None, &object).await?;
     server
@@ -273,13 +217,14 @@ async fn commit(
         .admit_change(call.kind, call.principal, None, &object)
         .await?;
     let guards = server.hooks.admit_create(call.kind, &object).await?;
+
     let key = ObjectKey::new(call.kind.stored_as(), call.namespace(), &name);
     let mut ops = vec![Op::Create { key, value }];
     ops.extend(guards);
-    // A dry run also commits, without effect, so that quotas are checked.
+
     let is_lost = planted(Bug::LostWrite) && names.kind == "ConfigMap" && server.backend.rng.unit() < 0.25;
-    let dry_run = (call.dry_run || is_lost).then(|| server.backend.objects.dry_run());
-    let revision = dry_run.as_ref().unwrap_or(&server.backend.objects).commit(ops).await?;
+    let revision = server.backend.commit(ops, call.dry_run || is_lost).await?;
+
     if !call.dry_run {
         object::meta_mut(&mut object).insert("resourceVersion".into(), revision.to_string().into());
     }

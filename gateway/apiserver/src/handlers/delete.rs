@@ -75,6 +75,7 @@ impl<'a> ObjectRef<'a> {
         if object::is_terminating(object) && object::finalizers(object).is_empty() {
             return Ok(Op::Delete { key, expected });
         }
+
         let mut to_store = object.clone();
         object::set_type(&mut to_store, self.kind.names());
         object::meta_mut(&mut to_store).remove("resourceVersion");
@@ -107,11 +108,13 @@ pub(crate) async fn delete_collection(
     let options = parse_options(call, body)?;
     let renderer = call.renderer()?;
     let list_options = call.list_options(false)?;
+
     let scope = ListScope {
         namespace: call.namespace_filter(),
         filtered: false,
     };
     let listed = collect(server, call.kind, scope, &list_options, call.caller()).await?;
+
     let mut warnings = Vec::new();
     for item in &listed.items {
         let (namespace, name) = item.namespaced_name();
@@ -121,19 +124,15 @@ pub(crate) async fn delete_collection(
             ..call.info.clone()
         };
         let item_request = ResourceRequest { info: &info, ..*call };
-        match remove(
-            server,
-            ObjectRef::from_request(&item_request),
-            &options,
-            Some(call.principal),
-        )
-        .await
-        {
+        let object_ref = ObjectRef::from_request(&item_request);
+
+        match remove(server, object_ref, &options, Some(call.principal)).await {
             Ok(deletion) => warnings.extend(deletion.warnings),
             Err(status) if status.reason == Reason::NotFound => {}
             Err(status) => return Err(status),
         }
     }
+
     let response = stream::list_response(renderer, listed, server.backend.clock.wall()).await?;
     Ok(field_validation::add_warnings(response, &warnings))
 }
@@ -189,6 +188,7 @@ pub async fn prepare(
         Err(error) => (undecodable::placeholder(kind.stored_as(), &stored, &error), None),
     };
     check_preconditions(object_ref, options, &stored, &current)?;
+
     if mark_for_deletion(&server.backend, &current, policy, None).as_ref() == Some(&current) {
         // Deletion was already requested, and completes when the finalizers are removed.
         let deletion = Deletion {
@@ -198,12 +198,14 @@ pub async fn prepare(
         };
         return Ok((deletion, Vec::new()));
     }
+
     let plan = server.hooks.admit_delete(object_ref.kind, principal, &current).await?;
     let mut deletion = Deletion {
         marked: mark_for_deletion(&server.backend, &current, policy, plan.finalizer),
         previous: current,
         warnings: plan.warnings,
     };
+
     if options.dry_run {
         return Ok((deletion, Vec::new()));
     }
@@ -211,6 +213,7 @@ pub async fn prepare(
         deletion.marked = None;
         return Ok((deletion, Vec::new()));
     }
+
     let op = match &deletion.marked {
         Some(marked) => object_ref.write_op(&server.backend, &stored, marked)?,
         None => Op::Delete {
@@ -218,7 +221,9 @@ pub async fn prepare(
             expected: stored.revision,
         },
     };
-    Ok((deletion, std::iter::once(op).chain(plan.guards).collect()))
+    let mut ops = vec![op];
+    ops.extend(plan.guards);
+    Ok((deletion, ops))
 }
 
 /// The supported fields of Kubernetes' `DeleteOptions`.
@@ -254,10 +259,12 @@ fn parse_options(call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<DeleteOpt
         hanse_api::json::decode::<RawDeleteOptions>(&value)
             .map_err(|e| bad_request(format!("the delete options cannot be read: {e}")))?
     };
+
     let dry_runs = raw.dry_run.unwrap_or_default();
     let dry_runs: Vec<&str> = dry_runs.iter().map(String::as_str).collect();
     let Preconditions { uid, resource_version } = raw.preconditions.unwrap_or_default();
     let policy = parse_policy(raw.propagation_policy.as_deref(), raw.orphan_dependents);
+
     match (policy, validate_dry_run(&dry_runs)) {
         (Ok(policy), None) => Ok(DeleteOptions {
             uid,
@@ -317,13 +324,18 @@ fn check_preconditions(
         );
         Err(Box::new(status))
     };
-    match (&options.uid, &options.resource_version) {
-        (Some(expected), _) if expected != uid => mismatch("UID", expected, uid, "deleted and then recreated"),
-        (_, Some(expected)) if parse_resource_version(expected) != Some(stored.revision) => {
-            mismatch("ResourceVersion", expected, &stored.revision.to_string(), "modified")
-        }
-        _ => Ok(()),
+
+    if let Some(expected) = &options.uid
+        && expected != uid
+    {
+        return mismatch("UID", expected, uid, "deleted and then recreated");
     }
+    if let Some(expected) = &options.resource_version
+        && parse_resource_version(expected) != Some(stored.revision)
+    {
+        return mismatch("ResourceVersion", expected, &stored.revision.to_string(), "modified");
+    }
+    Ok(())
 }
 
 /// Returns the object marked for deletion, with `extra_finalizer` added, or `None` if it has no finalizers. An object
@@ -335,16 +347,23 @@ fn mark_for_deletion(
     extra_finalizer: Option<&str>,
 ) -> Option<Value> {
     let existing = object::finalizers(current);
-    let extra_finalizer = extra_finalizer.filter(|extra_finalizer| !existing.contains(extra_finalizer));
-    let all: Vec<&str> = existing.iter().copied().chain(extra_finalizer).collect();
+    let mut all: Vec<&str> = existing.clone();
+    if let Some(extra) = extra_finalizer
+        && !existing.contains(&extra)
+    {
+        all.push(extra);
+    }
+
     let finalizers = finalizers_for(&all, policy);
     if finalizers.is_empty() {
         return None;
     }
+
     let mut marked = current.clone();
     if finalizers != existing {
         object::meta_mut(&mut marked).insert("finalizers".into(), finalizers.into());
     }
+
     if !object::is_terminating(&marked) {
         let meta = object::meta_mut(&mut marked);
         meta.insert("deletionTimestamp".into(), backend.clock.wall().to_string().into());
@@ -363,11 +382,13 @@ fn delete_response(
     if let Some(marked) = marked {
         return object_response(backend, call, marked);
     }
+
     let names = call.kind.names();
     let mut details = json!({ "name": call.name(), "kind": names.plural, "uid": object::meta_str(current, "uid") });
     if !names.group.is_empty() {
         details["group"] = names.group.into();
     }
+
     let status =
         json!({ "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details });
     Ok(response::json(StatusCode::OK, &status))

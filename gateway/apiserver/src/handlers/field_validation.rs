@@ -85,12 +85,14 @@ pub(crate) fn check_patched(
     if call.validation == FieldValidation::Ignore {
         return Ok(Vec::new());
     }
+
     let unknown_in_new = unknown_field_errors(call, new);
     if !unknown_in_new.is_empty() {
         let unknown_in_old: HashSet<String> = unknown_field_errors(call, old).into_iter().collect();
         errors.extend(unknown_in_new.into_iter().filter(|f| !unknown_in_old.contains(f)));
     }
     errors.truncate(MAX_ERRORS);
+
     if call.validation == FieldValidation::Strict && !errors.is_empty() {
         let cause = Cause::invalid(
             "patch",

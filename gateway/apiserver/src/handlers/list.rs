@@ -15,7 +15,6 @@ use crate::options::{ContinueToken, ListOptions, ReadVersion};
 use crate::selector::Selector;
 use crate::server::ApiServer;
 use crate::{response, undecodable};
-use hanse_api::access::Principal;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_base::fault_injection::{Bug, planted};
 use hanse_state::objects::{List, Page, StoredObject};
@@ -101,6 +100,7 @@ impl ListFilter<'_> {
             if !self.selector.matches_stored(&stored)? {
                 return Ok(None);
             }
+
             let Some(permissions) = &mut self.permissions else {
                 return Ok(Some(Item::Stored(stored)));
             };
@@ -108,11 +108,17 @@ impl ListFilter<'_> {
             let visible = permissions.may_get(self.kind, &value).await;
             return Ok(visible.then_some(Item::Stored(stored)));
         }
+
         let value = undecodable::present(&self.server.backend, self.kind, &stored);
-        let is_owned = |owner_filter: fn(&Principal, &Value) -> bool| owner_filter(self.caller.principal, &value);
-        if !self.selector.matches(&value) || !self.kind.info().owner_filter.is_none_or(is_owned) {
+        if !self.selector.matches(&value) {
             return Ok(None);
         }
+        if let Some(is_owned) = self.kind.info().owner_filter
+            && !is_owned(self.caller.principal, &value)
+        {
+            return Ok(None);
+        }
+
         let visible = match &mut self.permissions {
             Some(permissions) => permissions.may_get(self.kind, &value).await,
             None => true,
@@ -176,16 +182,19 @@ pub async fn collect(
         caller,
         permissions: scope.filtered.then(|| server.access.object_filter(caller.principal)),
     };
+
     page.limit = if options.limit > 0 && unfiltered {
         options.limit
     } else {
         SCAN_PAGE
     };
+
     let plan = match &mut filter.permissions {
         Some(permissions) => permissions.plan_list(kind, scope.namespace, &page).await?,
         None => None,
     };
     let mut source = plan.map_or(ListSource::Scan(page), ListSource::Indexed);
+
     let mut items = Vec::new();
     let mut meta = ListMeta::default();
     'pages: while let Some(list) = source
@@ -196,24 +205,29 @@ pub async fn collect(
         meta.revision = list.revision;
         let count = list.items.len();
         for (index, stored) in list.items.into_iter().enumerate() {
-            let fills_page = limit > 0 && items.len() + 1 >= limit && (list.more || index + 1 < count);
+            let is_last = !list.more && index + 1 == count;
+            let fills_page = limit > 0 && items.len() + 1 >= limit && !is_last;
             let resume = fills_page.then(|| ContinueToken::new(list.revision, &stored.namespace, &stored.name));
+
             let Some(item) = filter.apply(stored).await? else {
                 continue;
             };
             items.push(item);
+
             if let Some(resume) = resume {
                 meta.continue_token = Some(resume.encode());
                 let rest_of_page = i64::try_from(count - index - 1).unwrap_or(0);
                 meta.remaining = unfiltered.then_some(list.remaining + rest_of_page);
                 break 'pages;
             }
+
             if items.len() > MAX_UNPAGED {
                 let message = format!("more than {MAX_UNPAGED} objects; paginate with limit and continue");
                 return Err(Box::new(Status::new(Reason::RequestEntityTooLarge, message)));
             }
         }
     }
+
     decorate(server, kind, caller, &mut items).await?;
     Ok(ListResult { items, meta })
 }
@@ -233,6 +247,7 @@ async fn decorate(server: &ApiServer, kind: &dyn Kind, caller: Caller<'_>, items
         }
         return Ok(());
     }
+
     let values = std::mem::take(items).into_iter().map(Item::value);
     let mut values = values.collect::<Result<Vec<Value>, _>>()?;
     server.hooks.decorate(kind, caller, &mut values).await;

@@ -127,9 +127,15 @@ pub async fn serve(server: &ApiServer, request: ApiRequest<'_>) -> ApiResult<Res
             .await?;
         return serve_non_resource(server, &info.path, &request);
     }
+
     check_resource_path(&request)?;
-    let kind = server.backend.registry.find(&info.group, &info.version, &info.resource);
+    let kind = server
+        .backend
+        .served_kinds
+        .find(&info.group, &info.version, &info.resource);
     let kind = kind.ok_or_else(unknown_path)?;
+
+    // Handlers only produce JSON. For a client that needs protobuf, the response is transcoded afterwards.
     let translated = kind
         .info()
         .native
@@ -138,6 +144,7 @@ pub async fn serve(server: &ApiServer, request: ApiRequest<'_>) -> ApiResult<Res
         Some((_, headers)) => ApiRequest { headers, ..request },
         None => request,
     };
+
     let response = serve_resource(server, kind, info, request).await?;
     match translated {
         Some((native, _)) => protobuf::transcode::transcode(response, native.message, info.verb == "watch").await,
@@ -172,21 +179,17 @@ async fn serve_resource(
         }
         Err(status) => return Err(status),
     };
-    let status = info.subresource == "status" && kind.info().has_status;
-    if !info.subresource.is_empty() && !status {
-        let hint = kind
-            .info()
-            .unsupported_subresource
-            .filter(|(name, _)| *name == info.subresource);
-        return Err(hint.map_or_else(unknown_path, |(_, message)| {
-            Box::new(Status::new(Reason::MethodNotAllowed, message))
-        }));
+
+    let is_status = info.subresource == "status" && kind.info().has_status;
+    if !info.subresource.is_empty() && !is_status {
+        return Err(unknown_subresource(kind, &info.subresource));
     }
-    if !kind.info().verbs.contains(&info.verb.as_str())
-        || (status && !matches!(info.verb.as_str(), "get" | "update" | "patch"))
-    {
+
+    let verb = info.verb.as_str();
+    if !kind.info().verbs.contains(&verb) || (is_status && !matches!(verb, "get" | "update" | "patch")) {
         return Err(method_not_allowed());
     }
+
     if let Some(text) = request.query.non_empty("fieldSelector") {
         selector::check_fields(kind, text)?;
     }
@@ -202,11 +205,13 @@ async fn serve_resource(
         validation: options.validation,
         filtered,
     };
+
     if let Some(storage) = kind.info().virtual_storage {
         return virtual_resources::serve(&server.backend, &call, storage, request.terminator).await;
     }
+
     let read = body::read(request.headers, request.body, request.body_limit);
-    match info.verb.as_str() {
+    match verb {
         "get" => list::get(server, &call).await,
         "list" => list::list(server, &call).await,
         "watch" => watch::watch(server, &call, request.terminator).await,
@@ -219,25 +224,34 @@ async fn serve_resource(
     }
 }
 
+/// Returns the error for a subresource that is not served: 405 if the kind explains why, and otherwise 404.
+fn unknown_subresource(kind: &dyn Kind, subresource: &str) -> Box<Status> {
+    match kind.info().unsupported_subresource {
+        Some((name, message)) if name == subresource => Box::new(Status::new(Reason::MethodNotAllowed, message)),
+        _ => unknown_path(),
+    }
+}
+
 fn serve_non_resource(server: &ApiServer, path: &str, request: &ApiRequest<'_>) -> ApiResult<Response> {
     if !matches!(request.method.as_str(), "GET" | "HEAD") {
         return Err(method_not_allowed());
     }
+
     let documents = &server.caches.openapi;
     match path.trim_end_matches('/') {
         "/openapi/v3" => return Ok(openapi::document_response(documents.index())),
         "/openapi/v2" => return documents.serve_v2(request.headers),
         trimmed => {
-            if let Some(document) = trimmed
-                .strip_prefix("/openapi/v3/")
-                .and_then(|key| documents.document(key))
+            if let Some(key) = trimmed.strip_prefix("/openapi/v3/")
+                && let Some(document) = documents.document(key)
             {
                 return Ok(openapi::document_response(document));
             }
         }
     }
+
     let form = negotiation::response_format(request.headers, true)?;
-    let document = discovery::document(server.backend.registry, path, form).ok_or_else(unknown_path)?;
+    let document = discovery::document(server.backend.served_kinds, path, form).ok_or_else(unknown_path)?;
     let mut response = response::json(StatusCode::OK, &document);
     if document["kind"] == "APIGroupDiscoveryList" {
         response
@@ -268,6 +282,7 @@ fn check_scope(kind: &dyn Kind, info: &RequestInfo) -> ApiResult<()> {
     let unexpected_namespace = !names.namespaced && !info.namespace.is_empty() && !is_namespace;
     let needs_namespace = !matches!(info.verb.as_str(), "list" | "watch");
     let namespace_missing = names.namespaced && info.namespace.is_empty() && needs_namespace;
+
     if unexpected_namespace || namespace_missing {
         return Err(unknown_path());
     }

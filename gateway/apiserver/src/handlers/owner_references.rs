@@ -26,15 +26,18 @@ pub(crate) async fn admit(
     if old_refs == new_refs {
         return Ok(());
     }
+
     let namespace = meta_str(new, "namespace");
     if old.is_some() {
         let object = object_target(kind, None, namespace, name(new));
         server.access.authorize(principal, &["delete"], &object).await?;
     }
-    let newly_blocks = |r: &&OwnerReference| r.blocks() && !old_refs.iter().any(|h| h.uid == r.uid && h.blocks());
+
+    let was_blocking = |uid: &String| old_refs.iter().any(|old| old.uid == *uid && old.blocks());
+    let newly_blocks = |reference: &&OwnerReference| reference.blocks() && !was_blocking(&reference.uid);
     for reference in new_refs.iter().filter(newly_blocks) {
         // An owner of a kind that is not served here cannot be blocked.
-        let Some(owner) = kind_of(server.backend.registry, reference) else {
+        let Some(owner) = kind_of(server.backend.served_kinds, reference) else {
             continue;
         };
         let namespace = if owner.namespaced { namespace } else { "" };
@@ -45,9 +48,9 @@ pub(crate) async fn admit(
 }
 
 /// Returns the kind that `reference` names, if this API serves it.
-fn kind_of(registry: &ServedKinds, reference: &OwnerReference) -> Option<&'static KindName> {
+fn kind_of(served_kinds: &ServedKinds, reference: &OwnerReference) -> Option<&'static KindName> {
     let (group, version) = reference.group_version();
-    let mut all = registry.kinds.iter().map(|kind| kind.names());
+    let mut all = served_kinds.kinds.iter().map(|kind| kind.names());
     all.find(|names| (names.group, names.version, names.kind) == (group, version, reference.kind.as_str()))
 }
 

@@ -28,13 +28,16 @@ pub(crate) async fn warnings(server: &ApiServer, call: &ResourceRequest<'_>, old
 
 /// Rejects the unsafe fields that `new` adds, and records the others in its status.
 pub(crate) fn admit(call: &ResourceRequest<'_>, old: &Value, new: &mut Value, now: Timestamp) -> ApiResult<()> {
-    let [before, findings] = [old, &*new].map(|object| fields::findings(call.kind.stored_as(), object));
+    let before = fields::findings(call.kind.stored_as(), old);
+    let findings = fields::findings(call.kind.stored_as(), new);
     // The controller of tenant clusters maintains their condition, because it depends on the runtime.
     if before.is_empty() && findings.is_empty() {
         return Ok(());
     }
+
     let rejected = added(call, old, new).into_iter().filter_map(Finding::into_error);
     errors::require_valid(call.kind.names(), object::name(new), rejected.collect())?;
+
     let schema = &schema::for_kind(call.kind).json;
     if schema.pointer("/properties/status/properties/conditions").is_some() {
         record(new, compatibility::condition(findings), now);

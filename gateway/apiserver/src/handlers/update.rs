@@ -1,7 +1,8 @@
 //! The `update` and `patch` verbs, for objects and their status.
 
 use super::apply::{self, ApplyRequest};
-use super::create::{check_kind, check_namespace, check_type, check_values, check_version, create_named};
+use super::conformance::{check_kind, check_type, check_values, check_version};
+use super::create::{check_namespace, create_named};
 use super::list::read;
 use super::{ResourceRequest, conformance, extension_fields, field_validation, owner_references, unsupported_fields};
 use crate::authorization::target;
@@ -140,6 +141,7 @@ async fn attempt(
 ) -> Result<Response, ObjectError> {
     let renderer = call.renderer()?;
     let now = server.backend.clock.wall();
+
     let (stored, current) = match read(&server.backend, call).await {
         Ok(found) => found,
         Err(status) if status.reason == Reason::NotFound && change.creates_if_missing(call) => {
@@ -152,37 +154,45 @@ async fn attempt(
         Err(status) => return Err(status.into()),
     };
     check_repair(call, &current)?;
+
     // Apply the change to the redacted object, so that a patch can neither copy nor test hidden fields.
     let mut redacted = current.clone();
     call.kind.info().redact(&mut redacted);
     let typed = renderer.with_type_meta(redacted);
+
     let (mut new, managed) = change.apply_to(call, &typed, now)?;
     let duplicate_warning = object::deduplicate_owners(&mut new);
     if matches!(change, Change::Patch(_)) {
         warnings = field_validation::check_patched(call, &typed, &new, warnings)?;
     }
+
     check_preconditions(call, change, &stored, &current, &new)?;
     check_kind(call, &new)?;
+
     let base = apply::base_managed_fields(&typed, &new);
     let old = stored_form(call, &current)?;
     let mut merged = merge_and_validate(call, &old, new)?;
     if !call.is_status() {
         admit(server, call, &old, &mut merged).await?;
     }
+
     super::commands::apply(call, Some(&old), &mut merged, now)?;
     unsupported_fields::admit(call, &old, &mut merged, now)?;
     match managed {
         Some(managed) => apply::set_managed_fields(Some(&old), &mut merged, &managed),
         None => apply::track_update(call, base, Some(&old), &mut merged, now)?,
     }
+
     let written = match write(&server.backend, call, &stored, &old, merged).await {
         Err(error) if change.is_conditional(call) => return Err(write_error(call.kind, call.name(), error).into()),
         result => result?,
     };
+
     warnings.extend(unsupported_fields::warnings(server, call, &current, &written).await);
     let mut items = [written];
     server.hooks.decorate(call.kind, call.caller(), &mut items).await;
     let [written] = items;
+
     let response = response::json(StatusCode::OK, &renderer.object(written, server.backend.clock.wall()));
     warnings.extend(duplicate_warning);
     Ok(field_validation::add_warnings(response, &warnings))
@@ -222,6 +232,7 @@ async fn missing_object<'a>(
         Change::Replace(object) => (object.clone(), None),
         Change::Patch(_) => return Err(not_found(call.kind, call.name())),
     };
+
     if apply.is_none() {
         if !object::meta_str(&object, "uid").is_empty() {
             return Err(conflict(call.kind, call.name()));
@@ -229,6 +240,7 @@ async fn missing_object<'a>(
         // The version belongs to a deleted object of the same name.
         object::meta_mut(&mut object).remove("resourceVersion");
     }
+
     server
         .access
         .authorize(call.principal, &["create"], &target(call.info))
@@ -236,6 +248,7 @@ async fn missing_object<'a>(
     if !call.kind.info().verbs.contains(&"create") {
         return Err(not_found(call.kind, call.name()));
     }
+
     if call.kind.info().is_created_by_post_only {
         let message = format!(
             "{} {:?} does not exist and can be created only with POST, because only that response contains its secret",
@@ -244,6 +257,7 @@ async fn missing_object<'a>(
         );
         return Err(Box::new(Status::new(Reason::MethodNotAllowed, message)));
     }
+
     check_kind(call, &object)?;
     check_name(call, &object)?;
     Ok((object, apply))
@@ -291,11 +305,13 @@ fn check_preconditions(
 ) -> ApiResult<()> {
     check_name(call, new)?;
     check_namespace(call, object::meta_str(new, "namespace"))?;
+
     let names = call.kind.names();
     let invalid = |kind: &str, field: &str, message: String| {
         let errors = vec![Cause::invalid(field, format!("Invalid value: {message}"))];
         Err(Box::new(Status::invalid(names.group, kind, call.name(), errors)))
     };
+
     let is_replace = matches!(change, Change::Replace(_));
     let uid = object::meta_str(new, "uid");
     if !uid.is_empty() && uid != object::meta_str(current, "uid") {
@@ -304,12 +320,14 @@ fn check_preconditions(
         }
         return invalid(names.kind, "metadata.uid", format!("{uid:?}: field is immutable"));
     }
+
     let version = &object::meta(new)["resourceVersion"];
     let text = match version {
         Value::Null => "",
         Value::String(text) => text.as_str(),
         _ => "not a string",
     };
+
     match parse_resource_version(text) {
         Some(revision) if revision == stored.revision => Ok(()),
         Some(0) | None if is_replace && matches!(text, "" | "0") && !is_unconditional(call, new) => {
@@ -342,11 +360,13 @@ fn merge_and_validate(call: &ResourceRequest<'_>, old: &Value, new: Value) -> Ap
         call.kind.prepare(Some(old), &mut new, call.principal)?;
         object::merge_update(old, new)
     };
+
     let mut causes = object::validate_metadata(&merged);
     causes.extend(object::validate_finalizer_update(old, &merged));
     causes.extend(object::validate_owned_finalizers(call.kind.stored_as(), old, &merged));
     causes.extend(call.kind.validate(Some(old), &merged));
-    errors::require_valid(call.kind.names(), call.name(), causes).map(|()| merged)
+    errors::require_valid(call.kind.names(), call.name(), causes)?;
+    Ok(merged)
 }
 
 /// Writes the object, or deletes it if it is terminating and has no finalizers.
@@ -365,19 +385,16 @@ pub(super) async fn write(
         let op = if should_delete {
             Op::Delete { key, expected }
         } else {
-            Op::Update {
-                key,
-                value: conformance::encode(backend, call, &merged, stored.value.len())?,
-                expected,
-            }
+            let value = conformance::encode(backend, call, &merged, stored.value.len())?;
+            Op::Update { key, value, expected }
         };
-        // A dry run also commits, without effect, so that quotas are checked.
-        let dry_run = call.dry_run.then(|| backend.objects.dry_run());
-        let committed = dry_run.as_ref().unwrap_or(&backend.objects).commit(vec![op]).await?;
+
+        let committed = backend.commit(vec![op], call.dry_run).await?;
         if !call.dry_run {
             revision = committed;
         }
     }
+
     object::meta_mut(&mut merged).insert("resourceVersion".into(), revision.to_string().into());
     Ok(merged)
 }

@@ -36,6 +36,7 @@ pub(crate) async fn serve(
     let renderer = call.renderer()?;
     let verb = call.info.verb.as_str();
     let options = call.list_options(verb == "watch")?;
+
     let revision = storage.revision().unwrap_or_else(|| backend.objects.store().revision());
     let mut objects = storage.list(&backend.objects, call.namespace()).await?;
     for object in &mut objects {
@@ -49,12 +50,14 @@ pub(crate) async fn serve(
         meta.insert("resourceVersion".into(), revision.to_string().into());
         meta.insert("uid".into(), uid(&identity).into());
     }
+
     let now = backend.clock.wall();
     if verb == "get" {
         let found = objects.into_iter().find(|o| object::name(o) == call.name());
         let found = found.ok_or_else(|| not_found(call.kind, call.name()))?;
         return Ok(response::json(StatusCode::OK, &renderer.object(found, now)));
     }
+
     objects.retain(|object| options.selector.matches(object));
     if verb == "list" {
         let meta = ListMeta {
@@ -64,30 +67,34 @@ pub(crate) async fn serve(
         let items = objects.into_iter().map(Item::Decoded).collect();
         return stream::list_response(renderer, ListResult { items, meta }, now).await;
     }
-    let line =
-        |event_type: &str, object: Value| Bytes::from(format!("{}\n", json!({ "type": event_type, "object": object })));
+
     let mut lines = Vec::new();
     let is_initial = matches!(options.version, ReadVersion::Latest | ReadVersion::Any);
     if options.initial_events.unwrap_or(is_initial) {
-        let added = |(index, object): (usize, Value)| line("ADDED", renderer.event(object, index == 0, now));
-        lines.extend(objects.into_iter().enumerate().map(added));
+        for (index, object) in objects.into_iter().enumerate() {
+            let is_first = index == 0;
+            lines.push(event_line("ADDED", renderer.event(object, is_first, now)));
+        }
         if options.initial_events == Some(true) {
-            lines.push(line("BOOKMARK", renderer.bookmark(revision, true)));
+            lines.push(event_line("BOOKMARK", renderer.bookmark(revision, true)));
         }
     } else if !matches!(options.version, ReadVersion::AtLeast(from) | ReadVersion::Exactly(from) if from == revision) {
         // The revision comes from another version of the binary, so the changes are unknown.
         return Err(Box::new(Status::expired()));
     }
+
     Ok(static_watch(backend, &options, lines, terminator))
+}
+
+/// Encodes a watch event as one line of JSON.
+fn event_line(event_type: &str, object: Value) -> Bytes {
+    Bytes::from(format!("{}\n", json!({ "type": event_type, "object": object })))
 }
 
 /// Returns a watch response that sends `lines` and then stays idle until it ends.
 fn static_watch(backend: &Backend, options: &ListOptions, lines: Vec<Bytes>, terminator: WatchTerminator) -> Response {
-    let deadline = backend.clock.sleep(
-        options
-            .timeout
-            .map_or(MAX_WATCH_DURATION, |timeout| timeout.min(MAX_WATCH_DURATION)),
-    );
+    let timeout = options.timeout.unwrap_or(MAX_WATCH_DURATION).min(MAX_WATCH_DURATION);
+    let deadline = backend.clock.sleep(timeout);
     let terminator = terminator(false);
     let idle = async move {
         tokio::select! {
@@ -95,9 +102,11 @@ fn static_watch(backend: &Backend, options: &ListOptions, lines: Vec<Bytes>, ter
             _reason = terminator => {}
         }
     };
+
     let lines = futures::stream::iter(lines.into_iter().map(|line| Ok::<_, BoxError>(Frame::data(line))));
     let idle = idle.into_stream().filter_map(|()| std::future::ready(None));
     let body: Body = BodyExt::boxed_unsync(StreamBody::new(lines.chain(idle)));
+
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -51,6 +51,7 @@ pub(crate) async fn watch(
 ) -> ApiResult<Response> {
     let renderer = call.renderer()?;
     let options = call.list_options(true)?;
+
     let filter = WatchFilter {
         server: server.clone(),
         kind: call.kind,
@@ -75,22 +76,23 @@ pub(crate) async fn watch(
         signals: FuturesUnordered::new(),
         ended: false,
     };
+
     let deadline = server.backend.clock.sleep(watch_timeout(&server.backend, &options));
-    watcher
-        .signals
-        .push(deadline.map(|()| Signal::Ended(EndReason::Terminated)).boxed());
-    watcher
-        .signals
-        .push(terminator(call.filtered).map(Signal::Ended).boxed());
+    let timed_out = deadline.map(|()| Signal::Ended(EndReason::Terminated));
+    watcher.signals.push(timed_out.boxed());
+    let terminated = terminator(call.filtered).map(Signal::Ended);
+    watcher.signals.push(terminated.boxed());
     watcher.schedule_bookmark();
     watcher.schedule_sample();
     watcher.start(&options).await?;
+
     // Boxed, because the state is moved for every frame.
     let frames = stream::unfold(Box::new(watcher), |mut watcher| async move {
         let line = watcher.next().await?;
         Some((Ok::<_, BoxError>(Frame::data(line)), watcher))
     });
     let body: Body = BodyExt::boxed_unsync(StreamBody::new(frames));
+
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -158,6 +160,7 @@ impl LineBuffer {
         let Some(second) = self.pop(MAX_FRAME_BYTES.saturating_sub(first.len())) else {
             return Some(first);
         };
+
         let mut frame = Vec::with_capacity(MAX_FRAME_BYTES.min(first.len() + second.len() + self.bytes));
         frame.extend_from_slice(&first);
         frame.extend_from_slice(&second);
@@ -242,6 +245,7 @@ impl Watcher {
             (None, ReadVersion::Latest | ReadVersion::Any) => true,
             (None, ReadVersion::AtLeast(_) | ReadVersion::Exactly(_)) => false,
         };
+
         if let ReadVersion::AtLeast(revision) | ReadVersion::Exactly(revision) = options.version {
             self.filter.server.backend.wait_for_revision(revision).await?;
             self.revision = revision;
@@ -249,6 +253,7 @@ impl Watcher {
         if !initial && self.revision == 0 {
             self.revision = self.filter.server.backend.objects.store().revision();
         }
+
         // Roles are read at this revision or later, so watching from here misses no change to them.
         let roles_revision = if initial {
             self.filter.server.backend.objects.store().revision()
@@ -258,6 +263,7 @@ impl Watcher {
         if initial {
             self.send_initial_events(options).await?;
         }
+
         if self.filter.filtered
             && let Some(granting_kind) = self.filter.server.access.granting_kind(self.filter.kind)
         {
@@ -265,6 +271,7 @@ impl Watcher {
             let grants = objects.watch(granting_kind, None, roles_revision.max(1)).await;
             self.grants = Some(grants?);
         }
+
         self.connect().await.map_err(Box::<Status>::from)
     }
 
@@ -278,21 +285,17 @@ impl Watcher {
             principal: &self.filter.principal,
             extended: self.extended,
         };
-        let list = collect(
-            &self.filter.server,
-            self.filter.kind,
-            ListScope {
-                namespace: self.namespace.as_deref(),
-                filtered: self.filter.filtered,
-            },
-            &options,
-            caller,
-        )
-        .await?;
+        let scope = ListScope {
+            namespace: self.namespace.as_deref(),
+            filtered: self.filter.filtered,
+        };
+        let list = collect(&self.filter.server, self.filter.kind, scope, &options, caller).await?;
+
         let now = self.filter.server.backend.clock.wall();
         for item in list.items {
             self.push(self.encoder.event("ADDED", item, self.first, now));
         }
+
         self.revision = list.meta.revision;
         if options.initial_events == Some(true) {
             self.push_json("BOOKMARK", &self.renderer.bookmark(self.revision, true));
@@ -323,6 +326,7 @@ impl Watcher {
             if self.ended {
                 return None;
             }
+
             match self.next_input().await {
                 Input::Source(event) => {
                     self.on_store_event(event).await;
@@ -418,11 +422,8 @@ impl Watcher {
             }
             ObjectEvent::Deleted { old, revision } => {
                 self.revision = self.revision.max(revision);
-                if let (Some(previous), _) = self
-                    .filter
-                    .visible_change(Some(StoredObject { revision, ..old }), None)
-                    .await
-                {
+                let deleted = StoredObject { revision, ..old };
+                if let (Some(previous), _) = self.filter.visible_change(Some(deleted), None).await {
                     self.send("DELETED", previous).await;
                 }
             }
@@ -514,6 +515,7 @@ impl Watcher {
             Ok(list) => list.items,
             Err(error) => return self.fail(&Box::<Status>::from(error)),
         };
+
         for stored in items {
             let name = stored.name.clone();
             let Some(status) = sampled.remove(&name) else { continue };
@@ -521,10 +523,12 @@ impl Watcher {
             if stored.revision > self.revision || self.statuses.get(&name) == Some(&status) {
                 continue;
             }
+
             let (_, visible) = self.filter.visible_change(None, Some(stored)).await;
             let Some(Ok(mut object)) = visible.map(Item::value) else {
                 continue;
             };
+
             object["status"] = status.clone();
             self.statuses.insert(name, status);
             // Clients resume from the revision of the last event, so it must not be the object's older one.

@@ -95,6 +95,7 @@ fn build(kind: &dyn Kind) -> Schema {
     properties.insert("apiVersion".to_owned(), text("Group and version of this object."));
     properties.insert("kind".to_owned(), text("Kind of this object."));
     properties.insert("metadata".to_owned(), object_meta());
+
     let mut json = json!({ "type": "object", "description": kind.info().description, "properties": properties });
     if kind.info().has_extra_fields {
         json[PRESERVE_UNKNOWN] = true.into();
@@ -102,6 +103,7 @@ fn build(kind: &dyn Kind) -> Schema {
     if let Some(spec) = json.pointer_mut("/properties/spec") {
         fields::extend_schema(kind.stored_as(), spec);
     }
+
     let root = compile(&json);
     Schema { json, root }
 }
@@ -111,6 +113,7 @@ pub(crate) fn compile(schema: &Value) -> SchemaNode {
     if schema[PRESERVE_UNKNOWN] == true {
         return SchemaNode::Any;
     }
+
     match schema["type"].as_str() {
         Some("object") => match (schema["properties"].as_object(), schema.get("additionalProperties")) {
             (Some(fields), _) => {
@@ -123,21 +126,21 @@ pub(crate) fn compile(schema: &Value) -> SchemaNode {
             (None, Some(inner)) => SchemaNode::Map(Box::new(compile(inner))),
             (None, None) => SchemaNode::Any,
         },
-        Some("array") => {
-            let list_type = match schema["x-kubernetes-list-type"].as_str() {
-                Some("set") => ListType::Set,
-                Some("map") => ListType::Keys(
-                    schema["x-kubernetes-list-map-keys"]
-                        .as_array()
-                        .map(|keys| keys.iter().filter_map(Value::as_str).map(str::to_owned).collect())
-                        .unwrap_or_default(),
-                ),
-                _ => ListType::Atomic,
-            };
-            SchemaNode::List(Box::new(compile(&schema["items"])), list_type)
-        }
+        Some("array") => SchemaNode::List(Box::new(compile(&schema["items"])), list_type(schema)),
         Some(_) => SchemaNode::Scalar,
         None => SchemaNode::Any,
+    }
+}
+
+/// Returns the way in which the items of the list with this schema are merged.
+fn list_type(schema: &Value) -> ListType {
+    match schema["x-kubernetes-list-type"].as_str() {
+        Some("set") => ListType::Set,
+        Some("map") => {
+            let keys = schema["x-kubernetes-list-map-keys"].as_array().into_iter().flatten();
+            ListType::Keys(keys.filter_map(Value::as_str).map(str::to_owned).collect())
+        }
+        _ => ListType::Atomic,
     }
 }
 
@@ -153,6 +156,7 @@ fn collect_unknown(node: &SchemaNode, value: &Value, path: &str, unknown: &mut V
     if unknown.len() >= MAX_UNKNOWN {
         return;
     }
+
     let child_path = |key: &str| {
         if path.is_empty() {
             key.to_owned()
@@ -195,6 +199,7 @@ pub fn object_meta() -> Value {
             "type": "object", "additionalProperties": { "type": "string" }, "description": description,
         })
     };
+
     let fields: [(&str, Value); 15] = [
         (
             "name",
@@ -236,6 +241,7 @@ pub fn object_meta() -> Value {
         ("managedFields", managed_fields()),
         ("selfLink", text("Deprecated and never set.")),
     ];
+
     let properties: Map<String, Value> = fields
         .into_iter()
         .map(|(name, schema)| (name.to_owned(), schema))

@@ -46,6 +46,7 @@ impl Checker {
             let message = format!("Unsupported value: supported values: {}", allowed.join(", "));
             return self.report(Cause::not_supported, message);
         }
+
         match value {
             Value::Object(members) => {
                 for (key, member) in members.iter().filter(|(_, member)| !member.is_null()) {
@@ -118,9 +119,11 @@ fn is_time(value: &Value) -> bool {
     let Some(rest) = pattern.strip_prefix("0000-00-00T00:00:00") else {
         return false;
     };
-    let zone = rest
-        .strip_prefix(".0")
-        .map_or(rest, |rest| rest.trim_start_matches('0'));
+
+    let zone = match rest.strip_prefix(".0") {
+        Some(fraction) => fraction.trim_start_matches('0'),
+        None => rest,
+    };
     let is_leap_second = text.get(17..19) == Some("60");
     matches!(zone, "Z" | "+00:00" | "-00:00") && !is_leap_second && parse_time(value).is_some()
 }

@@ -212,12 +212,14 @@ impl ManagedFields {
         let written = difference.written().recursive_difference(&context.ignored);
         let conflicts = self.owners_of(&written, None);
         self.release(&conflicts, &difference.removed.recursive_difference(&context.ignored));
+
         let owned = strip_unmanaged(&written);
         if !owned.is_empty() {
             let fields = self.0.entry(manager.clone()).or_default();
             fields.set = std::mem::take(&mut fields.set).union(&owned);
             fields.time = context.now.to_string();
         }
+
         self.drop_empty();
         self.cap_updaters();
         self
@@ -241,20 +243,14 @@ impl ManagedFields {
             };
             self = self.record_update(context, &json!({}), live, &before);
         }
+
         let merged = merge(context.node, live, config);
         // Keep unmanaged fields such as the name in the set until after pruning, so that everything in `config`
         // survives.
         let set = fields_of(context.node, config).recursive_difference(&context.ignored);
-        let last = self.0.insert(
-            manager.clone(),
-            ManagerEntry {
-                set,
-                time: String::new(),
-            },
-        );
-        if let (Some(last), Some(entry)) = (&last, self.0.get_mut(manager)) {
-            entry.time.clone_from(&last.time);
-        }
+        let time = self.0.get(manager).map(|last| last.time.clone()).unwrap_or_default();
+        let last = self.0.insert(manager.clone(), ManagerEntry { set, time });
+
         let new = match &last {
             Some(last) => self.prune(context.node, &merged, &last.set),
             None => merged,
@@ -262,21 +258,26 @@ impl ManagedFields {
         if let Some(entry) = self.0.get_mut(manager) {
             entry.set = strip_unmanaged(&entry.set);
         }
+
         let difference = compare(context.node, live, &new);
         let written = difference.written().recursive_difference(&context.ignored);
         let conflicts = self.owners_of(&written, Some(manager));
         if !force && !conflicts.is_empty() {
-            let all = |(manager, set): (Manager, FieldSet)| {
-                let conflict = move |path| Conflict {
-                    manager: manager.clone(),
-                    path,
-                };
-                set.paths().into_iter().map(conflict)
-            };
-            return Err(conflicts.into_iter().flat_map(all).collect());
+            let mut errors = Vec::new();
+            for (owner, set) in conflicts {
+                for path in set.paths() {
+                    errors.push(Conflict {
+                        manager: owner.clone(),
+                        path,
+                    });
+                }
+            }
+            return Err(errors);
         }
+
         self.release(&conflicts, &difference.removed.recursive_difference(&context.ignored));
         self.drop_empty();
+
         if difference.is_empty() {
             return Ok((None, self));
         }
@@ -291,16 +292,18 @@ impl ManagedFields {
         let empty = || json!({});
         let all_fields = |value: &Value| with_containers(node, &fields_of(node, value));
         let last = with_containers(node, last);
+
         let owned = self
             .0
             .values()
             .fold(FieldSet::default(), |all, fields| all.union(&fields.set));
         let owned = with_containers(node, &owned);
+
         let all = all_fields(merged);
-        let first = remove(node, merged, &last).unwrap_or_else(empty);
-        let unowned = all.difference(&all_fields(&first).union(&owned));
-        let second = remove(node, merged, &unowned).unwrap_or_else(empty);
-        let removed = all.difference(&all_fields(&second)).intersection(&last);
+        let without_last = remove(node, merged, &last).unwrap_or_else(empty);
+        let unowned = all.difference(&all_fields(&without_last).union(&owned));
+        let without_unowned = remove(node, merged, &unowned).unwrap_or_else(empty);
+        let removed = all.difference(&all_fields(&without_unowned)).intersection(&last);
         remove(node, merged, &removed).unwrap_or_else(empty)
     }
 
@@ -309,13 +312,15 @@ impl ManagedFields {
         let mut updaters: Vec<(String, Manager)> = self
             .0
             .iter()
-            .filter(|(m, _)| m.operation == Operation::Update && m.subresource.is_empty())
-            .map(|(m, f)| (f.time.clone(), m.clone()))
+            .filter(|(manager, _)| manager.operation == Operation::Update && manager.subresource.is_empty())
+            .map(|(manager, entry)| (entry.time.clone(), manager.clone()))
             .collect();
         if updaters.len() <= MAX_UPDATERS {
             return;
         }
+
         updaters.sort();
+        // One more than the excess, because the merged entry is an updater too.
         let surplus = updaters.len() - MAX_UPDATERS + 1;
         let mut ancient = ManagerEntry::default();
         for (_, manager) in updaters.iter().take(surplus) {
@@ -324,6 +329,7 @@ impl ManagedFields {
                 ancient.time = fields.time;
             }
         }
+
         if let Some((_, last)) = updaters.get(surplus - 1) {
             let manager = Manager {
                 name: ANCIENT_CHANGES_MANAGER.into(),

@@ -130,40 +130,50 @@ impl Comparison {
 
 /// Compares `old` with `new`.
 pub(crate) fn compare(node: &SchemaNode, old: &Value, new: &Value) -> Comparison {
-    let empty = Map::new();
-    let map = |value: &Value| value.as_object().map(Map::len);
-    let mut comparison = Comparison::default();
-    let old_items = old.as_object().unwrap_or(&empty);
-    let new_items = new.as_object().unwrap_or(&empty);
-    if map(old).is_some() || map(new).is_some() {
-        let mut keys: Vec<&String> = old_items.keys().chain(new_items.keys()).collect();
-        keys.sort();
-        keys.dedup();
-        for key in keys {
-            compare_element(
-                field(node, key).0,
-                &PathElement::field(key),
-                old_items.get(key),
-                new_items.get(key),
-                &mut comparison,
-            );
-        }
-        return comparison;
+    if old.is_object() || new.is_object() {
+        compare_objects(node, old, new)
+    } else {
+        compare_lists(node, old, new)
     }
-    let list = |value: &Value| {
-        let items = value.as_array().and_then(|l| items(node, l));
-        items.map(|(_, all)| all.into_iter().map(|(e, v)| (e, v.clone())).collect::<BTreeMap<_, _>>())
-    };
-    let old_items = list(old).unwrap_or_default();
-    let new_items = list(new).unwrap_or_default();
+}
+
+/// Compares two values field by field. One that is not an object has no fields.
+fn compare_objects(node: &SchemaNode, old: &Value, new: &Value) -> Comparison {
+    let empty = Map::new();
+    let old_fields = old.as_object().unwrap_or(&empty);
+    let new_fields = new.as_object().unwrap_or(&empty);
+
+    let mut keys: Vec<&String> = old_fields.keys().chain(new_fields.keys()).collect();
+    keys.sort();
+    keys.dedup();
+
+    let mut comparison = Comparison::default();
+    for key in keys {
+        let (child, _) = field(node, key);
+        let element = PathElement::field(key);
+        compare_element(
+            child,
+            &element,
+            old_fields.get(key),
+            new_fields.get(key),
+            &mut comparison,
+        );
+    }
+    comparison
+}
+
+/// Compares two values item by item. One that is not an associative list has no items.
+fn compare_lists(node: &SchemaNode, old: &Value, new: &Value) -> Comparison {
+    let old_items = items_by_element(node, old);
+    let new_items = items_by_element(node, new);
+    let added = new_items.keys().filter(|element| !old_items.contains_key(*element));
     let inner = match node {
         SchemaNode::List(inner, _) => inner,
         _ => ANY,
     };
-    for element in old_items
-        .keys()
-        .chain(new_items.keys().filter(|e| !old_items.contains_key(*e)))
-    {
+
+    let mut comparison = Comparison::default();
+    for element in old_items.keys().chain(added) {
         compare_element(
             inner,
             element,
@@ -173,6 +183,13 @@ pub(crate) fn compare(node: &SchemaNode, old: &Value, new: &Value) -> Comparison
         );
     }
     comparison
+}
+
+fn items_by_element(node: &SchemaNode, value: &Value) -> BTreeMap<PathElement, Value> {
+    let Some((_, all)) = value.as_array().and_then(|list| items(node, list)) else {
+        return BTreeMap::new();
+    };
+    all.into_iter().map(|(element, item)| (element, item.clone())).collect()
 }
 
 /// Compares the values at one element of two containers.
@@ -191,6 +208,7 @@ fn compare_element(
     };
     let leaf = |value: Option<&Value>| value.is_some_and(|v| is_leaf(node, v));
     let is_atomic = leaf(old) || leaf(new) || (empty(old) && empty(new));
+
     match (old, new) {
         (Some(old), Some(new)) if is_atomic && old != new => {
             comparison.modified.members.insert(element.clone());
@@ -203,6 +221,7 @@ fn compare_element(
         }
         _ => {}
     }
+
     if !is_atomic {
         let child = compare(node, old.unwrap_or(&Value::Null), new.unwrap_or(&Value::Null));
         comparison.insert_child(element, child);
@@ -241,6 +260,7 @@ fn merge_items(node: &SchemaNode, old: &[(PathElement, &Value)], new: &[(PathEle
     let mut left = old.iter().peekable();
     let mut right = new.iter().peekable();
     let mut merged = Vec::new();
+
     loop {
         if let Some((element, value)) = left.peek() {
             if !in_new.contains_key(element) {
@@ -254,11 +274,13 @@ fn merge_items(node: &SchemaNode, old: &[(PathElement, &Value)], new: &[(PathEle
                 continue;
             }
         }
+
         let Some((element, value)) = right.next() else { break };
         match in_old.get(element) {
             Some(old_value) => merged.push(merge(node, old_value, value)),
             None => merged.push((*value).clone()),
         }
+
         if left.peek().is_some_and(|(e, _)| e == element) {
             left.next();
         }
@@ -279,8 +301,9 @@ pub(crate) fn remove(node: &SchemaNode, value: &Value, to_remove: &FieldSet) -> 
                 if to_remove.members.contains(&element) {
                     continue;
                 }
+                let (schema, _) = field(node, key);
                 let left = match to_remove.children.get(&element) {
-                    Some(child) => remove(field(node, key).0, inner, child),
+                    Some(child) => remove(schema, inner, child),
                     None => Some(inner.clone()),
                 };
                 if let Some(left) = left {

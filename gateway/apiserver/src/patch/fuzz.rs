@@ -99,6 +99,7 @@ fn edit(doc: &Value, path: &[String], action: &Edit<'_>) -> Option<Value> {
             Edit::Remove => None,
         };
     };
+
     let mut doc = doc.clone();
     let last = rest.is_empty();
     match (&mut doc, action) {

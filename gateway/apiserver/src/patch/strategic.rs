@@ -26,10 +26,12 @@ pub(super) fn merge(target: &mut Value, patch: &Value, node: &SchemaNode, depth:
             "the patch is nested deeper than {MAX_DEPTH} levels"
         )));
     }
+
     let Value::Object(changes) = patch else {
         *target = patch.clone();
         return Ok(());
     };
+
     if !target.is_object() || matches!(directive(patch)?, Some("replace" | "delete")) {
         *target = Value::Object(Map::new());
     }
@@ -37,10 +39,12 @@ pub(super) fn merge(target: &mut Value, patch: &Value, node: &SchemaNode, depth:
     if directive(patch)? == Some("delete") {
         return Ok(());
     }
+
     if let Some(Value::Array(retained)) = changes.get(RETAIN_KEYS) {
         let retained: HashSet<&str> = retained.iter().filter_map(Value::as_str).collect();
         map.retain(|name, _| retained.contains(name.as_str()));
     }
+
     for (name, change) in changes {
         if let Some(list) = name.strip_prefix(DELETE_FROM_PRIMITIVE_LIST) {
             let to_delete: HashSet<&Value> = change.as_array().into_iter().flatten().collect();
@@ -60,13 +64,14 @@ pub(super) fn merge(target: &mut Value, patch: &Value, node: &SchemaNode, depth:
             }
         }
     }
+
     for (name, order) in changes {
-        let list = name
-            .strip_prefix(SET_ELEMENT_ORDER)
-            .and_then(|list| Some((map.get_mut(list)?, child_schema(node, list))));
-        if let (Some((Value::Array(items), node)), Value::Array(order)) = (list, order) {
+        if let Some(list) = name.strip_prefix(SET_ELEMENT_ORDER)
+            && let Some(Value::Array(items)) = map.get_mut(list)
+            && let Value::Array(order) = order
+        {
             check_item_count(items.len().max(order.len()))?;
-            reorder(items, order, merge_key(node));
+            reorder(items, order, merge_key(child_schema(node, list)));
         }
     }
     Ok(())
@@ -117,10 +122,12 @@ fn merge_list(
         *target = Value::Array(Vec::new());
     }
     let Value::Array(items) = target else { return Ok(()) };
+
     if *order == ListType::Atomic {
         *items = changes.to_vec();
         return Ok(());
     }
+
     check_item_count(items.len().max(changes.len()))?;
     let key = match order {
         ListType::Keys(keys) => keys.first().map(String::as_str).unwrap_or_default(),
@@ -134,12 +141,14 @@ fn merge_list(
             return Ok(());
         }
     };
+
     for change in changes {
         let directive = directive(change)?;
         if directive == Some("replace") {
             items.clear();
             continue;
         }
+
         let id = change
             .get(key)
             .ok_or_else(|| bad_request(format!("map: {change} does not contain declared merge key: {key}")))?;
@@ -165,10 +174,12 @@ fn reorder(items: &mut [Value], order: &[Value], key: Option<&str>) {
     fn id<'a>(item: &'a Value, key: Option<&str>) -> Option<&'a Value> {
         key.map_or(Some(item), |key| item.get(key))
     }
+
     // In reverse, so that the first mention of an item counts.
     let entries = order.iter().enumerate().rev();
     let ranks: HashMap<&Value, usize> = entries.filter_map(|(at, entry)| Some((id(entry, key)?, at))).collect();
     let rank = |item: &Value| ranks.get(id(item, key)?).copied();
+
     let positions: Vec<usize> = (0..items.len()).filter(|at| rank(&items[*at]).is_some()).collect();
     let mut named: Vec<Value> = positions.iter().map(|at| items[*at].clone()).collect();
     named.sort_by_cached_key(|item| rank(item));

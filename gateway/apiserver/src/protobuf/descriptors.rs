@@ -377,6 +377,7 @@ impl FieldType {
                 .map(|(key, _)| type_error(&format!("{path}[{key}]"), expected))
                 .collect()
         };
+
         match self {
             Self::String => require(value.is_string(), "must be a string"),
             Self::Bool => require(value.is_boolean(), "must be true or false"),

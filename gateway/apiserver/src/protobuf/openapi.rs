@@ -74,9 +74,11 @@ const EXTENSION_FIELD: u64 = 31;
 /// Encodes a whole document.
 pub(crate) fn document(document: &Value) -> Vec<u8> {
     let text = |value: &Value| value.as_str().unwrap_or_default().as_bytes().to_vec();
+
     let mut info = Vec::new();
     put_bytes(&mut info, 1, &text(&document["info"]["title"]));
     put_bytes(&mut info, 2, &text(&document["info"]["version"]));
+
     let mut out = Vec::new();
     put_bytes(&mut out, 1, &text(&document["swagger"]));
     put_bytes(&mut out, 2, &info);
@@ -104,6 +106,7 @@ fn schema(value: &Value) -> Vec<u8> {
 fn put_field(out: &mut Vec<u8>, number: u64, ty: FieldType, value: &Value) {
     let items = || value.as_array().into_iter().flatten();
     let text = |value: &Value| value.as_str().unwrap_or_default().as_bytes().to_vec();
+
     match ty {
         FieldType::String => put_bytes(out, number, &text(value)),
         FieldType::StringList => items().for_each(|item| put_bytes(out, number, &text(item))),

@@ -20,28 +20,28 @@ const MAX_LINE: usize = 4 * 1024 * 1024;
 /// If the client accepts only protobuf objects, returns its headers rewritten to accept JSON.
 pub(crate) fn json_accept_headers(headers: &HeaderMap) -> Option<HeaderMap> {
     let values = headers.get_all(ACCEPT).iter().filter_map(|v| v.to_str().ok());
-    let mut ranges = values
-        .flat_map(|v| v.split(','))
-        .map(str::trim)
-        .filter(|r| !r.is_empty())
-        .peekable();
-    ranges.peek()?;
-    let is_protobuf_object = |range: &str| {
-        let mut parts = range.split(';').map(str::trim);
-        parts.next() == Some(MEDIA_TYPE) && parts.all(|p| !p.starts_with("as="))
-    };
-    if !ranges.all(is_protobuf_object) {
+    let ranges = values.flat_map(|value| value.split(',')).map(str::trim);
+    let ranges: Vec<&str> = ranges.filter(|range| !range.is_empty()).collect();
+    if ranges.is_empty() || !ranges.into_iter().all(is_protobuf_object) {
         return None;
     }
+
     let mut headers = headers.clone();
     headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
     Some(headers)
+}
+
+/// Returns true if a media range asks for protobuf, and not for another form such as a table.
+fn is_protobuf_object(range: &str) -> bool {
+    let mut parts = range.split(';').map(str::trim);
+    parts.next() == Some(MEDIA_TYPE) && parts.all(|parameter| !parameter.starts_with("as="))
 }
 
 /// Transcodes a JSON response to protobuf. `message` describes the objects in it.
 pub(crate) async fn transcode(response: Response, message: &'static Message, is_watch: bool) -> ApiResult<Response> {
     let (mut head, mut body) = response.into_parts();
     head.headers.remove(CONTENT_LENGTH);
+
     if is_watch {
         let media = HeaderValue::from_static("application/vnd.kubernetes.protobuf;stream=watch");
         head.headers.insert(CONTENT_TYPE, media);
@@ -52,17 +52,10 @@ pub(crate) async fn transcode(response: Response, message: &'static Message, is_
             ready: VecDeque::new(),
         };
         let frames = stream::try_unfold(transcoder, EventTranscoder::next);
-        return Ok(Response::from_parts(
-            head,
-            BodyExt::boxed_unsync(StreamBody::new(frames)),
-        ));
+        let body = BodyExt::boxed_unsync(StreamBody::new(frames));
+        return Ok(Response::from_parts(head, body));
     }
-    let encode_error = |reason: &str| {
-        Box::new(Status::new(
-            Reason::InternalError,
-            format!("cannot encode the response: {reason}"),
-        ))
-    };
+
     let mut text = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| encode_error(&error.to_string()))?;
@@ -70,9 +63,15 @@ pub(crate) async fn transcode(response: Response, message: &'static Message, is_
             text.extend_from_slice(&data);
         }
     }
+
     let value: Value = serde_json::from_slice(&text).map_err(|error| encode_error(&error.to_string()))?;
     head.headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     Ok(Response::from_parts(head, body::full(encode_object(message, &value))))
+}
+
+fn encode_error(reason: &str) -> Box<Status> {
+    let message = format!("cannot encode the response: {reason}");
+    Box::new(Status::new(Reason::InternalError, message))
 }
 
 /// Encodes an object, a list or a `Status`.

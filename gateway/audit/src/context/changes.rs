@@ -53,10 +53,12 @@ pub(super) fn annotate(event: &mut AuditEvent, kind: &KindName, old: &Value, new
     {
         event.annotate(ACTION, action);
     }
+
     let public = PUBLIC_FIELDS.iter().find(|(public, _)| public == kind);
     let mut changes = changed_fields(old, new, public.map_or("", |(_, fields)| fields));
     let encode = |changes: &[FieldChange]| serde_json::json!(changes).to_string();
     let fits = |changes: &[FieldChange]| changes.len() <= MAX_FIELDS && encode(changes).len() <= MAX_BYTES;
+    // First leave out the values, and then the last fields.
     if !fits(&changes) {
         changes = changed_fields(old, new, "");
     }
@@ -67,6 +69,7 @@ pub(super) fn annotate(event: &mut AuditEvent, kind: &KindName, old: &Value, new
             ..FieldChange::default()
         });
     }
+
     if !changes.is_empty() {
         event.annotate(CHANGES, encode(&changes));
     }
@@ -75,22 +78,25 @@ pub(super) fn annotate(event: &mut AuditEvent, kind: &KindName, old: &Value, new
 /// Returns the name of the command that has this effect on a tenant cluster or a space.
 fn action(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Option<&'static str> {
     let target = &new.status.placement.requested_cluster;
+    let has_new_target = !target.is_empty() && *target != old.status.placement.requested_cluster;
     let was_asleep = old.status.is_asleep();
     let is_asleep = new.status.is_asleep();
-    let is_shared = old.spec.access != new.spec.access || old.spec.extra_access_rules != new.spec.extra_access_rules;
-    let actions = [
-        ("transfer", old.spec.owner != new.spec.owner),
-        ("share", is_shared),
-        (
-            "move",
-            !target.is_empty() && *target != old.status.placement.requested_cluster,
-        ),
-        ("move", old.spec.cluster_ref.cluster != new.spec.cluster_ref.cluster),
-        ("upgrade", versions(old) != versions(new)),
-        ("sleep", is_asleep && !was_asleep),
-        ("wake", was_asleep && !is_asleep),
-    ];
-    actions.into_iter().find_map(|(name, applies)| applies.then_some(name))
+
+    if old.spec.owner != new.spec.owner {
+        Some("transfer")
+    } else if old.spec.access != new.spec.access || old.spec.extra_access_rules != new.spec.extra_access_rules {
+        Some("share")
+    } else if has_new_target || old.spec.cluster_ref.cluster != new.spec.cluster_ref.cluster {
+        Some("move")
+    } else if versions(old) != versions(new) {
+        Some("upgrade")
+    } else if is_asleep && !was_asleep {
+        Some("sleep")
+    } else if was_asleep && !is_asleep {
+        Some("wake")
+    } else {
+        None
+    }
 }
 
 /// Returns the requested versions of the template, of Kubernetes and of the chart.

@@ -118,18 +118,24 @@ impl Body {
 pub(crate) fn serialize_bounded(mut event: AuditEvent) -> String {
     loop {
         let text = event.to_string();
+        if text.len() <= MAX_EVENT_BYTES {
+            return text;
+        }
+
         let body = match (&event.response_object, &event.request_object) {
-            _ if text.len() <= MAX_EVENT_BYTES => return text,
             (Some(_), _) => Body::Response,
             (None, Some(_)) => Body::Request,
             (None, None) => break,
         };
         body.set(&mut event, Err(Omitted("the event would be too long".to_owned())));
     }
-    for user in event.impersonated_user.iter_mut().chain([&mut event.user]) {
+
+    event.user.groups = Some(Vec::new());
+    if let Some(user) = &mut event.impersonated_user {
         user.groups = Some(Vec::new());
     }
     event.annotate("hanse.dev/omitted", "groups");
+
     // Escaping can double the length of every field. The store would reject the event together with its whole batch.
     if event.to_string().len() > MAX_EVENT_BYTES {
         event.request_uri = bounded(&event.request_uri);
@@ -145,6 +151,7 @@ pub(super) fn build(context: &AuditContext, request: &ParsedRequest, now: Timest
     let caller = context.user_info();
     let anonymous = || AuditUser::in_groups("system:anonymous", vec!["system:unauthenticated".into()]);
     let user_agent = context.user_agent.as_ref().and_then(|agent| agent.to_str().ok());
+
     let mut event = AuditEvent {
         audit_id: context.id.clone(),
         stage: AuditStage::RequestReceived,
@@ -278,7 +285,7 @@ mod tests {
     use http::Request;
     use serde_json::json;
 
-    static REGISTRY: ServedKinds = ServedKinds {
+    static SERVED_KINDS: ServedKinds = ServedKinds {
         kinds: Vec::new(),
         special: &[],
     };
@@ -293,7 +300,7 @@ mod tests {
             "id".into(),
             &request,
             Destination::Server,
-            &REGISTRY,
+            &SERVED_KINDS,
             "127.0.0.1".parse().unwrap(),
             Timestamp::from_millis(1_700_000_000_123),
         )

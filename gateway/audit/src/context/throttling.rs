@@ -36,9 +36,11 @@ impl AuditContext {
         let parsed = self.parse_request();
         let is_management = matches!(self.destination, Destination::Management { .. });
         let is_change = is_management && !matches!(self.method, Method::GET | Method::HEAD);
+
         let stages = [AuditStage::ResponseStarted, AuditStage::ResponseComplete];
         let rule = self.match_rule(policy, &parsed);
         let has_rule = rule.is_some_and(|rule| stages.into_iter().any(|stage| rule.records_stage(stage)));
+
         // Ordinary writes inside clusters are never rejected. They are summarized instead.
         let is_protected = !is_management && parsed.info.as_ref().and_then(classify) == Some(EventClass::Protected);
         let needs_event = (is_protected || parsed.info.as_ref().is_some_and(is_sensitive))
@@ -46,13 +48,15 @@ impl AuditContext {
         if !is_change && !has_rule && !needs_event {
             return None;
         }
+
         // These writes are normally not audited, and clients fail without them.
         let resource = parsed.info.as_ref().map_or("", |info| info.resource.as_str());
         let is_routine = matches!(resource, "leases" | "events" | "selves") || resource.ends_with("reviews");
-        Some(match self.method == Method::DELETE || is_routine {
-            true => Priority::High,
-            false => Priority::Normal,
-        })
+        if self.method == Method::DELETE || is_routine {
+            Some(Priority::High)
+        } else {
+            Some(Priority::Normal)
+        }
     }
 
     /// Pays for one event.

@@ -1,9 +1,10 @@
 //! Adds the audit events of a change to the transaction that makes the change.
 
 use super::event::{self, Body};
-use super::{AuditContext, changes};
+use super::{AuditContext, ParsedRequest, changes};
 use crate::budget::BYTES_PER_EVENT;
 use crate::policy::{self, AuditLevel, AuditPolicy};
+use hanse_api::Timestamp;
 use hanse_api::access::Owner;
 use hanse_api::audit_event::{AuditEvent, AuditUser};
 use hanse_api::json;
@@ -73,7 +74,7 @@ impl AuditWriter {
 
     /// Returns the served kind of a stored object.
     fn served(&self, key: &ObjectKey) -> Option<&'static dyn Kind> {
-        let kinds = self.backend.registry.kinds.iter().copied();
+        let kinds = self.backend.served_kinds.kinds.iter().copied();
         // A project is also served as a namespace, which has few of its fields.
         let serving = kinds.filter(|kind| *kind.stored_as() == key.kind);
         serving.min_by_key(|kind| (kind.info().is_alias, *kind.names() != key.kind))
@@ -109,6 +110,66 @@ impl AuditWriter {
             Body::Response.set(event, stored);
         }
     }
+
+    /// Builds the event of one write. `rule_level` is the level of the rule that matches the request, if one does.
+    fn change_event(
+        &self,
+        op: &Op,
+        replaced: &[(&ObjectKey, StoredObject)],
+        parsed: &ParsedRequest,
+        rule_level: Option<AuditLevel>,
+        now: Timestamp,
+    ) -> AuditEvent {
+        let key = op.key();
+        let request_info = parsed.info.as_ref().filter(|info| info.resource == key.kind.plural);
+        let mut reference = event::stored_object(key);
+        reference.uid = written_uid(op).unwrap_or_default();
+        if let Some(info) = request_info {
+            reference.subresource = event::bounded(&info.subresource);
+        }
+
+        // A change always has an event, regardless of the rules. Otherwise the hash chain would not cover it.
+        let level = match rule_level {
+            Some(level) if !policy::is_hidden(self.context.served_kinds, &key.kind) => level.max(AuditLevel::Metadata),
+            _ => AuditLevel::Metadata,
+        };
+
+        let code = if matches!(op, Op::Create { .. }) { 201 } else { 200 };
+        let mut event = event::build(&self.context, parsed, now).completed(code);
+        event.level = level;
+        event.object_ref = Some(reference);
+        if let (None, Some(user)) = (self.context.user_info(), self.context.login_user.get()) {
+            event.user = AuditUser::named(&event::bounded(user));
+        }
+
+        let is_request_target = request_info.is_some_and(|info| info.name.is_empty() || info.name == key.name);
+        if is_request_target && parsed.verb == "delete" && matches!(op, Op::Delete { .. }) {
+            // The response to a delete request is a Status that names the deleted object.
+            let status = event.response_status.get_or_insert_default();
+            status.status = "Success".into();
+            status.details = Some(Details {
+                name: key.name.clone(),
+                group: key.kind.group.to_owned(),
+                kind: key.kind.plural.to_owned(),
+                ..Details::default()
+            });
+        }
+
+        self.add_changes(&mut event, op, replaced);
+        self.add_bodies(&mut event, op, is_request_target);
+        event
+    }
+}
+
+/// Returns the UID of the object that `op` creates or updates.
+fn written_uid(op: &Op) -> Option<String> {
+    match op {
+        Op::Create { value, .. } | Op::Update { value, .. } => {
+            let object = json::from_slice::<Object<IgnoredAny, IgnoredAny>>(value).ok()?;
+            Some(event::bounded(&object.metadata.uid))
+        }
+        Op::Delete { .. } | Op::Overwrite { .. } | Op::Require { .. } | Op::RequireNone { .. } => None,
+    }
 }
 
 impl AuditAuthor for AuditWriter {
@@ -119,58 +180,20 @@ impl AuditAuthor for AuditWriter {
     fn events(&self, ops: &[Op], replaced: &[(&ObjectKey, StoredObject)]) -> Vec<String> {
         let now = self.backend.clock.wall();
         let parsed = self.context.parse_request();
-        let is_audited = |op: &&Op| op.is_write() && op.key().kind.traits.audit != Audit::Never;
         self.record_login_user(ops);
         self.pay_for_history(ops);
-        let rule_level = self
-            .context
-            .match_rule(&self.policy, &parsed)
-            .map(|rule_match| rule_match.level);
-        let event = |op: &Op| {
-            let object = match op {
-                Op::Create { value, .. } | Op::Update { value, .. } => {
-                    json::from_slice::<Object<IgnoredAny, IgnoredAny>>(value).ok()
-                }
-                Op::Delete { .. } | Op::Overwrite { .. } | Op::Require { .. } | Op::RequireNone { .. } => None,
-            };
-            let key = op.key();
-            let mut reference = event::stored_object(key);
-            reference.uid = object
-                .map(|object| event::bounded(&object.metadata.uid))
-                .unwrap_or_default();
-            let request_info = parsed.info.as_ref().filter(|info| info.resource == key.kind.plural);
-            if let Some(info) = request_info {
-                reference.subresource = event::bounded(&info.subresource);
-            }
-            // A change always has an event, regardless of the rules. Otherwise the hash chain would not cover it.
-            let level = match rule_level {
-                Some(level) if !policy::is_hidden(self.context.registry, &key.kind) => level.max(AuditLevel::Metadata),
-                _ => AuditLevel::Metadata,
-            };
-            let code = if matches!(op, Op::Create { .. }) { 201 } else { 200 };
-            let mut event = event::build(&self.context, &parsed, now).completed(code);
-            (event.level, event.object_ref) = (level, Some(reference));
-            if let (None, Some(user)) = (self.context.user_info(), self.context.login_user.get()) {
-                event.user = AuditUser::named(&event::bounded(user));
-            }
-            let is_request_target = request_info.is_some_and(|info| info.name.is_empty() || info.name == key.name);
-            if is_request_target && parsed.verb == "delete" && matches!(op, Op::Delete { .. }) {
-                // The response to a delete request is a Status that names the deleted object.
-                let status = event.response_status.get_or_insert_default();
-                status.status = "Success".into();
-                status.details = Some(Details {
-                    name: key.name.clone(),
-                    group: key.kind.group.to_owned(),
-                    kind: key.kind.plural.to_owned(),
-                    ..Details::default()
-                });
-            }
-            self.add_changes(&mut event, op, replaced);
-            self.add_bodies(&mut event, op, is_request_target);
+
+        let rule_match = self.context.match_rule(&self.policy, &parsed);
+        let rule_level = rule_match.map(|rule_match| rule_match.level);
+
+        let is_audited = |op: &&Op| op.is_write() && op.key().kind.traits.audit != Audit::Never;
+        let mut events = Vec::new();
+        for op in ops.iter().filter(is_audited) {
+            let event = self.change_event(op, replaced, &parsed, rule_level, now);
             self.context.spend();
-            event::serialize_bounded(event)
-        };
-        let events: Vec<String> = ops.iter().filter(is_audited).map(event).collect();
+            events.push(event::serialize_bounded(event));
+        }
+
         if !events.is_empty() {
             self.context.has_change_events.store(true, Ordering::Relaxed);
         }

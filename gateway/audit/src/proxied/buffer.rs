@@ -81,13 +81,15 @@ impl EventBuffer {
             self.events.push(serialize_bounded(event));
             return true;
         }
+
         let summaries = self.summaries.entry(account.to_owned()).or_default();
         let key = Some(summary_key(&event));
         let has_capacity = summaries.len() < MAX_SUMMARIES || summaries.contains_key(&key);
+        // Beyond the limit, all other requests of the account share one summary.
+        let key = if has_capacity { key } else { None };
+
         let time = event.stage_timestamp.clone();
-        let summary = summaries
-            .entry(key.filter(|_| has_capacity))
-            .or_insert(Summary { event, count: 0 });
+        let summary = summaries.entry(key).or_insert(Summary { event, count: 0 });
         summary.count += 1;
         summary.event.stage_timestamp = time;
         false
@@ -115,6 +117,7 @@ impl Summary {
         if count == 1 {
             return serialize_bounded(event);
         }
+
         event.request_uri.clear();
         if let Some(object) = &mut event.object_ref {
             object.name.clear();
@@ -130,6 +133,7 @@ impl Summary {
                 ..AuditEvent::default()
             };
         }
+
         event.annotate(COUNT, count.to_string());
         event.annotate(
             "hanse.dev/aggregated",

@@ -25,8 +25,10 @@ use tokio_util::sync::CancellationToken;
 
 /// Poll interval when there are no new events.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Initial and maximum delay between retries.
-const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
+/// Delay before the first retry.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Maximum delay between retries.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Maximum number of events per delivery.
 const MAX_BATCH: usize = 400;
 /// Maximum size of a delivery in bytes. Web servers often limit request bodies to 1 MiB.
@@ -221,14 +223,16 @@ impl Feed {
         open_sink: impl Fn() -> Box<dyn Sink> + Send,
         stop: CancellationToken,
     ) -> Result<(), BoxError> {
-        let mut backoff = Backoff::new(RETRY_DELAY.0, RETRY_DELAY.1);
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         let mut destination = open_sink();
         let mut cursor = None;
+
         loop {
             let status = tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 status = self.deliver_next(destination.as_mut(), &mut cursor) => status,
             };
+
             let delay = match status {
                 Ok(FeedStatus::Delivered) => {
                     backoff.reset();
@@ -243,7 +247,9 @@ impl Feed {
                 }
                 Err(error) => {
                     self.metrics.failures.inc();
-                    (destination, cursor) = (open_sink(), None);
+                    destination = open_sink();
+                    cursor = None;
+
                     let delay = backoff.next(self.rng.as_ref());
                     tracing::warn!(
                         sink = self.name,
@@ -254,6 +260,7 @@ impl Feed {
                     delay
                 }
             };
+
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 () = self.clock.sleep(delay) => {}
@@ -272,10 +279,12 @@ impl Feed {
             self.metrics.set_lag(0, Duration::ZERO);
             return Ok(FeedStatus::Idle);
         }
+
         let from = match *cursor {
             Some(cursor) => cursor,
             None => *cursor.insert(self.with_store_timeout(Cursor::read(&self.objects, &self.name)).await?),
         };
+
         let page = Page {
             limit: i64::try_from(MAX_BATCH).unwrap_or(i64::MAX),
             after: Some((String::new(), name(from.sequence))),
@@ -289,21 +298,20 @@ impl Feed {
             self.metrics.set_lag(0, Duration::ZERO);
             return Ok(FeedStatus::Idle);
         };
+
         let waiting = i64::try_from(list.items.len()).unwrap_or(i64::MAX);
         let age = self.clock.wall().since(batch.first_at);
         self.metrics.set_lag(waiting.saturating_add(list.remaining), age);
-        match timeout(
-            self.clock.as_ref(),
-            DELIVERY_TIMEOUT,
-            destination.deliver(&batch.events),
-        )
-        .await
-        {
+
+        let delivery = destination.deliver(&batch.events);
+        match timeout(self.clock.as_ref(), DELIVERY_TIMEOUT, delivery).await {
             Ok(delivered) => delivered.map_err(|error| error.to_string())?,
             Err(_) => return Err(format!("delivery timed out after {} s", DELIVERY_TIMEOUT.as_secs())),
         }
+
         let advanced = from.advance(&self.objects, &self.name, batch.last);
         *cursor = Some(self.with_store_timeout(advanced).await?);
+
         self.metrics.delivered.inc_by(batch.events.len() as u64);
         if batch.missing > 0 {
             self.metrics.lost.inc_by(batch.missing);

@@ -64,6 +64,7 @@ impl Sink for FileWriter {
         let now = self.config.clock.wall();
         // The lock is held for the whole write, even if the caller stops waiting.
         let work = move || append(&mut open.lock(), &settings, &lines, now);
+
         let path = self.config.settings.path.display();
         match tokio::task::spawn_blocking(work).await {
             Ok(Ok(())) => Ok(()),
@@ -80,6 +81,7 @@ fn append(open: &mut Option<File>, settings: &FileSink, lines: &str, now: Timest
         Some(file) => file,
         None => open_for_append(path)?,
     };
+
     let size = file.metadata()?.len();
     let additional = lines.len() as u64;
     let max_bytes = settings.max_mib.saturating_mul(1024 * 1024);
@@ -88,6 +90,7 @@ fn append(open: &mut Option<File>, settings: &FileSink, lines: &str, now: Timest
         file = open_for_append(path)?;
         prune_rotated(settings, now)?;
     }
+
     let before = file.metadata()?.len();
     let written = file.write_all(lines.as_bytes()).and_then(|()| file.sync_data());
     if written.is_err() {
@@ -117,11 +120,13 @@ fn open_for_append(path: &Path) -> io::Result<File> {
     if is_new {
         sync_parent_dir(path)?;
     }
+
     let size = file.metadata()?.len();
     let tail = size.min(MAX_LINE_BYTES);
     file.seek(SeekFrom::Start(size - tail))?;
     let mut last = Vec::new();
     (&mut file).take(tail).read_to_end(&mut last)?;
+
     let complete_len = match last.iter().rposition(|byte| *byte == b'\n') {
         Some(at) => size - tail + at as u64 + 1,
         None if tail == size => 0,
@@ -160,15 +165,13 @@ fn stamp(at: Timestamp) -> String {
 fn rotated_path(path: &Path, now: Timestamp) -> io::Result<PathBuf> {
     let existing = rotated_stamps(path)?;
     let (prefix, suffix) = rotated_name_parts(path);
-    let stamp = |n| stamp(now.plus(Duration::from_millis(n)));
-    let latest = |stamp: &String| existing.iter().all(|other| other < stamp);
+    let candidates = || (0..MAX_NAME_ATTEMPTS).map(|millis| stamp(now.plus(Duration::from_millis(millis))));
+    let is_latest = |candidate: &String| existing.iter().all(|other| other < candidate);
+    let is_free = |candidate: &String| !existing.contains(candidate);
+
     // If the clock was set back, existing names may be in the future. Use any free name then.
-    let next = (0..MAX_NAME_ATTEMPTS).map(stamp).find(latest);
-    let next = next.or_else(|| {
-        (0..MAX_NAME_ATTEMPTS)
-            .map(stamp)
-            .find(|stamp| !existing.contains(stamp))
-    });
+    let next = candidates().find(is_latest).or_else(|| candidates().find(is_free));
+
     let next = next.ok_or_else(|| io::Error::other("no free name for the rotated file"))?;
     Ok(path.with_file_name(format!("{prefix}{next}{suffix}")))
 }

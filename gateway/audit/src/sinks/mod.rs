@@ -143,6 +143,7 @@ pub fn start(
     if sinks.sinks.is_empty() {
         return;
     }
+
     let sink_metrics = feed::SinkMetricFamilies::new(metrics);
     for sink in &sinks.sinks {
         let feed = feed::Feed {
@@ -152,6 +153,7 @@ pub fn start(
             name: sink.name.clone(),
             metrics: sink_metrics.for_sink(&sink.name),
         };
+
         let name = format!("audit sink {}", sink.name);
         let sink = sink.clone();
         let run = feed.run(move || sink.open(), stop.phase(Phase::Controllers));

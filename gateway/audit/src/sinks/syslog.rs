@@ -85,6 +85,7 @@ impl SyslogWriter {
             Some(socket) => socket,
             None => self.connect().await?,
         };
+
         let messages = events.iter().map(|event| self.config.message(event));
         match &mut socket {
             Socket::Unix(unix) => {
@@ -104,6 +105,7 @@ impl SyslogWriter {
                 stream.flush().await?;
             }
         }
+
         self.socket = Some(socket);
         Ok(())
     }

@@ -136,6 +136,7 @@ impl ActivityTracker {
             let key = activity_key(name);
             let stored = self.objects.get_local(&key).await?;
             let stored_time = stored.as_ref().map(decode);
+
             if stored_time.is_some_and(|stored_time| stored_time >= *last) {
                 done.push((name, *last));
                 continue;
@@ -143,13 +144,16 @@ impl ActivityTracker {
             if !all && !is_due(*last, stored_time, now) {
                 continue;
             }
+
             let activity = KeyActivity::new(&KEY_ACTIVITIES, "", name, KeyActivitySpec { last: *last });
             ops.push(Op::put(key, &activity, stored.map(|stored| stored.revision))?);
             done.push((name, *last));
         }
+
         if !ops.is_empty() {
             self.objects.commit(ops).await?;
         }
+
         let mut pending = self.pending.lock();
         for (name, last) in done {
             if pending.get(name) == Some(&last) {

@@ -3,7 +3,7 @@
 //!
 //! All of these are older than the key, so a replica that has the key has applied them.
 
-use super::{Authenticator, LOGIN_KEY_TYPE, sessions};
+use super::{Authenticator, LOGIN_KEY_TYPE, earliest, sessions};
 use hanse_api::Timestamp;
 use hanse_api::access::access_key::scope_uid;
 use hanse_api::access::{
@@ -84,6 +84,7 @@ impl Authenticator {
             if valid.chain.len() >= MAX_CHAIN_LEN {
                 return Err(invalid("it derives from too long a chain of keys"));
             }
+
             let (ancestor, above) = self
                 .validate_one_key(&parent)
                 .await
@@ -91,19 +92,23 @@ impl Authenticator {
                     Reason::Unauthorized => invalid(format!("it derives from the key {name:?}, and {}", error.message)),
                     _ => error,
                 })?;
-            valid.expires = [valid.expires, ancestor.expires].into_iter().flatten().min();
+
+            valid.expires = earliest(valid.expires, ancestor.expires);
             valid.has_idle_timeout |= ancestor.has_idle_timeout;
             valid.ignores_activity |= ancestor.ignores_activity;
+
             let lifetime = valid.parent.get_or_insert(ParentLifetime {
                 expires: None,
                 has_idle_timeout: false,
                 logged_in: ancestor.logged_in,
             });
-            lifetime.expires = [lifetime.expires, ancestor.expires].into_iter().flatten().min();
+            lifetime.expires = earliest(lifetime.expires, ancestor.expires);
             lifetime.has_idle_timeout |= ancestor.has_idle_timeout;
+
             valid.chain.push(reference);
             next = above;
         }
+
         Ok(valid)
     }
 
@@ -117,12 +122,14 @@ impl Authenticator {
     /// Validates a key apart from its parent, which it returns.
     async fn validate_one_key(&self, key: &Stored<AccessKey>) -> ApiResult<(ValidKey, Option<KeyReference>)> {
         self.check_lifetime(key).await?;
+
         let owner_name = key.spec.owner();
         let binding = key.spec.binding.as_ref();
         let binding = binding.ok_or_else(|| invalid("it is not bound to an owner"))?;
         let is_same_owner = |owner: &LiveSubject| owner.uid == binding.owner_uid;
         let owner = self.live_subject(&owner_name).await?.filter(is_same_owner);
         let owner = owner.ok_or_else(|| invalid("its owner was deleted or is disabled"))?;
+
         if let Some(creator) = &binding.creator
             && !self.may_still_create(creator, &owner_name, owner.access).await?
         {
@@ -130,16 +137,16 @@ impl Authenticator {
             let (_, name) = creator.kind_and_name();
             return Err(invalid(format!("its creator {name:?} may no longer act as its owner")));
         }
+
         let scope = self.current_scope(&key.spec.scope, &binding.scope_uids).await?;
         let (scope, scope_uids) = scope.ok_or_else(|| invalid("everything in its scope was deleted"))?;
+
+        let is_team_key = !owner_name.team.is_empty();
+        let team_key_creator = binding.creator.clone().filter(|_| is_team_key);
         let valid = ValidKey {
             principal: Principal {
                 scope,
-                team_key_creator: binding
-                    .creator
-                    .clone()
-                    .filter(|_| !owner_name.team.is_empty())
-                    .map(Box::new),
+                team_key_creator: team_key_creator.map(Box::new),
                 ..owner.principal
             },
             owner_uid: owner.uid,
@@ -163,15 +170,13 @@ impl Authenticator {
         if key.spec.disabled || key.metadata.deletion_timestamp.is_some() {
             return Err(invalid("it is disabled"));
         }
+
         let idle_expiry = self.activity.idle_expiry(key).await?;
         let now = self.clock.wall();
-        if [key.spec.expires, idle_expiry]
-            .into_iter()
-            .flatten()
-            .any(|end| end <= now)
-        {
+        if earliest(key.spec.expires, idle_expiry).is_some_and(|end| end <= now) {
             return Err(invalid("it has expired"));
         }
+
         if key.spec.kind == LOGIN_KEY_TYPE && !key.spec.user.is_empty() {
             let signed_out = sessions::is_signed_out(&self.objects, &key.spec.user, &key.key.name, key.created).await;
             if signed_out? {
@@ -190,16 +195,19 @@ impl Authenticator {
         if owner.is(&live.principal) {
             return Ok(true);
         }
+
         let (kind, name) = owner.kind_and_name();
+        let management = self
+            .rbac
+            .snapshot()
+            .await?
+            .management_roles(&live.roles, &live.principal);
         let roles = Roles {
-            management: self
-                .rbac
-                .snapshot()
-                .await?
-                .management_roles(&live.roles, &live.principal),
+            management,
             object: access,
             ..Roles::default()
         };
+
         let target = Target::Resource {
             group: kind.group,
             resource: kind.plural,
@@ -217,6 +225,7 @@ impl Authenticator {
         if hanse_api::name::check_subdomain(name).is_err() {
             return Ok(None);
         }
+
         if *kind != USERS {
             let team = self.get_local::<Team>(name).await?;
             let Some(team) = team.filter(|team| team.metadata.deletion_timestamp.is_none()) else {
@@ -229,6 +238,7 @@ impl Authenticator {
                 principal: self.rbac.snapshot().await?.team_principal(name),
             }));
         }
+
         let Some(user) = self.get_local::<User>(name).await?.filter(|user| user.is_enabled()) else {
             return Ok(None);
         };

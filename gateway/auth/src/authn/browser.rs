@@ -43,6 +43,7 @@ impl Authenticator {
     pub async fn authenticate_link(&self, code: &str) -> ApiResult<SignInLink> {
         let presented = parse_access_key(&format!("{ACCESS_KEY_PREFIX}.{code}"));
         let presented = presented.ok_or_else(|| unauthorized("malformed sign-in code"))?;
+
         // The link may be a moment old and come from another server.
         let stored = self.objects.api().get_readable(&presented.id).await?;
         let stored = stored.ok_or_else(|| unauthorized("unknown or used sign-in code"))?;
@@ -65,11 +66,13 @@ impl SignInLink {
         let (Some(parent), Some(source)) = (lineage.chain.get(1), &lineage.source) else {
             return Err(unauthorized("the sign-in link has no parent"));
         };
+
         let end = backend.clock.wall().plus(ttl);
         let derived = Derived {
             parent: Some(parent.clone()),
             expires: Some(source.expires.map_or(end, |expires| expires.min(end))),
         };
+
         let description = "Signed in with a one-time link";
         let mut session = pending_key(
             backend,
@@ -154,6 +157,7 @@ fn pending_key(
         }),
         ..AccessKeySpec::default()
     };
+
     let (op, secret) = create_op(backend, spec)?;
     Ok(PendingKey {
         ops: vec![op],

@@ -7,7 +7,7 @@
 //! session's keys are then children of that key (docs/design/0040-browser-sessions.md).
 
 use super::binding::{MAX_CHAIN_LEN, ParentLifetime};
-use super::{Credential, Identity};
+use super::{Credential, Identity, earliest};
 use hanse_api::Timestamp;
 use hanse_api::access::{Grantor, KeyReference};
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -119,18 +119,21 @@ impl Identity {
                 "keys can be created only with a login or an unscoped access key",
             ));
         }
+
         if purpose == Purpose::Standalone && self.is_recent_login(now) {
             return Ok(Derived {
                 parent: None,
                 expires: requested,
             });
         }
+
         let source = self.recent_source(now).filter(|_| purpose == Purpose::Standalone);
         let (parent, limit) = match source {
             Some(source) => (self.lineage.chain.get(1), source.expires),
             None => (self.lineage.chain.first(), self.expires),
         };
-        let expires = [requested, limit].into_iter().flatten().min();
+        let expires = earliest(requested, limit);
+
         let is_session = self.lineage.logged_in.is_some() || (self.is_browser_session() && source.is_none());
         // A person expects the key to outlast the session, and would not notice that it was shortened.
         if purpose == Purpose::Standalone && is_session && expires != requested {
@@ -140,11 +143,13 @@ impl Identity {
                  request a shorter spec.ttl"
             )));
         }
+
         if self.lineage.chain.len() >= MAX_CHAIN_LEN {
             return Err(forbidden(format!(
                 "this key is the last in a chain of {MAX_CHAIN_LEN} keys; use a login or an earlier key of the chain"
             )));
         }
+
         Ok(Derived {
             parent: parent.cloned(),
             expires,

@@ -33,11 +33,11 @@ pub fn parse_headers(headers: &HeaderMap) -> ApiResult<Option<ImpersonationReque
     let mut has_headers = false;
     let mut user = None;
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (count, (name, value)) in headers
+
+    let impersonation = headers
         .iter()
-        .filter(|(n, _)| n.as_str().starts_with(HEADER_PREFIX))
-        .enumerate()
-    {
+        .filter(|(name, _)| name.as_str().starts_with(HEADER_PREFIX));
+    for (count, (name, value)) in impersonation.enumerate() {
         has_headers = true;
         // HTTP/2 preserves surrounding spaces, but the API server would remove them after the value was authorized.
         let text = std::str::from_utf8(value.as_bytes().trim_ascii())
@@ -46,6 +46,7 @@ pub fn parse_headers(headers: &HeaderMap) -> ApiResult<Option<ImpersonationReque
         if count >= MAX_HEADERS {
             return Err(bad_request(format!("more than {MAX_HEADERS} impersonation headers")));
         }
+
         match name.as_str() {
             "impersonate-user" => user = user.or(Some(text)),
             "impersonate-group" => requested.groups.push(text),
@@ -62,12 +63,14 @@ pub fn parse_headers(headers: &HeaderMap) -> ApiResult<Option<ImpersonationReque
     if !has_headers {
         return Ok(None);
     }
+
     requested.user = user
         .filter(|u| !u.is_empty())
         .ok_or_else(|| bad_request("impersonation needs a user: Impersonate-User is missing"))?;
     if extra.keys().any(|k| k.ends_with("hanse.dev")) {
         return Err(bad_request("extra keys of hanse.dev are set by the gateway only"));
     }
+
     requested.extra = extra;
     Ok(Some(ImpersonationRequest(requested)))
 }

@@ -200,8 +200,10 @@ impl Authenticator {
         if scope.is_none() && self.get_from_leader::<AccessKey>(&token.key.id).await.is_some() {
             scope = self.current_scope(&token.scope, bound).await?;
         }
+
         let scope = scope.filter(|(scope, _)| owner.principal.scope.may_derive(scope));
-        (owner.principal.scope, _) = scope.ok_or_else(|| unauthorized("the objects in the token's scope are gone"))?;
+        let (scope, _) = scope.ok_or_else(|| unauthorized("the objects in the token's scope are gone"))?;
+        owner.principal.scope = scope;
         owner.credential = Credential::Scoped(Box::new(token.clone()));
         Ok(owner)
     }
@@ -220,6 +222,7 @@ impl Authenticator {
         let id = presented.id.as_str();
         let hash = sha256_hex(presented.secret.as_bytes());
         let cache_key = [id.as_bytes(), b".", hash.as_bytes()].concat();
+
         let now = self.clock.wall();
         let state = self.rbac.version();
         let is_unexpired = |identity: &Identity| identity.expires.is_none_or(|end| end > now);
@@ -236,6 +239,7 @@ impl Authenticator {
                 identity
             }
         };
+
         self.activity.record_use(&identity.key, now);
         Ok(identity)
     }
@@ -292,9 +296,11 @@ impl Authenticator {
         if expires.is_none_or(|end| end <= self.clock.wall()) {
             return Err(unauthorized("the token has expired"));
         }
+
         let name = identity_name(&external_user.issuer, &external_user.subject);
         let link = self.get::<hanse_api::access::Identity>(&name).await?;
         let link = link.ok_or_else(|| unauthorized("no user is linked to this provider account"))?;
+
         let all_sessions_ended = ended_at(&self.objects, &name)
             .await?
             .is_some_and(|at| external_user.issued <= at);
@@ -303,10 +309,12 @@ impl Authenticator {
         if all_sessions_ended || session_ended {
             return Err(unauthorized("the provider has logged the user out"));
         }
+
         let mut user = self.enabled_user(&link.spec.user).await?;
         if !link.spec.links_to(link.revision, &user.metadata.uid, user.created) {
             return Err(unauthorized("the account is linked to an earlier user with this name"));
         }
+
         user.spec.sso_groups = external_user.sso_groups(&user.spec.sso_groups);
         Ok(Identity {
             principal: self.rbac.snapshot().await?.user_principal(user.object),
@@ -337,10 +345,12 @@ impl Authenticator {
         if !types.contains(&key.spec.kind.as_str()) {
             return Err(unauthorized("the access key is of the wrong type"));
         }
+
         let valid = self.validate_key(key).await.map_err(|error| match error.reason {
             Reason::Unauthorized => unauthorized(&error.message),
             _ => error,
         })?;
+
         let is_browser = key.spec.binding.as_ref().is_some_and(|binding| binding.browser);
         let source = valid.parent.filter(|_| is_browser);
         Ok(Identity {
@@ -357,7 +367,7 @@ impl Authenticator {
                 source,
                 is_previous_secret: secret_expiry.is_some(),
             },
-            expires: [secret_expiry, valid.expires].into_iter().flatten().min(),
+            expires: earliest(secret_expiry, valid.expires),
             has_idle_timeout: valid.has_idle_timeout,
             ignores_activity: valid.ignores_activity,
             impersonation: None,
@@ -465,6 +475,11 @@ pub(crate) fn secret_validity(hash: &str, key: &AccessKeySpec, now: Timestamp) -
         return Some(None);
     }
     previous.filter(|old| old.expires > now).map(|old| Some(old.expires))
+}
+
+/// Returns the earlier of two expiry times. `None` means never.
+fn earliest(a: Option<Timestamp>, b: Option<Timestamp>) -> Option<Timestamp> {
+    a.into_iter().chain(b).min()
 }
 
 fn unauthorized(reason: &str) -> Box<Status> {

@@ -145,6 +145,7 @@ impl ServiceAccountVerifier {
         if let Some(key) = self.keys.get(&cache_key, version) {
             return Some(key);
         }
+
         let objects = &self.backend.objects;
         let namespace = project_namespace(project);
         let store = own_store(objects, &namespace, name).await.ok()??;
@@ -153,12 +154,14 @@ impl ServiceAccountVerifier {
         if store.spec.key_version < required {
             return None;
         }
+
         let spec = store.spec;
         let sealed = STANDARD.decode(&spec.sealed_pki).ok()?;
         let plain = self.backend.sealer.open(&sealed, spec.tenant.as_bytes()).ok()?;
         let pem = serde_json::from_slice::<PublicPki>(&plain).ok()?.service_account.cert;
         let base64: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
         let public_key = STANDARD.decode(base64).ok()?;
+
         let key = Arc::new(TenantKey {
             id: URL_SAFE_NO_PAD.encode(digest(&SHA256, &public_key)),
             public_key,
@@ -175,15 +178,21 @@ impl ServiceAccountVerifier {
 fn verify_token(token: &str, key: &TenantKey, now: Timestamp) -> Option<(Principal, TenantToken)> {
     let (signed, signature) = token.rsplit_once('.')?;
     let (header, claims) = signed.split_once('.')?;
+
     // Comparing the key ID first means that the time of a signature check does not reveal that the tenant exists.
-    decode::<Header>(header).filter(|header| header.alg == "ES256" && header.kid == key.id)?;
+    let header = decode::<Header>(header)?;
+    if header.alg != "ES256" || header.kid != key.id {
+        return None;
+    }
     UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &key.public_key)
         .verify(signed.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?)
         .ok()?;
+
     let Claims { sub, exp, iat, binding } = decode(claims)?;
     if exp.is_some_and(|exp| exp.saturating_add(LEEWAY_SECONDS) < now.as_millis() / 1000) {
         return None;
     }
+
     let (namespace, name) = split_user_name(&sub)?;
     let grant = match iat {
         Some(time) => Tokens::Requested {
@@ -192,6 +201,7 @@ fn verify_token(token: &str, key: &TenantKey, now: Timestamp) -> Option<(Princip
         },
         None => Tokens::InSecrets(namespace.to_owned()),
     };
+
     let groups = vec![
         "system:serviceaccounts".to_owned(),
         format!("system:serviceaccounts:{namespace}"),

@@ -51,6 +51,7 @@ impl Authorizer {
     pub async fn authorize_project(&self, project: &str, target: &Target<'_>) -> ApiResult<()> {
         let own = || get_local::<Project>(self.objects.api(), project);
         let outside = "objects outside it; use one of its own";
+
         let (is_allowed, what) = match *target {
             Target::Tenant { project: other, .. } | Target::Space { project: other, .. } => (other == project, outside),
             Target::Cluster { name } => (
@@ -67,14 +68,16 @@ impl Authorizer {
                 let secrets = self.objects.api_of::<ProjectSecret>(&SHARED_SECRETS);
                 let secret = get_local(secrets.within(PLATFORM_NAMESPACE), name).await;
                 let mut grants = secret.iter().flat_map(|secret| &secret.spec.projects);
+                let is_granted = grants.any(|to| to.name == project && Some(&to.uid) == uid.as_ref());
                 (
-                    grants.any(|to| to.name == project && Some(&to.uid) == uid.as_ref()),
+                    is_granted,
                     "this shared secret; ask an administrator to add the project to the secret's spec.projects",
                 )
             }
             Target::Resource { namespace, .. } => (namespace.and_then(project_of_namespace) == Some(project), outside),
             Target::Path(_) => (false, outside),
         };
+
         if is_allowed {
             return Ok(());
         }
@@ -182,6 +185,7 @@ impl Authorizer {
         let Some(grantor) = claim.status.grantors.get(MACHINE) else {
             return Ok(());
         };
+
         let tenant = Target::Resource {
             group: VIRTUAL_CLUSTER_INSTANCES.group,
             resource: VIRTUAL_CLUSTER_INSTANCES.plural,
@@ -194,6 +198,7 @@ impl Authorizer {
         {
             return Ok(());
         }
+
         let name = grantor.name();
         let project = project_of_namespace(claim.namespace()).unwrap_or_default();
         Err(denied(format!(
@@ -213,6 +218,7 @@ impl Authorizer {
         let Some(grantor) = grantors.get(WEBHOOK) else {
             return Ok(());
         };
+
         let tenants = Target::Resource {
             group: VIRTUAL_CLUSTER_INSTANCES.group,
             resource: VIRTUAL_CLUSTER_INSTANCES.plural,
@@ -220,19 +226,22 @@ impl Authorizer {
             namespace: Some(&webhook.namespace),
             name: None,
         };
-        let is_allowed = match webhook.namespace.as_str() {
-            PLATFORM_NAMESPACE => self
-                .grantor_principal(grantor)
-                .await?
-                .is_some_and(|by| by.is_in(GROUP_ADMINS)),
-            _ => self.grantor_may(grantor, "get", &tenants).await,
+        let is_allowed = if webhook.namespace == PLATFORM_NAMESPACE {
+            let principal = self.grantor_principal(grantor).await?;
+            principal.is_some_and(|principal| principal.is_in(GROUP_ADMINS))
+        } else {
+            self.grantor_may(grantor, "get", &tenants).await
         };
+
         if is_allowed {
             return Ok(());
         }
+
         let name = grantor.name();
-        let project = project_of_namespace(&webhook.namespace);
-        let scope = project.map_or_else(|| "--platform".to_owned(), |project| format!("-p {project}"));
+        let scope = match project_of_namespace(&webhook.namespace) {
+            Some(project) => format!("-p {project}"),
+            None => "--platform".to_owned(),
+        };
         Err(denied(format!(
             "not sent, because {name:?} set up this webhook and may no longer see its events; delete it, or check its \
              URL and run `hanse owner take-grants webhook/{} {scope} --from {name}`",

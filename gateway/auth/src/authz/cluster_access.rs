@@ -70,10 +70,12 @@ pub(crate) async fn admit(
         effective_principal
     };
     authorizer.authorize(subject, verbs, target).await?;
+
     let mut upstream_identity = effective_principal.clone();
     if let Target::Resource { .. } | Target::Path(_) = target {
         return Ok(upstream_identity);
     }
+
     if let Some(name) = &roles_for(authorizer, subject, target).await.ended_registration {
         let message = format!(
             "{name:?} registered this external tenant cluster and no longer belongs to the project; delete it, which \
@@ -81,6 +83,7 @@ pub(crate) async fn admit(
         );
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
+
     upstream_identity.groups = tenant_groups(effective_principal);
     // An impersonation that lists groups gets only those. Otherwise the user gets the same groups as when connecting
     // directly.

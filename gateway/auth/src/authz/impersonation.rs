@@ -90,26 +90,30 @@ async fn impersonate(
     requested: &Principal,
     target: Option<&Target<'_>>,
 ) -> ApiResult<Principal> {
-    let admin = caller.is_in(GROUP_ADMINS);
-    let administered = match target.filter(|_| !admin) {
-        Some(target) if cluster_access::is_cluster_admin(authorizer, caller, target).await => Some(target),
+    let is_admin = caller.is_in(GROUP_ADMINS);
+    let administered = match target {
+        Some(target) if !is_admin && cluster_access::is_cluster_admin(authorizer, caller, target).await => Some(target),
         _ => None,
     };
-    if !admin && administered.is_none() {
+    let is_privileged = is_admin || administered.is_some();
+
+    if !is_privileged {
         authorize_impersonation(authorizer, caller, requested).await?;
     }
     check_not_reserved(caller, requested)?;
+
     let existing = match (requested.groups.as_slice(), administered) {
         ([], None) => authorizer.authenticator.impersonated_user(&requested.user).await?,
         ([], Some(target)) => cluster_user(authorizer, &requested.user, target).await,
         _ => None,
     };
-    if !admin && administered.is_none() && existing.is_none() {
+    if !is_privileged && existing.is_none() {
         return Err(forbidden(format!(
             "cannot impersonate user {:?}: the user does not exist",
             requested.user
         )));
     }
+
     Ok(impersonated_principal(caller, requested, existing))
 }
 
@@ -152,6 +156,7 @@ fn impersonated_principal(caller: &Principal, requested: &Principal, existing: O
         }
     }
     add_implied_groups(&mut principal);
+
     // Impersonation never lifts the scope of the caller's key.
     principal.scope = caller.scope.clone();
     record_original_user(&mut principal, caller);

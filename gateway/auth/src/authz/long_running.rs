@@ -134,8 +134,10 @@ impl Authorizer {
                 (identity.principal.clone(), Some(requested))
             }
         };
+
         let caller = &identity.principal;
         let upstream_identity = cluster_access::admit(self, caller, &principal, verbs, &borrowed).await?;
+
         let grant = Grant {
             identity,
             principal,
@@ -170,19 +172,22 @@ impl Authorizer {
     pub async fn revoked(&self, mut grant: Grant) -> EndReason {
         let mut changes = self.permission_changes();
         let roles = self.filter_roles(&grant).await;
+
         loop {
             let expiry: BoxFuture<'static, ()> = match grant.identity.expires {
                 Some(end) => self.clock.sleep(end.since(self.clock.wall())),
                 None => futures::future::pending().boxed(),
             };
-            let activity_tick: BoxFuture<'static, ()> = match grant.identity.has_idle_timeout {
-                true => self.clock.sleep(activity::FLUSH_INTERVAL),
-                false => futures::future::pending().boxed(),
+            let activity_tick: BoxFuture<'static, ()> = if grant.identity.has_idle_timeout {
+                self.clock.sleep(activity::FLUSH_INTERVAL)
+            } else {
+                futures::future::pending().boxed()
             };
             let tenant = match &grant.target {
                 OwnedTarget::Tenant { project, name } => Some((project.as_str(), name.as_str())),
                 _ => None,
             };
+
             tokio::select! {
                 () = changes.changed() => {}
                 () = expiry => {}
@@ -190,6 +195,7 @@ impl Authorizer {
                 () = activity_tick => self.authenticator.record_activity(&grant.identity),
                 () = self.authenticator.expired_for(tenant) => return EndReason::Terminated,
             }
+
             if let Some(reason) = self.reauthorize(&mut grant, &roles).await {
                 return reason;
             }
@@ -209,18 +215,23 @@ impl Authorizer {
     async fn reauthorize(&self, grant: &mut Grant, roles: &[Role]) -> Option<EndReason> {
         let mut current = match self.authenticator.revalidate(&grant.identity).await {
             Ok(current) => current,
+            Err(error) if error.reason == Reason::Unauthorized => return Some(EndReason::Terminated),
             // A store error does not revoke anything.
-            Err(error) => return (error.reason == Reason::Unauthorized).then_some(EndReason::Terminated),
+            Err(_) => return None,
         };
+
         // A rotation gives the secret an expiry, and may give the key another parent.
         grant.identity.expires = current.expires;
         grant.identity.has_idle_timeout = current.has_idle_timeout;
         current.impersonation.clone_from(&grant.identity.impersonation);
+
         let target = grant.target.as_target();
         let principal = match self.effective_principal(&current, Some(&target)).await {
             Ok(principal) => principal,
-            Err(error) => return (error.reason == Reason::Forbidden).then_some(EndReason::Terminated),
+            Err(error) if error.reason == Reason::Forbidden => return Some(EndReason::Terminated),
+            Err(_) => return None,
         };
+
         let verbs: Vec<&str> = grant.verbs.iter().map(String::as_str).collect();
         let admitted = cluster_access::admit(self, &current.principal, &principal, &verbs, &target).await;
         if !grant.filtered {
@@ -233,7 +244,12 @@ impl Authorizer {
             };
             return is_revoked.then_some(EndReason::PermissionsChanged);
         }
-        let unchanged = principal == grant.principal && self.filter_roles(grant).await == roles;
-        (admitted.is_ok() || !unchanged).then_some(EndReason::PermissionsChanged)
+
+        // A filtered watch also ends if the caller may now see everything, because objects would be missing from it.
+        let is_unchanged = principal == grant.principal && self.filter_roles(grant).await == roles;
+        if admitted.is_ok() || !is_unchanged {
+            return Some(EndReason::PermissionsChanged);
+        }
+        None
     }
 }

@@ -130,12 +130,18 @@ pub fn forbidden(principal: &Principal, verb: &str, target: &Target<'_>) -> Box<
             namespace,
             name,
         } => {
-            let resource = subresource.map_or_else(|| (*resource).to_owned(), |sub| format!("{resource}/{sub}"));
-            let scope = namespace.map_or_else(
-                || "at the cluster scope".to_owned(),
-                |n| format!("in the namespace {n:?}"),
-            );
-            let prefix = name.map_or_else(String::new, |n| format!("{resource}.{group} {n:?} is forbidden: "));
+            let resource = match subresource {
+                Some(subresource) => format!("{resource}/{subresource}"),
+                None => (*resource).to_owned(),
+            };
+            let scope = match namespace {
+                Some(namespace) => format!("in the namespace {namespace:?}"),
+                None => "at the cluster scope".to_owned(),
+            };
+            let prefix = match name {
+                Some(name) => format!("{resource}.{group} {name:?} is forbidden: "),
+                None => String::new(),
+            };
             format!("{prefix}User {user:?} cannot {verb} resource {resource:?} in API group {group:?} {scope}")
         }
         Target::Path(path) => format!("User {user:?} cannot {verb} path {path:?}"),

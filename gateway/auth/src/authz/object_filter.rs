@@ -147,9 +147,15 @@ impl ObjectFilter for RoleCache<'_> {
         let Some(project) = project.filter(|_| has_filtered_lists(kind.names())) else {
             return false;
         };
+
         let tenant = tenant_of_snapshot(self.authorizer, kind.names(), object).await;
-        let granting = tenant.as_ref().or(Some(object)).filter(|_| kind.names().namespaced);
+        let granting = if kind.names().namespaced {
+            Some(tenant.as_ref().unwrap_or(object))
+        } else {
+            None
+        };
         let roles = self.for_object(Some(project), granting).await;
+
         let namespace = Some(namespace).filter(|namespace| !namespace.is_empty());
         allows_get(self.principal, kind.names(), namespace, name, &roles)
     }
@@ -199,6 +205,7 @@ async fn plan_from_index(
     if stored_as != kind.names() || roles_may_grant(kind, principal, None, &global_roles) {
         return Ok(None);
     }
+
     // A linearizable list must include every acknowledged write, but the indexes follow only the local replica.
     let min_revision = match (page.revision, page.local) {
         (0, false) => authorizer.objects.revision().await?,
@@ -209,6 +216,7 @@ async fn plan_from_index(
     else {
         return Ok(None);
     };
+
     let is_selected = |ns: &str| namespace.is_none_or(|selected| selected == ns);
     let mut namespaces = Vec::new();
     for (_, project) in projects {
@@ -220,6 +228,7 @@ async fn plan_from_index(
             }
         }
     }
+
     objects.retain(|(ns, _)| is_selected(ns));
     Ok(Some(ListPlan::new(stored_as, revision, page, namespaces, objects)))
 }

@@ -62,14 +62,18 @@ impl<'a> RoleCache<'a> {
     /// A share applies while its grantor belongs to the project. For a non-member, the object's owner must also belong
     /// to it, and the grantor must be able to see the subject outside the project.
     pub async fn effective_grants(&mut self, project: Option<&str>, mut object: ObjectAccess) -> ObjectAccess {
-        let project = project.filter(|p| check_label(p).is_ok());
-        let (Some(project), Some(_)) = (project, Subject::first_match(&object, self.principal)) else {
+        let Some(project) = project.filter(|project| check_label(project).is_ok()) else {
             return object;
         };
+        if Subject::first_match(&object, self.principal).is_none() {
+            return object;
+        }
+
         let is_member = self.membership(project).await.is_member();
         if !is_member && !owner_belongs_to_project(self.authorizer, &object, project).await {
             return ObjectAccess::default();
         }
+
         for subject in Subject::for_principal(self.principal) {
             let Some(grantor) = object.grantors.get(&subject.to_string()) else {
                 continue;
@@ -172,9 +176,10 @@ impl Authorizer {
 
 async fn management_roles(authorizer: &Authorizer, principal: &Principal) -> Vec<Role> {
     let rbac = authorizer.rbac.snapshot().await.unwrap_or_default();
-    let user = match principal.user.starts_with(GROUP_TEAM_PREFIX) {
-        true => None,
-        false => get_local::<User>(authorizer.objects.api(), &principal.user).await,
+    let user = if principal.user.starts_with(GROUP_TEAM_PREFIX) {
+        None
+    } else {
+        get_local::<User>(authorizer.objects.api(), &principal.user).await
     };
     rbac.management_roles(&user.map(|user| user.spec.cluster_roles).unwrap_or_default(), principal)
 }
@@ -232,6 +237,7 @@ pub(super) async fn load_object_access(authorizer: &Authorizer, target: &Target<
         Target::Cluster { name } => ObjectKey::new(&CLUSTERS, "", name),
         Target::Resource { .. } | Target::Path(_) => return None,
     };
+
     let valid_namespace = match project_of_namespace(&key.namespace) {
         Some(project) => check_label(project).is_ok(),
         None => !key.kind.namespaced || key.namespace == PLATFORM_NAMESPACE,
@@ -239,10 +245,12 @@ pub(super) async fn load_object_access(authorizer: &Authorizer, target: &Target<
     if !valid_namespace || hanse_api::name::check_subdomain(&key.name).is_err() {
         return None;
     }
+
     let stored = match authorizer.objects.get_local(&key).await {
         Ok(Some(stored)) => stored,
         Ok(None) | Err(_) => authorizer.objects.get(&key).await.ok()??,
     };
+
     // An undecodable object grants no permissions.
     let object = hanse_api::stored::parse(&key.kind, &stored.value).ok()?;
     let tenant = tenant_of_snapshot(authorizer, &key.kind, &object).await;
@@ -264,14 +272,13 @@ pub(super) async fn tenant_of_snapshot(authorizer: &Authorizer, kind: &KindName,
 /// Extracts the access rules from a stored object of `kind`. The rules in a template's definition apply to its tenant
 /// clusters, not to the template.
 pub fn object_access(kind: &KindName, object: &Value) -> ObjectAccess {
-    match kind.traits.access == Access::List {
-        true => {
-            let mut access = ObjectAccess::from_non_cluster_spec(&object["spec"]);
-            access.grantors = Grantors::of(object);
-            access
-        }
-        false => ObjectAccess::from_object(object),
+    if kind.traits.access != Access::List {
+        return ObjectAccess::from_object(object);
     }
+
+    let mut access = ObjectAccess::from_non_cluster_spec(&object["spec"]);
+    access.grantors = Grantors::of(object);
+    access
 }
 
 fn project_of<'a>(target: &Target<'a>) -> Option<&'a str> {

@@ -28,6 +28,7 @@ impl Authorizer {
         if let Some(claim) = self.machine_of(project, name, token).await? {
             Box::pin(self.authorize_machine(&claim)).await?;
         }
+
         let token = &token.grant;
         let cache_key = format!("{project}/{name} {token:?}").into_bytes();
         let version = self.rbac.version();
@@ -49,17 +50,20 @@ impl Authorizer {
         if self.authenticator.is_expired_for(Some((project, name))).await {
             return false;
         }
+
         let cache_key = format!("{project}/{name}").into_bytes();
         let version = self.rbac.version();
         if let Some(is_allowed) = self.passthrough.get(&cache_key, version) {
             return is_allowed;
         }
+
         let Some(object) = Box::pin(load_object_access(self, &Target::Tenant { project, name })).await else {
             return false;
         };
         let is_allowed = Box::pin(self.host_name_suspension(project, name, &object))
             .await
             .is_none();
+
         self.passthrough.put(cache_key, version, is_allowed);
         is_allowed
     }
@@ -76,11 +80,10 @@ impl Authorizer {
                  it over with `hanse owner take`"
             ));
         }
+
+        let target = Target::Tenant { project, name };
         for grantor in object.grantors.of_credentials() {
-            if !self
-                .grantor_may(grantor, "use", &Target::Tenant { project, name })
-                .await
-            {
+            if !self.grantor_may(grantor, "use", &target).await {
                 let holder = grantor.name();
                 let cause = match holder {
                     UNKNOWN => RECORDS_LOST.to_owned(),
@@ -105,6 +108,7 @@ impl Authorizer {
         let Some(node) = token.node.as_ref().filter(|node| check_subdomain(node).is_ok()) else {
             return Ok(None);
         };
+
         let namespace = project_namespace(project);
         let registry = self.authenticator.delegations().registry_of(project, name).await;
         let claims = registry.api::<NodeClaim>().within(&namespace).local();
@@ -112,6 +116,7 @@ impl Authorizer {
         if let Some(claim) = claim.filter(|claim| claim.spec.v_cluster_ref == name) {
             return Ok(Some(claim));
         }
+
         // Pods outlast the claim of their machine, so releasing a suspended one would revive its tokens.
         let tenants = self.objects.api::<VirtualClusterInstance>().within(&namespace).local();
         if Box::pin(tenants.get(name)).await?.status.nodes == Some(NodeKind::Shared) {
@@ -150,11 +155,10 @@ impl Authorizer {
                  belong to project {project:?}; a project administrator can take it over with `hanse owner take`"
             ));
         }
+
+        let target = Target::Tenant { project, name };
         for grantor in object.grantors.of_tokens(token) {
-            if !self
-                .grantor_may(&grantor, "use", &Target::Tenant { project, name })
-                .await
-            {
+            if !self.grantor_may(&grantor, "use", &target).await {
                 let holder = grantor.name();
                 let cause = match holder {
                     UNKNOWN => RECORDS_LOST.to_owned(),

@@ -96,19 +96,19 @@ impl Freshness {
         file: Option<ConfirmationFile>,
         stop: CancellationToken,
     ) -> Result<(), BoxError> {
-        match file
-            .as_ref()
-            .filter(|file| file.path.exists())
-            .map(ConfirmationFile::load)
+        if let Some(file) = &file
+            && file.path.exists()
         {
-            Some(Ok(saved)) => {
-                let age = saved.age(objects.store().revision(), self.clock.wall());
-                tracing::info!(?age, saved.revision, "loaded the last contact with a quorum");
-                self.configure(|probes| probes.initial_age = age);
+            match file.load() {
+                Ok(saved) => {
+                    let age = saved.age(objects.store().revision(), self.clock.wall());
+                    tracing::info!(?age, saved.revision, "loaded the last contact with a quorum");
+                    self.configure(|probes| probes.initial_age = age);
+                }
+                Err(error) => tracing::warn!(%error, "cannot read the time of the last contact with a quorum"),
             }
-            Some(Err(error)) => tracing::warn!(%error, "cannot read the time of the last contact with a quorum"),
-            None => {}
         }
+
         let mut saved: Option<Duration> = None;
         while !stop.is_cancelled() {
             match objects.api::<Region>().local().get_readable(&region).await {
@@ -118,6 +118,7 @@ impl Freshness {
                 }
                 Err(error) => tracing::debug!(%error, "cannot read this server's region"),
             }
+
             let probes = *self.probes.borrow();
             let interval = if probes.is_failing {
                 Duration::ZERO
@@ -133,6 +134,7 @@ impl Freshness {
                 hanse_base::simulation::run_blocking(move || file.save(confirmation)).await??;
                 saved = probes.confirmed;
             }
+
             stop.run_until_cancelled(self.clock.sleep(PROBE_INTERVAL)).await;
         }
         Ok(())

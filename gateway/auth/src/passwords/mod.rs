@@ -115,6 +115,7 @@ async fn resolve_account(backend: &Backend, passwords: &Passwords, login_name: &
             throttle_key: user.to_owned(),
         });
     }
+
     let throttle_key = format!("@{}", sha256_hex(login_name.to_lowercase().as_bytes()));
     for _ in 0..MAX_INDEX_POLLS {
         if let Some(users) = passwords.subject_index.users_with_email(login_name) {
@@ -126,10 +127,10 @@ async fn resolve_account(backend: &Backend, passwords: &Passwords, login_name: &
         }
         backend.clock.sleep(INDEX_POLL_INTERVAL).await;
     }
+
     let message = "this server has not loaded all email addresses yet; try again, or log in with your user name";
-    Err(Box::new(
-        Status::new(Reason::ServiceUnavailable, message).retry_after(1),
-    ))
+    let status = Status::new(Reason::ServiceUnavailable, message).retry_after(1);
+    Err(Box::new(status))
 }
 
 /// Verifies `password` for the user name or email address `login_name`. Returns `None` if it is wrong, and fails with
@@ -149,18 +150,19 @@ pub async fn verify_password(
     let account = resolved.user.as_str();
     let throttle_key = resolved.throttle_key.as_str();
     let clock = &backend.clock;
+
     let local_page = Page {
         local: true,
         ..Page::default()
     };
-    let servers = backend.objects.list(&SERVERS, None, local_page).await;
-    let servers = servers?.items.len();
+    let servers = backend.objects.list(&SERVERS, None, local_page).await?.items.len();
     let admitted = {
         let mut guesses = passwords.guesses.lock();
         guesses.set_servers(servers);
         guesses.begin_attempt(source, throttle_key, clock.mono())
     };
     admitted.map_err(|too_many| passwords.throttled_error(too_many))?;
+
     let mut candidate: Option<(Stored<User>, Stored<Password>, PasswordHash)> = None;
     if !account.is_empty()
         && let Some(found) = backend.objects.api::<User>().get_readable(account).await?
@@ -169,15 +171,19 @@ pub async fn verify_password(
     {
         candidate = Some((found, stored, hashed));
     }
-    let hashed = candidate
-        .as_ref()
-        .map_or_else(PasswordHash::dummy, |(_, _, hashed)| hashed.clone());
+
+    // An unknown account is checked against a dummy hash, so that the time does not reveal whether it exists.
+    let hashed = match &candidate {
+        Some((_, _, hashed)) => hashed.clone(),
+        None => PasswordHash::dummy(),
+    };
     let holder = Holder::source(source);
     let is_correct =
         password.len() <= MAX_PASSWORD_BYTES && passwords.hasher.verify(&holder, &hashed, password).await?;
     let Some((user, stored, _)) = candidate.filter(|_| is_correct) else {
         return Ok(None);
     };
+
     passwords
         .guesses
         .lock()
@@ -226,6 +232,7 @@ pub(crate) async fn set_password_op(
     let uid = &user.metadata.uid;
     let holder = Holder::unassigned().member(name);
     let hashed = passwords.hasher.hash(&holder, backend.rng.as_ref(), password).await?;
+
     let sealed = serde_json::to_vec(&hashed).map(|plain| {
         let plain = Zeroizing::new(plain);
         backend.sealer.seal(backend.rng.as_ref(), &plain, &seal_purpose(uid))
@@ -234,6 +241,7 @@ pub(crate) async fn set_password_op(
         let message = "the password could not be sealed";
         return Err(Box::new(Status::new(Reason::InternalError, message)));
     };
+
     let spec = PasswordSpec {
         user_uid: uid.clone(),
         sealed: STANDARD.encode(sealed),

@@ -52,15 +52,18 @@ pub async fn reset_with_code(
 ) -> ApiResult<String> {
     let invalid_code =
         || forbidden("the reset code is invalid or expired: it is short-lived and valid only once; ask for a new one");
+
     let presented = parse_access_key(code.trim()).ok_or_else(invalid_code)?;
     let stored = backend.objects.api::<AccessKey>().get_readable(&presented.id).await?;
     let stored = stored.ok_or_else(invalid_code)?;
+
     let spec = &stored.spec;
     let now = backend.clock.wall();
     let is_valid = secret_validity(&sha256_hex(presented.secret.as_bytes()), spec, now).is_some();
     if !is_valid || spec.kind != RESET_KEY_TYPE || spec.expires.is_none() {
         return Err(invalid_code());
     }
+
     let valid = authenticator
         .validate_key(&stored)
         .await
@@ -68,17 +71,20 @@ pub async fn reset_with_code(
             Reason::Unauthorized => invalid_code(),
             _ => error,
         })?;
+
     // Setting a password invalidates all codes that were issued before.
     let existing = backend.objects.get(&ObjectKey::new(&PASSWORDS, "", &spec.user)).await?;
     if existing.is_some_and(|password| password.revision > stored.created) {
         return Err(invalid_code());
     }
+
     let owner = get_enabled_user(backend, &spec.user).await?;
     let owner = owner.filter(|user| user.metadata.uid == valid.owner_uid);
     let user = owner.ok_or_else(invalid_code)?;
     if let Some(reason) = validate_password(&spec.user, &password) {
         return Err(invalid_password(&spec.user, "password", &reason));
     }
+
     let ops = vec![
         stored.delete(),
         user.require(),
@@ -125,24 +131,24 @@ pub async fn change_password(
     if let Some(reason) = validate_password(name, &password) {
         return Err(invalid_password(name, "password", &reason));
     }
+
     let mut ops = vec![user.require()];
     if setter.is_self && has_password(backend, &user).await? {
-        match verify_password(backend, passwords, setter.source, name, current).await? {
-            Some(verified) => ops.push(verified.precondition),
-            None => {
-                return Err(invalid_password(
-                    name,
-                    "currentPassword",
-                    "does not match the current password",
-                ));
-            }
-        }
+        let Some(verified) = verify_password(backend, passwords, setter.source, name, current).await? else {
+            return Err(invalid_password(
+                name,
+                "currentPassword",
+                "does not match the current password",
+            ));
+        };
+        ops.push(verified.precondition);
     } else if !setter.may_skip_current {
         return Err(forbidden(
             "setting a password without the current one needs a recent login, or an administrator's key that does not \
              expire; log in again, or ask an administrator for a reset code",
         ));
     }
+
     ops.push(set_password_op(backend, passwords, &user, password).await?);
     let exempt_key = if setter.is_self { setter.key } else { "" };
     ops.push(sessions::sign_out_op(backend, name, exempt_key).await?);

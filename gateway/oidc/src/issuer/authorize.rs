@@ -93,16 +93,19 @@ fn validate_request(
             return Err((error, "send each parameter directly in the request"));
         }
     }
+
     if param("response_type") != Some("code") {
         return Err(("unsupported_response_type", "only the code flow is supported"));
     }
     if param("response_mode").is_some_and(|mode| mode != "query") {
         return Err(("invalid_request", "response_mode: only query is supported"));
     }
+
     let requested: Vec<&str> = param("scope").unwrap_or_default().split(' ').collect();
     if !requested.contains(&"openid") {
         return Err(("invalid_scope", "scope: must include openid"));
     }
+
     if param("code_challenge_method") != Some("S256") {
         return Err(("invalid_request", "code_challenge_method: PKCE with S256 is required"));
     }
@@ -110,6 +113,7 @@ fn validate_request(
     if !is_challenge(challenge) {
         return Err(("invalid_request", "code_challenge: must be a SHA-256 in base64url"));
     }
+
     let prompts: Vec<&str> = param("prompt").unwrap_or_default().split(' ').collect();
     if prompts.contains(&"none") {
         return Err((
@@ -117,13 +121,13 @@ fn validate_request(
             "prompt=none is not supported: every login goes through the identity provider",
         ));
     }
+
     let max_age = match param("max_age").map(str::parse::<u32>) {
         None => None,
         Some(Ok(seconds)) => Some(u64::from(seconds)),
         Some(Err(_)) => return Err(("invalid_request", "max_age: must be a number of seconds")),
     };
-    let is_printable =
-        |text: &str, max_len: usize| text.len() <= max_len && text.bytes().all(|b| (0x20..0x7f).contains(&b));
+
     let state = param("state").unwrap_or_default();
     let nonce = param("nonce").unwrap_or_default();
     if !is_printable(state, MAX_STATE_LEN) || !is_printable(nonce, MAX_NONCE_LEN) {
@@ -132,6 +136,7 @@ fn validate_request(
             "state, nonce: must be visible ASCII, of at most 1024 and 256 characters",
         ));
     }
+
     // Unknown scopes are ignored (OpenID Connect Core, section 3.1.2.1).
     let scopes = SCOPES.iter().filter(|scope| requested.contains(scope));
     Ok(AuthorizationRequest {
@@ -146,6 +151,11 @@ fn validate_request(
         max_age,
         expires,
     })
+}
+
+/// Returns true if `text` has at most `max_len` characters, all of them printable ASCII.
+fn is_printable(text: &str, max_len: usize) -> bool {
+    text.len() <= max_len && text.bytes().all(|byte| (0x20..0x7f).contains(&byte))
 }
 
 /// Returns the requested redirect URI if it is registered for the client.
@@ -168,27 +178,25 @@ impl LoginHandler<'_> {
             ))
         };
         let client = find_client(self.backend, id).await?.ok_or_else(unknown)?;
+
         let redirect = registered_redirect(&client.spec, &query).ok_or_else(|| {
             user_facing_error(format!(
                 "the redirect URI does not exactly match any of the redirectURIs of the client {id:?}"
             ))
         })?;
+
         let rng = self.backend.rng.as_ref();
         let now = self.backend.clock.wall();
         let state = query.non_empty("state").unwrap_or_default();
-        let request = match validate_request(
-            &query,
-            id,
-            &client.metadata.uid,
-            redirect,
-            now.plus(AuthorizationRequest::TTL),
-        ) {
+        let expires = now.plus(AuthorizationRequest::TTL);
+        let request = match validate_request(&query, id, &client.metadata.uid, redirect, expires) {
             Ok(request) => request,
             Err((error, description)) => {
                 let params = [("error", error), ("error_description", description)];
                 return self.redirect_to_client(redirect, &params, state);
             }
         };
+
         let sealed = seal(&self.oidc.sealer, rng, &request).ok_or_else(sealing_failed)?;
         if sealed.len() > MAX_SEALED_REQUEST_LEN {
             let params = [
@@ -197,19 +205,21 @@ impl LoginHandler<'_> {
             ];
             return self.redirect_to_client(redirect, &params, "");
         }
+
         let suffix = format!("?client={sealed}");
-        let passwords = self.has_passwords().await;
-        Ok(match self.oidc.enabled_providers().as_slice() {
-            [only] if !passwords => {
-                let base = &self.oidc.external_url;
-                let id = &only.settings.id;
-                pages::redirect(&format!("{base}/auth/{id}/login{suffix}"))
-            }
-            _ => {
-                let name = Some(client.spec.name.as_str()).filter(|name| !name.is_empty());
-                self.render_login_methods(&suffix, LoginPurpose::Client(name.unwrap_or(id)), passwords)
-            }
-        })
+        let has_passwords = self.has_passwords().await;
+        if !has_passwords && let [only] = self.oidc.enabled_providers().as_slice() {
+            let base = &self.oidc.external_url;
+            let provider = &only.settings.id;
+            return Ok(pages::redirect(&format!("{base}/auth/{provider}/login{suffix}")));
+        }
+
+        let name = if client.spec.name.is_empty() {
+            id
+        } else {
+            client.spec.name.as_str()
+        };
+        Ok(self.render_login_methods(&suffix, LoginPurpose::Client(name), has_passwords))
     }
 
     /// Checks that the client and its redirect URI are still registered. They may have changed since the request.
@@ -252,6 +262,7 @@ impl LoginHandler<'_> {
         details: AuthenticationDetails,
     ) -> Result<Response, LoginError> {
         self.check_client_unchanged(&request).await?;
+
         let rng = self.backend.rng.as_ref();
         let now = self.backend.clock.wall();
         if !is_recent_login(&request, details.auth_time, now) {
@@ -259,6 +270,7 @@ impl LoginHandler<'_> {
             let params = [("error", "login_required"), ("error_description", description)];
             return self.redirect_to_client(&request.redirect, &params, &request.state);
         }
+
         let redirect = request.redirect.clone();
         let state = request.state.clone();
         let code = AuthorizationCode {
@@ -272,6 +284,7 @@ impl LoginHandler<'_> {
             removal_secret: self.removal_secret().await?,
             expires: now.plus(AuthorizationCode::TTL),
         };
+
         let sealed = seal(&self.oidc.sealer, rng, &code).ok_or_else(sealing_failed)?;
         self.redirect_to_client(&redirect, &[("code", &sealed)], &state)
     }

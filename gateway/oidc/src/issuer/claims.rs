@@ -1,8 +1,8 @@
 //! Claims about a user, for ID tokens and the UserInfo endpoint.
 
 use super::clients::client_exists;
-use super::token::get_active_grant;
-use super::{OAuthError, no_store_json};
+use super::grants::get_active_grant;
+use super::{OAuthError, credentials_of, no_store_json};
 use crate::handler::LoginHandler;
 use crate::sealed::AccessToken;
 use ::http::StatusCode;
@@ -38,8 +38,10 @@ fn claims_for(user: &User, teams: &[&str], grant: &OidcGrantSpec) -> Map<String,
     let has_scope = |scope: &str| grant.scopes.iter().any(|s| s == scope);
     let name = &user.metadata.name;
     let spec = &user.spec;
+
     let mut claims = Map::new();
     claims.insert("sub".into(), user.metadata.uid.as_str().into());
+
     if has_scope("profile") {
         let display_name = if spec.display_name.is_empty() {
             name
@@ -49,6 +51,7 @@ fn claims_for(user: &User, teams: &[&str], grant: &OidcGrantSpec) -> Map<String,
         claims.insert("preferred_username".into(), name.as_str().into());
         claims.insert("name".into(), display_name.as_str().into());
     }
+
     if has_scope("email") && !spec.email.is_empty() {
         claims.insert("email".into(), spec.email.as_str().into());
         // An address that did not come from the provider has an unknown verification status.
@@ -56,6 +59,7 @@ fn claims_for(user: &User, teams: &[&str], grant: &OidcGrantSpec) -> Map<String,
             claims.insert("email_verified".into(), true.into());
         }
     }
+
     if has_scope("groups") {
         let own = spec
             .own_groups()
@@ -67,6 +71,7 @@ fn claims_for(user: &User, teams: &[&str], grant: &OidcGrantSpec) -> Map<String,
         groups.dedup();
         claims.insert("groups".into(), groups.into());
     }
+
     claims
 }
 
@@ -82,6 +87,7 @@ pub(super) async fn current_claims(
     let Some(user) = user.filter(|user| user.metadata.uid == uid && user.is_enabled()) else {
         return Ok(None);
     };
+
     let rbac = rbac.snapshot().await?;
     let groups = user.spec.own_groups();
     let teams = rbac.teams_of(name, &groups);
@@ -95,21 +101,22 @@ impl LoginHandler<'_> {
             let reason = "the access token is unknown, expired or revoked";
             OAuthError::Protocol(StatusCode::UNAUTHORIZED, "invalid_token", reason.into())
         };
+
         let token = header
-            .and_then(|value| value.to_str().ok())
-            .and_then(|text| text.split_once(' '))
-            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
-            .map(|(_, token)| token.trim())
+            .and_then(|header| credentials_of(header, "bearer"))
             .ok_or_else(invalid_token)?;
+
         let now = self.backend.clock.wall();
         let access_token: AccessToken = open(&self.oidc.sealer, now, token).ok_or_else(invalid_token)?;
         let grant = get_active_grant(self.backend, &access_token.grant)
             .await?
             .ok_or_else(invalid_token)?;
+
         // The tokens of a deleted client are invalid.
         if !client_exists(self.backend, &grant.spec).await? {
             return Err(invalid_token());
         }
+
         let claims = current_claims(self.backend, self.rbac, &grant.spec)
             .await?
             .ok_or_else(invalid_token)?;

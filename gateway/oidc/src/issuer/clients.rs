@@ -1,9 +1,9 @@
 //! Lookup and authentication of OIDC clients.
 
-use super::OAuthError;
-use super::token::belongs_to_client;
+use super::grants::belongs_to_client;
+use super::{OAuthError, credentials_of};
 use ::http::StatusCode;
-use ::http::header::{AUTHORIZATION, HeaderMap};
+use ::http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -107,31 +107,34 @@ fn parse_credentials(headers: &HeaderMap, form: &Query) -> Result<ClientCredenti
     let invalid_request = |reason: &str| OAuthError::bad_request("invalid_request", reason);
     let id = form.non_empty("client_id");
     let secret = form.non_empty("client_secret");
+
     let Some(header) = headers.get(AUTHORIZATION) else {
         let id = id.ok_or_else(|| invalid_request("client_id is missing"))?.to_owned();
         let secret = secret.map(str::to_owned);
         return Ok(ClientCredentials { id, secret });
     };
-    let basic = header
-        .to_str()
-        .ok()
-        .and_then(|text| text.split_once(' '))
-        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))
-        .and_then(|(_, pair)| STANDARD.decode(pair.trim()).ok())
-        .and_then(|pair| String::from_utf8(pair).ok())
-        .and_then(|pair| {
-            let (id, secret) = pair.split_once(':')?;
-            Some((decode(id, true).ok()?, decode(secret, true).ok()?))
-        });
-    let (basic_id, basic_secret) =
-        basic.ok_or_else(|| invalid_request("the Authorization header is not valid Basic authentication"))?;
+
+    let Some((basic_id, basic_secret)) = parse_basic(header) else {
+        return Err(invalid_request(
+            "the Authorization header is not valid Basic authentication",
+        ));
+    };
     if secret.is_some() || id.is_some_and(|id| id != basic_id) {
         return Err(invalid_request("the client used more than one authentication method"));
     }
+
     Ok(ClientCredentials {
         id: basic_id,
         secret: Some(basic_secret).filter(|secret| !secret.is_empty()),
     })
+}
+
+/// Returns the client ID and secret in a Basic `Authorization` header. Both are form-encoded.
+fn parse_basic(header: &HeaderValue) -> Option<(String, String)> {
+    let bytes = STANDARD.decode(credentials_of(header, "basic")?).ok()?;
+    let pair = String::from_utf8(bytes).ok()?;
+    let (id, secret) = pair.split_once(':')?;
+    Some((decode(id, true).ok()?, decode(secret, true).ok()?))
 }
 
 #[cfg(test)]

@@ -78,9 +78,11 @@ async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -
     if let Some(key) = get_local_key(backend, target_period).await? {
         return Ok(key);
     }
+
     // Key generation is expensive. Serialize it, so that waiters find the key already created.
     let _guard = oidc.key_generation_lock.lock().await;
     let key = object_key(target_period);
+
     let result = retry_on_conflict(|| async {
         if let Some(stored) = backend.objects.get(&key).await? {
             if stored.created > latest_removal(backend).await? {
@@ -93,8 +95,10 @@ async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -
             };
             backend.objects.commit(vec![delete]).await?;
         }
+
         let new_key = generate_key(backend, oidc, &key.name).await?;
         let mut ops = vec![Op::put(key.clone(), &new_key, None)?];
+
         // Tokens signed with this key are no longer accepted.
         let old = object_key(target_period - 3);
         if let Some(stored) = backend.objects.get(&old).await? {
@@ -103,6 +107,7 @@ async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -
                 expected: stored.revision,
             });
         }
+
         backend.objects.commit(ops).await?;
         tracing::info!(
             kid = new_key.spec.kid,
@@ -115,17 +120,18 @@ async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -
 }
 
 async fn generate_key(backend: &Backend, oidc: &Oidc, name: &str) -> ApiResult<OidcKey> {
-    let pair = tokio::task::spawn_blocking(|| KeyPair::generate(KeySize::Rsa2048))
-        .await
-        .ok()
-        .and_then(Result::ok)
-        .ok_or_else(sealing_failed)?;
+    let generated = tokio::task::spawn_blocking(|| KeyPair::generate(KeySize::Rsa2048)).await;
+    let Ok(Ok(pair)) = generated else {
+        return Err(sealing_failed());
+    };
+
     let private = pair.as_der().map_err(|_| sealing_failed())?;
     let private: &Pkcs8V1Der<'_> = &private;
     let sealed = oidc
         .sealer
         .seal(backend.rng.as_ref(), private.as_ref(), &seal_purpose(name))
         .map_err(|_| sealing_failed())?;
+
     let public = pair.public_key();
     let number = |n: &[u8]| URL_SAFE_NO_PAD.encode(n);
     let n = number(public.modulus().big_endian_without_leading_zero());
@@ -143,13 +149,16 @@ impl LoginHandler<'_> {
     pub(super) async fn jwks(&self) -> ApiResult<Value> {
         let now = period(self.backend.clock.wall());
         let mut keys = Vec::new();
-        keys.extend(get_local_key(self.backend, now - 1).await?);
+        if let Some(previous) = get_local_key(self.backend, now - 1).await? {
+            keys.push(previous);
+        }
         keys.push(get_or_create_key(self.backend, self.oidc, now).await?);
         match get_or_create_key(self.backend, self.oidc, now + 1).await {
             Ok(next) => keys.push(next),
             // The next key is not needed yet, so tokens can still be verified while the store is not writable.
             Err(status) => tracing::warn!(error = status.message, "failed to create the next ID token signing key"),
         }
+
         let to_jwk = |key: &OidcKey| {
             let OidcKeySpec { kid, n, e, .. } = &key.spec;
             json!({ "kty": "RSA", "use": "sig", "alg": "RS256", "kid": kid, "n": n, "e": e })
@@ -167,9 +176,11 @@ impl LoginHandler<'_> {
         let private = self.oidc.sealer.open(&sealed, &seal_purpose(name));
         let private = Zeroizing::new(private.map_err(|_| unusable_key_error(name))?);
         let pair = KeyPair::from_pkcs8(&private).map_err(|_| unusable_key_error(name))?;
+
         let header = json!({ "alg": "RS256", "typ": "JWT", "kid": key.spec.kid });
         let part = |text: String| URL_SAFE_NO_PAD.encode(text);
         let message = format!("{}.{}", part(header.to_string()), part(json!(claims).to_string()));
+
         let mut signature = vec![0; pair.public_modulus_len()];
         pair.sign(
             &RSA_PKCS1_SHA256,

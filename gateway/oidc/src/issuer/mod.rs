@@ -6,6 +6,7 @@
 //! - [`authorize`]: the authorization endpoint.
 //! - [`token`]: the token and revocation endpoints.
 //! - [`clients`]: client authentication.
+//! - [`grants`]: the stored grants, on which tokens depend.
 //! - [`claims`]: the claims about a user.
 //! - [`keys`]: signing keys.
 //!
@@ -15,6 +16,7 @@
 mod authorize;
 mod claims;
 mod clients;
+mod grants;
 pub(crate) mod keys;
 mod token;
 
@@ -165,6 +167,12 @@ fn parse_parameters(text: &str, known: &[&str]) -> Result<Query, String> {
     repeated.map_or(Ok(query), |name| Err(format!("{name} is given more than once")))
 }
 
+/// Returns the credentials in an `Authorization` header, if it has this scheme.
+fn credentials_of<'a>(header: &'a HeaderValue, scheme: &str) -> Option<&'a str> {
+    let (actual, credentials) = header.to_str().ok()?.split_once(' ')?;
+    actual.eq_ignore_ascii_case(scheme).then(|| credentials.trim())
+}
+
 impl LoginHandler<'_> {
     /// Returns the issuer URL used in tokens.
     fn issuer_url(&self) -> String {
@@ -181,8 +189,10 @@ impl LoginHandler<'_> {
         if !endpoint.allows_method(&head.method) {
             return Err(LoginError::Status(method_not_allowed()));
         }
+
         let body = body::read(&head.headers, body, MAX_BODY_BYTES).await?;
         let form = String::from_utf8_lossy(&body);
+
         let result = match endpoint {
             IssuerEndpoint::Authorize => {
                 let params = match head.method {

@@ -3,6 +3,7 @@
 use super::authorize::allows_refresh;
 use super::claims::current_claims;
 use super::clients::{authenticate_client, owned_by, require_client_unchanged};
+use super::grants::{belongs_to_client, get_active_grant, revoke_grant};
 use super::{OAuthError, no_store_json, parse_parameters};
 use crate::error::{LoginError, sealing_failed};
 use crate::handler::LoginHandler;
@@ -15,14 +16,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::access::{OidcClient, OidcGrant, OidcGrantSpec};
 use hanse_api::kinds::OIDC_GRANTS;
-use hanse_api::status::ApiResult;
-use hanse_apiserver::backend::{Backend, new_object};
+use hanse_apiserver::backend::new_object;
 use hanse_apiserver::body::Response;
 use hanse_apiserver::query::Query;
 use hanse_auth::authn::keys::AuthenticatedUser;
-use hanse_auth::authn::sessions;
 use hanse_auth::sealed::{Sealed, open, seal};
-use hanse_state::objects::{ObjectKey, Op, Stored, retry_on_conflict};
+use hanse_state::objects::{ObjectKey, Op, retry_on_conflict};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -47,28 +46,6 @@ const PARAMETERS: [&str; 9] = [
     "token",
 ];
 
-/// Reads a grant. Returns `None` if it is missing, expired or invalidated by a sign-out.
-pub(super) async fn get_active_grant(backend: &Backend, name: &str) -> ApiResult<Option<Stored<OidcGrant>>> {
-    let grant = backend.objects.api::<OidcGrant>().get_readable(name).await?;
-    let Some(grant) = grant.filter(|grant| backend.clock.wall() < grant.spec.expires) else {
-        return Ok(None);
-    };
-    // Signing out of all sessions also ends the user's grants.
-    let ended = sessions::is_signed_out(&backend.objects, &grant.spec.user, "", grant.created).await;
-    Ok((!ended?).then_some(grant))
-}
-
-/// Deletes a grant, which invalidates its access and refresh tokens.
-async fn revoke_grant(backend: &Backend, name: &str) -> Result<(), OAuthError> {
-    retry_on_conflict(|| async {
-        if let Some(grant) = get_active_grant(backend, name).await? {
-            backend.objects.commit(vec![grant.delete()]).await?;
-        }
-        Ok(())
-    })
-    .await
-}
-
 /// Returns true if a code was issued for this client (ID and UID) and redirect URI, and matches the PKCE verifier (RFC
 /// 7636, section 4.6).
 fn code_matches(code: &AuthorizationCode, client: &str, uid: &str, redirect: &str, verifier: &str) -> bool {
@@ -81,11 +58,6 @@ fn code_matches(code: &AuthorizationCode, client: &str, uid: &str, redirect: &st
         && code.request.client == client
         && code.request.client_uid == uid
         && code.request.redirect == redirect
-}
-
-/// Returns true if the grant belongs to this client.
-pub(super) fn belongs_to_client(grant: &OidcGrantSpec, client: &OidcClient) -> bool {
-    grant.client == client.metadata.name && grant.client_uid == client.metadata.uid
 }
 
 impl LoginHandler<'_> {
@@ -125,6 +97,7 @@ impl LoginHandler<'_> {
         } else {
             AccessToken::TTL
         };
+
         // The name depends only on the code, so that a replay finds the grant that the code created.
         let expires = code.expires.plus(ttl);
         let name = expiry_ordered_name(expires, &code.id);
@@ -141,6 +114,7 @@ impl LoginHandler<'_> {
             last_refresh: None,
             expires,
         };
+
         let mut grant = new_object(self.backend, &name, spec);
         grant.metadata = owned_by(client, grant.metadata);
         (name, grant)
@@ -154,6 +128,7 @@ impl LoginHandler<'_> {
         let code = code.filter(|code| code_matches(code, client.name(), &client.metadata.uid, redirect, verifier));
         let code = code.ok_or_else(OAuthError::invalid_grant)?;
         self.check_removal_secret(&code.removal_secret).await?;
+
         let (name, grant) = self.grant_for_code(&code, client);
         let logged_in = AuthenticatedUser {
             user: code.user.clone(),
@@ -164,16 +139,19 @@ impl LoginHandler<'_> {
             id: &code.id,
             expires: code.expires,
         };
+
         retry_on_conflict(|| async {
             let create_grant = Op::put(ObjectKey::new(&OIDC_GRANTS, "", &name), &grant, None)?;
             let mut ops = require_valid_user(self.backend, &logged_in).await?;
             ops.extend([require_client_unchanged(self.backend, client).await?, create_grant]);
+
             match commit_once(self.backend, ops, &one_time).await {
                 Ok(()) => self.issue_tokens(&name, &grant.spec, Some(&code.request.nonce)).await,
                 Err(LoginError::Refused(_)) => {
                     if let Some(grant) = self.grant_for_retry(&name, client).await? {
                         return self.issue_tokens(&name, &grant, Some(&code.request.nonce)).await;
                     }
+
                     // The code has leaked, so revoke everything that was issued for it (RFC 6749, section 4.1.2).
                     tracing::warn!(
                         client = client.metadata.name,
@@ -197,6 +175,7 @@ impl LoginHandler<'_> {
         let token = form.non_empty("refresh_token").unwrap_or_default();
         let refresh: Option<RefreshToken> = open(&self.oidc.sealer, self.backend.clock.wall(), token);
         let refresh = refresh.ok_or_else(OAuthError::invalid_grant)?;
+
         retry_on_conflict(|| async {
             let found = get_active_grant(self.backend, &refresh.grant).await?;
             let mut grant = found
@@ -207,16 +186,19 @@ impl LoginHandler<'_> {
                 uid: grant.spec.user_uid.clone(),
                 session: grant.spec.session.clone(),
             };
+
             let now = self.backend.clock.wall();
-            let within_grace = grant
+            let is_within_grace = grant
                 .spec
                 .last_refresh
                 .is_some_and(|at| now.since(at) <= RETRY_GRACE_PERIOD);
-            if within_grace && grant.spec.refresh_count == refresh.refresh_count + 1 {
+            let is_previous_token = grant.spec.refresh_count == refresh.refresh_count + 1;
+            if is_within_grace && is_previous_token {
                 require_valid_user(self.backend, &logged_in).await?;
                 require_client_unchanged(self.backend, client).await?;
                 return self.issue_tokens(&refresh.grant, &grant.spec, None).await;
             }
+
             if grant.spec.refresh_count != refresh.refresh_count {
                 let client = &grant.spec.client;
                 let user = &grant.spec.user;
@@ -224,6 +206,7 @@ impl LoginHandler<'_> {
                 revoke_grant(self.backend, &refresh.grant).await?;
                 return Err(OAuthError::invalid_grant());
             }
+
             grant.spec.refresh_count += 1;
             grant.spec.last_refresh = Some(now);
             let mut ops = require_valid_user(self.backend, &logged_in).await?;
@@ -247,11 +230,13 @@ impl LoginHandler<'_> {
         let user_claims = current_claims(self.backend, self.rbac, grant)
             .await?
             .ok_or_else(OAuthError::invalid_grant)?;
+
         let access_token = AccessToken {
             grant: name.to_owned(),
             expires: now.plus(AccessToken::TTL).min(grant.expires),
         };
         let access = seal(sealer, rng, &access_token).ok_or_else(sealing_failed)?;
+
         let mut claims = Map::new();
         claims.insert("iss".into(), self.issuer_url().into());
         claims.insert("aud".into(), grant.client.as_str().into());
@@ -266,6 +251,7 @@ impl LoginHandler<'_> {
             claims.insert("auth_time".into(), (at.as_millis() / 1000).into());
         }
         claims.extend(user_claims);
+
         let mut value = json!({
             "access_token": access,
             "token_type": "Bearer",
@@ -273,6 +259,7 @@ impl LoginHandler<'_> {
             "id_token": self.sign_id_token(&claims).await?,
             "scope": grant.scopes.join(" "),
         });
+
         if allows_refresh(&grant.scopes) {
             let refresh = RefreshToken {
                 grant: name.to_owned(),
@@ -290,16 +277,21 @@ impl LoginHandler<'_> {
         let form = parse_parameters(form, &PARAMETERS)
             .map_err(|description| OAuthError::bad_request("invalid_request", description))?;
         let client = authenticate_client(self.backend, headers, &form).await?;
+
         let now = self.backend.clock.wall();
         let token = form.non_empty("token").unwrap_or_default();
-        let refresh: Option<RefreshToken> = open(&self.oidc.sealer, now, token);
-        let access_token = || open::<AccessToken>(&self.oidc.sealer, now, token).map(|access_token| access_token.grant);
-        if let Some(name) = refresh.map(|refresh| refresh.grant).or_else(access_token) {
+        let grant_name = match open::<RefreshToken>(&self.oidc.sealer, now, token) {
+            Some(refresh_token) => Some(refresh_token.grant),
+            None => open::<AccessToken>(&self.oidc.sealer, now, token).map(|access_token| access_token.grant),
+        };
+
+        if let Some(name) = grant_name {
             let found = get_active_grant(self.backend, &name).await?;
             if found.is_some_and(|grant| belongs_to_client(&grant.spec, &client)) {
                 revoke_grant(self.backend, &name).await?;
             }
         }
+
         Ok(no_store_json(StatusCode::OK, &json!({})))
     }
 }

@@ -65,6 +65,7 @@ impl LoginHandler<'_> {
                     Ok(response) => response,
                     Err(error) => crate::error::render_error(error, true)?,
                 };
+
                 // This login attempt is finished, whatever its outcome. Other attempts in the same browser are
                 // unaffected.
                 if let Some(removal) = cookies::remove_attempt(headers, query.non_empty("state").unwrap_or_default()) {
@@ -177,12 +178,15 @@ impl LoginHandler<'_> {
             start_revision: self.backend.objects.store().revision(),
             expires: now.plus(LoginAttempt::TTL),
         };
+
         let authorization_url = provider
             .authorization_url(&attempt)
             .await
             .map_err(LoginError::Refused)?;
+
         let sealed = seal(&self.oidc.sealer, rng, &attempt).ok_or_else(sealing_failed)?;
         let mut response = pages::redirect(authorization_url.as_str());
+
         let expiry_of =
             |sealed: &str| open::<LoginAttempt>(&self.oidc.sealer, now, sealed).map(|attempt| attempt.expires);
         let set_cookies =
@@ -199,17 +203,14 @@ impl LoginHandler<'_> {
             if let PostLoginAction::Client(request) = attempt.action {
                 return self.redirect_with_error(&request, error).await;
             }
-            let description: String = query
-                .non_empty("error_description")
-                .unwrap_or(error)
-                .chars()
-                .take(MAX_PROVIDER_ERROR_CHARS)
-                .collect();
+            let description = query.non_empty("error_description").unwrap_or(error);
+            let description: String = description.chars().take(MAX_PROVIDER_ERROR_CHARS).collect();
             return Err(rejected(format!(
                 "the identity provider {} did not log you in: {description}",
                 provider.settings.title()
             )));
         }
+
         let code = query
             .non_empty("code")
             .ok_or_else(|| rejected("the identity provider returned no authorization code"))?;
@@ -217,16 +218,20 @@ impl LoginHandler<'_> {
             .exchange_code(&attempt, code)
             .await
             .map_err(LoginError::Refused)?;
+
         if attempt.action == PostLoginAction::TestLogin {
             return self.finish_test_login(provider, &person).await;
         }
         check_enabled(provider)?;
+
         let login = PendingLogin {
             id: &attempt.id,
             start_revision: attempt.start_revision,
             key_ttl: self.oidc.session_ttl,
             expires: attempt.expires,
         };
+
+        // The transaction may be retried. The key of the last attempt is the one that is stored.
         let key = Mutex::new(None);
         let extra_ops = |logged_in: &AuthenticatedUser| {
             let Some((op, new_key)) = self.key_for_action(&attempt.action, provider, logged_in)? else {
@@ -235,8 +240,10 @@ impl LoginHandler<'_> {
             *key.lock() = Some(new_key);
             Ok(vec![op])
         };
+
         let logged_in = complete_login(self.backend, &provider.settings, &person, login, &extra_ops).await?;
         tracing::info!(provider = provider.settings.id, user = logged_in.user, "user logged in");
+
         let key = key.lock().take();
         if let PostLoginAction::Client(request) = attempt.action {
             let proof = AuthenticationDetails {
@@ -283,6 +290,7 @@ impl LoginHandler<'_> {
         if verify_slices_are_equal(state.as_bytes(), attempt.state.as_bytes()).is_err() {
             return Err(rejected(message));
         }
+
         // Prevents mix-up attacks: one provider's code must never be sent to another (RFC 9700, section 4.4).
         let wrong_issuer = query
             .non_empty("iss")
@@ -306,6 +314,7 @@ impl LoginHandler<'_> {
         let rng = self.backend.rng.as_ref();
         let sealer = &self.oidc.sealer;
         let now = self.backend.clock.wall();
+
         match action {
             PostLoginAction::ShowConfirmation | PostLoginAction::Client(_) | PostLoginAction::TestLogin => {
                 Ok(pages::login_complete_page(Some(&logged_in.user)))
@@ -319,10 +328,8 @@ impl LoginHandler<'_> {
             // The `vcluster` CLI expects the key in the URL, which only goes to the user's own machine.
             PostLoginAction::VclusterCli => {
                 let key = key.ok_or_else(sealing_failed)?;
-                Ok(pages::redirect(&url_with_params(
-                    VCLUSTER_CLI_CALLBACK,
-                    &[("key", &key)],
-                )?))
+                let url = url_with_params(VCLUSTER_CLI_CALLBACK, &[("key", &key)])?;
+                Ok(pages::redirect(&url))
             }
             PostLoginAction::Code { challenge, port, state } => {
                 let grant = CliLoginCode {
@@ -339,10 +346,8 @@ impl LoginHandler<'_> {
                     return Ok(pages::paste_code_page(&logged_in.user, &code));
                 };
                 let base = format!("http://127.0.0.1:{port}/callback");
-                Ok(pages::redirect(&url_with_params(
-                    &base,
-                    &[("code", &code), ("state", &state)],
-                )?))
+                let url = url_with_params(&base, &[("code", &code), ("state", &state)])?;
+                Ok(pages::redirect(&url))
             }
             PostLoginAction::Device { code } => {
                 let confirmation = DeviceConfirmation {
@@ -381,25 +386,30 @@ fn parse_action(query: &Query) -> Result<PostLoginAction, String> {
     if query.flag("cli") {
         return Ok(PostLoginAction::VclusterCli);
     }
+
     if let Some(code) = query.non_empty("device") {
         let code = parse_user_code(code).ok_or("invalid device code: enter it exactly as the device shows it")?;
         return Ok(PostLoginAction::Device { code });
     }
+
     let Some(challenge) = query.non_empty("challenge") else {
         return Ok(PostLoginAction::ShowConfirmation);
     };
     if !is_challenge(challenge) {
         return Err("challenge: must be a SHA-256 in base64url".into());
     }
+
     let port = match query.non_empty("port").map(str::parse::<u16>) {
         None => None,
         Some(Ok(port)) if port >= 1024 => Some(port),
         Some(_) => return Err("port: must be a number from 1024 to 65535".into()),
     };
+
     let state = query.non_empty("state").unwrap_or_default();
     if !is_url_safe(state) {
         return Err("state: must be at most 128 letters, digits, dashes and underscores".into());
     }
+
     Ok(PostLoginAction::Code {
         challenge: challenge.to_owned(),
         port,

@@ -55,21 +55,26 @@ pub(crate) fn store_attempt(
     sealed: &str,
     expiry_of: impl Fn(&str) -> Option<Timestamp>,
 ) -> Option<Vec<HeaderValue>> {
-    let mut others: Vec<_> = login_cookies(headers)
-        .map(|(tag, value)| (Reverse(expiry_of(value)), tag))
-        .collect();
-    others.sort_unstable();
     let max_age = LoginAttempt::TTL.as_secs();
     let tag = tag(state)?;
     // `SameSite=Lax` is required, because the provider redirects the browser here from its own site with a GET.
     let cookie = format!("{COOKIE_PREFIX}{tag}={sealed}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=Lax");
     let mut all = vec![HeaderValue::from_str(&cookie).ok()?];
-    let should_keep = |at: usize, end: &Reverse<Option<Timestamp>>| at + 1 < MAX_ATTEMPTS && end.0.is_some();
-    let surplus = others
-        .iter()
-        .enumerate()
-        .filter(|(at, (end, _))| !should_keep(*at, end));
-    all.extend(surplus.filter_map(|(_, (_, tag))| is_url_safe(tag).then(|| removal_cookie(tag)).flatten()));
+
+    // Of the other attempts, the valid ones that expire last are kept.
+    let mut others: Vec<_> = login_cookies(headers)
+        .map(|(tag, value)| (Reverse(expiry_of(value)), tag))
+        .collect();
+    others.sort_unstable();
+    for (rank, (Reverse(expiry), tag)) in others.into_iter().enumerate() {
+        let is_kept = rank + 1 < MAX_ATTEMPTS && expiry.is_some();
+        if !is_kept
+            && is_url_safe(tag)
+            && let Some(removal) = removal_cookie(tag)
+        {
+            all.push(removal);
+        }
+    }
     Some(all)
 }
 

@@ -122,10 +122,12 @@ impl LoginHandler<'_> {
              requested it",
             )
         };
+
         let grant: CliLoginCode = open(&self.oidc.sealer, now, code).ok_or_else(invalid)?;
         let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()));
         verify_slices_are_equal(challenge.as_bytes(), grant.challenge.as_bytes()).map_err(|_| invalid())?;
         self.check_removal_secret(&grant.removal_secret).await?;
+
         let token = OneTimeToken {
             id: &grant.id,
             expires: grant.expires,
@@ -164,6 +166,7 @@ impl LoginHandler<'_> {
             expires: self.backend.clock.wall().plus(DeviceCode::TTL),
         };
         let sealed = seal(&self.oidc.sealer, rng, &device).ok_or_else(sealing_failed)?;
+
         let base = &self.oidc.external_url;
         let value = json!({
             "deviceCode": sealed,
@@ -181,15 +184,18 @@ impl LoginHandler<'_> {
         let now = self.backend.clock.wall();
         let expired = || rejected("the device code has expired; start again");
         let device: DeviceCode = open(&self.oidc.sealer, now, device).ok_or_else(expired)?;
+
         // Read local state, so that polling does not load the leader.
         let Some(stored) = self.backend.objects.get_local(&grant_key(&device.code)).await? else {
             let value = json!({ "status": "pending", "interval": POLL_INTERVAL.as_secs() });
             return Ok(response::json(StatusCode::ACCEPTED, &value));
         };
+
         let grant = Stored::<LoginGrant>::decode(&LOGIN_GRANTS, stored).map_err(|_| expired())?;
         if grant.spec.expires <= now {
             return Err(expired());
         }
+
         let logged_in = AuthenticatedUser {
             user: grant.spec.user.clone(),
             uid: grant.spec.user_uid.clone(),
@@ -212,6 +218,7 @@ impl LoginHandler<'_> {
             .and_then(|sealed| open(&self.oidc.sealer, now, sealed))
             .ok_or_else(|| rejected("this confirmation has expired; log in again"))?;
         self.check_removal_secret(&confirmation.removal_secret).await?;
+
         let logged_in = AuthenticatedUser {
             user: confirmation.user.clone(),
             uid: confirmation.uid.clone(),
@@ -225,9 +232,11 @@ impl LoginHandler<'_> {
             expires: confirmation.expires,
         };
         let grant = new_object(self.backend, &key.name, spec);
+
         let mut ops = self.expired_approval_ops().await?;
         ops.extend(require_valid_user(self.backend, &logged_in).await?);
         ops.push(Op::put(key, &grant, None)?);
+
         let token = OneTimeToken {
             id: &confirmation.id,
             expires: confirmation.expires,
@@ -250,6 +259,7 @@ impl LoginHandler<'_> {
             let reason = "too many device logins are pending; try again in a few minutes";
             return Err(Box::new(Status::new(Reason::TooManyRequests, reason).retry_after(60)).into());
         }
+
         // Keep the transaction small. Later approvals delete the rest.
         ops.truncate(16);
         Ok(ops)

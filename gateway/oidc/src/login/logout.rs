@@ -44,12 +44,14 @@ impl LoginHandler<'_> {
         let Some(token) = token else {
             return logout_response(Err("the body must be a form with one logout_token".into()));
         };
+
         let claims = match provider.verify_logout_token(token).await {
             Ok(claims) => claims,
             Err(ProviderError::Refused(reason) | ProviderError::Unreachable(reason)) => {
                 return logout_response(Err(reason));
             }
         };
+
         let id = &provider.settings.id;
         match self.log_out(id, &claims).await {
             Ok(()) => logout_response(Ok(())),
@@ -102,6 +104,7 @@ impl LoginHandler<'_> {
             let reason = "the logout request is from a different identity provider";
             return Err(Box::new(Status::new(Reason::BadRequest, reason)));
         }
+
         let session = session_name(issuer, sid);
         if is_active_session(self.backend, &session).await? {
             let target = LogoutTarget {

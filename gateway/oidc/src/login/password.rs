@@ -63,6 +63,7 @@ fn parse_form(headers: &HeaderMap, body: &[u8]) -> Result<PasswordForm, LoginErr
         return serde_json::from_slice(body)
             .map_err(|_| bad_request("the body must be JSON with username and password"));
     }
+
     // Prevents login CSRF, in which another site logs the user in to the attacker's account.
     let site = headers.get(FETCH_SITE).and_then(|v| v.to_str().ok());
     if site.is_some_and(|site| !matches!(site, "same-origin" | "none")) {
@@ -70,6 +71,7 @@ fn parse_form(headers: &HeaderMap, body: &[u8]) -> Result<PasswordForm, LoginErr
             "this form was submitted from another site; open the login page directly",
         ));
     }
+
     let form = Zeroizing::new(String::from_utf8_lossy(body).into_owned());
     let form = Query::parse(&form).map_err(|_| bad_request("the form cannot be read"))?;
     let text = |name: &str| form.first(name).unwrap_or_default().to_owned();
@@ -93,6 +95,7 @@ impl LoginHandler<'_> {
         let submitted = parse_form(headers, body)?;
         let action = self.requested_action(query)?;
         let (logged_in, mut ops) = self.check_password(submitted).await?;
+
         let mut key = None;
         if is_json(headers) || action == PostLoginAction::VclusterCli {
             let (create_key, new_key) =
@@ -101,11 +104,13 @@ impl LoginHandler<'_> {
             key = Some(new_key);
         }
         self.commit_password_login(&logged_in.user, ops).await?;
+
         if is_json(headers) {
             let value = json!({ "user": logged_in.user, "username": logged_in.user, "accessKey": key });
             return Ok(response::json(StatusCode::OK, &value));
         }
-        redirect_as_page(match action {
+
+        let response = match action {
             PostLoginAction::Client(request) => {
                 let auth_details = AuthenticationDetails {
                     auth_time: Some(self.backend.clock.wall()),
@@ -114,7 +119,8 @@ impl LoginHandler<'_> {
                 self.redirect_with_code(*request, logged_in, auth_details).await?
             }
             action => self.finish_login(action, logged_in, key).await?,
-        })
+        };
+        redirect_as_page(response)
     }
 
     /// Starts a browser session with a password. The caller has checked the origin of the request.
@@ -143,6 +149,7 @@ impl LoginHandler<'_> {
         )
         .await?;
         let proof = proof.ok_or_else(invalid_credentials)?;
+
         let logged_in = AuthenticatedUser {
             user: proof.user,
             uid: proof.uid,
@@ -173,6 +180,7 @@ impl LoginHandler<'_> {
         if !is_json(headers) && *submitted.password.0 != *submitted.confirm.0 {
             return Err(rejected("the passwords do not match; go back and enter them again"));
         }
+
         let code = &submitted.code.0;
         let password = submitted.password.0;
         let user = reset::reset_with_code(self.backend, self.passwords, self.authenticator, code, password).await?;

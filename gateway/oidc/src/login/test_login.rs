@@ -87,16 +87,19 @@ pub async fn test_provider(
         );
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
+
     let kind = &IDENTITY_PROVIDERS;
     let missing = || Box::new(Status::not_found(kind.group, kind.plural, name));
     let oidc = oidc.ok_or_else(missing)?;
-    let provider = oidc.registry.get_uncached(backend, name).await?.ok_or_else(missing)?;
+    let provider = oidc.providers.get_uncached(backend, name).await?.ok_or_else(missing)?;
+
     let now = backend.clock.wall();
     let ticket = TestLoginTicket {
         provider: name.to_owned(),
         expires: now.plus(TestLoginTicket::TTL),
     };
     let sealed = seal(&oidc.sealer, backend.rng.as_ref(), &ticket).ok_or_else(sealing_failed)?;
+
     let checks = provider.run_checks(backend).await;
     let succeeded = checks.iter().all(|check| check.result != "Failed");
     let to_json = |check: &Check| json!({ "check": check.subject, "result": check.result, "message": check.message });
@@ -133,6 +136,7 @@ impl Provider {
                 return checks;
             }
         };
+
         let metadata = CoreProviderMetadata::discover_async(self.issuer.clone(), &self.http).await;
         let metadata = match metadata {
             Ok(metadata) => metadata,
@@ -146,6 +150,7 @@ impl Provider {
             metadata,
             fetched_at: self.clock.mono(),
         };
+
         checks.push(check_signatures(&cached.metadata));
         let (redirect_check, redirect) = self.check_redirect_uri(backend).await;
         checks.extend(self.check_scopes(&cached.metadata, redirect.as_ref()));
@@ -176,6 +181,7 @@ impl Provider {
             return Err(failure("connection", reason));
         }
         checks.push(passed("connection", format!("{url} is reachable")));
+
         let document: Result<Value, _> = serde_json::from_slice(response.body());
         let document = document.map_err(|error| failure("issuer", format!("{url} did not return JSON: {error}")))?;
         match document["issuer"].as_str() {
@@ -203,6 +209,7 @@ impl Provider {
         let is_unlisted = |scope: &&Scope| supported.is_some_and(|supported| !supported.contains(scope));
         let unlisted = names(requested.iter().filter(is_unlisted).collect());
         let requested = names(requested.iter().collect());
+
         let mut parameters = redirect.into_iter().flat_map(Url::query_pairs);
         if parameters.any(|(name, value)| name == "error" && value == "invalid_scope") {
             let suspects = if unlisted.is_empty() { requested } else { unlisted };
@@ -212,16 +219,15 @@ impl Provider {
             );
             return Some(failure(subject, reason));
         }
+
         if !unlisted.is_empty() {
             let reason = format!("the provider does not list {unlisted}: groups or names may be missing");
             return Some(warning(subject, reason));
         }
-        supported.map(|_| {
-            passed(
-                subject,
-                format!("the provider supports the requested scopes: {requested}"),
-            )
-        })
+
+        // If the provider lists no scopes, there is nothing to report.
+        let message = format!("the provider supports the requested scopes: {requested}");
+        supported.map(|_| passed(subject, message))
     }
 
     /// Checks the client credentials by exchanging an invalid code. The kind of error shows whether they were accepted.
@@ -231,6 +237,7 @@ impl Provider {
         let Ok(request) = client.exchange_code(AuthorizationCode::new("hanse-test".into())) else {
             return failure(subject, "the provider has no token endpoint");
         };
+
         let request = request.set_pkce_verifier(PkceCodeVerifier::new("t".repeat(43)));
         match request.request_async(&self.http).await {
             Ok(_) => failure(
@@ -274,6 +281,7 @@ impl Provider {
             start_revision: 0,
             expires: backend.clock.wall(),
         };
+
         let callback = self.redirect.as_str();
         let authorization_url = match self.authorization_url(&attempt).await {
             Ok(authorization_url) => authorization_url,
@@ -281,16 +289,16 @@ impl Provider {
                 return (warning(subject, reason), None);
             }
         };
-        let response = match self
-            .send_request(Method::GET, &format!("{authorization_url}&prompt=none"))
-            .await
-        {
+
+        let silent_url = format!("{authorization_url}&prompt=none");
+        let response = match self.send_request(Method::GET, &silent_url).await {
             Ok(response) => response,
             Err(reason) => {
                 let reason = format!("the provider's login page cannot be reached from this server: {reason}");
                 return (failure(subject, reason), None);
             }
         };
+
         let to = response.headers().get(LOCATION).and_then(|to| to.to_str().ok());
         let check = match to {
             Some(to) if to.starts_with(callback) => passed(subject, format!("the provider redirects to {callback}")),
@@ -345,6 +353,7 @@ impl LoginHandler<'_> {
             Err(LoginError::Refused(ProviderError::Refused(reason))) => pages::TestResult::Rejected(reason),
             Err(error) => return Err(error),
         };
+
         let or_default = |text: &str, other: &str| {
             if text.is_empty() {
                 other.to_owned()
@@ -357,6 +366,7 @@ impl LoginHandler<'_> {
         } else {
             "reported: a logout at the provider ends only the matching session"
         };
+
         let details = [
             ("Subject", external_user.subject.clone()),
             ("Name", or_default(&external_user.display_name, "not reported")),

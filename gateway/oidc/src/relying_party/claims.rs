@@ -20,10 +20,12 @@ pub(crate) fn map_claims(settings: &OidcIssuer, claims: &Map<String, Value>) -> 
             "the identity provider did not identify you: its response has no sub claim".into(),
         ));
     }
+
     let verified = claims.get("email_verified").is_some_and(|v| *v == true || v == "true");
     let email = if verified { text("email") } else { "" };
     let provider_groups = groups_claim(settings, claims).map_err(ProviderError::Refused)?;
     check_allowed(settings, email, &provider_groups).map_err(ProviderError::Refused)?;
+
     let prefix = settings.groups_prefix();
     let mut groups: Vec<String> = provider_groups
         .iter()
@@ -39,6 +41,7 @@ pub(crate) fn map_claims(settings: &OidcIssuer, claims: &Map<String, Value>) -> 
             groups.len()
         )));
     }
+
     let preferred = [text(&settings.username_claim), text("email"), subject];
     let preferred = preferred.into_iter().find(|w| !w.is_empty()).unwrap_or(subject);
     Ok(ExternalUser {
@@ -76,14 +79,12 @@ fn groups_claim(settings: &OidcIssuer, claims: &Map<String, Value>) -> Result<Ve
 }
 
 fn check_allowed(settings: &OidcIssuer, email: &str, groups: &[String]) -> Result<(), String> {
-    let allow_all = settings.allowed_groups.iter().any(|g| g == "*");
-    if !allow_all
-        && !groups
-            .iter()
-            .any(|group| matches_any_pattern(&settings.allowed_groups, group))
-    {
+    let allows_all = settings.allowed_groups.iter().any(|group| group == "*");
+    let is_allowed = |group: &String| matches_any_pattern(&settings.allowed_groups, group);
+    if !allows_all && !groups.iter().any(is_allowed) {
         return Err("you are in none of the groups that may log in here (`allowed_groups` of [[oidc]])".into());
     }
+
     let domain = email.rsplit_once('@').map(|(_, domain)| domain).unwrap_or_default();
     let fits = |allowed: &String| allowed.eq_ignore_ascii_case(domain);
     if !settings.allowed_domains.is_empty() && !settings.allowed_domains.iter().any(fits) {
@@ -109,6 +110,7 @@ fn user_name(prefix: &str, preferred: &str, subject: &str) -> String {
         .map(sanitize)
         .take(MAX_NAME_LEN)
         .collect();
+
     // Each dot-separated part must start and end with a letter or digit.
     let parts: Vec<&str> = sanitized
         .split('.')

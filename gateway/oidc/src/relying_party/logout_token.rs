@@ -75,11 +75,13 @@ impl<'a> LogoutToken<'a> {
         if token.len() > MAX_TOKEN_LEN {
             return Err("it is too long");
         }
+
         let (signed, signature) = token.rsplit_once('.').ok_or(malformed)?;
         let (header, claims) = signed.split_once('.').ok_or(malformed)?;
         let bytes = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed);
         let header: JoseHeader =
             hanse_api::json::from_slice(&bytes(header)?).map_err(|_| "its header has no known algorithm")?;
+
         // Tokens of other types must not be accepted. Older providers send no type, or just `JWT`.
         let typ = header.typ.as_deref().unwrap_or("jwt").to_ascii_lowercase();
         if !matches!(typ.trim_start_matches("application/"), "logout+jwt" | "jwt") {
@@ -91,6 +93,7 @@ impl<'a> LogoutToken<'a> {
         if !ALGORITHMS.contains(&header.alg) {
             return Err("its algorithm is not accepted");
         }
+
         Ok(Self {
             claims: hanse_api::json::from_slice(&bytes(claims)?).map_err(|_| malformed)?,
             signature: bytes(signature)?,
@@ -118,9 +121,11 @@ impl<'a> LogoutToken<'a> {
             Some(Value::String(text)) if !text.is_empty() && text.len() <= MAX_ID_LEN => Ok(Some(text.as_str())),
             Some(_) => Err("one of its sub, sid and jti claims is not a valid ID"),
         };
+
         if claim("iss").and_then(Value::as_str) != Some(issuer) {
             return Err("it has the wrong issuer (iss)");
         }
+
         let audience_matches = match claim("aud") {
             Some(Value::Array(all)) => all.len() == 1 && all[0] == audience,
             Some(one) => one == audience,
@@ -129,12 +134,14 @@ impl<'a> LogoutToken<'a> {
         if !audience_matches {
             return Err("it is not for this installation (aud)");
         }
+
         if !claim("events").is_some_and(|events| events.get(LOGOUT_EVENT).is_some_and(Value::is_object)) {
             return Err("it has no logout event (events)");
         }
         if claim("nonce").is_some() {
             return Err("it has a nonce, so it may be an ID token");
         }
+
         let issued = numeric_date(claim("iat")).ok_or("it has no issue time (iat)")?;
         let expires = match claim("exp") {
             // Early versions of the specification did not require `exp`.
@@ -144,12 +151,14 @@ impl<'a> LogoutToken<'a> {
         if issued > now.plus(MAX_CLOCK_SKEW) || issued.plus(MAX_AGE) <= now || expires <= now {
             return Err("it has expired or was issued in the future (iat, exp): check the clocks");
         }
+
         let id = text("jti")?.ok_or("it has no ID (jti)")?;
         let subject = text("sub")?;
         let session = text("sid")?;
         if subject.is_none() && session.is_none() {
             return Err("it names neither a user nor a session (sub, sid)");
         }
+
         let id = sha256_hex(format!("{issuer}\0{id}").as_bytes());
         Ok(LogoutClaims {
             target: LogoutTarget {

@@ -1,6 +1,6 @@
 //! Hanse as a relying party of identity providers.
 //!
-//! - `settings`, `registry`: configuration of the providers.
+//! - `settings`, `providers`: configuration of the providers.
 //! - `provider`, `http`: requests to a provider and verification of its tokens.
 //! - `claims`, `provisioning`: claim mapping and user provisioning.
 //! - `sessions`, `logout_token`: sessions, and the tokens that end them.

@@ -138,6 +138,7 @@ impl Provider {
     pub(crate) async fn authorization_url(&self, attempt: &LoginAttempt) -> Result<Url, ProviderError> {
         let discovered = self.metadata().await?;
         let client = self.client(&discovered);
+
         let verifier = PkceCodeVerifier::new(attempt.verifier.clone());
         let state = attempt.state.clone();
         let nonce = attempt.nonce.clone();
@@ -149,6 +150,7 @@ impl Provider {
             )
             .add_scopes(self.scopes(&discovered.metadata))
             .set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&verifier));
+
         if let PostLoginAction::Client(authorization) = &attempt.action {
             if authorization.force_login {
                 request = request.add_prompt(CoreAuthPrompt::Login);
@@ -159,7 +161,8 @@ impl Provider {
                 request = request.set_max_age(Duration::from_secs(age));
             }
         }
-        Ok(request.url().0)
+        let (url, _state, _nonce) = request.url();
+        Ok(url)
     }
 
     /// Exchanges an authorization code and returns the verified user.
@@ -177,10 +180,12 @@ impl Provider {
             .request_async(&self.http)
             .await
             .map_err(|e| self.exchange_error(e))?;
+
         let token = response.id_token().ok_or_else(|| self.rejection("sent no ID token"))?;
         let signed = self
             .verify_id_token(token, &self.settings.client_id, Some(&attempt.nonce))
             .await?;
+
         let mut claims = flatten_claims(&signed)?;
         if let Some(party) = claims.get("azp").and_then(Value::as_str)
             && party != self.settings.client_id
@@ -189,6 +194,7 @@ impl Provider {
                 "issued a token for {party:?} (azp), not for this installation"
             )));
         }
+
         self.add_user_info(&client, response.access_token(), &mut claims)
             .await?;
         self.external_user(&signed, &claims)
@@ -221,18 +227,23 @@ impl Provider {
             ProviderError::Refused(format!("the logout token is invalid: {reason}"))
         };
         let token = LogoutToken::parse(token).map_err(invalid)?;
+
         let now = self.clock.wall();
         // Check the claims before the signature, so that irrelevant tokens cause no key refresh.
         let claims = token.validate(&self.settings.issuer, &self.settings.client_id, now);
         let claims = claims.map_err(invalid)?;
+
         let discovered = self.metadata().await?;
-        let signed = token.is_signed_by(discovered.metadata.jwks())
-            || token.is_signed_by(self.refresh_metadata(discovered.fetched_at).await?.metadata.jwks());
-        if signed {
-            Ok(claims)
-        } else {
-            Err(invalid("it is not signed by any of the provider's keys"))
+        if token.is_signed_by(discovered.metadata.jwks()) {
+            return Ok(claims);
         }
+
+        // The provider may have rotated its keys.
+        let refreshed = self.refresh_metadata(discovered.fetched_at).await?;
+        if token.is_signed_by(refreshed.metadata.jwks()) {
+            return Ok(claims);
+        }
+        Err(invalid("it is not signed by any of the provider's keys"))
     }
 
     /// Returns the origin of the provider's pages.
@@ -253,6 +264,7 @@ impl Provider {
         let Ok(request) = client.user_info(token.clone(), Some(subject)) else {
             return Ok(());
         };
+
         let info: UserInfoClaims<ExtraClaims, CoreGenderClaim> =
             request.request_async(&self.http).await.map_err(|e| {
                 self.rejection(&format!(
@@ -260,6 +272,7 @@ impl Provider {
                     hanse_base::supervisor::error_chain(&e)
                 ))
             })?;
+
         if let Ok(Value::Object(info)) = serde_json::to_value(&info) {
             for (name, value) in info {
                 claims.entry(name).or_insert(value);
@@ -322,13 +335,13 @@ impl Provider {
             .set_allowed_algs(ALGORITHMS)
             .set_time_fn(move || time.into())
             .set_issue_time_verifier_fn(move |at| {
-                let early = at.timestamp_millis() > latest;
-                if early {
+                if at.timestamp_millis() > latest {
                     Err("it was issued in the future".into())
                 } else {
                     Ok(())
                 }
             });
+
         let claims = match nonce {
             Some(nonce) => token.claims(&verifier, &Nonce::new(nonce.to_owned())),
             None => token.claims(&verifier, |_: Option<&Nonce>| Ok(())),
@@ -336,6 +349,7 @@ impl Provider {
         if is_logout(&claims.additional_claims().0) {
             return Err(ClaimsVerificationError::Unsupported("it is a logout token".into()));
         }
+
         let not_before = claims.additional_claims().0.get("nbf").and_then(Value::as_f64);
         #[expect(clippy::cast_precision_loss, reason = "milliseconds of this age fit an f64")]
         let early = not_before.is_some_and(|not_before| not_before * 1000.0 > latest as f64);
@@ -375,14 +389,13 @@ impl Provider {
     /// Fetches the provider's metadata, unless the cached copy was fetched after `newer_than`.
     async fn refresh_metadata(&self, newer_than: Duration) -> Result<Arc<CachedMetadata>, ProviderError> {
         let mut last_attempt = self.last_discovery.lock().await;
-        if let Some(cached) = self
-            .cached
-            .read()
-            .clone()
-            .filter(|cached| cached.fetched_at > newer_than)
+        let cached = self.cached.read().clone();
+        if let Some(cached) = cached
+            && cached.fetched_at > newer_than
         {
             return Ok(cached);
         }
+
         let now = self.clock.mono();
         if last_attempt.is_some_and(|last_attempt| now.saturating_sub(last_attempt) < MIN_DISCOVERY_INTERVAL) {
             let cached = self.cached.read().clone();
@@ -390,6 +403,7 @@ impl Provider {
                 .filter(|cached| now.saturating_sub(cached.fetched_at) < METADATA_MAX_STALE)
                 .ok_or_else(|| self.unreachable_error());
         }
+
         *last_attempt = Some(now);
         let metadata = CoreProviderMetadata::discover_async(self.issuer.clone(), &self.http)
             .await
@@ -402,6 +416,7 @@ impl Provider {
                 );
                 self.unreachable_error()
             })?;
+
         let cached = Arc::new(CachedMetadata {
             metadata,
             fetched_at: now,

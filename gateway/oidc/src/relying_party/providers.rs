@@ -1,4 +1,4 @@
-//! Registry of identity providers: those in the server's configuration file, and the IdentityProvider objects, which
+//! The identity providers: those in the server's configuration file, and the IdentityProvider objects, which
 //! every server watches.
 
 use super::provider::Provider;
@@ -80,11 +80,13 @@ impl Providers {
             let message = format!("the identity provider {:?} cannot be used: {reason}", stored.name);
             Box::new(Status::new(Reason::InternalError, message))
         };
+
         let names = IDENTITY_PROVIDERS;
-        let kind = backend.registry.find(names.group, names.version, names.plural);
+        let kind = backend.served_kinds.find(names.group, names.version, names.plural);
         let kind = kind.ok_or_else(|| unusable("its kind is not registered".into()))?;
         let object = backend.present(kind, Backend::parse(stored)?)?;
         let object: IdentityProvider = hanse_api::json::decode(&object).map_err(|error| unusable(error.to_string()))?;
+
         let non_empty = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
         let secret = non_empty(&object.spec.client_secret);
         let ca = non_empty(&object.spec.ca_certificates);
@@ -111,9 +113,10 @@ impl Providers {
             local: true,
             ..Page::default()
         };
-        let list = backend.objects.list(&IDENTITY_PROVIDERS, None, page).await;
+        let list = backend.objects.list(&IDENTITY_PROVIDERS, None, page).await?;
+
         let mut loaded = LoadedProviders::new();
-        for stored in list?.items {
+        for stored in list.items {
             let same = current
                 .get(&stored.name)
                 .filter(|(revision, _)| *revision == stored.revision);
@@ -133,17 +136,18 @@ impl Providers {
     }
 }
 
-/// Keeps `registry` up to date with the IdentityProvider objects. Never returns.
-pub(crate) async fn watch_objects(registry: &Providers, backend: &Backend) {
+/// Keeps `providers` up to date with the IdentityProvider objects. Never returns.
+pub(crate) async fn watch_objects(providers: &Providers, backend: &Backend) {
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
     let mut current = LoadedProviders::new();
+
     loop {
         match backend.objects.api::<IdentityProvider>().watch(0).await {
             Ok(mut changes) => loop {
                 // Load first, to cover objects that existed before the watch or changed between two watches.
-                match registry.load(backend, &current).await {
+                match providers.load(backend, &current).await {
                     Ok(loaded) => {
-                        registry.replace(&loaded);
+                        providers.replace(&loaded);
                         current = loaded;
                         backoff.reset();
                     }

@@ -36,17 +36,20 @@ pub(crate) async fn complete_login(
         id: login.id,
         expires: login.expires,
     };
+
     retry_on_conflict(|| async {
         let (mut logged_in, mut ops) = resolve_user(backend, settings, external_user).await?;
         if matches!(ops.first(), Some(Op::Create { key, .. }) if key.kind == USERS) {
             // People can often choose their name at the provider, so the name must not bring any permissions.
             references::remove_all(&backend.objects, &Owner::user(&logged_in.user), 0).await?;
         }
+
         logged_in.session.clone_from(&external_user.session);
         if logged_in.session.is_empty() {
             // The provider sends no session ID, so each login is its own session.
             logged_in.session = format!("l-{}", login.id);
         }
+
         let identity = identity_name(&external_user.issuer, &external_user.subject);
         ops.extend(sessions::start_session_ops(backend, login, &identity, &logged_in).await?);
         ops.extend(extra_ops(&logged_in)?);
@@ -115,6 +118,7 @@ async fn cleanup_ops(backend: &Backend, kind: &KindName) -> ApiResult<Vec<Op>> {
     };
     let list = backend.objects.list(kind, None, page).await?;
     let now = backend.clock.wall();
+
     // Any object with `spec.expires` decodes as a `SpentLogin`.
     let is_expired = |stored: &&StoredObject| {
         hanse_api::json::from_slice::<SpentLogin>(&stored.value).is_ok_and(|object| object.spec.expires < now)
@@ -147,6 +151,7 @@ async fn resolve_user(
         ObjectError::Json { .. } => rejected(format!("your stored {what} is corrupt; contact an administrator")),
         error => error.into(),
     };
+
     let link = backend.objects.api::<Identity>().get_opt(&name).await;
     let link = link.map_err(|error| corrupt("identity", error))?;
     if let Some(link) = &link {
@@ -161,6 +166,7 @@ async fn resolve_user(
             return Ok((authenticated(&user), vec![update_user_op(external_user, user)?]));
         }
     }
+
     if !settings.create_users {
         return Err(rejected(format!(
             "no user is linked to {} at {}: an administrator must bind the identity {name} to a user",
@@ -182,6 +188,7 @@ fn update_user_op(external_user: &ExternalUser, mut user: Stored<User>) -> Resul
     if !external_user.email.is_empty() {
         user.spec.email.clone_from(&external_user.email);
     }
+
     if user.spec == previous {
         // The user must not change between the check and the commit.
         return Ok(user.require());
@@ -214,6 +221,7 @@ async fn provision_user(
             external_user.user, external_user.issuer, external_user.subject
         )));
     }
+
     let spec = UserSpec {
         username: external_user.user.clone(),
         display_name: external_user.display_name.clone(),
@@ -223,6 +231,7 @@ async fn provision_user(
     };
     let user = new_object(backend, &external_user.user, spec);
     let logged_in = authenticated(&user);
+
     let spec = IdentitySpec {
         issuer: external_user.issuer.clone(),
         subject: external_user.subject.clone(),
@@ -230,6 +239,7 @@ async fn provision_user(
         user_uid: logged_in.uid.clone(),
     };
     let identity = new_object(backend, name, spec);
+
     let link_identity = Op::put(ObjectKey::new(&IDENTITIES, "", name), &identity, link_revision)?;
     let create_user = Op::put(user_key, &user, None)?;
     tracing::info!(

@@ -78,6 +78,7 @@ pub(crate) async fn start_session_ops(
         return Err(session_ended_error());
     }
     let require_no_logout = Op::Require { key: marker, revision };
+
     let stored = sessions.get_opt(&logged_in.session).await?;
     let now = backend.clock.wall();
     let mut spec = LoginSessionSpec {
@@ -92,6 +93,7 @@ pub(crate) async fn start_session_ops(
         }
         spec.expires = spec.expires.max(old.expires);
     }
+
     let session = new_object(backend, &logged_in.session, spec);
     let start = Op::put(sessions.key(session.name()), &session, stored.map(|old| old.revision))?;
     Ok(vec![require_no_logout, start])

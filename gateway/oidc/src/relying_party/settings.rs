@@ -3,6 +3,7 @@
 use hanse_api::access::IdentityProvider;
 use hanse_api::name::check_label;
 use openidconnect::url::Url;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
@@ -10,7 +11,7 @@ use std::path::PathBuf;
 const RESERVED_IDS: [&str; 6] = ["device", "exchange", "info", "oidc", "password", "token"];
 
 /// An `[[oidc]]` section of `server.toml`, which configures one identity provider. It must be the same on every server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OidcIssuer {
     /// ID of the provider, a DNS label. The redirect URI to register is `<external_url>/auth/<id>/callback`.
@@ -28,7 +29,8 @@ pub struct OidcIssuer {
     /// File with the CA certificates that verify the provider. Defaults to the system roots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
-    /// Scopes to request in addition to `openid`. The default depends on what the provider supports.
+    /// Scopes to request in addition to `openid`. Defaults to `profile`, `email`, and `groups` if the provider lists
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<String>>,
     /// Claim from which the name of a new user is derived.
@@ -61,6 +63,7 @@ pub struct OidcIssuer {
     pub api_audiences: Vec<String>,
     /// If true, the provider can be used only for test logins.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
     pub disabled: bool,
 }
 
@@ -130,11 +133,13 @@ impl OidcIssuer {
         } else if RESERVED_IDS.contains(&self.id.as_str()) {
             errors.push(("id", format!("{:?} is reserved: choose another ID", self.id)));
         }
+
         match Url::parse(&self.issuer) {
             Ok(url) if url.scheme() == "https" && url.query().is_none() && url.fragment().is_none() => {}
             Ok(_) => errors.push(("issuer", "must begin with https:// and have no query".into())),
             Err(error) => errors.push(("issuer", format!("{:?} is not a valid URL: {error}", self.issuer))),
         }
+
         if self.client_id.is_empty() {
             errors.push(("client_id", "must be the client ID that the provider issued".into()));
         }
@@ -174,6 +179,7 @@ fn matches_pattern(pattern: &str, text: &str) -> bool {
     let Some(mut text) = text.strip_prefix(head) else {
         return false;
     };
+
     let mut parts: Vec<&str> = rest.split('*').collect();
     let tail = parts.pop().unwrap_or_default();
     for part in parts {

@@ -53,6 +53,7 @@ pub(super) async fn admit_update(
         // An undecodable stored object must remain repairable.
         return Ok(());
     }
+
     let after = &mut *future.unwrap_or_else(|| Box::new(new.clone()));
     let command = sleep::command(
         &before.metadata.annotations,
@@ -80,13 +81,17 @@ pub(super) async fn admit_update(
     }
 
     let removed_apis = Box::pin(context.inspector.removed_apis(before, after)).await;
-    let operation = match after.status.is_asleep() && !before.status.is_asleep() {
-        _ if leaves_host => Operation::Move,
+    let operation = if leaves_host {
+        Operation::Move
+    } else if after.status.is_asleep() && !before.status.is_asleep() {
         // A sleep releases the machines of all pools.
-        true => Operation::Sleep,
-        false if is_redefined || ends_hold || removed_apis.is_some() => Operation::Update(after),
-        false => return Ok(()),
+        Operation::Sleep
+    } else if is_redefined || ends_hold || removed_apis.is_some() {
+        Operation::Update(after)
+    } else {
+        return Ok(());
     };
+
     let place = format!("the annotation {ANNOTATION_CONFIRM}");
     let loss = Loss {
         removed_apis,

@@ -92,6 +92,7 @@ impl Hooks for Context {
         admit_annotations(kind, written)?;
         limits::admit_change(authz, kind.stored_as(), written).await?;
         hooks(kind)?.admit_change(authz, written).await?;
+
         // The server copies the owner of a snapshot, and the owner and shares of an undeleted tenant cluster.
         if *kind.stored_as() == SNAPSHOTS || is_undelete(kind, written) {
             return Ok(());

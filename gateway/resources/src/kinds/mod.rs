@@ -101,7 +101,7 @@ static KINDS: &[&dyn KindHooks] = &[
 ];
 
 /// Everything that the management API serves.
-pub static REGISTRY: LazyLock<ServedKinds> = LazyLock::new(|| ServedKinds {
+pub static SERVED_KINDS: LazyLock<ServedKinds> = LazyLock::new(|| ServedKinds {
     kinds: KINDS.iter().map(|&kind| kind as &dyn Kind).collect(),
     special: special::ALL,
 });

@@ -36,6 +36,7 @@ fn present(project: Value) -> Value {
     } else {
         "Active"
     };
+
     let meta = &project["metadata"];
     let mut metadata = json!({
         "name": name,
@@ -47,6 +48,7 @@ fn present(project: Value) -> Value {
     if let Some(deleted) = meta.get("deletionTimestamp") {
         metadata["deletionTimestamp"] = deleted.clone();
     }
+
     json!({ "metadata": metadata, "spec": {}, "status": { "phase": phase } })
 }
 

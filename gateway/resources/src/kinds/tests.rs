@@ -1,6 +1,6 @@
 //! Tests that apply to every kind.
 
-use super::{KINDS, REGISTRY};
+use super::{KINDS, SERVED_KINDS};
 use crate::adapter::served;
 use bytes::Bytes;
 use hanse_api::access::Principal;
@@ -15,7 +15,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 
-static OPENAPI: LazyLock<OpenApi> = LazyLock::new(|| OpenApi::new(&REGISTRY));
+static OPENAPI: LazyLock<OpenApi> = LazyLock::new(|| OpenApi::new(&SERVED_KINDS));
 
 #[test]
 fn names_are_unique_and_cells_match_columns() {
@@ -60,7 +60,7 @@ fn legacy_and_aggregated_discovery_list_every_kind() {
         } else {
             format!("/apis/{}/v1", names.group)
         };
-        let old = discovery::document(&REGISTRY, &path, ResponseFormat::Objects).unwrap();
+        let old = discovery::document(&SERVED_KINDS, &path, ResponseFormat::Objects).unwrap();
         let listed = old["resources"]
             .as_array()
             .unwrap()
@@ -68,7 +68,7 @@ fn legacy_and_aggregated_discovery_list_every_kind() {
             .any(|r| r["name"] == names.plural);
         assert!(listed, "{}", names.plural);
         let root = if names.group.is_empty() { "/api" } else { "/apis" };
-        let new = discovery::document(&REGISTRY, root, ResponseFormat::Discovery).unwrap();
+        let new = discovery::document(&SERVED_KINDS, root, ResponseFormat::Discovery).unwrap();
         assert!(
             new.to_string().contains(&format!("\"resource\":\"{}\"", names.plural)),
             "{}",
@@ -81,12 +81,12 @@ fn legacy_and_aggregated_discovery_list_every_kind() {
 fn unknown_paths_have_no_document() {
     for path in ["/apis/other.dev", "/apis/hanse.dev/v2", "/api/v2", "/x"] {
         assert!(
-            discovery::document(&REGISTRY, path, ResponseFormat::Objects).is_none(),
+            discovery::document(&SERVED_KINDS, path, ResponseFormat::Objects).is_none(),
             "{path}"
         );
     }
     assert_eq!(
-        discovery::document(&REGISTRY, "/apis/hanse.dev", ResponseFormat::Objects).unwrap()["kind"],
+        discovery::document(&SERVED_KINDS, "/apis/hanse.dev", ResponseFormat::Objects).unwrap()["kind"],
         "APIGroup"
     );
 }
@@ -196,7 +196,7 @@ fn secrets_declare_their_secret_field() {
         (shared.group, shared.plural),
     ] {
         assert!(
-            REGISTRY
+            SERVED_KINDS
                 .find(group, "v1", plural)
                 .unwrap()
                 .info()

@@ -23,6 +23,7 @@ pub(super) fn table(kind: &dyn Kind) -> String {
             _ => builder.add_field(part, schema),
         }
     }
+
     if builder.rows.is_empty() {
         return "\nThis kind has no schema. See the columns of `kubectl get` for its contents.\n".to_owned();
     }
@@ -54,6 +55,7 @@ impl TableBuilder<'_> {
     fn add_field(&mut self, path: &str, schema: &Value) {
         let required = if self.is_required(path) { "yes" } else { "" };
         let default = self.default_of(path, schema);
+
         let mut description = schema["description"].as_str().unwrap_or_default().to_owned();
         if let Some(allowed) = schema["enum"].as_array() {
             let allowed: Vec<String> = allowed
@@ -67,6 +69,7 @@ impl TableBuilder<'_> {
             let keys: Vec<&str> = keys.iter().filter_map(Value::as_str).collect();
             description = format!("{description} Items are keyed by `{}`.", keys.join("`, `"));
         }
+
         let type_name = type_of(schema);
         self.rows += &format!(
             "| `{path}` | {type_name} | {required} | {default} | {} |\n",

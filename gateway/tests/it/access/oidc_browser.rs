@@ -258,7 +258,9 @@ impl Browser {
             } else {
                 to.to_owned()
             };
-            (url, method, body) = (to, "GET".into(), String::new());
+            url = to;
+            method = "GET".into();
+            body = String::new();
         }
         panic!("too many redirects, the last to {url}");
     }

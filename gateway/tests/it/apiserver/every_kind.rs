@@ -1,6 +1,6 @@
 //! Checks auditing, garbage collection and project isolation for every served kind.
 //!
-//! The expectations are stated here and never read from the registry, so a wrongly declared property fails the test.
+//! The expectations are stated here and never read from the kinds, so a wrongly declared property fails the test.
 
 use crate::fixture::{API, Fixture};
 use hanse_api::access::PROJECT_ADMIN;
@@ -14,7 +14,7 @@ use hanse_base::clock::SystemClock;
 use hanse_base::rng::SystemRng;
 use hanse_controller::Recorder;
 use hanse_regions::audit::server_author;
-use hanse_resources::kinds::REGISTRY;
+use hanse_resources::kinds::SERVED_KINDS;
 use hanse_state::objects::{ObjectKey, Op};
 use hanse_testkit::eventually;
 use serde_json::{Value, json};
@@ -72,7 +72,7 @@ async fn every_served_kind_is_audited_collected_and_isolated() {
     let mut collected = Vec::new();
     let mut contents = Vec::new();
     let mut paced = vec![format!("{API}/projects/default")];
-    for &kind in &REGISTRY.kinds {
+    for &kind in &SERVED_KINDS.kinds {
         let names = kind.names();
         let is_deletable = kind.info().verbs.contains(&"delete");
         let key = create(&fixture, kind, is_deletable).await;

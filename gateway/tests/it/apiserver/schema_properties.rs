@@ -6,7 +6,7 @@ use crate::fixture::{API, Client, Fixture, TestResponse};
 use hanse_api::access::{ClusterAccess, ClusterRoleTemplate, Identity, ObjectAccess, Team, User};
 use hanse_api::kinds::{self, ANNOTATION_UNDECODABLE, KindName};
 use hanse_apiserver::kind::{Kind, api_version};
-use hanse_resources::kinds::REGISTRY;
+use hanse_resources::kinds::SERVED_KINDS;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -34,7 +34,10 @@ pub fn collection(names: &KindName) -> (String, &'static str) {
 
 /// Returns a valid object of `kind`, or `None` if clients cannot create one.
 fn example(kind: &dyn Kind) -> Option<Value> {
-    let primary = REGISTRY.kinds.iter().find(|other| other.names() == kind.stored_as());
+    let primary = SERVED_KINDS
+        .kinds
+        .iter()
+        .find(|other| other.names() == kind.stored_as());
     let mut examples = [kind]
         .into_iter()
         .chain(primary.copied())
@@ -237,7 +240,7 @@ async fn mutated_object_of_any_kind_is_rejected_or_can_be_read_listed_and_delete
     let mut kinds = 0;
     let mut accepted = 0;
     // A drill needs live servers, and cannot be deleted until they have run it.
-    let served = REGISTRY.kinds.iter().filter(|kind| *kind.names() != kinds::DRILLS);
+    let served = SERVED_KINDS.kinds.iter().filter(|kind| *kind.names() != kinds::DRILLS);
     for (kind, base) in served.filter_map(|kind| Some((*kind, example(*kind)?))) {
         assert!(check(&fixture, kind, (&base, &base), 0, false).await, "{base}");
         kinds += 1;
@@ -278,7 +281,7 @@ async fn no_spelling_of_a_forbidden_grant_is_admitted() {
         (kinds::CLUSTERS, owner.clone()),
         (kinds::SHARED_SECRETS, owner),
     ] {
-        let kind = REGISTRY.find(names.group, names.version, names.plural).unwrap();
+        let kind = SERVED_KINDS.find(names.group, names.version, names.plural).unwrap();
         let base = example(kind).unwrap();
         let mut forbidden = base.clone();
         forbidden["spec"]

@@ -29,7 +29,8 @@ async fn start(status: Value) -> (Fixture, Objects) {
             supervisor: deps.supervisor.clone(),
         };
         registries.insert(2, Objects::new(LocalStore::open(GroupId(2), store).unwrap()));
-        (deps.registries, deps.limits.staleness) = (registries.clone(), Duration::ZERO);
+        deps.registries = registries.clone();
+        deps.limits.staleness = Duration::ZERO;
     })
     .await;
     let region = registries.get(2).unwrap();

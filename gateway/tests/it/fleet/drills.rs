@@ -18,8 +18,10 @@ impl ClusterStatus for ThreeServers {
     async fn servers(&self) -> Vec<Server> {
         let server = |region: &str| {
             let mut server = Server::default();
-            (server.metadata.name, server.spec.region) = (format!("{region}-1"), region.into());
-            (server.status.online, server.status.role) = (region != "ap", MemberRole::Voter);
+            server.metadata.name = format!("{region}-1");
+            server.spec.region = region.into();
+            server.status.online = region != "ap";
+            server.status.role = MemberRole::Voter;
             server
         };
         ["eu", "us", "ap"].map(server).into()

@@ -454,14 +454,14 @@ async fn drain_plan_lists_what_remains_and_a_drain_keeps_the_quorum() {
 
 #[tokio::test]
 async fn write_is_held_during_a_move_and_sent_once_to_the_new_host() {
-    let mut registry = None;
-    let fixture = start(|deps| registry = Some(deps.metrics.clone())).await;
-    let registry = registry.unwrap();
+    let mut metrics_registry = None;
+    let fixture = start(|deps| metrics_registry = Some(deps.metrics.clone())).await;
+    let metrics_registry = metrics_registry.unwrap();
     let admin = fixture.admin();
     change_host(&fixture, "us").await;
     let path = format!("{DEMO}/api/v1/namespaces/a/configmaps");
     let write = tokio::spawn(async move { admin.post(&path, &json!({ "data": {} })).await });
-    let is_held = async || metrics::encode(&registry.gather()).contains("hanse_gateway_held_requests 1");
+    let is_held = async || metrics::encode(&metrics_registry.gather()).contains("hanse_gateway_held_requests 1");
     eventually("the request to be held", is_held).await.unwrap();
     // Only `eu` has an agent, so the request must find its host again after the wait.
     change_host(&fixture, "eu").await;

@@ -369,7 +369,9 @@ async fn only_administrators_restore_or_purge_an_orphaned_key_space() {
     let pat = user(&fixture, "pat").await;
     create(&fixture, "dev", &["get"]).await;
     let path = retain_with(&fixture, "dev", DAY, |spec| {
-        (spec.orphaned, spec.expires, spec.project_uid) = (true, None, String::new());
+        spec.orphaned = true;
+        spec.expires = None;
+        spec.project_uid = String::new();
     })
     .await;
     pat.delete(&path).await.fails(403);

@@ -27,7 +27,7 @@ struct Servers {
     fixture: Fixture,
     /// The administrator's client for each server.
     clients: [Client; 2],
-    registries: [Registry; 2],
+    metrics_registries: [Registry; 2],
 }
 
 fn tenants() -> String {
@@ -82,8 +82,8 @@ impl Servers {
         })
         .await;
         let mut deps: GatewayDeps = copy.unwrap();
-        let registries = [deps.metrics.clone(), Registry::new()];
-        deps.metrics = registries[1].clone();
+        let metrics_registries = [deps.metrics.clone(), Registry::new()];
+        deps.metrics = metrics_registries[1].clone();
         let pki = TestPki::new(deps.clock.wall()).unwrap();
         let now = deps.clock.wall();
         let spec = LeafSpec {
@@ -103,13 +103,13 @@ impl Servers {
         Self {
             fixture,
             clients: [first, second],
-            registries,
+            metrics_registries,
         }
     }
 
     /// Returns the sum of a metric without labels over both servers.
     fn metric(&self, name: &str) -> usize {
-        let text = self.registries.iter().map(|r| metrics::encode(&r.gather()));
+        let text = self.metrics_registries.iter().map(|r| metrics::encode(&r.gather()));
         let text: String = text.collect();
         let values = text.lines().filter_map(|line| line.strip_prefix(name));
         values.filter_map(|value| value.trim().parse::<usize>().ok()).sum()

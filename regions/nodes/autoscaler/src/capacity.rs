@@ -28,7 +28,6 @@ pub fn capacity_report(
     reservations: &[&GpuReservation],
     projects: &[&Project],
 ) -> Vec<GpuCapacity> {
-    let occupancy = Occupancy::new(now, types, claims, reservations);
     let mut models = BTreeMap::<String, Rows<'_>>::new();
     for node_type in types {
         let machine = allocation(node_type, "");
@@ -42,6 +41,7 @@ pub fn capacity_report(
             *capacity = add(*capacity, gpus);
         }
     }
+
     for claim in claims {
         let Some(machine) = claim.status.allocation.as_ref().filter(|machine| machine.gpus > 0) else {
             continue;
@@ -56,11 +56,14 @@ pub fn capacity_report(
             row.used += used;
         }
     }
+
+    let occupancy = Occupancy::new(now, types, claims, reservations);
     for (model, project, gpus) in occupancy.holds() {
         let rows = models.entry(model.to_owned()).or_default();
         rows.reserved += gpus;
         rows.projects.entry(project).or_default().reserved += gpus;
     }
+
     for project in projects {
         for (key, quota) in project.spec.quotas.node_limits() {
             if let Some(model) = key.strip_prefix(GPU_QUOTA_PREFIX) {
@@ -69,6 +72,7 @@ pub fn capacity_report(
             }
         }
     }
+
     let visible = BTreeSet::from_iter(projects.iter().map(|project| project.metadata.name.as_str()));
     let models = models.into_iter();
     models
@@ -98,8 +102,10 @@ fn summarize(model: String, mut rows: Rows<'_>, visible: &BTreeSet<&str>, occupa
     for (region, capacity) in &rows.capacities {
         region_row(&mut rows.regions, region).capacity = *capacity;
     }
+
     let capacity = rows.capacities.values().try_fold(0, |sum, gpus| add(Some(sum), *gpus));
     let allocated: u64 = rows.regions.iter().map(|row| row.allocated).sum();
+
     let projects = rows.projects.into_iter().filter(|(name, _)| visible.contains(name));
     let projects = projects.map(|(name, row)| ProjectGpus {
         project: name.to_owned(),
@@ -107,6 +113,7 @@ fn summarize(model: String, mut rows: Rows<'_>, visible: &BTreeSet<&str>, occupa
         used: row.regions.iter().map(|row| row.used).sum(),
         ..row
     });
+
     GpuCapacity {
         own_projects_only: false,
         activity: None,

@@ -15,6 +15,8 @@ const UNKNOWN_MODEL: &str = "unknown";
 /// Allocatable ephemeral storage of a type that declares none. Every node has some.
 const DEFAULT_STORAGE: &str = "20Gi";
 pub(crate) const STORAGE: &str = "ephemeral-storage";
+/// Label of a node with its name.
+pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// Returns what a claim of `node_type` holds. `region` applies if the type has none.
 pub fn allocation(node_type: &NodeType, region: &str) -> Allocation {
@@ -26,10 +28,12 @@ pub fn allocation(node_type: &NodeType, region: &str) -> Allocation {
         };
         (name.clone(), text)
     };
+
     let gpus = gpus::physical(&spec.properties, &spec.resources);
     let model = spec.properties.get(GPU_MODEL).map_or(UNKNOWN_MODEL, String::as_str);
     let mut allocatable = BTreeMap::from([(STORAGE.to_owned(), DEFAULT_STORAGE.to_owned())]);
     allocatable.extend(spec.resources.iter().map(without_overhead));
+
     Allocation {
         node_type: node_type.metadata.name.clone(),
         properties: spec.properties.clone(),
@@ -46,12 +50,16 @@ pub fn allocation(node_type: &NodeType, region: &str) -> Allocation {
 /// Returns the labels of a claim's node. The profile overrides the claim, and the node type overrides both.
 pub fn node_labels(spec: &NodeClaimSpec, status: &NodeClaimStatus, profile: Option<&NodeProfileSpec>) -> Labels {
     let mut labels = spec.node_labels.clone();
-    labels.extend(profile.into_iter().flat_map(|profile| profile.node_labels.clone()));
+    if let Some(profile) = profile {
+        labels.extend(profile.node_labels.clone());
+    }
+
     let mut region = "";
     if let Some(allocation) = &status.allocation {
         labels.extend(allocation.properties.clone());
         region = &allocation.region;
     }
+
     let pool = status.pool.as_str();
     let profile = spec.profile_ref.as_str();
     for (key, value) in [(REGION, region), (NODE_POOL, pool), (NODE_PROFILE, profile)] {
@@ -86,9 +94,10 @@ pub(crate) fn whole_units(quantity: Quantity) -> u64 {
 
 /// Formats an amount of `resource` in the unit that is usual for it.
 pub(crate) fn format_amount(resource: &str, quantity: Quantity) -> String {
-    match resource == "memory" || resource.ends_with("storage") || resource.starts_with("hugepages-") {
-        true => quantity.to_bytes_string(),
-        false => quantity.to_string(),
+    if resource == "memory" || resource.ends_with("storage") || resource.starts_with("hugepages-") {
+        quantity.to_bytes_string()
+    } else {
+        quantity.to_string()
     }
 }
 

@@ -334,6 +334,7 @@ impl Occupancy {
     pub(crate) fn limits(&self, project: &Project, node_type: &NodeType, machine: &Allocation) -> Vec<Limit> {
         let name = &machine.node_type;
         let project_name = &project.metadata.name;
+
         let mut limits = Vec::new();
         if !project.spec.allows_node_type(name) {
             let message = format!(
@@ -346,6 +347,7 @@ impl Occupancy {
                 ..Limit::closed(format!("allowed/{name}"), blocker)
             });
         }
+
         limits.extend(self.quotas(project, &node_type.spec.provider_ref, machine));
         if let Some(total) = node_type.spec.max_capacity {
             let message = format!(
@@ -360,6 +362,7 @@ impl Occupancy {
                 blocker: Blocker::new("NoCapacity", message),
             });
         }
+
         limits.extend(self.reservation_limit(project_name, machine));
         if node_type.status.unavailable_for(project_name) > Some(self.now) {
             let message = format!(
@@ -379,9 +382,10 @@ impl Occupancy {
         let mut limits = Vec::new();
         for (key, needed) in node_amounts(provider, &machine.gpu_model, machine.gpus) {
             let Some(&quota) = quotas.get(&key) else { continue };
-            let reason = match key.starts_with(GPU_QUOTA_PREFIX) {
-                true => "GpuQuotaExceeded",
-                false => "NodeQuotaExceeded",
+            let reason = if key.starts_with(GPU_QUOTA_PREFIX) {
+                "GpuQuotaExceeded"
+            } else {
+                "NodeQuotaExceeded"
             };
             let message = format!(
                 "more nodes would exceed the quota {key}={quota} of project {name}; release other nodes, or ask an \

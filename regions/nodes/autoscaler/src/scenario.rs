@@ -141,13 +141,16 @@ impl Scenario {
                 claim.status.release = Some(released.release.clone());
             }
         }
+
         for (index, new) in plan.create.iter().flatten().enumerate() {
             let mut claim: NodeClaim = named(&format!("node-{}-{index:04}", self.now.as_millis()));
             claim.metadata.namespace = Some(project_namespace(PROJECT));
             claim.metadata.creation_timestamp = Some(self.now);
-            (claim.spec, claim.status) = (new.spec.clone(), new.status.clone());
+            claim.spec = new.spec.clone();
+            claim.status = new.status.clone();
             self.claims.push(claim);
         }
+
         self.status = plan.status.clone();
         self.now = self.now.plus(Duration::from_secs(1));
         plan
@@ -159,6 +162,7 @@ impl Scenario {
     pub fn optimal_cost(&self) -> Option<u64> {
         const RESOURCES: [&str; 4] = ["nvidia.com/gpu", "cpu", "memory", "pods"];
         let amounts = |list: &Labels| RESOURCES.map(|name| amount(list, name).as_millis());
+
         let mut pods = Vec::new();
         for (id, pending) in &self.report.pending {
             let requests = amounts(&self.report.shapes.get(id)?.requests);
@@ -167,7 +171,9 @@ impl Scenario {
         if pods.len() > 16 {
             return None;
         }
+
         let types = Vec::from_iter(self.types.iter().map(|t| (amounts(&t.spec.resources), t.spec.cost)));
+        // A set of pods has one bit for each. The first resource is the GPUs.
         let node_cost = |set: usize| {
             let members = Vec::from_iter((0..pods.len()).filter(|i| (set >> i) & 1 == 1).map(|i| pods[i]));
             let suits = |size: &[u64; 4]| {
@@ -180,6 +186,7 @@ impl Scenario {
                 .map(|(_, cost)| *cost)
                 .min()
         };
+
         let single = Vec::from_iter((0..1_usize << pods.len()).map(node_cost));
         let mut best = vec![Some(0_u64)];
         for set in 1..single.len() {

@@ -4,6 +4,7 @@
 
 use hanse_base::config::ConfigErrors;
 use hanse_os::sandbox::JobAccess;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,17 +13,17 @@ use std::path::{Path, PathBuf};
 const DEFAULT_PORTS: [u16; 3] = [22, 53, 443];
 
 /// The sandbox of OpenTofu and Git.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct IsolationConfig {
     /// Refuses to start the server if the host cannot provide the sandbox.
     pub required: bool,
-    /// Exceptions, by the name of the NodeProvider.
+    /// Exceptions for the modules of a NodeProvider, by its name.
     pub providers: BTreeMap<String, ProviderAccess>,
 }
 
 /// What the modules of one provider may use, in addition to what all modules may.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ProviderAccess {
     /// Files and directories to read and execute.
@@ -33,7 +34,8 @@ pub struct ProviderAccess {
     pub ports: Vec<u16>,
     /// Names of the server's environment variables to pass on, such as those of its pod's cloud identity.
     pub environment: Vec<String>,
-    /// Runs the modules without a sandbox, with all rights of the server and access to its keys.
+    /// Runs the modules without a sandbox, with all rights of the server and access to its keys. It cannot be combined
+    /// with `read`, `write` or `ports`.
     pub unconfined: bool,
 }
 

@@ -177,6 +177,7 @@ impl Metal3 {
             let message = "the node type has no image; set the property metal3.vcluster.com/image-url";
             return Err(ProviderError::Invalid(message.to_owned()));
         }
+
         let claim = &request.claim.metadata;
         let secret = json!({ "name": object_name(&claim.uid), "namespace": self.namespace.name() });
         Ok(json!({
@@ -205,8 +206,7 @@ impl Metal3 {
                 .map(|(key, value)| format!("{key}={value}")),
         );
         let hosts: Vec<Host> = self.namespace.list(HOSTS, &terms.join(",")).await?;
-        // Each claim has its own order, so the claims of a gang rarely compete, and a faulty host is not always first.
-        let rank = |host: &&Host| Sha256::digest(format!("{claim_uid}/{}", host.metadata.name)).to_vec();
+
         let erased = declared
             .properties
             .get(DISKS_ARE_ERASED)
@@ -216,10 +216,19 @@ impl Metal3 {
         let usable = hosts
             .iter()
             .filter(|host| is_free(host) && is_safe(host) && !self.is_quarantined_for(host, &request.project_uid));
-        // A project reuses its hosts first, so that it leaves the unused ones to others.
-        // Those with faults come first of all, or forging faults would take one host after another.
-        let is_new = |host: &Host| (self.failure(host).is_none(), !is_erased && used_by(host).is_none());
-        let Some(host) = usable.min_by_key(|host| (is_new(host), rank(host))) else {
+
+        let order = |host: &Host| {
+            // Hosts with faults come first of all, or forging faults would take one host after another.
+            let is_sound = self.failure(host).is_none();
+            // A project reuses its hosts first, so that it leaves the unused ones to others.
+            let is_unused = !is_erased && used_by(host).is_none();
+            // Each claim has its own order, so the claims of a gang rarely compete, and a faulty host is not always
+            // first.
+            let rank = Sha256::digest(format!("{claim_uid}/{}", host.metadata.name)).to_vec();
+            (is_sound, is_unused, rank)
+        };
+
+        let Some(host) = usable.min_by_key(|host| order(host)) else {
             return Err(ProviderError::NoCapacity(format!(
                 "no BareMetalHost of the type is available to this project; an administrator can add hosts, or erase \
                  the disks of free ones and remove their annotation {USED_BY}"
@@ -238,6 +247,7 @@ impl Metal3 {
         let key = format!("{PREFIX}{uid}");
         let step = declared.properties.get(ERASE_STEP).or(self.properties.get(ERASE_STEP));
         let step = step.filter(|step| !step.is_empty());
+
         for _ in 0..=MAX_CHOICES {
             let record = self.records.get(&key).await?;
             if let Some(record) = &record {
@@ -246,6 +256,7 @@ impl Metal3 {
                     let secret = self.namespace.user_data_secret(uid, "userData", &request.user_data);
                     self.namespace.create(SECRETS, secret).await?;
                 }
+
                 let metadata = json!({
                     "resourceVersion": choice.resource_version,
                     "labels": self.namespace.labels(uid),
@@ -261,6 +272,7 @@ impl Metal3 {
                     return Ok(());
                 }
             }
+
             let choice = records::encode(&self.choose(declared, request).await?)?;
             self.records
                 .put(&key, choice, record.map(|record| record.revision))
@@ -276,6 +288,7 @@ impl Metal3 {
         if self.find(uid).await?.is_none() {
             self.claim_host(request).await?;
         }
+
         let mut poll = self.namespace.poll(TIMEOUT, operation.log.clone());
         loop {
             let Some(host) = self.find(uid).await? else {
@@ -286,6 +299,7 @@ impl Metal3 {
             if state(&host) == "provisioned" {
                 return Ok(self.describe(&host));
             }
+
             if host.status.operational_status == "error" {
                 // The operator's message can contain the addresses of the management network.
                 return Err(ProviderError::Failed(format!(
@@ -293,6 +307,7 @@ impl Metal3 {
                     host.metadata.name, host.status.error_type
                 )));
             }
+
             // After a failure, the operator clears the error, cleans the host and tries again. The error can come and
             // go between two reads.
             if state(&host) == "deprovisioning" {
@@ -457,9 +472,11 @@ impl NodeProvider for Metal3 {
     async fn test(&self, test: &mut ConnectionTest) -> Result<(), ProviderError> {
         let namespace = self.namespace.dry_run();
         namespace.test(&[HOSTS], test).await?;
+
         test.begin("patch baremetalhosts");
         namespace.patch(HOSTS, &object_name(&test.uid), json!({})).await?;
         test.pass("it is permitted");
+
         for declared in test.node_types(&self.spec.node_types)? {
             test.begin(&format!("node type {}", declared.name));
             let request = test.machine(declared);
@@ -476,6 +493,7 @@ impl NodeProvider for Metal3 {
                 "a host is free, and the cluster accepts its claim in a dry run",
             )?;
         }
+
         test.skip(
             "machine",
             "only a claim shows whether the host powers on, the image boots, and the node joins",

@@ -104,12 +104,14 @@ impl Namespace {
             self.owned::<IgnoredAny>(*resource, Some(&test.uid)).await?;
             test.pass(&format!("the cluster {cluster} responds, has this API, and permits it"));
         }
+
         test.begin("create secrets");
         self.create(SECRETS, self.user_data_secret(&test.uid, "test", ""))
             .await?;
         test.pass(&format!(
             "the namespace {namespace} exists, and accepts a Secret in a dry run"
         ));
+
         test.begin("delete secrets");
         self.delete(SECRETS, &object_name(&test.uid)).await?;
         test.pass("it is permitted");
@@ -196,9 +198,10 @@ impl Namespace {
     }
 
     const fn write_options(&self) -> &'static str {
-        match self.is_dry_run {
-            true => "?fieldValidation=Strict&dryRun=All",
-            false => "?fieldValidation=Strict",
+        if self.is_dry_run {
+            "?fieldValidation=Strict&dryRun=All"
+        } else {
+            "?fieldValidation=Strict"
         }
     }
 
@@ -234,6 +237,7 @@ impl Namespace {
             }
             error => return self.failed(resource, &error.to_string()),
         };
+
         let is_invalid = matches!(status, 400 | 422) || message.contains("denied the request");
         match status {
             _ if is_invalid => ProviderError::Invalid(format!(
@@ -288,7 +292,8 @@ impl Poll {
         let now = self.clock.mono();
         if state != self.state {
             self.log.line(&state);
-            (self.state, self.changed_at) = (state, now);
+            self.state = state;
+            self.changed_at = now;
         }
         now.saturating_sub(self.changed_at)
     }

@@ -57,10 +57,12 @@ impl Records for MemoryRecords {
         if value.len() > MAX_VALUE_BYTES {
             return Err(ProviderError::Failed(format!("the record {key} is larger than 1 MiB")));
         }
+
         let mut contents = self.contents.lock();
         if contents.records.get(key).map(|record| record.revision) != expected {
             return Err(ProviderError::Failed(format!("the record {key} has changed")));
         }
+
         contents.revision += 1;
         let revision = contents.revision;
         contents.records.insert(key.to_owned(), Record { value, revision });

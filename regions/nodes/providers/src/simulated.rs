@@ -76,6 +76,7 @@ impl NodeProvider for Simulated {
             }
             None => self.allocate(&key, request).await?,
         };
+
         let node_type = &request.node_type;
         operation
             .log
@@ -84,6 +85,7 @@ impl NodeProvider for Simulated {
             let delay = Duration::from_secs(self.spec.provisioning_seconds.into());
             operation.run(self.clock.sleep(delay)).await?;
         }
+
         let machine = SimulatedMachine { is_running: true };
         self.records.put(&key, records::encode(&machine)?, revision).await?;
         operation.log.line("The machine is running");

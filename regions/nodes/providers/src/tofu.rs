@@ -5,9 +5,9 @@ use crate::provider::{Operation, ProviderError};
 use hanse_os::sandbox::{JobAccess, JobSandbox};
 use hanse_telemetry::metrics::{self, GaugeGuard, IntCounterVec, IntGauge, Registry};
 use std::ffi::OsString;
-use std::fs::{self, DirBuilder};
+use std::fs::DirBuilder;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
@@ -49,12 +49,14 @@ impl Tofu {
             "OpenTofu commands that have ended.",
             &["command", "result"],
         );
+
         let sandbox = JobSandbox::detect();
         gauge(
             "hanse_tofu_sandboxed",
             "1 if the kernel provides the sandbox for OpenTofu.",
         )
         .set(i64::from(sandbox.check(true).is_ok()));
+
         Self {
             isolation,
             sandbox,
@@ -100,12 +102,7 @@ impl Tofu {
 
     /// Returns the absolute path of a program. A bare name is searched in `PATH`.
     pub(crate) fn find(&self, program: &Path) -> Result<PathBuf, ProviderError> {
-        let candidates = match program.components().count() {
-            1 => Vec::from_iter(std::env::split_paths(&self.search_path).map(|dir| dir.join(program))),
-            _ => vec![program.to_owned()],
-        };
-        let is_executable = |file: fs::Metadata| file.is_file() && file.permissions().mode() & 0o111 != 0;
-        let Some(found) = candidates.iter().find(|path| path.metadata().is_ok_and(is_executable)) else {
+        let Ok(found) = which::which_in(program, Some(&self.search_path), ".") else {
             let name = program.file_name().unwrap_or_default().display();
             return Err(ProviderError::Failed(format!(
                 "{name} is not installed on the server; install it in the PATH of every server"
@@ -127,6 +124,7 @@ impl Tofu {
         let waiting = GaugeGuard::new(&self.waiting);
         let permit = operation.run(self.slots.acquire()).await?;
         drop(waiting);
+
         let runs = self.dir.join("runs");
         // A server that was killed leaves the directories of its runs, which contain join tokens.
         let clean = || async {
@@ -136,6 +134,7 @@ impl Tofu {
             }
         };
         self.cleaned.get_or_try_init(clean).await?;
+
         Ok(Slot {
             dir: private_dir(&runs).and_then(TempDir::new_in).map_err(file_error)?,
             _permit: permit.map_err(|_| ProviderError::Cancelled)?,

@@ -10,7 +10,7 @@ use hanse_ledger::allowances::{Allowances, consumer_id};
 use hanse_ledger::{Class, Scope};
 
 use super::{Change, NodesCache};
-use crate::writes::Write;
+use crate::transaction::Write;
 
 impl NodesCache {
     /// Returns an empty cache of the registry of a store group, or of the management group for `None`.

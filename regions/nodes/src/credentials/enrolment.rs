@@ -56,8 +56,10 @@ impl Records {
         let mut credentials = objects.api::<NodeCredential>();
         let mut claims = objects.api::<NodeClaim>();
         if local {
-            (credentials, claims) = (credentials.local(), claims.local());
+            credentials = credentials.local();
+            claims = claims.local();
         }
+
         let Some(credential) = credentials.get_opt(uid).await? else {
             return Ok(None);
         };
@@ -79,16 +81,17 @@ impl Records {
 
     /// Returns the credential bound to the claim's tenant, if its token may still register a key.
     fn bind(&self, now: Timestamp) -> Result<Stored<NodeCredential>, CredentialError> {
-        let mut credential = self.credential.clone();
         if self.claim.metadata.deletion_timestamp.is_some() {
             return Err(CredentialError::InvalidToken);
         }
-        if now >= credential.spec.expires {
-            return Err(CredentialError::Expired(credential.spec.expires));
+        if now >= self.credential.spec.expires {
+            return Err(CredentialError::Expired(self.credential.spec.expires));
         }
         if self.claim.status.tenant_uid.is_empty() {
-            return Err(CredentialError::NoTenant(credential.object.spec.claim_name));
+            return Err(CredentialError::NoTenant(self.credential.spec.claim_name.clone()));
         }
+
+        let mut credential = self.credential.clone();
         credential.spec.tenant_uid = self.claim.status.tenant_uid.clone();
         Ok(credential)
     }
@@ -130,7 +133,7 @@ async fn show(
     time: Timestamp,
 ) -> Result<(), ObjectError> {
     let is_copy = registry_of(objects).is_none() && delegation(objects, claim).await?.is_some();
-    crate::requests::submit(claim, is_copy, ClaimRequest::Report { condition, time });
+    crate::claim_requests::submit(claim, is_copy, ClaimRequest::Report { condition, time });
     Ok(())
 }
 
@@ -161,6 +164,7 @@ pub async fn enrol(
         // Sign first, so that an invalid request does not use up the token.
         let cert_pem = ca.sign_csr(csr_pem, &leaf, now).map_err(CredentialError::InvalidCsr)?;
         let key_sha256 = csr_key_sha256(csr_pem).map_err(CredentialError::InvalidCsr)?;
+
         let registered = &records.credential.spec.key_sha256;
         let is_reuse = !registered.is_empty() && *registered != key_sha256;
         let ops = if is_reuse {
@@ -176,6 +180,7 @@ pub async fn enrol(
         if is_reuse {
             return Err(CredentialError::Used(records.claim.key.name));
         }
+
         let bootstrap = NodeBootstrap {
             bootstrap_token: super::bootstrap_token(sealer, &records.credential)?,
             ..Box::pin(settings(objects, &records.claim)).await?
@@ -258,6 +263,7 @@ pub async fn record_failure(
         |text: &str| (1..=MAX_REASON_BYTES).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphabetic());
     let parts = report.split_once(": ").filter(|(reason, _)| is_reason(reason));
     let (reason, message) = parts.unwrap_or(("SetupFailed", report));
+
     let conditions = &claim.status.conditions;
     let before = conditions.find(JOIN_FAILED);
     // Pods may be able to read the token in the user data.
@@ -267,6 +273,7 @@ pub async fn record_failure(
     if before.is_some_and(|before| now < before.last_transition_time.plus(MIN_REPORT_INTERVAL)) {
         return Err(CredentialError::Conflict);
     }
+
     let message = format!(
         "the machine reports: {}",
         quote(message.trim()).replace(char::is_control, " ")
@@ -291,11 +298,13 @@ pub async fn record_suspension(
     if !is_outdated(claim) {
         return Ok(());
     }
+
     retry_on_conflict(|| async {
         let records = Records::read(objects, &claim.metadata.uid, false).await?;
         let Some(Records { mut claim, .. }) = records.filter(|records| is_outdated(&records.claim)) else {
             return Ok(());
         };
+
         let generation = claim.metadata.generation;
         let conditions = &mut claim.status.conditions;
         match cause {
@@ -316,6 +325,7 @@ async fn settings(objects: &Objects, claim: &Stored<NodeClaim>) -> Result<NodeBo
     {
         node.kube_reserved = node_type.object.spec.overhead.kube_reserved;
     }
+
     let tenants = objects.api::<VirtualClusterInstance>().within(&claim.key.namespace);
     let no_tenant = || CredentialError::NoTenant(claim.key.name.clone());
     let tenant = tenants.get_opt(&claim.spec.v_cluster_ref).await?;
@@ -325,6 +335,7 @@ async fn settings(objects: &Objects, claim: &Stored<NodeClaim>) -> Result<NodeBo
     let version = Version::parse(&tenant.status.kubernetes_version).ok_or_else(no_tenant)?;
     node.kubernetes_version = version.to_string();
     node.setup = TenantConfig::of(&tenant).private_nodes.unwrap_or_default().setup;
+
     if let Some(release) = objects
         .api::<KubernetesVersion>()
         .get_opt(&node.kubernetes_version)
@@ -352,6 +363,7 @@ fn registration(claim: &NodeClaim, profile: NodeProfileSpec, node: NodeBootstrap
         ..node
     };
     bootstrap.labels.extend(profile.node_labels);
+
     let spec = &claim.spec;
     let unvalidated = Vec::from_iter(profile.validation.map(|_| unvalidated_taint()));
     let lists = [

@@ -45,6 +45,7 @@ impl Home {
                 });
             }
         }
+
         let mut home = Self {
             objects: management.clone(),
             is_current: true,
@@ -55,8 +56,10 @@ impl Home {
             home.is_current = heartbeats.is_empty();
             return Ok(home);
         };
+
         if let Some(Delegation { group, .. }) = delegation(management, &claim).await? {
-            (home.is_current, home.is_delegated) = (false, true);
+            home.is_current = false;
+            home.is_delegated = true;
             // If the region has the tenant cluster without the claim, it may have deleted the claim.
             if let Some(objects) = regional.get(group)
                 && is_reconciled_by(delegation(&objects, &claim).await?, Some(group))
@@ -90,6 +93,7 @@ impl Home {
             if home.is_current || home.is_delegated || is_cut_off {
                 return Ok(home);
             }
+
             home.is_current = !heartbeats.is_empty();
             for one in &heartbeats {
                 let times = seen.entry(one.key.name.clone()).or_default();
@@ -98,6 +102,7 @@ impl Home {
                 }
                 home.is_current &= times.len() >= HEARTBEATS_TO_CATCH_UP;
             }
+
             if home.is_current || clock.mono() >= deadline {
                 return Ok(home);
             }

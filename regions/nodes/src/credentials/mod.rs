@@ -170,6 +170,7 @@ impl Issuer {
         if let Some(stored) = objects.api::<NodeCredential>().get_opt(uid).await? {
             return Ok((self.join(&stored)?, Vec::new()));
         }
+
         let secret = self.rng.token();
         let servers = enrolment_addresses(objects, claim).await?;
         let is_public = |url: &&String| Url::parse(url).is_ok_and(|url| url.domain().is_some_and(&*self.public_names));
@@ -185,6 +186,7 @@ impl Issuer {
             expires: now.plus(lifetime),
             ..NodeCredentialSpec::default()
         };
+
         let credential = NodeCredential::new(&NODE_CREDENTIALS, "", uid, spec).created(self.rng.uuid(), now);
         let create = Op::put(key(uid), &credential, None)?;
         Ok((self.join(&credential)?, vec![create]))
@@ -271,11 +273,14 @@ async fn enrolment_addresses(objects: &Objects, claim: &NodeClaim) -> Result<Vec
     let region = tenant.map(|tenant| tenant.object.status.store.region);
     let mut servers = objects.api::<Server>().list().await?;
     servers.sort_by_key(|server| Some(&server.spec.region) != region.as_ref());
+
     let mut addresses = Vec::new();
     for Stored { object: server, .. } in servers {
         if !server.spec.tunnel.is_empty() && addresses.len() < MAX_SERVERS {
             addresses.push(server.spec.tunnel);
-            addresses.extend(Some(server.spec.gateway).filter(|url| !url.is_empty()));
+            if !server.spec.gateway.is_empty() {
+                addresses.push(server.spec.gateway);
+            }
         }
     }
     if addresses.is_empty() {

@@ -95,6 +95,7 @@ impl<'a> Measurements<'a> {
             let Some(sample) = self.samples.get(&claim.metadata.uid) else {
                 continue;
             };
+
             let measured = u64::from(sample.gpus.min(machine.gpus));
             let idle = measured.saturating_sub(sample.busy.into());
             sum.idle += idle;
@@ -103,6 +104,7 @@ impl<'a> Measurements<'a> {
             if let Some(memory) = sample.memory_mib {
                 *sum.memory_used_mib.get_or_insert(0) += memory.min(measured * u64::from(MAX_GPU_MEMORY_MIB));
             }
+
             if let Some(prices) = self.prices.filter(|_| claim.status.billed_since.is_some()) {
                 // The cost of a machine is in thousandths.
                 let share = machine.cost.saturating_mul(1000 * idle) / u64::from(machine.gpus);
@@ -110,6 +112,7 @@ impl<'a> Measurements<'a> {
                 cost = cost.saturating_add(share).saturating_add(extra);
             }
         }
+
         let measured = sum.busy + sum.idle;
         sum.utilization_percent = (percent + measured / 2).checked_div(measured)?;
         sum.idle_cost_micros_per_hour = self.prices.map(|_| cost);

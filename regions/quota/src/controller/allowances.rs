@@ -1,4 +1,5 @@
-//! The `allowances` controller: allots and recalls in the management group, and reports and returns in a region.
+//! The `allowances` controller: divides quotas between registries. In the management group, it allots and recalls
+//! parts of them. In a region, it reports usage and returns what is not needed.
 
 use super::QuotaCache;
 use crate::holders::{Accounts, instance_ledger, load_quotas};

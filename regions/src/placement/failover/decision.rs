@@ -14,7 +14,7 @@ use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef};
 
-use super::{MOVE_REJECTED, failback, health};
+use super::{MOVE_REJECTED, health};
 use crate::agents::health::AGENT_CONNECTED;
 use crate::cache::ManagementCache;
 use crate::placement::index::{Awaited, FAILBACK_BLOCKED, refusal, starting_since};
@@ -54,6 +54,7 @@ impl<'a> Subject<'a> {
         let store = cache.stores.get(key)?;
         let project = project_of_namespace(&key.namespace).and_then(|name| cache.projects.get_by_name(name));
         let project = project.map(|project| project.object.as_ref());
+
         // The two kinds have separate watches, so the cache may show only half of a move.
         let epoch = tenant.object.status.placement.epoch;
         let spec = &store.object.spec;
@@ -117,7 +118,7 @@ impl<'a> Subject<'a> {
         };
         let is_apart = !["", region].contains(&self.status().store.region.as_str());
         !project.spec.residency.allows_region(region)
-            || is_apart && self.rules(cache).is_ok_and(|(_, rules)| !rules.allows_region(region))
+            || (is_apart && self.rules(cache).is_ok_and(|(_, rules)| !rules.allows_region(region)))
     }
 
     /// Describes the other connected clusters as its next host.
@@ -160,7 +161,7 @@ pub(super) enum Decision {
     },
 }
 
-/// Returns what happens to a tenant cluster at `now`.
+/// Returns what happens to a tenant cluster at `now`, apart from a failback.
 pub(super) fn decide(
     cache: &ManagementCache,
     reserved: &mut Reservations,
@@ -169,9 +170,9 @@ pub(super) fn decide(
 ) -> Decision {
     let reason = match cause(cache, subject, now) {
         Ok(reason) => reason,
-        Err(Decision::Stay(None)) => return failback::decide(cache, reserved, subject, now),
         Err(decision) => return decision,
     };
+
     let retry_at = next_check(cache, subject, now);
     let blocked = |otherwise: &'static str, message: String| Decision::Blocked {
         reason: if reason == HostChangeReason::Move {
@@ -182,15 +183,18 @@ pub(super) fn decide(
         message,
         retry_at: Some(retry_at),
     };
+
     let (project, rules) = match subject.rules(cache) {
         Ok(found) => found,
         Err(PlacementError(message)) => return blocked(INVALID_POLICY, message),
     };
+
     // A planned move whose host is already fenced is an outage, and so it does not wait.
     let may_wait = reason == HostChangeReason::Failover || !subject.is_fenced();
     if may_wait && is_deferred(cache, subject, reason, now) {
         return Decision::Wait(Awaited::Host(subject.host().to_owned()), retry_at);
     }
+
     let mut candidates = subject.candidates(cache, project, &rules);
     if reason == HostChangeReason::Failover
         && subject.failure(cache, now).is_some()
@@ -198,20 +202,25 @@ pub(super) fn decide(
     {
         return blocked("FailoverStopped", message);
     }
+
     let best = match target(subject, reason, &candidates) {
         Ok(best) => best.clone(),
         Err(message) if reason == HostChangeReason::Drain => return blocked("DrainBlocked", message),
         Err(message) => return blocked("FailoverBlocked", message),
     };
+
     // The tenants of a lost host are down already, so they start as new or woken ones do.
     let is_lost = reason == HostChangeReason::Failover && !cache.session_state(subject.host()).connected;
     candidates.retain(|c| c.preference == best.preference);
-    let turn_at = keep_available(cache, reserved, subject, &mut candidates, may_wait && !is_lost, now);
-    let wait = Decision::Wait(Awaited::Any, turn_at.min(retry_at));
-    target(subject, reason, &candidates).map_or(wait, |target| Decision::Move {
-        to: target.cluster.clone(),
-        reason,
-    })
+    let is_paced = may_wait && !is_lost;
+    let turn_at = keep_available(cache, reserved, subject, &mut candidates, is_paced, now);
+    match target(subject, reason, &candidates) {
+        Ok(target) => Decision::Move {
+            to: target.cluster.clone(),
+            reason,
+        },
+        Err(_) => Decision::Wait(Awaited::Any, turn_at.min(retry_at)),
+    }
 }
 
 /// Returns the time at which a delayed move is decided again if nothing changes.
@@ -239,6 +248,7 @@ pub(super) fn keep_available(
         let deadlines = starting.filter_map(|key| start_deadline(cache, key, now));
         deadlines.fold(now.plus(RETRY), Ord::min)
     };
+
     reserved.add_load(cache, subject.key, candidates);
     if is_paced && !subject.status().is_asleep() {
         candidates.retain(|c| starts_on(cache, reserved, &c.cluster, subject.key, now) < MAX_STARTS_PER_HOST);
@@ -265,11 +275,13 @@ fn narrow_after_failure(subject: &Subject<'_>, candidates: &mut Vec<Candidate>, 
     let failures = health::failures(history, now);
     let undoable = health::undoable(history);
     let is_drain = undoable.is_some_and(|change| change.reason == HostChangeReason::Drain);
+
     let mut origin = candidates.clone();
     origin.retain_mut(|candidate| {
         candidate.draining &= !is_drain;
         undoable.is_some_and(|change| change.from == candidate.cluster)
     });
+
     candidates.retain(|c| failures.len() < health::MAX_FAILED_HOSTS && failures.iter().all(|f| f.from != c.cluster));
     // A drained region is the last resort.
     if fits(&origin) && !(is_drain && fits(candidates)) {
@@ -278,6 +290,7 @@ fn narrow_after_failure(subject: &Subject<'_>, candidates: &mut Vec<Candidate>, 
     if failures.is_empty() || fits(candidates) {
         return Ok(());
     }
+
     let tried = Vec::from_iter(failures.iter().take(health::MAX_FAILED_HOSTS).map(|f| f.from.as_str()));
     Err(format!(
         "the control plane fails on cluster {} and has also failed on {}, so it stays; find the cause with `hanse get` \
@@ -297,16 +310,19 @@ fn cause(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Resu
     if !requested.is_empty() {
         return Ok(HostChangeReason::Move);
     }
+
     let due_at = failover_due_at(cache, subject).filter(|_| !subject.ignores_lost_host(cache));
     let has_failed = subject.failure(cache, now).is_some();
-    let is_due = match has_failed {
+    let is_due = if has_failed {
         // A tenant that has stopped failing over must not hold up a drain.
-        true => !cache.is_draining(host) && !subject.is_misplaced(cache),
-        false => due_at.is_some_and(|at| at <= now) && is_confirmed_offline(cache, host),
+        !cache.is_draining(host) && !subject.is_misplaced(cache)
+    } else {
+        due_at.is_some_and(|at| at <= now) && is_confirmed_offline(cache, host)
     };
     if is_due && (!cache.most_agents_lost() || lost_before_wake(cache, subject).is_some()) {
         return Ok(HostChangeReason::Failover);
     }
+
     if subject.is_misplaced(cache) {
         return Ok(HostChangeReason::Drain);
     }
@@ -325,6 +341,7 @@ fn cause(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Resu
             retry_at: Some(until.min(next_check(cache, subject, now))),
         });
     }
+
     if !is_due {
         return Err(Decision::Stay(due_at.filter(|at| *at > now)));
     }
@@ -345,15 +362,12 @@ fn failover_due_at(cache: &ManagementCache, subject: &Subject<'_>) -> Option<Tim
         .rules(cache)
         .map_or_else(|_| Rules::default(), |(_, rules)| rules);
     let wait = rules.failover_wait(subject.status().runtime.unwrap_or_default())?;
+
     if session.connected {
-        return health::due_at(
-            subject.status(),
-            wait,
-            cache
-                .observing_since()
-                .max(cache.groups.failed_at(subject.store.object.spec.group_id())),
-        );
+        let store_failed_at = cache.groups.failed_at(subject.store.object.spec.group_id());
+        return health::due_at(subject.status(), wait, cache.observing_since().max(store_failed_at));
     }
+
     let due_at = session.since.max(cache.observing_since()).plus(wait);
     let grace = if cache.has_heard(subject.host()) {
         Duration::ZERO
@@ -392,6 +406,7 @@ fn is_deferred(cache: &ManagementCache, subject: &Subject<'_>, reason: HostChang
     if !subject.status().is_asleep() {
         return waits_for_upgrade(subject.status());
     }
+
     let others = cache.active_on(subject.host());
     let mut others = others.filter_map(|(key, _)| Subject::find(cache, key));
     let can_move = |status: &VciStatus| !status.is_asleep() && refusal(status).is_none() && !waits_for_upgrade(status);
@@ -411,7 +426,8 @@ fn upgrade_deadline(status: &VciStatus) -> Option<Timestamp> {
 
 /// Returns the time until which the start of a moved control plane holds back other moves, if it still does.
 fn start_deadline(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Option<Timestamp> {
-    let deadline = starting_since(&cache.placed(key)?.0.object.status)?.plus(START_TIMEOUT);
+    let (tenant, _) = cache.placed(key)?;
+    let deadline = starting_since(&tenant.object.status)?.plus(START_TIMEOUT);
     (now < deadline).then_some(deadline)
 }
 

@@ -58,7 +58,7 @@ pub(super) fn decide(
     now: Timestamp,
 ) -> Decision {
     let status = subject.status();
-    let placement = &subject.status().placement;
+    let placement = &status.placement;
     let region = &placement.displaced_from;
     let is_serving = status.phase == Phase::Ready && cache.session_state(subject.host()).connected;
     // A refusal of the failback would hide why a requested move was rejected.
@@ -67,6 +67,7 @@ pub(super) fn decide(
     if region.is_empty() || is_busy || !(is_serving || status.sleep.is_stopped()) || !is_in_service(cache, region) {
         return Decision::Stay(None);
     }
+
     let Ok((project, rules)) = subject.rules(cache) else {
         return Decision::Stay(None);
     };
@@ -75,6 +76,7 @@ pub(super) fn decide(
     let Some(wait) = rules.failback_after.filter(|_| is_requested) else {
         return Decision::Stay(None);
     };
+
     let moved_at = placement.history.last().and_then(|change| change.moved_at);
     let earliest = cache.observing_since().max(moved_at.unwrap_or_default());
     let due_at = |c: &Candidate| cache.session_state(&c.cluster).since.max(earliest).plus(wait);
@@ -82,11 +84,13 @@ pub(super) fn decide(
     candidates.retain(|c| c.region == *region && c.online && !c.must_download);
     let next_due = candidates.iter().map(due_at).min();
     let later = candidates.iter().map(due_at).filter(|at| *at > now).min();
+
     let suspect = suspect_hosts(cache, &subject.tenant.object, now);
     candidates.retain(|c| due_at(c) <= now && !suspect.contains(&c.cluster.as_str()));
     if candidates.is_empty() || is_upgrading(status, now) {
         return Decision::Stay(next_due.map(|at| if at > now { at } else { now.plus(RETRY) }));
     }
+
     let any = PlacementRequest::default();
     if let Err(error) = choose(&any, &candidates) {
         return Decision::Blocked {
@@ -95,13 +99,17 @@ pub(super) fn decide(
             retry_at: Some(now.plus(RETRY)),
         };
     }
-    let turn_at = keep_available(cache, reserved, subject, &mut candidates, !subject.is_fenced(), now);
-    let wait = Decision::Wait(
-        Awaited::Region(region.clone()),
-        later.map_or(turn_at, |at| at.min(turn_at)),
-    );
-    choose(&any, &candidates).map_or(wait, |target| Decision::Move {
-        to: target.cluster.clone(),
-        reason: HostChangeReason::Move,
-    })
+
+    let is_paced = !subject.is_fenced();
+    let turn_at = keep_available(cache, reserved, subject, &mut candidates, is_paced, now);
+    match choose(&any, &candidates) {
+        Ok(target) => Decision::Move {
+            to: target.cluster.clone(),
+            reason: HostChangeReason::Move,
+        },
+        Err(_) => {
+            let until = later.map_or(turn_at, |at| at.min(turn_at));
+            Decision::Wait(Awaited::Region(region.clone()), until)
+        }
+    }
 }

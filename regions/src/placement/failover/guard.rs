@@ -51,12 +51,14 @@ pub(super) fn plan_guarded(
             HostChangeReason::Failover | HostChangeReason::Drain => reason,
         };
         let message = format!("it stays on cluster {}, because {why}", subject.host());
-        let mut plan = match subject.is_fenced() {
-            true => plan_reinstatement(cache, subject),
-            false => plan_refusal(subject, Condition::no(RELOCATED, reason, message), now),
+        let mut plan = if subject.is_fenced() {
+            plan_reinstatement(cache, subject)
+        } else {
+            plan_refusal(subject, Condition::no(RELOCATED, reason, message), now)
         };
         Refusal(plan.steps.pop().map(|planned| Box::new(planned.step)))
     };
+
     let mut volumes = "it has volume claims and volumes do not move; to give up their data, run `hanse move` and \
                        confirm"
         .to_owned();
@@ -65,6 +67,7 @@ pub(super) fn plan_guarded(
     if may_discard {
         volumes.push_str(", or select a placement policy with discardVolumes");
     }
+
     let work = "it has unfinished Jobs or pods; wait for them to end, or run `hanse move` and confirm";
     // The pods on a lost host never report their end. Those on a connected one outlive their control plane.
     let may_run = subject.failure(cache, now).is_some() && starting_since(&subject.tenant.object.status).is_none();
@@ -72,6 +75,7 @@ pub(super) fn plan_guarded(
         volumes: (!may_discard || !subject.discards_volumes(cache)).then(|| refusal(HAS_VOLUMES, &volumes)),
         work: (cause != HostChangeReason::Failover || may_run).then(|| refusal(WORK_IN_PROGRESS, work)),
     });
+
     let description = format!(
         "move to cluster {}, unless that loses something",
         step.tenant.status.placement.cluster

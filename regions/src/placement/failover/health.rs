@@ -54,6 +54,14 @@ pub(super) fn failures(history: &[HostChange], now: Timestamp) -> Vec<&HostChang
     counted.filter(|change| !change.failure.is_empty()).collect()
 }
 
+/// A failure of a control plane on one host.
+struct HostFailure<'a> {
+    at: Timestamp,
+    owner: &'a Owner,
+    /// The namespace of its project.
+    namespace: &'a str,
+}
+
 /// Returns the hosts that the `new` tenant cluster should avoid, because others have recently failed there and none has
 /// become ready since. The failures must be those of its own owner, or of two users and two projects. A team is no
 /// second user, because one member can act for it.
@@ -62,37 +70,60 @@ pub(crate) fn suspect_hosts<'a>(
     new: &VirtualClusterInstance,
     now: Timestamp,
 ) -> Vec<&'a str> {
-    let mut failed = BTreeMap::<&str, Vec<(Timestamp, &Owner, &String)>>::new();
-    for (key, tenant) in failed_tenants(cache) {
-        let status = &tenant.status;
-        let owner = tenant.spec.owner.as_ref();
-        let host = status.placement.cluster.as_str();
-        let failed_at = cache
-            .stores
-            .object(key)
-            .map(|store| cache.groups.failed_at(store.spec.group_id()));
-        let is_due = due_at(status, Duration::ZERO, failed_at.unwrap_or_default()).is_some_and(|at| at <= now);
-        let current = status.placement.failing_since.filter(|_| is_due).map(|at| (host, at));
-        let left = failures(&status.placement.history, now).into_iter();
-        let left = left.filter_map(|change| Some((change.from.as_str(), change.lost_at.or(change.moved_at)?)));
-        for (host, at) in left.filter(|(_, at)| now.since(*at) < FAILURE_RETENTION).chain(current) {
-            failed
-                .entry(host)
-                .or_default()
-                .extend(owner.map(|owner| (at, owner, &key.namespace)));
+    let mut failed = recent_failures(cache, now);
+    failed.retain(|host, failures| {
+        let last_ready = last_ready_on(cache, host);
+        failures.retain(|failure| last_ready < Some(failure.at));
+        if failures
+            .iter()
+            .any(|failure| new.spec.owner.as_ref() == Some(failure.owner))
+        {
+            return true;
         }
-    }
-    failed.retain(|host, all| {
-        let hosted = cache.active_on(host).filter_map(|(key, _)| cache.tenants.object(key));
-        let ready = hosted.filter_map(|tenant| tenant.status.conditions.find(READY).filter(|ready| ready.is_true()));
-        let last_ready = ready.map(|ready| ready.last_transition_time).max();
-        all.retain(|(at, ..)| last_ready < Some(*at));
-        let is_own = all.iter().any(|(_, owner, _)| new.spec.owner.as_ref() == Some(*owner));
-        all.retain(|(_, owner, _)| !owner.user.is_empty());
-        let has_two_users = all.iter().any(|(_, owner, _)| *owner != all[0].1);
-        is_own || has_two_users && all.iter().any(|(.., project)| *project != all[0].2)
+
+        failures.retain(|failure| !failure.owner.user.is_empty());
+        let Some(first) = failures.first() else {
+            return false;
+        };
+        let has_two_users = failures.iter().any(|failure| failure.owner != first.owner);
+        has_two_users && failures.iter().any(|failure| failure.namespace != first.namespace)
     });
     failed.into_keys().collect()
+}
+
+/// Returns the current and the recent failures of the tenant clusters that have an owner, by host.
+fn recent_failures(cache: &ManagementCache, now: Timestamp) -> BTreeMap<&str, Vec<HostFailure<'_>>> {
+    let mut failed = BTreeMap::<&str, Vec<HostFailure<'_>>>::new();
+    for (key, tenant) in failed_tenants(cache) {
+        let Some(owner) = &tenant.spec.owner else { continue };
+        let namespace = key.namespace.as_str();
+        let status = &tenant.status;
+
+        for change in failures(&status.placement.history, now) {
+            if let Some(at) = change.lost_at.or(change.moved_at)
+                && now.since(at) < FAILURE_RETENTION
+            {
+                let on_host = failed.entry(change.from.as_str()).or_default();
+                on_host.push(HostFailure { at, owner, namespace });
+            }
+        }
+
+        let store = cache.stores.object(key);
+        let store_failed_at = store.map(|store| cache.groups.failed_at(store.spec.group_id()));
+        let is_due = due_at(status, Duration::ZERO, store_failed_at.unwrap_or_default()).is_some_and(|at| at <= now);
+        if is_due && let Some(at) = status.placement.failing_since {
+            let on_host = failed.entry(status.placement.cluster.as_str()).or_default();
+            on_host.push(HostFailure { at, owner, namespace });
+        }
+    }
+    failed
+}
+
+/// Returns the latest time at which one of the control planes that are ready on `host` became so.
+fn last_ready_on(cache: &ManagementCache, host: &str) -> Option<Timestamp> {
+    let hosted = cache.active_on(host).filter_map(|(key, _)| cache.tenants.object(key));
+    let ready = hosted.filter_map(|tenant| tenant.status.conditions.find(READY).filter(|ready| ready.is_true()));
+    ready.map(|ready| ready.last_transition_time).max()
 }
 
 fn failed_tenants(cache: &ManagementCache) -> impl Iterator<Item = (&ObjectRef, &VirtualClusterInstance)> {

@@ -57,10 +57,19 @@ fn gauges(cache: &ManagementCache) -> Vec<MetricFamily> {
     let mut blocked = 0_u32;
     let mut displaced = 0_u32;
     for (_, tenant) in cache.tenants.iter() {
-        starting += u32::from(starting_since(&tenant.object.status).is_some());
-        blocked += u32::from(refusal(&tenant.object.status).is_some_and(|c| c.reason != FAILBACK_BLOCKED));
-        displaced += u32::from(!tenant.object.status.placement.displaced_from.is_empty());
+        let status = &tenant.object.status;
+        if starting_since(status).is_some() {
+            starting += 1;
+        }
+        if refusal(status).is_some_and(|refusal| refusal.reason != FAILBACK_BLOCKED) {
+            blocked += 1;
+        }
+        if !status.placement.displaced_from.is_empty() {
+            displaced += 1;
+        }
     }
+
+    let (lost_agents, _) = cache.lost_agents();
     vec![
         metrics::gauge_value(
             "hanse_tenant_moves_in_progress",
@@ -80,7 +89,7 @@ fn gauges(cache: &ManagementCache) -> Vec<MetricFamily> {
         metrics::gauge_value(
             "hanse_agents_lost",
             "Number of agents that this server does not hear.",
-            u32::try_from(cache.lost_agents().0).unwrap_or(u32::MAX),
+            u32::try_from(lost_agents).unwrap_or(u32::MAX),
         ),
         metrics::gauge_value(
             "hanse_failover_suspended",

@@ -40,7 +40,7 @@ use hanse_nodes::Inspector;
 use hanse_state::objects::Op;
 
 pub(crate) use self::decision::expected_by;
-use self::decision::{Decision, Subject, decide};
+use self::decision::{Decision, Subject};
 pub(crate) use self::health::suspect_hosts;
 pub use self::metrics::FailoverMetrics;
 use super::index::{Awaited, FAILBACK_BLOCKED, RELOCATED, refusal};
@@ -130,9 +130,16 @@ impl Reconciler for Failover {
         let Some(subject) = Subject::find(cache, key) else {
             return Plan::converged();
         };
+
         let mut reserved = self.reservations.lock();
+        let decision = match decision::decide(cache, &mut reserved, &subject, now) {
+            // A tenant cluster that has no cause to move may still return to its requested region.
+            Decision::Stay(None) => failback::decide(cache, &mut reserved, &subject, now),
+            decision => decision,
+        };
+
         let is_store_down = cache.groups.is_down(subject.store.object.spec.group_id());
-        match decide(cache, &mut reserved, &subject, now) {
+        match decision {
             // The fence cannot be raised.
             Decision::Move { .. } if is_store_down => Plan::converged(),
             _ if is_store_down && subject.is_fenced() => Plan::converged(),
@@ -161,6 +168,7 @@ impl Reconciler for Failover {
         let Some(step) = guard::choose(&self.inspector, ctx, step).await? else {
             return Ok(StepOutcome::Converged);
         };
+
         let key = step.key.key(VIRTUAL_CLUSTER_INSTANCES);
         let tenant = &step.tenant;
         let event = step.event.as_slice();
@@ -168,16 +176,19 @@ impl Reconciler for Failover {
         let Some(handover) = &step.handover else {
             return ctx.commit(ops).await;
         };
+
         ops.push(fence(ctx, step, &handover.store).await?);
         guard::confirm(ctx, step).await?;
         let (Some((revision, reservation)), Some(event)) = (&handover.change, &step.event) else {
             return ctx.commit(ops).await;
         };
+
         ops.push(Op::Require {
             key: ObjectRef::cluster_scoped(&step.tenant.status.placement.cluster).key(CLUSTERS),
             revision: *revision,
         });
         reservation.keep();
+
         let audited = with_change_reason(ctx, &self.server, "update", &key, &event.message);
         let outcome = audited.commit(ops).await?;
         if let Some(change) = tenant.status.placement.history.last() {
@@ -246,14 +257,16 @@ fn plan_move(
     let Some(target) = cache.clusters.get_by_name(to) else {
         return Plan::converged();
     };
-    let from = subject.host();
-    let epoch = subject.next_epoch();
+
     let mut step = unchanged(subject);
     let VirtualClusterInstance { metadata, status, .. } = step.tenant.as_mut();
+    let from = subject.host();
+    let epoch = subject.next_epoch();
     let is_failover = reason == HostChangeReason::Failover;
     let failure = subject.failure(cache, now);
     let failing_since = failure.and(status.placement.failing_since.take());
     let is_return = health::undoable(&status.placement.history).is_some_and(|undone| undone.from == to);
+
     // The time that a tenant cluster has slept on a lost host is not downtime.
     let woken_at = status.sleep.last_wake.as_ref().map(|wake| wake.time);
     let missed_since = cache.session_state(from).since.max(woken_at.unwrap_or_default());
@@ -275,11 +288,13 @@ fn plan_move(
         rollback: is_failover && failure.is_some() && is_return,
         failback: subject.is_failback(reason),
     };
+
     status.placement.displaced_from = failback::displaced_from(cache, subject, &change);
     let event = move_event(&change, subject.is_misplaced(cache));
     record(&mut status.placement.history, change);
     status.placement.end_request();
     set_host(cache, status, to, epoch);
+
     let mut observed = vec![
         Condition::yes(SCHEDULED, "ClusterChosen", format!("placed on cluster {to}")),
         Condition::yes(RELOCATED, &event.reason, &event.message),
@@ -291,6 +306,7 @@ fn plan_move(
     status.online = false;
     status.conditions.unset(RELOCATED);
     conditions::update_status(status, metadata, now, observed, false);
+
     step.handover = Some(Handover {
         store: subject.store.clone(),
         change: Some((target.revision, reserved.reserve(cache, subject.key, &step.tenant, now))),
@@ -351,6 +367,7 @@ fn plan_stay(subject: &Subject<'_>, check_at: Option<Timestamp>, now: Timestamp)
     if before.placement.requested_cluster.is_empty() && (refusal(before).is_none() || kept_until.is_some()) {
         return Plan::converged().with_requeue(check_at.into_iter().chain(kept_until).min());
     }
+
     let mut step = unchanged(subject);
     let status = &mut step.tenant.status;
     status.placement.end_request();
@@ -367,6 +384,7 @@ fn plan_refusal(subject: &Subject<'_>, condition: Condition, now: Timestamp) -> 
         step.tenant.status.conditions.unset(RELOCATED);
         step.event = Some(Notice::warning(&condition.reason, &condition.message));
     }
+
     let status = &mut step.tenant.status;
     let description = condition.message.clone();
     status.placement.end_request();

@@ -99,10 +99,11 @@ impl Reconciler for Encryption {
         };
         let tenant = cached.object.as_ref();
         let store = &store.spec;
-        let act = |reason, action| one(cache, key, reason, action);
         if !has_reported(cache, &store.cluster) || cache.groups.is_down(store.group_id()) {
             return Plan::converged();
         }
+
+        let act = |reason, action| one(cache, key, reason, action);
         let state = store.encryption.as_deref();
         if let Some(state) = state.filter(|state| state.status.phase != EncryptionPhase::Encrypted) {
             if state.status.phase != EncryptionPhase::Rewriting && store.confirmed_keys != state.version {
@@ -120,12 +121,14 @@ impl Reconciler for Encryption {
 
         let handled = state.map_or(0, |state| state.status.request);
         let request = tenant.status.requested_key_rotation.max(handled);
-        if !state.map_or_else(
-            || can_encrypt(cache, tenant, &store.cluster),
-            |s| s.exposed || request != handled,
-        ) {
+        let needs_key = match state {
+            Some(state) => state.exposed || request != handled,
+            None => can_encrypt(cache, tenant, &store.cluster),
+        };
+        if !needs_key {
             return Plan::converged();
         }
+
         match time_until_turn(&store.tenant, cache.tenants_on(&store.cluster), now) {
             Some(wait) if request == handled => Plan::requeue(now.plus(wait)),
             _ => act("it needs a new key", Action::AddKey(request)),

@@ -35,10 +35,10 @@ pub(crate) async fn first_key(ctx: &StepCtx, store: &mut TenantStoreSpec) -> Res
 
 pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
     let mut object = step.store.object.as_ref().clone();
-    let mut ops = Vec::new();
     let store = &mut object.spec;
     let mut pki = tenant_pki::open(&ctx.sealer, &store.tenant, &store.sealed_pki)?;
     let generation = pki.encryption.generation;
+
     match (&step.action, store.encryption.as_deref_mut()) {
         (Action::AddKey(request), _) => {
             store.encryption = Some(add_key(ctx, &mut pki.encryption, *request));
@@ -66,16 +66,20 @@ pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, S
             let access = Access::tenant(&*store.tenant);
             if rewrite(ctx, &access, &SecretCipher::new(&pki.encryption)?, state).await? {
                 remove_previous(ctx, &access, &mut pki.encryption).await?;
-                (state.status.phase, state.cursor) = (EncryptionPhase::Encrypted, String::new());
+                state.status.phase = EncryptionPhase::Encrypted;
+                state.cursor.clear();
             }
         }
     }
+
+    let mut ops = Vec::new();
     if let Action::ConfirmAsleep(revision) = step.action {
         // A wake may start an API server from a stale cache, with the previous keys. It must not be able to write.
         store.epochs.advance();
         let key = step.key.key(VIRTUAL_CLUSTER_INSTANCES);
         ops.push(Op::Require { key, revision });
     }
+
     if pki.encryption.generation != generation {
         save_keys(ctx, store, &pki)?;
     }
@@ -94,7 +98,8 @@ fn save_keys(
 ) -> Result<(), StepError> {
     store.sealed_pki = tenant_pki::seal(&ctx.sealer, ctx.rng.as_ref(), &store.tenant, pki)?;
     let state = store.encryption.get_or_insert_default();
-    (state.generation, state.version) = (pki.encryption.generation, pki.encryption.version());
+    state.generation = pki.encryption.generation;
+    state.version = pki.encryption.version();
     Ok(())
 }
 
@@ -178,6 +183,7 @@ async fn rewrite(
         .await
         .map_err(StepError::TenantStore)?;
     state.status.remaining = listed.count.unsigned_abs();
+
     for page in listed.kvs.chunks(PAGE_KEYS) {
         let mut writes = Vec::new();
         for row in page {
@@ -188,6 +194,7 @@ async fn rewrite(
             cursor.ok_or_else(invalid)?.clone_into(&mut state.cursor);
             writes.push(rewrite_one(ctx, access, cipher, row.key.clone()));
         }
+
         futures::future::try_join_all(writes).await?;
         state.status.rewritten += page.len() as u64;
         state.status.remaining = state.status.remaining.saturating_sub(page.len() as u64);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hanse_api::access::limits::UNDELETE_SECONDS;
 use hanse_api::fleet::TenantStore;
-use hanse_api::fleet::intent::{HelmIntent, TenantState};
+use hanse_api::fleet::intent::{HelmIntent, TenantIntent, TenantState};
 use hanse_api::kinds::{
     DELETED_VIRTUAL_CLUSTERS, FINALIZER_TENANT, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
@@ -81,6 +81,7 @@ pub(super) fn plan_deletion(
             LifecycleStep::Delete(step),
         );
     };
+
     let Some(tenant) = tenant else { return Plan::converged() };
     plan_status_update(object_ref, tenant, "deletion is pending", |tenant| {
         tenant.status.online = false;
@@ -109,32 +110,22 @@ fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) 
     if !host.exists {
         return None;
     }
-    let Some(intent) = cache.intents.get_by_name(&spec.cluster) else {
-        return Some(Condition::no(
-            CLEANED_UP,
-            "Removing",
-            "the tenant cluster is being removed from its host",
-        ));
+
+    let intent = cache.intents.get_by_name(&spec.cluster);
+    let is_meant_to_run = |it: &TenantIntent| it.tenant == spec.tenant && !it.is_sleeping();
+    let Some(intent) = intent.filter(|intent| !intent.object.spec.tenants.iter().any(is_meant_to_run)) else {
+        let message = "the tenant cluster is being removed from its host";
+        return Some(Condition::no(CLEANED_UP, "Removing", message));
     };
-    if intent
-        .object
-        .spec
-        .tenants
-        .iter()
-        .any(|t| t.tenant == spec.tenant && !t.is_sleeping())
-    {
-        return Some(Condition::no(
-            CLEANED_UP,
-            "Removing",
-            "the tenant cluster is being removed from its host",
-        ));
-    }
+
     let observation = cache.observations.get_by_name(&spec.cluster);
     let up_to_date = observation.is_some_and(|o| o.object.spec.intent_revision >= intent.revision);
     let report = observation.and_then(|o| o.object.spec.tenant(&spec.tenant));
-    if spec.force_deletion || up_to_date && report.is_none_or(|report| report.state == TenantState::Sleeping) {
+    let has_stopped = up_to_date && report.is_none_or(|report| report.state == TenantState::Sleeping);
+    if spec.force_deletion || has_stopped {
         return None;
     }
+
     let meta = &store.object.metadata;
     let project = meta.namespace.as_deref().and_then(project_of_namespace);
     let force = format!(
@@ -212,6 +203,7 @@ async fn retire(
     let mut retained = TenantStore::clone(&store.object);
     let spec = &mut retained.spec;
     let written = read_deleted(ctx, object_ref, &spec.tenant, tenant.is_some()).await?;
+
     spec.epochs.advance();
     spec.cluster.clear();
     spec.force_deletion = false;
@@ -222,6 +214,7 @@ async fn retire(
         Ok(()) | Err(StoreError::Fenced { .. } | StoreError::NotOwner { .. }) => {}
         Err(error) => return Err(StepError::TenantStore(error)),
     }
+
     let target = ObjectRef::new(
         &object_ref.namespace,
         retention::record_name(&object_ref.name, &spec.tenant),
@@ -235,6 +228,7 @@ async fn retire(
         },
         Op::put(target.key(RETAINED_STORES), &retained, None)?,
     ];
+
     let record = if let Some(tenant) = tenant {
         ops.push(Op::Require {
             key: object_ref.key(VIRTUAL_CLUSTER_INSTANCES),
@@ -287,6 +281,7 @@ async fn record(
         Ok(_) | Err(StepError::Unreadable(_)) => return Ok(Some(orphan_record(ctx, tenant, written))),
         Err(error) => return Err(error),
     };
+
     let period = Duration::from_secs(limits.get(&UNDELETE_SECONDS));
     let mut record = retention::record(tenant, written, &project.uid, ctx.clock.wall(), period);
     let uptime_seconds = hanse_controller::uptime::read(&ctx.objects).await?;
@@ -299,7 +294,8 @@ async fn record(
 /// intended, so it does not expire.
 fn orphan_record(ctx: &StepCtx, tenant: &VirtualClusterInstance, written: &Value) -> DeletedVirtualCluster {
     let mut record = retention::record(tenant, written, "", ctx.clock.wall(), Duration::ZERO);
-    (record.spec.orphaned, record.spec.expires) = (true, None);
+    record.spec.orphaned = true;
+    record.spec.expires = None;
     record
 }
 
@@ -313,6 +309,7 @@ async fn finalize(
     let mut tenant = VirtualClusterInstance::clone(&cached.object);
     tenant.metadata.finalizers.retain(|f| f != FINALIZER_TENANT);
     let op = update_or_remove(key, &tenant, expected)?;
+
     // The cache may not show a new `TenantStore` yet.
     let ops = vec![
         op,

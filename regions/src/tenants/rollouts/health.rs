@@ -31,6 +31,7 @@ impl Tenants for CachedTenants<'_> {
         let Some((tenant, store)) = self.cache.placed(key) else {
             return Health::Exempt;
         };
+
         let tenant = tenant.object.as_ref();
         let refers = template_name(tenant) == Some(self.template.object.metadata.name.as_str());
         let target = self.template.target(pattern(tenant)).ok();
@@ -91,16 +92,19 @@ fn health(cache: &ManagementCache, key: &ObjectRef, tenant: &VirtualClusterInsta
     if !HostState::from_cache(cache, &store.spec.cluster).online {
         return Health::Offline;
     }
+
     let observation = cache.observations.get_by_name(&store.spec.cluster);
     let report = observation.and_then(|o| o.object.spec.tenant(&store.spec.tenant));
     let Some(report) = report.filter(|report| report.epoch == store.spec.epochs.current()) else {
         return Health::Pending;
     };
+
     let desired = tenant_intent(cache, key, tenant, store);
     let config_digest = desired.config_digest();
     if report.failed_config.as_ref().is_some_and(|f| f.digest == config_digest) {
         return Health::Failed("RolledBack");
     }
+
     let lacks_replicas = report.ready_replicas.is_some_and(|ready| ready < desired.size.replicas);
     match report.state {
         TenantState::Failed | TenantState::Unhealthy => return Health::Down,
@@ -113,6 +117,7 @@ fn health(cache: &ManagementCache, key: &ObjectRef, tenant: &VirtualClusterInsta
             return Health::Pending;
         }
     }
+
     match report.objects.as_ref().filter(|o| o.digest == desired.objects_digest) {
         Some(ApplyResult { error, .. }) if !error.is_empty() => Health::ObjectsFailing,
         None if !desired.objects_digest.is_empty() => Health::Pending,

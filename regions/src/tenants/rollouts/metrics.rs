@@ -25,6 +25,7 @@ pub(super) fn families(cache: &ManagementCache) -> Vec<MetricFamily> {
         "Number of tenant clusters in a template's latest rollout, by state.",
         &["template", "state"],
     );
+
     for (name, template) in cache.templates.iter() {
         let Some(rollout) = &template.object.status.rollout else {
             continue;

@@ -76,21 +76,25 @@ impl Reconciler for Rollouts {
         let Some(template) = cache.templates.get(key) else {
             return Plan::converged();
         };
+
         let before = &template.object.status;
         let policy = RolloutPolicy::new(&template.object.spec.rollout, before.requested_resume);
         let start = || progress::start(before.rollout.as_ref(), &template.digests.revision, &policy, now);
         let mut rollout = template.rollout().cloned().unwrap_or_else(start);
         let requeue_at = progress::advance(&mut rollout, &policy, &CachedTenants { cache, template }, now);
+
         let is_needless = before.rollout.is_none() && rollout.total == 0;
         let summary = summarize(key, &rollout, &policy);
         let previous = before.conditions.find(ROLLED_OUT);
         let has_same_reason = previous.is_some_and(|c| c.reason == summary.reason);
-        if is_needless || has_same_reason && before.rollout.as_ref() == Some(&rollout) {
+        if is_needless || (has_same_reason && before.rollout.as_ref() == Some(&rollout)) {
             return Plan::converged().with_requeue(requeue_at);
         }
+
         let is_news = rollout.total > 0 && (!has_same_reason || template.rollout().is_none());
         let event = is_news.then(|| event(cache, &rollout, &summary));
         let reason = summary.message.clone();
+
         let mut changed = Box::new(template.object.as_ref().clone());
         let generation = changed.metadata.generation;
         changed.status.conditions.set(summary, generation, now);

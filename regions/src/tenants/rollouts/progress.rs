@@ -88,10 +88,12 @@ pub(super) fn advance(
     if rollout.phase == RolloutPhase::Complete {
         return None;
     }
+
     let was_paused = rollout.phase == RolloutPhase::Paused;
     let had_batch = !rollout.batch.is_empty();
     resume(rollout, policy);
     let next_check = judge_batch(rollout, policy, tenants, now);
+
     let is_halted = rollout.failures.len() > policy.max_failures;
     let is_paused = is_halted || policy.paused;
     rollout.phase = if is_paused {
@@ -102,12 +104,14 @@ pub(super) fn advance(
     if !rollout.batch.is_empty() {
         return next_check;
     }
+
     let next_survey = rollout.progressed_at.plus(SURVEY_INTERVAL);
-    if had_batch || was_paused && !is_paused {
+    if had_batch || (was_paused && !is_paused) {
         rollout.progressed_at = now;
     } else if rollout.released && !is_paused && now < next_survey {
         return Some(next_survey);
     }
+
     let survey = tenants.survey();
     if rollout.released && survey.waiting.len() != rollout.pending {
         rollout.progressed_at = now;
@@ -115,8 +119,10 @@ pub(super) fn advance(
     rollout.pending = survey.waiting.len();
     rollout.render_errors = survey.render_errors;
     rollout.total = rollout.total.max(rollout.pending);
+
     if rollout.pending == 0 && rollout.retry.is_empty() && !is_halted {
-        (rollout.released, rollout.phase) = (true, RolloutPhase::Complete);
+        rollout.released = true;
+        rollout.phase = RolloutPhase::Complete;
         return None;
     }
     if is_paused {
@@ -185,6 +191,7 @@ fn start_batch(rollout: &mut RolloutStatus, policy: &RolloutPolicy, survey: &Sur
         let size = if rollout.verified == 0 { 1 } else { policy.batch_size };
         uids = choose(rollout, survey, size);
     }
+
     let chosen: BTreeSet<&str> = uids.iter().map(String::as_str).collect();
     rollout.pending = survey.waiting.iter().filter(|t| !chosen.contains(t.uid)).count();
     rollout.total = rollout.total.max(rollout.pending + uids.len());
@@ -200,6 +207,7 @@ fn start_batch(rollout: &mut RolloutStatus, policy: &RolloutPolicy, survey: &Sur
 fn choose(rollout: &RolloutStatus, survey: &Survey<'_>, size: usize) -> Vec<String> {
     let failed = rollout.failures.iter().map(|failure| &failure.uid);
     let excluded: BTreeSet<&str> = failed.chain(&rollout.skipped).map(String::as_str).collect();
+
     let mut per_host: BTreeMap<&str, usize> = BTreeMap::new();
     let mut ranked = Vec::new();
     for tenant in &survey.waiting {
@@ -209,6 +217,7 @@ fn choose(rollout: &RolloutStatus, survey: &Survey<'_>, size: usize) -> Vec<Stri
             ranked.push((*rank, tenant.uid));
         }
     }
+
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().take(size).map(|(_, uid)| uid.to_owned()).collect()
 }
@@ -225,11 +234,13 @@ fn finish(
         rollout.phase = RolloutPhase::Complete;
         return None;
     }
+
     // Without this, a change that is made while the agents reconnect would reach every tenant cluster unchecked.
     let may_prove = |tenant: &Waiting<'_>| matches!(tenant.health, Health::Pending | Health::Offline);
     let awaits_proof = rollout.verified == 0 && !is_overdue && survey.waiting.iter().any(may_prove);
     if !rollout.released && !awaits_proof {
-        (rollout.released, rollout.progressed_at) = (true, now);
+        rollout.released = true;
+        rollout.progressed_at = now;
     }
     Some(now.plus(SURVEY_INTERVAL))
 }

@@ -111,10 +111,12 @@ impl KeyRotation {
         loop {
             let wait = next_survey.saturating_sub(self.clock.mono());
             let is_due = timeout(self.clock.as_ref(), wait, changes.next()).await.is_err();
+
             if let Err(error) = self.receive().await {
                 tracing::error!(error = error_chain(&*error), "cannot update the keyring");
                 self.clock.sleep(RETRY_INTERVAL).await;
             }
+
             let keyring = self.keyring.current();
             if is_due {
                 next_survey = self.clock.mono() + SURVEY_INTERVAL;
@@ -122,6 +124,7 @@ impl KeyRotation {
             if keyring.with_next_key_active().is_some() {
                 next_survey = next_survey.min(self.clock.mono() + SHORT_SURVEY_INTERVAL);
             }
+
             if keyring.generation() > 0 && is_due {
                 match self.reconcile().await {
                     Ok(()) => {}
@@ -199,12 +202,14 @@ impl KeyRotation {
         if !survey.keyring.is_rotating_ca() {
             return Ok(status);
         }
+
         let agents: BTreeSet<&String> = survey.reports().flat_map(|report| &report.agents).collect();
         for agent in self.objects.api::<AgentKey>().local().select(|_| true).await? {
             if !agent.spec.key_sha256.is_empty() && !agents.contains(&agent.key.name) {
                 status.pending_agents.push(agent.key.name);
             }
         }
+
         let nodes: BTreeSet<&String> = survey.reports().flat_map(|report| &report.nodes).collect();
         for node in self.objects.api::<NodeCredential>().local().select(|_| true).await? {
             if !node.spec.key_sha256.is_empty() && !nodes.contains(&node.key.name) {

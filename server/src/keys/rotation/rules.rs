@@ -64,12 +64,14 @@ impl Survey {
         if self.reports().any(is_ahead) {
             return None;
         }
+
         if self
             .reports()
             .any(|report| report.generation < generation && !self.has_delivery(report))
         {
             return Some(self.keyring.clone());
         }
+
         let mut states = self.members.iter().map(|(_, report)| self.state(report.as_ref()));
         let all_have_it =
             states.all(|state| matches!(state, ServerKeyState::Current | ServerKeyState::RestartRequired));
@@ -79,10 +81,14 @@ impl Survey {
 
 /// Returns the reason why it is too early for `step`, as an error. `force` ignores agents and nodes, but no server.
 pub(super) fn check(status: &KeyringStatus, step: KeyringStep, force: bool) -> Result<(), KeyringError> {
-    let require_none = |state, remedy: &str| match status.servers_in(state).join(", ") {
-        names if names.is_empty() => Ok(()),
-        names => Err(KeyringError::Rejected(format!("{remedy}: {names}"))),
+    let require_none = |state, remedy: &str| {
+        let names = status.servers_in(state).join(", ");
+        if names.is_empty() {
+            return Ok(());
+        }
+        Err(KeyringError::Rejected(format!("{remedy}: {names}")))
     };
+
     require_none(
         ServerKeyState::Unknown,
         "every server must take part; start, upgrade or remove these",
@@ -91,6 +97,7 @@ pub(super) fn check(status: &KeyringStatus, step: KeyringStep, force: bool) -> R
         ServerKeyState::OutOfSync,
         "these servers have another keyring; retry, or check their logs",
     )?;
+
     if step == KeyringStep::AddEncryptionKey {
         return Ok(());
     }
@@ -98,6 +105,7 @@ pub(super) fn check(status: &KeyringStatus, step: KeyringStep, force: bool) -> R
         ServerKeyState::RestartRequired,
         "restart these servers first, one at a time",
     )?;
+
     let agents = status.pending_agents.len();
     let nodes = status.pending_nodes.len();
     if force || agents + nodes == 0 {

@@ -154,11 +154,15 @@ fn check_preconditions(inputs: &RejoinPreconditions) -> Option<RejoinError> {
             inputs.hints,
         ));
     }
+
     let needed = inputs.store.saturating_mul(2).saturating_add(MIN_FREE_SPACE);
-    (inputs.free < needed).then_some(RejoinError::InsufficientSpace {
-        free: inputs.free >> 20,
-        needed: needed >> 20,
-    })
+    if inputs.free < needed {
+        return Some(RejoinError::InsufficientSpace {
+            free: inputs.free >> 20,
+            needed: needed >> 20,
+        });
+    }
+    None
 }
 
 /// Returns the total size of the files in `dir`. The store has no subdirectories.
@@ -332,6 +336,7 @@ fn commit_rejoin(local: &LocalMember<'_>, joined: &JoinInfo) -> Result<RejoinRec
     let record = next_record(local.id, read_record(dir)?.as_ref(), joined);
     write_record(dir, &record)?;
     quarantine_data(dir)?;
+
     tracing::warn!(
         old_id = record.replaced,
         id = record.id,

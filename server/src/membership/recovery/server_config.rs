@@ -19,6 +19,7 @@ pub(crate) fn with_rejoin_record(mut config: ServerConfig, record: &RejoinRecord
         // An administrator has configured a different ID, which takes precedence.
         return config;
     }
+
     for member in &mut config.members {
         if member.id == config.id {
             member.id = record.id;
@@ -26,6 +27,7 @@ pub(crate) fn with_rejoin_record(mut config: ServerConfig, record: &RejoinRecord
     }
     config.id = record.id;
     config.raft.initial_cluster_state = InitialClusterState::Existing;
+
     for contact in &record.members {
         if config.members.iter().all(|member| member.id != contact.id) {
             config.members.push(MemberConfig {

@@ -165,13 +165,16 @@ impl HostNames {
 
     /// Copies bytes until the connection ends, is no longer allowed, or leads to a previous host.
     async fn relay(&self, host: &(String, u64), tenant: &str, client: IpAddr, io: TunnelIo) -> io::Result<()> {
-        let upstream = match self.tenants.dial(&host.0, tenant).await {
+        let (cluster, _) = host;
+        let upstream = match self.tenants.dial(cluster, tenant).await {
             Ok(upstream) => upstream,
             Err(error) => return self.reject(io, UNAVAILABLE).await.and(Err(io::Error::other(error))),
         };
+
         let _awake = self.tenants.keep_awake(tenant).await?;
         self.attempts.with_label_values(&["connected"]).inc();
         let _counted = GaugeGuard::new(&self.open);
+
         let revoked = async {
             while self
                 .check(tenant, client)

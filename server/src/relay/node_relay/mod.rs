@@ -168,6 +168,7 @@ pub(crate) fn start(
             clock.sleep(MIN_RECHECK_INTERVAL).await;
         }
     });
+
     let relay = NodeRelay {
         objects: handlers.objects.clone(),
         registries,
@@ -181,6 +182,7 @@ pub(crate) fn start(
         to_node: Direction::new("to_node", Meter::registered("connections-to-nodes", registry)),
     };
     relay.serve(hub, supervisor);
+
     let hub = hub.clone();
     metrics::register_callback(registry, "node_sessions", move || {
         let count = u64::try_from(hub.node_count()).unwrap_or(u64::MAX);
@@ -297,17 +299,20 @@ impl NodeRelay {
         let home = self.home(token.id()).await?;
         let objects = home.reachable()?;
         let now = self.clock.wall();
+
         if !home.is_current {
             let requested = credentials::request_key(objects, token, csr_pem, now).await;
             requested.map_err(|error| home.qualify(error))?;
         }
         let enrolment = credentials::enrol(objects, ca, sealer, token, csr_pem, now).await?;
         self.check_grantor(&home, &enrolment.claim).await?;
+
         let tenant = &enrolment.claim.status.tenant_uid;
         let Some((sealed_pki, control_plane)) = self.tenants.settings(tenant) else {
             return Err(CredentialError::NoTenant(enrolment.bootstrap.name));
         };
         let pki = tenant_pki::open(&self.sealer, tenant, &sealed_pki).map_err(|_| SealError::Open)?;
+
         let servers = list_local(&self.objects, &SERVERS).await?;
         let revoked = list_local(&self.objects, &REVOKED_KEYS).await?;
         let bootstrap = NodeBootstrap {
@@ -317,6 +322,7 @@ impl NodeRelay {
             servers: server_list(&servers, &revoked),
             ..enrolment.bootstrap
         };
+
         Ok(EnrolledNode {
             cert_pem: enrolment.cert_pem,
             ca_pem: self.ca.cert_pem().to_owned(),
@@ -341,7 +347,8 @@ impl NodeRelay {
         let namespace = self.tenants.namespace(tenant).unwrap_or_default();
         let holder = Holder::of_namespace(&namespace).member(tenant);
         let eviction = Eviction::default();
-        let share = direction.by_host.of(&host.0).acquire(&holder, 1, &eviction);
+        let (cluster, _) = host;
+        let share = direction.by_host.of(cluster).acquire(&holder, 1, &eviction);
         let share = share.map_err(|over_share| DialError::Unavailable(over_share.to_string()))?;
 
         let io = dial.await?;
@@ -370,11 +377,12 @@ impl NodeRelay {
 
     async fn connect_agent(&self, hub: &Hub, cluster: &str, head: DialHead) -> Result<Upstream, DialError> {
         let host = self.host(&head.tenant)?;
-        if head.epoch > host.1 {
+        let (host_cluster, host_epoch) = &host;
+        if head.epoch > *host_epoch {
             let reason = format!("this server does not know host epoch {} yet", head.epoch);
             return Err(DialError::Unavailable(reason));
         }
-        if host.0 != cluster || host.1 != head.epoch {
+        if host_cluster != cluster || *host_epoch != head.epoch {
             let reason = format!(
                 "cluster {cluster} does not host the tenant cluster at epoch {}",
                 head.epoch
@@ -384,6 +392,7 @@ impl NodeRelay {
         if !(1..=MAX_ADDRESS_BYTES).contains(&head.address.len()) {
             return Err(DialError::Failed("the address must be host:port".to_owned()));
         }
+
         let node = NodeGrant {
             tenant: head.tenant,
             name: head.node,
@@ -412,6 +421,7 @@ impl NodeEnrolments for NodeRelay {
         };
         let token = EnrolmentToken::parse(token).map_err(|_| rejection(CredentialError::InvalidToken))?;
         let outcome = self.enrol_node(&token, csr_pem).await;
+
         let result = match &outcome {
             Ok(_) => "enrolled",
             Err(CredentialError::Used(_)) => "reused",
@@ -419,6 +429,7 @@ impl NodeEnrolments for NodeRelay {
             Err(_) => "rejected",
         };
         self.metrics.enrolments.with_label_values(&[result]).inc();
+
         match &outcome {
             Ok(_) => tracing::info!(claim = token.id(), "enrolled a node"),
             Err(error) => tracing::warn!(claim = token.id(), error = error_chain(error), "rejected a node"),

@@ -28,15 +28,21 @@ pub(super) async fn serve(
     if head.path != REQUESTS_PATH && hosts.is_delegated_elsewhere(&head.tenant) {
         return Ok(super::no_leader());
     }
+
     let permit = handlers
         .budgets
         .tenant_call(&head.tenant, &head.path)
         .ok_or(StatusCode::TOO_MANY_REQUESTS)?;
     let collected = Limited::new(body, MAX_CALL_BYTES).collect().await;
     let bytes = collected.map_err(|_| StatusCode::PAYLOAD_TOO_LARGE)?.to_bytes();
+
     let space = hosts.space_on(cluster, &head.tenant);
     let uid = head.tenant;
-    let kind = space.as_ref().map_or(InstanceKind::Tenant, |_| InstanceKind::Space);
+    let kind = if space.is_some() {
+        InstanceKind::Space
+    } else {
+        InstanceKind::Tenant
+    };
     let (namespace, name) = space
         .or_else(|| hosts.namespaced_name(&uid))
         .ok_or(StatusCode::NOT_FOUND)?;
@@ -46,9 +52,11 @@ pub(super) async fn serve(
         name,
         uid,
     };
+
     let regional = hosts.registry_of(&hosted.uid).and_then(|id| handlers.regional.get(id));
     let objects = regional.map_or_else(|| handlers.objects.clone(), |regions| regions.objects().clone());
     let clock = handlers.clock.clone();
+
     if head.path == REQUESTS_PATH {
         let requests = hanse_api::json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
         hosted.record(&objects, requests).await.map_err(|error| {
@@ -57,6 +65,7 @@ pub(super) async fn serve(
         })?;
         return Ok(Response::new(hanse_tunnel::empty_body()));
     }
+
     let usage: HostUsage = hanse_api::json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
     let allotted = hosted.allotment(&objects, handlers.tenants.as_ref(), &usage).await;
     let (allotment, revision) = allotted.map_err(|error| {
@@ -64,6 +73,8 @@ pub(super) async fn serve(
         tracing::debug!(?hosted, %error, "cannot allot a quota");
         StatusCode::SERVICE_UNAVAILABLE
     })?;
+
+    // The response stays open until the quota changes, for at most `MAX_WAIT`.
     let end = async move {
         let _permit = permit;
         if let Ok(Err(error)) = timeout(&*clock, MAX_WAIT, hosted.changed(&objects, revision)).await {

@@ -207,6 +207,7 @@ pub(super) async fn stage(
     let (cipher, key_copies) = SecretCipher::of(&ctx.sealer, ctx.rng.as_ref(), store)?;
     let mut source = SecretCipher::default();
     let mut writer = Writer::begin(ctx, staging).await?;
+
     let progress = Arc::clone(progress);
     let file = BlockingReader(StreamReader::new(file.map(move |chunk| {
         let chunk = chunk.map_err(io::Error::other)?;
@@ -216,6 +217,7 @@ pub(super) async fn stage(
     let (sender, mut chunks) = mpsc::channel(READ_AHEAD_CHUNKS);
     let origin_uid = origin.tenant.to_owned();
     let reading = spawn_blocking(move || read_file(file, &origin_uid, &sender));
+
     while let Some(mut chunk) = chunks.recv().await {
         if origin.mode == Mode::Clone {
             chunk = chunk
@@ -233,22 +235,24 @@ pub(super) async fn stage(
                 Treatment::Skip => continue,
                 Treatment::KeepOr(empty) => stored.value = get(ctx, tenant, &stored.key).await?.unwrap_or(empty),
             }
+
             writer
                 .push(cipher.encrypt(ctx.rng.as_ref(), stored).map_err(StepError::Seal)?)
                 .await?;
         }
     }
+
     match reading.await.map_err(|_| StoreError::Stopped)? {
-        Ok(()) => {
-            writer.finish().await?;
-            for copy in key_copies {
-                put(ctx, staging, copy.key, copy.value).await?;
-            }
-            Ok(())
-        }
-        Err(BackupError::Io(error)) => Err(Failure::Fatal(error.to_string())),
-        Err(error) => Err(Failure::Fatal(error.to_string())),
+        Ok(()) => {}
+        Err(BackupError::Io(error)) => return Err(Failure::Fatal(error.to_string())),
+        Err(error) => return Err(Failure::Fatal(error.to_string())),
     }
+
+    writer.finish().await?;
+    for copy in key_copies {
+        put(ctx, staging, copy.key, copy.value).await?;
+    }
+    Ok(())
 }
 
 /// Reads one value. Afterwards, the local replica has every earlier write.

@@ -62,6 +62,7 @@ pub(super) fn detach(mut stored: KeyValue, rng: &dyn Rng) -> Option<KeyValue> {
 fn reset(object: &RawMessage<'_>, spec_fields: &[u32], rng: &dyn Rng) -> Option<Vec<u8>> {
     let metadata = object.child(METADATA)?;
     let spec = object.child(SPEC)?;
+
     let uid = rng.uuid();
     let mut fields = vec![(UID, uid.as_bytes())];
     for entry in metadata.all(ANNOTATIONS) {
@@ -71,6 +72,7 @@ fn reset(object: &RawMessage<'_>, spec_fields: &[u32], rng: &dyn Rng) -> Option<
             fields.push((ANNOTATIONS, entry));
         }
     }
+
     let metadata = [metadata.without(&[UID, ANNOTATIONS]), encode(&fields)].concat();
     Some(object.with(&[(METADATA, &metadata), (SPEC, &spec.without(spec_fields)), (STATUS, b"")]))
 }

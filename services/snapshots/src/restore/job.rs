@@ -47,11 +47,13 @@ pub(super) async fn advance(restores: &Restores, ctx: &StepCtx, key: &ObjectRef)
     // In this order, a staging key space without an active restore belongs to one that has ended.
     let mut store = stores.get_opt(&key.name).await?;
     let tenant = tenants.get_opt(&key.name).await?.map(|tenant| tenant.object);
+
     let mut pinned = Box::new(ctx.clone());
     if let Some(store) = &store {
         pinned.tenants = ctx.tenants.in_group(GroupId(store.spec.group_id()));
     }
     let ctx = &*pinned;
+
     let restore = tenant.as_ref().and_then(|tenant| tenant.status.restore.clone());
     let restore = restore.filter(|restore| restore.is_active());
     let needed = restore.as_deref().map(staging_id);
@@ -64,6 +66,7 @@ pub(super) async fn advance(restores: &Restores, ctx: &StepCtx, key: &ObjectRef)
             .map_err(StepError::TenantStore)?;
         return ctx.commit(vec![store.update()?]).await;
     }
+
     let Some((tenant, restore)) = tenant.zip(restore) else {
         return Ok(StepOutcome::Converged);
     };
@@ -78,6 +81,7 @@ pub(super) async fn advance(restores: &Restores, ctx: &StepCtx, key: &ObjectRef)
         tenant,
         restore,
     });
+
     match job.run_phase().await {
         Ok(outcome) => Ok(outcome),
         Err(Failure::Retry(error)) => Err(error),
@@ -151,17 +155,20 @@ impl Job<'_> {
         let Some(_turn) = self.restores.take_turn(&self.key.namespace) else {
             return Ok(StepOutcome::Converged);
         };
+
         let snapshot = self.snapshot(&restore.snapshot).await?;
         let snapshot = snapshot.filter(|found| found.metadata.uid == restore.snapshot_uid);
         let snapshot = snapshot.ok_or_else(|| Failure::Fatal("the snapshot was deleted".to_owned()))?;
-        let id = staging_id(restore);
-        let committed = false;
-        store.spec.staging = Some(StagingSpace { id, committed });
-        let attempt = self.begin_attempt(&store).await?;
-        let staging = self.staging.clone().with_epoch(attempt.cast_unsigned());
-        let id = staging.space.tenant();
-        let fence = attempt.cast_unsigned();
-        ctx.tenants.create(id, fence, StoreLimits::default()).await?;
+
+        store.spec.staging = Some(StagingSpace {
+            id: staging_id(restore),
+            committed: false,
+        });
+        let epoch = self.begin_attempt(&store).await?.cast_unsigned();
+        let staging = self.staging.clone().with_epoch(epoch);
+        ctx.tenants
+            .create(staging.space.tenant(), epoch, StoreLimits::default())
+            .await?;
 
         let staged = Box::pin(self.stage(&snapshot, &staging, &store)).await;
         if let Err(Failure::Fatal(_)) = &staged {
@@ -249,16 +256,19 @@ impl Job<'_> {
         if !Box::pin(self.is_saved()).await? {
             return Ok(StepOutcome::Converged);
         }
+
         copy::keep_machines(&self.copy, &self.staging, &self.target).await?;
         if self.tenant.status.helm.is_some() {
             copy::put(&self.copy, &self.staging, RESTORED_KEY.into(), Bytes::new()).await?;
         }
+
         let Some(mut ops) = Box::pin(self.admit()).await? else {
             return Ok(StepOutcome::Converged);
         };
-        let id = staging_id(&self.restore);
-        let committed = true;
-        store.spec.staging = Some(StagingSpace { id, committed });
+        store.spec.staging = Some(StagingSpace {
+            id: staging_id(&self.restore),
+            committed: true,
+        });
         ops.push(store.update()?);
         Ok(self.enter(RestorePhase::Replacing, ops).await?)
     }
@@ -299,11 +309,13 @@ impl Job<'_> {
         let current = stores.get_opt(&self.key.name).await?;
         let current = current.filter(|current| current.spec.epochs.current() == store.spec.epochs.current());
         let mut store = current.ok_or_else(|| self.conflict())?;
-        let id = staging_id(&self.restore);
-        let committed = false;
-        store.spec.staging = Some(StagingSpace { id, committed });
+        store.spec.staging = Some(StagingSpace {
+            id: staging_id(&self.restore),
+            committed: false,
+        });
         let ops = vec![store.update()?];
         let outcome = self.enter(RestorePhase::Completed, ops).await?;
+
         self.restores.results.with_label_values(&["completed"]).inc();
         let elapsed = self.ctx.clock.wall().since(self.restore.started_at);
         self.restores.duration.observe(elapsed.as_secs_f64());
@@ -338,17 +350,21 @@ impl Job<'_> {
     }
 
     async fn fail(&self, problem: &str) -> Result<StepOutcome, StepError> {
-        let effect = match self.restore.is_clone() {
-            true => "the clone has no data and does not start, so delete it",
-            false if self.restore.phase == RestorePhase::Replacing => "restore a snapshot or a backup again",
-            false => "the tenant cluster's data is unchanged",
+        let effect = if self.restore.is_clone() {
+            "the clone has no data and does not start, so delete it"
+        } else if self.restore.phase == RestorePhase::Replacing {
+            "restore a snapshot or a backup again"
+        } else {
+            "the tenant cluster's data is unchanged"
         };
+
         let change = |restore: &mut RestoreStatus| {
             restore.enter(RestorePhase::Failed, self.ctx.clock.wall());
             restore.message = format!("{problem}; {effect}");
             restore.safety_snapshot.clear();
         };
         let outcome = self.update_status(&change, Vec::new()).await?;
+
         tracing::warn!(tenant = %self.key, problem, "restore failed");
         self.restores.results.with_label_values(&["failed"]).inc();
         Ok(outcome)
@@ -366,6 +382,7 @@ impl Job<'_> {
         if name.is_empty() {
             return Ok(true);
         }
+
         let Some(snapshot) = self.snapshot(name).await? else {
             let bucket = TenantConfig::of(&self.tenant).snapshots.bucket;
             let now = self.ctx.clock.wall();
@@ -376,6 +393,7 @@ impl Job<'_> {
             self.ctx.commit(vec![create]).await?;
             return Ok(false);
         };
+
         let problem = match snapshot.status.phase {
             _ if snapshot.metadata.uid != *id => "its name is taken",
             SnapshotPhase::Failed | SnapshotPhase::Unreadable => &snapshot.status.message,

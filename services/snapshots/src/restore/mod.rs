@@ -105,9 +105,11 @@ impl Restores {
         for result in ["completed", "failed"] {
             results.with_label_values(&[result]);
         }
+
         let help = "Time from the request for a restore until its data is in place.";
         let buckets = vec![1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 1800.0];
         let duration = metrics::histogram("hanse_restore_duration_seconds", help, buckets);
+
         Self {
             files,
             region: String::new(),
@@ -136,9 +138,10 @@ pub(crate) fn working_region(tenant: &VirtualClusterInstance) -> Option<&str> {
         // The management group takes it back first.
         return None;
     }
-    match restore.phase == RestorePhase::Verifying && !restore.snapshot_region.is_empty() {
-        true => Some(&restore.snapshot_region),
-        false => Some(&tenant.status.store.region),
+    if restore.phase == RestorePhase::Verifying && !restore.snapshot_region.is_empty() {
+        Some(&restore.snapshot_region)
+    } else {
+        Some(&tenant.status.store.region)
     }
 }
 

@@ -89,6 +89,7 @@ impl Metering {
         if before == after {
             return at;
         }
+
         if let Some(key) = before.map(|before| regional_key(key, before))
             && let Some(meter) = self.regional.get_mut(&key)
         {
@@ -98,6 +99,7 @@ impl Metering {
                 self.changed.insert(key);
             }
         }
+
         // A machine that first appears as a copy has entries of its own.
         if let Some((state, after)) = new.zip(after)
             && (state.tenant().is_some() || old.is_some_and(|old| old.uid == state.uid))
@@ -150,6 +152,7 @@ impl Metering {
         };
         let last = tenant.regional.and_then(|regional| regional.ends);
         let at = at.max(tenant.started).min(last.unwrap_or(i64::MAX));
+
         let mut changes = Vec::new();
         if state.tenant().is_some() {
             // A region reports the machines before their tenant cluster, so the others were gone when it got them.
@@ -157,8 +160,9 @@ impl Metering {
             let gone = machines.filter(|(_, meter)| meter.regional.is_some_and(|regional| !regional.is_reported));
             changes.extend(gone.map(|(key, _)| end(key, at)));
         }
+
         let key = regional_key(key, delegation);
-        let state = (!ends).then(|| state.clone());
+        let state = if ends { None } else { Some(state.clone()) };
         changes.push(Change { key, at, state });
         changes
     }
@@ -197,13 +201,15 @@ impl Metering {
         let changes = self.end_delegations(|tenant, ends| {
             let is_lost = !current.contains(&registry_of(&tenant.state));
             if is_lost {
-                (start, end) = (start.min(self.cursor.regional_watermark(tenant)), end.max(ends));
+                start = start.min(self.cursor.regional_watermark(tenant));
+                end = end.max(ends);
             }
             is_lost
         });
         if start < end {
             self.cursor.add_gap(start, end);
         }
+
         let is_used = |id: &String| self.regional.values().any(|meter| registry_of(&meter.state) == *id);
         self.cursor
             .registries
@@ -217,21 +223,21 @@ impl Metering {
         let mut since = at;
         let mut regional = RegionalMeter::default();
         if let Some(old) = self.regional.remove(&key) {
-            (started, since, regional) = (old.started, at.max(old.since), old.regional.unwrap_or_default());
+            started = old.started;
+            since = at.max(old.since);
+            regional = old.regional.unwrap_or_default();
             old.accrue(since, self.cursor.now, records);
         }
+
         if let Some(state) = state {
             regional.is_reported = true;
-            let regional = Some(regional);
-            self.regional.insert(
-                key.clone(),
-                Meter {
-                    state,
-                    started,
-                    since,
-                    regional,
-                },
-            );
+            let meter = Meter {
+                state,
+                started,
+                since,
+                regional: Some(regional),
+            };
+            self.regional.insert(key.clone(), meter);
         }
         self.changed.insert(key);
     }

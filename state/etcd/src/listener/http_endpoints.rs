@@ -58,11 +58,13 @@ impl tower::Service<http::Request<Body>> for EtcdRouter {
         // Like etcd's metrics listener, a metrics-only listener has no `/version`.
         let endpoint = Endpoint::from_path(request.uri().path())
             .filter(|endpoint| !metrics_only || *endpoint != Endpoint::Version);
+
         // gRPC calls always use POST. Their paths contain a dot, so they never match an endpoint.
         if request.method() == Method::POST && endpoint.is_none() && !metrics_only {
             request.extensions_mut().insert(self.endpoints.access.clone());
             return self.grpc.call(request);
         }
+
         let endpoints = Arc::clone(&self.endpoints);
         let method = request.method().clone();
         let query = request.uri().query().unwrap_or_default().to_owned();
@@ -205,6 +207,7 @@ impl HttpEndpoints {
             if checks.len() > 1 && query_values(query, "exclude").any(|value| value == name) {
                 continue;
             }
+
             match self.run_check(*check).await {
                 Ok(()) => text.push_str(&format!("[+]{name} ok\n")),
                 Err(error) => {
@@ -213,6 +216,7 @@ impl HttpEndpoints {
                 }
             }
         }
+
         if failed {
             return text_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, text + "\n");
         }

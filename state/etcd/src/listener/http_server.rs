@@ -60,8 +60,10 @@ pub(super) async fn serve(
     let closing = CancellationToken::new();
     // Also close the connections if this future is dropped.
     let _close = closing.clone().drop_guard();
+
     // Nothing is sent on this channel. It closes when the last connection ends.
     let (open, mut all_closed) = mpsc::channel::<Infallible>(1);
+
     tokio::pin!(shutdown);
     loop {
         let (conn, access) = tokio::select! {
@@ -71,11 +73,13 @@ pub(super) async fn serve(
                 None => break,
             },
         };
+
         let calls = access.and_then(|access| {
             let service = service_for(&access)?;
             let grpc = Services::new(service.clone());
             Ok(EtcdRouter::new(grpc, HttpEndpoints { service, access }))
         });
+
         let open = open.clone();
         let served = serve_client(conn, calls, closing.clone());
         connections.spawn(TaskKind::Request, "etcd client connection", async move {
@@ -87,6 +91,7 @@ pub(super) async fn serve(
             Ok(())
         });
     }
+
     drop((clients, open));
     closing.cancel();
     all_closed.recv().await;
@@ -108,6 +113,7 @@ async fn serve_client(
             }
         }
     });
+
     let mut inline_calls = InlineCalls::default();
     let http = http_builder(inline_calls.executor());
     let served = http.serve_connection(TokioIo::new(stream), service);
@@ -116,6 +122,7 @@ async fn serve_client(
     if let Some(done) = closing.run_until_cancelled(cork.drive(Pin::new(&mut both))).await {
         return done;
     }
+
     served.as_mut().graceful_shutdown();
     let mut both = poll_fn(|context| inline_calls.poll(served.as_mut(), context));
     cork.drive(Pin::new(&mut both)).await

@@ -12,16 +12,20 @@ pub(super) fn render(service: &Service, access: &Access) -> String {
     let status = service.store.status();
     let machine = service.store.machine();
     let usage = machine.usage(access).unwrap_or_default();
+
     let mut families: Vec<MetricFamily> = member_metrics(&status).into();
     families.extend(space_metrics(&status, &usage));
     families.extend(service.store.metric_families());
     families.extend(service.grpc_metrics.metric_families());
-    families.extend(service.admin.iter().flat_map(|admin| admin.metric_families()));
+    if let Some(admin) = &service.admin {
+        families.extend(admin.metric_families());
+    }
     families.push(gauge_value(
         "etcd_server_quota_backend_bytes",
         "Quota for keys and history in bytes, or 0 if unlimited.",
         service.settings.quota.unwrap_or_default(),
     ));
+
     let alarms = machine.alarms(access).unwrap_or_default().len() as u64;
     families.push(gauge_value("hanse_store_alarms", "Number of active alarms.", alarms));
     families.extend(process_families());

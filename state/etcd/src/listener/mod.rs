@@ -97,6 +97,7 @@ impl ListenerTls {
                 config.with_client_cert_verifier(verifier.map_err(|error| ListenerError::Tls(Box::new(error)))?)
             }
         };
+
         let mut config = config.with_single_cert(load_certs(&self.cert)?, load_key(&self.key)?)?;
         if let Some(renewing) = &self.renewing {
             config.cert_resolver = Arc::new(renewing.clone());
@@ -158,6 +159,7 @@ impl EtcdListener {
         let clock = SystemClock::shared();
         let tls = self.tls.as_ref().map(ListenerTls::acceptor).transpose()?;
         let service = Service::new(store, Arc::clone(&clock), self.admin, self.settings);
+
         let plain = limit_connections(accept_connections(self.socket, Arc::clone(&clock)));
         let clients = match (tls, self.access_policy.clone()) {
             (None, AccessPolicy::Fixed(access)) => plain.map(move |conn| (conn, Ok(access.clone()))).boxed(),
@@ -174,6 +176,7 @@ impl EtcdListener {
                 clock,
             ),
         };
+
         let service_for = move |access: &Access| {
             let mut service = service.clone();
             if let AccessPolicy::ByCertificate(authorizer) = &self.access_policy {

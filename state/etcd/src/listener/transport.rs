@@ -121,7 +121,8 @@ pub(super) fn accept_tls(
             let done = timeout(clock.as_ref(), HANDSHAKE_TIMEOUT, acceptor.accept(conn)).await;
             match done {
                 Ok(Ok(stream)) => {
-                    let certificates = stream.get_ref().1.peer_certificates();
+                    let (_, session) = stream.get_ref();
+                    let certificates = session.peer_certificates();
                     let leaf = certificates.and_then(<[_]>::first).cloned();
                     let access = authorize_client(policy, leaf).await;
                     Some((enforce_revocation(stream, revoked.as_ref())?, access))
@@ -137,6 +138,7 @@ pub(super) fn accept_tls(
             }
         }
     };
+
     plain
         .map(handshake)
         .buffer_unordered(MAX_CONCURRENT_HANDSHAKES)

@@ -79,12 +79,14 @@ impl ChunkedBody {
             return Poll::Pending;
         };
         drop(source);
+
         let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
         let (Some(large), Some(buffer)) = (data.filter(|data| data.len() > CHUNK_SIZE), &self.buffer) else {
             self.ended = frame.is_none();
             self.next = frame;
             return Poll::Ready(());
         };
+
         let large = large.clone();
         let now = buffer.clock.mono();
         self.sending = true;

@@ -44,9 +44,11 @@ impl Election for Service {
         let access = self.access(&request)?;
         let CampaignRequest { name, lease, value } = request.into_inner();
         let lease = self.session_lease(&access, lease).await?;
+
         let waiter = self
             .enqueue(&access, wait_queue::prefix(&name), lease, value.clone())
             .await?;
+        // The lease was already in the queue with another value, so update it in place.
         if waiter.value.as_ref().is_some_and(|before| *before != value) {
             let put = put(&waiter.key, value, waiter.lease);
             let changed = self
@@ -54,8 +56,10 @@ impl Election for Service {
                 .await?;
             changed.ok_or_else(expired)?;
         }
+
         let mut held = self.wait_until_first(&access, &waiter).await?.ok_or_else(expired)?;
         self.fill_header(&mut held.header);
+
         let leader = LeaderKey {
             name,
             key: waiter.key,
@@ -120,11 +124,13 @@ impl Election for Service {
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
         let access = self.access(&request)?;
         let LeaderKey { key, rev, .. } = require_leader_key(request.into_inner().leader)?;
+
         let delete = Op::RequestDeleteRange(pb::DeleteRangeRequest {
             key: key.clone(),
             ..Default::default()
         });
         let header = self.execute_if_owner(&access, &key, rev, delete).await?;
+
         // Resigning is a no-op for a candidate that has already lost its key.
         let header = header.or_else(|| Some(self.store.header()));
         Ok(Response::new(ResignResponse { header }))
@@ -194,6 +200,7 @@ impl Observer {
                 Some(_) => Ok(()),
             };
         };
+
         self.leader = Some(self.watch(kv.key.clone(), Bytes::new(), from).await?);
         self.pending.push_back(LeaderResponse {
             header: found.header,

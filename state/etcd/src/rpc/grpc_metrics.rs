@@ -194,12 +194,14 @@ where
         let Some(method) = method else {
             return Box::pin(result);
         };
+
         let metrics = &self.service.grpc_metrics;
         metrics.record_started(method);
         let mut call = CallGuard {
             metrics: Some(Arc::clone(metrics)),
             method,
         };
+
         Box::pin(async move {
             let result = match deadline {
                 Ok(deadline) => deadline.wait(result).await,
@@ -212,12 +214,14 @@ where
                     return Ok(status.into_http());
                 }
             };
+
             // A trailers-only error response has its status in the headers.
             if let Some(status) = Status::from_header_map(response.headers()) {
                 let translated = to_etcd_status(&status);
                 call.end(translated.as_ref().unwrap_or(&status).code());
                 return Ok(translated.map_or(response, Status::into_http));
             }
+
             Ok(response.map(|body| {
                 let body = ChunkedBody::new(body, buffer);
                 Body::new(InstrumentedBody { body, call })

@@ -34,8 +34,10 @@ impl Service {
             success: vec![op],
             ..Default::default()
         };
+
         self.check_quota(access, max_growth(&txn)).await?;
         let txn_response = self.store.txn(access, txn).await.map_err(to_status)?;
+
         let response = txn_response
             .responses
             .into_iter()

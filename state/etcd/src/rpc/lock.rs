@@ -14,11 +14,13 @@ impl Lock for Service {
         let access = self.access(&request)?;
         let LockRequest { name, lease } = request.into_inner();
         let lease = self.session_lease(&access, lease).await?;
+
         let waiter = self
             .enqueue(&access, wait_queue::prefix(&name), lease, Bytes::new())
             .await?;
         let held = self.wait_until_first(&access, &waiter).await?;
         let mut held = held.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
+
         self.fill_header(&mut held.header);
         Ok(Response::new(LockResponse {
             header: held.header,

@@ -21,6 +21,7 @@ impl Maintenance for Service {
             member_id,
             alarm,
         } = request.into_inner();
+
         let machine = self.store.machine();
         let requested = pb::AlarmMember { member_id, alarm };
         let alarms = match AlarmAction::try_from(action) {
@@ -44,6 +45,7 @@ impl Maintenance for Service {
             }
             Ok(AlarmAction::Activate) | Err(_) => Vec::new(),
         };
+
         Ok(Response::new(pb::AlarmResponse {
             header: Some(self.store.header()),
             alarms,
@@ -55,11 +57,16 @@ impl Maintenance for Service {
         let status = self.store.status();
         let machine = self.store.machine();
         let usage = machine.usage(&access).map_err(to_status)?;
+
         let used = usage.bytes;
         let quota = self.settings.quota.unwrap_or(usage.limits.bytes);
         // Do not reveal the size of the whole server's database to a tenant.
-        let size = self.admin.as_ref().map_or(used, |_| status.db_size.max(used));
-        let number = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+        let size = if self.admin.is_some() {
+            status.db_size.max(used)
+        } else {
+            used
+        };
+
         let mut errors = Vec::new();
         if status.leader.is_none() {
             errors.push("etcdserver: no leader".to_owned());
@@ -68,6 +75,8 @@ impl Maintenance for Service {
             let kind = pb::AlarmType::try_from(alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
             errors.push(format!("memberID:{member_id} alarm:{kind}"));
         }
+
+        let number = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         Ok(Response::new(pb::StatusResponse {
             header: Some(self.store.header()),
             version: VERSION.to_owned(),
@@ -96,9 +105,11 @@ impl Maintenance for Service {
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
         let access = self.access(&request)?;
         let revision = request.into_inner().revision;
+
         let machine = self.store.machine();
         let work = machine.read_whole_space(&access, move |machine, access| machine.hash_at(access, revision));
         let found = work.await.map_err(to_status)?;
+
         Ok(Response::new(pb::HashKvResponse {
             header: Some(self.store.header()),
             hash: fold_hash(found.hash),
@@ -134,6 +145,7 @@ impl Maintenance for Service {
                 "hanse: leadership transfer requires admin access",
             ));
         };
+
         let to = request.into_inner().target_id;
         admin.move_leader(to).await.map_err(MoveLeaderError::status)?;
         let header = Some(self.store.header());

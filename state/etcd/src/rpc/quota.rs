@@ -26,24 +26,27 @@ impl Service {
         if growth == 0 || planted(Bug::NoSeal) {
             return Ok(());
         }
+
         let machine = self.store.machine();
         let usage = machine.usage(access).map_err(to_status)?;
         if usage.limits.bytes > 0 {
             self.limit_history(access, &usage, growth).await?;
         }
+
         let Some(quota) = self.settings.quota else {
             return Ok(());
         };
         if usage.bytes.saturating_add(growth) <= quota {
             return Ok(());
         }
+
         let member = self.store.header().member_id;
         let kind = AlarmType::Nospace.into();
         let raised = machine.alarms(access).map_err(to_status)?;
-        if !raised
+        let is_raised = raised
             .iter()
-            .any(|alarm| alarm.member_id == member && alarm.alarm == kind)
-        {
+            .any(|alarm| alarm.member_id == member && alarm.alarm == kind);
+        if !is_raised {
             tracing::warn!(
                 used_bytes = usage.bytes,
                 quota,

@@ -41,6 +41,7 @@ pub(super) fn stream_range(
     if request.sort_order != i32::from(SortOrder::None) && !ascending {
         return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
     }
+
     let bounds = [
         request.min_mod_revision,
         request.max_mod_revision,
@@ -50,6 +51,7 @@ pub(super) fn stream_range(
     if bounds.iter().any(|bound| *bound != 0) {
         return Err(Status::unimplemented("RangeStream does not support revision filters"));
     }
+
     let remaining = if request.limit > 0 { request.limit } else { i64::MAX };
     request.limit = FIRST_CHUNK_KEYS.min(remaining);
     let state = RangeStreamState {
@@ -60,6 +62,7 @@ pub(super) fn stream_range(
         totals: None,
         ended: false,
     };
+
     let chunks = futures::stream::unfold(state, |mut state| async move {
         if state.ended {
             return None;
@@ -88,6 +91,7 @@ impl RangeStreamState {
             self.request.sort_target = SortTarget::Key.into();
             response = self.read().await?;
         }
+
         let now = response.header.as_ref().map_or(0, |header| header.revision);
         let (count, revision) = *self.totals.get_or_insert((response.count, now));
         if self.request.revision == 0 {
@@ -95,10 +99,11 @@ impl RangeStreamState {
         }
         // This member has applied the revision, so later chunks do not need a linearizable read.
         self.request.serializable = true;
+
         self.remaining -= i64::try_from(response.kvs.len()).unwrap_or(i64::MAX);
-        let last = response.kvs.last().map(|kv| kv.key.clone());
-        match last.filter(|_| response.more && self.remaining > 0) {
-            Some(last) => {
+        let continues = response.more && self.remaining > 0;
+        match response.kvs.last().map(|kv| kv.key.clone()) {
+            Some(last) if continues => {
                 self.request.key = key_after(&last);
                 self.request.limit = next_limit(self.request.limit, response.encoded_len()).min(self.remaining);
                 response = pb::RangeResponse {
@@ -106,12 +111,13 @@ impl RangeStreamState {
                     ..Default::default()
                 };
             }
-            None => {
+            Some(_) | None => {
                 self.ended = true;
                 response.header = self.service.header_at(revision);
                 response.count = count;
             }
         }
+
         Ok(pb::RangeStreamResponse {
             range_response: Some(response),
         })

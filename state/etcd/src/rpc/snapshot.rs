@@ -68,6 +68,7 @@ impl Service {
         };
         let permit = Arc::clone(&self.snapshot_permits).try_acquire_owned();
         let permit = permit.map_err(|_| StoreError::Overloaded.status())?;
+
         let status = self.store.status();
         let position = RaftPosition {
             index: status.applied_index,
@@ -78,6 +79,7 @@ impl Service {
             let file = create_unlinked_file(&dir)?;
             write_database(file, position, &mut |emit| machine.export(&access, emit))
         });
+
         let written = work
             .await
             .unwrap_or(Err(io::Error::other("the snapshot task was cancelled")));
@@ -85,6 +87,7 @@ impl Service {
             tracing::error!(%error, "cannot create snapshot");
             Status::internal(format!("hanse: cannot create the snapshot: {error}"))
         })?;
+
         tracing::info!(bytes = length, "sending a snapshot");
         let sender = SnapshotSender {
             header: Some(self.store.header()),
@@ -136,6 +139,8 @@ fn write_database(file: File, position: RaftPosition, source: &mut ExportSource<
                 if !deleted {
                     return put(&mut bolt, &mut keys, &key, kv.encode_to_vec());
                 }
+
+                // etcd marks a deletion with this suffix.
                 key.push(b't');
                 let tombstone = pb::KeyValue {
                     key: kv.key,
@@ -150,17 +155,21 @@ fn write_database(file: File, position: RaftPosition, source: &mut ExportSource<
         }
     })
     .map_err(io::Error::other)?;
+
     bolt.finish_bucket("key", keys)?;
     bolt.finish_bucket("lease", leases)?;
+
     let mut meta = bolt.start_bucket();
     for (name, value) in meta_records(position, compacted) {
         meta.push(&mut bolt, name.as_bytes(), value)?;
     }
     bolt.finish_bucket("meta", meta)?;
+
     for name in EMPTY_BUCKETS {
         let empty = bolt.start_bucket();
         bolt.finish_bucket(name, empty)?;
     }
+
     let (mut out, length) = bolt.finish()?;
     out.flush()?;
     let mut file = out.into_inner().map_err(io::IntoInnerError::into_error)?;

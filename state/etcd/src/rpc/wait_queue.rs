@@ -92,8 +92,10 @@ impl Service {
             success: vec![op(Request::RequestPut(put))],
             failure: vec![get(&key)],
         };
+
         self.check_quota(access, hanse_state::mvcc::max_growth(&txn)).await?;
         let response = self.store.txn(access, txn).await.map_err(to_status)?;
+
         let before = first_kv(&response);
         let revision = before.map_or(revision(response.header.as_ref()), |kv| kv.create_revision);
         let value = before.map(|kv| kv.value.clone());
@@ -132,17 +134,17 @@ impl Service {
             let from = revision(response.header.as_ref()) + 1;
             self.wait_for_delete(access, predecessor.key, from).await?;
         }
+
         let own_key = pb::RangeRequest {
             key: waiter.key.clone(),
             ..Default::default()
         };
         let own_key = self.store.range(access, own_key).await.map_err(to_status)?;
-        Ok(Some(own_key).filter(|own_key| {
-            own_key
-                .kvs
-                .first()
-                .is_some_and(|kv| kv.create_revision == waiter.revision)
-        }))
+        let is_queued = own_key
+            .kvs
+            .first()
+            .is_some_and(|kv| kv.create_revision == waiter.revision);
+        Ok(is_queued.then_some(own_key))
     }
 
     /// Waits until `key` is deleted at revision `from` or later.

@@ -47,6 +47,7 @@ impl WatchApi for Service {
         if needs_leader {
             self.wait_for_leader().await?;
         }
+
         let session = WatchSession {
             service: self.clone(),
             access,
@@ -58,6 +59,7 @@ impl WatchApi for Service {
             leader_check: self.clock.sleep(LEADER_CHECK_INTERVAL),
             ended: false,
         };
+
         let responses = futures::stream::unfold(session, |mut session| async move {
             let response = session.next().await?;
             Some((response, session))
@@ -196,6 +198,7 @@ impl WatchSession {
         let Some(id) = self.watches.allocate_id(create.watch_id) else {
             return self.reject_create("mvcc: duplicate watch ID provided on the WatchStream");
         };
+
         match self.service.store.watch(&self.access, request).await {
             Ok(watch) => {
                 let header = self.service.header_at(watch.created());
@@ -232,15 +235,12 @@ impl WatchSession {
                 self.watches.remove(id);
                 let header = Some(self.service.store.header());
                 // As in etcd, the compact revision is the only reason given.
-                let response = pb::WatchResponse {
+                self.push(pb::WatchResponse {
                     header,
                     watch_id: id,
                     canceled: true,
-                    ..empty_response()
-                };
-                self.push(pb::WatchResponse {
                     compact_revision: revision,
-                    ..response
+                    ..empty_response()
                 });
             }
             // End the whole stream. The client library then resumes all its watches automatically, which it does not do
@@ -275,6 +275,7 @@ impl WatchSession {
                 None => break,
             }
         }
+
         self.send_events(id, fragment, revision, events, bytes);
     }
 
@@ -288,6 +289,7 @@ impl WatchSession {
                 ..empty_response()
             });
         }
+
         let mut chunk = Vec::new();
         let mut bytes = 0;
         let mut chunks = Vec::new();
@@ -300,6 +302,7 @@ impl WatchSession {
             bytes += len;
             chunk.push(event);
         }
+
         for events in chunks {
             self.push(pb::WatchResponse {
                 header,
@@ -329,12 +332,14 @@ fn encoded_size(events: &[pb::Event]) -> usize {
 /// Converts a create request, or returns the reason for rejecting it.
 fn watch_request(create: &pb::WatchCreateRequest) -> Result<WatchRequest, String> {
     use pb::watch_create_request::FilterType;
+
     if create.start_revision < 0 {
         return Err(StoreError::Compacted { compact_revision: 0 }
             .status()
             .message()
             .to_owned());
     }
+
     let key = if create.key.is_empty() {
         Bytes::from_static(&[0])
     } else {
@@ -344,6 +349,7 @@ fn watch_request(create: &pb::WatchCreateRequest) -> Result<WatchRequest, String
     if !range_end.is_empty() && range_end.as_ref() != [0] && key >= range_end {
         return Err("mvcc: watcher range is empty".to_owned());
     }
+
     let filters = |kind: FilterType| create.filters.contains(&i32::from(kind));
     Ok(WatchRequest {
         key,

@@ -119,9 +119,11 @@ impl Credentials {
         if let Some(key) = self.get("AZURE_STORAGE_KEY") {
             return Ok(builder.with_access_key(key));
         }
+
         let Some(secret) = self.get("AZURE_CLIENT_SECRET") else {
             return Err(invalid("the credentials need AZURE_STORAGE_KEY or AZURE_CLIENT_SECRET"));
         };
+
         // The tenant becomes part of the token endpoint's path.
         let tenant = self.require("AZURE_TENANT_ID")?;
         if !tenant.chars().all(|c| c.is_ascii_hexdigit() || c == '-') {
@@ -142,6 +144,7 @@ pub(super) fn client(
         retry_timeout: RETRY_TIMEOUT,
         ..RetryConfig::default()
     };
+
     // The library's message may quote the key.
     let malformed = |_| invalid("the key or token in the credentials is malformed");
     Ok(match url.service {

@@ -59,6 +59,7 @@ impl Bucket {
             };
             checked.map_err(|reason| StorageError::Invalid(format!("endpoint: {reason}")))?;
         }
+
         let trust = Trust::pinned_or_system(credentials.ca.as_deref());
         let clock = Arc::clone(clock);
         let (client, credentials) = match owner {
@@ -72,6 +73,7 @@ impl Bucket {
             ),
         };
         let client = client.map_err(|error| StorageError::Invalid(error.to_string()))?;
+
         Ok(Self {
             store: credentials::client(&url, credentials, Transport(Arc::new(client)))?,
             prefix: url.prefix,
@@ -89,11 +91,13 @@ impl Bucket {
         if first.content_length() < PART_BYTES {
             return call(self.store.put(location, first)).await.map(drop);
         }
+
         let mut pending = AbortOnDrop {
             upload: None,
             supervisor: self.supervisor.clone(),
         };
         let upload = pending.upload.insert(call(self.store.put_multipart(location)).await?);
+
         let parts = stream::iter([Ok(first)]).chain(parts);
         let requests = parts.map_ok(|part| call(upload.put_part(part)));
         let sent = requests
@@ -101,6 +105,7 @@ impl Bucket {
             .try_collect::<()>()
             .boxed();
         sent.await?;
+
         call(upload.complete()).await?;
         pending.upload = None;
         Ok(())
@@ -148,15 +153,17 @@ impl Backend for Bucket {
         let prefix = format!("{location}/");
         let mut objects = self.store.list(Some(&location));
         let mut names = Vec::new();
+
         for _ in 0..=MAX_LISTED_FILES {
             let Some(object) = call(objects.try_next()).await? else {
                 return Ok(names);
             };
-            let name = object.location.as_ref().strip_prefix(&prefix);
-            names.extend(
-                name.filter(|name| is_valid_path(name) && !name.contains('/'))
-                    .map(str::to_owned),
-            );
+            if let Some(name) = object.location.as_ref().strip_prefix(&prefix)
+                && is_valid_path(name)
+                && !name.contains('/')
+            {
+                names.push(name.to_owned());
+            }
         }
         Err(too_many_files(folder))
     }

@@ -31,6 +31,7 @@ pub(super) async fn send(hub: &Inner, mut io: TunnelIo) -> Result<Infallible, Tu
     let mut heard = BTreeSet::new();
     let mut received = hub.datagrams_received();
     let mut next_sample = clock.mono() + INTERVAL;
+
     loop {
         changes.mark_unchanged();
         if clock.mono() >= next_sample {
@@ -41,6 +42,7 @@ pub(super) async fn send(hub: &Inner, mut io: TunnelIo) -> Result<Infallible, Tu
             heard = changed.map(|(cluster, _)| cluster.clone()).collect();
             next_sample = clock.mono() + INTERVAL;
         }
+
         let agents = local_agents(hub, &heard);
         let is_draining = hub.draining.is_cancelled();
         let announcement = Announcement::between(&sent, &agents, is_draining);
@@ -48,6 +50,7 @@ pub(super) async fn send(hub: &Inner, mut io: TunnelIo) -> Result<Infallible, Tu
             .await
             .map_err(TunnelError::deadline(NAME))??;
         sent = agents;
+
         let changed = async {
             clock.sleep(DEBOUNCE).await;
             changes.changed().await

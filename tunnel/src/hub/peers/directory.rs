@@ -99,11 +99,14 @@ impl Directory {
             self.handovers
                 .extend(clusters.map(|cluster| (cluster.clone(), now + HANDOVER_TIME)));
         }
-        (peer.announced_at, peer.is_draining) = (now, announcement.is_draining);
+
+        peer.announced_at = now;
+        peer.is_draining = announcement.is_draining;
         for cluster in &announcement.removed {
             peer.agents.remove(cluster);
         }
         peer.agents.extend(announcement.changed);
+
         let heard = peer.agents.iter().filter(|(_, agent)| agent.is_heard);
         self.heard_at.extend(heard.map(|(cluster, _)| (cluster.clone(), now)));
         peer.agents.len()
@@ -161,6 +164,7 @@ impl Directory {
             received.contains_key(cluster) || self.peers.values().any(|peer| peer.agents.contains_key(cluster))
         });
         self.received = received;
+
         let micros = |at: &Duration| u64::try_from(at.as_micros()).unwrap_or(u64::MAX);
         self.heard_at
             .iter()

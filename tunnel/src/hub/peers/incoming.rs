@@ -31,6 +31,7 @@ pub(super) async fn accept(hub: &Hub, conn: &Conn) -> Result<Infallible, TunnelE
             server::reject(streams, Code::Busy);
             continue;
         }
+
         let hub = hub.clone();
         let conn = conn.clone();
         let task = inner.exchanges.track_future(async move {
@@ -53,7 +54,8 @@ async fn serve(hub: &Hub, peer: &str, (send, recv): (QuicSend, QuicRecv)) -> Res
     let backlog = recv.backlog();
     let reading = async {
         let mut reader = FrameReader::new(recv, Grammar::Peer, peer, Code::None);
-        let route: Route = wire::read(Kind::Route, reader.message(&[Kind::Route]).await?.1)?;
+        let (_, bytes) = reader.message(&[Kind::Route]).await?;
+        let route: Route = wire::read(Kind::Route, bytes)?;
         if route.is_interactive {
             send.set_stream_priority(PRIORITY_INTERACTIVE);
         }

@@ -131,11 +131,13 @@ impl PeerRelay {
             io.write_u8(purpose).await.map_err(TunnelError::Io)?;
             io.flush().await.map_err(TunnelError::Io)?;
         }
+
         let link = self.multiplex(server, requests, Side::Client, 0).await?;
-        let conn = &link.0;
+        let CloseGuard(conn) = &link;
         let peers = &inner.peers;
         peers.links.write().insert(server.to_owned(), conn.clone());
         let _registration = Registration { peers, server };
+
         tokio::select! {
             outcome = announcements::receive(inner, server, announced) => outcome,
             error = self.until_closed(conn) => Err(error),
@@ -181,6 +183,7 @@ impl PeerRelay {
             .iter()
             .filter(|cluster| hub.best_session(cluster, Recipient::Any).is_err())
             .count();
+
         let mut families = metrics::collect(&[&peers.sent, &peers.served]);
         families.extend([
             metrics::gauge_value(

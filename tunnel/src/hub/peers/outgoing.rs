@@ -54,6 +54,7 @@ impl Hub {
         let links = self.inner.peers.links.read();
         let holders = directory.holders(cluster, self.inner.deps.clock.mono()).into_iter();
         let accepted = holders.filter(|(_, agent)| self.accepts(cluster, agent));
+
         let relays = accepted.filter_map(|(server, agent)| {
             Some(Relay {
                 hub: self,
@@ -99,11 +100,15 @@ impl Hub {
                 .collect()
         };
         links.sort_by_cached_key(Conn::rtt);
+
         let deadline = clock.mono() + relay::SERVER_TIMEOUT;
         for conn in links {
             let limit = deadline.checked_sub(clock.mono())?;
-            let outcome =
-                async { relay::dial_after(route("", false)?, &conn, head, head.holder(), limit, clock).await }.await;
+            let dialing = async {
+                let frames = route("", false)?;
+                relay::dial_after(frames, &conn, head, head.holder(), limit, clock).await
+            };
+            let outcome = dialing.await;
             if !outcome.as_ref().is_err_and(DialError::retryable) {
                 return Some(peers.count("to_node", outcome));
             }

@@ -46,6 +46,7 @@ impl Report {
             specs().all(|spec| spec.state != "interrupted"),
             "the tests were interrupted"
         );
+
         let spec = specs().find(|spec| {
             let texts = spec
                 .container_hierarchy_texts
@@ -57,6 +58,7 @@ impl Report {
                 .eq(test.split_whitespace())
         });
         let spec = spec.context("the test did not start")?;
+
         let message = spec.failure["Message"].as_str().unwrap_or_default().replace('\n', " ");
         let failure = (spec.state != "passed").then(|| format!("{}: {message:.MAX_MESSAGE$}", spec.state));
         Ok((Duration::from_nanos(spec.run_time), failure))

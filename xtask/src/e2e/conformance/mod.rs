@@ -72,12 +72,18 @@ pub(super) fn run(options: &Options, name: Option<&str>, record: bool, summary: 
         !(record && options.newest),
         "only the results of the default version can be recorded"
     );
+
     let (dir, _lock) = pod::suite_dir("e2e-conformance")?;
     fs::create_dir_all(dir.join("tests")).context("create the directory for logs")?;
+
     let suite = programs::kubernetes_suite()?;
     let listing = step::stdout(Command::new(&suite).arg("--list-tests"))?;
-    let tests = listing.lines().filter_map(|line| Some(line.split_once(": ")?.1));
+    let tests = listing
+        .lines()
+        .filter_map(|line| line.split_once(": "))
+        .map(|(_, test)| test);
     let tests = Vec::from_iter(tests.filter(|test| test.contains("[Conformance]")));
+
     let file = if options.newest {
         "results-newest.md"
     } else if options.pod {
@@ -86,15 +92,15 @@ pub(super) fn run(options: &Options, name: Option<&str>, record: bool, summary: 
         "results.md"
     };
     let results = Results::read(dir.join(file), &tests)?;
+
     let short = fs::read_to_string(cargo::root().join(SHORT_SELECTION)).context("read the short selection")?;
-    let mut selected = select(
-        &tests,
-        name.unwrap_or(if options.all { "[Conformance]" } else { &short }),
-    )?;
+    let default_selection = if options.all { "[Conformance]" } else { &short };
+    let mut selected = select(&tests, name.unwrap_or(default_selection))?;
     if options.resume {
         selected.retain(|test| !results.has_passed(test));
         selected.sort_by_key(|test| results.has_failed(test));
     }
+
     let digest = step::sha256(&dir.join("bin/hanse"))?;
     let runner = Runner {
         build: digest.chars().take(8).collect(),
@@ -112,6 +118,7 @@ pub(super) fn run(options: &Options, name: Option<&str>, record: bool, summary: 
             .not_run
             .push("all tests (the results are from earlier runs)".to_owned());
     }
+
     let results = runner.results.into_inner().unwrap_or_else(PoisonError::into_inner);
     if record {
         Results::read(cargo::root().join(RECORD), &tests)?.merge(&results)?;
@@ -176,6 +183,7 @@ impl Runner {
     fn start(&self, options: &Options) -> Result<()> {
         let node_tools = local_node::ensure_with_addons()?;
         let images = conformance_images::ensure()?;
+
         let mut script = self.script("start");
         if options.pod {
             pod::add_packages(&self.dir)?;
@@ -186,6 +194,7 @@ impl Runner {
             // The nodes keep the default version, and have no image with the tag of the API server.
             script.env("KUBE_PROXY_IMAGE", "localhost/kube-proxy:local");
         }
+
         let dir = self.dir.display();
         eprintln!("if you interrupt this suite, clean up with `{SCRIPT} stop {dir}`");
         let step = Step::start("tenant cluster", "starting with two nodes");
@@ -220,6 +229,7 @@ impl Runner {
         tests.hash(&mut hash);
         let path = self.dir.join(format!("tests/{:016x}.log", hash.finish()));
         let log = File::create(&path).with_context(|| format!("create {}", path.display()))?;
+
         let mut command = self.script("run");
         command.arg(&self.suite).stdout(log.try_clone()?).stderr(log);
         command.args(["--provider=skeleton", "--ginkgo.no-color", "--ginkgo.silence-skips"]);
@@ -228,8 +238,10 @@ impl Runner {
         command.arg("--ginkgo.json-report").arg(&report);
         command.args(tests.iter().map(|test| format!(r"--ginkgo.focus=\Q{test}\E$")));
         command.status().context("start the test binary")?;
+
         let report = Report::take(&report).with_context(|| format!("see {}", path.display()))?;
         let date = step::stdout(Command::new("date").args(["-u", "+%F"]))?;
+
         let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
         for test in tests {
             let (time, failure) = report

@@ -29,10 +29,12 @@ impl Results {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
             page => page.with_context(|| format!("read {}", path.display()))?,
         };
+
         let stored = page
             .lines()
             .filter_map(|line| line.strip_prefix("| ")?.strip_suffix(" |")?.split_once(" | "));
         let stored = BTreeMap::from_iter(stored);
+
         let row = |test: &str| (test.to_owned(), stored.get(test).copied().unwrap_or(NOT_RUN).to_owned());
         let rows = tests.iter().copied().map(row).collect();
         Ok(Self { path, rows })

@@ -73,7 +73,7 @@ impl Replicas {
     fn candidates(&self, like: &ApiTarget) -> Vec<Arc<ApiTarget>> {
         let mut ranked = Vec::from_iter(self.open().into_iter().map(|target| (target.faults(), target)));
         ranked.sort_by_key(|(faults, _)| *faults);
-        if let Some(best) = ranked.chunk_by_mut(|a, b| a.0 == b.0).next() {
+        if let Some(best) = ranked.chunk_by_mut(|(faults, _), (next, _)| faults == next).next() {
             best.rotate_left(self.turn.fetch_add(1, Ordering::Relaxed) % best.len());
         }
         let targets = ranked.into_iter().map(|(_, target)| target);
@@ -143,23 +143,35 @@ impl Replicas {
                 }
                 Ok(Err(_)) | Err(_) => (true, before.is_stopping),
             };
-            target.set_faults(|faults| (faults.is_silent, faults.is_stopping) = (is_silent, is_stopping));
+            target.set_faults(|faults| {
+                faults.is_silent = is_silent;
+                faults.is_stopping = is_stopping;
+            });
+
             let responds = |other: &Arc<ApiTarget>| other.is_usable() && !other.faults().is_silent;
             let is_ejected = is_silent && self.open().iter().any(responds);
             target.set_faults(|faults| faults.is_ejected = is_ejected);
-            ejected_at = is_ejected.then(|| ejected_at.unwrap_or_else(|| clock.mono()));
+
+            if !is_ejected {
+                ejected_at = None;
+            } else if ejected_at.is_none() {
+                ejected_at = Some(clock.mono());
+            }
             if ejected_at.is_some_and(|since| clock.mono() >= since + ABORT_DELAY) {
                 target.close();
             }
+
             if is_ejected && !before.is_ejected && target.has_passed_gate() {
                 let tenant = target.tenant();
-                let address = target.address.0.as_str();
+                let (address, _port) = &target.address;
+                let address = address.as_str();
                 tracing::warn!(
                     tenant,
                     address,
                     "an API server does not respond; using the other replicas"
                 );
             }
+
             if target.faults() != before || target.is_closed() {
                 self.changed.notify_one();
             }

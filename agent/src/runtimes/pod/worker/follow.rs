@@ -34,7 +34,7 @@ impl Worker<'_> {
             return Ok(());
         };
 
-        self.pods.observed = cluster.0.observe(false).await?;
+        self.pods.observed = cluster.reader.observe(false).await?;
         self.pods.observed_at = self.now;
         self.route(intent)?;
 
@@ -48,7 +48,7 @@ impl Worker<'_> {
         if let Some(known) = &self.namespace
             && found
                 .as_ref()
-                .is_none_or(|found| found.0.namespace != known.cluster.0.namespace)
+                .is_none_or(|found| found.reader.namespace != known.cluster.reader.namespace)
         {
             self.forget_namespace();
         }

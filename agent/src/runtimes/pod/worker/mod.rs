@@ -12,7 +12,6 @@ use super::plan::{Input, Plan, SETTLE_TIME, plan};
 use super::pods::Pods;
 use super::state::State;
 use crate::paths::short_hash;
-use crate::plan::Component;
 use crate::runtimes::hosted::error::Error;
 use crate::runtimes::hosted::observed::NamespaceState;
 use crate::runtimes::hosted::starts::Starts;
@@ -21,6 +20,7 @@ use crate::runtimes::traffic::{FOLLOWER_DELAY, Traffic};
 use crate::store::service::StoreGrant;
 use crate::tenant::Host;
 use crate::tenant::api_tasks::keys;
+use crate::tenant::component::Component;
 use futures::future::OptionFuture;
 use futures::stream::{BoxStream, StreamExt};
 use hanse_api::fleet::intent::TenantIntent;
@@ -128,14 +128,16 @@ impl<'a> Worker<'a> {
             self.now = self.host.clock.mono();
             let leadership = &self.host.leadership;
             self.is_leading = leadership.is_leader();
-            let outcome = match self.is_leading {
-                true => tokio::select! {
+            let outcome = if self.is_leading {
+                tokio::select! {
                     biased;
                     () = leadership.resigned() => continue,
                     outcome = self.lead(desired.as_ref()) => outcome,
-                },
-                false => Box::pin(self.follow(desired.as_ref())).await,
+                }
+            } else {
+                Box::pin(self.follow(desired.as_ref())).await
             };
+
             let wake_at = match outcome {
                 Ok(()) if self.namespace.is_none() && desired.is_none() => {
                     return self.host.status_cache.remove(self.tenant);
@@ -160,6 +162,7 @@ impl<'a> Worker<'a> {
                     self.host.clock.mono() + backoff.next(&*self.host.rng)
                 }
             };
+
             self.report(desired.as_ref());
             self.wait(wake_at).await;
         }
@@ -265,7 +268,7 @@ impl<'a> Worker<'a> {
             return self.remove(Some(intent)).await;
         };
 
-        self.pods.observed = cluster.0.observe(false).await?;
+        self.pods.observed = cluster.reader.observe(false).await?;
         self.pods.observed_at = self.now;
         match (&self.pods.observed.namespace, &self.state) {
             (NamespaceState::Owned, _) => {}
@@ -280,7 +283,7 @@ impl<'a> Worker<'a> {
 
         self.route(intent)?;
         let problem = self.pods.problem();
-        cluster.0.read_last_exit(problem, &mut self.pods.last_exit).await;
+        cluster.reader.read_last_exit(problem, &mut self.pods.last_exit).await;
         let is_verified = Box::pin(self.verify(intent)).await?;
 
         self.host.leadership.confirm(&*self.host.clock).await?;
@@ -313,7 +316,7 @@ impl<'a> Worker<'a> {
 
     /// Returns the next state. `is_verified` says that all programs of the active configuration work.
     fn advance(&mut self, intent: &TenantIntent, access: String, is_verified: bool) -> Result<State, Error> {
-        let (obstacle, is_fatal) = self.obstacle();
+        let obstacle = self.obstacle();
         let input = Input {
             intent,
             versions: self.runtime.versions(),
@@ -322,7 +325,7 @@ impl<'a> Worker<'a> {
             is_verified,
             is_isolated: self.traffic.is_isolated(),
             has_error: self.error.is_some(),
-            failure: is_fatal.then_some(obstacle),
+            failure: obstacle.is_fatal.then_some(obstacle.message),
             now: self.host.clock.wall(),
         };
         let Plan { state, action } = plan(self.state.as_ref(), &mut self.pods, &mut self.upgrade_permit, &input)?;
@@ -392,8 +395,10 @@ impl<'a> Worker<'a> {
     async fn release_leases(&mut self) {
         let Some(namespace) = &mut self.namespace else { return };
         let pods = Vec::from_iter(self.pods.observed.pods.iter().map(|pod| pod.instance.name.clone()));
-        let is_due = pods != namespace.lease_holders && self.traffic.health().ready;
-        let Some(client) = self.traffic.client().filter(|_| is_due) else {
+        if pods == namespace.lease_holders || !self.traffic.health().ready {
+            return;
+        }
+        let Some(client) = self.traffic.client() else {
             return;
         };
 
@@ -408,6 +413,7 @@ impl<'a> Worker<'a> {
             }
             Ok::<_, kube::Error>(())
         };
+
         let outcome = timeout(&*self.host.clock, LEASE_TIMEOUT, Box::pin(release)).await;
         if !matches!(outcome, Ok(Ok(()))) {
             tracing::debug!(

@@ -5,6 +5,7 @@ use crate::proxy::egress::UNENFORCED_POLICY;
 use crate::runtimes::config;
 use crate::runtimes::hosted::error::{Error, with_remedy};
 use crate::runtimes::hosted::observed::{OUT_OF_MEMORY, Problem};
+use crate::runtimes::hosted::obstacle::Obstacle;
 use crate::runtimes::rollout::{Activity, Previous, Rollout, Status};
 use crate::store::service::StoreGrant;
 use hanse_api::fleet::intent::{ApplyResult, ControlPlaneSize, TenantIntent, TenantReport, TenantState, UpgradeStage};
@@ -110,7 +111,7 @@ impl Worker<'_> {
 
     fn state(&self, desired: Option<&TenantIntent>) -> (TenantState, String) {
         let error_or = |progress: &str| self.error.as_ref().map_or_else(|| progress.to_owned(), Error::message);
-        let (message, is_fatal) = self.obstacle();
+        let Obstacle { message, is_fatal } = self.obstacle();
         match desired {
             None => (TenantState::Stopping, error_or("its pods are being stopped")),
             _ if self.stop_deadline.is_some() => (TenantState::Starting, error_or("its old pods are being stopped")),
@@ -130,44 +131,52 @@ impl Worker<'_> {
         }
     }
 
-    /// Returns the reason why a pod that should run is not ready, and true if waiting is unlikely to help.
-    pub(super) fn obstacle(&self) -> (String, bool) {
+    /// Returns the reason why a pod that should run is not ready.
+    pub(super) fn obstacle(&self) -> Obstacle {
         if let Some(error) = &self.error {
-            return (error.message(), !error.retryable());
+            return Obstacle {
+                message: error.message(),
+                is_fatal: !error.retryable(),
+            };
         }
+
         let probe = self.traffic.health().message;
         let is_overdue = self.pods.is_overdue(self.now);
         let progress = match self.pods.problem() {
-            Some(Problem::Fatal(message)) => return (message, true),
+            Some(Problem::Fatal(message)) => return Obstacle::fatal(message),
             Some(Problem::Unschedulable(problem)) => {
                 let remedy = format!("add capacity to its host, or lower {RESOURCES}.requests");
-                return (with_remedy(&problem, &remedy), is_overdue);
+                return Obstacle {
+                    message: with_remedy(&problem, &remedy),
+                    is_fatal: is_overdue,
+                };
             }
             Some(Problem::Crashing { container, exit, .. }) if exit == OUT_OF_MEMORY => {
-                return (
-                    format!("{container} keeps running {exit}; raise {RESOURCES}.limits.memory"),
-                    true,
-                );
+                return Obstacle::fatal(format!(
+                    "{container} keeps running {exit}; raise {RESOURCES}.limits.memory"
+                ));
             }
             Some(Problem::Crashing { pod, container, exit }) => {
                 let cause = self.pods.last_exit.as_ref().filter(|(exited, _)| exited.uid == pod.uid);
                 let cause = cause.map(|(_, cause)| format!(": {cause}")).unwrap_or_default();
                 let problem = format!("{container} keeps exiting ({exit}){cause}");
                 // The controller manager waits only ten seconds for its API server, which may need much longer.
-                let is_fatal = is_overdue || !cause.is_empty() && !cause.contains("failed to wait for apiserver");
-                return (with_remedy(&problem, "check its settings and `hanse logs`"), is_fatal);
+                let is_fatal = is_overdue || (!cause.is_empty() && !cause.contains("failed to wait for apiserver"));
+                let message = with_remedy(&problem, "check its settings and `hanse logs`");
+                return Obstacle { message, is_fatal };
             }
             Some(Problem::Waiting(message)) => message,
             None if !probe.is_empty() => probe,
             None => "a control plane pod is starting".to_owned(),
         };
-        match self.namespace.as_ref().filter(|_| is_overdue) {
-            Some(namespace) => {
-                let name = &namespace.cluster.0.namespace;
+
+        match &self.namespace {
+            Some(namespace) if is_overdue => {
+                let name = &namespace.cluster.reader.namespace;
                 let remedy = format!("check the events in namespace {name} of its host");
-                (with_remedy(&progress, &remedy), true)
+                Obstacle::fatal(with_remedy(&progress, &remedy))
             }
-            None => (progress, false),
+            _ => Obstacle::temporary(progress),
         }
     }
 }

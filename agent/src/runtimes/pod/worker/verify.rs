@@ -3,10 +3,10 @@
 
 use super::{LEASE_TIMEOUT, Worker};
 use crate::error::AgentError;
-use crate::plan::Component;
 use crate::runtimes::pod::manifests::CONTROLLER_MANAGER_PORT;
 use crate::runtimes::pod::state::State;
 use crate::tenant::api_tasks::keys;
+use crate::tenant::component::Component;
 use crate::tenant::component_health::{self, Check};
 use crate::tenant::health;
 use hanse_api::fleet::intent::TenantIntent;

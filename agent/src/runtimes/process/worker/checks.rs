@@ -3,11 +3,11 @@
 
 use super::{RunningProcess, Worker};
 use crate::error::AgentError;
-use crate::plan::Component;
 use crate::process::{self, Process, ProcessRecord, ProcessSpec};
 use crate::runtimes::config::Config;
 use crate::runtimes::rollout::Rollout;
 use crate::tenant::api_tasks::keys;
+use crate::tenant::component::Component;
 use crate::tenant::component_health::{self, Check};
 use crate::tenant::health;
 use crate::tenant::render::{RenderedTenant, TenantPorts};
@@ -104,6 +104,7 @@ impl Worker {
                 let message = format!("the new {} did not start in {seconds} s: {problem}", component.name());
                 return Ok(Trial::Failed(message));
             }
+
             let exit = tokio::select! {
                 exit = process.wait() => exit,
                 () = clock.sleep(TRIAL_INTERVAL) => continue,

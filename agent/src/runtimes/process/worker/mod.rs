@@ -10,11 +10,12 @@ use crate::error::AgentError;
 use crate::files;
 use crate::isolation::Sandbox;
 use crate::paths::TenantDir;
-use crate::plan::{Component, ComponentState, ObservedState, Step, plan};
 use crate::process::{self, Process, ProcessError, ProcessRecord, ProcessSpec};
+use crate::runtimes::process::plan::{ComponentState, ObservedState, Step, plan};
 use crate::runtimes::rollout::Permit;
 use crate::store::socket::StoreSocket;
 use crate::tenant::api_tasks::ApiTasks;
+use crate::tenant::component::Component;
 use crate::tenant::health::{Health, Origin};
 use crate::tenant::network::Network;
 use crate::tenant::render::RenderedTenant;
@@ -67,6 +68,20 @@ struct RunningProcess {
     since: Duration,
 }
 
+/// The consecutive early exits of a component.
+#[derive(Default)]
+struct Crashes {
+    count: u32,
+    last_message: String,
+}
+
+/// The right to start an API server now.
+struct StartupPermit {
+    _permit: OwnedSemaphorePermit,
+    /// Monotonic time at which it is released, even if the API server does not serve yet.
+    until: Duration,
+}
+
 /// Reconciler of one tenant.
 pub(super) struct Worker {
     host: Arc<Host>,
@@ -96,9 +111,9 @@ pub(super) struct Worker {
     standby: Option<StandbyProcess>,
     /// Describes a component that an upgrade has replaced, and that has long been running without becoming healthy.
     unhealthy: Option<String>,
-    /// Number of consecutive early exits of each component while the API server was serving, and the last message.
-    crashes: BTreeMap<Component, (u32, String)>,
-    startup_permit: Option<(OwnedSemaphorePermit, Duration)>,
+    /// The consecutive early exits of each component while the API server was serving.
+    crashes: BTreeMap<Component, Crashes>,
+    startup_permit: Option<StartupPermit>,
     /// Time of the next file check, which also renews the certificates.
     files_due: Timestamp,
     /// The agent's latest client certificate for the API server.
@@ -159,14 +174,15 @@ impl Worker {
         let mut adopted = false;
         loop {
             let desired = self.desired.borrow_and_update().clone();
+
             // Start nothing until the processes that are already running have been adopted.
             if !adopted {
-                let outcome = self.adopt();
-                adopted = outcome.is_ok();
-                if let Err(error) = outcome {
-                    self.record_error(&error);
+                match self.adopt() {
+                    Ok(()) => adopted = true,
+                    Err(error) => self.record_error(&error),
                 }
             }
+
             let outcome = if adopted {
                 self.reconcile(desired.as_ref()).await
             } else {
@@ -176,15 +192,13 @@ impl Worker {
                 self.record_error(&error);
                 self.next_retry()
             });
-            if desired.is_none()
-                && adopted
-                && self.observed.removed
-                && self.running.is_empty()
-                && self.standby.is_none()
-            {
+
+            let is_gone = self.observed.removed && self.running.is_empty() && self.standby.is_none();
+            if desired.is_none() && adopted && is_gone {
                 self.host.status_cache.remove(&self.tenant);
                 return;
             }
+
             self.report(desired.as_ref());
             if !self.wait(wake, &shutdown).await {
                 return;
@@ -201,6 +215,7 @@ impl Worker {
             if let (Some(network), Some((intent, rendered))) = (&self.network, wanted) {
                 network.update(&self.host, intent, &rendered.active);
             }
+
             self.observe_upgrade();
             let plan = plan(
                 rendered.as_ref().map(|rendered| &rendered.active.desired),
@@ -223,8 +238,10 @@ impl Worker {
                 }
                 self.last_error = None;
                 self.retry.reset();
-                return Ok(plan.wake_at.into_iter().chain(desired.map(|_| self.next_check())).min());
+                let next_check = desired.map(|_| self.next_check());
+                return Ok([plan.wake_at, next_check].into_iter().flatten().min());
             }
+
             // The steps may take a while, and a request to a waking tenant waits for this report.
             if self.observed.socket.is_some() || desired.is_none() {
                 self.report(desired);
@@ -246,6 +263,7 @@ impl Worker {
         {
             record.rollout.mark_proven();
         }
+
         self.release_startup_permit();
         if self.files_due <= self.host.clock.wall() {
             // Force a file check, which renews certificates and repairs modified files.
@@ -304,9 +322,11 @@ impl Worker {
         // No tenant has epoch 0, so a damaged record restarts the processes.
         let epoch = files::read_optional(&self.dir.epoch())?;
         self.observed.epoch = epoch.map(|text| String::from_utf8_lossy(&text).parse().unwrap_or(0));
+
         self.record = Record::load(&self.dir)?;
         self.saved_record.clone_from(&self.record);
         self.requeue_candidate();
+
         for record in process::load_alive(&self.dir.run()).map_err(&to_error)? {
             let name = record.name.clone();
             let Some(process) = process::adopt(record).map_err(&to_error)? else {
@@ -327,6 +347,7 @@ impl Worker {
                 self.track(component, process);
             }
         }
+
         // A component that is missing may keep failing.
         let is_running = |component| self.running.contains_key(&component);
         let is_complete = is_running(Component::ControllerManager) && is_running(Component::Scheduler);
@@ -358,6 +379,7 @@ impl Worker {
         let name = format!("{} of {}", record.name, self.tenant);
         let collect = self.collect_audit_events(&record.name);
         let clock = self.host.clock.clone();
+
         self.host.supervisor.spawn(TaskKind::BestEffort, name, async move {
             // A pipe reports no end if its writer exited before it was opened.
             tokio::select! {
@@ -373,6 +395,7 @@ impl Worker {
             let _gone = exit_tx.send(ExitEvent { mark, status }).await.is_err();
             Ok(())
         });
+
         RunningProcess {
             record,
             since: self.host.clock.mono(),
@@ -428,9 +451,10 @@ impl Worker {
         let running = Vec::from_iter(self.running.values().map(|running| running.record.clone()));
         let intent = intent.clone();
         let conf = self.dir.clone().with_slot(self.slot()).conf();
+
         // Even a failed attempt may leave something to remove.
         self.observed.removed = false;
-        // This does many small synced writes, so keep it off the runtime's worker threads.
+        // This does many small synced writes, so keep it off the worker threads of the async runtime.
         let written = tokio::task::spawn_blocking(move || {
             let sandbox = host.isolation.prepare(&tenant, &running)?;
             files::private_dir(&conf)?;
@@ -447,6 +471,7 @@ impl Worker {
                 reason: error.to_string(),
             })
         })?;
+
         self.sandbox = Some(sandbox);
         self.observed.files = Some(rendered.desired.files.clone());
         self.files_due = now.plus(renewed.next.min(FILE_CHECK_INTERVAL));
@@ -460,6 +485,7 @@ impl Worker {
             self.forget_exits();
         }
         self.observed.epoch = Some(epoch);
+
         match &self.socket {
             Some(socket) => socket.set_epoch(epoch),
             None => {
@@ -474,6 +500,7 @@ impl Worker {
                 )?);
             }
         }
+
         if self.network.is_none() {
             self.network = Some(Network::open(&self.host, &self.tenant)?);
         }
@@ -495,13 +522,16 @@ impl Worker {
                 .insert(component, ComponentState::Backoff(retry_at));
             return Ok(());
         }
+
         if let (Component::ApiServer, None, Some(socket)) = (component, &self.standby, &self.socket) {
             socket.begin_startup(&self.host.targets, &self.host.clock);
         }
         match self.spawn(spec) {
             Ok(None) => Ok(()),
             Ok(Some(process)) => {
-                self.api_previously_serving &= component != Component::ApiServer;
+                if component == Component::ApiServer {
+                    self.api_previously_serving = false;
+                }
                 self.track(component, process);
                 Ok(())
             }
@@ -535,10 +565,12 @@ impl Worker {
             self.observed.files = None;
             return Ok(None);
         };
+
         let mark = self.host.rng.uuid();
         let spawned = process::spawn(spec, sandbox.user(), mark, &self.dir.run(), &self.dir.log());
         let process = spawned.map_err(self.process_error())?;
         sandbox.admit(process.record())?;
+
         tracing::info!(
             tenant = self.tenant,
             component = spec.name,
@@ -562,17 +594,18 @@ impl Worker {
     fn acquire_startup_permit(&mut self) -> bool {
         if self.startup_permit.is_none() {
             let permit = self.host.startup_permits.clone().try_acquire_owned().ok();
-            self.startup_permit = permit.map(|permit| (permit, self.host.clock.mono() + STARTUP_PERMIT_TIMEOUT));
+            self.startup_permit = permit.map(|permit| StartupPermit {
+                _permit: permit,
+                until: self.host.clock.mono() + STARTUP_PERMIT_TIMEOUT,
+            });
         }
         self.startup_permit.is_some()
     }
 
     fn release_startup_permit(&mut self) {
-        let up = self.health().ready;
-        if self
-            .startup_permit
-            .as_ref()
-            .is_some_and(|(_, until)| up || self.host.clock.mono() > *until)
+        let is_up = self.health().ready;
+        if let Some(permit) = &self.startup_permit
+            && (is_up || self.host.clock.mono() > permit.until)
         {
             self.startup_permit = None;
         }
@@ -593,13 +626,17 @@ impl Worker {
         let epoch = self.desired.borrow().as_ref().map(|intent| intent.epoch);
         let is_fenced = epoch.is_some_and(|epoch| self.observed.is_from_other_epoch(epoch))
             || self.socket.as_ref().is_some_and(StoreSocket::fenced);
+
         if components.contains(&Component::ApiServer) {
             self.host.targets.remove(&self.tenant);
-            if let Some(tasks) = self.api_tasks.take().filter(|_| !is_fenced) {
+            if let Some(tasks) = self.api_tasks.take()
+                && !is_fenced
+            {
                 tasks.prepare_stop(&self.host).await;
             }
             self.was_ready = false;
         }
+
         let records = components
             .iter()
             .filter_map(|component| self.running.get(component))
@@ -608,6 +645,7 @@ impl Worker {
         let grace = if is_fenced { FENCED_STOP_GRACE } else { STOP_GRACE };
         let stopped = process::stop_records(&self.dir.run(), records, grace, &*self.host.clock).await;
         stopped.map_err(self.process_error())?;
+
         for component in components {
             tracing::info!(tenant = self.tenant, component = component.name(), "stopped a process");
             self.running.remove(component);
@@ -635,6 +673,7 @@ impl Worker {
         if let Some(StandbyRole::Candidate { tasks, .. }) = self.standby.as_ref().map(|standby| &standby.role) {
             tasks.update(intent, self.admin.as_ref())?;
         }
+
         let Some(running) = self.running.get(&Component::ApiServer) else {
             return Ok(());
         };
@@ -643,9 +682,11 @@ impl Worker {
         if let Some(tasks) = self.api_tasks.as_ref().filter(|tasks| tasks.is_for(intent, address)) {
             return tasks.update(intent, self.admin.as_ref());
         }
-        let origin = match self.api_previously_serving {
-            true => Origin::Adopted,
-            false => Origin::Started,
+
+        let origin = if self.api_previously_serving {
+            Origin::Adopted
+        } else {
+            Origin::Started
         };
         let tasks = ApiTasks::start(&self.host, intent, self.admin.as_ref(), address, origin)?;
         if let Some(replaced) = tasks.serve(&self.host, &self.desired) {
@@ -658,16 +699,18 @@ impl Worker {
     /// Waits for the next reconciliation trigger. Returns false if the agent is shutting down.
     async fn wait(&mut self, wake: Option<Duration>, shutdown: &hanse_base::shutdown::Shutdown) -> bool {
         let now = self.host.clock.mono();
+
         // Wake up to release an expired startup permit, even if nothing else happens.
         let permit_expiry = self
             .startup_permit
             .as_ref()
-            .map(|(_, until)| *until + PERMIT_RETRY_INTERVAL);
+            .map(|permit| permit.until + PERMIT_RETRY_INTERVAL);
         let wake = [wake, permit_expiry]
             .into_iter()
             .flatten()
             .min()
             .map(|at| self.host.clock.sleep(at.saturating_sub(now)));
+
         let awaits_release = self.awaits_release();
         let health = self.api_tasks.as_mut().map(|api_tasks| &mut api_tasks.health);
         let exit = tokio::select! {
@@ -682,6 +725,7 @@ impl Worker {
             Some(Ok(())) = OptionFuture::from(health.map(watch::Receiver::changed)) => None,
             Some(()) = OptionFuture::from(wake) => None,
         };
+
         if let Some(exit) = exit {
             self.handle_exit(&exit).await;
         }
@@ -692,6 +736,7 @@ impl Worker {
         if let Some(standby) = self.standby.take_if(|standby| standby.process.record.mark == exit.mark) {
             return self.handle_standby_exit(standby, &exit.status).await;
         }
+
         // A process that was stopped deliberately has already been removed from `running`.
         let exited = self
             .running
@@ -701,17 +746,20 @@ impl Worker {
         let Some((component, process)) = exited.and_then(|component| self.running.remove_entry(&component)) else {
             return;
         };
+
         if component == Component::ApiServer {
             // The next API server gets a new target, which opens once it can authorize requests.
             self.host.targets.remove(&self.tenant);
             self.api_tasks = None;
             self.startup_permit = None;
         }
+
         self.restarts += 1;
         if self.host.clock.mono() > process.since + STABLE_UPTIME {
             self.backoffs.remove(&component);
             self.crashes.remove(&component);
         }
+
         let message = self.exit_message(component, &process, &exit.status);
         tracing::warn!(
             tenant = self.tenant,
@@ -720,10 +768,11 @@ impl Worker {
             "a process exited and will be restarted"
         );
         if component.is_configurable_client() && self.health().serving {
-            let (count, last) = self.crashes.entry(component).or_default();
-            *count += 1;
-            last.clone_from(&message);
+            let crashes = self.crashes.entry(component).or_default();
+            crashes.count += 1;
+            crashes.last_message.clone_from(&message);
         }
+
         self.exit_messages.insert(component, message);
         self.back_off(component);
         self.clean_up(&process.record).await;

@@ -2,10 +2,11 @@
 
 use super::{RunningProcess, STABLE_UPTIME, Worker};
 use crate::isolation::Sandbox;
-use crate::plan::{Component, ComponentState};
 use crate::runtimes::config;
+use crate::runtimes::process::plan::ComponentState;
 use crate::runtimes::rollout::Status;
 use crate::store::socket::StoreSocket;
+use crate::tenant::component::Component;
 use crate::tenant::health::Health;
 use hanse_api::fleet::intent::{ApplyResult, TenantIntent, TenantReport, TenantState};
 use hanse_api::fleet::placement_status::STARTUP_QUEUE_MESSAGE;
@@ -72,8 +73,8 @@ impl Worker {
             running.is_some_and(|running| now > running.since + STABLE_UPTIME)
         };
         let mut crashes = self.crashes.iter();
-        match crashes.find(|(component, (count, _))| *count >= MAX_CRASHES && !is_stable(component)) {
-            Some((_, (_, message))) => Some(message),
+        match crashes.find(|(component, crashes)| crashes.count >= MAX_CRASHES && !is_stable(component)) {
+            Some((_, crashes)) => Some(&crashes.last_message),
             None => self.unhealthy.as_deref(),
         }
     }
@@ -101,15 +102,12 @@ impl Worker {
             && !self.running.contains_key(&Component::ApiServer)
         {
             if let Some(download) = self.releases.download(version) {
-                let is_mismatch = download.state == DownloadState::ChecksumMismatch;
-                return (
-                    if is_mismatch {
-                        TenantState::Failed
-                    } else {
-                        TenantState::Starting
-                    },
-                    download.message,
-                );
+                let state = if download.state == DownloadState::ChecksumMismatch {
+                    TenantState::Failed
+                } else {
+                    TenantState::Starting
+                };
+                return (state, download.message);
             }
             let message = format!(
                 "Kubernetes {version} is no longer installed on its host; offer it again, or upgrade the tenant cluster"
@@ -119,11 +117,15 @@ impl Worker {
 
         let exit_message = self.exit_messages.values().next().cloned().unwrap_or_default();
         if let Some((error, retryable)) = &self.last_error {
-            let state = match (self.running.contains_key(&Component::ApiServer), retryable) {
-                (true, _) if health.ready => TenantState::Ready,
-                (true, _) => TenantState::Unhealthy,
-                (false, true) => TenantState::Starting,
-                (false, false) => TenantState::Failed,
+            let is_running = self.running.contains_key(&Component::ApiServer);
+            let state = if is_running && health.ready {
+                TenantState::Ready
+            } else if is_running {
+                TenantState::Unhealthy
+            } else if *retryable {
+                TenantState::Starting
+            } else {
+                TenantState::Failed
             };
             return (state, error.clone());
         }
@@ -155,11 +157,14 @@ impl Worker {
         // A backoff without an exit means that no startup permit was free.
         let api_server = self.observed.components.get(&Component::ApiServer);
         let queued = self.startup_permit.is_none() && matches!(api_server, Some(ComponentState::Backoff(_)));
-        let message = match (exit_message.is_empty(), queued, health.message.is_empty()) {
-            (false, _, _) => exit_message,
-            (true, true, _) => STARTUP_QUEUE_MESSAGE.into(),
-            (true, false, true) => "its API server is being started".into(),
-            (true, false, false) => health.message.clone(),
+        let message = if !exit_message.is_empty() {
+            exit_message
+        } else if queued {
+            STARTUP_QUEUE_MESSAGE.into()
+        } else if health.message.is_empty() {
+            "its API server is being started".into()
+        } else {
+            health.message.clone()
         };
         (TenantState::Starting, message)
     }
@@ -167,24 +172,34 @@ impl Worker {
 
 /// Returns the last line of a log, formatted as a message suffix, if it looks like an error.
 fn last_error_line(path: &std::path::Path) -> String {
+    let text = read_tail(path).unwrap_or_default();
+    match text.lines().rev().find(|line| !line.trim().is_empty()) {
+        Some(line) if looks_like_error(line) => {
+            format!(": {}", line.chars().take(MAX_QUOTED_CHARS).collect::<String>())
+        }
+        _ => String::new(),
+    }
+}
+
+/// Returns the last 4 KiB of a file.
+fn read_tail(path: &std::path::Path) -> std::io::Result<String> {
     use std::io::{Read, Seek, SeekFrom};
-    let tail = || -> std::io::Result<String> {
-        let mut file = std::fs::File::open(path)?;
-        let from = file.metadata()?.len().saturating_sub(4096);
-        file.seek(SeekFrom::Start(from))?;
-        let mut bytes = Vec::new();
-        file.take(4096).read_to_end(&mut bytes)?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
-    };
-    let text = tail().unwrap_or_default();
-    let fatal = |line: &&str| {
-        // klog error lines start with `E` or `F`, followed by the date.
-        let klog = line.starts_with(['E', 'F']) && line.as_bytes().get(1).is_some_and(u8::is_ascii_digit);
-        klog || ["Error", "error", "panic", "fatal"]
+    const TAIL_BYTES: u64 = 4096;
+
+    let mut file = std::fs::File::open(path)?;
+    let from = file.metadata()?.len().saturating_sub(TAIL_BYTES);
+    file.seek(SeekFrom::Start(from))?;
+
+    let mut bytes = Vec::new();
+    file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn looks_like_error(line: &str) -> bool {
+    // klog error lines start with `E` or `F`, followed by the date.
+    let is_klog_error = line.starts_with(['E', 'F']) && line.as_bytes().get(1).is_some_and(u8::is_ascii_digit);
+    is_klog_error
+        || ["Error", "error", "panic", "fatal"]
             .iter()
             .any(|word| line.starts_with(word))
-    };
-    let line = text.lines().rev().find(|line| !line.trim().is_empty()).filter(fatal);
-    line.map(|line| format!(": {}", line.chars().take(MAX_QUOTED_CHARS).collect::<String>()))
-        .unwrap_or_default()
 }

@@ -5,15 +5,16 @@ use super::{RunningProcess, STOP_GRACE, Worker};
 use crate::error::AgentError;
 use crate::files;
 use crate::paths::Slot;
-use crate::plan::{Component, ComponentState, Plan, Standby};
 use crate::process::{self, Process, ProcessSpec};
 use crate::proxy::api_proxy::ApiTarget;
 use crate::runtimes::KubernetesVersions;
 use crate::runtimes::config::{self, Config};
 use crate::runtimes::process::observation::observe;
+use crate::runtimes::process::plan::{ComponentState, Plan, Standby};
 use crate::runtimes::process::record::Record;
 use crate::runtimes::rollout::{Action, Activity, Previous, Rollout, Upgrade};
 use crate::tenant::api_tasks::{ApiTasks, keys};
+use crate::tenant::component::Component;
 use crate::tenant::health::Origin;
 use crate::tenant::network::POD_PORT;
 use crate::tenant::render::{HostInfo, RenderedTenant, TenantPorts, render};
@@ -176,9 +177,11 @@ impl Worker {
             layout: info.layout.clone().with_slot(slot),
             ..info.clone()
         };
+
         // The requested version may be empty, or the target of an upgrade.
         let mut intent = intent.clone();
         intent.kubernetes_version = version.to_string();
+
         let mut rendered = render(&intent, &info, ports)?;
         if let Some(spec) = rendered.specs.get_mut(&Component::ApiServer) {
             slot.api_server_name().clone_into(&mut spec.name);
@@ -373,11 +376,13 @@ impl Worker {
         else {
             return;
         };
+
         tracing::info!(tenant = self.tenant, %version, "switched to a new API server");
         process::set_expendable(&process.record, false);
         let target = tasks.serve(&self.host, &self.desired);
         self.api_tasks = Some(*tasks);
         self.forget_exits();
+
         let state = ComponentState::Running(process.record.spec.clone());
         self.observed.components.insert(Component::ApiServer, state);
         let deadline = self.host.clock.mono() + DRAIN_TIMEOUT;
@@ -401,6 +406,7 @@ impl Worker {
     /// Stops the standby API server.
     pub(super) async fn stop_standby(&mut self) -> Result<(), AgentError> {
         let Some(standby) = &self.standby else { return Ok(()) };
+
         // Only an API server that has had users needs time to shut down.
         let mut grace = Duration::ZERO;
         if let StandbyRole::Retired {
@@ -410,9 +416,11 @@ impl Worker {
             target.close();
             grace = STOP_GRACE;
         }
+
         let records = vec![standby.process.record.clone()];
         let stopped = process::stop_records(&self.dir.run(), records, grace, &*self.host.clock).await;
         stopped.map_err(self.process_error())?;
+
         tracing::info!(tenant = self.tenant, "stopped the standby API server");
         self.standby = None;
         self.requeue_candidate();

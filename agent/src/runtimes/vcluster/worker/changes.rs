@@ -37,15 +37,21 @@ impl Worker<'_> {
         if !self.is_leader || error.is_some_and(|(_, retry_at)| self.observed_at < *retry_at) {
             return Next::Wait;
         }
+
         let repeated = self.attempt.last_change.take_if(|(last, _)| *last == change);
         let repeats = repeated.map_or(0, |(_, count)| count);
         tracing::debug!(tenant = self.tenant, ?change, "next change");
-        let outcome = match repeats < MAX_ATTEMPTS {
-            true => Box::pin(self.change(cluster, &change, wanted)).await,
-            false => Err(Error::NoEffect),
+        let outcome = if repeats < MAX_ATTEMPTS {
+            Box::pin(self.change(cluster, &change, wanted)).await
+        } else {
+            Err(Error::NoEffect)
         };
+
         match outcome {
-            Ok(()) => (self.attempt.error, self.attempt.last_change) = (None, Some((change, repeats + 1))),
+            Ok(()) => {
+                self.attempt.error = None;
+                self.attempt.last_change = Some((change, repeats + 1));
+            }
             Err(error) => {
                 self.log(&error, self.attempt.error.as_ref());
                 let retry_at = self.host.clock.mono() + self.change_backoff.next(&*self.host.rng);
@@ -86,6 +92,7 @@ impl Worker<'_> {
         self.limits
             .ensure(&desired_limits(intent).ok_or(Error::WrongRuntime)?)
             .await?;
+
         let release = &cluster.release;
         let grant = self.grant.as_ref();
         let now = self.host.clock.wall();
@@ -101,6 +108,7 @@ impl Worker<'_> {
             .connected
             .bounded("write the tenant's certificates", secrets)
             .await?;
+
         self.record.epoch = grant.map(|_| intent.epoch);
         self.attempt.prepare_at = self.host.clock.mono() + PREPARE_INTERVAL;
         Ok(())
@@ -110,6 +118,7 @@ impl Worker<'_> {
         let helm = &self.host.helm;
         let release = &cluster.release;
         let values = [target.values.as_str()];
+
         // Only administrators can choose the source of the vCluster chart.
         let source = self.runtime.defaults.source(&target.chart);
         let chart = helm.fetch(&source, &Reach::Any).await.map_err(Error::Check)?;
@@ -117,16 +126,19 @@ impl Worker<'_> {
         if !manifests.contains(&target.fingerprint) {
             return Err(Error::NotVcluster);
         }
+
         self.prepare(cluster, intent).await?;
         let is_new = self.observed.control_plane().is_none() && self.observed.pods.is_empty();
-        if let Some(grant) = self.grant.as_ref().filter(|_| is_new) {
+        if is_new && let Some(grant) = &self.grant {
             Box::pin(vcluster_state::prepare_install(grant)).await?;
         } else if !is_new {
             Box::pin(self.forget_deployed(target)).await?;
         }
+
         self.record.applied = None;
         self.save().await?;
         cluster.delete_unfinished_revisions().await?;
+
         let options = UpgradeOptions {
             timeout: HELM_TIMEOUT,
             recover: false,
@@ -138,6 +150,7 @@ impl Worker<'_> {
             chart = target.chart.version,
             "applied the release"
         );
+
         self.record.applied = Some(target.fingerprint.clone());
         self.attempt.started = self.host.clock.mono();
         self.save().await

@@ -13,9 +13,9 @@ use super::record::Record;
 use super::shared::HelmRuntime;
 use super::traffic::Traffic;
 use super::values::{Config, Rendered};
+use crate::connected_cluster::host_limits::NamespaceLimits;
+use crate::connected_cluster::host_namespace::NamespaceError;
 use crate::files;
-use crate::host_limits::NamespaceLimits;
-use crate::host_namespace::NamespaceError;
 use crate::intent_store::forgotten_marker;
 use crate::runtimes::hosted::error::Error;
 use crate::runtimes::hosted::observed::{Instance, NamespaceState, Observed};
@@ -161,6 +161,7 @@ impl<'a> Worker<'a> {
                 () = host.leadership.resigned(), if is_leader => continue,
                 result = Box::pin(self.reconcile(desired.as_ref())) => result,
             };
+
             let next = match result {
                 Ok(next) => {
                     self.error = None;
@@ -173,17 +174,20 @@ impl<'a> Worker<'a> {
                     Next::Wait
                 }
             };
+
             self.report(desired.as_ref());
             let is_connected = self.traffic.serving().is_none_or(|pod| pod.is_healthy);
             if is_connected && self.error.as_ref().is_none_or(|(error, _)| !error.retryable()) {
                 host.data_paths.set_up(self.tenant);
             }
+
             match next {
                 Next::Continue => {}
                 Next::Wait => self.wait().await,
                 Next::Exit => break,
             }
         }
+
         self.traffic.close();
         self.host.status_cache.remove(self.tenant);
     }
@@ -207,7 +211,8 @@ impl<'a> Worker<'a> {
             let Some(record) = saved.clone().or_else(|| helm.map(Record::new)) else {
                 return Ok(Next::Exit);
             };
-            (self.record, self.saved) = (record, saved.filter(|_| self.is_leader));
+            self.record = record;
+            self.saved = saved.filter(|_| self.is_leader);
         }
         let cluster = Cluster::connect(self.runtime, self.tenant, &self.record).await?;
         match desired.zip(helm).filter(|_| !self.record.removing) {
@@ -266,15 +271,19 @@ impl<'a> Worker<'a> {
         let marker = forgotten_marker(&self.host.info.layout.intent_store(), self.tenant);
         let is_forgotten = self.record.forgotten || files::read_optional(&marker)?.is_some();
         self.aim_at(if is_forgotten { Goal::Sleep } else { Goal::Remove }, "");
+
         // A vCluster that could still write would delete the tenant's objects together with their copies on the host.
         self.grant = None;
         if !self.is_leader {
             return Ok(Next::Wait);
         }
-        (self.record.removing, self.record.forgotten) = (true, is_forgotten);
+
+        self.record.removing = true;
+        self.record.forgotten = is_forgotten;
         self.save().await?;
         self.error.take_if(|(error, _)| !error.retryable());
         self.report(None);
+
         self.observe(cluster).await?;
         let is_uninstalled = self.attempt.last_change.is_some() || self.change_backoff.attempts() >= MAX_ATTEMPTS;
         let stop = if is_forgotten {
@@ -315,7 +324,9 @@ impl<'a> Worker<'a> {
             Stop::Change(change) => Ok(self.try_change(cluster, change, None).await),
             Stop::Wait => Ok(Next::Wait),
             Stop::Done => {
-                (self.watches, self.grant, self.attempt.error) = (None, None, None);
+                self.watches = None;
+                self.grant = None;
+                self.attempt.error = None;
                 self.attempt.has_succeeded = true;
                 Ok(if intent.is_sleeping() {
                     Next::Wait
@@ -404,10 +415,11 @@ impl<'a> Worker<'a> {
         self.record.served = self.traffic.serving().map(|pod| pod.fingerprint.to_owned());
         self.save().await?;
 
-        match &self.grant {
-            _ if !self.is_leader => {}
-            Some(grant) => self.starts.unblock(&self.observed, grant).await,
-            None => self.unblockers.follow(&self.traffic, intent, &self.observed)?,
+        if self.is_leader {
+            match &self.grant {
+                Some(grant) => self.starts.unblock(&self.observed, grant).await,
+                None => self.unblockers.follow(&self.traffic, intent, &self.observed)?,
+            }
         }
         Ok(next)
     }
@@ -415,8 +427,8 @@ impl<'a> Worker<'a> {
     /// Returns the next step. Only the leader advances `rollout`, and keeps its permit.
     fn plan_run(&mut self, rollout: &mut Rollout<Config>, active: &Rendered, candidate: Option<&Rendered>) -> Step {
         let mut permit = std::mem::take(&mut self.upgrade_permit);
-        let (obstacle, _is_fatal) = self.obstacle();
-        let progress = self.progress(active, candidate, &obstacle);
+        let obstacle = self.obstacle();
+        let progress = self.progress(active, candidate, &obstacle.message);
         if !self.is_leader {
             return plan::follow(&progress, &self.observed);
         }
@@ -438,11 +450,13 @@ impl<'a> Worker<'a> {
             .error
             .as_ref()
             .is_some_and(|(error, _)| is_exhausted || !error.retryable());
+
         let standby = self.traffic.standby().map(|standby| Probed {
             is_healthy: standby.is_healthy && !self.attempt.awaits_controllers,
             ..standby
         });
         let epochs = self.record.epoch.zip(self.grant.as_ref());
+
         Progress {
             active: &active.fingerprint,
             candidate: candidate.map(|candidate| candidate.fingerprint.as_str()),
@@ -500,7 +514,8 @@ impl<'a> Worker<'a> {
                 self.aim_at(Goal::Run, "");
             }
             Step::Rollout(Action::Wait) => {
-                (self.attempt.error, self.attempt.last_change) = (None, None);
+                self.attempt.error = None;
+                self.attempt.last_change = None;
                 self.change_backoff.reset();
                 return Ok(Next::Wait);
             }
@@ -512,34 +527,36 @@ impl<'a> Worker<'a> {
     fn next_deadline(&self) -> Option<Duration> {
         let clock = &self.host.clock;
         let attempt = &self.attempt;
-        let retries = [&self.error, &attempt.error].map(|error| error.as_ref().map(|(_, retry_at)| *retry_at));
+
+        let mut deadlines = vec![self.followed_at];
+        for (_, retry_at) in self.error.iter().chain(&attempt.error) {
+            deadlines.push(*retry_at);
+        }
+
         let may_retry = self.is_leader && self.error.is_none();
         let rollout = self.record.rollout.as_ref().filter(|_| may_retry);
         let retry_in = rollout.and_then(|rollout| rollout.retry_in(clock.wall()));
-        let timers = match attempt.goal {
-            Goal::Run => [
-                Some(attempt.started + self.runtime.ready_timeout),
-                Some(attempt.prepare_at),
-                retry_in.map(|wait| clock.mono() + wait),
-            ],
-            Goal::Sleep | Goal::Remove => [
-                self.is_falling_asleep().then_some(attempt.started + SLEEP_TIMEOUT),
-                None,
-                None,
-            ],
-        };
+        if attempt.goal == Goal::Run {
+            deadlines.push(attempt.started + self.runtime.ready_timeout);
+            deadlines.push(attempt.prepare_at);
+            if let Some(wait) = retry_in {
+                deadlines.push(clock.mono() + wait);
+            }
+        } else if self.is_falling_asleep() {
+            deadlines.push(attempt.started + SLEEP_TIMEOUT);
+        }
+
         // Every other change of the record precedes one that the watches see.
         let awaits_leader = !self.is_leader && (self.record.removing || !self.traffic.standby.is_empty());
-        let replicas = [
-            (awaits_leader || attempt.awaits_controllers).then(|| clock.mono() + POLL_INTERVAL),
-            Some(self.followed_at),
-        ];
-        let all = retries
+        if awaits_leader || attempt.awaits_controllers {
+            deadlines.push(clock.mono() + POLL_INTERVAL);
+        }
+
+        deadlines.extend(self.traffic.deadlines().into_iter().flatten());
+        deadlines
             .into_iter()
-            .chain(timers)
-            .chain(replicas)
-            .chain(self.traffic.deadlines());
-        all.flatten().filter(|deadline| *deadline > self.observed_at).min()
+            .filter(|deadline| *deadline > self.observed_at)
+            .min()
     }
 
     async fn wait(&mut self) {

@@ -3,6 +3,7 @@
 use super::{Goal, Worker};
 use crate::runtimes::hosted::error::{Error, with_remedy};
 use crate::runtimes::hosted::observed::{NamespaceState, Problem};
+use crate::runtimes::hosted::obstacle::Obstacle;
 use crate::runtimes::rollout::{Activity, Previous, Status};
 use crate::runtimes::vcluster::values::Rendered;
 use crate::store::service::StoreGrant;
@@ -28,22 +29,19 @@ impl Worker<'_> {
             // All programs run in one container, which ends when any of them exits.
             component_failure: None,
         };
+
+        let restarts = self.observed.pods.iter().map(|pod| pod.instance.restarts);
+        let crashing = state == TenantState::Unhealthy
+            && matches!(
+                self.observed.problem(&self.attempt.target),
+                Some(Problem::Crashing { .. })
+            );
         self.host.status_cache.set(TenantReport {
             tenant: self.tenant.to_owned(),
             epoch: desired.map_or(0, |intent| intent.epoch),
             kubernetes_version: self.traffic.health().version,
-            restarts: self
-                .observed
-                .pods
-                .iter()
-                .map(|pod| pod.instance.restarts)
-                .max()
-                .unwrap_or(0),
-            crashing: state == TenantState::Unhealthy
-                && matches!(
-                    self.observed.problem(&self.attempt.target),
-                    Some(Problem::Crashing { .. })
-                ),
+            restarts: restarts.max().unwrap_or(0),
+            crashing,
             encryption: self.attempt.encryption.clone(),
             ..status.into_report(self.record.rollout.as_ref(), desired)
         });
@@ -103,6 +101,7 @@ impl Worker<'_> {
         } else {
             TenantState::Starting
         };
+
         match (goal, &self.observed.namespace) {
             (Goal::Sleep, _) if has_succeeded && is_stopping => (TenantState::Sleeping, String::new()),
             (_, NamespaceState::Terminating(blockers)) if !blockers.is_empty() => {
@@ -119,27 +118,37 @@ impl Worker<'_> {
                 "another host has taken over this tenant; the store rejects requests from this host".into(),
             ),
             _ if self.record.is_proven() && self.traffic.health().ready => (TenantState::Ready, error_or("")),
-            _ => match self.obstacle() {
-                (message, _) if has_succeeded => (TenantState::Unhealthy, message),
-                (message, true) if self.upgrade_stage().is_none() => (TenantState::Failed, message),
-                (message, _) => (TenantState::Starting, message),
-            },
+            _ => {
+                let Obstacle { message, is_fatal } = self.obstacle();
+                let state = if has_succeeded {
+                    TenantState::Unhealthy
+                } else if is_fatal && self.upgrade_stage().is_none() {
+                    TenantState::Failed
+                } else {
+                    TenantState::Starting
+                };
+                (state, message)
+            }
         }
     }
 
-    /// Returns the reason why the target configuration is not ready, and true if waiting is unlikely to help.
-    pub(super) fn obstacle(&self) -> (String, bool) {
+    /// Returns the reason why the target configuration is not ready.
+    pub(super) fn obstacle(&self) -> Obstacle {
         if let Some(error) = self.last_error() {
-            return (error.message(), !error.retryable());
+            return Obstacle {
+                message: error.message(),
+                is_fatal: !error.retryable(),
+            };
         }
+
         let probe = self.traffic.health().message;
         let progress = match self.observed.problem(&self.attempt.target) {
-            Some(Problem::Fatal(message)) => return (message, true),
+            Some(Problem::Fatal(message)) => return Obstacle::fatal(message),
             Some(Problem::Crashing { pod, exit, .. }) => {
                 let cause = self.last_exit.as_ref().filter(|(exited, _)| exited.uid == pod.uid);
                 let cause = cause.map(|(_, cause)| format!(": {cause}")).unwrap_or_default();
                 let problem = format!("its control plane keeps exiting ({exit}){cause}");
-                return (self.failed_start(&problem, "check its values and `hanse logs`"), true);
+                return Obstacle::fatal(self.failed_start(&problem, "check its values and `hanse logs`"));
             }
             Some(Problem::Waiting(message) | Problem::Unschedulable(message)) => message,
             None if self.attempt.awaits_controllers => "its controllers have not started".to_owned(),
@@ -147,12 +156,13 @@ impl Worker<'_> {
             None if self.record.applied.is_none() => "its chart is being installed".to_owned(),
             None => "its control plane pod is starting".to_owned(),
         };
+
         if self.attempt.has_succeeded || !self.is_overdue() {
-            return (progress, false);
+            return Obstacle::temporary(progress);
         }
         let problem = format!("not ready after {} s: {progress}", self.runtime.ready_timeout.as_secs());
         let remedy = format!("check the events in namespace {}", self.record.namespace);
-        (self.failed_start(&problem, &remedy), true)
+        Obstacle::fatal(self.failed_start(&problem, &remedy))
     }
 
     /// Describes a start that has failed, with the tenant's objects that may be the cause.

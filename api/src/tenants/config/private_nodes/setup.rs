@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 const JOIN: &str = "privateNodes.joinNode";
 const KUBELET_CONFIG: &str = "privateNodes.kubelet.config";
-/// The image of pod sandboxes, within a registry.
+/// The image of pod sandboxes, within an image registry.
 const PAUSE_IMAGE: &str = "pause:3.10";
 /// Fields of the kubelet's configuration that its claim or the control plane determines.
 const RESERVED_FIELDS: &str = "authentication authorization clusterDomain providerID registerNode registerWithTaints \
@@ -18,7 +18,7 @@ const RESERVED_FIELDS: &str = "authentication authorization clusterDomain provid
 /// Flags of the kubelet without which it would not be the node of its claim.
 const RESERVED_FLAGS: &str = "bootstrap-kubeconfig cert-dir config config-dir hostname-override kubeconfig provider-id";
 
-/// Reads both sections. `image_registry` replaces the registry of default images, unless it is empty.
+/// Reads both sections. `image_registry` replaces the image registry of default images, unless it is empty.
 pub(crate) fn read(values: &mut Reader, image_registry: &str) -> NodeSetup {
     let path = |field: &str| format!("{JOIN}.nodeRegistration.{field}");
     let mut setup = NodeSetup {
@@ -30,6 +30,7 @@ pub(crate) fn read(values: &mut Reader, image_registry: &str) -> NodeSetup {
         kubelet_args: list(values, &path("kubeletExtraArgs"), MAX_ENTRIES, kubelet_arg),
         kubelet_config: kubelet_config(values),
     };
+
     validate(values, |findings| findings.taints(&path("taints"), &setup.taints));
     if let Some(socket) = values.string(&path("criSocket")) {
         let endpoint = format!("unix://{}", socket.trim_start_matches("unix://"));
@@ -37,6 +38,7 @@ pub(crate) fn read(values: &mut Reader, image_registry: &str) -> NodeSetup {
             .kubelet_config
             .insert("containerRuntimeEndpoint".to_owned(), endpoint.into());
     }
+
     if json!(setup).to_string().len() > MAX_SETUP_BYTES {
         let limit = MAX_SETUP_BYTES >> 10;
         let reason = format!("must have at most {limit} KiB, with {KUBELET_CONFIG}; download long scripts instead");

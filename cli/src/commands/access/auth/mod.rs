@@ -197,8 +197,10 @@ async fn who_can(app: &App, management: &ManagementClient, check: &AccessCheckAr
         #[serde(default)]
         allowed: Vec<Served<AllowedSubject>>,
     }
+
     let body = json!({ "spec": { "resourceAttributes": resolve_attributes(management, check).await? } });
     let Reply::<Subjects> { status } = management.call(api_path(&WHO_CAN_REVIEWS, None, None), &body).await?;
+
     let table = Table::of(&["KIND", "NAME", "REASON"], &status.allowed, |subject| {
         vec![subject.kind.clone(), subject.name.clone(), subject.reason.clone()]
     });
@@ -214,6 +216,7 @@ async fn list(app: &App, management: &ManagementClient, project: &str, format: F
     if app.output.print_document(format, status)? {
         return Ok(());
     }
+
     app.output.print(&rules_table(status).render(app.output.out))?;
     if status.incomplete {
         app.output.note(
@@ -265,16 +268,20 @@ struct LoginCheck {
 /// changed.
 async fn test_login(app: &App, management: &ManagementClient, provider: &str, format: Format) -> Result<()> {
     check_label(provider).map_err(|reason| Error::usage(format!("provider {provider:?}: {reason}")))?;
+
     let path = format!("{}/test", api_path(&IDENTITY_PROVIDERS, None, Some(provider)));
     let result: Served<Reply<LoginTest>> = management.call(path, &json!({})).await?;
+
     let row = |c: &LoginCheck| vec![c.result.clone(), c.check.clone(), c.message.clone()];
     let table = Table::of(&["RESULT", "CHECK", "MESSAGE"], &result.status.checks, row);
     app.output.list(format, &result, &table)?;
+
     if !result.status.succeeded {
         return Err(Error::failed(format!(
             "login through {provider:?} does not work with its current configuration"
         )));
     }
+
     let page = result.status.login_url.as_deref().unwrap_or_default();
     app.output.note(&format!(
         "open this URL for a test login, which shows the resulting identity without creating a session:\n  {page}"

@@ -111,6 +111,7 @@ pub(super) async fn find(management: &ManagementClient, name: &str) -> Result<Re
     if let Some(builtin) = find_builtin(name) {
         return Ok(builtin);
     }
+
     let query = name.to_ascii_lowercase();
     let discovered = discover(management).await;
     for (group_version, resource) in &discovered {
@@ -124,6 +125,7 @@ pub(super) async fn find(management: &ManagementClient, name: &str) -> Result<Re
             });
         }
     }
+
     let mut names: Vec<&str> = KINDS.iter().map(|(short, _)| *short).collect();
     for (_, resource) in &discovered {
         if find_builtin(&resource.name).is_none() && !names.contains(&resource.name.as_str()) {
@@ -137,12 +139,14 @@ pub(super) async fn find(management: &ManagementClient, name: &str) -> Result<Re
 /// skipped.
 async fn discover(management: &ManagementClient) -> Vec<(String, APIResource)> {
     let list: APIGroupList = management.fetch(&format!("{API_ROOT}/apis")).await.unwrap_or_default();
+
+    let mut roots = vec![format!("{API_ROOT}/api/v1")];
     let versions = list.groups.iter().filter_map(|group| group.versions.first());
-    let roots = versions
-        .take(MAX_GROUPS)
-        .map(|version| format!("{API_ROOT}/apis/{}", version.group_version));
-    let roots: Vec<String> = std::iter::once(format!("{API_ROOT}/api/v1")).chain(roots).collect();
+    for version in versions.take(MAX_GROUPS) {
+        roots.push(format!("{API_ROOT}/apis/{}", version.group_version));
+    }
     let lists = join_all(roots.iter().map(|root| management.fetch::<APIResourceList>(root))).await;
+
     let mut all = Vec::new();
     for list in lists.into_iter().flatten() {
         // Skip subresources.

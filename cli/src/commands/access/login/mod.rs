@@ -93,6 +93,7 @@ pub(crate) async fn login(app: &App, args: &LoginArgs) -> Result<()> {
     let local = local_installation(app, &base);
     #[cfg(not(feature = "server"))]
     let local = None::<LocalFiles>;
+
     let ca = match (&args.ca_file, &local) {
         (Some(path), _) => Some(files::read_required(path)?),
         (None, Some(local)) if !args.insecure => Some(files::read_required(&local.ca)?),
@@ -103,9 +104,11 @@ pub(crate) async fn login(app: &App, args: &LoginArgs) -> Result<()> {
         (Some(pem), false) => Trust::Pinned(pem.clone()),
         (None, false) => Trust::System,
     };
+
     // Check that the server is reachable and trusted before asking for credentials.
     let anonymous = HttpClient::new(base.clone(), &trust, None, app.clock.clone())?;
     anonymous.check_connection().await?;
+
     let access_key = match (&args.user, choose_flow(args, local.as_ref(), &anonymous).await) {
         (Some(user), _) => {
             let password = secret::read("Password", args.password_file.as_deref())?;
@@ -114,6 +117,7 @@ pub(crate) async fn login(app: &App, args: &LoginArgs) -> Result<()> {
         (None, Some(flow)) => sso::access_key(app, &anonymous, flow).await?,
         (None, None) => read_key(args.access_key_file.as_deref(), local.as_ref())?,
     };
+
     let login = Login {
         server: base.to_string(),
         access_key,
@@ -122,9 +126,11 @@ pub(crate) async fn login(app: &App, args: &LoginArgs) -> Result<()> {
     };
     let management = ManagementClient::new(app.http(&login)?);
     verify_key(&management).await?;
+
     let mut logins = Logins::load()?;
     logins.set(login);
     logins.save()?;
+
     app.output.note(&format!("logged in to {base}"));
     if args.insecure {
         app.output.note(
@@ -188,9 +194,11 @@ pub(crate) async fn logout(app: &App, kubeconfig: Option<&Path>) -> Result<()> {
         app.output.note("you are not logged in");
         return Ok(());
     };
+
     remove_server_contexts(app, &server, kubeconfig).await?;
     logins.remove(&server);
     logins.save()?;
+
     app.output.note(&format!("logged out of {server}"));
     if let Some(next) = logins.current() {
         app.output.note(&format!("the current login is now {}", next.server));

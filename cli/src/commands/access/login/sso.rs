@@ -43,12 +43,13 @@ pub(crate) enum LoginFlow {
 
 /// Returns true if the server has an identity provider.
 pub(crate) async fn has_provider(http: &HttpClient) -> bool {
-    login_url(http, true).await.is_ok()
+    login_page(http).await.is_ok_and(|page| page.has_provider)
 }
 
 /// Runs the login flow and returns the access key.
 pub(crate) async fn access_key(app: &App, http: &HttpClient, flow: LoginFlow) -> Result<String> {
-    let page = login_url(http, false).await?;
+    let page = login_page(http).await?.url;
+
     let verifier = app.rng.token();
     let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()));
     let code = match flow {
@@ -61,6 +62,7 @@ pub(crate) async fn access_key(app: &App, http: &HttpClient, flow: LoginFlow) ->
         }
         LoginFlow::Browser => browser_flow(app, &format!("{page}?challenge={challenge}")).await?,
     };
+
     let reply = post(http, "/auth/exchange", &json!({ "code": code, "verifier": verifier })).await?;
     parse_access_key(http, &reply)
 }
@@ -85,22 +87,30 @@ struct Methods {
     sso: Option<Vec<Value>>,
 }
 
-/// Returns the URL of the login page. With `require_provider`, it fails if the server has no identity provider.
-async fn login_url(http: &HttpClient, require_provider: bool) -> Result<String> {
+/// The page at which a user logs in with a browser.
+struct LoginPage {
+    url: String,
+    /// True if the page offers an identity provider.
+    has_provider: bool,
+}
+
+/// Asks the server for its login page.
+async fn login_page(http: &HttpClient) -> Result<LoginPage> {
     let reply = http
         .send_once(&HttpRequest::get("/auth/info"))
         .await
         .map_err(|error| http.to_user_error(&error))?;
-    let no_provider = || {
-        Error::new(ErrorClass::Denied, format!("{} has no identity provider", http.base()))
-            .with_hint("log in with an access key: `hanse login URL --access-key-file FILE`")
-    };
     let info: AuthInfo = serde_json::from_slice(&reply.body).unwrap_or_default();
-    let usable = !require_provider || info.methods.sso.is_some_and(|sso| !sso.is_empty());
-    let url = info.login_url.as_deref().filter(|url| url.starts_with("https://"));
-    match url {
-        Some(url) if reply.status == StatusCode::OK && usable => Ok(url.to_owned()),
-        _ => Err(no_provider()),
+
+    match info.login_url {
+        Some(url) if reply.status == StatusCode::OK && url.starts_with("https://") => Ok(LoginPage {
+            url,
+            has_provider: info.methods.sso.is_some_and(|sso| !sso.is_empty()),
+        }),
+        _ => Err(
+            Error::new(ErrorClass::Denied, format!("{} has no identity provider", http.base()))
+                .with_hint("log in with an access key: `hanse login URL --access-key-file FILE`"),
+        ),
     }
 }
 
@@ -109,6 +119,7 @@ async fn browser_flow(app: &App, page: &str) -> Result<String> {
     let to_error = |e: std::io::Error| Error::failed(format!("cannot wait for the browser: {e}"));
     let listener = TcpListener::bind("127.0.0.1:0").await.map_err(to_error)?;
     let port = listener.local_addr().map_err(to_error)?.port();
+
     let state = app.rng.token();
     let page = format!("{page}&port={port}&state={state}");
     app.output.note(&format!("log in with your browser:\n  {page}"));
@@ -116,6 +127,7 @@ async fn browser_flow(app: &App, page: &str) -> Result<String> {
         app.output
             .note("(use a browser on this machine; for another machine, use --headless or --device)");
     }
+
     let callback = async {
         loop {
             let (stream, _) = listener.accept().await.map_err(to_error)?;
@@ -126,6 +138,7 @@ async fn browser_flow(app: &App, page: &str) -> Result<String> {
             }
         }
     };
+
     match timeout(app.clock.as_ref(), LOGIN_TIMEOUT, callback).await {
         Ok(code) => code,
         Err(_) => Err(timeout_error()),
@@ -151,6 +164,7 @@ async fn handle_callback(mut stream: TcpStream, state: &str) -> Option<String> {
         }
         head.extend_from_slice(&part[..read]);
     }
+
     let code = parse_callback(&String::from_utf8_lossy(&head), state);
     let (status, text) = if code.is_some() {
         (
@@ -165,6 +179,7 @@ async fn handle_callback(mut stream: TcpStream, state: &str) -> Option<String> {
          cache-control: no-store\r\nreferrer-policy: no-referrer\r\nconnection: close\r\n\r\n{text}",
         text.len()
     );
+
     // The code is valid even if the browser does not read the response.
     let _sent = stream.write_all(reply.as_bytes()).await.is_ok() && stream.shutdown().await.is_ok();
     code
@@ -190,9 +205,11 @@ fn read_pasted_code(app: &App) -> Result<String> {
     if std::io::stdin().is_terminal() {
         app.output.note("then paste the code from the browser here:");
     }
+
     let mut line = String::new();
     let read = std::io::stdin().lock().take(MAX_CODE_BYTES).read_line(&mut line);
     read.map_err(|e| Error::failed(format!("cannot read the code: {e}")))?;
+
     let code = line.trim();
     if code.is_empty() {
         return Err(
@@ -217,15 +234,17 @@ struct DeviceAuthorization {
 async fn device_flow(app: &App, http: &HttpClient) -> Result<String> {
     let reply = post(http, "/auth/device/start", &json!({})).await?;
     let started: DeviceAuthorization = ManagementClient::new(http.clone()).parse(&reply)?;
+
     let page = started.verification_uri;
     let complete_url = started.verification_uri_complete;
     let code = started.user_code;
-    let device = started.device_code;
-    let interval = Duration::from_secs(started.interval.unwrap_or(2).clamp(1, 60));
     app.output.note(&format!(
         "open this URL in any browser, log in, and approve the device with the code {code}:\n  {complete_url}\nor \
          enter the code at {page}"
     ));
+
+    let device = started.device_code;
+    let interval = Duration::from_secs(started.interval.unwrap_or(2).clamp(1, 60));
     let poll = async {
         loop {
             // Keep polling if a server is briefly unavailable: any other one can continue the flow.
@@ -258,6 +277,7 @@ async fn post(http: &HttpClient, path: &str, body: &Value) -> Result<HttpRespons
     if reply.status.is_success() {
         return Ok(reply);
     }
+
     let status: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
     let reason = status["message"].as_str().unwrap_or("no reason given").to_owned();
     let kind = if reply.status.is_server_error() || reply.status == StatusCode::TOO_MANY_REQUESTS {

@@ -56,9 +56,11 @@ pub(super) async fn undelete(app: &App, management: &ManagementClient, args: &Pr
         let hint = "see `hanse project list --deleted`; a project appears there once its tenant clusters have stopped";
         return Err(Error::not_found(format!("there is no deleted project {name:?}")).with_hint(hint));
     }
+
     let mut step = Step::start(app.output, &app.clock, &format!("restoring project {name}"));
     let path = api_path(&DELETED_PROJECTS, None, Some(name));
     let result: Served<Reply<Restored>> = management.call(path + "/restore", &json!({})).await?;
+
     let tenants = &result.status.tenants;
     let failure = |tenant: &RestoredTenant| Some(format!("{}: {}", tenant.id, tenant.error.as_ref()?));
     let failures = Vec::from_iter(tenants.iter().filter_map(failure)).join("; ");
@@ -68,12 +70,16 @@ pub(super) async fn undelete(app: &App, management: &ManagementClient, args: &Pr
             Error::failed(message).with_hint(format!("remove the cause, and run `hanse undelete ID -p {name}`"))
         );
     }
-    for restored in tenants.iter().filter(|_| !args.no_wait) {
-        Instance::tenant(management, name, &restored.name)
-            .wait_ready(&mut step, args.timeout.timeout)
-            .await?;
+
+    if !args.no_wait {
+        for restored in tenants {
+            Instance::tenant(management, name, &restored.name)
+                .wait_ready(&mut step, args.timeout.timeout)
+                .await?;
+        }
     }
     step.done("restored");
+
     let text = format!("{name} restored with {} tenant cluster(s)", tenants.len());
     app.output.show(args.output.output, &result, &text)
 }

@@ -44,6 +44,8 @@ impl TemplatePolicyArgs {
         if self.allowed_templates.is_none() && self.default_template.is_none() {
             return;
         }
+
+        // The flags concern only the templates of tenant clusters, so the other entries are set aside.
         let (mut entries, others): (Vec<_>, Vec<_>) = spec
             .allowed_templates
             .drain(..)
@@ -52,20 +54,26 @@ impl TemplatePolicyArgs {
             .iter()
             .find(|entry| entry.is_default)
             .map(|entry| entry.name.clone());
+
         if let Some(names) = &self.allowed_templates {
+            // The previous default stays only if the new list allows it.
             let named = names.iter().filter(|name| !name.is_empty());
             entries = named.map(|name| AllowedTemplate::new(name)).collect();
             default = default.filter(|default| names.iter().any(|name| name == "*" || name == default));
         }
+
         let default = self.default_template.clone().or(default).unwrap_or_default();
         entries.retain(|entry| entry.name != default);
-        entries.iter_mut().for_each(|entry| entry.is_default = false);
+        for entry in &mut entries {
+            entry.is_default = false;
+        }
         if !default.is_empty() {
             entries.push(AllowedTemplate {
                 is_default: true,
                 ..AllowedTemplate::new(&default)
             });
         }
+
         entries.extend(others);
         spec.allowed_templates = entries;
     }

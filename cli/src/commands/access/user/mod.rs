@@ -92,6 +92,7 @@ pub(crate) async fn user(app: &App, command: UserCommand) -> Result<()> {
                     objects::role_names(&user.spec.cluster_roles),
                 ]
             };
+
             let all = management.api_of(&USERS).list().await?;
             let table = Table::of(headers, &all, row);
             app.output.list(output.output, &all, &table)
@@ -111,6 +112,7 @@ pub(crate) async fn user(app: &App, command: UserCommand) -> Result<()> {
                 ..UserSpec::default()
             };
             objects::create(management.api_of(&USERS), &UserView::new(&USERS, "", &name, spec)).await?;
+
             app.output.line(&format!("{name} created"))?;
             app.output.note(&format!(
                 "run `hanse user reset-password {name}` to let the user set a password, or `hanse key create \

@@ -78,6 +78,7 @@ pub(crate) async fn set(app: &App, args: &PasswordArgs) -> Result<()> {
             .map_err(|_| Error::usage("specify the user whose password to set"))?
             .to_owned(),
     };
+
     let mut body = json!({});
     // Only the server knows whether a current password exists. Without a terminal, it must be passed in a file.
     let needs_current = current_user.is_ok_and(|current_user| current_user == name)
@@ -90,6 +91,7 @@ pub(crate) async fn set(app: &App, args: &PasswordArgs) -> Result<()> {
         };
         body["currentPassword"] = current.trim_end_matches(['\r', '\n']).into();
     }
+
     let password = secret::read("New password", args.password_file.as_deref())?;
     if args.password_file.is_none()
         && std::io::stdin().is_terminal()
@@ -97,6 +99,7 @@ pub(crate) async fn set(app: &App, args: &PasswordArgs) -> Result<()> {
     {
         return Err(Error::usage("the passwords do not match"));
     }
+
     body["password"] = password.as_str().into();
     post(&management, &name, "profile", &body).await?;
     app.output

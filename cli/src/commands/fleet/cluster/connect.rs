@@ -54,49 +54,48 @@ pub(crate) struct ConnectArgs {
 pub(super) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
     let management = app.management()?;
     let name = &args.target.name;
+
     let step = Step::start(app.output, &app.clock, "check the cluster");
     let kubernetes = Kubernetes::open(app, &args.target).await?;
     let installed = kubernetes.find_release(args.target.namespace.as_deref()).await?;
+
     let clusters = management.api::<Cluster>().list_strictly().await?;
     let existing = check_conflicts(name, &kubernetes.uid, installed.is_some(), &clusters)?;
     let region = choose_region(&management, args, existing).await?;
+
     let release = installed.unwrap_or_else(|| Release {
         namespace: args.target.namespace.as_deref().unwrap_or(RELEASE).to_owned(),
         name: RELEASE.to_owned(),
     });
     let helm = Helm::new(&kubernetes, &release).await?;
     let dir = tempfile::tempdir().map_err(|error| Error::io("write to", &std::env::temp_dir(), &error))?;
+
     let mut defaults: Value = management.fetch(&format!("/clusters/agent-values/{name}")).await?;
     if defaults["url"].is_null() {
         defaults["url"] = management.http().base().to_string().into();
     }
+
     let mut previous = helm.values().await?;
     let mut last = flag_values(args, region)?;
-    last["token"] = previous
-        .as_object_mut()
-        .and_then(|values| values.remove("token"))
-        .unwrap_or(json!(""));
+    let previous_token = previous.as_object_mut().and_then(|values| values.remove("token"));
+    last["token"] = previous_token.unwrap_or(json!(""));
+
     let helm_args = helm_args(args, dir.path(), [&defaults, &previous])?;
-    helm.check(&helm_args, &last)
-        .await
-        .map_err(|error| match error.to_string().contains("repository") {
-            true => error.with_hint("pass --image, or set gateway.agent_values.image.repository on the servers"),
-            false => error,
-        })?;
+    if let Err(error) = helm.check(&helm_args, &last).await {
+        if error.to_string().contains("repository") {
+            return Err(error.with_hint("pass --image, or set gateway.agent_values.image.repository on the servers"));
+        }
+        return Err(error);
+    }
     step.done(&format!("context {}", kubernetes.context));
 
     let step = Step::start(app.output, &app.clock, "install the agent");
     register(&management, name, region, existing).await?;
     // A working agent needs no token, and a new one would restart it.
-    if !existing.is_some_and(|cluster| cluster.status.online)
-        || kubernetes.agent_problem(&release, true).await?.is_some()
-    {
-        last["token"] = enrolment_token(&management, name, None)
-            .await?
-            .into_inner()
-            .status
-            .token
-            .into();
+    let is_online = existing.is_some_and(|cluster| cluster.status.online);
+    if !is_online || kubernetes.agent_problem(&release, is_online).await?.is_some() {
+        let created = enrolment_token(&management, name, None).await?;
+        last["token"] = created.into_inner().status.token.into();
     }
     helm.install(&helm_args, &last).await?;
     drop(dir);
@@ -127,6 +126,7 @@ fn check_conflicts<'a>(name: &str, uid: &str, has_agent: bool, clusters: &'a [Cl
             format!("check --kube-context, or run `hanse cluster remove {other}` first"),
         );
     }
+
     let is_elsewhere = |cluster: &Cluster| {
         // An agent without cluster-wide permissions has stated no UID, so the one that was found may be it.
         !cluster.status.kubernetes_uid.is_empty() || !has_agent && !cluster.status.phase.is_empty()
@@ -189,7 +189,7 @@ fn flag_values(args: &ConnectArgs, region: &str) -> Result<Value> {
 
 fn image_values(image: &str) -> Value {
     let (image, digest) = image.split_once('@').unwrap_or((image, ""));
-    // A colon before a slash belongs to the registry's port.
+    // A colon before a slash belongs to the port of the image registry.
     let (repository, tag) = image
         .rsplit_once(':')
         .filter(|(_, tag)| !tag.contains('/'))
@@ -202,6 +202,7 @@ fn helm_args(args: &ConnectArgs, dir: &Path, base: [&Value; 2]) -> Result<Vec<Os
     let built_in = dir.join(RELEASE);
     helm::write_chart(&built_in)?;
     let mut all: Vec<OsString> = vec![files::absolute(args.chart.as_ref().unwrap_or(&built_in))?.into()];
+
     for (index, values) in base.iter().enumerate() {
         let file = dir.join(format!("values-{index}.json"));
         files::write(&file, values.to_string().as_bytes(), files::PRIVATE)?;
@@ -239,6 +240,7 @@ async fn wait_until_online(
         })
     })
     .await?;
+
     step.done("online");
     Ok(())
 }
@@ -277,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn port_of_a_registry_is_not_a_tag() {
+    fn port_of_an_image_registry_is_not_a_tag() {
         for (image, tag, digest) in [("r:5000/h", "", ""), ("r:5000/h:1@sha256:0", "1", "sha256:0")] {
             let expected = json!({ "repository": "r:5000/h", "tag": tag, "digest": digest });
             assert_eq!(image_values(image), expected);

@@ -32,20 +32,30 @@ impl Workload {
         if deployment.spec.replicas == Some(0) {
             return Some("the agent's Deployment is scaled to zero".to_owned());
         }
+
         let status = &deployment.status;
         let is_current = status.observed_generation.unwrap_or(0) == deployment.metadata.generation
             && status.updated_replicas > Some(0);
         // During a rolling update, the available pods may be old ones.
-        let counts = [status.replicas, status.updated_replicas, status.available_replicas];
-        if is_current && counts == [deployment.spec.replicas; 3] {
+        let wanted = deployment.spec.replicas;
+        let is_rolled_out =
+            status.replicas == wanted && status.updated_replicas == wanted && status.available_replicas == wanted;
+        if is_current && is_rolled_out {
             return None;
         }
-        let mut all = status.conditions.iter().flatten();
-        let problem = all
-            .find(|c| c.type_ == "ReplicaFailure" && c.status == "True")
-            .map(|c| describe(or_empty(&c.reason), or_empty(&c.message)))
-            .or_else(|| self.pod_problem(self.pod().filter(|_| is_current)?));
-        Some(problem.unwrap_or_else(|| "the pod is starting".to_owned()))
+
+        let mut conditions = status.conditions.iter().flatten();
+        if let Some(failure) = conditions.find(|c| c.type_ == "ReplicaFailure" && c.status == "True") {
+            return Some(describe(or_empty(&failure.reason), or_empty(&failure.message)));
+        }
+
+        if is_current
+            && let Some(pod) = self.pod()
+            && let Some(problem) = self.pod_problem(pod)
+        {
+            return Some(problem);
+        }
+        Some("the pod is starting".to_owned())
     }
 
     fn pod_problem(&self, pod: &Pod) -> Option<String> {
@@ -53,19 +63,23 @@ impl Workload {
         if let Some(c) = all.find(|c| c.type_ == "PodScheduled" && c.status == "False") {
             return Some(describe(or_empty(&c.reason), or_empty(&c.message)));
         }
+
         let container = pod.status.container_statuses.as_ref()?.first()?;
         let waiting = container.state.as_ref().and_then(|state| state.waiting.as_ref());
-        let (reason, message) = waiting.map_or(("", ""), |w| (or_empty(&w.reason), or_empty(&w.message)));
+        let reason = waiting.map_or("", |waiting| or_empty(&waiting.reason));
+        let message = waiting.map_or("", |waiting| or_empty(&waiting.message));
         if reason.contains("Image") {
             return Some(describe(reason, message) + "; check --image and the value imagePullSecrets");
         }
         if !matches!(reason, "" | "ContainerCreating" | "CrashLoopBackOff") {
             return Some(describe(reason, message));
         }
+
         let mut states = container.state.iter().chain(&container.last_state);
         let Some(exit) = states.find_map(|state| state.terminated.as_ref()) else {
             return waiting.and(self.last_failure(&pod.metadata));
         };
+
         let reason = or_empty(&exit.reason);
         let message = or_empty(&exit.message);
         let logged = log_problem(message).filter(|_| reason == "Error");
@@ -106,6 +120,7 @@ pub(super) fn log_problem(log: &str) -> Option<String> {
     if let Some(start) = lines.iter().rposition(|line| line.starts_with("error: ")) {
         return Some(lines[start..].join("; ").trim_start_matches("error: ").to_owned());
     }
+
     let mut entries = lines.iter().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let entry = entries.rfind(|entry| matches!(entry["level"].as_str(), Some("WARN" | "ERROR")))?;
     let fields = entry.get("fields").unwrap_or(&entry);

@@ -40,6 +40,7 @@ pub(super) async fn disconnect(app: &App, args: &DisconnectArgs) -> Result<()> {
     let management = app.management()?;
     let name = &args.target.name;
     let resume = format!("run `hanse cluster remove {name} --force --kube-context CONTEXT`");
+
     if args.keep_agent {
         management.api::<Cluster>().require_exists(name).await?;
         management.api::<Cluster>().delete(name).await?;
@@ -48,18 +49,22 @@ pub(super) async fn disconnect(app: &App, args: &DisconnectArgs) -> Result<()> {
              To remove it from a Kubernetes cluster, {resume}."
         ));
     }
+
     let kubernetes = Kubernetes::open(app, &args.target).await;
     let kubernetes = kubernetes.map_err(|error| error.with_hint("check --kube-context, or pass --keep-agent"))?;
     let clusters = management.api::<Cluster>().list_strictly().await?;
     check_target(name, &kubernetes.uid, args.force, &clusters)?;
+
     let release = kubernetes.find_release(args.target.namespace.as_deref()).await?;
     let installed = match &release {
         Some(release) => Some((release, Helm::new(&kubernetes, release).await?)),
         None => None,
     };
+
     let step = Step::start(app.output, &app.clock, "remove the cluster from Hanse");
     management.api::<Cluster>().delete(name).await?;
     step.done("its agent is revoked");
+
     if let Some((release, helm)) = installed {
         let uninstall = uninstall(app, &kubernetes, release, &helm, args.timeout.timeout);
         timeout(&*app.clock, args.timeout.timeout, uninstall)
@@ -69,6 +74,7 @@ pub(super) async fn disconnect(app: &App, args: &DisconnectArgs) -> Result<()> {
     } else {
         app.output.note("found no agent to uninstall");
     }
+
     app.output.line(&format!("cluster {name} is disconnected"))?;
     print_remaining(app, &kubernetes, release.as_ref()).await
 }
@@ -87,6 +93,7 @@ fn check_target(name: &str, uid: &str, force: bool, clusters: &[Cluster]) -> Res
         .iter()
         .find(|c| c.status.kubernetes_uid.as_str() == uid)
         .map(Cluster::name);
+
     let hint = "to uninstall the agent in this context anyway, pass --force";
     match (connected_as, recorded) {
         (Some(other), _) if other == name => Ok(()),
@@ -114,32 +121,40 @@ async fn uninstall(
 ) -> Result<()> {
     let mut step = Step::start(app.output, &app.clock, "uninstall the agent");
     helm.uninstall(limit).await?;
+
     let rbac = "/apis/rbac.authorization.k8s.io/v1";
-    let own = release.selector();
     let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases", release.namespace);
-    let created = format!("hanse.dev/agent={}", release.name);
-    for (what, path, selector) in [
-        ("pods", release.path("pods"), own.as_str()),
-        (
-            "role bindings",
-            format!("{rbac}/clusterrolebindings"),
-            LABEL_CLUSTER_ROLE,
-        ),
-        ("roles", format!("{rbac}/clusterroles"), LABEL_CLUSTER_ROLE),
-        ("Lease", leases, &created),
-        ("records", release.path("secrets"), &created),
-        ("key", release.path("secrets"), &own),
-    ] {
+    let of_release = release.selector();
+    let created_by_agent = format!("hanse.dev/agent={}", release.name);
+
+    let mut delete = async |what: &str, path: &str, selector: &str| {
         step.set_status(&format!("deleting its {what}"));
-        kubernetes.delete_all(&path, selector).await?;
-        let is_gone = async || match kubernetes.list::<AnyObject>(&path, selector).await?.is_empty() {
-            true => Ok(Progress::Done(())),
-            false => Ok(Progress::Polling(String::new())),
+        kubernetes.delete_all(path, selector).await?;
+
+        let is_gone = async || {
+            let remaining = kubernetes.list::<AnyObject>(path, selector).await?;
+            if remaining.is_empty() {
+                Ok(Progress::Done(()))
+            } else {
+                Ok(Progress::Polling(String::new()))
+            }
         };
         Wait::new(&mut step, limit, |_, _| format!("the agent still has its {what}"))
             .poll(is_gone)
-            .await?;
-    }
+            .await
+    };
+    delete("pods", &release.path("pods"), &of_release).await?;
+    delete(
+        "role bindings",
+        &format!("{rbac}/clusterrolebindings"),
+        LABEL_CLUSTER_ROLE,
+    )
+    .await?;
+    delete("roles", &format!("{rbac}/clusterroles"), LABEL_CLUSTER_ROLE).await?;
+    delete("Lease", &leases, &created_by_agent).await?;
+    delete("records", &release.path("secrets"), &created_by_agent).await?;
+    delete("key", &release.path("secrets"), &of_release).await?;
+
     step.done(&format!("release {} in namespace {}", release.name, release.namespace));
     Ok(())
 }
@@ -147,26 +162,23 @@ async fn uninstall(
 /// Lists the namespaces and app releases that stay, because they may contain the user's data.
 async fn print_remaining(app: &App, kubernetes: &Kubernetes, release: Option<&Release>) -> Result<()> {
     let mut rows = Vec::new();
-    let is_agents = |namespace: &str| release.is_some_and(|release| release.namespace == namespace);
     for namespace in kubernetes.list::<AnyObject>("/api/v1/namespaces", "").await? {
         let name = namespace.name();
-        if is_agents(name) {
-            rows.push((
-                format!("namespace/{name}"),
-                "it may contain objects that are not the agent's",
-            ));
+        let reason = if release.is_some_and(|release| release.namespace == name) {
+            "it may contain objects that are not the agent's"
         } else if namespace
             .metadata
             .labels
             .keys()
             .any(|key| key.starts_with("hanse.dev/"))
         {
-            rows.push((
-                format!("namespace/{name}"),
-                "it belonged to a tenant cluster or a space",
-            ));
-        }
+            "it belonged to a tenant cluster or a space"
+        } else {
+            continue;
+        };
+        rows.push((format!("namespace/{name}"), reason));
     }
+
     let revisions = format!("owner=helm,status!=superseded,{LABEL_INSTANCE}");
     for revision in kubernetes.list::<AnyObject>("/api/v1/secrets", &revisions).await? {
         let namespace = revision.namespace();
@@ -176,10 +188,12 @@ async fn print_remaining(app: &App, kubernetes: &Kubernetes, release: Option<&Re
             "the app keeps running; remove it with `helm uninstall`",
         ));
     }
+
     rows.dedup();
     if rows.is_empty() {
         return Ok(());
     }
+
     let mut table = Table::new(&["STAYS", "REASON"]);
     for (object, reason) in rows {
         table.row(vec![object, reason.to_owned()]);

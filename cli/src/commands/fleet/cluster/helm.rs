@@ -28,7 +28,7 @@ const CHART: &[(&str, &str)] = chart_files![
 
 /// Writes the agent chart to `dir`.
 pub(super) fn write_chart(dir: &Path) -> Result<()> {
-    files::create_dir(&dir.join("templates"), true)?;
+    files::create_private_dir(&dir.join("templates"))?;
     CHART
         .iter()
         .try_for_each(|(name, text)| files::write(&dir.join(name), text.as_bytes(), files::PRIVATE))
@@ -119,10 +119,12 @@ impl<'a> Helm<'a> {
         let failed = |error: std::io::Error| {
             Error::failed(format!("cannot run helm: {error}")).with_hint("put Helm 3.13 or later on PATH")
         };
+
         #[cfg(feature = "server")]
         let program = hanse_agent::helm::find_program();
         #[cfg(not(feature = "server"))]
         let program = std::env::var_os("HANSE_HELM").unwrap_or_else(|| "helm".into());
+
         let mut command = Command::new(program);
         command.args(args).env("HELM_DRIVER", "secret");
         command.args([
@@ -134,6 +136,7 @@ impl<'a> Helm<'a> {
         if let Some(file) = &self.kubernetes.kubeconfig {
             command.arg("--kubeconfig").arg(file);
         }
+
         let output = process::output(&mut command, input.as_bytes(), Command::spawn)
             .await
             .map_err(failed)?;

@@ -84,10 +84,14 @@ impl Kubernetes {
         let hint = "pass --kube-context with a name from `kubectl config get-contexts`";
         let invalid =
             |error: KubeconfigError| Error::usage(format!("cannot use the kubeconfig: {error}")).with_hint(hint);
+
         let file = args.kubeconfig.path();
-        let kubeconfig = file
-            .map_or_else(Kubeconfig::read, Kubeconfig::read_from)
-            .map_err(invalid)?;
+        let kubeconfig = match file {
+            Some(file) => Kubeconfig::read_from(file),
+            None => Kubeconfig::read(),
+        };
+        let kubeconfig = kubeconfig.map_err(invalid)?;
+
         let options = KubeConfigOptions {
             context: args.kube_context.clone().or_else(|| kubeconfig.current_context.clone()),
             ..KubeConfigOptions::default()
@@ -96,6 +100,7 @@ impl Kubernetes {
             .await
             .map_err(invalid)?;
         let context = options.context.unwrap_or_default();
+
         let gateway_paths = ["/kubernetes/project/", "/kubernetes/cluster/", "/kubernetes/management"];
         if gateway_paths
             .iter()
@@ -104,6 +109,7 @@ impl Kubernetes {
             let message = format!("the context {context} goes through Hanse, but this command needs direct access");
             return Err(Error::usage(message).with_hint(hint));
         }
+
         // kube uses the process-wide default provider. Installing it again has no effect.
         let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
         let mut cluster = Self {
@@ -114,6 +120,7 @@ impl Kubernetes {
             context,
             uid: String::new(),
         };
+
         let system: AnyObject = cluster.get("/api/v1/namespaces/kube-system").await?;
         cluster.uid = system.metadata.uid;
         Ok(cluster)

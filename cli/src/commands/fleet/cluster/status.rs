@@ -45,6 +45,7 @@ pub(super) async fn list(app: &App, format: Format) -> Result<()> {
     let management = app.management()?;
     let clusters = management.api::<Cluster>().list().await?;
     let tenants = management.api::<VirtualClusterInstance>().list().await?;
+
     let mut headers = vec!["NAME", "REGION", "STATUS", "RUNTIME", "TENANTS", "AGENT", "AGE"];
     if format == Format::Wide {
         headers.push("MESSAGE");
@@ -79,6 +80,7 @@ pub(super) async fn status(app: &App, args: &StatusArgs) -> Result<()> {
     if app.output.print_document(args.output.output, &cluster)? {
         return Ok(());
     }
+
     let field = |label: &str, value: &str| app.output.line(&format!("{label:<16}{}", sanitize(value.to_owned())));
     field("Name:", &target.name)?;
     field("Region:", region(&cluster))?;
@@ -91,6 +93,7 @@ pub(super) async fn status(app: &App, args: &StatusArgs) -> Result<()> {
     } else if !cluster.status.online {
         field("Agent pod:", "pass --kube-context to inspect it")?;
     }
+
     let mut table = Table::new(&["CONDITION", "STATUS", "REASON", "MESSAGE"]);
     for c in cluster.into_inner().status.conditions {
         table.row(vec![c.kind, c.status.to_string(), c.reason, c.message]);

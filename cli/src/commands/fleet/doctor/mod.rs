@@ -79,6 +79,7 @@ pub(crate) async fn examine(app: &App, source: &SourceArgs) -> Result<Report> {
     let facts = collect(app, source).await?;
     let responding = facts.servers.iter().filter(|server| server.raft.error.is_none());
     step.done(&format!("{} responded", responding.count()));
+
     let time = app.clock.wall();
     Ok(Report {
         time,
@@ -129,25 +130,21 @@ impl Report {
     pub(crate) fn render(&self, paint: Painter) -> String {
         let mut table = Table::new(&["CHECK", "SUBJECT", "STATUS", "DETAILS"]);
         let mut remedies = Vec::new();
-        for Finding {
-            check,
-            subject,
-            status,
-            message,
-            remedy,
-        } in &self.findings
-        {
+        for finding in &self.findings {
+            let check = finding.check.name();
             table.row(vec![
-                check.name().to_owned(),
-                subject.clone(),
-                format!("{status:?}"),
-                message.clone(),
+                check.to_owned(),
+                finding.subject.clone(),
+                format!("{:?}", finding.status),
+                finding.message.clone(),
             ]);
-            let line = format!("  {}: {}\n", check.name(), sanitize(remedy.clone()));
-            if !remedy.is_empty() && !remedies.contains(&line) {
+
+            let line = format!("  {check}: {}\n", sanitize(finding.remedy.clone()));
+            if !finding.remedy.is_empty() && !remedies.contains(&line) {
                 remedies.push(line);
             }
         }
+
         let heading = if remedies.is_empty() {
             ""
         } else {

@@ -201,21 +201,23 @@ fn table(servers: &[Served<Server>], now: Timestamp) -> Table {
     let mut table = Table::new(headers);
     for server in servers {
         let groups = &server.status.groups;
-        let online = server.status.online;
         let built_in = || groups.iter().filter(|group| group.group <= BUILT_IN_ID);
         let numbers = |read: fn(&GroupProgress) -> String| Vec::from_iter(built_in().map(read)).join("/");
         let led = groups.iter().filter(|group| group.role == "Leader");
+        let address = if server.status.address.is_empty() {
+            &server.spec.raft
+        } else {
+            &server.status.address
+        };
+
         table.row(vec![
             server.name().to_owned(),
             server.spec.id.to_string(),
             server.spec.region.clone(),
             objects::variant(server.status.role),
-            if online { "Online" } else { "Offline" }.to_owned(),
+            if server.status.online { "Online" } else { "Offline" }.to_owned(),
             Vec::from_iter(led.map(|group| group_name(server, group))).join(","),
-            match server.status.address.as_str() {
-                "" => server.spec.raft.clone(),
-                address => address.to_owned(),
-            },
+            address.clone(),
             numbers(|group| group.applied_index.to_string()),
             numbers(|group| objects::cell(group.lag)),
             server.status.version.clone(),
@@ -241,12 +243,15 @@ pub(crate) fn group_name(server: &Server, progress: &GroupProgress) -> String {
 async fn token(app: &App, region: &str, ttl: Option<Duration>, format: Format) -> Result<()> {
     check_label(region).map_err(|reason| Error::usage(format!("region {region:?}: {reason}")))?;
     let management = app.management()?;
+
     let body = objects::token_request(ttl);
     let path = format!("{}/jointoken", api_path(&REGIONS, None, Some(region)));
     let created: Served<Reply<TokenStatus>> = management.call(path, &body).await?;
+
     if app.output.print_document(format, &created)? {
         return Ok(());
     }
+
     app.output.note(&format!(
         "join token for one server in region {region}, valid until {}. It is shown only once, and gives full \
          control of the installation. Save it on the new machine with mode 0600, and run there:\n  {}",
@@ -285,25 +290,30 @@ async fn update_peer_address(app: &App, name_or_id: &str, raft: &str) -> Result<
 
 async fn set_leader_preference(app: &App, args: &LeaderPreferenceArgs) -> Result<()> {
     let management = app.management()?;
+    let regions = management.api::<Region>().list().await?;
+    let names: Vec<&str> = regions.iter().map(|object| object.name()).collect();
+    let chosen = args.region.as_deref();
+    if let Some(region) = chosen
+        && !names.contains(&region)
+    {
+        let error = Error::new(ErrorClass::NotFound, format!("there is no region {region:?}"));
+        return Err(error.with_hint(format!("the regions are: {}", names.join(", "))));
+    }
+
     let is_selected = |group| {
         args.group
             .as_deref()
             .is_none_or(|name| name == drain::group_name(group))
     };
-    let regions = management.api::<Region>().list().await?;
-    let chosen = args.region.as_deref();
-    let exists = |name: &str| regions.iter().any(|region| region.name() == name);
-    if let Some(region) = chosen.filter(|name| !exists(name)) {
-        let names: Vec<&str> = regions.iter().map(|object| object.name()).collect();
-        let error = Error::new(ErrorClass::NotFound, format!("there is no region {region:?}"));
-        return Err(error.with_hint(format!("the regions are: {}", names.join(", "))));
-    }
     // All regions but the chosen one lose the selected groups.
     let edit = |region: &mut Region| {
         let old = std::mem::take(&mut region.spec.leader_preference);
-        let leads = |group: &RaftGroupName| match is_selected(*group) {
-            true => chosen == Some(region.name()),
-            false => old.contains(group),
+        let leads = |group: &RaftGroupName| {
+            if is_selected(*group) {
+                chosen == Some(region.name())
+            } else {
+                old.contains(group)
+            }
         };
         region.spec.leader_preference = GROUPS.into_iter().filter(leads).collect();
         Ok(region.spec.leader_preference != old)
@@ -311,6 +321,7 @@ async fn set_leader_preference(app: &App, args: &LeaderPreferenceArgs) -> Result
     for region in &regions {
         management.api().try_update_with(region.name(), edit).await?;
     }
+
     let groups = args.group.as_deref().unwrap_or("management and tenants");
     let location = match chosen {
         Some(region) => {
@@ -324,17 +335,20 @@ async fn set_leader_preference(app: &App, args: &LeaderPreferenceArgs) -> Result
 async fn remove(app: &App, args: &RemoveArgs) -> Result<()> {
     let management = app.management()?;
     let name = find(&management, &args.name_or_id).await?;
+
     let mut step = Step::start(app.output, &app.clock, &format!("remove {name}"));
     // "Not found" is a success: an earlier attempt has removed the server.
     let delete = async || management.api::<Server>().delete(&name).await.map(Progress::Done);
-    if !args.no_wait {
+    if args.no_wait {
+        delete().await?;
+    } else {
         let message = |waited: &str, error: &str| format!("{name} is still a member after {waited}: {error}");
         Wait::new(&mut step, args.timeout.timeout, message).poll(delete).await?;
-    } else {
-        delete().await?;
     }
+
     step.done("no longer a member; its process exits by itself");
     app.output.line(&format!("{name} removed"))?;
+
     if args.rotate_keys {
         let outcome = rotate_keys_after_removal(app, &name, args.timeout.timeout).await;
         return outcome.map_err(|error| error.with_hint("run `hanse server rotate-keys` to replace the keys"));
@@ -367,6 +381,7 @@ async fn rotate_keys(app: &App) -> Result<()> {
     let management = app.management()?;
     let path = format!("{}/keyrotation", api_path(&SERVERS, None, Some("removed")));
     let rotation: Reply<Rotation> = management.call(path, &json!({ "spec": {} })).await?;
+
     let servers = match rotation.status.removed_servers {
         0 => {
             return app
@@ -376,6 +391,7 @@ async fn rotate_keys(app: &App) -> Result<()> {
         1 => "1 removed server".to_owned(),
         count => format!("{count} removed servers"),
     };
+
     app.output
         .note("tenants' API servers now restart; issue new service account tokens afterwards");
     app.output.line(&format!("key rotation started for {servers}"))

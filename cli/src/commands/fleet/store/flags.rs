@@ -26,283 +26,327 @@ pub(super) enum FlagKind {
     FixedSwitch(&'static str),
 }
 
-/// Name, kind, default and description of each flag, in the order shown by `--help`.
-pub(super) const FLAGS: [(&str, FlagKind, &str, &str); 50] = [
-    ("name", FlagKind::Value, "default", "name of this member"),
-    (
-        "data-dir",
-        FlagKind::Value,
-        "",
-        "path to the data directory [default: <name>.etcd]",
-    ),
-    (
-        "listen-client-urls",
-        FlagKind::Value,
-        "http://localhost:2379",
-        "URLs to listen on for client traffic; unix:///PATH and unixs:///PATH (TLS) are Unix sockets",
-    ),
-    (
-        "advertise-client-urls",
-        FlagKind::Value,
-        "http://localhost:2379",
-        "URLs to advertise to clients",
-    ),
-    (
-        "listen-peer-urls",
-        FlagKind::Value,
-        "http://localhost:2380",
-        "URL to listen on for peer traffic (only one)",
-    ),
-    (
-        "initial-advertise-peer-urls",
-        FlagKind::Value,
-        "http://localhost:2380",
-        "URL to advertise to other members",
-    ),
-    (
-        "initial-cluster",
-        FlagKind::Value,
-        "",
-        "all members, as comma-separated name=URL pairs [default: only this member]",
-    ),
-    ("initial-cluster-state", FlagKind::Value, "new", "new or existing"),
-    (
-        "initial-cluster-token",
-        FlagKind::Value,
-        "etcd-cluster",
-        "token that distinguishes this cluster from others",
-    ),
-    (
-        "heartbeat-interval",
-        FlagKind::Value,
-        "100",
-        "milliseconds between heartbeats",
-    ),
-    (
-        "election-timeout",
-        FlagKind::Value,
-        "1000",
-        "milliseconds without a leader before an election",
-    ),
-    (
-        "snapshot-count",
-        FlagKind::Value,
-        "50000",
-        "number of recent log entries to retain",
-    ),
-    (
-        "auto-compaction-mode",
-        FlagKind::Value,
-        "periodic",
-        "periodic or revision",
-    ),
-    (
-        "auto-compaction-retention",
-        FlagKind::Value,
-        "0",
-        "history to retain: an age (hours, or such as 30m) or a number of revisions; 0 disables compaction",
-    ),
-    (
-        "cert-file",
-        FlagKind::Value,
-        "",
-        "server certificate for client connections",
-    ),
-    ("key-file", FlagKind::Value, "", "private key for --cert-file"),
-    (
-        "trusted-ca-file",
-        FlagKind::Value,
-        "",
-        "CA that verifies client certificates",
-    ),
-    (
-        "client-crl-file",
-        FlagKind::Value,
-        "",
-        "revocation list for client certificates (DER or PEM); reloaded when it changes",
-    ),
-    (
-        "client-cert-auth",
-        FlagKind::Switch,
-        "false",
-        "require client certificates",
-    ),
-    (
-        "peer-cert-file",
-        FlagKind::Value,
-        "",
-        "certificate for peer connections",
-    ),
-    ("peer-key-file", FlagKind::Value, "", "private key for --peer-cert-file"),
-    (
-        "peer-trusted-ca-file",
-        FlagKind::Value,
-        "",
-        "CA that verifies peer certificates",
-    ),
-    (
-        "peer-crl-file",
-        FlagKind::Value,
-        "",
-        "revocation list for peer certificates (DER or PEM); reloaded when it changes",
-    ),
-    (
-        "peer-client-cert-auth",
-        FlagKind::Switch,
-        "false",
-        "require peer certificates (always enforced with a peer CA)",
-    ),
-    ("log-level", FlagKind::Value, "info", "debug, info, warn or error"),
-    (
-        "logger",
-        FlagKind::Fixed("zap"),
-        "zap",
-        "logs are written as JSON lines",
-    ),
-    (
-        "log-format",
-        FlagKind::Fixed("json"),
-        "json",
-        "logs are written as JSON lines",
-    ),
-    (
-        "log-outputs",
-        FlagKind::Fixed("default stderr"),
-        "default",
-        "logs are written to standard error",
-    ),
-    (
-        "quota-backend-bytes",
-        FlagKind::Value,
-        "0",
-        "size of keys and history above which writes are rejected; 0 means 2 GiB, a negative value means no limit",
-    ),
-    (
-        "max-txn-ops",
-        FlagKind::Fixed("128"),
-        "128",
-        "maximum number of operations in a transaction",
-    ),
-    (
-        "max-request-bytes",
-        FlagKind::Fixed("1572864"),
-        "1572864",
-        "maximum size of a request",
-    ),
-    (
-        "pre-vote",
-        FlagKind::FixedSwitch("true"),
-        "true",
-        "run a pre-vote before each election",
-    ),
-    (
-        "strict-reconfig-check",
-        FlagKind::Switch,
-        "true",
-        "reject membership changes for 5s after a start; quorum is always protected",
-    ),
-    (
-        "enable-pprof",
-        FlagKind::FixedSwitch("false"),
-        "false",
-        "profiling is not supported",
-    ),
-    (
-        "auto-tls",
-        FlagKind::Switch,
-        "false",
-        "generate a self-signed certificate for client connections if none is given",
-    ),
-    (
-        "peer-auto-tls",
-        FlagKind::Switch,
-        "false",
-        "generate a self-signed certificate for peer connections if none is given",
-    ),
-    (
-        "force-new-cluster",
-        FlagKind::FixedSwitch("false"),
-        "false",
-        "not supported",
-    ),
-    (
-        "metrics",
-        FlagKind::Fixed("basic"),
-        "basic",
-        "level of detail of the metrics",
-    ),
-    (
-        "auth-token",
-        FlagKind::Fixed("simple"),
-        "simple",
-        "etcd's user authentication is not supported",
-    ),
-    ("proxy", FlagKind::Fixed("off"), "off", "not supported"),
-    (
-        "listen-metrics-urls",
-        FlagKind::Value,
-        "",
-        "additional URLs that serve metrics and health",
-    ),
-    (
-        "unsafe-no-fsync",
-        FlagKind::FixedSwitch("false"),
-        "false",
-        "every write is synced",
-    ),
-    (
-        "max-snapshots",
-        FlagKind::Fixed("5"),
-        "5",
-        "number of snapshot files to retain; this store keeps none",
-    ),
-    (
-        "max-wals",
-        FlagKind::Fixed("5"),
-        "5",
-        "number of WAL files to retain; this store uses --snapshot-count instead",
-    ),
-    (
-        "grpc-keepalive-min-time",
-        FlagKind::Fixed("5s"),
-        "5s",
-        "minimum interval between client pings",
-    ),
-    ("discovery-srv", FlagKind::Fixed(""), "", "not supported"),
-    (
-        "watch-progress-notify-interval",
-        FlagKind::Value,
-        "5s",
-        "interval between progress notifications to idle watches that request them (at least 100ms)",
-    ),
-    (
-        "feature-gates",
-        FlagKind::Value,
-        "",
-        "comma-separated Name=true|false pairs; only InitialCorruptCheck can be enabled",
-    ),
-    (
-        "experimental-initial-corrupt-check",
-        FlagKind::Switch,
-        "true",
-        "a starting member always verifies its checksums and compares its log position with its peers",
-    ),
-    (
-        "hanse-rejoin",
-        FlagKind::Switch,
-        "true",
-        "Hanse extension: a member that lost data automatically rejoins as a new member",
-    ),
+/// A flag of etcd that `hanse store` accepts.
+pub(super) struct Flag {
+    /// Name without the leading dashes.
+    pub(super) name: &'static str,
+    pub(super) kind: FlagKind,
+    pub(super) default: &'static str,
+    pub(super) description: &'static str,
+}
+
+/// The flags, in the order shown by `--help`.
+pub(super) static FLAGS: [Flag; 50] = [
+    Flag {
+        name: "name",
+        kind: FlagKind::Value,
+        default: "default",
+        description: "name of this member",
+    },
+    Flag {
+        name: "data-dir",
+        kind: FlagKind::Value,
+        default: "",
+        description: "path to the data directory [default: <name>.etcd]",
+    },
+    Flag {
+        name: "listen-client-urls",
+        kind: FlagKind::Value,
+        default: "http://localhost:2379",
+        description: "URLs to listen on for client traffic; unix:///PATH and unixs:///PATH (TLS) are Unix sockets",
+    },
+    Flag {
+        name: "advertise-client-urls",
+        kind: FlagKind::Value,
+        default: "http://localhost:2379",
+        description: "URLs to advertise to clients",
+    },
+    Flag {
+        name: "listen-peer-urls",
+        kind: FlagKind::Value,
+        default: "http://localhost:2380",
+        description: "URL to listen on for peer traffic (only one)",
+    },
+    Flag {
+        name: "initial-advertise-peer-urls",
+        kind: FlagKind::Value,
+        default: "http://localhost:2380",
+        description: "URL to advertise to other members",
+    },
+    Flag {
+        name: "initial-cluster",
+        kind: FlagKind::Value,
+        default: "",
+        description: "all members, as comma-separated name=URL pairs [default: only this member]",
+    },
+    Flag {
+        name: "initial-cluster-state",
+        kind: FlagKind::Value,
+        default: "new",
+        description: "new or existing",
+    },
+    Flag {
+        name: "initial-cluster-token",
+        kind: FlagKind::Value,
+        default: "etcd-cluster",
+        description: "token that distinguishes this cluster from others",
+    },
+    Flag {
+        name: "heartbeat-interval",
+        kind: FlagKind::Value,
+        default: "100",
+        description: "milliseconds between heartbeats",
+    },
+    Flag {
+        name: "election-timeout",
+        kind: FlagKind::Value,
+        default: "1000",
+        description: "milliseconds without a leader before an election",
+    },
+    Flag {
+        name: "snapshot-count",
+        kind: FlagKind::Value,
+        default: "50000",
+        description: "number of recent log entries to retain",
+    },
+    Flag {
+        name: "auto-compaction-mode",
+        kind: FlagKind::Value,
+        default: "periodic",
+        description: "periodic or revision",
+    },
+    Flag {
+        name: "auto-compaction-retention",
+        kind: FlagKind::Value,
+        default: "0",
+        description: "history to retain: an age (hours, or such as 30m) or a number of revisions; 0 disables compaction",
+    },
+    Flag {
+        name: "cert-file",
+        kind: FlagKind::Value,
+        default: "",
+        description: "server certificate for client connections",
+    },
+    Flag {
+        name: "key-file",
+        kind: FlagKind::Value,
+        default: "",
+        description: "private key for --cert-file",
+    },
+    Flag {
+        name: "trusted-ca-file",
+        kind: FlagKind::Value,
+        default: "",
+        description: "CA that verifies client certificates",
+    },
+    Flag {
+        name: "client-crl-file",
+        kind: FlagKind::Value,
+        default: "",
+        description: "revocation list for client certificates (DER or PEM); reloaded when it changes",
+    },
+    Flag {
+        name: "client-cert-auth",
+        kind: FlagKind::Switch,
+        default: "false",
+        description: "require client certificates",
+    },
+    Flag {
+        name: "peer-cert-file",
+        kind: FlagKind::Value,
+        default: "",
+        description: "certificate for peer connections",
+    },
+    Flag {
+        name: "peer-key-file",
+        kind: FlagKind::Value,
+        default: "",
+        description: "private key for --peer-cert-file",
+    },
+    Flag {
+        name: "peer-trusted-ca-file",
+        kind: FlagKind::Value,
+        default: "",
+        description: "CA that verifies peer certificates",
+    },
+    Flag {
+        name: "peer-crl-file",
+        kind: FlagKind::Value,
+        default: "",
+        description: "revocation list for peer certificates (DER or PEM); reloaded when it changes",
+    },
+    Flag {
+        name: "peer-client-cert-auth",
+        kind: FlagKind::Switch,
+        default: "false",
+        description: "require peer certificates (always enforced with a peer CA)",
+    },
+    Flag {
+        name: "log-level",
+        kind: FlagKind::Value,
+        default: "info",
+        description: "debug, info, warn or error",
+    },
+    Flag {
+        name: "logger",
+        kind: FlagKind::Fixed("zap"),
+        default: "zap",
+        description: "logs are written as JSON lines",
+    },
+    Flag {
+        name: "log-format",
+        kind: FlagKind::Fixed("json"),
+        default: "json",
+        description: "logs are written as JSON lines",
+    },
+    Flag {
+        name: "log-outputs",
+        kind: FlagKind::Fixed("default stderr"),
+        default: "default",
+        description: "logs are written to standard error",
+    },
+    Flag {
+        name: "quota-backend-bytes",
+        kind: FlagKind::Value,
+        default: "0",
+        description: "size of keys and history above which writes are rejected; 0 means 2 GiB, a negative value means no limit",
+    },
+    Flag {
+        name: "max-txn-ops",
+        kind: FlagKind::Fixed("128"),
+        default: "128",
+        description: "maximum number of operations in a transaction",
+    },
+    Flag {
+        name: "max-request-bytes",
+        kind: FlagKind::Fixed("1572864"),
+        default: "1572864",
+        description: "maximum size of a request",
+    },
+    Flag {
+        name: "pre-vote",
+        kind: FlagKind::FixedSwitch("true"),
+        default: "true",
+        description: "run a pre-vote before each election",
+    },
+    Flag {
+        name: "strict-reconfig-check",
+        kind: FlagKind::Switch,
+        default: "true",
+        description: "reject membership changes for 5s after a start; quorum is always protected",
+    },
+    Flag {
+        name: "enable-pprof",
+        kind: FlagKind::FixedSwitch("false"),
+        default: "false",
+        description: "profiling is not supported",
+    },
+    Flag {
+        name: "auto-tls",
+        kind: FlagKind::Switch,
+        default: "false",
+        description: "generate a self-signed certificate for client connections if none is given",
+    },
+    Flag {
+        name: "peer-auto-tls",
+        kind: FlagKind::Switch,
+        default: "false",
+        description: "generate a self-signed certificate for peer connections if none is given",
+    },
+    Flag {
+        name: "force-new-cluster",
+        kind: FlagKind::FixedSwitch("false"),
+        default: "false",
+        description: "not supported",
+    },
+    Flag {
+        name: "metrics",
+        kind: FlagKind::Fixed("basic"),
+        default: "basic",
+        description: "level of detail of the metrics",
+    },
+    Flag {
+        name: "auth-token",
+        kind: FlagKind::Fixed("simple"),
+        default: "simple",
+        description: "etcd's user authentication is not supported",
+    },
+    Flag {
+        name: "proxy",
+        kind: FlagKind::Fixed("off"),
+        default: "off",
+        description: "not supported",
+    },
+    Flag {
+        name: "listen-metrics-urls",
+        kind: FlagKind::Value,
+        default: "",
+        description: "additional URLs that serve metrics and health",
+    },
+    Flag {
+        name: "unsafe-no-fsync",
+        kind: FlagKind::FixedSwitch("false"),
+        default: "false",
+        description: "every write is synced",
+    },
+    Flag {
+        name: "max-snapshots",
+        kind: FlagKind::Fixed("5"),
+        default: "5",
+        description: "number of snapshot files to retain; this store keeps none",
+    },
+    Flag {
+        name: "max-wals",
+        kind: FlagKind::Fixed("5"),
+        default: "5",
+        description: "number of WAL files to retain; this store uses --snapshot-count instead",
+    },
+    Flag {
+        name: "grpc-keepalive-min-time",
+        kind: FlagKind::Fixed("5s"),
+        default: "5s",
+        description: "minimum interval between client pings",
+    },
+    Flag {
+        name: "discovery-srv",
+        kind: FlagKind::Fixed(""),
+        default: "",
+        description: "not supported",
+    },
+    Flag {
+        name: "watch-progress-notify-interval",
+        kind: FlagKind::Value,
+        default: "5s",
+        description: "interval between progress notifications to idle watches that request them (at least 100ms)",
+    },
+    Flag {
+        name: "feature-gates",
+        kind: FlagKind::Value,
+        default: "",
+        description: "comma-separated Name=true|false pairs; only InitialCorruptCheck can be enabled",
+    },
+    Flag {
+        name: "experimental-initial-corrupt-check",
+        kind: FlagKind::Switch,
+        default: "true",
+        description: "a starting member always verifies its checksums and compares its log position with its peers",
+    },
+    Flag {
+        name: "hanse-rejoin",
+        kind: FlagKind::Switch,
+        default: "true",
+        description: "Hanse extension: a member that lost data automatically rejoins as a new member",
+    },
 ];
 
 pub(super) fn usage_error(message: impl std::fmt::Display) -> Error {
     Error::usage(message.to_string()).with_hint("run `hanse store --help` to list the supported flags")
 }
 
-fn find_flag(name: &str) -> Option<&'static (&'static str, FlagKind, &'static str, &'static str)> {
+fn find_flag(name: &str) -> Option<&'static Flag> {
     let renamed = RENAMED_FLAGS.iter().find(|(old, _)| *old == name);
     let name = renamed.map_or(name, |(_, current)| current);
-    FLAGS.iter().find(|flag| flag.0 == name)
+    FLAGS.iter().find(|flag| flag.name == name)
 }
 
 /// Parses a boolean as Go's `strconv.ParseBool` does.
@@ -344,7 +388,7 @@ fn is_service_link(variable: &str) -> bool {
 }
 
 fn set(values: &mut BTreeMap<&'static str, String>, name: &str, value: &str, display_name: &str) -> Result<()> {
-    let Some((name, kind, ..)) = find_flag(name) else {
+    let Some(Flag { name, kind, .. }) = find_flag(name) else {
         return Err(usage_error(format!("{display_name} is not supported by hanse store")));
     };
     let value = match (kind, parse_bool(value)) {
@@ -352,6 +396,7 @@ fn set(values: &mut BTreeMap<&'static str, String>, name: &str, value: &str, dis
         (FlagKind::Switch | FlagKind::FixedSwitch(_), Some(false)) => "false",
         _ => value,
     };
+
     let valid = match kind {
         FlagKind::Fixed(accepted) => value == *accepted || accepted.split(' ').any(|word| word == value),
         FlagKind::FixedSwitch(accepted) => value == *accepted,
@@ -367,6 +412,7 @@ fn set(values: &mut BTreeMap<&'static str, String>, name: &str, value: &str, dis
             "{display_name} cannot be {value:?}: hanse store supports only {accepted:?}"
         )));
     }
+
     values.insert(name, value.to_owned());
     Ok(())
 }
@@ -376,7 +422,8 @@ pub(super) fn read_flags(
     args: &[String],
     variables: impl Iterator<Item = (String, String)>,
 ) -> Result<BTreeMap<&'static str, String>> {
-    let mut values = FLAGS.iter().map(|flag| (flag.0, flag.2.to_owned())).collect();
+    let mut values = FLAGS.iter().map(|flag| (flag.name, flag.default.to_owned())).collect();
+
     for (name, value) in variables {
         let Some(flag) = name.strip_prefix(ENV_PREFIX) else {
             continue;
@@ -386,6 +433,7 @@ pub(super) fn read_flags(
         }
         set(&mut values, &flag.to_lowercase().replace('_', "-"), &value, &name)?;
     }
+
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let Some(flag) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')) else {
@@ -396,19 +444,19 @@ pub(super) fn read_flags(
             None => (flag, None),
         };
         let display_name = format!("--{name}");
-        let is_switch = matches!(
-            find_flag(name),
-            Some((_, FlagKind::Switch | FlagKind::FixedSwitch(_), ..))
-        );
+
+        let takes_value = find_flag(name).is_some_and(|flag| matches!(flag.kind, FlagKind::Value | FlagKind::Fixed(_)));
         let value = match inline_value {
             Some(value) => value,
-            None if is_switch || find_flag(name).is_none() => "true".to_owned(),
-            None => args
+            None if takes_value => args
                 .next()
                 .cloned()
                 .ok_or_else(|| usage_error(format!("{display_name} needs a value")))?,
+            None => "true".to_owned(),
         };
+
         set(&mut values, name, &value, &display_name)?;
     }
+
     Ok(values)
 }

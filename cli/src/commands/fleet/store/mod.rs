@@ -4,8 +4,8 @@
 
 mod flags;
 
-use self::flags::{FLAGS, FlagKind, check_feature_gates, read_flags, usage_error};
-use crate::daemon::runtime;
+use self::flags::{FLAGS, Flag, FlagKind, check_feature_gates, read_flags, usage_error};
+use crate::daemon::async_runtime;
 use crate::output::Output;
 use hanse_api::duration::parse_duration;
 use hanse_base::supervisor::error_chain;
@@ -55,14 +55,13 @@ fn client_url(flag: &str, text: &str) -> Result<ClientListen> {
         .trim()
         .split_once("://")
         .ok_or_else(|| invalid("needs a scheme, such as http://127.0.0.1:2379"))?;
-    let (tls, socket) = match scheme {
-        "http" => (false, false),
-        "https" => (true, false),
-        "unix" => (false, true),
-        "unixs" => (true, true),
+    let tls = match scheme {
+        "http" | "unix" => false,
+        "https" | "unixs" => true,
         _ => return Err(invalid("must use the scheme http, https, unix or unixs")),
     };
-    if socket {
+
+    if matches!(scheme, "unix" | "unixs") {
         // As in etcd, the host part of the URL is the start of a relative path.
         let path = PathBuf::from(rest);
         return match path.file_name() {
@@ -73,6 +72,7 @@ fn client_url(flag: &str, text: &str) -> Result<ClientListen> {
             None => Err(invalid("needs a path, such as unix:///run/store.sock")),
         };
     }
+
     let address = rest.trim_end_matches('/');
     let port = address.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
     match port {
@@ -100,6 +100,14 @@ impl FlagValues {
         self.0.get(flag).map_or("", String::as_str)
     }
 
+    /// Returns the path that `flag` names, unless it is empty.
+    fn path(&self, flag: &str) -> Option<PathBuf> {
+        match self.get(flag) {
+            "" => None,
+            path => Some(PathBuf::from(path)),
+        }
+    }
+
     fn millis(&self, flag: &str) -> Result<Duration> {
         let number: u64 = self.number(flag)?;
         if number == 0 {
@@ -117,20 +125,16 @@ impl FlagValues {
 
     fn tls(&self, prefix: &str, auth_flag: &str) -> Result<Option<TlsFiles>> {
         let flag = |name: &str| format!("{prefix}{name}");
-        let file = |name: &str| {
-            Some(self.get(&flag(name)))
-                .filter(|file| !file.is_empty())
-                .map(PathBuf::from)
-        };
+        let file = |name: &str| self.path(&flag(name));
+
         let ca = file("trusted-ca-file");
         let crl_flag = if prefix.is_empty() {
             "client-crl-file"
         } else {
             "peer-crl-file"
         };
-        let crl = Some(self.get(crl_flag))
-            .filter(|file| !file.is_empty())
-            .map(PathBuf::from);
+        let crl = self.path(crl_flag);
+
         if crl.is_some() && (ca.is_none() || file("cert-file").is_none()) {
             return Err(usage_error(format!(
                 "--{crl_flag} requires --{} and --{}: without them, clients do not present certificates",
@@ -144,6 +148,7 @@ impl FlagValues {
                 flag("trusted-ca-file")
             )));
         }
+
         match (file("cert-file"), file("key-file")) {
             (Some(cert), Some(key)) => Ok(Some(TlsFiles { cert, key, ca, crl })),
             (None, None) => Ok(None),
@@ -201,6 +206,7 @@ impl FlagValues {
         let name = self.get("name");
         let own = self.get("initial-advertise-peer-urls");
         let own_url = single_url("initial-advertise-peer-urls", own)?;
+
         let listed = self.get("initial-cluster");
         let mut members = Vec::new();
         for entry in listed.split(',').filter(|entry| !entry.is_empty()) {
@@ -224,12 +230,14 @@ impl FlagValues {
                 address: own_url.address.clone(),
             });
         }
+
         let names: std::collections::BTreeSet<_> = members.iter().map(|peer| &peer.name).collect();
         if names.len() != members.len() {
             return Err(usage_error(
                 "--initial-cluster lists a member twice: only one peer URL per member is supported",
             ));
         }
+
         let local_member = members.iter().find(|peer| peer.name == name);
         match local_member {
             Some(local_member) if local_member.address == own_url.address => Ok((members, own_url.tls)),
@@ -313,24 +321,28 @@ impl FlagValues {
                 "--election-timeout must be at least five times --heartbeat-interval",
             ));
         }
+
         check_feature_gates(self.get("feature-gates"))?;
         let (members, secure) = self.members()?;
         let client_tls = match self.tls("", "client-cert-auth")? {
             Some(files) => Some(ClientTls::Files(files)),
-            None => (self.get("auto-tls") == "true").then_some(ClientTls::Auto),
+            None if self.get("auto-tls") == "true" => Some(ClientTls::Auto),
+            None => None,
         };
         let (peer_listen, peer_tls) = self.peers(secure)?;
+
         let state = self.get("initial-cluster-state");
         if state != "new" && state != "existing" {
             return Err(usage_error(format!(
                 "--initial-cluster-state must be new or existing, found {state:?}"
             )));
         }
+
         let name = self.get("name");
-        let data_dir = match self.get("data-dir") {
-            "" => PathBuf::from(format!("{name}.etcd")),
-            value => PathBuf::from(value),
-        };
+        let data_dir = self
+            .path("data-dir")
+            .unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
+
         Ok(StoreConfig {
             name: name.to_owned(),
             data_dir,
@@ -379,8 +391,14 @@ fn help() -> String {
          can also be set as an environment variable, such as ETCD_DATA_DIR for --data-dir. Unlisted etcd flags are \
          rejected.\n\n"
             .to_owned();
-    for (name, form, default, description) in FLAGS {
-        let only = match form {
+    for Flag {
+        name,
+        kind,
+        default,
+        description,
+    } in &FLAGS
+    {
+        let only = match kind {
             FlagKind::Fixed(_) | FlagKind::FixedSwitch(_) => "; cannot be changed",
             FlagKind::Value | FlagKind::Switch => "",
         };
@@ -424,11 +442,13 @@ pub(crate) fn run(args: &[String], output: &Output) -> Result<()> {
         Some("help" | "h") => return output.print(&help()),
         _ => {}
     }
+
     let values = FlagValues(read_flags(args, std::env::vars())?);
     let config = values.config()?;
+
     with_log_level(values.get("log-level"), args)?;
     logging::init(Format::Json);
-    let outcome = runtime()?.block_on(run_store(config));
+    let outcome = async_runtime()?.block_on(run_store(config));
     outcome.map_err(|e| Error::failed(error_chain(&e)))
 }
 

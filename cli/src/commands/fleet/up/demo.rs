@@ -67,6 +67,7 @@ impl Sample {
 pub(super) async fn apply(app: &App, management: &ManagementClient, regions: &[String]) -> Result<()> {
     let mut step = Step::start(app.output, &app.clock, "demo data");
     let samples = samples(regions)?;
+
     // A real user or team with the name of a sample would gain its roles, so check before the first write.
     for sample in samples.iter().filter(|sample| has_label(&sample.metadata)) {
         let found = sample.api::<AnyObject>(management).get(sample.name()).await?;
@@ -80,11 +81,15 @@ pub(super) async fn apply(app: &App, management: &ManagementClient, regions: &[S
             return Err(Error::new(ErrorClass::Conflict, message).with_hint(hint));
         }
     }
+
     let mut written = 0_usize;
     for (index, sample) in samples.iter().enumerate() {
         step.set_status(&format!("{} of {}: {}", index + 1, samples.len(), sample.name()));
-        written += usize::from(sample.write(management).await?);
+        if sample.write(management).await? {
+            written += 1;
+        }
     }
+
     step.done(&match written {
         0 => "already present".to_owned(),
         _ => format!("{written} of {} objects added", samples.len()),

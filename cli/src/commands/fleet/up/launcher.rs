@@ -67,6 +67,18 @@ fn should_run(vci: &VirtualClusterInstance) -> bool {
     !matches!(tenant::phase(vci), "Sleeping" | "Terminating" | "Failed") && vci.status.reason != "NoClusterFits"
 }
 
+/// A gateway that is not yet known to be ready.
+struct PendingGateway {
+    region: String,
+    http: HttpClient,
+    /// Log file of its server.
+    log: PathBuf,
+}
+
+fn region_names(gateways: &[PendingGateway]) -> String {
+    Vec::from_iter(gateways.iter().map(|gateway| gateway.region.as_str())).join(", ")
+}
+
 /// Starts the parts of an installation and waits for them to become ready.
 pub(crate) struct Launcher<'a> {
     app: &'a App,
@@ -109,50 +121,57 @@ impl<'a> Launcher<'a> {
         let mut waiting = Vec::new();
         for (region, service) in regions.iter().zip(&services) {
             let http = HttpClient::new(BaseUrl::parse(&region.url())?, &ca, None, self.app.clock.clone())?;
-            waiting.push((region.name.clone(), http, service.log.clone()));
+            waiting.push(PendingGateway {
+                region: region.name.clone(),
+                http,
+                log: service.log.clone(),
+            });
         }
 
         let clock = &self.app.clock;
         let deadline = clock.mono() + SERVERS_TIMEOUT;
-        let names = |all: &[(String, _, _)]| Vec::from_iter(all.iter().map(|(name, ..)| name.as_str())).join(", ");
         let mut last_reason = String::new();
         let ready = Wait::new(&mut step, SERVERS_TIMEOUT, |waited, _| {
             format!("servers not ready after {waited}")
         })
         .poll(async || {
             let mut left = Vec::new();
-            for (name, http, log) in std::mem::take(&mut waiting) {
+            for gateway in std::mem::take(&mut waiting) {
                 // Exclude the agents check, because the agents may not have been started yet.
-                if let Err(reason) = check_ready(&http, "/readyz?exclude=agents").await {
+                if let Err(reason) = check_ready(&gateway.http, "/readyz?exclude=agents").await {
                     last_reason = reason;
-                    left.push((name, http, log));
+                    left.push(gateway);
                 }
             }
             if left.is_empty() {
                 return Ok(Progress::Done(()));
             }
             waiting = left;
+
             let mut exited = 0;
             for one in &mut started {
                 let Err(error) = one.ensure_running() else { continue };
                 exited += 1;
                 let undecided = !one.region().is_empty() && exited < regions.len() && clock.mono() < deadline;
                 match self.is_removed(one.region()).await {
-                    Some(true) => waiting.retain(|(name, ..)| name != one.region()),
+                    Some(true) => waiting.retain(|gateway| gateway.region != one.region()),
                     // A removed server may exit before the others have elected a leader that can confirm the removal.
                     None if undecided => {}
                     Some(false) | None => return Err(error),
                 }
             }
-            Ok(Progress::Polling(format!("waiting for {}", names(&waiting))))
+
+            Ok(Progress::Polling(format!("waiting for {}", region_names(&waiting))))
         });
         ready.await.map_err(|error| match (error.kind(), waiting.first()) {
-            (ErrorClass::TimedOut, Some((.., log))) => {
-                Error::new(error.kind(), format!("{error}: {} ({last_reason})", names(&waiting)))
-                    .with_hint(format!("see the first server's log at {}", log.display()))
-            }
+            (ErrorClass::TimedOut, Some(first)) => Error::new(
+                error.kind(),
+                format!("{error}: {} ({last_reason})", region_names(&waiting)),
+            )
+            .with_hint(format!("see the first server's log at {}", first.log.display())),
             _ => error,
         })?;
+
         step.done(&start_summary(regions.len(), newly_started));
         Ok(())
     }
@@ -194,6 +213,7 @@ impl<'a> Launcher<'a> {
             if waiting.is_empty() {
                 return Ok(Progress::Done(()));
             }
+
             started.iter_mut().try_for_each(StartedService::ensure_running)?;
             if let Some(region) = waiting
                 .iter()
@@ -211,6 +231,7 @@ impl<'a> Launcher<'a> {
             }
             _ => error,
         })?;
+
         for region in regions {
             // The one-time token has been used.
             files::remove(&generate::enrolment_token(layout, &region.name))?;
@@ -229,6 +250,7 @@ impl<'a> Launcher<'a> {
         for region in regions {
             let http = HttpClient::new(BaseUrl::parse(&region.url())?, &ca, None, self.app.clock.clone())?;
             let server = Service::in_region(&self.installation.layout, &region.name, Role::Server);
+
             let message = |waited: &str, reason: &str| {
                 format!("the server of {} is not ready after {waited}: {reason}", region.name)
             };
@@ -238,6 +260,7 @@ impl<'a> Launcher<'a> {
                     let Err(reason) = check_ready(&http, "/readyz").await else {
                         return Ok(Progress::Done(()));
                     };
+
                     if server.running().is_none() && self.is_removed(&region.name).await == Some(true) {
                         let text = "no longer has a server: it was removed from the installation";
                         self.app.output.note(&format!("region {} {text}", region.name));
@@ -311,9 +334,10 @@ impl<'a> Launcher<'a> {
                 let groups = self.management.api::<StoreGroup>().list().await?;
                 let mut missing = self.installation.plan.regions.clone();
                 missing.retain(|name| !groups.iter().any(|g| g.name() == name && g.status.established));
-                Ok(match missing.is_empty() {
-                    true => Progress::Done(()),
-                    false => Progress::Polling(missing.join(", ")),
+                Ok(if missing.is_empty() {
+                    Progress::Done(())
+                } else {
+                    Progress::Polling(missing.join(", "))
                 })
             })
             .await
@@ -383,7 +407,9 @@ impl<'a> Launcher<'a> {
             {
                 Ok(()) => {
                     step.done("API server is ready");
-                    ready_tenants.extend((project == DEFAULT_PROJECT).then(|| name.to_owned()));
+                    if project == DEFAULT_PROJECT {
+                        ready_tenants.push(name.to_owned());
+                    }
                 }
                 Err(error) => {
                     drop(step);

@@ -53,18 +53,21 @@ pub(crate) async fn up(app: &App, args: &UpArgs) -> Result<()> {
     let is_new = !layout.home().exists();
     let location = tools::check(&layout, ToolSearch::from_env(None))?;
     preflight::run(&layout, &plan, &*app.clock).await?;
+
     let prepared = prepare(app, &layout, &plan, existing).await;
     if prepared.is_err() && is_new {
         // Nothing has started yet, so leave the machine as it was.
         cleanup::remove_all(&layout)?;
     }
     let (installation, lock) = prepared?;
+
     if let Some(location) = location {
         tools::save(&layout, &location)?;
     }
     let note = |text: &str| app.output.note(text);
     allow_outbound::apply(&installation, &args.allow_outbound, &*app.clock, note).await?;
     exec_on_host::apply(&installation, args.exec_on_host, &*app.clock, note).await?;
+
     let regions = installation.plan.regions();
     let launcher = Launcher::new(app, &installation, &lock)?;
     launcher.start_servers(&regions).await?;
@@ -72,6 +75,7 @@ pub(crate) async fn up(app: &App, args: &UpArgs) -> Result<()> {
     if let Err(error) = real_nodes::apply(&layout, real_nodes::Action::Boot).await {
         note(&format!("{error}; to replace it, run `hanse node delete`"));
     }
+
     let login = log_in(&installation)?;
     launcher.ensure_templates().await?;
     if !existing
@@ -84,6 +88,7 @@ pub(crate) async fn up(app: &App, args: &UpArgs) -> Result<()> {
     if args.demo {
         demo::apply(app, &launcher.management, &installation.plan.regions).await?;
     }
+
     let took = format_duration(app.clock.mono().saturating_sub(start));
     app.output
         .line(&summary(&installation.plan, suggested.as_deref(), &took))?;
@@ -99,6 +104,7 @@ fn resolve_plan(layout: &Layout, args: &UpArgs) -> Result<(Plan, bool)> {
             .unwrap_or_else(|| DEFAULT_REGIONS.map(str::to_owned).to_vec());
         return Ok((Plan::new(&regions, args.address_block.unwrap_or(0))?, false));
     };
+
     let plan = installation.plan;
     let mismatch = |setting: &str, actual: &str, requested: &str| {
         Error::usage(format!(
@@ -107,40 +113,39 @@ fn resolve_plan(layout: &Layout, args: &UpArgs) -> Result<(Plan, bool)> {
         ))
         .with_hint("omit the flag, or create another installation with --home DIR and --address-block N")
     };
-    match &args.regions {
-        Some(requested) if *requested != plan.regions => {
-            return Err(mismatch("the regions", &plan.regions.join(","), &requested.join(",")));
-        }
-        Some(_) | None => {}
+    if let Some(requested) = &args.regions
+        && *requested != plan.regions
+    {
+        return Err(mismatch("the regions", &plan.regions.join(","), &requested.join(",")));
     }
-    match args.address_block {
-        Some(requested) if requested != plan.address_block => Err(mismatch(
-            "the address block",
-            &plan.address_block.to_string(),
-            &requested.to_string(),
-        )),
-        Some(_) | None => Ok((plan, true)),
+    if let Some(requested) = args.address_block
+        && requested != plan.address_block
+    {
+        let actual = plan.address_block.to_string();
+        return Err(mismatch("the address block", &actual, &requested.to_string()));
     }
+    Ok((plan, true))
 }
 
 async fn prepare(app: &App, layout: &Layout, plan: &Plan, existing: bool) -> Result<(Installation, InstallationLock)> {
-    files::create_dir(layout.home(), true)?;
+    files::create_private_dir(layout.home())?;
     let lock = InstallationLock::acquire(layout, &*app.clock).await?;
+
     let step = Step::start(app.output, &app.clock, "configuration");
     let installation = match Installation::load(layout)? {
         Some(installation) => {
             generate::write_missing_configs(&installation)?;
             installation
         }
-        None => generate::generate(
-            layout,
-            plan,
-            &GenerateDeps {
+        None => {
+            let deps = GenerateDeps {
                 rng: &*app.rng,
                 now: app.clock.wall(),
-            },
-        )?,
+            };
+            generate::generate(layout, plan, &deps)?
+        }
     };
+
     let state = if existing { "found in" } else { "created in" };
     step.done(&format!("{state} {}", layout.home().display()));
     Ok((installation, lock))
@@ -167,6 +172,7 @@ fn summary(plan: &Plan, tenant: Option<&str>, took: &str) -> String {
         plan.regions.join(", "),
         plan.url(),
     );
+
     let mut line = |command: &str, comment: &str| text.push_str(&format!("  {command:<34} # {comment}\n"));
     match tenant {
         Some(name) => line(&format!("hanse connect {name}"), "point kubectl at a tenant cluster"),
@@ -176,6 +182,7 @@ fn summary(plan: &Plan, tenant: Option<&str>, took: &str) -> String {
         ),
     }
     line("kubectl get nodes", "list its nodes, once connected");
+
     let elsewhere = plan.regions.get(1).map(|region| format!(" --region {region}"));
     let another = format!("hanse create team-b{}", elsewhere.unwrap_or_default());
     line(&another, "create another tenant cluster");
@@ -188,6 +195,7 @@ fn summary(plan: &Plan, tenant: Option<&str>, took: &str) -> String {
         );
     }
     line("hanse down", "stop everything (--delete also removes the data)");
+
     text.truncate(text.trim_end().len());
     text
 }

@@ -56,13 +56,18 @@ pub(super) async fn claims(app: &App, args: &ScopeArgs) -> Result<()> {
 pub(super) async fn pools(app: &App, args: &ScopeArgs) -> Result<()> {
     let mut sets = tenant::list_in::<PoolSet>(app.management()?.api_of(&NODE_POOL_SETS), args.project()).await?;
     sets.retain(|set| !set.status.pools.is_empty());
-    let mut table = Table::new(&[&["PROJECT", "TENANT"][..], &POOL_HEADERS[..]].concat());
+
+    let mut headers = vec!["PROJECT", "TENANT"];
+    headers.extend(POOL_HEADERS);
+    let mut table = Table::new(&headers);
     for set in &sets {
         for pool in &set.status.pools {
-            let owner = vec![objects::project(&set.metadata).to_owned(), set.metadata.name.clone()];
-            table.row([owner, tables::pool_cells(pool)].concat());
+            let mut row = vec![objects::project(&set.metadata).to_owned(), set.metadata.name.clone()];
+            row.extend(tables::pool_cells(pool));
+            table.row(row);
         }
     }
+
     let if_empty = "no node pools found; declare them in privateNodes.autoNodes, as the template gpu does";
     app.output.list(args.output.output, &sets, &table.or_note(if_empty))
 }
@@ -72,6 +77,7 @@ pub(super) async fn types(app: &App, args: &ScopeArgs) -> Result<()> {
     let management = app.management()?;
     let project = &args.project.project;
     let format = args.output.output;
+
     let mut types: Vec<Served<NodeType>> = if args.all_projects {
         management.api::<NodeType>().list().await?
     } else {
@@ -80,6 +86,7 @@ pub(super) async fn types(app: &App, args: &ScopeArgs) -> Result<()> {
         management.fetch::<ProjectNodeTypes>(&subresource).await?.node_types
     };
     types.sort_by(|a, b| (&a.spec.provider_ref, a.spec.cost).cmp(&(&b.spec.provider_ref, b.spec.cost)));
+
     let table = type_table(&types, app.clock.wall(), format == Format::Wide);
     let if_empty = "no node types found; an administrator can add a NodeProvider, or allow its types in the project";
     app.output.list(format, &types, &table.or_note(if_empty))
@@ -100,14 +107,18 @@ fn type_table(types: &[Served<NodeType>], now: Timestamp, wide: bool) -> Table {
         headers.extend(["REGION", "NVLINK"]);
     }
     let has_devices = types.iter().any(|node_type| !node_type.spec.devices.is_empty());
-    headers.extend(has_devices.then_some("DEVICES"));
+    if has_devices {
+        headers.push("DEVICES");
+    }
     headers.push("STATUS");
+
     let mut table = Table::new(&headers);
     for node_type in types {
         let spec = &node_type.spec;
         let status = &node_type.status;
         let property = |key| tables::property(&spec.properties, key);
         let claimed = status.capacity.claimed;
+
         let mut row = vec![
             node_type.metadata.name.clone(),
             tables::property(&spec.resources, "cpu"),
@@ -124,10 +135,13 @@ fn type_table(types: &[Served<NodeType>], now: Timestamp, wide: bool) -> Table {
                 None => claimed.to_string(),
             },
         ];
+
         if wide {
             row.extend([property(REGION), property(NVLINK_DOMAIN)]);
         }
-        row.extend(has_devices.then(|| devices::describe(&spec.devices)));
+        if has_devices {
+            row.push(devices::describe(&spec.devices));
+        }
         row.push(match status.unavailable_until.filter(|until| *until > now) {
             Some(until) => format!("no capacity until {until}"),
             None if status.conditions.iter().any(|c| c.reason == ALL_CLAIMED) => "all claimed".to_owned(),

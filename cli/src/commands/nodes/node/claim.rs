@@ -82,12 +82,15 @@ async fn require(management: &ManagementClient, args: &ClaimArgs) -> Result<Serv
     if let Some(claim) = claims.get(name).await? {
         return Ok(claim);
     }
+
     let all = tenant::list_in(claims, Some(project)).await?;
-    let error = Error::not_found(format!("there is no node claim {name:?} in project {project:?}"));
-    Err(error.with_hint(match name_list(&all) {
-        existing if existing.is_empty() => "it has no claims; use --project NAME for another project".to_owned(),
-        existing => format!("the node claims are: {existing}"),
-    }))
+    let existing = name_list(&all);
+    let hint = if existing.is_empty() {
+        "it has no claims; use --project NAME for another project".to_owned()
+    } else {
+        format!("the node claims are: {existing}")
+    };
+    Err(Error::not_found(format!("there is no node claim {name:?} in project {project:?}")).with_hint(hint))
 }
 
 /// Follows `claim` until `is_done` is true for it, and shows progress in `step`. Returns `None` once it is gone.
@@ -130,9 +133,11 @@ pub(super) async fn get(app: &App, args: &GetArgs) -> Result<()> {
 pub(super) async fn logs(app: &App, args: &ClaimArgs) -> Result<()> {
     let management = app.management()?;
     let claim = require(&management, args).await?;
+
     let object = path(&NODE_CLAIMS, claim.metadata.namespace.as_deref(), Some(&args.name));
     let reply = management.send(&HttpRequest::get(format!("{object}/log"))).await?;
     let log = management.check_status(reply)?.body;
+
     if log.is_empty() {
         app.output
             .note("the log is empty; `hanse node get` shows what the claim waits for");
@@ -145,6 +150,7 @@ pub(super) async fn power(app: &App, args: &PowerArgs) -> Result<()> {
     let management = app.management()?;
     let name = &args.claim.name;
     let claim = require(&management, &args.claim).await?;
+
     let request = |claim: &mut NodeClaim| match args.action {
         PowerAction::On => claim.spec.power.state = DesiredPower::On,
         PowerAction::Off => claim.spec.power.state = DesiredPower::Off,
@@ -155,6 +161,7 @@ pub(super) async fn power(app: &App, args: &PowerArgs) -> Result<()> {
         .project(&args.claim.project.project)
         .update_with(name, request)
         .await?;
+
     let (phase, done) = match args.action {
         PowerAction::On => ("Available", "powered on"),
         PowerAction::Off => ("Off", "powered off"),
@@ -168,12 +175,14 @@ pub(super) async fn power(app: &App, args: &PowerArgs) -> Result<()> {
         let has_begun = !current.metadata.annotations.contains_key(ANNOTATION_REBOOT);
         current.status.release.is_some() || (has_begun && (has_failed(current) || current.status.phase == phase))
     };
+
     let mut step = Step::start(app.output, &app.clock, &format!("machine {name}"));
     let current = wait(&management, &claim, &mut step, args.timeout.timeout, is_done).await?;
     let current = current.ok_or_else(|| Error::failed(format!("node claim {name} was deleted meanwhile")))?;
     if has_failed(&current) {
         return Err(Error::failed(sanitize(tables::message(&current))));
     }
+
     step.done(done);
     app.output.line(&format!("{name} {done}"))
 }
@@ -183,18 +192,22 @@ pub(super) async fn release(app: &App, args: &ReleaseArgs) -> Result<()> {
     let management = app.management()?;
     let name = &args.claim.name;
     let claim = require(&management, &args.claim).await?;
-    let namespace = claim.metadata.namespace.as_deref();
+
     let warning = format!("this evicts the pods of {name}, and releases the machine with its local disks");
     args.confirm.ask(app, &warning, "node", name)?;
+
+    let namespace = claim.metadata.namespace.as_deref();
     let deleted = management.api::<NodeClaim>().within(namespace).delete(name).await?;
     if !claim.status.pool.is_empty() {
         let pool = &claim.status.pool;
         app.output
             .note(&format!("pool {pool} replaces the node if it is still needed"));
     }
+
     if deleted.is_some() && args.no_wait {
         return app.output.line(&format!("{name} is being released"));
     }
+
     let mut step = Step::start(app.output, &app.clock, &format!("node {name}"));
     wait(&management, &claim, &mut step, args.timeout.timeout, |_| false).await?;
     step.done("released");
@@ -212,6 +225,7 @@ pub(super) fn describe(claim: &NodeClaim, now: Timestamp, paint: Painter) -> Str
             out.push_str(&format!("{:<13} {value}\n", format!("{key}:")));
         }
     };
+
     line("Name", &claim.metadata.name);
     line("Project", objects::project(&claim.metadata));
     line("Tenant", &spec.v_cluster_ref);
@@ -223,6 +237,7 @@ pub(super) fn describe(claim: &NodeClaim, now: Timestamp, paint: Painter) -> Str
     line("Provider", &spec.provider_ref);
     line("Type", &tables::node_type(claim));
     line("Profile", &spec.profile_ref);
+
     if let Some(machine) = &status.allocation {
         line("Resources", &tables::pairs(&machine.resources));
         line("GPUs in use", &tables::gpu_use(claim));
@@ -232,6 +247,7 @@ pub(super) fn describe(claim: &NodeClaim, now: Timestamp, paint: Painter) -> Str
         }
         line("Cost/hour", &tables::cost(machine.cost));
     }
+
     line("Provider ID", &status.provider_id);
     line("Addresses", &status.addresses.join(", "));
     if let Some(time) = status.retry_at {
@@ -240,6 +256,7 @@ pub(super) fn describe(claim: &NodeClaim, now: Timestamp, paint: Painter) -> Str
     if let Some(time) = status.release.as_ref().and_then(|release| release.deadline) {
         line("Drain ends", &time.to_string());
     }
+
     line("Age", &objects::age(&claim.metadata, now));
     out + &objects::conditions(&status.conditions, now, paint)
 }

@@ -100,25 +100,33 @@ async fn submit(management: &ManagementClient, args: &CreateArgs) -> Result<Serv
         let all = claim.spec.properties.entry(SSH_KEYS.to_owned()).or_default();
         *all = format!("{all}\n{keys}").trim().to_owned();
     }
+
     let claims = management.api::<NodeClaim>().project(&args.project.project);
     let Some(path) = &args.user_data else {
         return claims.create(&claim).await;
     };
+
     let name = format!("{}-user-data", args.name);
     let text = read_required(path)?;
     if text.len() > MAX_BYTES {
         let error = Error::usage(format!("{} has more than {MAX_BYTES} bytes", path.display()));
         return Err(error.with_hint("let the user data download the rest"));
     }
+
     let mut secret = ProjectSecret::new(&PROJECT_SECRETS, "", &name, SecretSpec::default());
     secret.spec.data.insert(SECRET_KEY.to_owned(), STANDARD.encode(text));
     let secrets = management.api::<ProjectSecret>().project(&args.project.project);
     secrets.create(&secret).await?;
+
     claim.spec.user_data_secret.clone_from(&name);
     let created = match claims.create(&claim).await {
         Ok(created) => created,
-        Err(error) => return secrets.delete(&name).await.and(Err(error)),
+        Err(error) => {
+            secrets.delete(&name).await?;
+            return Err(error);
+        }
     };
+
     let owner = OwnerReference {
         api_version: claim.api_version,
         kind: claim.kind,
@@ -127,7 +135,8 @@ async fn submit(management: &ManagementClient, args: &CreateArgs) -> Result<Serv
         ..OwnerReference::default()
     };
     let adopt = |secret: &mut ProjectSecret| secret.metadata.owner_references = vec![owner.clone()];
-    secrets.update_with(&name, adopt).await.map(|()| created)
+    secrets.update_with(&name, adopt).await?;
+    Ok(created)
 }
 
 /// Runs `hanse node create`.
@@ -135,9 +144,11 @@ pub(super) async fn create(app: &App, args: &CreateArgs) -> Result<()> {
     let name = &args.name;
     let project = &args.project.project;
     check_subdomain(name).map_err(|problem| Error::usage(format!("invalid name {name:?}: {problem}")))?;
+
     let management = app.management()?;
     tenant::require_project(&management, project).await?;
     let mut created = Box::pin(submit(&management, args)).await?;
+
     if !args.no_wait {
         let mut step = Step::start(app.output, &app.clock, &format!("node {name}"));
         let is_done = |current: &NodeClaim| matches!(tables::phase(current), "Available" | "Failed");
@@ -151,6 +162,7 @@ pub(super) async fn create(app: &App, args: &CreateArgs) -> Result<()> {
         }
         step.done("available");
     }
+
     let text = claim::describe(&created, app.clock.wall(), app.output.out);
     app.output.show(args.output.output, &created, &text)
 }

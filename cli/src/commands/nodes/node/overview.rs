@@ -34,18 +34,29 @@ pub(super) struct Entry {
     final_state: Option<&'static str>,
 }
 
+/// Groups of entries, in the order in which they are shown.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Section {
+    WaitingPods,
+    BlockedPools,
+    Claims,
+    OutdatedNodes,
+}
+
 impl Overview {
     /// Reads the state of a tenant cluster's nodes.
     pub(super) async fn load(management: &ManagementClient, project: &str, tenant: &str) -> Result<Self> {
         let namespace = project_namespace(project);
         let mut claims = management.api::<NodeClaim>().within(Some(&namespace)).list().await?;
         claims.retain(|claim| claim.spec.v_cluster_ref == tenant);
+
         let set = management
             .api_of::<PoolSet>(&NODE_POOL_SETS)
             .within(Some(&namespace))
             .get(tenant)
             .await?;
         let status = set.map(|set| set.into_inner().status).unwrap_or_default();
+
         Ok(Self {
             pools: status.pools,
             claims,
@@ -67,43 +78,60 @@ impl Overview {
 
     /// Renders a table each for the pools, the claims and the pending pods, if there are any.
     pub(super) fn render(&self, now: Timestamp, wide: bool, paint: Painter) -> String {
-        let mut pools = Table::new(&POOL_HEADERS);
-        self.pools.iter().for_each(|pool| pools.row(tables::pool_cells(pool)));
-        let mut waiting = Table::new(&["WAITING", "PODS", "REASON", "MESSAGE"]);
-        for pods in &self.waiting {
-            let cells = [&pods.example, &pods.count.to_string(), &pods.reason, &pods.message];
-            waiting.row(cells.map(String::clone).to_vec());
+        let mut sections = Vec::new();
+        if !self.pools.is_empty() {
+            let table = Table::of(&POOL_HEADERS, &self.pools, tables::pool_cells);
+            sections.push(table.render(paint));
         }
-        let sections = [
-            (self.pools.len(), pools),
-            (self.claims.len(), tables::claim_table(&self.claims, now, false, wide)),
-            (self.waiting.len(), waiting),
-            (self.rollout.outdated.len(), rollout::table(&self.rollout)),
-        ];
-        let shown = sections.iter().filter(|(rows, _)| *rows > 0);
-        let progress = (!self.rollout.outdated.is_empty()).then(|| rollout::summary(&self.rollout) + "\n");
-        Vec::from_iter(shown.map(|(_, table)| table.render(paint)).chain(progress)).join("\n")
+
+        if !self.claims.is_empty() {
+            sections.push(tables::claim_table(&self.claims, now, false, wide).render(paint));
+        }
+
+        if !self.waiting.is_empty() {
+            let table = Table::of(&["WAITING", "PODS", "REASON", "MESSAGE"], &self.waiting, |pods| {
+                vec![
+                    pods.example.clone(),
+                    pods.count.to_string(),
+                    pods.reason.clone(),
+                    pods.message.clone(),
+                ]
+            });
+            sections.push(table.render(paint));
+        }
+
+        if !self.rollout.outdated.is_empty() {
+            sections.push(rollout::table(&self.rollout).render(paint));
+            sections.push(rollout::summary(&self.rollout) + "\n");
+        }
+
+        sections.join("\n")
     }
 
     /// Returns what has appeared, changed or disappeared since `before`.
     pub(super) fn changes_since(&self, before: &Self) -> Vec<Entry> {
         let old = before.entries();
         let new = self.entries();
+
         let changed = new.iter().filter(|(key, entry)| old.get(*key) != Some(*entry));
         let mut changes = Vec::from_iter(changed.map(|(_, entry)| entry.clone()));
-        let gone = old.into_iter().filter(|(key, _)| !new.contains_key(key));
-        changes.extend(gone.filter_map(|(_, entry)| {
-            Some(Entry {
-                state: entry.final_state?.to_owned(),
-                detail: String::new(),
-                ..entry
-            })
-        }));
+
+        for (key, entry) in old {
+            if !new.contains_key(&key)
+                && let Some(state) = entry.final_state
+            {
+                changes.push(Entry {
+                    state: state.to_owned(),
+                    detail: String::new(),
+                    ..entry
+                });
+            }
+        }
         changes
     }
 
     /// Returns the entries by their identity. Pods come first, because they are the cause of claims.
-    fn entries(&self) -> BTreeMap<(u8, String), Entry> {
+    fn entries(&self) -> BTreeMap<(Section, String), Entry> {
         let mut entries = BTreeMap::new();
         for pods in &self.waiting {
             let others = match pods.count {
@@ -121,8 +149,12 @@ impl Overview {
                 // Pods that leave the list may have been scheduled, deleted or blocked. Other lines tell which.
                 final_state: pods.is_blocked.then_some("Unblocked"),
             };
-            entries.insert((0, format!("{}/{}", pods.shape, pods.is_blocked)), entry);
+            entries.insert(
+                (Section::WaitingPods, format!("{}/{}", pods.shape, pods.is_blocked)),
+                entry,
+            );
         }
+
         for pool in self.pools.iter().filter(|pool| !pool.reason.is_empty()) {
             let entry = Entry {
                 subject: format!("pool/{}", pool.name),
@@ -130,8 +162,9 @@ impl Overview {
                 detail: tables::join(&[&pool.reason, &pool.message], ": "),
                 final_state: Some("Unblocked"),
             };
-            entries.insert((1, pool.name.clone()), entry);
+            entries.insert((Section::BlockedPools, pool.name.clone()), entry);
         }
+
         for claim in &self.claims {
             let entry = Entry {
                 subject: format!("node/{}", claim.metadata.name),
@@ -139,8 +172,10 @@ impl Overview {
                 detail: claim_detail(claim),
                 final_state: Some("Released"),
             };
-            entries.insert((2, format!("{}/{}", claim.metadata.name, claim.metadata.uid)), entry);
+            let id = format!("{}/{}", claim.metadata.name, claim.metadata.uid);
+            entries.insert((Section::Claims, id), entry);
         }
+
         for found in &self.rollout.outdated {
             let entry = Entry {
                 subject: format!("node/{}", found.node),
@@ -148,8 +183,9 @@ impl Overview {
                 detail: tables::join(&[&found.cause, &found.message], "; "),
                 final_state: None,
             };
-            entries.insert((3, found.node.clone()), entry);
+            entries.insert((Section::OutdatedNodes, found.node.clone()), entry);
         }
+
         entries
     }
 }

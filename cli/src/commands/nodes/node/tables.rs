@@ -41,6 +41,7 @@ pub(super) fn claim_table(claims: &[Served<NodeClaim>], now: Timestamp, with_own
         headers.extend(["REGION", "ZONE", "CAPACITY", "COST/HOUR", "GANG"]);
     }
     headers.push("MESSAGE");
+
     let mut table = Table::new(&headers);
     for claim in claims {
         let mut row = vec![claim.metadata.name.clone()];
@@ -102,15 +103,19 @@ pub(super) fn gpu_use(claim: &NodeClaim) -> String {
 /// Returns why a claim is released, what it waits for, and what went wrong when it joined.
 pub(super) fn message(claim: &NodeClaim) -> String {
     let status = &claim.status;
+
     let release = status.release.as_ref().map(|release| release.message.as_str());
     let release = release.filter(|message| *message != status.message);
+
     let reuse = status.conditions.met(TOKEN_REUSED);
     let reuse = reuse.map_or("", |condition| condition.message.as_str());
+
     let failure = status
         .conditions
         .met(JOIN_FAILED)
         .filter(|failure| failure.reason == POST_JOIN_FAILED);
     let failure = failure.map_or("", |condition| condition.message.as_str());
+
     join(&[release.unwrap_or_default(), &status.message, reuse, failure], "; ")
 }
 

@@ -61,6 +61,7 @@ pub(super) async fn token(app: &App, args: &TokenArgs) -> Result<()> {
     let project = &args.project.project;
     let instance = Instance::tenant(&management, project, &args.name);
     instance.require().await?;
+
     let object = instance.path();
     let spec = NodeTokenSpec {
         node_name: args.node_name.clone().unwrap_or_default(),
@@ -69,15 +70,17 @@ pub(super) async fn token(app: &App, args: &TokenArgs) -> Result<()> {
         taints: args.taint.clone(),
         ttl_seconds: Some(args.ttl.as_secs().cast_signed()),
     };
-    let Reply::<Served<_>> { status } = management.call(object + "/nodetoken", &json!({ "spec": spec })).await?;
+    let Reply::<Served<NodeTokenStatus>> { status } =
+        management.call(object + "/nodetoken", &json!({ "spec": spec })).await?;
+    if app.output.print_document(args.output.output, &status)? {
+        return Ok(());
+    }
+
     let NodeTokenStatus {
         command,
         claim,
         expires,
     } = &*status;
-    if app.output.print_document(args.output.output, &status)? {
-        return Ok(());
-    }
     app.output.note(&format!(
         "Run this as root on one machine before {expires}. It contains a secret, and is not shown again.\n\
          To revoke it, or to remove the node later, run `hanse node delete {claim} --project {project}`.\n"

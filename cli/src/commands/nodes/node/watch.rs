@@ -46,12 +46,14 @@ pub(super) async fn list(app: &App, args: &ListArgs) -> Result<()> {
     let Some(name) = &args.tenant else {
         return catalog::claims(app, &args.scope).await;
     };
+
     let management = app.management()?;
     let format = args.scope.output.output;
     let instance = Instance::tenant(&management, &args.scope.project.project, name)
         .require()
         .await?;
     let overview = Overview::load(&management, &args.scope.project.project, name).await?;
+
     if format == Format::Name {
         app.output.print_document(format, &overview.claims)?;
     } else if !app.output.print_document(format, &overview)? {
@@ -67,10 +69,11 @@ pub(super) async fn list(app: &App, args: &ListArgs) -> Result<()> {
         }
     }
     crate::partition::warn_about(app, [&*instance.status.store]);
-    match args.watch {
-        true => watch(app, &management, args, name, overview).await,
-        false => Ok(()),
+
+    if args.watch {
+        watch(app, &management, args, name, overview).await?;
     }
+    Ok(())
 }
 
 async fn watch(
@@ -80,10 +83,7 @@ async fn watch(
     name: &str,
     mut shown: Overview,
 ) -> Result<()> {
-    let format = args.scope.output.output;
     let start = app.clock.mono();
-    let mut had_nodes = false;
-    let mut outage_since = None;
     let until = if args.forever || shown.has_static_nodes() {
         ""
     } else if shown.is_idle() {
@@ -92,25 +92,33 @@ async fn watch(
         " until it has released its last node"
     };
     app.output.note(&format!("\nwatching {name}{until}; Ctrl-C stops"));
+
     let project = &args.scope.project.project;
     let claims = management.api::<NodeClaim>().project(project).watch_path(None);
     let pools = management.api::<NodePoolSet>().project(project).watch_path(Some(name));
     let mut changes = Changes::new(vec![claims, pools], MIN_READ_INTERVAL);
+
+    let format = args.scope.output.output;
+    let mut had_nodes = false;
+    let mut outage_since = None;
     loop {
         had_nodes |= !shown.claims.is_empty();
         if had_nodes && shown.is_idle() && !args.forever {
             app.output.note(&format!("{name} has no nodes left"));
             return Ok(());
         }
+
         if let Some(timeout) = args.timeout.filter(|timeout| app.clock.mono() >= start + *timeout) {
             let message = format!("stopped watching {name} after {}", format_duration(timeout));
             let hint = format!("run `hanse node list {name} --project {project}` for its state");
             return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
         }
+
         let left = args
             .timeout
             .map(|limit| (start + limit).saturating_sub(app.clock.mono()));
         changes.next(management.http(), left.unwrap_or(Duration::MAX)).await;
+
         let loaded = reload(management, project, name, &shown).await;
         let now = app.clock.mono();
         let current = match loaded {
@@ -126,13 +134,16 @@ async fn watch(
             Err(error) => return Err(error),
         };
         outage_since = None;
+
         if !matches!(format, Format::Json | Format::Yaml) {
             for entry in current.changes_since(&shown) {
                 app.output
                     .line(&line(now.saturating_sub(start), entry, app.output.out))?;
             }
         } else if current != shown {
-            app.output.print(if format == Format::Yaml { "---\n" } else { "" })?;
+            if format == Format::Yaml {
+                app.output.print("---\n")?;
+            }
             app.output.print_document(format, &current)?;
         }
         shown = current;

@@ -98,6 +98,7 @@ fn report_path(args: &CostArgs, now: Timestamp) -> String {
     let (start, end) = args.month.unzip();
     let start = start.or(args.from).or(since.map(ago));
     let end = end.or(args.to);
+
     let start = start.map(|time| time.to_string());
     let end = end.map(|time| time.to_string());
     let project = args.project.project().map(str::to_owned);
@@ -110,9 +111,14 @@ fn report_path(args: &CostArgs, now: Timestamp) -> String {
         ("owner", &args.owner),
         ("currency", &args.currency),
     ];
-    let encode = |(name, value): (&str, &Option<String>)| Some(format!("{name}={}", percent_encode(value.as_ref()?)));
-    let query = Vec::from_iter(parameters.into_iter().filter_map(encode)).join("&");
-    format!("{}?{query}", path(&COST_REPORTS, None, Some(&args.by)))
+
+    let mut query = Vec::new();
+    for (name, value) in parameters {
+        if let Some(value) = value {
+            query.push(format!("{name}={}", percent_encode(value)));
+        }
+    }
+    format!("{}?{}", path(&COST_REPORTS, None, Some(&args.by)), query.join("&"))
 }
 
 /// Runs `hanse cost`.
@@ -126,6 +132,7 @@ pub(crate) async fn cost(app: &App, args: &CostArgs) -> Result<()> {
             sanitize(warning.clone())
         ));
     }
+
     let layout = render::Layout {
         series: args.step.is_some(),
         items: args.items,
@@ -138,10 +145,12 @@ pub(crate) async fn cost(app: &App, args: &CostArgs) -> Result<()> {
             let start = report.start;
             let end = report.end;
             let has_filter = args.tenant.is_some() || args.project.project().is_some() || args.owner.is_some();
-            let hint = match (has_filter, end > report.metered_until) {
-                (true, _) => "; `hanse cost` without a filter shows the names that have usage",
-                (false, true) => "; new usage appears within 20 seconds",
-                (false, false) => "",
+            let hint = if has_filter {
+                "; `hanse cost` without a filter shows the names that have usage"
+            } else if end > report.metered_until {
+                "; new usage appears within 20 seconds"
+            } else {
+                ""
             };
             app.output
                 .note(&format!("no matching usage from {start} to {end}{hint}"));

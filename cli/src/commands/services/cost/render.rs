@@ -10,18 +10,50 @@ const MICROS: u64 = 1_000_000;
 const HOUR: u64 = 3600;
 /// Decimals in CSV, with which amounts of money are exact.
 const CSV_DECIMALS: u32 = 6;
-/// Each resource, with the header of its column, and the name and the unit of its line items.
-const RESOURCES: [(MeteredResource, &str, &str, &str); 5] = [
-    (
-        MeteredResource::ControlPlane,
-        "CONTROL-PLANE-HOURS",
-        "control plane",
-        "hours",
-    ),
-    (MeteredResource::Node, "NODE-HOURS", "node", "hours"),
-    (MeteredResource::Gpu, "GPU-HOURS", "gpu", "hours"),
-    (MeteredResource::Cpu, "CPU-HOURS", "cpu", "hours"),
-    (MeteredResource::Memory, "GIB-HOURS", "memory", "GiB-hours"),
+
+/// How a metered resource is shown.
+struct ResourceLabels {
+    resource: MeteredResource,
+    /// Header of the column with its sum.
+    header: &'static str,
+    /// Name of its line items.
+    name: &'static str,
+    /// Unit of its line items.
+    unit: &'static str,
+}
+
+/// The resources, in the order in which they are shown.
+const RESOURCES: [ResourceLabels; 5] = [
+    ResourceLabels {
+        resource: MeteredResource::ControlPlane,
+        header: "CONTROL-PLANE-HOURS",
+        name: "control plane",
+        unit: "hours",
+    },
+    ResourceLabels {
+        resource: MeteredResource::Node,
+        header: "NODE-HOURS",
+        name: "node",
+        unit: "hours",
+    },
+    ResourceLabels {
+        resource: MeteredResource::Gpu,
+        header: "GPU-HOURS",
+        name: "gpu",
+        unit: "hours",
+    },
+    ResourceLabels {
+        resource: MeteredResource::Cpu,
+        header: "CPU-HOURS",
+        name: "cpu",
+        unit: "hours",
+    },
+    ResourceLabels {
+        resource: MeteredResource::Memory,
+        header: "GIB-HOURS",
+        name: "memory",
+        unit: "GiB-hours",
+    },
 ];
 
 /// What the lines of the output are for.
@@ -53,9 +85,13 @@ fn account_cells(account: &CostAccount, grouping: CostGrouping, uids: bool) -> V
 /// Returns the figures of `usage`, in one line or in one line per item.
 fn figures(usage: &Usage, items: bool, decimals: u32) -> Vec<Vec<String>> {
     let money = |micros| decimal(micros, MICROS, decimals);
+
     let mut sums = Vec::new();
     let mut lines = Vec::new();
-    for (resource, _, name, unit) in RESOURCES {
+    for ResourceLabels {
+        resource, name, unit, ..
+    } in RESOURCES
+    {
         let hours = |quantity| decimal(quantity, resource.quantity_per_hour(), decimals);
         let mut sum = 0_u64;
         for item in usage.items.iter().filter(|item| item.resource == resource) {
@@ -71,6 +107,7 @@ fn figures(usage: &Usage, items: bool, decimals: u32) -> Vec<Vec<String>> {
         }
         sums.push(hours(sum));
     }
+
     let asleep = decimal(usage.sleep_seconds, HOUR, decimals);
     let saved = money(usage.savings_micros);
     if !items {
@@ -92,30 +129,36 @@ fn figures(usage: &Usage, items: bool, decimals: u32) -> Vec<Vec<String>> {
 
 /// Returns the headers and the lines.
 fn grid(report: &CostReport, layout: Layout, uids: bool, decimals: u32) -> (Vec<&'static str>, Vec<Vec<String>>) {
-    let cells = |account: &CostAccount| -> (Vec<_>, Vec<_>) {
-        account_cells(account, report.group_by, uids).into_iter().unzip()
-    };
-    let (mut headers, rows): (_, Vec<_>) = if layout.series {
-        let rows = report
-            .series
-            .iter()
-            .map(|point| (vec![point.start.to_string()], &point.usage));
-        (vec!["TIME"], rows.collect())
+    // Each row has the cells that identify it, and its usage.
+    let mut headers = Vec::new();
+    let mut rows = Vec::new();
+    if layout.series {
+        headers.push("TIME");
+        for point in &report.series {
+            rows.push((vec![point.start.to_string()], &point.usage));
+        }
     } else {
-        let rows = report.rows.iter().map(|row| (cells(&row.account).1, &row.usage));
-        (cells(&CostAccount::default()).0, rows.collect())
-    };
+        let columns = account_cells(&CostAccount::default(), report.group_by, uids);
+        headers.extend(columns.into_iter().map(|(header, _)| header));
+        for row in &report.rows {
+            let cells = account_cells(&row.account, report.group_by, uids);
+            rows.push((Vec::from_iter(cells.into_iter().map(|(_, cell)| cell)), &row.usage));
+        }
+    }
+
     if layout.items {
         headers.extend(["RESOURCE", "TYPE", "QUANTITY", "UNIT"]);
     } else {
-        headers.extend(RESOURCES.map(|(_, header, ..)| header));
+        headers.extend(RESOURCES.map(|labels| labels.header));
         headers.push("SLEEP-HOURS");
     }
     headers.extend(["COST", "SAVED"]);
+
     let mut lines = Vec::new();
     for (names, usage) in rows {
-        let figures = figures(usage, layout.items, decimals).into_iter();
-        lines.extend(figures.map(|figures| [names.clone(), figures].concat()));
+        for figures in figures(usage, layout.items, decimals) {
+            lines.push([names.clone(), figures].concat());
+        }
     }
     (headers, lines)
 }
@@ -129,8 +172,8 @@ fn metered_end(report: &CostReport) -> Timestamp {
 pub(super) fn table(report: &CostReport, layout: Layout, paint: Painter) -> String {
     let decimals = if report.total.cost_micros < 100 * MICROS { 4 } else { 2 };
     let (headers, lines) = grid(report, layout, false, decimals);
-    let mut table = Table::new(&headers);
-    lines.into_iter().for_each(|line| table.row(line));
+    let table = Table::of(&headers, lines, |line| line);
+
     let money = |micros| sanitize(format!("{} {}", decimal(micros, MICROS, decimals), report.currency));
     format!(
         "{}\nTotal from {} to {}: {}. Sleep saved {}.\n",
@@ -145,9 +188,10 @@ pub(super) fn table(report: &CostReport, layout: Layout, paint: Painter) -> Stri
 /// Keeps a spreadsheet from evaluating a cell as a formula (CWE-1236), also if it splits cells at semicolons.
 fn escape_formula(cell: &str) -> String {
     let cell = cell.replace(|c: char| c.is_control() || c == ';', " ");
-    match cell.trim_start().starts_with(['=', '+', '-', '@']) {
-        true => format!("'{cell}"),
-        false => cell,
+    if cell.trim_start().starts_with(['=', '+', '-', '@']) {
+        format!("'{cell}")
+    } else {
+        cell
     }
 }
 
@@ -156,11 +200,13 @@ pub(super) fn csv(report: &CostReport, layout: Layout) -> Result<String> {
     let failed = |error: &dyn std::error::Error| Error::failed(format!("cannot write CSV: {error}"));
     let (mut headers, lines) = grid(report, layout, true, CSV_DECIMALS);
     headers.extend(["CURRENCY", "PERIOD-START", "PERIOD-END"]);
+
     let shared = [
         report.currency.clone(),
         report.start.to_string(),
         metered_end(report).to_string(),
     ];
+
     let mut writer = ::csv::Writer::from_writer(Vec::new());
     let headers = headers.iter().map(|header| header.to_lowercase().replace('-', "_"));
     writer.write_record(headers).map_err(|error| failed(&error))?;
@@ -168,6 +214,7 @@ pub(super) fn csv(report: &CostReport, layout: Layout) -> Result<String> {
         let cells = line.iter().chain(&shared).map(|cell| escape_formula(cell));
         writer.write_record(cells).map_err(|error| failed(&error))?;
     }
+
     let bytes = writer.into_inner().map_err(|error| failed(&error))?;
     String::from_utf8(bytes).map_err(|error| failed(&error))
 }

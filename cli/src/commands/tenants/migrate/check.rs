@@ -125,23 +125,25 @@ fn typed<T: DeserializeOwned + HasSpec>(
     fields::extend_schema(kind, &mut spec);
     let mut findings = rejected(unknown_fields(&spec, &object["spec"], "spec"));
     findings.extend(fields::findings(kind, object));
+
     let mut written = serde_json::json!({ "kind": kind.kind, "metadata": object["metadata"], "spec": object["spec"] });
     drop_nulls(&mut written);
-    findings.extend(json::decode(&written).map_or_else(
-        |error| vec![Finding::new(error.path, Impact::Rejected, &error.message)],
-        validate,
-    ));
+    match json::decode(&written) {
+        Ok(decoded) => findings.extend(validate(decoded)),
+        Err(error) => findings.push(Finding::new(error.path, Impact::Rejected, &error.message)),
+    }
     findings
 }
 
 fn check_namespace(kind: &KindName, object: &Value) -> Option<Finding> {
     let namespace = object["metadata"]["namespace"].as_str().filter(|_| kind.namespaced)?;
-    let (is_valid, expected) = match *kind == kinds::SHARED_SECRETS {
-        true => (namespace == PLATFORM_NAMESPACE, PLATFORM_NAMESPACE),
-        false => (
+    let (is_valid, expected) = if *kind == kinds::SHARED_SECRETS {
+        (namespace == PLATFORM_NAMESPACE, PLATFORM_NAMESPACE)
+    } else {
+        (
             project_of_namespace(namespace).is_some(),
             "p- and the name of a project",
-        ),
+        )
     };
     (!is_valid).then(|| Finding::new("metadata.namespace", Impact::Rejected, &format!("must be {expected}")))
 }
@@ -155,6 +157,7 @@ impl Checker<'_> {
         else {
             return refuse("Hanse does not have this kind");
         };
+
         let mut findings = match name {
             "VirtualClusterInstance" | "SpaceInstance" => typed(kind, object, |own| self.instance(own)),
             "VirtualClusterTemplate" => typed(kind, object, |own| self.template(&own, InstanceKind::Tenant)),
@@ -164,13 +167,9 @@ impl Checker<'_> {
                 rejected([project::validate(&own), argo_cd.unwrap_or_default()].concat())
             }),
             "App" => typed(kind, object, |own: App| {
-                rejected(
-                    [
-                        validate_app(&own.spec),
-                        hanse_template::app::validate(&own.spec, "spec"),
-                    ]
-                    .concat(),
-                )
+                let mut errors = validate_app(&own.spec);
+                errors.extend(hanse_template::app::validate(&own.spec, "spec"));
+                rejected(errors)
             }),
             "AppInstance" => typed(kind, object, |own| rejected(validate_instance(None, &own))),
             "Cluster" => typed(kind, object, |own| rejected(cluster::validate(&own))),
@@ -195,6 +194,7 @@ impl Checker<'_> {
             "AccessKey" | "OwnedAccessKey" => refuse("keys are not imported; create new ones with `hanse key create`"),
             _ => refuse("only the server writes this kind; leave it out"),
         };
+
         findings.extend(check_namespace(kind, object));
         findings
     }
@@ -226,9 +226,10 @@ impl Checker<'_> {
         ]
         .concat();
         let runtime = Some(self.runtime);
-        match errors.is_empty() {
-            true => trial::check(None, &template.spec, Audience { kind, runtime }),
-            false => rejected(errors),
+        if errors.is_empty() {
+            trial::check(None, &template.spec, Audience { kind, runtime })
+        } else {
+            rejected(errors)
         }
     }
 
@@ -237,6 +238,7 @@ impl Checker<'_> {
         let mut instance = VirtualClusterInstance::default();
         instance.metadata.name = "example".to_owned();
         instance.spec.template = Some(Box::new(Definition::with_values(values.to_string())));
+
         let mut findings = self.instance(instance);
         for finding in &mut findings {
             let inner = finding.field.strip_prefix("spec.template.helmRelease.values[");
@@ -256,6 +258,7 @@ impl Checker<'_> {
             let field = format!("{}.{}", admission::definition_path(&instance), error.field);
             errors.push(Cause { field, ..error });
         }
+
         let kind = InstanceKind::of(&instance).instances();
         errors.extend(hanse_api::annotations::validate(kind, &instance.metadata.annotations));
 
@@ -263,13 +266,16 @@ impl Checker<'_> {
         errors.extend(sleep::validate_annotations(&BTreeMap::new(), &instance, || {
             config.sleep.clone()
         }));
+
         if InstanceKind::of(&instance) == InstanceKind::Space {
             return rejected([errors, space::validate(None, &instance)].concat());
         }
+
         errors.extend([tenant::validate(&instance), external::validate(&instance)].concat());
         if external::is_external(&instance) {
             return rejected(errors);
         }
+
         instance.status.runtime = Some(self.runtime);
         errors.extend(match self.runtime {
             Runtime::Process | Runtime::Pod => admission::validate(None, &instance),
@@ -278,16 +284,15 @@ impl Checker<'_> {
                 helm::resolve(&instance, &config, "").err().unwrap_or_default()
             }
         });
+
         let mut findings = admission::findings(&instance);
         // These are reported for the template.
         findings.retain(|finding| !finding.field.starts_with("status."));
         let providers: Vec<NodeProvider> = self.all(&kinds::NODE_PROVIDERS);
-        [
-            rejected(errors),
-            findings,
-            admission::property_findings(&instance, &providers),
-        ]
-        .concat()
+        let mut all = rejected(errors);
+        all.extend(findings);
+        all.extend(admission::property_findings(&instance, &providers));
+        all
     }
 
     /// Gives `instance` the definition of its template, if that is among the documents. Returns the errors.
@@ -295,10 +300,12 @@ impl Checker<'_> {
         let templates: Vec<VirtualClusterTemplate> = self.all(InstanceKind::of(instance).templates());
         let template = templates.iter().find(|own| Some(own.name()) == template_name(instance));
         let Some(template) = template else { return Vec::new() };
+
         let selected = match hanse_template::select(&template.spec, hanse_template::update::pattern(instance)) {
             Ok(selected) => selected,
             Err(error) => return error.causes,
         };
+
         let mut hosts: Vec<Cluster> = self.all(&kinds::CLUSTERS);
         let named = &instance.spec.cluster_ref.cluster;
         hosts.retain(|host| named.is_empty() || host.name() == named);

@@ -62,6 +62,7 @@ pub(crate) fn run(app: &App, MigrateCommand::Check(args): &MigrateCommand) -> Re
         let found = fs::File::open(&path).and_then(|file| read(&path, file));
         documents.extend(found.map_err(|error| Error::io("read", &path, &error))?);
     }
+
     let checked = check::check(&documents, args.runtime);
     if checked.is_empty() {
         return Err(
@@ -69,18 +70,18 @@ pub(crate) fn run(app: &App, MigrateCommand::Check(args): &MigrateCommand) -> Re
                 .with_hint("render Helm charts and Kustomize overlays into a file first"),
         );
     }
+
     let format = args.output.output;
     let report = serde_json::json!({ "items": checked });
     app.output
         .list(format, &report, &table(&checked, format == Format::Wide))?;
+
     let count = |impacts: &[Option<Impact>]| checked.iter().filter(|own| impacts.contains(&own.impact)).count();
-    let summary = format!(
-        "objects that work: {}, that lose behaviour: {}, that are rejected: {}",
-        count(&[None, Some(Impact::Harmless)]),
-        count(&[Some(Impact::Lost), Some(Impact::Unknown)]),
-        count(&[Some(Impact::Rejected)])
-    );
-    if count(&[Some(Impact::Rejected)]) > 0 {
+    let working = count(&[None, Some(Impact::Harmless)]);
+    let losing = count(&[Some(Impact::Lost), Some(Impact::Unknown)]);
+    let rejected = count(&[Some(Impact::Rejected)]);
+    let summary = format!("objects that work: {working}, that lose behaviour: {losing}, that are rejected: {rejected}");
+    if rejected > 0 {
         return Err(Error::failed(summary));
     }
     app.output.note(&summary);
@@ -127,7 +128,11 @@ fn is_manifest(path: &Path) -> bool {
 }
 
 fn table(checked: &[Checked], is_wide: bool) -> Table {
-    let mut table = Table::new(&["OBJECT", "RESULT", "DETAILS", "FILE"][..3 + usize::from(is_wide)]);
+    let mut headers = vec!["OBJECT", "RESULT", "DETAILS"];
+    if is_wide {
+        headers.push("FILE");
+    }
+    let mut table = Table::new(&headers);
     for object in checked {
         let name = match object.name.as_str() {
             "" => object.file.clone(),

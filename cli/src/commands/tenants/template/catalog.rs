@@ -58,13 +58,15 @@ async fn load(management: &ManagementClient, project: Option<&str>) -> Result<Ca
         tenant::require_project(management, project).await?;
         return of_project(management, project).await;
     }
+
     let api = management.api::<VirtualClusterTemplate>();
     if !api.is_denied("list", None).await {
-        return api.list().await.map(|templates| Catalog {
-            templates,
+        return Ok(Catalog {
+            templates: api.list().await?,
             ..Catalog::default()
         });
     }
+
     let projects = management.api::<Project>().list().await?;
     if let [only] = projects.as_slice() {
         return of_project(management, only.name()).await;
@@ -74,6 +76,7 @@ async fn load(management: &ManagementClient, project: Option<&str>) -> Result<Ca
             Error::usage(format!("you can see {} projects", projects.len())).with_hint("name one with --project")
         );
     }
+
     let mut by_name = BTreeMap::new();
     for project in &projects {
         let templates = match of_project(management, project.name()).await {
@@ -164,13 +167,17 @@ pub(super) async fn show(app: &App, args: &ShowArgs) -> Result<()> {
             result => result?,
         };
     }
+
     let Some(template) = found else {
-        let error = Error::not_found(format!("there is no template {name:?} that you can use"));
-        return Err(error.with_hint(match name_list(&catalog.templates) {
-            names if names.is_empty() => "no templates are visible to you".to_owned(),
-            names => format!("the templates are: {names}"),
-        }));
+        let names = name_list(&catalog.templates);
+        let hint = if names.is_empty() {
+            "no templates are visible to you".to_owned()
+        } else {
+            format!("the templates are: {names}")
+        };
+        return Err(Error::not_found(format!("there is no template {name:?} that you can use")).with_hint(hint));
     };
+
     if app.output.print_document(args.output.output, &template)? {
         return Ok(());
     }
@@ -181,6 +188,7 @@ pub(super) async fn show(app: &App, args: &ShowArgs) -> Result<()> {
 
 fn describe(name: &str, spec: &TemplateSpec, pattern: &str, paint: Painter) -> Result<String> {
     let selected = hanse_template::select(spec, pattern).map_err(|error| Error::usage(error.message))?;
+
     let mut out = String::new();
     let all_versions = versions(spec);
     for (key, value) in [
@@ -194,14 +202,13 @@ fn describe(name: &str, spec: &TemplateSpec, pattern: &str, paint: Painter) -> R
             out.push_str(&format!("{key:<14} {}\n", printable(value)));
         }
     }
+
     if !selected.parameters.is_empty() {
-        let mut table = Table::new(&["PARAMETER", "TYPE", "DEFAULT", "ALLOWED", "DESCRIPTION"]);
-        selected
-            .parameters
-            .iter()
-            .for_each(|parameter| table.row(parameter_row(parameter)));
+        let headers = ["PARAMETER", "TYPE", "DEFAULT", "ALLOWED", "DESCRIPTION"];
+        let table = Table::of(&headers, selected.parameters, parameter_row);
         out.push_str(&format!("\n{}", table.render(paint)));
     }
+
     let definition = selected.definition;
     let yaml = |part: &Value| {
         if part.is_null() {
@@ -210,7 +217,7 @@ fn describe(name: &str, spec: &TemplateSpec, pattern: &str, paint: Painter) -> R
             document::yaml(part)
         }
     };
-    let metadata = |entries: std::collections::BTreeMap<String, String>| {
+    let metadata = |entries: BTreeMap<String, String>| {
         let lines: Vec<String> = entries.iter().map(|(key, value)| format!("{key}: {value}")).collect();
         lines.join("\n")
     };
@@ -224,8 +231,9 @@ fn describe(name: &str, spec: &TemplateSpec, pattern: &str, paint: Painter) -> R
     ] {
         if !text.is_empty() {
             out.push_str(&format!("\n{title}:\n"));
-            text.lines()
-                .for_each(|line| out.push_str(&format!("  {}\n", printable(line))));
+            for line in text.lines() {
+                out.push_str(&format!("  {}\n", printable(line)));
+            }
         }
     }
     Ok(out)
@@ -237,19 +245,24 @@ fn printable(text: &str) -> String {
 }
 
 fn parameter_row(parameter: &Parameter) -> Vec<String> {
-    let or = |text: &str, fallback: &str| if text.is_empty() { fallback } else { text }.to_owned();
     let mut allowed = Vec::new();
     if !parameter.options.is_empty() {
         allowed.push(parameter.options.join("|"));
     }
-    allowed.extend(parameter.min.map(|min| format!(">={min}")));
-    allowed.extend(parameter.max.map(|max| format!("<={max}")));
+    if let Some(min) = parameter.min {
+        allowed.push(format!(">={min}"));
+    }
+    if let Some(max) = parameter.max {
+        allowed.push(format!("<={max}"));
+    }
     if !parameter.validation.is_empty() {
         allowed.push(parameter.validation.clone());
     }
     if !parameter.invalidation.is_empty() {
         allowed.push(format!("not {}", parameter.invalidation));
     }
+
+    let or = |text: &str, fallback: &str| if text.is_empty() { fallback } else { text }.to_owned();
     vec![
         parameter.variable.clone(),
         or(&parameter.kind, "string"),

@@ -74,6 +74,7 @@ struct Report {
 /// Runs `hanse template diff`. It fails if the template cannot be rendered for some tenant cluster.
 pub(crate) async fn diff(app: &App, args: &DiffArgs) -> Result<()> {
     let proposed = args.file.as_deref().map(read_manifest).transpose()?;
+
     let management = app.management()?;
     let templates = management.api::<VirtualClusterTemplate>();
     let (template, stored) = match proposed {
@@ -87,11 +88,13 @@ pub(crate) async fn diff(app: &App, args: &DiffArgs) -> Result<()> {
             (templates.require(name).await?.into_inner(), None)
         }
     };
+
     let tenants = list_tenants(&management, &template.metadata.name).await?;
     let clusters: Vec<Cluster> = match management.api().list_strictly().await {
         Err(error) if error.kind() == ErrorClass::Denied => Vec::new(),
         result => result?,
     };
+
     let report = compare(&template, stored.as_ref(), &tenants, &clusters)?;
     if !app.output.print_document(args.output.output, &report)? {
         let limit = match args.output.output {
@@ -100,6 +103,7 @@ pub(crate) async fn diff(app: &App, args: &DiffArgs) -> Result<()> {
         };
         app.output.print(&report.describe(limit, app.output.out))?;
     }
+
     match report.count(Effect::Error) {
         0 => Ok(()),
         count => Err(Error::failed(format!(
@@ -113,11 +117,13 @@ fn read_manifest(path: &Path) -> Result<VirtualClusterTemplate> {
     let (_, manifest) = manifest::read::<VirtualClusterTemplate>(path)?;
     let invalid = |problem: String| Error::usage(format!("{} is not a valid template: {problem}", path.display()));
     let template: VirtualClusterTemplate = hanse_api::json::decode(&manifest).map_err(|e| invalid(e.to_string()))?;
+
     let mut errors = hanse_template::validate(&template.spec);
     errors.extend(template.spec.rollout.validate());
     if errors.is_empty() {
         return Ok(template);
     }
+
     let errors: Vec<String> = errors.iter().map(|e| format!("{}: {}", e.field, e.message)).collect();
     Err(invalid(errors.join("; ")))
 }
@@ -132,6 +138,7 @@ fn compare(
     let digests = Digests::of(&template.spec);
     let specs = std::iter::once(template).chain(stored).map(|template| &template.spec);
     let secret_parameters: Vec<&Parameter> = specs.flat_map(password_parameters).collect();
+
     let mut groups: BTreeMap<(Effect, String), Group> = BTreeMap::new();
     let mut unchanged = 0;
     for tenant in tenants {
@@ -140,14 +147,10 @@ fn compare(
             .find(|c| c.metadata.name == virtual_cluster_instance::host(tenant));
         let passwords = passwords(&secret_parameters, tenant);
         let (effect, detail) = match next_definition(&template.spec, &digests, tenant, host) {
-            Ok(Some((effect, new))) => (
-                effect,
-                unified(
-                    tenant.status.virtual_cluster.as_deref().unwrap_or(Definition::empty()),
-                    &new,
-                    &passwords,
-                )?,
-            ),
+            Ok(Some((effect, new))) => {
+                let old = tenant.status.virtual_cluster.as_deref().unwrap_or(Definition::empty());
+                (effect, unified(old, &new, &passwords)?)
+            }
             Ok(None) => (Effect::Rollout, String::new()),
             Err(error) => (Effect::Error, mask(&error.message, &passwords)),
         };
@@ -155,6 +158,7 @@ fn compare(
             unchanged += 1;
             continue;
         }
+
         // The context differs between tenant clusters whose change is the same.
         let is_change = |line: &&str| effect == Effect::Error || line.starts_with(['+', '-']);
         let change: String = detail.split_inclusive('\n').filter(is_change).collect();
@@ -165,6 +169,7 @@ fn compare(
         });
         group.tenants.push(qualified_name(tenant));
     }
+
     let mut groups: Vec<Group> = groups.into_values().collect();
     groups.sort_by_key(|group| (group.effect, std::cmp::Reverse(group.tenants.len())));
     Ok(Report {
@@ -197,7 +202,8 @@ fn next_definition(
 fn unified(old: &Definition, new: &Definition, passwords: &[String]) -> Result<String> {
     let mut text = String::new();
     for ((name, old), (_, new)) in parts(old)?.into_iter().zip(parts(new)?) {
-        let [old, new] = [old, new].map(|part| mask(&part, passwords));
+        let old = mask(&old, passwords);
+        let new = mask(&new, passwords);
         if old != new {
             let mut options = DiffOptions::new();
             options.set_original_filename(name).set_modified_filename(name);
@@ -217,6 +223,7 @@ fn parts(definition: &Definition) -> Result<[(&'static str, String); 3]> {
     if !rest.helm_release.chart.password.is_empty() {
         rest.helm_release.chart.password = MASK.into();
     }
+
     let rest = if rest.is_empty() {
         String::new()
     } else {
@@ -238,11 +245,15 @@ fn passwords(parameters: &[&Parameter], tenant: &VirtualClusterInstance) -> Vec<
     for parameter in parameters {
         let nested = parameter.variable.split('.').fold(&values, |value, key| &value[key]);
         for value in [nested, &values[&parameter.variable]] {
-            texts.extend(value.as_str().map(str::to_owned));
-            texts.extend(value.as_number().map(ToString::to_string));
+            match value {
+                Value::String(text) => texts.push(text.clone()),
+                Value::Number(number) => texts.push(number.to_string()),
+                _ => {}
+            }
         }
         texts.push(parameter.default_value.clone());
     }
+
     let mut forms = Vec::new();
     for line in texts.iter().flat_map(|text| text.lines()).map(str::trim) {
         let escaped = line.replace('\\', "\\\\").replace('"', "\\\"");
@@ -295,6 +306,7 @@ impl Report {
             let more = if group.tenants.len() > limit { ", ..." } else { "" };
             let heading = paint.bold(&format!("{} {effect}:", noun(group.tenants.len())));
             text.push_str(&format!("{heading} {names}{more}\n"));
+
             for line in group.detail.lines() {
                 text.push_str(&match line.chars().next() {
                     Some('+') => paint.green(line),
@@ -306,10 +318,12 @@ impl Report {
             }
             text.push('\n');
         }
+
         if self.groups.len() > limit {
             let hidden = self.groups.len() - limit;
             text.push_str(&format!("{hidden} more distinct changes; show all with -o wide\n\n"));
         }
+
         let changing = self.count(Effect::Immediate) + self.count(Effect::Rollout);
         let on_request = self.count(Effect::OnRequest);
         let errors = self.count(Effect::Error);

@@ -65,10 +65,12 @@ pub(crate) async fn rollout(app: &App, command: &RolloutCommand) -> Result<()> {
             if *watch {
                 template = wait(app, &management, name, *timeout).await?;
             }
+
             let report = Report::new(&template, &list_tenants(&management, name).await?);
             if !app.output.print_document(output.output, &report)? {
                 app.output.print(&report.describe(app))?;
             }
+
             if *watch && report.phase == RolloutPhase::Paused {
                 let error = Error::failed(format!("the rollout of template {name} is paused"));
                 return Err(error.with_hint(remedy(&template)));
@@ -155,6 +157,7 @@ async fn wait(
         })
     })
     .await?;
+
     step.set_status(&objects::cell(current(&template).map(progress)));
     if phase == RolloutPhase::Complete {
         step.done("complete");
@@ -224,6 +227,7 @@ impl Report {
 
     fn describe(&self, app: &App) -> String {
         let mut text = format!("Template:  {}\nPhase:     {:?}\n", self.template, self.phase);
+
         match &self.rollout {
             Some(rollout) if rollout.total > 0 => {
                 let started = age(app.clock.wall().since(rollout.started_at));
@@ -232,16 +236,24 @@ impl Report {
             _ if self.phase == RolloutPhase::Complete => text.push_str("Progress:  no tenant cluster to update\n"),
             _ => text.push_str("Progress:  starting\n"),
         }
+
         if let Some(remedy) = &self.remedy {
             text.push_str(&format!("Next:      {remedy}\n"));
         }
+
         if self.tenants.is_empty() {
             return text;
         }
+
         let mut table = Table::new(&["TENANT", "CLUSTER", "STATE", "REASON", "MESSAGE"]);
         for row in &self.tenants {
-            let cells: [&str; 5] = [&row.name, &row.cluster, row.state, &row.reason, &row.message];
-            table.row(cells.map(str::to_owned).to_vec());
+            table.row(vec![
+                row.name.clone(),
+                row.cluster.clone(),
+                row.state.to_owned(),
+                row.reason.clone(),
+                row.message.clone(),
+            ]);
         }
         format!("{text}\n{}", table.render(app.output.out))
     }

@@ -27,6 +27,7 @@ fn object() -> impl Strategy<Value = Value> {
     let map = || prop::collection::btree_map("[xy]", "[12]", 0..3);
     let names = prop::collection::btree_set("[nm]", 0..3);
     let parts = prop::collection::btree_map("[AB]", prop::option::of("[12]"), 0..3);
+
     (
         optional("[ab]"),
         optional("[ab]"),
@@ -44,6 +45,7 @@ fn object() -> impl Strategy<Value = Value> {
             let all = json!({ "text": text, "more": deep.map(|d| json!({ "deep": d })), "labels": labels,
                               "whole": whole.map(|w| [w]), "names": names, "open": open,
                               "parts": parts.into_iter().map(part).collect::<Vec<_>>() });
+
             let empty = |v: &Value| {
                 v.is_null() || v.as_array().is_some_and(Vec::is_empty) || v.as_object().is_some_and(|m| m.is_empty())
             };
@@ -86,6 +88,7 @@ impl Model {
         let changed = |path: &String| self.live.get(path) != new.get(path);
         let all: BTreeSet<String> = self.live.keys().chain(new.keys()).cloned().collect();
         let changed_paths: BTreeSet<String> = all.into_iter().filter(changed).collect();
+
         for (manager, paths) in &mut self.owned {
             paths.retain(|p| !changed_paths.contains(p) || (manager == writer && new.contains_key(p)));
         }
@@ -93,6 +96,7 @@ impl Model {
             let written = changed_paths.into_iter().filter(|p| new.contains_key(p));
             self.owned.entry(writer.clone()).or_default().extend(written);
         }
+
         self.owned.retain(|_, paths| !paths.is_empty());
         self.live = new;
     }
@@ -115,11 +119,13 @@ impl Model {
         if !force && !conflicting.is_empty() {
             return Err(conflicting);
         }
+
         let dropped = self.owned.get(manager).into_iter().flatten();
         let removed: Vec<String> = dropped
             .filter(|p| !config.contains_key(*p) && !owned_by_other(p))
             .cloned()
             .collect();
+
         let mut new = self.live.clone();
         new.extend(config.clone());
         // Removing a list item removes its fields.
@@ -128,6 +134,7 @@ impl Model {
                 .iter()
                 .any(|g| path == g || (g.ends_with(']') && path.starts_with(&format!("{g}."))))
         });
+
         self.owned.insert(manager.clone(), config.keys().cloned().collect());
         self.replace(new, manager);
         Ok(())
@@ -183,6 +190,7 @@ fn check(writes: &[Write]) -> Result<(), TestCaseError> {
             version: "g/v1".into(),
             subresource: String::new(),
         };
+
         let Some(force) = write.force else {
             managed = managed.record_update(&context, &live, &write.object, &manager);
             live = write.object.clone();
@@ -190,6 +198,7 @@ fn check(writes: &[Write]) -> Result<(), TestCaseError> {
             prop_assert_eq!(&owned(&managed), &model.owned, "after {:?}", write);
             continue;
         };
+
         let expected = model.apply(&flatten(&write.object), &manager, force);
         match managed.clone().apply(&context, &live, &write.object, &manager, force) {
             Err(conflicts) => {
@@ -198,7 +207,9 @@ fn check(writes: &[Write]) -> Result<(), TestCaseError> {
             }
             Ok((new, after)) => {
                 prop_assert_eq!(expected, Ok(()), "{:?} on {}", write, live);
-                (live, managed) = (new.unwrap_or(live), after);
+                live = new.unwrap_or(live);
+                managed = after;
+
                 // Applying again changes nothing, regardless of other managers.
                 let (again, same) = managed
                     .clone()
@@ -208,6 +219,7 @@ fn check(writes: &[Write]) -> Result<(), TestCaseError> {
                 prop_assert_eq!(same.encode(), managed.encode());
             }
         }
+
         prop_assert_eq!(flatten(&live), model.live.clone(), "after {:?}", write);
         prop_assert_eq!(&owned(&managed), &model.owned, "after {:?}", write);
         prop_assert_eq!(ManagedFields::decode(&managed.encode()), Some(managed.clone()));

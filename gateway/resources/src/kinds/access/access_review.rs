@@ -52,6 +52,7 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
             json!({ "username": caller.user, "uid": caller.uid, "groups": caller.groups, "extra": caller.extra });
         return Ok(request.response("SelfSubjectReview", json!({ "status": { "userInfo": info } })));
     }
+
     let (spec, sent) = request.lenient_spec::<ReviewSpec>()?;
     let (kind, principal) = match resource {
         "selfsubjectrulesreviews" => {
@@ -66,6 +67,7 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
         "selfsubjectaccessreviews" => ("SelfSubjectAccessReview", caller.clone()),
         _ => ("SubjectAccessReview", subject(context, &spec).await?),
     };
+
     let decision = evaluate(context, &principal, &spec).await;
     let status = json!({ "allowed": decision.allowed, "reason": decision.reason });
     Ok(request.response(kind, json!({ "spec": sent, "status": status })))
@@ -86,6 +88,7 @@ async fn rules_review(context: &Context, principal: &Principal, namespace: &str)
             path_rules.push(json!({ "verbs": rule.verbs, "nonResourceURLs": rule.non_resource_urls }));
         }
     }
+
     // The rules omit permissions that individual objects grant, and the restrictions of a key's scope.
     let incomplete = !principal.is_in(GROUP_ADMINS) || !principal.scope.is_everything();
     json!({ "resourceRules": resource_rules, "nonResourceRules": path_rules, "incomplete": incomplete })
@@ -110,20 +113,23 @@ async fn subject(context: &Context, spec: &ReviewSpec) -> ApiResult<Principal> {
 async fn evaluate(context: &Context, principal: &Principal, spec: &ReviewSpec) -> Decision {
     let none = ResourceAttributes::default();
     let on = spec.resource_attributes.as_ref().unwrap_or(&none);
-    let [subresource, namespace, name] =
-        [&on.subresource, &on.namespace, &on.name].map(|text| (!text.is_empty()).then_some(text.as_str()));
     let resource = Target::Resource {
         group: &on.group,
         resource: &on.resource,
-        subresource,
-        namespace,
-        name,
+        subresource: non_empty(&on.subresource),
+        namespace: non_empty(&on.namespace),
+        name: non_empty(&on.name),
     };
+
     let (verb, target) = match &spec.non_resource_attributes {
         Some(PathAttributes { verb, path }) if !path.is_empty() => (verb, Target::Path(path)),
         _ => (&on.verb, resource),
     };
     context.authorizer.decision(principal, &Action { verb }, &target).await
+}
+
+fn non_empty(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
 }
 
 /// Returns every user and team that is allowed the action, with the reason.
@@ -132,13 +138,19 @@ async fn who_can(context: &Context, spec: &ReviewSpec) -> ApiResult<Vec<AllowedS
         let message = "a review needs spec.resourceAttributes or spec.nonResourceAttributes";
         return Err(Box::new(Status::new(Reason::BadRequest, message)));
     }
+
     let rbac = context.authorizer.rbac().snapshot().await?;
     let mut allowed = Vec::new();
     let mut record = |kind: &str, name: String, decision: Decision| {
-        let kind = kind.to_owned();
-        let reason = decision.reason;
-        allowed.extend(decision.allowed.then_some(AllowedSubject { kind, name, reason }));
+        if decision.allowed {
+            allowed.push(AllowedSubject {
+                kind: kind.to_owned(),
+                name,
+                reason: decision.reason,
+            });
+        }
     };
+
     for name in rbac.team_names() {
         let decision = evaluate(context, &rbac.team_principal(name), spec).await;
         record("Team", name.to_owned(), decision);

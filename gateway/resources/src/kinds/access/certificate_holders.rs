@@ -25,13 +25,16 @@ pub(super) async fn record_write(
     if !is_tenant && *kind != APP_INSTANCES {
         return Ok(());
     }
+
     let owner = |object: &Value| hanse_api::json::decode::<Owner>(object.pointer("/spec/owner")?).ok();
     if is_tenant && let Some(former) = owner(old).filter(|former| owner(new).as_ref() != Some(former)) {
-        let user = (!former.user.is_empty()).then(|| Owner::user(&former.user));
-        for former in user.into_iter().chain([former]) {
-            grantors.add_tokens(&Tokens::Certificates, &authz.authorizer.former_owner(former).await?);
+        if !former.user.is_empty() {
+            let user = authz.authorizer.former_owner(Owner::user(&former.user)).await?;
+            grantors.add_tokens(&Tokens::Certificates, &user);
         }
+        grantors.add_tokens(&Tokens::Certificates, &authz.authorizer.former_owner(former).await?);
     }
+
     // The current owner counts without a record.
     let is_owner = is_tenant && owner(new) == Some(Owner::user(&authz.principal.user));
     let is_author = CONTENT.iter().any(|field| old["spec"][field] != new["spec"][field]);
@@ -54,6 +57,7 @@ pub(crate) async fn copy_to_tenant(
     if holders.is_empty() {
         return Ok(None);
     }
+
     let tenants = backend.objects.api::<VirtualClusterInstance>();
     let mut tenant = tenants.within(namespace).get(name).await?;
     let mut after = tenant.status.grantors.clone();
@@ -63,6 +67,7 @@ pub(crate) async fn copy_to_tenant(
     if after == tenant.status.grantors {
         return Ok(None);
     }
+
     after.check_size()?;
     tenant.status.grantors = after;
     Ok(Some(tenant.update()?))

@@ -55,9 +55,11 @@ impl TypedKind for ClusterRoleTemplates {
         if authz.is_admin() || escalates.await.is_ok() {
             return Ok(());
         }
+
         if !spec.management {
             return admit_tenant_role(authz).await;
         }
+
         if spec.cluster_role_template.aggregation_rule.is_some() {
             // The rules of an aggregated role depend on other roles' labels, so they cannot be checked here.
             let message = format!(
@@ -66,6 +68,7 @@ impl TypedKind for ClusterRoleTemplates {
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
+
         let rules = &spec.cluster_role_template.rules;
         if rules.iter().map(permission_count).fold(0, usize::saturating_add) > MAX_CHECKED_PERMISSIONS {
             let message = format!(
@@ -75,6 +78,7 @@ impl TypedKind for ClusterRoleTemplates {
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
+
         for rule in rules {
             if !authz.covers_rule(rule).await {
                 let message = format!(

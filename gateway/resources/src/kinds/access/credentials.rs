@@ -1,9 +1,9 @@
 //! Credentials for one tenant cluster or connected cluster. They are created on request, shown once and stored as
 //! hashes. They never grant more than the caller has.
 
-use super::access_key::create::{self, KeyRequest, KeyResource, MAX_KEY_TTL, invalid};
+use super::access_key::create::{self, KeyRequest, KeyResource, MAX_KEY_TTL};
 use crate::context::Context;
-use crate::request::SpecialRequest;
+use crate::request::{SpecialRequest, invalid};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::access::{Principal, Scope, ScopeRole, ScopeVirtualCluster, Target};
@@ -63,12 +63,12 @@ impl<'a> TenantRef<'a> {
     /// Fails unless the caller may use the tenant cluster. A scoped key cannot create keys, because they could outlive
     /// it.
     pub(crate) async fn authorize(&self, context: &Context, principal: &Principal) -> ApiResult<()> {
-        let project = self.project;
-        let name = self.name;
-        context
-            .authorizer
-            .authorize(principal, &["use"], &Target::Tenant { project, name })
-            .await?;
+        let target = Target::Tenant {
+            project: self.project,
+            name: self.name,
+        };
+        context.authorizer.authorize(principal, &["use"], &target).await?;
+
         if principal.scope.is_everything() {
             return Ok(());
         }
@@ -110,6 +110,7 @@ impl<'a> TenantRef<'a> {
             }],
             ..Scope::default()
         };
+
         let (_, text) = create::create_key(context, caller, Purpose::Session, KeyResource::Owned, request).await?;
         Ok(text)
     }
@@ -136,6 +137,7 @@ fn parse_kubeconfig_spec(tenant: &TenantRef<'_>, address: &str, spec: &Kubeconfi
         let message = "Invalid value: true: Hanse issues no client certificates; omit the field to get a token";
         return Err(invalid(KUBECONFIG, "", "spec.clientCert", message.into()));
     }
+
     let ttl = match spec.certificate_ttl {
         None | Some(0) => KUBECONFIG_TTL,
         Some(seconds @ 1..=MAX_KEY_TTL) => seconds,
@@ -144,24 +146,23 @@ fn parse_kubeconfig_spec(tenant: &TenantRef<'_>, address: &str, spec: &Kubeconfi
             return Err(invalid(KUBECONFIG, "", "spec.certificateTTL", message));
         }
     };
+
     let server = spec.server.as_deref().unwrap_or_default();
     if server.is_empty() {
         let TenantRef { project, name, .. } = tenant;
-        return Ok((
-            ttl,
-            format!("{address}/kubernetes/project/{project}/virtualcluster/{name}"),
-        ));
+        let url = format!("{address}/kubernetes/project/{project}/virtualcluster/{name}");
+        return Ok((ttl, url));
     }
+
     let is_valid = server.parse::<Uri>().is_ok_and(|uri| {
         let plain = uri.query().is_none() && uri.authority().is_some_and(|a| !a.as_str().contains('@'));
         uri.scheme_str() == Some("https") && plain
     });
-    if is_valid {
-        Ok((ttl, server.to_owned()))
-    } else {
+    if !is_valid {
         let message = format!("Invalid value: {server:?}: must be an https URL without user info or query");
-        Err(invalid(KUBECONFIG, "", "spec.server", message))
+        return Err(invalid(KUBECONFIG, "", "spec.server", message));
     }
+    Ok((ttl, server.to_owned()))
 }
 
 /// Returns a kubeconfig that authenticates as the caller, for this tenant cluster only.
@@ -171,8 +172,10 @@ pub(crate) async fn kubeconfig(context: &Context, request: &SpecialRequest<'_>) 
     let spec = request.spec()?;
     let address = request_base_url(request.headers, request.uri)?;
     tenant.ensure_exists(context).await?;
+
     let (ttl, server) = parse_kubeconfig_spec(&tenant, &address, &spec)?;
     let key = tenant.create_key(context, caller, "kubeconfig", ttl, None).await?;
+
     let name = format!("hanse_{}_{}", tenant.project, tenant.name);
     let mut cluster = json!({ "server": server });
     // Without a CA, kubectl verifies a public certificate against the system trust store.
@@ -180,6 +183,7 @@ pub(crate) async fn kubeconfig(context: &Context, request: &SpecialRequest<'_>) 
     if !url.is_ok_and(|url| url.host().is_some_and(&*context.public_names)) {
         cluster["certificate-authority-data"] = STANDARD.encode(context.ca_pem.as_bytes()).into();
     }
+
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",
@@ -188,6 +192,7 @@ pub(crate) async fn kubeconfig(context: &Context, request: &SpecialRequest<'_>) 
         "contexts": [{ "name": name, "context": { "cluster": name, "user": name } }],
         "current-context": name,
     });
+
     // JSON is valid YAML.
     let status = json!({ "kubeConfig": format!("{config:#}\n") });
     Ok(request.response(KUBECONFIG, json!({ "spec": spec, "status": status })))
@@ -198,6 +203,7 @@ pub(crate) async fn instance_key(context: &Context, request: &SpecialRequest<'_>
     let tenant = TenantRef::new(&request.info.namespace, &request.info.name)?;
     let caller = request.identity;
     tenant.ensure_exists(context).await?;
+
     let mut key =
         crate::kinds::tenants::external_tenant::issue_token(context, &caller.principal, tenant.namespace, tenant.name)
             .await?;

@@ -65,19 +65,6 @@ impl TypedKind for DeletedProjects {
     }
 }
 
-/// Returns the precondition for creating the project `name`: no deleted project has objects in its namespace.
-pub(crate) async fn require_free_name(backend: &Backend, name: &str) -> ApiResult<Vec<Op>> {
-    let key = ObjectKey::new(KIND, "", name);
-    if backend.objects.get(&key).await?.is_none() {
-        return Ok(vec![Op::Require { key, revision: 0 }]);
-    }
-    let message = format!(
-        "the name {name:?} belongs to a deleted project whose data is still kept; choose another name, restore it \
-         with `hanse project undelete {name}`, or drop its data with `hanse project delete {name} --purge`"
-    );
-    Err(Box::new(Status::new(Reason::Conflict, message)))
-}
-
 /// Returns true if the request is for the `restore` subresource.
 pub(crate) fn is_restore(info: &RequestInfo) -> bool {
     (info.group.as_str(), info.version.as_str()) == (KIND.group, KIND.version)
@@ -92,6 +79,7 @@ pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> 
         .require("create", &PROJECTS, None, "", None)
         .await?;
     request.spec::<Empty>()?;
+
     let record = context.api::<DeletedProject>().get(name).await?;
     let project_key = ObjectKey::new(&PROJECTS, "", name);
     let refuse = |reason: &str| Box::new(Status::new(Reason::Conflict, format!("project {name:?} {reason}")));
@@ -108,9 +96,11 @@ pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> 
         ));
     }
     let restored = project::restored(&record).ok_or_else(|| refuse("cannot be read; restore a backup instead"))?;
+
     let mut tenants = renew_tenants(backend, &record).await?;
     let ops = vec![Op::put(project_key, &restored, None)?, record.delete()];
     backend.objects.commit(ops).await?;
+
     // After a dry run, there is no project to admit them to.
     if !backend.objects.is_dry_run() {
         let namespace = project_namespace(name);
@@ -120,6 +110,7 @@ pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> 
             tenant.error = result.err().map(|status| status.message);
         }
     }
+
     Ok(request.response(RESTORE.kind, serde_json::json!({ "status": { "tenants": tenants } })))
 }
 

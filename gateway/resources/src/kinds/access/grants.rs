@@ -39,21 +39,22 @@ pub(crate) fn prepare_owner(
 pub(crate) async fn admit_grants(authz: AuthzContext<'_>, kind: &KindName, written: Written<'_>) -> ApiResult<()> {
     let Written { old, new } = written;
     let namespace = meta_str(new, "namespace");
-    let subresource = Some("access");
     if project_of_namespace(namespace).is_some() {
         admit_lasting_access(authz, kind, written).await?;
     }
-    let (verb, name) = match old {
-        None if !ObjectAccess::from_spec(object::spec(new))
-            .owner
-            .is_only(authz.principal) =>
-        {
-            ("create", None)
+
+    if old.is_none() {
+        let owner = ObjectAccess::from_spec(object::spec(new)).owner;
+        if !owner.is_only(authz.principal) {
+            authz.require("create", kind, Some("access"), namespace, None).await?;
         }
-        Some(_) if written.changes_grants() => ("update", Some(meta_str(new, "name"))),
-        None | Some(_) => return Ok(()),
-    };
-    authz.require(verb, kind, subresource, namespace, name).await
+    } else if written.changes_grants() {
+        let name = meta_str(new, "name");
+        authz
+            .require("update", kind, Some("access"), namespace, Some(name))
+            .await?;
+    }
+    Ok(())
 }
 
 /// Prevents members from arranging access that would outlast their membership.
@@ -68,6 +69,7 @@ async fn admit_lasting_access(authz: AuthzContext<'_>, kind: &KindName, written:
     let caller = &authz.principal.user;
     let names_caller = |access: &ObjectAccess| Subject::shared_with(access).contains(&Subject::User(caller.clone()));
     let changes_owner = before.as_ref().is_some_and(|before| before.owner != after.owner);
+
     let problem = if after.owner.user == *caller {
         return Ok(());
     } else if changes_owner && !Subject::shared_with(&after).is_empty() {
@@ -77,6 +79,7 @@ async fn admit_lasting_access(authz: AuthzContext<'_>, kind: &KindName, written:
     } else {
         return Ok(());
     };
+
     let namespace = meta_str(new, "namespace");
     let allowed = authz.require("create", kind, Some("access"), namespace, None).await;
     let message = format!("only a project's administrators may {problem}");
@@ -114,9 +117,11 @@ pub(crate) async fn suspension_warning(
     let claims = claims.select(|claim| {
         grantor(claim).is_some_and(|grantor| is_affected(&claim.spec.v_cluster_ref, &grantor.subject()))
     });
-    let claims = (claims.await)
+    let claims = claims
+        .await
         .inspect_err(|error| tracing::warn!(namespace, %error, "cannot list the machines that may be suspended"))
         .ok()?;
+
     let (first, others) = claims.split_first()?;
     let machine = first.name();
     let user = grantor(first)?.name().to_owned();

@@ -105,10 +105,12 @@ impl TypedKind for IdentityProviders {
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
+
         let name = new.name();
         let issuer = new.spec.issuer_url.as_str();
         let reject =
             |field: &str, reason: String| Err(errors::invalid_field(&IDENTITY_PROVIDERS, name, field, &reason));
+
         let oidc = authz.context.oidc.as_ref();
         let configured_id = oidc.and_then(|oidc| oidc.configured_provider_id(name, issuer));
         if let Some(id) = configured_id {
@@ -118,33 +120,33 @@ impl TypedKind for IdentityProviders {
                 format!("already defined in the servers' configuration files, in [[oidc]] {id:?}"),
             );
         }
+
         let mut count = 0;
         let mut other = None;
         let providers = authz.backend.objects.api::<IdentityProvider>();
         let scan = providers.scan(|found| {
             count += 1;
-            if let Some(found) = found
-                .ok()
-                .filter(|found| found.name() != name && found.spec.issuer_url == issuer)
+            if let Ok(found) = found
+                && found.name() != name
+                && found.spec.issuer_url == issuer
             {
                 other.get_or_insert(found.key.name);
             }
             Ok(())
         });
         scan.await?;
+
         if !written.is_update() && count >= MAX_PROVIDERS {
-            return reject(
-                "metadata.name",
-                format!("the limit of {MAX_PROVIDERS} identity providers is reached"),
-            );
+            let reason = format!("the limit of {MAX_PROVIDERS} identity providers is reached");
+            return reject("metadata.name", reason);
         }
-        match other {
-            Some(other) => reject(
+        if let Some(other) = other {
+            return reject(
                 "spec.issuerUrl",
                 format!("{issuer:?} is already the issuer of {other:?}"),
-            ),
-            None => Ok(()),
+            );
         }
+        Ok(())
     }
 }
 

@@ -53,6 +53,7 @@ impl Members {
             };
             users.push(json!({ "info": info }));
         }
+
         let team = |team: &String| json!({ "info": rbac.entity(team) });
         let teams: Vec<Value> = self.teams.iter().map(team).collect();
         Ok(json!({ "users": users, "teams": teams }))
@@ -71,14 +72,17 @@ pub(crate) async fn of_cluster(context: &Context, request: &SpecialRequest<'_>) 
     let name = &request.info.name;
     let projects = context.api::<Project>();
     let cluster = context.api::<Cluster>().get(name).await?;
+
     let mut members = Members::default();
     members.add_owner(cluster.spec.owner.as_ref());
     let (users, teams) = ObjectAccess::listed_subjects(&cluster.spec.access);
     members.users.extend(users);
     members.teams.extend(teams);
+
     for project in projects.select(|project| project.spec.allows_cluster(name)).await? {
         members.add_project(&project);
     }
+
     Ok(request.response("ClusterMembers", members.to_json(context).await?))
 }
 
@@ -88,11 +92,13 @@ pub(crate) async fn admit_subjects(authz: AuthzContext<'_>, kind: &KindName, wri
     if authz.is_admin() {
         return Ok(());
     }
+
     let (existing, mut named) = named_subjects(kind, written)?;
     named.retain(|subject| !existing.contains(subject));
     if named.is_empty() {
         return Ok(());
     }
+
     let visible = match project_of_namespace(meta_str(written.new, "namespace")) {
         Some(project) => {
             let project = authz.backend.objects.api::<Project>().get(project).await?;
@@ -106,17 +112,17 @@ pub(crate) async fn admit_subjects(authz: AuthzContext<'_>, kind: &KindName, wri
         None if *kind == PROJECTS => existing,
         None => fellow_members(authz).await?,
     };
+
     let mut roles = RoleCache::new(authz.authorizer, authz.principal);
     for subject in named {
         if !roles.sees(&subject).await && !is_among(authz, &subject, &visible).await? {
-            let message = match subject == everyone() {
-                true => {
-                    "only a global administrator can name all users or a group; name users or teams instead".to_owned()
-                }
-                false => format!(
+            let message = if subject == everyone() {
+                "only a global administrator can name all users or a group; name users or teams instead".to_owned()
+            } else {
+                format!(
                     "{subject} does not exist or does not belong to the project; a project administrator can invite \
                      them with `hanse member invite`"
-                ),
+                )
             };
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
@@ -131,12 +137,17 @@ fn everyone() -> Subject {
 /// Returns the subjects that an object names before and after a write.
 fn named_subjects(kind: &KindName, written: Written<'_>) -> ApiResult<(BTreeSet<Subject>, Vec<Subject>)> {
     let Written { old, new } = written;
-    let shared = |object: &Value| match kind.traits.shareable {
-        true => Subject::shared_with(&ObjectAccess::from_spec(object::spec(object))),
-        false => Subject::shared_with(&ObjectAccess::from_non_cluster_spec(object::spec(object))),
+    let shared = |object: &Value| {
+        let access = if kind.traits.shareable {
+            ObjectAccess::from_spec(object::spec(object))
+        } else {
+            ObjectAccess::from_non_cluster_spec(object::spec(object))
+        };
+        Subject::shared_with(&access)
     };
     let mut before = old.map(shared).unwrap_or_default();
     let mut after = shared(new);
+
     if *kind == PROJECTS {
         let [old, new] = written.decode::<Project>()?;
         before = Subject::in_project(&old.spec);
@@ -150,6 +161,7 @@ fn named_subjects(kind: &KindName, written: Written<'_>) -> ApiResult<(BTreeSet<
         before.extend(old.spec.users.into_iter().map(Subject::User));
         after.extend(new.spec.users.into_iter().map(Subject::User));
     }
+
     Ok((BTreeSet::from_iter(before), after))
 }
 
@@ -158,9 +170,16 @@ async fn is_among(authz: AuthzContext<'_>, subject: &Subject, visible: &BTreeSet
     let Subject::User(name) = subject else {
         return Ok(visible.contains(subject));
     };
-    if name == "*" || visible.contains(subject) || check_subdomain(name).is_err() {
-        return Ok(name != "*" && visible.contains(subject));
+    if name == "*" {
+        return Ok(false);
     }
+    if visible.contains(subject) {
+        return Ok(true);
+    }
+    if check_subdomain(name).is_err() {
+        return Ok(false);
+    }
+
     // One linearizable read, which takes equally long for a user who does not exist.
     let Some(user) = authz.backend.objects.api::<User>().get_opt(name).await? else {
         return Ok(false);

@@ -97,9 +97,13 @@ impl TypedKind for Clients {
     fn prepare(old: Option<&OidcClient>, new: &mut OidcClient, _caller: &Principal) {
         let spec = &mut new.spec;
         default_to(&mut spec.client_id, &new.metadata.name);
+
         // Never accept a hash from the client.
-        let kept = old.filter(|_| !spec.public).map(|old| &old.spec.client_secret_sha256);
-        spec.client_secret_sha256 = kept.cloned().unwrap_or_default();
+        spec.client_secret_sha256 = match old {
+            Some(old) if !spec.public => old.spec.client_secret_sha256.clone(),
+            _ => String::new(),
+        };
+
         // An invalid secret is left in place for validation to reject.
         if is_client_secret(&spec.client_secret) && !spec.public {
             spec.client_secret_sha256 = sha256_hex(std::mem::take(&mut spec.client_secret).as_bytes());

@@ -14,14 +14,14 @@ use crate::context::Context;
 use crate::kinds::deletion_protection::check_deletion_protection;
 use async_trait::async_trait;
 use hanse_api::access::{Owner, Project, project};
-use hanse_api::kinds::{FINALIZER_CONTENTS, KindName, PROJECTS};
+use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::name::{project_namespace, project_of_namespace};
-use hanse_api::status::{ApiResult, Cause, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::deletion::project::is_configured;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::{KindInfo, Listing, Subresource};
-use hanse_state::objects::Op;
+use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
 /// Fields that need no permission on a subresource of the project. `limits` has [its own](crate::limits).
@@ -96,12 +96,10 @@ impl TypedKind for Projects {
         let mut errors = project::validate(new);
         let Some(old) = old else { return errors };
         errors.extend(argocd::validate_status(old, new));
+
         let has_finalizer = |project: &Project| {
-            project
-                .metadata
-                .finalizers
-                .iter()
-                .any(|name| name == FINALIZER_CONTENTS)
+            let finalizers = &project.metadata.finalizers;
+            finalizers.iter().any(|name| name == FINALIZER_CONTENTS)
         };
         if old.metadata.deletion_timestamp.is_some() && has_finalizer(old) && !has_finalizer(new) {
             errors.push(Cause::forbidden(
@@ -122,12 +120,14 @@ impl TypedKind for Projects {
         let Change { old, new, written } = change;
         crate::kinds::fleet::residency::admit_project(authz, &change).await?;
         crate::kinds::fleet::placement::policy::admit_project(authz, &change).await?;
+
         if !written.is_update() {
             if !new.spec.access.is_empty() {
                 authz.require("create", &PROJECTS, Some("access"), "", None).await?;
             }
             return Ok(());
         }
+
         for field in written.changed_fields() {
             if !UNRESTRICTED_FIELDS.contains(&field) {
                 authz
@@ -139,7 +139,7 @@ impl TypedKind for Projects {
     }
 
     async fn admit_create(backend: &Backend, new: &Project) -> ApiResult<Vec<Op>> {
-        super::deleted_project::require_free_name(backend, new.name()).await
+        require_free_name(backend, new.name()).await
     }
 
     async fn warnings(backend: &Backend, old: Option<&Project>, new: &Project) -> Vec<String> {
@@ -149,11 +149,17 @@ impl TypedKind for Projects {
         if changed.is_empty() {
             return warnings;
         }
+
         // Any user may have been a member through a team.
         let is_affected = |_: &str, by: &Owner| {
-            (changed.iter()).any(|member| member.kind != "User" || member.name == "*" || member.name == by.user)
+            changed
+                .iter()
+                .any(|member| member.kind != "User" || member.name == "*" || member.name == by.user)
         };
-        warnings.extend(super::grants::suspension_warning(backend, &project_namespace(new.name()), is_affected).await);
+        let namespace = project_namespace(new.name());
+        if let Some(warning) = super::grants::suspension_warning(backend, &namespace, is_affected).await {
+            warnings.push(warning);
+        }
         warnings
     }
 
@@ -171,6 +177,20 @@ impl TypedKind for Projects {
             quotas::add_status(&context.backend.objects, project).await;
         }
     }
+}
+
+/// Returns the precondition for creating the project `name`: no deleted project has objects in its namespace.
+async fn require_free_name(backend: &Backend, name: &str) -> ApiResult<Vec<Op>> {
+    let key = ObjectKey::new(&DELETED_PROJECTS, "", name);
+    if backend.objects.get(&key).await?.is_none() {
+        return Ok(vec![Op::Require { key, revision: 0 }]);
+    }
+
+    let message = format!(
+        "the name {name:?} belongs to a deleted project whose data is still kept; choose another name, restore it \
+         with `hanse project undelete {name}`, or drop its data with `hanse project delete {name} --purge`"
+    );
+    Err(Box::new(Status::new(Reason::Conflict, message)))
 }
 
 /// Returns the precondition for creating an object in a project's namespace: the project exists and is not being

@@ -1,9 +1,9 @@
 //! Scoped tokens, which carry a subset of the caller's permissions. They are created on request and never stored.
 
 use super::access_key::binding::scope_uids;
-use super::access_key::create::{invalid, scope_error};
+use super::access_key::create::scope_error;
 use crate::context::Context;
-use crate::request::SpecialRequest;
+use crate::request::{SpecialRequest, invalid};
 use crate::request_schemas::strict;
 use hanse_api::access::Scope;
 use hanse_api::kinds::SCOPED_TOKENS;
@@ -26,6 +26,7 @@ fn parse_spec(spec: &Value) -> ApiResult<(Scope, Duration)> {
     if let Some(reason) = scope_error(&spec["scope"]) {
         return Err(field_error("spec.scope", reason));
     }
+
     let spec: Option<ScopedTokenSpec> =
         hanse_api::json::decode(spec).map_err(|error| field_error(&format!("spec.{}", error.path), error.message))?;
     let ScopedTokenSpec {
@@ -36,17 +37,20 @@ fn parse_spec(spec: &Value) -> ApiResult<(Scope, Duration)> {
         let message = "Required value: a token must have a scope; use an access key for unrestricted access";
         return Err(field_error("spec.scope", message.into()));
     }
-    let max = if scope.proxy_only {
+
+    let Some(requested) = expiration_seconds else {
+        return Ok((scope, ScopedToken::TTL));
+    };
+    let max_ttl = if scope.proxy_only {
         ScopedToken::MAX_PROXY_ONLY_TTL
     } else {
         ScopedToken::TTL
-    }
-    .as_secs();
-    match expiration_seconds.map(|seconds| (seconds, u64::try_from(seconds))) {
-        None => Ok((scope, ScopedToken::TTL)),
-        Some((_, Ok(seconds))) if (MIN_TTL..=max).contains(&seconds) => Ok((scope, Duration::from_secs(seconds))),
-        Some((seconds, _)) => {
-            let message = format!("Invalid value: {seconds}: must be from {MIN_TTL} to {max} seconds");
+    };
+    let max = max_ttl.as_secs();
+    match u64::try_from(requested) {
+        Ok(seconds) if (MIN_TTL..=max).contains(&seconds) => Ok((scope, Duration::from_secs(seconds))),
+        _ => {
+            let message = format!("Invalid value: {requested}: must be from {MIN_TTL} to {max} seconds");
             Err(field_error("spec.expirationSeconds", message))
         }
     }
@@ -57,21 +61,25 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
     let backend = &context.backend;
     let caller = request.identity;
     let body = request.document(&strict::<ScopedTokenSpec>())?;
+
     let forbidden = |message: &str| Box::new(Status::new(Reason::Forbidden, message));
     if caller.impersonation.is_some() {
         return Err(forbidden("tokens cannot be created while impersonating"));
     }
+
     let (scope, ttl) = parse_spec(&body["spec"])?;
     let not_allowed =
         || forbidden("a token needs an unscoped access key, or spec.scope.proxyOnly and a key with that scope");
     if !caller.principal.scope.may_derive(&scope) {
         return Err(not_allowed());
     }
+
     let uids = scope_uids(context, &caller.principal, SCOPED_TOKENS.kind, &scope).await?;
     let now = backend.clock.wall();
     let token = ScopedToken::derive(caller, scope.clone(), uids, now.plus(ttl)).ok_or_else(not_allowed)?;
     let expires = token.expires();
     let ttl = token.expires().since(now);
+
     let sealed = seal(&backend.sealer, backend.rng.as_ref(), &token).ok_or_else(|| {
         tracing::error!("a token could not be sealed");
         Box::new(Status::new(Reason::InternalError, "the token could not be sealed"))
@@ -80,6 +88,7 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
         let message = "Too many: the scope does not fit in a token; name fewer objects, or use an access key";
         return Err(field_error("spec.scope", message.into()));
     }
+
     let status = ScopedTokenStatus {
         token: format!("{SCOPED_TOKEN_PREFIX}.{sealed}"),
         expiration_timestamp: expires,

@@ -1,9 +1,8 @@
 //! The `Self` resource, which describes the caller.
 
-use super::access_key::create::invalid;
 use super::credentials::request_base_url;
 use crate::context::Context;
-use crate::request::SpecialRequest;
+use crate::request::{SpecialRequest, invalid};
 use hanse_api::access::{GROUP_TEAM_PREFIX, Principal, User};
 use hanse_api::fleet::Server;
 use hanse_api::name::PROJECT_NAMESPACE_PREFIX;
@@ -45,15 +44,20 @@ async fn region_gateways(context: &Context) -> ApiResult<BTreeMap<String, String
     let api = context.api::<Server>().local();
     let mut servers = Vec::new();
     api.scan(|server| {
-        servers.extend(server.ok().map(|server| server.object.spec));
+        if let Ok(server) = server {
+            servers.push(server.object.spec);
+        }
         Ok(())
     })
     .await?;
+
     servers.retain(|spec| !spec.region.is_empty() && !spec.gateway.is_empty());
     // A later entry replaces an earlier one.
     servers.sort_by_key(|spec| std::cmp::Reverse(spec.id));
     let mut gateways = BTreeMap::new();
-    gateways.extend(servers.into_iter().map(|spec| (spec.region, spec.gateway)));
+    for spec in servers {
+        gateways.insert(spec.region, spec.gateway);
+    }
     Ok(gateways)
 }
 
@@ -70,6 +74,7 @@ async fn status(
         Some(_) => None,
         None => Some(context.api::<User>().get(&principal.user).await?.object),
     };
+
     Ok(SelfStatus {
         subject: principal.user.clone(),
         uid: principal.uid.clone(),

@@ -71,12 +71,14 @@ impl TypedKind for Teams {
         let name = new.name();
         let before = &old.spec;
         let after = &new.spec;
+
         let adds_members =
             !added(&before.users, &after.users).is_empty() || !added(&before.groups, &after.groups).is_empty();
         // A new team grants only its roles, which are checked below.
         if written.is_update() && adds_members && !authz.principal.teams().any(|t| t == name) {
             authz.require("bind", &TEAMS, None, "", Some(name)).await?;
         }
+
         admit_subject_grants(authz, &TEAMS, written).await?;
         admit_role_bindings(authz, &before.cluster_roles, &after.cluster_roles).await
     }

@@ -107,6 +107,7 @@ impl TypedKind for Users {
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
         let before = &change.old.spec;
         let after = &change.new.spec;
+
         let groups = added(&before.groups, &after.groups).into_iter();
         for group in groups.chain(added(&before.sso_groups, &after.sso_groups)) {
             if !authz.is_admin() && !authz.principal.is_in(group) {
@@ -117,6 +118,7 @@ impl TypedKind for Users {
                 return Err(Box::new(Status::new(Reason::Forbidden, message)));
             }
         }
+
         admit_subject_grants(authz, &USERS, change.written).await?;
         admit_role_bindings(authz, &before.cluster_roles, &after.cluster_roles).await
     }

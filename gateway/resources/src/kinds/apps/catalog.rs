@@ -60,9 +60,11 @@ impl TypedKind for Apps {
         if written.keeps_spec() {
             return Ok(());
         }
+
         if written.changes_grants() {
             admit_grants(authz, &APPS, written).await?;
         }
+
         let spec = &new.spec;
         let charts: Vec<&AppChart> = spec.definitions().map(|definition| &definition.config.chart).collect();
         for chart in charts {

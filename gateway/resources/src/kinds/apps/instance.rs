@@ -148,6 +148,7 @@ async fn require_owner(authz: AuthzContext<'_>, instance: &AppInstance) -> ApiRe
     if owner.is_only(authz.principal) {
         return Ok(());
     }
+
     let (kind, name) = owner.kind_and_name();
     let message = format!(
         "an app is installed with the permissions of its owner {name:?}, whom you may not impersonate; make yourself \

@@ -39,10 +39,13 @@ pub async fn build_job(context: &Context, instance: &AppInstance) -> Result<AppJ
     let status = &instance.status;
     let target = destination(context, instance).await?;
     let identity = identity(context, instance, &target).await?;
-    let content = match status.operation.as_ref().is_some_and(|operation| operation.uninstall) {
-        true => None,
-        false => Some(Box::pin(content(context, instance)).await?),
+    let is_uninstall = status.operation.as_ref().is_some_and(|operation| operation.uninstall);
+    let content = if is_uninstall {
+        None
+    } else {
+        Some(Box::pin(content(context, instance)).await?)
     };
+
     if let (Target::Tenant { name, .. }, Some(_)) = (&target, &content) {
         let recorded = retry_on_conflict(|| async {
             match copy_to_tenant(&context.backend, &instance.status.grantors, instance.namespace(), name).await? {
@@ -53,6 +56,7 @@ pub async fn build_job(context: &Context, instance: &AppInstance) -> Result<AppJ
         let recorded = Box::pin(recorded).await;
         recorded.map_err(|error| failure("DeployFailed")(error.into()))?;
     }
+
     Ok(AppJob {
         tenant: matches!(target, Target::Tenant { .. }).then(|| status.destination_uid.clone()),
         identity,
@@ -109,6 +113,7 @@ async fn identity(context: &Context, instance: &AppInstance, target: &Target<'_>
         }
         _ => {}
     }
+
     let owner = authorize(context, instance, target).await?;
     let identity = context
         .authorizer
@@ -118,6 +123,7 @@ async fn identity(context: &Context, instance: &AppInstance, target: &Target<'_>
     if !matches!(target, Target::Space { .. }) {
         return Ok(identity);
     }
+
     let roles = identity
         .groups
         .iter()
@@ -132,16 +138,19 @@ async fn content(context: &Context, instance: &AppInstance) -> Result<AppContent
             .map_err(failure("DeployFailed"))?,
         None => None,
     };
+
     let copy = Box::new(instance.clone());
     let customer = instance.namespace();
     let rendered = hanse_base::cpu_shares::run(customer, Box::pin(async move { render(&copy, app.as_ref()) })).await;
     let rendered = rendered.map_err(|error| AppResult::failure("DeployFailed", error.to_string()))?;
+
     let invalid = |error: TemplateError| AppResult {
         retryable: false,
         ..AppResult::failure("InvalidParameters", error.message)
     };
     let content = rendered.map_err(invalid)?;
     let mut content = content.ok_or_else(|| AppResult::failure("AppNotFound", "the app no longer exists"))?;
+
     let chart = &mut content.chart;
     // The author of an app in the catalog was checked when the app was written.
     if !content.trusted_source {
@@ -150,6 +159,7 @@ async fn content(context: &Context, instance: &AppInstance) -> Result<AppContent
             authorize(context, instance, &secret_target(&namespace, &secret.name)).await?;
         }
     }
+
     if let Some(reference) = &chart.username_ref {
         chart.username = secret_value(context, &reference.project_secret_ref).await?;
     }
@@ -167,9 +177,13 @@ pub(super) fn render(instance: &AppInstance, app: Option<&App>) -> Result<Option
     let owner = instance.spec.owner();
     let definition = match (spec.template.as_deref(), app.zip(spec.template_ref.as_ref())) {
         (Some(definition), _) => definition,
-        (None, Some((app, reference))) => hanse_template::app::select(&app.spec, &reference.version)?.1,
+        (None, Some((app, reference))) => {
+            let (_, definition) = hanse_template::app::select(&app.spec, &reference.version)?;
+            definition
+        }
         (None, None) => return Ok(None),
     };
+
     let built_ins = BuiltIns {
         name: spec.destination.get().map_or("", |(_, to)| &to.name),
         project: project(instance),
@@ -179,6 +193,7 @@ pub(super) fn render(instance: &AppInstance, app: Option<&App>) -> Result<Option
         team: &owner.team,
         ..BuiltIns::default()
     };
+
     // The digest becomes a label that the tenant can read.
     let mut config = definition.config.clone();
     config.chart.password.clear();
@@ -198,6 +213,7 @@ async fn secret_value(context: &Context, reference: &ProjectSecretRef) -> Result
     let ProjectSecretRef { project, name, key } = reference;
     let secret = read::<ProjectSecret>(&context.backend, &PROJECT_SECRETS, &project_namespace(project), name).await;
     let data = secret.map_err(failure("DeployFailed"))?.unwrap_or_default().spec.data;
+
     let value = match (key.as_str(), data.len()) {
         ("", 1) => data.values().next(),
         (key, _) => data.get(key),

@@ -51,28 +51,27 @@ impl BuiltinKind for ConfigMaps {
 }
 
 fn faults(old: Option<&Value>, map: &Value) -> Vec<Cause> {
-    let mut validate = validate_immutable(old, map, &[DATA, BINARY]);
+    let mut errors = validate_immutable(old, map, &[DATA, BINARY]);
+
     let mut bytes = 0;
     for (key, value) in map[DATA].as_object().into_iter().flatten() {
-        validate.extend(validate_key(DATA, key));
+        errors.extend(validate_key(DATA, key));
         if map[BINARY].get(key).is_some() {
-            validate.push(invalid(
-                format!("{DATA}[{key}]"),
-                key,
-                "duplicate of key present in binaryData",
-            ));
+            let reason = "duplicate of key present in binaryData";
+            errors.push(invalid(format!("{DATA}[{key}]"), key, reason));
         }
         bytes += value.as_str().map_or(0, str::len);
     }
     for (key, value) in map[BINARY].as_object().into_iter().flatten() {
-        validate.extend(validate_key(BINARY, key));
+        errors.extend(validate_key(BINARY, key));
         bytes += decode_base64(value).map_or(0, |bytes| bytes.len());
     }
+
     if bytes > MAX_SECRET_BYTES {
         // The limit applies to the whole object, so the error names no field.
-        validate.push(too_long(""));
+        errors.push(too_long(""));
     }
-    validate
+    errors
 }
 
 #[cfg(test)]

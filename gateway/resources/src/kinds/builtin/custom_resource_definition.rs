@@ -3,7 +3,7 @@
 
 use crate::admission::TypedKind;
 use crate::columns::{Column, cell, column};
-use crate::kinds::REGISTRY;
+use crate::kinds::SERVED_KINDS;
 use async_trait::async_trait;
 use hanse_api::kinds::KindName;
 use hanse_api::status::ApiResult;
@@ -49,7 +49,7 @@ impl VirtualStorage for Definitions {
 
 fn all() -> Vec<Value> {
     // Built-in kinds have no CRD, as in Kubernetes.
-    let custom_kinds = REGISTRY
+    let custom_kinds = SERVED_KINDS
         .kinds
         .iter()
         .copied()
@@ -68,6 +68,7 @@ fn definition(kind: &dyn Kind) -> Value {
         namespaced,
         ..
     } = *kind.names();
+
     let mut schema = schema::for_kind(kind).json.clone();
     schema["properties"]["metadata"] = json!({ "type": "object" });
     let mut served = json!({
@@ -76,6 +77,7 @@ fn definition(kind: &dyn Kind) -> Value {
     if kind.info().has_status {
         served["subresources"] = json!({ "status": {} });
     }
+
     let singular = kind.info().singular();
     let mut names = json!({ "plural": plural, "singular": singular, "kind": name, "listKind": format!("{name}List") });
     if !kind.info().short_names.is_empty() {
@@ -84,6 +86,7 @@ fn definition(kind: &dyn Kind) -> Value {
     if !kind.info().categories.is_empty() {
         names["categories"] = json!(kind.info().categories);
     }
+
     let condition = |condition_type: &str, reason: &str, message: &str| {
         json!({
             "type": condition_type, "status": "True", "reason": reason, "message": message, "lastTransitionTime": "2026-01-01T00:00:00Z",

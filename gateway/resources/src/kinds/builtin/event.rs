@@ -273,11 +273,15 @@ fn first(event: &Value, pointers: &[&str]) -> String {
 fn validate_event(event: &Value, reporter: &str) -> Vec<Cause> {
     let mut errors = Vec::new();
     let text = |field: &str| event[field].as_str().unwrap_or_default();
+
     let object_namespace = event["involvedObject"]["namespace"].as_str().unwrap_or_default();
     let has_event_time = event.get("eventTime").is_some();
-    if (has_event_time && object_namespace.is_empty())
-        || (!has_event_time && object_namespace != meta_str(event, "namespace"))
-    {
+    let is_namespace_valid = if has_event_time {
+        !object_namespace.is_empty()
+    } else {
+        object_namespace == meta_str(event, "namespace")
+    };
+    if !is_namespace_valid {
         errors.push(invalid(
             "involvedObject.namespace",
             object_namespace,
@@ -287,12 +291,14 @@ fn validate_event(event: &Value, reporter: &str) -> Vec<Cause> {
     if !has_event_time {
         return errors;
     }
+
     let controller = text("reportingComponent");
     if controller.is_empty() {
         errors.push(required(reporter));
     }
     let unqualified = qualified_name_errors(controller).into_iter();
     errors.extend(unqualified.map(|reason| invalid(reporter, controller, &reason)));
+
     let too_long = |field: &str, max: usize| {
         (text(field).len() > max).then(|| invalid(field, "", &format!("can have at most {max} characters")))
     };
@@ -311,6 +317,7 @@ fn validate_events_api(old: Option<&Value>, event: &Value) -> Vec<Cause> {
     let event = to_stored(event.clone());
     let old = old.map(|old| to_stored(old.clone()));
     let mut all = validate_event(&event, "reportingController");
+
     if old.as_ref().is_none_or(|old| old["series"] != event["series"]) && event.get("series").is_some() {
         if event["series"]["count"].as_i64().is_none_or(|count| count < 2) {
             all.push(invalid("series.count", "", "should be at least 2"));
@@ -319,6 +326,7 @@ fn validate_events_api(old: Option<&Value>, event: &Value) -> Vec<Cause> {
             all.push(required("series.lastObservedTime"));
         }
     }
+
     let Some(old) = old else {
         if event.get("eventTime").is_none() {
             all.push(required("eventTime"));
@@ -327,21 +335,25 @@ fn validate_events_api(old: Option<&Value>, event: &Value) -> Vec<Cause> {
         if !matches!(event_type, "Normal" | "Warning") {
             all.push(invalid("type", "", &format!("has invalid value: {event_type}")));
         }
-        let deprecated = ["firstTimestamp", "lastTimestamp", "count", "source"].into_iter();
-        let fields = deprecated.filter(|field| event.get(*field).is_some_and(|value| *value != json!({})));
-        all.extend(fields.map(|field| invalid(field, "", "needs to be unset")));
+
+        for field in ["firstTimestamp", "lastTimestamp", "count", "source"] {
+            if event.get(field).is_some_and(|value| *value != json!({})) {
+                all.push(invalid(field, "", "needs to be unset"));
+            }
+        }
         return all;
     };
-    let fields = MESSAGE
-        .fields
-        .iter()
-        .map(|f| f.name)
-        .filter(|name| !["metadata", "series"].contains(name));
-    let changed = fields.filter(|name| old.get(*name) != event.get(*name));
-    all.extend(changed.map(|name| {
-        let new_value = event.get(name).map_or_else(|| "null".to_owned(), Value::to_string);
-        Cause::invalid(name, format!("Invalid value: {new_value}: field is immutable"))
-    }));
+
+    for field in MESSAGE.fields {
+        let name = field.name;
+        if !matches!(name, "metadata" | "series") && old.get(name) != event.get(name) {
+            let new_value = event.get(name).map_or_else(|| "null".to_owned(), Value::to_string);
+            all.push(Cause::invalid(
+                name,
+                format!("Invalid value: {new_value}: field is immutable"),
+            ));
+        }
+    }
     all
 }
 

@@ -99,9 +99,11 @@ fn validate(info: &KindInfo, rules: Validate, old: Option<&Value>, new: &Value) 
     if let Err(reason) = name_check {
         errors.push(invalid("metadata.name", name(new), &reason));
     }
+
     if info.names.group.is_empty() && !is_event {
         errors.extend(validate_finalizers(new));
     }
+
     let type_errors = info
         .native
         .map_or_else(Vec::new, |native| native.message.type_errors(new, ""));

@@ -189,21 +189,16 @@ async fn cluster_roles(objects: &Objects) -> ApiResult<Vec<Value>> {
             ..PolicyRule::new(&["*"], &[], &[])
         },
     ];
-    let mut all = BTreeMap::from([
-        (MANAGEMENT_ADMIN.to_owned(), role(MANAGEMENT_ADMIN, &everything)),
-        (
-            PROJECT_ADMIN.to_owned(),
-            role(PROJECT_ADMIN, &project_rules(ProjectRole::Admin)),
-        ),
-        (
-            PROJECT_USER.to_owned(),
-            role(PROJECT_USER, &project_rules(ProjectRole::User)),
-        ),
-        (
-            PROJECT_VIEWER.to_owned(),
-            role(PROJECT_VIEWER, &project_rules(ProjectRole::Viewer)),
-        ),
-    ]);
+
+    let mut all = BTreeMap::from([(MANAGEMENT_ADMIN.to_owned(), role(MANAGEMENT_ADMIN, &everything))]);
+    for (name, project_role) in [
+        (PROJECT_ADMIN, ProjectRole::Admin),
+        (PROJECT_USER, ProjectRole::User),
+        (PROJECT_VIEWER, ProjectRole::Viewer),
+    ] {
+        all.insert(name.to_owned(), role(name, &project_rules(project_role)));
+    }
+
     // The other templates are roles inside tenant clusters.
     let applies = |role: &ClusterRoleTemplate| role.spec.management && role.metadata.deletion_timestamp.is_none();
     for template in objects.api().local().select(applies).await? {
@@ -228,6 +223,7 @@ fn project_rules(role: ProjectRole) -> Vec<PolicyRule> {
         };
         access::rules(&anonymous, &project_namespace("x"), &roles)
     };
+
     let baseline = rules(Vec::new());
     let mut rules = rules(vec![role]);
     rules.retain(|rule| rule.resource_names.is_empty() && !baseline.contains(rule));
@@ -253,6 +249,7 @@ async fn cluster_bindings(objects: &Objects) -> ApiResult<Vec<Value>> {
     let admins = (MANAGEMENT_ADMIN.to_owned(), vec![subject("Group", GROUP_ADMINS)]);
     let mut by_role = BTreeMap::from([admins]);
     let mut bind = |role: String, subject| by_role.entry(role).or_default().push(subject);
+
     for Stored { key, object, .. } in objects.api::<User>().local().select(|_| true).await? {
         for role in object.spec.cluster_roles {
             bind(role.name, subject("User", &key.name));
@@ -263,6 +260,7 @@ async fn cluster_bindings(objects: &Objects) -> ApiResult<Vec<Value>> {
             bind(role.name, team(&key.name));
         }
     }
+
     Ok(by_role.iter().map(|(role, subjects)| binding(role, subjects)).collect())
 }
 
@@ -270,11 +268,16 @@ async fn cluster_bindings(objects: &Objects) -> ApiResult<Vec<Value>> {
 fn project_bindings(project: &Project) -> Vec<Value> {
     let mut by_role: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
     let owner = project.spec.owner.clone().unwrap_or_default();
-    let owners = [(owner.user.as_str(), false), (owner.team.as_str(), true)];
-    for (name, is_team) in owners.into_iter().filter(|(name, _)| !name.is_empty()) {
-        let owner = if is_team { team(name) } else { subject("User", name) };
-        by_role.entry(PROJECT_ADMIN).or_default().push(owner);
+    if !owner.user.is_empty() {
+        by_role
+            .entry(PROJECT_ADMIN)
+            .or_default()
+            .push(subject("User", &owner.user));
     }
+    if !owner.team.is_empty() {
+        by_role.entry(PROJECT_ADMIN).or_default().push(team(&owner.team));
+    }
+
     for member in &project.spec.members {
         let member_subject = match (member.kind.as_str(), member.name.as_str()) {
             ("User", "*") => subject("Group", GROUP_AUTHENTICATED),
@@ -283,6 +286,7 @@ fn project_bindings(project: &Project) -> Vec<Value> {
         };
         by_role.entry(&member.cluster_role).or_default().push(member_subject);
     }
+
     let namespace = project_namespace(&project.metadata.name);
     let bindings = by_role.iter().map(|(role, subjects)| {
         let mut binding = binding(role, subjects);

@@ -111,10 +111,9 @@ pub(super) fn validate_key(field: &str, key: &str) -> Vec<Cause> {
         _ if key.starts_with("..") => reasons.push("must not start with '..'"),
         _ => {}
     }
-    let reasons = reasons.into_iter();
-    reasons
-        .map(|reasons| invalid(format!("{field}[{key}]"), key, reasons))
-        .collect()
+
+    let cause = |reason| invalid(format!("{field}[{key}]"), key, reason);
+    reasons.into_iter().map(cause).collect()
 }
 
 pub(super) fn too_long(field: &str) -> Cause {
@@ -138,23 +137,24 @@ pub(super) fn validate_immutable(old: Option<&Value>, new: &Value, fields: &[&st
 }
 
 fn faults(old: Option<&Value>, secret: &Value) -> Vec<Cause> {
-    let mut validate = Vec::new();
+    let mut errors = Vec::new();
     let secret_type = secret["type"].as_str().unwrap_or_default();
     if old.is_some_and(|old| old["type"] != secret_type) {
-        validate.push(invalid("type", secret_type, "field is immutable"));
+        errors.push(invalid("type", secret_type, "field is immutable"));
     }
-    validate.extend(validate_immutable(old, secret, &[DATA]));
-    let data = secret[DATA].as_object();
+    errors.extend(validate_immutable(old, secret, &[DATA]));
+
     let mut bytes = 0;
-    for (key, value) in data.into_iter().flatten() {
-        validate.extend(validate_key(DATA, key));
+    for (key, value) in secret[DATA].as_object().into_iter().flatten() {
+        errors.extend(validate_key(DATA, key));
         bytes += decode_base64(value).map_or(0, |bytes| bytes.len());
     }
     if bytes > MAX_SECRET_BYTES {
-        validate.push(too_long(DATA));
+        errors.push(too_long(DATA));
     }
-    validate.extend(validate_for_type(secret_type, secret));
-    validate
+
+    errors.extend(validate_for_type(secret_type, secret));
+    errors
 }
 
 /// Checks the keys that the secret's type requires.
@@ -173,23 +173,22 @@ fn validate_for_type(secret_type: &str, secret: &Value) -> Vec<Cause> {
             "must be a JSON object",
         )],
     };
+
     match secret_type {
         "kubernetes.io/service-account-token" => {
             const NAME: &str = "kubernetes.io/service-account.name";
             let account_name = secret["metadata"]["annotations"][NAME].as_str();
-            let error = || vec![required(format!("metadata.annotations[{NAME}]"))];
             if account_name.is_none_or(str::is_empty) {
-                error()
+                vec![required(format!("metadata.annotations[{NAME}]"))]
             } else {
                 Vec::new()
             }
         }
         "kubernetes.io/dockercfg" => document(".dockercfg"),
         "kubernetes.io/dockerconfigjson" => document(".dockerconfigjson"),
-        "kubernetes.io/basic-auth" if value("username").is_none() => match value("password") {
-            None => missing(&["username", "password"]),
-            Some(_) => Vec::new(),
-        },
+        "kubernetes.io/basic-auth" if value("username").is_none() && value("password").is_none() => {
+            missing(&["username", "password"])
+        }
         "kubernetes.io/ssh-auth" if value("ssh-privatekey").is_none_or(|key| key == "") => {
             vec![required(format!("{DATA}[ssh-privatekey]"))]
         }

@@ -101,6 +101,7 @@ impl TypedKind for Clusters {
     ) -> ApiResult<DeletePlan> {
         let name = object.name();
         let hosted = |tenant: &Value| super::placement::host_of(tenant) == name;
+
         let mut prefix = format!("cluster {name:?} still hosts tenant clusters");
         if !object.status.online {
             prefix.push_str("; revoke its agent to let the sleeping ones fail over, and see which remain");
@@ -108,8 +109,10 @@ impl TypedKind for Clusters {
         backend
             .ensure_unused(&VIRTUAL_CLUSTER_INSTANCES, &prefix, hosted)
             .await?;
+
         let prefix = format!("cluster {name:?} still hosts spaces");
         backend.ensure_unused(&SPACE_INSTANCES, &prefix, hosted).await?;
+
         // Revoke the agent, because a new cluster may reuse the name.
         Ok(DeletePlan {
             guards: vec![agent_revocation::revocation_op(backend, name).await?],

@@ -121,7 +121,9 @@ async fn admit_region_loss(context: &Context, new: &Drill) -> ApiResult<()> {
         );
         return Err(errors::invalid(&DRILLS, name, vec![cause]));
     }
+
     ensure_all_finished(&context.backend).await?;
+
     let drained = regions.into_iter().filter(|known| known.spec.drain);
     let drained: Vec<String> = drained.map(|known| known.object.metadata.name).collect();
     check_region_loss(region, &context.cluster_status.servers().await, &drained).map_err(|reason| {

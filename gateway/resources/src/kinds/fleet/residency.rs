@@ -15,7 +15,7 @@ fn allows(project: &Project, group: &StoreGroup, servers: &[Stored<Server>]) -> 
     project.spec.residency.allows_group(group, region_of)
 }
 
-/// Admits a change of `spec.residency`. Unlike the other fields, no role or access list can delegate it.
+/// Admits a change of `spec.residency`. Unlike the other fields, no role or access list can allow it.
 pub(in crate::kinds) async fn admit_project(authz: AuthzContext<'_>, change: &Change<'_, Project>) -> ApiResult<()> {
     let Change { old, new, written } = *change;
     let objects = &authz.backend.objects;
@@ -24,6 +24,7 @@ pub(in crate::kinds) async fn admit_project(authz: AuthzContext<'_>, change: &Ch
     if old.spec.residency == *residency && !is_repair {
         return Ok(());
     }
+
     if !authz.is_admin() {
         let reason = "only an administrator of the installation may change spec.residency";
         return Err(errors::forbidden(&PROJECTS, new.name(), reason));
@@ -31,12 +32,14 @@ pub(in crate::kinds) async fn admit_project(authz: AuthzContext<'_>, change: &Ch
     let Some(first) = residency.regions.first() else {
         return Ok(());
     };
+
     let regions = objects.api::<Region>().select(|_| true).await?;
     let servers = objects.api::<Server>().local().select(|_| true).await?;
     let groups = objects.api::<StoreGroup>().local().select(is_open).await?;
     let is_host =
         |cluster: &Cluster| new.spec.allows_cluster(cluster.name()) && residency.allows_region(&cluster.spec.region);
     let hosts = objects.api::<Cluster>().local().select(is_host).await?;
+
     let known = Vec::from_iter(regions.iter().map(|region| region.name()));
     let problem = if let Some(name) = residency.regions.iter().find(|name| !known.contains(&name.as_str())) {
         format!("{name:?}: no such region; choose from: {}", known.join(", "))
@@ -59,6 +62,7 @@ pub(in crate::kinds) async fn admit_group(objects: &Objects, old: &StoreGroup, n
     if new.spec.learner.is_empty() || new.spec.learner == old.spec.learner {
         return Ok(());
     }
+
     let servers = objects.api::<Server>().select(|_| true).await?;
     let is_violated = |project: &Project| !allows(project, new, &servers);
     let is_here = |store: &TenantStore| store.spec.group_ids().any(|id| id == old.status.id);
@@ -67,6 +71,7 @@ pub(in crate::kinds) async fn admit_group(objects: &Objects, old: &StoreGroup, n
     let deleted = deleted.select(|record| record.spec.project().is_ok_and(|project| is_violated(&project)));
     let mut names = Vec::from_iter(deleted.await?.into_iter().map(|record| record.key.name));
     names.extend(live.into_iter().map(|project| project.key.name));
+
     for name in names {
         let namespace = project_namespace(&name);
         for kind in [&TENANT_STORES, &RETAINED_STORES] {

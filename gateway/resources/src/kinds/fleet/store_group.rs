@@ -99,6 +99,7 @@ impl TypedKind for StoreGroups {
             Some(authz) => !live_status(group, &authz.context.cluster_status.servers().await).ready,
             None => false,
         };
+
         for (kind, noun, remedy) in [
             (
                 TENANT_STORES,
@@ -111,11 +112,14 @@ impl TypedKind for StoreGroups {
                 "purge them, or wait until they expire",
             ),
         ] {
-            let mut count = 0;
+            // Only the first match is kept. The others are counted.
+            let mut count = 0_usize;
             let is_first = |store: &TenantStore| {
                 let returns = is_down && store.spec.is_arriving_in(group.status.id);
                 let is_here = !returns && store.spec.group_ids().any(|id| id == group.status.id);
-                count += usize::from(is_here);
+                if is_here {
+                    count += 1;
+                }
                 is_here && count == 1
             };
             let found = backend.objects.api_of(&kind).select(is_first).await?;
@@ -127,6 +131,7 @@ impl TypedKind for StoreGroups {
                 return Err(conflict(group, &problem));
             }
         }
+
         let servers = backend.objects.api::<Server>().select(|_| true).await?;
         let inside = servers
             .iter()
@@ -183,48 +188,52 @@ fn server_problem(old: &StoreGroup, new: &StoreGroup, servers: &[Server]) -> Opt
             .map(|server| &server.spec.region)
     };
     let has_servers = |region: &str| servers.iter().any(|server| server.spec.region == region);
+
     if is_new && !has_servers(region) {
-        return Some((
-            "spec.region",
-            format!("{region:?}: it has no server; see `hanse server list`"),
-        ));
+        let problem = format!("{region:?}: it has no server; see `hanse server list`");
+        return Some(("spec.region", problem));
     }
     if is_new && has_servers(new.name()) {
-        return Some((
-            "metadata.name",
-            "the name of a region is reserved for its default group".to_owned(),
-        ));
+        let problem = "the name of a region is reserved for its default group";
+        return Some(("metadata.name", problem.to_owned()));
     }
+
     let mut added = spec.voters.iter().filter(|name| !old.spec.voters.contains(name));
     if spec.is_regional() && spec.voters.is_empty() || added.any(|name| region_of(name) != Some(region)) {
-        return Some((
-            "spec.voters",
-            format!("must name servers of region {region}; see `hanse server list`"),
-        ));
+        let problem = format!("must name servers of region {region}; see `hanse server list`");
+        return Some(("spec.voters", problem));
     }
+
     let has_new_learner = !spec.learner.is_empty() && spec.learner != old.spec.learner;
     if has_new_learner && region_of(&spec.learner).is_none_or(|other| other == region) {
-        return Some((
-            "spec.learner",
-            format!("must name a server outside region {region}; see `hanse server list`"),
-        ));
+        let problem = format!("must name a server outside region {region}; see `hanse server list`");
+        return Some(("spec.learner", problem));
     }
-    let members = live_status(old, servers).members;
-    let (online, offline): (Vec<_>, Vec<_>) = members
-        .iter()
-        .filter(|m| m.role == MemberRole::Voter)
-        .partition(|m| m.online);
-    let problem = if !spec.promote_learner || old.spec.promote_learner {
+
+    if !spec.promote_learner || old.spec.promote_learner {
         return None;
-    } else if online.len() > offline.len() {
-        "the group has a quorum; to leave the region without loss, move its tenant clusters to another group"
-    } else if !members
-        .iter()
-        .any(|m| m.server == spec.learner && m.online && m.role == MemberRole::Learner)
-    {
-        "the learner is offline or has no copy; start it, or restore a backup of the group"
-    } else {
-        return None;
-    };
+    }
+    let problem = promotion_problem(old, &spec.learner, servers)?;
     Some(("spec.promoteLearner", problem.to_owned()))
+}
+
+/// Returns the reason why `learner` cannot replace the voters of `group`.
+fn promotion_problem(group: &StoreGroup, learner: &str, servers: &[Server]) -> Option<&'static str> {
+    let members = live_status(group, servers).members;
+
+    let voters = members.iter().filter(|member| member.role == MemberRole::Voter);
+    let (online, offline): (Vec<_>, Vec<_>) = voters.partition(|member| member.online);
+    if online.len() > offline.len() {
+        return Some(
+            "the group has a quorum; to leave the region without loss, move its tenant clusters to another group",
+        );
+    }
+
+    let has_copy = members
+        .iter()
+        .any(|member| member.server == learner && member.online && member.role == MemberRole::Learner);
+    if !has_copy {
+        return Some("the learner is offline or has no copy; start it, or restore a backup of the group");
+    }
+    None
 }

@@ -45,30 +45,35 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
 async fn write_off(backend: &Backend, region: &str) -> Result<i64, ObjectError> {
     let objects = &backend.objects;
     let now = backend.clock.wall();
-    let mut ops = Vec::new();
     let records = objects
         .api::<RegionalRegistry>()
         .select(|record| record.spec.region == region)
         .await?;
-    let problem = match records.is_empty() {
-        true => "has no regional store group, so there is nothing to write off",
-        false => "is in contact with the management group; only a region that is cut off can be written off",
+    let problem = if records.is_empty() {
+        "has no regional store group, so there is nothing to write off"
+    } else {
+        "is in contact with the management group; only a region that is cut off can be written off"
     };
+
+    let mut ops = Vec::new();
     for mut record in records {
         let heartbeat = objects.api::<RegistryHeartbeat>().get_opt(record.name()).await?;
-        if heartbeat
+        let is_cut_off = heartbeat
             .as_ref()
-            .is_none_or(|last| last.spec.cut_off_since(now).is_some())
-        {
+            .is_none_or(|last| last.spec.cut_off_since(now).is_some());
+        if is_cut_off {
             record.spec.raise(now);
             ops.push(record.update()?);
-            ops.extend(heartbeat.map(|last| last.delete()));
+            if let Some(last) = heartbeat {
+                ops.push(last.delete());
+            }
             ops.extend(abandon_moves(objects, record.spec.group, now).await?);
         }
     }
     if ops.is_empty() {
         return Err(Status::new(Reason::Conflict, format!("region {region:?} {problem}")).into());
     }
+
     hanse_nodes::keep_unclaimed_machines(objects).await?;
     objects.commit(ops).await
 }

@@ -127,6 +127,7 @@ impl TypedKind for NodeClaims {
 
     async fn admit_create(backend: &Backend, new: &NodeClaim) -> ApiResult<Vec<Op>> {
         let mut guards = require_active_project(backend, KIND, new.namespace(), new.name()).await?;
+
         let project = project_of(backend, new).await?;
         if !new.spec.provider_ref.is_empty() {
             guards.push(admit_provider(backend, new, &project).await?);
@@ -134,6 +135,7 @@ impl TypedKind for NodeClaims {
         if !new.spec.profile_ref.is_empty() {
             guards.push(admit_profile(backend, new, &new.spec.profile_ref, &project).await?);
         }
+
         let claims = backend.objects.api::<NodeClaim>().within(new.namespace());
         let siblings = claims.select(|other| other.spec.v_cluster_ref == new.spec.v_cluster_ref);
         if siblings.await?.len() >= MAX_NODES {
@@ -216,20 +218,18 @@ async fn authorize_outside_pools(authz: AuthzContext<'_>, claim: &NodeClaim) -> 
 pub(super) async fn bind_to_tenant(authz: AuthzContext<'_>, claim: &mut NodeClaim) -> ApiResult<()> {
     // This comes first, so that errors do not reveal which tenant clusters exist.
     authorize(authz, "create", claim).await?;
+
     let backend = authz.backend;
     let name = claim.spec.v_cluster_ref.as_str();
     if name.is_empty() {
         return Ok(());
     }
+
     let namespace = claim.namespace();
     let found = find(backend.objects.api::<VirtualClusterInstance>().within(namespace), name).await?;
     let reject = |problem: &str| {
-        errors::invalid_field(
-            KIND,
-            claim.name(),
-            "spec.vClusterRef",
-            &format!("tenant cluster {name:?} {problem}"),
-        )
+        let problem = format!("tenant cluster {name:?} {problem}");
+        errors::invalid_field(KIND, claim.name(), "spec.vClusterRef", &problem)
     };
     let tenant = found.ok_or_else(|| reject("does not exist"))?;
     if tenant.metadata.deletion_timestamp.is_some() {
@@ -245,6 +245,7 @@ pub(super) async fn bind_to_tenant(authz: AuthzContext<'_>, claim: &mut NodeClai
             "has no private nodes; set privateNodes.enabled in its vcluster.yaml",
         ));
     }
+
     let project = project_of(backend, claim).await?;
     let profile = project
         .spec
@@ -263,23 +264,22 @@ async fn admit_provider(backend: &Backend, claim: &NodeClaim, project: &Project)
     let wanted = &claim.spec.type_ref;
     let found = find(backend.objects.api::<NodeProvider>(), name).await?;
     let Some(provider) = found.filter(|provider| provider.metadata.deletion_timestamp.is_none()) else {
-        return Err(errors::invalid_field(
-            KIND,
-            claim.name(),
-            "spec.providerRef",
-            &format!("node provider {name:?} does not exist; `hanse node types` lists what the project may use"),
-        ));
+        let problem =
+            format!("node provider {name:?} does not exist; `hanse node types` lists what the project may use");
+        return Err(errors::invalid_field(KIND, claim.name(), "spec.providerRef", &problem));
     };
+
     let mut types = node_types(&provider);
     types.retain(|node_type| wanted.is_empty() || node_type.metadata.name == *wanted);
     if types.is_empty() && !wanted.is_empty() {
         let problem = format!("node provider {name:?} has no node type {wanted:?}; `hanse node types` lists them");
         return Err(errors::invalid_field(KIND, claim.name(), "spec.typeRef", &problem));
     }
-    if !types
+
+    let is_allowed = types
         .iter()
-        .any(|node_type| project.spec.allows_node_type(&node_type.metadata.name))
-    {
+        .any(|node_type| project.spec.allows_node_type(&node_type.metadata.name));
+    if !is_allowed {
         let what = match wanted.as_str() {
             "" => format!("any node type of provider {name:?}"),
             wanted => format!("node type {wanted:?}"),
@@ -287,15 +287,13 @@ async fn admit_provider(backend: &Backend, claim: &NodeClaim, project: &Project)
         let reason = format!("the project may not use {what}; ask an administrator to change spec.allowedNodeTypes");
         return Err(forbidden(claim, &reason));
     }
-    let mut own = claim
-        .spec
-        .properties
-        .iter()
-        .filter(|(key, _)| !is_user_data(&claim.spec, key));
-    if let Some((key, _)) = own.find(|(key, value)| !properties::is_permitted(&provider, key, value)) {
-        let field = format!("spec.properties[{key}]");
-        let problem = properties::not_permitted(name, Some(&provider.object), key);
-        return Err(errors::invalid_field(KIND, claim.name(), &field, &problem));
+
+    for (key, value) in &claim.spec.properties {
+        if !is_user_data(&claim.spec, key) && !properties::is_permitted(&provider, key, value) {
+            let field = format!("spec.properties[{key}]");
+            let problem = properties::not_permitted(name, Some(&provider.object), key);
+            return Err(errors::invalid_field(KIND, claim.name(), &field, &problem));
+        }
     }
     Ok(provider.require())
 }

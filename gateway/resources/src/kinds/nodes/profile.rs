@@ -58,6 +58,7 @@ impl TypedKind for NodeProfiles {
             );
             return Err(Box::new(Status::new(Reason::Conflict, message)));
         }
+
         let prefix = format!("node profile {name:?} is still used by node claims");
         let uses = |claim: &Value| claim["spec"]["profileRef"] == name;
         backend.ensure_unused(&NODE_CLAIMS, &prefix, uses).await?;

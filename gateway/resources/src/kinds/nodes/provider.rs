@@ -85,11 +85,8 @@ impl TypedKind for NodeProviders {
         let name = object.name();
         let heartbeats = backend.objects.api::<RegistryHeartbeat>();
         let now = backend.clock.wall();
-        if let Some(silent) = heartbeats
-            .select(|one| one.spec.cut_off_since(now).is_some())
-            .await?
-            .first()
-        {
+        let cut_off = heartbeats.select(|one| one.spec.cut_off_since(now).is_some()).await?;
+        if let Some(silent) = cut_off.first() {
             let message = format!(
                 "region {} is cut off, and may have machines of node provider {name:?}; wait for it, or write it off",
                 silent.spec.region

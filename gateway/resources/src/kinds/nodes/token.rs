@@ -45,6 +45,7 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
         .authorize(context, request.principal)
         .await?;
     authz.require("create", KIND, None, &info.namespace, None).await?;
+
     let spec: NodeTokenSpec = request.spec()?;
     let ttl = spec.ttl_seconds;
     let mut claim = new_claim(context, request, spec);
@@ -57,14 +58,17 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
             return Err(errors::invalid_field(KIND, claim.name(), "spec.ttlSeconds", &problem));
         }
     };
+
     bind_to_tenant(authz, &mut claim).await?;
     // The machines of a global administrator are the operator's, and must not depend on one employee.
     if !authz.is_admin() {
         let caller = context.authorizer.grantor(request.principal).await?;
         claim.status.grantors.set(MACHINE, &caller);
     }
+
     let name = claim.name();
     errors::require_valid(KIND, name, NodeClaims::validate(None, &claim))?;
+
     let issuer = Issuer {
         sealer: backend.sealer.clone(),
         rng: backend.rng.clone(),
@@ -76,19 +80,16 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
         .issue(&backend.objects, &claim, lifetime, backend.clock.wall())
         .await;
     let (join, credential) = issued.map_err(|error| credential_error(&error))?;
+
     retry_on_conflict(|| async {
         let mut ops = vec![Op::put(ObjectKey::new(KIND, &info.namespace, name), &claim, None)?];
         ops.extend(NodeClaims::admit_create(backend, &claim).await?);
         ops.extend(credential.iter().cloned());
-        ops.extend(
-            Box::pin(copy_to_tenant(
-                backend,
-                &claim.status.grantors,
-                &info.namespace,
-                &info.name,
-            ))
-            .await?,
-        );
+        let copy = copy_to_tenant(backend, &claim.status.grantors, &info.namespace, &info.name);
+        if let Some(op) = Box::pin(copy).await? {
+            ops.push(op);
+        }
+
         backend.objects.commit(ops).await.map_err(|error| match error {
             ObjectError::PreconditionFailed { index: 0, .. } => {
                 Status::already_exists(KIND.group, KIND.plural, name).into()
@@ -97,10 +98,15 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
         })
     })
     .await?;
-    let command = (!backend.objects.is_dry_run()).then(|| join.command());
+
+    let command = if backend.objects.is_dry_run() {
+        String::new()
+    } else {
+        join.command()
+    };
     let status = NodeTokenStatus {
         claim: name.to_owned(),
-        command: command.unwrap_or_default(),
+        command,
         expires: join.expires,
     };
     Ok(request.response(NODE_TOKEN.kind, json!({ "status": status })))

@@ -50,11 +50,13 @@ pub(crate) async fn log(backend: &Backend, info: &RequestInfo) -> ApiResult<Resp
     if info.verb != "get" {
         return Err(method_not_allowed());
     }
+
     let is_claim = info.resource == NODE_CLAIMS.plural;
     let kind = if is_claim { &NODE_CLAIMS } else { &NODE_ENVIRONMENTS };
     let objects = &backend.objects;
     let namespace = &info.namespace;
     let owner: Stored<Object<Value, Value>> = objects.api_of(kind).within(namespace).get(&info.name).await?;
+
     let log = find(objects.api::<NodeLog>().within(namespace), &owner.metadata.uid).await?;
     let text = log.map(|log| log.spec.text()).unwrap_or_default();
     Ok(response::text_response(
@@ -69,6 +71,7 @@ pub(crate) async fn project_node_types(context: &Context, request: &SpecialReque
     let principal = request.principal;
     let name = &request.info.name;
     let project = context.api::<Project>().get(name).await?.object.spec;
+
     let is_allowed = |node_type: &NodeType| project.allows_node_type(node_type.name());
     let types = context.api().select(is_allowed).await?;
     let mut types = Vec::from_iter(types.into_iter().map(|node_type| node_type.object));
@@ -77,15 +80,20 @@ pub(crate) async fn project_node_types(context: &Context, request: &SpecialReque
         status.unavailable_until = status.unavailable_for(name);
         status.unavailable_for_projects.clear();
     }
+
     let mut roles = RoleCache::new(&context.authorizer, principal);
     if !may_list(&mut roles, principal, &NODE_TYPES, None).await {
         let claims = context.api().within(&project_namespace(name)).select(|_| true).await?;
-        types.iter_mut().for_each(|node_type| hide_totals(node_type, &claims));
+        for node_type in &mut types {
+            hide_totals(node_type, &claims);
+        }
     }
+
     let is_allowed = |profile: &NodeProfile| project.allows_node_profile(profile.name());
     let profiles = context.api().select(is_allowed).await?.into_iter();
     // The rest of the metadata names its authors.
     let profiles = profiles.map(|profile| NodeProfile::new(&NODE_PROFILES, "", profile.key.name, profile.object.spec));
+
     let allowed = ProjectNodeTypes {
         node_types: types,
         node_profiles: profiles.collect(),
@@ -104,6 +112,7 @@ fn hide_totals(node_type: &mut NodeType, own: &[Stored<NodeClaim>]) {
         .sum();
     node_type.status.capacity = NodeTypeCapacity { total: None, claimed };
     node_type.spec.max_capacity = None;
+
     // The resource version changes with each claim.
     node_type.metadata = ObjectMeta {
         name,
@@ -128,6 +137,7 @@ async fn visible_capacities(
     let backend = &context.backend;
     let mut cache = RoleCache::new(&context.authorizer, principal);
     let sees_all = selected.is_none() && may_list(&mut cache, principal, &NODE_CLAIMS, None).await;
+
     let mut projects = Vec::new();
     let is_selected = |project: &Project| selected.is_none_or(|name| name == project.name());
     for project in context.api().select(is_selected).await? {
@@ -135,13 +145,16 @@ async fn visible_capacities(
             projects.push(project.object);
         }
     }
-    if let Some(name) = selected.filter(|_| projects.is_empty()) {
+    if let Some(name) = selected
+        && projects.is_empty()
+    {
         let message = format!("project {name:?} does not exist, or you may not list its node claims");
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
     if projects.is_empty() && !sees_all {
         return Ok(Vec::new());
     }
+
     let types = declared_types(backend).await?;
     let own = BTreeSet::from_iter(projects.iter().map(Project::name));
     let is_visible = |project: &str| sees_all || own.contains(project);
@@ -150,6 +163,7 @@ async fn visible_capacities(
     let claims = context.api().select(shows_claim).await?;
     let reservations = context.api().select(shows_reservation).await?;
     let prices = visible_prices(context, &mut cache, principal, &projects).await?;
+
     let claims = Vec::from_iter(claims.iter().map(|claim| &claim.object));
     let mut report = capacity_report(
         backend.clock.wall(),
@@ -158,23 +172,35 @@ async fn visible_capacities(
         &Vec::from_iter(reservations.iter().map(|reservation| &reservation.object)),
         &Vec::from_iter(&projects),
     );
-    let is_allowed = |t: &&NodeType| {
-        projects
-            .iter()
-            .any(|project| project.spec.allows_node_type(&t.metadata.name))
-    };
-    let usable = Vec::from_iter(types.iter().filter(is_allowed).map(|t| allocation(t, "").gpu_model));
-    report.retain(|capacity| sees_all || !capacity.projects.is_empty() || usable.contains(&capacity.model));
-    for model in report.iter_mut().filter(|_| !sees_all) {
-        // With the capacity, the first claim that is refused would reveal what the others hold.
-        (model.own_projects_only, model.capacity, model.available) = (true, None, None);
-        model.regions.retain(|region| region.allocated > 0);
-        model.regions.iter_mut().for_each(|region| region.capacity = None);
+
+    if !sees_all {
+        let is_allowed = |node_type: &&NodeType| {
+            projects
+                .iter()
+                .any(|project| project.spec.allows_node_type(&node_type.metadata.name))
+        };
+        let allowed = types.iter().filter(is_allowed);
+        let usable = Vec::from_iter(allowed.map(|node_type| allocation(node_type, "").gpu_model));
+        report.retain(|capacity| !capacity.projects.is_empty() || usable.contains(&capacity.model));
+        report.iter_mut().for_each(hide_capacity);
     }
+
     let samples = context.gpu_samples.get();
     let measurements = Measurements::new(&claims, &samples, prices.as_ref());
     report.iter_mut().for_each(|model| measurements.add_to(model));
     Ok(report)
+}
+
+/// Removes the capacity of a model. With it, the first claim that is refused would reveal what other projects hold.
+fn hide_capacity(model: &mut GpuCapacity) {
+    model.own_projects_only = true;
+    model.capacity = None;
+    model.available = None;
+
+    model.regions.retain(|region| region.allocated > 0);
+    for region in &mut model.regions {
+        region.capacity = None;
+    }
 }
 
 /// Returns the prices if the caller may see the cost of all `projects`.

@@ -68,6 +68,7 @@ pub(crate) async fn report(context: &Context, request: &SpecialRequest<'_>) -> A
     })?;
     let parameters = Query::parse(request.uri.query().unwrap_or_default())?;
     let query = ReportQuery::parse(group_by, parameters.pairs())?;
+
     let visibility = visibility(context, request.principal, query.project.as_deref()).await?;
     let mut report = hanse_usage::report(&backend.objects, &query, &visibility, backend.clock.wall()).await?;
     if matches!(visibility, Visibility::All) && !report.prices.gpu_hour.is_empty() {
@@ -93,6 +94,7 @@ async fn visibility(context: &Context, principal: &Principal, selected: Option<&
     if may_list(&mut cache, principal, &USAGE_RECORDS, None).await {
         return Ok(Visibility::All);
     }
+
     let projects: Vec<Stored<Project>> = match selected {
         Some(name) => Vec::from_iter(find(context.api(), name).await?),
         None => context.api().select(|_| true).await?,
@@ -103,7 +105,10 @@ async fn visibility(context: &Context, principal: &Principal, selected: Option<&
             visible.insert(project.key.name, project.object.metadata.uid);
         }
     }
-    if let Some(name) = selected.filter(|_| visible.is_empty()) {
+
+    if let Some(name) = selected
+        && visible.is_empty()
+    {
         let message = format!(
             "user {:?} may not see the usage of project {name:?}; check the name, the project's members, and the \
              scope of the access key",

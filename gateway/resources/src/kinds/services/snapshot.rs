@@ -24,13 +24,28 @@ use hanse_api::tenants::virtual_cluster_instance::{definition, template_name};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_apiserver::hooks::DeletePlan;
-use hanse_apiserver::kind::{KindInfo, Listing};
+use hanse_apiserver::kind::{KindInfo, Listing, Subresource};
 use hanse_state::objects::{ObjectError, Op};
 use serde_json::{Value, json};
 
 const TENANTS: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
 /// Stands for the name of a deleted tenant cluster, because a role that names it now means its successor.
 const DELETED_NAME: &str = "?";
+/// Discovery information of the `restore` subresource of a tenant cluster, which `snapshot_restore` serves.
+pub(crate) const RESTORE: Subresource = Subresource {
+    name: "restore",
+    kind: "RestoreRequest",
+    verbs: &["create"],
+    description: "Replaces the objects of this tenant cluster with those in `snapshot`, by default the latest. It \
+         saves the current ones first, unless `skipSafetySnapshot` is true. With `into`, it creates a clone of that \
+         name instead. It requires `update`, and cluster-admin inside. `status.restore` shows the progress. If \
+         it can lose volumes or running work, `confirmLoss` must have the code from the refusal.",
+};
+/// Discovery information of the `restore` subresource of a snapshot.
+const CLONE: Subresource = Subresource {
+    description: "Creates the tenant cluster `into` from this snapshot, even if the original was deleted.",
+    ..RESTORE
+};
 
 pub(crate) struct Snapshots;
 
@@ -49,7 +64,7 @@ impl TypedKind for Snapshots {
             })
         },
         short_names: &["vcs"],
-        subresources: &[super::snapshot_restore::CLONE],
+        subresources: &[CLONE],
         listing: Listing::Copied,
         ..KindInfo::of::<Self::Object>(&SNAPSHOTS)
     };
@@ -96,6 +111,7 @@ impl TypedKind for Snapshots {
         if old.is_some() || !rules::validate(None, new).is_empty() {
             return Ok(());
         }
+
         let namespace = new.namespace();
         let name = new.spec.tenant.as_str();
         let reject = |field: &str, problem: &str| Err(errors::invalid_field(&SNAPSHOTS, new.name(), field, problem));
@@ -108,9 +124,11 @@ impl TypedKind for Snapshots {
             );
         };
         require_tenant_control(authz, &tenant).await?;
+
         if let Some(reason) = rules::blocker(&tenant) {
             return reject("spec.tenant", &format!("cannot take a snapshot of {name:?}: {reason}"));
         }
+
         let owner = rules::owner_of(&tenant);
         let problem = "it differs from the tenant cluster's; omit it";
         if !new.spec.tenant_uid.is_empty() && new.spec.tenant_uid != tenant.metadata.uid {
@@ -119,6 +137,7 @@ impl TypedKind for Snapshots {
         if new.spec.owner.is_some() && new.spec.owner != owner {
             return reject("spec.owner", problem);
         }
+
         new.spec.owner = owner;
         new.spec.tenant_uid.clone_from(&tenant.metadata.uid);
         new.status.bucket = TenantConfig::of(&tenant).snapshots.bucket;
@@ -146,9 +165,12 @@ impl TypedKind for Snapshots {
         let namespace = new.namespace();
         let revision = backend.objects.revision().await?;
         guards.push(Op::none_created_since(&SNAPSHOTS, namespace, revision));
+
         let project = project_of_namespace(namespace).unwrap_or_default();
-        let limits = limits::load(&backend.objects, &PROJECTS, project).await;
-        let max = limits?.get(&MANUAL_SNAPSHOTS);
+        let max = limits::load(&backend.objects, &PROJECTS, project)
+            .await?
+            .get(&MANUAL_SNAPSHOTS);
+
         let snapshots = backend.objects.api::<Snapshot>().within(namespace);
         let counted = snapshots.select(|other| {
             new.spec.tenant_uid == other.spec.tenant_uid
@@ -158,6 +180,7 @@ impl TypedKind for Snapshots {
         if (counted.await?.len() as u64) < max {
             return Ok(guards);
         }
+
         let reason = format!(
             "exceeded quota: {} of project {project:?}, limited: {max}; delete snapshots that are no longer needed, or \
              ask an administrator to raise the limit",
@@ -175,6 +198,7 @@ impl TypedKind for Snapshots {
             return Ok(DeletePlan::default());
         };
         require_control(authz, object).await?;
+
         // If a restore starts after this check, the controller keeps the file until it has ended.
         let namespace = object.namespace();
         let name = object.name();
@@ -220,6 +244,7 @@ async fn require_control_of(authz: AuthzContext<'_>, namespace: &str, name: &str
     let principal = authz.principal;
     let project = project_of_namespace(namespace).unwrap_or_default();
     let roles = Box::pin(authz.roles_for(project, tenant)).await;
+
     let api = Target::Tenant { project, name };
     let object = Target::Resource {
         group: TENANTS.group,
@@ -228,6 +253,7 @@ async fn require_control_of(authz: AuthzContext<'_>, namespace: &str, name: &str
         namespace: Some(namespace),
         name: Some(name),
     };
+
     let allows = |verb, target: &Target<'_>| decide(principal, &Action { verb }, target, &roles).allowed;
     let is_admin = tenant_roles(principal, &api, &roles)
         .iter()
@@ -235,6 +261,7 @@ async fn require_control_of(authz: AuthzContext<'_>, namespace: &str, name: &str
     if allows("update", &object) && allows("use", &api) && is_admin {
         return Ok(());
     }
+
     let message = format!(
         "User {:?} cannot manage the snapshots of this tenant cluster, or unblock it: both bypass its RBAC, so they need \
          the verb \"update\" on it and the role {CLUSTER_ADMIN} inside it",
@@ -249,26 +276,34 @@ pub(crate) async fn admit_settings(
     old: Option<&VirtualClusterInstance>,
     new: &VirtualClusterInstance,
 ) -> ApiResult<()> {
-    if old.map_or(definition(new).is_empty(), |old| definition(old) == definition(new)) {
+    let is_unchanged = match old {
+        Some(old) => definition(old) == definition(new),
+        None => definition(new).is_empty(),
+    };
+    if is_unchanged {
         return Ok(());
     }
+
     let before = old.map(TenantConfig::of).unwrap_or_default().snapshots;
     let after = TenantConfig::of(new).snapshots;
     if before == after {
         return Ok(());
     }
+
     let namespace = new.namespace();
     let has_template = template_name(new).is_some();
     // One template serves tenant clusters of all runtimes, so there the condition reports this.
-    if let Some(reason) = rules::unsupported_reason(new).filter(|_| !has_template && after.schedule.is_some()) {
-        return Err(errors::invalid_field(
-            TENANTS,
-            new.name(),
-            "spec.template.helmRelease.values[snapshots.auto]",
-            reason,
-        ));
+    if !has_template
+        && after.schedule.is_some()
+        && let Some(reason) = rules::unsupported_reason(new)
+    {
+        let field = "spec.template.helmRelease.values[snapshots.auto]";
+        return Err(errors::invalid_field(TENANTS, new.name(), field, reason));
     }
-    if let Some(bucket) = after.bucket.as_ref().filter(|_| after.bucket != before.bucket) {
+
+    if let Some(bucket) = &after.bucket
+        && after.bucket != before.bucket
+    {
         let secret = Some(bucket.secret_name.as_str());
         authz.require("get", &PROJECT_SECRETS, None, namespace, secret).await?;
         let project = project_of_namespace(namespace).unwrap_or_default();
@@ -277,6 +312,7 @@ pub(crate) async fn admit_settings(
             return Err(errors::forbidden(TENANTS, new.name(), OWN_BUCKET_PROBLEM));
         }
     }
+
     let Some(old) = old else {
         return Ok(());
     };

@@ -1,7 +1,7 @@
 //! The `restore` subresource of tenant clusters and snapshots (docs/design/0061-restore.md). It records the request in
 //! the status of the tenant cluster, or of a new clone, and a controller restores the data.
 
-use super::snapshot::{require_control, require_tenant_control};
+use super::snapshot::{RESTORE, require_control, require_tenant_control};
 use crate::adapter::served;
 use crate::admission::{AuthzContext, find};
 use crate::context::Context;
@@ -21,28 +21,13 @@ use hanse_api::tenants::home;
 use hanse_api::tenants::loss::{FIELD_CONFIRM, Operation};
 use hanse_api::tenants::request::TenantRequest;
 use hanse_apiserver::hooks::Hooks;
-use hanse_apiserver::kind::{Subresource, WriteInfo, typed};
+use hanse_apiserver::kind::{WriteInfo, typed};
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_apiserver::{errors, object};
 use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored, retry_on_conflict};
 use serde_json::{Value, json};
 
 const TENANTS: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
-/// Discovery information of the subresource of a tenant cluster.
-pub(crate) const RESTORE: Subresource = Subresource {
-    name: "restore",
-    kind: "RestoreRequest",
-    verbs: &["create"],
-    description: "Replaces the objects of this tenant cluster with those in `snapshot`, by default the latest. It \
-         saves the current ones first, unless `skipSafetySnapshot` is true. With `into`, it creates a clone of that \
-         name instead. It requires `update`, and cluster-admin inside. `status.restore` shows the progress. If \
-         it can lose volumes or running work, `confirmLoss` must have the code from the refusal.",
-};
-/// Discovery information of the subresource of a snapshot.
-pub(crate) const CLONE: Subresource = Subresource {
-    description: "Creates the tenant cluster `into` from this snapshot, even if the original was deleted.",
-    ..RESTORE
-};
 /// Fields of `spec` that a clone gets from its source.
 const CLONED_FIELDS: [&str; 11] = [
     "chartVersion",
@@ -77,6 +62,7 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
         info,
         sent,
     };
+
     let RestoreStatus { snapshot, id, .. } = retry_on_conflict(|| async {
         let (restore, ops) = Box::pin(call.prepare()).await?;
         match context.backend.objects.commit(ops).await {
@@ -87,6 +73,7 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
         }
     })
     .await?;
+
     let accepted = RestoreRequest {
         snapshot,
         id,
@@ -122,6 +109,7 @@ impl Call<'_> {
         if !self.sent.id.is_empty() {
             return Err(self.invalid("id", "only the response has it; omit it"));
         }
+
         if info.resource == SNAPSHOTS.plural {
             if self.sent.into.is_empty() {
                 return Err(self.invalid("into", "\"\": must be the name of the new tenant cluster"));
@@ -133,9 +121,11 @@ impl Call<'_> {
             require_control(authz, &snapshot).await?;
             return Box::pin(self.prepare_clone(&snapshot, &Value::Null)).await;
         }
+
         let tenants = backend.objects.api::<VirtualClusterInstance>().within(&info.namespace);
         let mut tenant = tenants.get(&info.name).await?;
         require_tenant_control(authz, &tenant).await?;
+
         let uid = &tenant.metadata.uid;
         let name = match self.sent.snapshot.as_str() {
             "" => self.latest(uid).await?,
@@ -145,12 +135,18 @@ impl Call<'_> {
         if !self.sent.into.is_empty() {
             return Box::pin(self.prepare_clone(&snapshot, &tenant.written()?)).await;
         }
+
         let is_busy = tenant.status.restore.as_ref().is_some_and(|other| other.is_active());
-        let busy = is_busy.then_some("another restore is in progress; wait until it has ended");
-        if let Some(problem) = busy.or_else(|| snapshot_rules::blocker(&tenant)) {
+        let problem = if is_busy {
+            Some("another restore is in progress; wait until it has ended")
+        } else {
+            snapshot_rules::blocker(&tenant)
+        };
+        if let Some(problem) = problem {
             let message = format!("tenant cluster {:?} cannot be restored: {problem}", info.name);
             return Err(Box::new(Status::new(Reason::Conflict, message)));
         }
+
         let mut restore = self.new_restore(&snapshot, &tenant.status.kubernetes_version)?;
         let code = &self.sent.confirm_loss;
         let loss =
@@ -207,6 +203,7 @@ impl Call<'_> {
         let backend = &self.context.backend;
         let written = &snapshot.status.kubernetes_version;
         check_version(written, version).map_err(|problem| self.invalid("snapshot", &problem.0))?;
+
         let mut restore = RestoreStatus {
             id: backend.rng.uuid(),
             snapshot: snapshot.metadata.name.clone(),
@@ -232,20 +229,25 @@ impl Call<'_> {
         AuthzContext::new(context, principal)
             .require("create", TENANTS, None, namespace, None)
             .await?;
-        let original = [&source.instance, current].into_iter().find(|found| !found.is_null());
-        let problem = "the definition of its tenant cluster was too large to record; clone it through the tenant \
-                       cluster, after `hanse undelete` if necessary";
-        let mut tenant = copy_definition(
-            original.ok_or_else(|| self.invalid("snapshot", problem))?,
-            namespace,
-            name,
-        );
+
+        let original = if source.instance.is_null() {
+            current
+        } else {
+            &source.instance
+        };
+        if original.is_null() {
+            let problem = "the definition of its tenant cluster was too large to record; clone it through the tenant \
+                           cluster, after `hanse undelete` if necessary";
+            return Err(self.invalid("snapshot", problem));
+        }
+        let mut tenant = copy_definition(original, namespace, name);
         if !source.region.is_empty() {
             edit(&mut tenant, |clone| {
                 clone.spec.settings.store = Some(StoreClass::Regional);
                 clone.spec.settings.region = Some(source.region.clone());
             })?;
         }
+
         let now = context.backend.clock.wall();
         object::init_metadata(&mut tenant, context.backend.rng.uuid(), now);
         kind.prepare(None, &mut tenant, principal)?;
@@ -253,9 +255,14 @@ impl Call<'_> {
         let version = edit(&mut tenant, |clone| pin_version(clone, snapshot))?;
         let causes = [object::validate_metadata(&tenant), kind.validate(None, &tenant)].concat();
         errors::require_valid(TENANTS, name, causes)?;
-        let user = principal.user.as_str();
-        let user_agent = "";
-        kind.apply_commands(None, &mut tenant, WriteInfo { user, user_agent, now })?;
+
+        let write = WriteInfo {
+            user: principal.user.as_str(),
+            user_agent: "",
+            now,
+        };
+        kind.apply_commands(None, &mut tenant, write)?;
+
         let mut restore = self.new_restore(snapshot, &version)?;
         restore.cloned_from.clone_from(&snapshot.spec.tenant);
         edit(&mut tenant, |clone| {
@@ -264,8 +271,9 @@ impl Call<'_> {
             clone.status.service_cidr.clone_from(&source.service_cidr);
             clone.status.pod_cidr.clone_from(&source.pod_cidr);
             clone.status.cluster_domain.clone_from(&source.cluster_domain);
-            hanse_nodes::withheld::record(clone);
+            hanse_nodes::withheld_addresses::record(clone);
         })?;
+
         Hooks::admit_change(context, kind, principal, None, &tenant).await?;
         let guards = Hooks::admit_create(context, kind, &tenant).await?;
         let create = Op::put(ObjectKey::new(TENANTS, namespace, name), &tenant, None)?;
@@ -303,6 +311,7 @@ fn pin_version(tenant: &mut VirtualClusterInstance, snapshot: &Snapshot) -> Stri
     if let Some(requested) = TenantConfig::of(tenant).requested_version(tenant) {
         return requested.to_owned();
     }
+
     // A host may no longer have the patch release, but the image of a vCluster needs one.
     let parts = if snapshot.status.runtime == Some(Runtime::Helm) {
         3

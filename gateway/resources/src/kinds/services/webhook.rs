@@ -94,6 +94,7 @@ impl TypedKind for Webhooks {
         if written.is_update() && old.spec == new.spec {
             return Ok(());
         }
+
         // Events reveal every tenant cluster in the webhook's scope.
         let namespace = new.namespace();
         if namespace != PLATFORM_NAMESPACE {
@@ -104,6 +105,7 @@ impl TypedKind for Webhooks {
             let message = "only platform administrators can subscribe to the events of all projects";
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
+
         let allowed = authz.context.outbound.check_url(&new.spec.url);
         allowed.map_err(|error| errors::invalid_field(&WEBHOOKS, new.name(), "spec.url", &error.to_string()))
     }
@@ -114,12 +116,16 @@ impl TypedKind for Webhooks {
             PLATFORM_NAMESPACE => Vec::new(),
             _ => require_active_project(backend, &WEBHOOKS, new.namespace(), new.name()).await?,
         };
-        let existing = backend.objects.list(&WEBHOOKS, Some(namespace), Page::default()).await;
-        let existing = existing?;
+
+        let existing = backend
+            .objects
+            .list(&WEBHOOKS, Some(namespace), Page::default())
+            .await?;
         if existing.items.iter().filter(|other| other.name != new.name()).count() >= MAX_WEBHOOKS {
             let message = format!("namespace {namespace} has the maximum of {MAX_WEBHOOKS} webhooks; delete one first");
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
+
         guards.push(Op::none_created_since(&WEBHOOKS, namespace, existing.revision));
         Ok(guards)
     }

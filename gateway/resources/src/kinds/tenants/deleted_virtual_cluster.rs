@@ -140,7 +140,6 @@ async fn try_undelete(
 ) -> Result<String, ObjectError> {
     let backend = &context.backend;
     let objects = &context.backend.objects;
-    let key = |kind: &KindName, name: &str| ObjectKey::new(kind, namespace, name);
     let record = objects.api::<DeletedVirtualCluster>().within(namespace).get(id).await?;
     let store = objects.api_of(&RETAINED_STORES).within(namespace).get_opt(id).await?;
     let mut store: Stored<TenantStore> = store.ok_or_else(|| Status::not_found(KIND.group, KIND.plural, id))?;
@@ -148,24 +147,28 @@ async fn try_undelete(
         admit_orphan(AuthzContext::new(context, principal), id)?;
     }
     check_record(backend, &record, namespace).await?;
+
     let name = if name.is_empty() { &record.spec.name } else { name };
     let unreadable = |_| {
         let message = format!("the deleted tenant cluster {id:?} cannot be read");
         Status::new(Reason::InternalError, message)
     };
     let tenant = retention::restored(&record, name, backend.clock.wall()).map_err(unreadable)?;
+
     // A record cannot be edited, so a setting that has become invalid since it was accepted must not block the restore.
     let accepted = config_rules::validate(None, &tenant);
     let mut causes = VirtualClusterInstances::validate(None, &tenant);
     causes.retain(|cause| !accepted.contains(cause));
     errors::require_valid(TENANTS, name, causes)?;
+
     template_admission::admit_restore(context, principal, &tenant).await?;
     let kind = served::<VirtualClusterInstances>();
     let tenant = encode_over(&record.spec.instance, &tenant).map_err(unreadable)?;
     Hooks::admit_change(context, kind, principal, None, &tenant).await?;
     let guards = Hooks::admit_create(context, kind, &tenant).await?;
-    let tenant_key = key(TENANTS, name);
-    let store_key = key(&TENANT_STORES, name);
+
+    let tenant_key = ObjectKey::new(TENANTS, namespace, name);
+    let store_key = ObjectKey::new(&TENANT_STORES, namespace, name);
     for key in [&tenant_key, &store_key] {
         if backend.objects.get(key).await?.is_some() {
             let mut status = Status::already_exists(TENANTS.group, TENANTS.plural, name);
@@ -173,6 +176,7 @@ async fn try_undelete(
             return Err(status.into());
         }
     }
+
     store.kind = TENANT_STORES.kind.to_owned();
     store.metadata.name = name.to_owned();
     let ops = vec![
@@ -209,16 +213,16 @@ async fn check_record(backend: &Backend, record: &DeletedVirtualCluster, namespa
         }
         None => false,
     };
-    if has_expired || !spec.orphaned && spec.project_uid != project.metadata.uid {
+    let is_from_earlier_project = !spec.orphaned && spec.project_uid != project.metadata.uid;
+    if has_expired || is_from_earlier_project {
         let mut status = Status::not_found(KIND.group, KIND.plural, &record.metadata.name);
         status.message.push_str(": it has expired");
         return Err(Box::new(status));
     }
-    let stored = backend
-        .objects
-        .get(&ObjectKey::new(TENANTS, namespace, &spec.name))
-        .await;
-    let original = stored?.and_then(|stored| Backend::parse(&stored).ok());
+
+    let key = ObjectKey::new(TENANTS, namespace, &spec.name);
+    let stored = backend.objects.get(&key).await?;
+    let original = stored.and_then(|stored| Backend::parse(&stored).ok());
     // Two objects must not have the same UID.
     match original.filter(|original| object::meta_str(original, "uid") == spec.uid) {
         Some(original) if object::is_terminating(&original) => {

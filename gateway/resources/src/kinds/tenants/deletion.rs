@@ -21,23 +21,18 @@ pub(crate) async fn admit_auto_deletion(
     let Some(old) = old else {
         return Ok(());
     };
-    let Err(mut status) = authz
-        .require(
-            "delete",
-            &VIRTUAL_CLUSTER_INSTANCES,
-            None,
-            new.namespace(),
-            Some(new.name()),
-        )
-        .await
-    else {
+    let kind = &VIRTUAL_CLUSTER_INSTANCES;
+    let allowed = authz.require("delete", kind, None, new.namespace(), Some(new.name()));
+    let Err(mut status) = allowed.await else {
         return Ok(());
     };
+
     let before = TenantConfig::of(old);
     let after = TenantConfig::of(new);
     if !auto::hastens_deletion(&old.metadata, &before, &new.metadata, &after) {
         return Ok(());
     }
+
     status
         .message
         .push_str("; that is needed because the change can make it be deleted for inactivity sooner");
@@ -64,9 +59,11 @@ pub(crate) async fn undelete_notice(backend: &Backend, vci: &VirtualClusterInsta
     if hanse_api::tenants::external::is_external(vci) {
         return Ok(Some("it is external, so its vCluster keeps running".to_owned()));
     }
+
     let project = project_of_namespace(vci.namespace()).unwrap_or_default();
-    let values = limits::load(&backend.objects, &PROJECTS, project).await;
-    let seconds = values?.get(&UNDELETE_SECONDS);
+    let values = limits::load(&backend.objects, &PROJECTS, project).await?;
+    let seconds = values.get(&UNDELETE_SECONDS);
+
     let name = vci.name();
     let until = backend.clock.wall().plus(Duration::from_secs(seconds));
     let notice =

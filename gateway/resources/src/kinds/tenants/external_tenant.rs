@@ -26,15 +26,18 @@ pub(crate) async fn issue_token(
         if !is_external(&tenant) {
             return Ok(None);
         }
+
         let (token, hash) = external::new_token(&tenant.metadata.uid, &backend.rng.token());
         if external::release(&tenant).is_some() {
             // From now on, the token only has to name the instance.
             return Ok(Some(token));
         }
+
         check_creator(&tenant, caller)?;
         let grantors = &mut tenant.status.grantors;
         grantors.set(REGISTRATION, &context.authorizer.grantor(caller).await?);
         grantors.check_size()?;
+
         tenant.status.registration_hash = hash;
         backend.objects.commit(vec![tenant.update()?]).await?;
         Ok(Some(token))

@@ -29,6 +29,7 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
     let server = api_server(context);
     let options = DeleteOptions::default();
     let stores = context.api::<TenantStore>().within(namespace);
+
     retry_on_conflict(|| async {
         let (_, mut ops) = delete::prepare(&server, object_ref, &options, Some(request.principal)).await?;
         if let Some(mut store) = stores.get_opt(name).await? {
@@ -42,5 +43,6 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
         context.backend.objects.commit(ops).await
     })
     .await?;
+
     Ok(request.response("ForceDeletion", json!({})))
 }

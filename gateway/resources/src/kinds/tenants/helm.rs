@@ -26,11 +26,13 @@ pub(crate) async fn admit_release(
     if runtime.is_some_and(|runtime| runtime != Runtime::Helm) || is_external(new) || check_label(host(new)).is_err() {
         return Ok(());
     }
+
     let cluster = find(backend.objects.api::<Cluster>(), host(new)).await?;
     let cluster = cluster.map(|cluster| cluster.object.status).unwrap_or_default();
     if runtime.is_none() && cluster.runtime_for(None, TenantConfig::of(new).private_nodes.is_some()) != Runtime::Helm {
         return Ok(());
     }
+
     let errors_of = |vci: &VirtualClusterInstance| {
         let result = helm::resolve(vci, &TenantConfig::of(vci), &cluster.default_chart_version);
         let mut errors = result.err().unwrap_or_default();
@@ -41,6 +43,7 @@ pub(crate) async fn admit_release(
         }
         errors
     };
+
     let existing = errors_of(old);
     let mut errors = errors_of(new);
     errors.retain(|error| !existing.contains(error));
@@ -53,12 +56,14 @@ pub(crate) async fn admit_quotas(backend: &Backend, old: &Project, new: &Project
     if has_quota(old) || !has_quota(new) {
         return Ok(());
     }
+
     let namespace = project_namespace(new.name());
     let tenants = backend.objects.api::<VirtualClusterInstance>().within(&namespace);
     let unseen = tenants.select(|tenant| tenant.status.has_state_in_cluster() && !is_external(tenant));
     let Some(tenant) = unseen.await?.into_iter().next() else {
         return Ok(());
     };
+
     let problem = format!(
         "compute quotas cannot be enforced in tenant cluster {:?}, whose state is stored in its host; give the project \
          a placement policy with backingStore: Platform, and delete that tenant cluster",

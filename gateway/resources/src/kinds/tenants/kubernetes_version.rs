@@ -30,9 +30,13 @@ pub(crate) async fn admit_version(
     let setting = new.spec.settings.kubernetes_version.as_deref();
     let is_unchanged = setting == old.spec.settings.kubernetes_version.as_deref()
         && after.kubernetes_version == before.kubernetes_version;
-    let Some(requested) = after.requested_version(new).filter(|_| !is_unchanged) else {
+    if is_unchanged {
+        return Ok(());
+    }
+    let Some(requested) = after.requested_version(new) else {
         return Ok(());
     };
+
     let reject = |cause: Cause| errors::invalid(&VIRTUAL_CLUSTER_INSTANCES, new.name(), vec![cause]);
     let (field, source) = match (&after.kubernetes_version, template_name(new)) {
         (None, _) => (FIELD.to_owned(), String::new()),
@@ -42,6 +46,7 @@ pub(crate) async fn admit_version(
             "vcluster.yaml".to_owned(),
         ),
     };
+
     if let Some((setting, configured)) = setting.zip(after.kubernetes_version.as_deref())
         && !rules::agree(setting, configured)
     {
@@ -52,6 +57,7 @@ pub(crate) async fn admit_version(
     if before.requested_version(old) == Some(requested) {
         return Ok(());
     }
+
     let running = Version::parse(&old.status.kubernetes_version);
     let chosen = rules::resolve(requested, running, &available(backend, new).await?);
     let mut claims = Vec::new();
@@ -59,6 +65,7 @@ pub(crate) async fn admit_version(
         let all = backend.objects.api::<NodeClaim>().within(new.namespace());
         claims = all.select(|claim| claim.spec.v_cluster_ref == new.name()).await?;
     }
+
     let kubelets = claims
         .iter()
         .filter_map(|claim| Some((claim.object.name(), kubelet_of(&claim.object)?)));
@@ -72,8 +79,10 @@ pub(crate) async fn admit_version(
 /// parameters. It is no error, because a host may offer it later.
 pub(crate) async fn template_warning(backend: &Backend, template: &TemplateSpec) -> Option<String> {
     let mut tenant = VirtualClusterInstance::default();
-    (tenant.metadata.name, tenant.metadata.namespace) = ("example".into(), Some("p-example".into()));
+    tenant.metadata.name = "example".into();
+    tenant.metadata.namespace = Some("p-example".into());
     let definition = hanse_template::render(hanse_template::select(template, "").ok()?, &tenant, None).ok()?;
+
     let clusters = backend.objects.api::<Cluster>().select(|_| true).await.ok()?;
     let config = TenantConfig::parse(&definition);
     let offered = offered_to(&clusters, &tenant, &config);
@@ -81,6 +90,7 @@ pub(crate) async fn template_warning(backend: &Backend, template: &TemplateSpec)
     if offered.is_empty() || rules::choose(&requested, None, &offered).is_ok() {
         return None;
     }
+
     let outcome = match rules::resolve(&requested, None, &offered) {
         Ok(_) => "get another patch release",
         Err(_) => "are rejected",
@@ -96,6 +106,7 @@ async fn available(backend: &Backend, tenant: &VirtualClusterInstance) -> ApiRes
     let name = project_of_namespace(tenant.namespace());
     let Some(name) = name else { return Ok(Vec::new()) };
     let project = backend.objects.api::<Project>().get(name).await?;
+
     let host = host(tenant);
     let region = tenant.spec.settings.region.as_ref();
     let has_run = !tenant.status.kubernetes_version.is_empty();
@@ -108,6 +119,7 @@ async fn available(backend: &Backend, tenant: &VirtualClusterInstance) -> ApiRes
         let is_in_region = region.is_none_or(|region| *region == cluster.spec.region);
         is_allowed && is_in_region && !cluster.spec.unusable
     };
+
     let clusters = backend.objects.api::<Cluster>().select(is_candidate).await?;
     Ok(offered_to(&clusters, tenant, &TenantConfig::of(tenant)))
 }

@@ -35,12 +35,15 @@ pub(crate) fn add_sleep_mode_config(object: &mut Value, now: Timestamp) {
     let Ok(vci) = decode::<VirtualClusterInstance>(object) else {
         return;
     };
+
     // Lists are long, and parsing YAML costs more than everything else here.
     let values = &definition(&vci).helm_release.values;
-    let config = match values.contains("sleep") || values.contains("deletion") {
-        true => TenantConfig::of(&vci),
-        false => TenantConfig::default(),
+    let config = if values.contains("sleep") || values.contains("deletion") {
+        TenantConfig::of(&vci)
+    } else {
+        TenantConfig::default()
     };
+
     let policy = IdlePolicy::of(&vci, &config);
     let computed = sleep::sleep_mode_config(&vci, &policy.sleep, policy.delete_after, now);
     object::member_mut(object, "status").insert("sleepModeConfig".into(), json!(computed));

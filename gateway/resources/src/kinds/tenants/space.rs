@@ -93,9 +93,11 @@ impl TypedKind for SpaceInstances {
             caller,
         );
         new.spec.settings.take_annotations(&mut new.metadata);
+
         if let Some(old) = old {
             return template_admission::keep_version(old, new);
         }
+
         // A request may omit the kind, on which admission depends.
         new.kind = SPACE_INSTANCES.kind.to_owned();
         add_finalizer(&mut new.metadata, FINALIZER_SPACE);
@@ -167,12 +169,13 @@ async fn admit_namespace(authz: AuthzContext<'_>, space: &VirtualClusterInstance
 
 /// Rejects a new space that reserves nothing of something that its project limits, because it could use none of it.
 async fn require_limits(backend: &Backend, space: &VirtualClusterInstance) -> ApiResult<()> {
-    let quotas = hanse_quota::project_quotas(&backend.objects, space.namespace()).await;
-    let mut missing = quotas?.compute_limits().names();
+    let quotas = hanse_quota::project_quotas(&backend.objects, space.namespace()).await?;
+    let mut missing = quotas.compute_limits().names();
     missing.retain(|name| !space.status.reserved_quota.contains_key(name));
     if missing.is_empty() {
         return Ok(());
     }
+
     let reason = format!(
         "the project limits {}, so the space needs its own limits; use a template whose objects have a ResourceQuota \
          with these names, or `hanse space create --quota`",
@@ -256,6 +259,7 @@ fn instance_schemas() -> KindSchemas {
     retain_fields(&mut spec, &[space::SPEC_FIELDS.as_slice(), &space::SETTINGS].concat());
     retain_fields(&mut spec["properties"]["clusterRef"], &["cluster", "namespace"]);
     retain_fields(&mut status, STATUS_FIELDS);
+
     status["properties"]["space"] = rendered;
     status["properties"]["reservedQuota"] = json!({
         "type": "object", "additionalProperties": { "type": "string" },
@@ -265,6 +269,7 @@ fn instance_schemas() -> KindSchemas {
         "type": "object", "x-kubernetes-preserve-unknown-fields": true,
         "description": "The limits of its namespace (`allotment.limits`), and the most that it uses (`held`).",
     });
+
     for_spaces(KindSchemas { spec, status })
 }
 

@@ -91,9 +91,10 @@ impl Apply<VirtualClusterTemplate> for ResumeRollout {
 
 /// Renders the versions that a write adds or changes, with their defaults.
 fn try_out(kind: &KindName, old: &TemplateSpec, new: &TemplateSpec) -> Vec<Finding> {
-    let kind = match *kind == VIRTUAL_CLUSTER_TEMPLATES {
-        true => InstanceKind::Tenant,
-        false => InstanceKind::Space,
+    let kind = if *kind == VIRTUAL_CLUSTER_TEMPLATES {
+        InstanceKind::Tenant
+    } else {
+        InstanceKind::Space
     };
     trial::check(Some(old), new, Audience { kind, runtime: None })
 }
@@ -109,10 +110,12 @@ pub(crate) async fn admit_template(
     if old.spec.owner != new.spec.owner || old.spec.access != new.spec.access {
         admit_grants(authz, kind, written).await?;
     }
+
     // A pause must work even if the content is no longer valid.
     if written.is_update() && written.changed_fields().iter().all(|field| *field == "rollout") {
         return Ok(());
     }
+
     errors::require_valid(kind, new.name(), hanse_template::validate(&new.spec))?;
     let findings = try_out(kind, &old.spec, &new.spec);
     let rejected = findings.iter().cloned().filter_map(Finding::into_error).collect();
@@ -121,11 +124,11 @@ pub(crate) async fn admit_template(
 
     for definition in new.spec.definitions() {
         let settings = &definition.instance_template.spec;
-        if old
+        let is_new = old
             .spec
             .definitions()
-            .all(|known| known.instance_template.spec != *settings)
-        {
+            .all(|known| known.instance_template.spec != *settings);
+        if is_new {
             limits::admit_template_settings(authz, settings).await?;
         }
     }

@@ -46,8 +46,8 @@ pub(crate) async fn admit(
     validate: fn(Option<&VirtualClusterInstance>, &VirtualClusterInstance) -> Vec<Cause>,
 ) -> ApiResult<()> {
     let kind = InstanceKind::of(new);
-    let empty = Box::<VirtualClusterInstance>::default();
     let code = new.metadata.annotations.remove(ANNOTATION_CONFIRM).unwrap_or_default();
+
     let check_valid = |instance: &VirtualClusterInstance| {
         let mut causes = object::validate_metadata(&json!({ "metadata": instance.metadata }));
         causes.extend(validate(old.filter(|old| !is_stand_in(&old.metadata)), instance));
@@ -57,6 +57,8 @@ pub(crate) async fn admit(
         // The handler validates a create only later, and the name is an input of the template.
         check_valid(new)?;
     }
+
+    let empty = Box::<VirtualClusterInstance>::default();
     let admission = Admission {
         authz,
         is_create: old.is_none(),
@@ -64,17 +66,14 @@ pub(crate) async fn admit(
         tenant: Box::new(new.clone()),
     };
     let future = Box::pin(admission.complete(new)).await?;
+
     // Check the instance as it will be once the controller has stored the new definition.
     match (future.as_deref(), old) {
         (Some(future), Some(old)) if kind == InstanceKind::Tenant => {
             admit_auto_deletion(authz, Some(old), future).await?;
             check_valid(future)?;
-            Box::pin(crate::kinds::services::snapshot::admit_settings(
-                authz,
-                Some(old),
-                future,
-            ))
-            .await?;
+            let admit_snapshots = crate::kinds::services::snapshot::admit_settings(authz, Some(old), future);
+            Box::pin(admit_snapshots).await?;
             admit_rendered_settings(authz, old, future).await?;
             admit_version(authz.backend, old, future).await?;
             super::helm::admit_release(authz.backend, old, future).await?;
@@ -83,6 +82,7 @@ pub(crate) async fn admit(
         (Some(future), _) => check_valid(future)?,
         (None, _) => {}
     }
+
     match old {
         Some(old) => confirmation::admit_update(authz.context, old, new, future, &code).await,
         None => Ok(()),
@@ -155,10 +155,12 @@ impl Admission<'_> {
         if *cluster == self.before.spec.cluster_ref.cluster {
             return Ok(());
         }
+
         let project = self.project().await?;
         if project.spec.allows_cluster(cluster) {
             return Ok(());
         }
+
         let reason = format!(
             "project {:?} does not allow cluster {cluster:?}; name another one, or ask an administrator to add it to \
              the project's spec.allowedClusters",
@@ -174,6 +176,7 @@ impl Admission<'_> {
         if !changes_inputs && (requests_sync(self.before) || !requests_sync(&self.tenant)) {
             return Ok(false);
         }
+
         self.use_default_template().await?;
         self.check_fields()?;
         if template_name(&self.tenant).is_none() {
@@ -188,16 +191,18 @@ impl Admission<'_> {
             }
             return Ok(true);
         }
+
         let result = self.render().await;
         self.authz
             .context
             .templates
             .count_admission(result.as_ref().err().map(|status| &**status));
-        let shares = self.before.spec.extra_access_rules != self.tenant.spec.extra_access_rules;
+
+        let is_share = self.before.spec.extra_access_rules != self.tenant.spec.extra_access_rules;
         match result {
             // `vcluster platform share` always asks for a sync, and must work without the template.
             Err(status)
-                if !changes_inputs && shares && matches!(status.reason, Reason::Forbidden | Reason::Invalid) =>
+                if !changes_inputs && is_share && matches!(status.reason, Reason::Forbidden | Reason::Invalid) =>
             {
                 self.tenant.spec.template_ref.clone_from(&self.before.spec.template_ref);
                 Ok(true)
@@ -226,23 +231,21 @@ impl Admission<'_> {
     fn check_fields(&self) -> ApiResult<()> {
         let spec = &self.tenant.spec;
         let has_template = template_name(&self.tenant).is_some();
+
         let mut errors = Vec::new();
         if has_template && inline(&self.tenant).is_some() {
             let message = "Forbidden: may not be set together with spec.templateRef";
             errors.push(Cause::forbidden("spec.template", message));
         }
-        if !has_template
-            && spec
-                .template_ref
-                .as_ref()
-                .is_some_and(|r| r.sync_once || !r.version.is_empty())
-        {
+        let reference = spec.template_ref.as_ref();
+        if !has_template && reference.is_some_and(|reference| reference.sync_once || !reference.version.is_empty()) {
             errors.push(Cause::required("spec.templateRef.name", "Required value"));
         }
         if !has_template && !spec.parameters.trim().is_empty() {
             let message = "Forbidden: parameters need a template in spec.templateRef";
             errors.push(Cause::forbidden("spec.parameters", message));
         }
+
         errors::require_valid(self.names(), self.tenant.name(), errors)
     }
 
@@ -251,6 +254,7 @@ impl Admission<'_> {
         let template = self.allowed_template().await?;
         let clusters = self.authz.backend.objects.api::<Cluster>();
         let cluster = find(clusters, &self.tenant.spec.cluster_ref.cluster).await?;
+
         let mut hosts = Vec::new();
         if self.tenant.spec.cluster_ref.cluster.is_empty() && template.spec.definitions().any(trial::reads_host) {
             let project = self.project().await?;
@@ -258,6 +262,7 @@ impl Admission<'_> {
             let allowed = clusters.select(|host| project.spec.allows_cluster(host.name())).await?;
             hosts.extend(allowed.into_iter().map(|host| host.object));
         }
+
         let mut tenant = self.tenant.clone();
         let reference = tenant.spec.template_ref.get_or_insert_default();
         let previous = self.before.spec.template_ref.as_ref();
@@ -266,6 +271,7 @@ impl Admission<'_> {
             // The template has lost its versions, and an update cannot clear the field.
             reference.version.clear();
         }
+
         let work = move || {
             let reference = tenant.spec.template_ref.get_or_insert_default();
             let selected = hanse_template::select(&template.spec, &reference.version)?;
@@ -279,6 +285,7 @@ impl Admission<'_> {
             replace_rendered(&mut tenant, rendered);
             Ok::<_, hanse_template::TemplateError>(tenant)
         };
+
         match work() {
             Ok(tenant) => {
                 self.tenant = tenant;
@@ -298,6 +305,7 @@ impl Admission<'_> {
     async fn allowed_template(&self) -> ApiResult<Stored<VirtualClusterTemplate>> {
         let name = template_name(&self.tenant).unwrap_or_default();
         let project = self.project().await?;
+
         let command = match self.kind() {
             InstanceKind::Tenant => "hanse template list",
             InstanceKind::Space => "hanse space templates",
@@ -311,6 +319,7 @@ impl Admission<'_> {
             );
             return Err(self.forbidden("spec.templateRef.name", &reason));
         }
+
         let template = find(self.authz.backend.objects.api_of(self.kind().templates()), name).await?;
         let missing = format!("{name:?}: the template does not exist; {remedy}");
         template
@@ -336,6 +345,7 @@ impl Admission<'_> {
                 .require("update", self.names(), Some("access"), namespace, name)
                 .await?;
         }
+
         let roles =
             |vci: &VirtualClusterInstance| ObjectAccess::default().with_roles(&vci.spec.extra_access_rules, access);
         let before = roles(self.before);
@@ -346,6 +356,7 @@ impl Admission<'_> {
         if !self.is_limited().await {
             return Ok(());
         }
+
         let reason = format!("role {role:?} exceeds the default role that the template sets; grant that role instead");
         Err(self.forbidden("spec.extraAccessRules", &reason))
     }
@@ -412,17 +423,21 @@ impl Admission<'_> {
         if !is_redefined && !changes_metadata {
             return Ok(None);
         }
-        let [had_template, has_template] = [self.before, &*self.tenant].map(|vci| template_name(vci).is_some());
+
+        let had_template = template_name(self.before).is_some();
+        let has_template = template_name(&self.tenant).is_some();
         // Once the controller has applied a template, only it replaces the definition.
         let is_applied = had_template && self.before.status.applied_template.is_some();
         let status = &mut self.tenant.status;
         if had_template && !has_template {
-            (status.virtual_cluster, status.space) = (None, None);
+            status.virtual_cluster = None;
+            status.space = None;
         }
         if (has_template && !is_applied) || (had_template && !has_template) {
             status.applied_template = None;
             new.status.clone_from(status);
         }
+
         new.metadata.clone_from(&self.tenant.metadata);
         new.spec.settings.clone_from(&self.tenant.spec.settings);
         new.spec.template_ref.clone_from(&self.tenant.spec.template_ref);

@@ -64,11 +64,15 @@ impl TypedKind for KubernetesVersions {
         entry: &KubernetesVersion,
     ) -> ApiResult<DeletePlan> {
         let name = entry.name();
+
+        // Only the first match is kept. The others are counted.
         let mut count = 0_usize;
         let is_first_user = |tenant: &VirtualClusterInstance| {
             let is_target = tenant.status.target_kubernetes_version == name;
             let uses = version_in_use(tenant).is_some_and(|version| is_target || version.to_string() == name);
-            count += usize::from(uses);
+            if uses {
+                count += 1;
+            }
             uses && count == 1
         };
         let found = backend
@@ -77,10 +81,10 @@ impl TypedKind for KubernetesVersions {
             .select(is_first_user)
             .await?;
         let Some(first) = found.first() else {
-            return check_deleted_tenants(backend, name)
-                .await
-                .map(|()| DeletePlan::default());
+            check_deleted_tenants(backend, name).await?;
+            return Ok(DeletePlan::default());
         };
+
         let message = format!(
             "tenant clusters need Kubernetes {name} to wake or to fail over ({count}, such as {}/{}); upgrade or \
              delete them first",
@@ -96,7 +100,9 @@ async fn check_deleted_tenants(backend: &Backend, name: &str) -> ApiResult<()> {
     let mut count = 0_usize;
     let is_first_user = |record: &DeletedVirtualCluster| {
         let uses = needs_version(record, name);
-        count += usize::from(uses);
+        if uses {
+            count += 1;
+        }
         uses && count == 1
     };
     let found = backend
@@ -107,6 +113,7 @@ async fn check_deleted_tenants(backend: &Backend, name: &str) -> ApiResult<()> {
     let Some(first) = found.first() else {
         return Ok(());
     };
+
     let message = format!(
         "deleted tenant clusters need Kubernetes {name} to be restored ({count}, such as {}/{}); wait until they \
          expire, or purge them with `hanse delete --purge`",

@@ -82,7 +82,7 @@ impl TypedKind for VirtualClusterInstances {
             },
             crate::kinds::fleet::placement::moves::MOVE,
             crate::kinds::nodes::token::NODE_TOKEN,
-            crate::kinds::services::snapshot_restore::RESTORE,
+            crate::kinds::services::snapshot::RESTORE,
             super::unblock::UNBLOCK,
         ],
         listing: Listing::CopiedUnlessExtended,
@@ -164,6 +164,7 @@ impl TypedKind for VirtualClusterInstances {
         let Change { old, new, written } = change;
         let existing = written.is_update().then_some(old);
         crate::limits::admit_settings(authz, existing, new).await?;
+
         // Each change makes the region's concurrent write fail, so continuous ones could keep machines from release.
         let store = &old.status.store;
         let is_returning = store.delegation.is_some_and(|it| it.recalled_at.is_some());
@@ -171,6 +172,7 @@ impl TypedKind for VirtualClusterInstances {
             let message = "the tenant cluster's region is handing it back to the management group; try again";
             return Err(Box::new(Status::new(Reason::TooManyRequests, message).retry_after(1)));
         }
+
         admit_auto_deletion(authz, existing, new).await?;
         Box::pin(crate::kinds::services::snapshot::admit_settings(authz, existing, new)).await?;
         admit_version(authz.backend, old, new).await?;
@@ -224,6 +226,7 @@ impl TypedKind for VirtualClusterInstances {
         if !caller.extended {
             return;
         }
+
         let mut roles = RoleCache::new(&context.authorizer, caller.principal);
         for object in objects {
             let name = object::name(object).to_owned();
@@ -231,24 +234,25 @@ impl TypedKind for VirtualClusterInstances {
             let project = project_of_namespace(&namespace).unwrap_or_default();
             let roles = roles.for_object(Some(project), Some(&*object)).await;
             let allows = |verb, target: &Target<'_>| decide(caller.principal, &Action { verb }, target, &roles).allowed;
+
             // Spaces are decorated in the same way.
             let kind = InstanceKind::named(object["kind"].as_str().unwrap_or_default());
             let can_use = match kind {
                 InstanceKind::Tenant => allows("use", &Target::Tenant { project, name: &name }),
                 InstanceKind::Space => allows("use", &Target::Space { project, name: &name }),
             };
-            let can_update = allows(
-                "update",
-                &Target::Resource {
-                    group: VIRTUAL_CLUSTER_INSTANCES.group,
-                    resource: kind.instances().plural,
-                    subresource: None,
-                    namespace: Some(&namespace),
-                    name: Some(&name),
-                },
-            );
+            let resource = Target::Resource {
+                group: VIRTUAL_CLUSTER_INSTANCES.group,
+                resource: kind.instances().plural,
+                subresource: None,
+                namespace: Some(&namespace),
+                name: Some(&name),
+            };
+            let can_update = allows("update", &resource);
+
             Box::pin(add_host_name_condition(context, project, object)).await;
             super::sleep::add_sleep_mode_config(object, context.backend.clock.wall());
+
             // `vcluster describe` reads the definition here, even if it is inline.
             let definition = object["spec"].get("template").cloned().unwrap_or_else(|| json!({}));
             let status = object::member_mut(object, "status");
@@ -320,41 +324,40 @@ impl Apply<VirtualClusterInstance> for RotateEncryptionKey {
 
 /// Rejects a write to `/status` that changes the placement, which must agree with the tenant's fenced host.
 fn validate_placement(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Vec<Cause> {
-    if (old.status.runtime, &old.status.helm) != (new.status.runtime, &new.status.helm) {
-        return vec![Cause::forbidden(
+    let old = &old.status;
+    let new = &new.status;
+
+    let (field, reason) = if old.runtime != new.runtime || old.helm != new.helm {
+        (
             "status.helm",
             "Forbidden: only the server writes the runtime and the release",
-        )];
-    }
-    if old.status.default_simulated_nodes != new.status.default_simulated_nodes {
-        return vec![Cause::forbidden(
+        )
+    } else if old.default_simulated_nodes != new.default_simulated_nodes {
+        (
             "status.defaultSimulatedNodes",
             "Forbidden: only the server writes it; set spec.simulatedNodes",
-        )];
-    }
-    if old.status.restore != new.status.restore {
-        return vec![Cause::forbidden(
+        )
+    } else if old.restore != new.restore {
+        (
             "status.restore",
             "Forbidden: only the server writes it; use `hanse snapshot restore`",
-        )];
-    }
-    if old.status.requests != new.status.requests {
-        return vec![Cause::forbidden(
-            "status.requests",
-            "Forbidden: only the server writes it",
-        )];
-    }
-    if old.status.store != new.status.store {
-        let reason = "Forbidden: only the server writes it; use `hanse move NAME --store-group GROUP`";
-        return vec![Cause::forbidden("status.store", reason)];
-    }
-    if old.status.placement == new.status.placement {
+        )
+    } else if old.requests != new.requests {
+        ("status.requests", "Forbidden: only the server writes it")
+    } else if old.store != new.store {
+        (
+            "status.store",
+            "Forbidden: only the server writes it; use `hanse move NAME --store-group GROUP`",
+        )
+    } else if old.placement != new.placement {
+        (
+            "status.placement",
+            "Forbidden: only the server writes it; use `hanse move` to change the host",
+        )
+    } else {
         return Vec::new();
-    }
-    vec![Cause::forbidden(
-        "status.placement",
-        "Forbidden: only the server writes it; use `hanse move` to change the host",
-    )]
+    };
+    vec![Cause::forbidden(field, reason)]
 }
 
 /// Returns the table cell with the phase of a tenant cluster or a space.

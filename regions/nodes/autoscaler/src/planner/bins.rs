@@ -3,10 +3,10 @@
 use super::Planner;
 use super::catalog::find_profile;
 use super::members::Member;
-use super::packing::Packing;
+use super::packing::{Packing, Placement};
 use super::rules::Site;
 use super::shapes::{Pods, Space};
-use crate::machine::{node_labels, node_taints};
+use crate::machine::{HOSTNAME, node_labels, node_taints};
 use hanse_api::nodes::Labels;
 use hanse_api::nodes::gpus::includes_gpu;
 use hanse_api::nodes::health::UNVALIDATED_TAINT;
@@ -16,8 +16,6 @@ use hanse_api::nodes::scheduling::Taint;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Label of a node with its name.
-pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Time for which a new node that has run no pod counts as what its type promised. If a real machine is smaller, or
 /// something taints each new node, its pods are then seen as rejected, and do not cause one claim after another.
 const PROBATION: Duration = Duration::from_secs(600);
@@ -31,12 +29,19 @@ const LINGERING_TAINTS: [&str; 5] = [
     UNVALIDATED_TAINT,
 ];
 
+/// The position of a claim in `Plan::create`.
+#[derive(Clone, Copy)]
+pub(super) struct ClaimPosition {
+    pub(super) group: usize,
+    pub(super) index: usize,
+}
+
 /// A node that can take pods, now or once it is initialized.
 pub(super) struct Bin {
     /// Index of its claim. `None` if this plan creates the claim.
     pub(super) member: Option<usize>,
-    /// Position of its claim in `Plan::create`.
-    pub(super) new_claim: Option<(usize, usize)>,
+    /// Set if this plan creates its claim.
+    pub(super) new_claim: Option<ClaimPosition>,
     pub(super) labels: Labels,
     pub(super) taints: Vec<Taint>,
     pub(super) space: Space,
@@ -55,6 +60,11 @@ impl Bin {
     pub(super) fn takes_any_pod(&self, purpose: Purpose) -> bool {
         !self.is_for_gpu_pods || (self.is_initialized && purpose == Purpose::Pending)
     }
+
+    /// Returns the pods that this plan expects on it.
+    pub(super) fn placed_pods(&self) -> impl Iterator<Item = Pods> {
+        self.placed.iter().map(|(shape, count)| (*shape, *count))
+    }
 }
 
 /// Why pods are fitted onto nodes.
@@ -64,12 +74,6 @@ pub(super) enum Purpose {
     Pending,
     /// They would be evicted.
     Move,
-}
-
-/// Pods that fit on a bin.
-pub(super) struct Placement {
-    pub(super) bin: usize,
-    pub(super) pods: Pods,
 }
 
 impl Planner<'_> {
@@ -88,21 +92,25 @@ impl Planner<'_> {
                 }
                 (None, _) => continue,
             };
-            // The site of an expected node already has its DaemonSets.
-            let pods = member
-                .node
-                .map(|node| match bin.as_ref().is_some_and(|bin| bin.is_expected) {
-                    true => self.shapes.pods_of(node),
-                    false => self.shapes.all_pods_of(node),
-                });
-            let site = self.topology.add_node(&site, &pods.unwrap_or_default());
+
+            let pods = match member.node {
+                // The site of an expected node already has its DaemonSets.
+                Some(node) if bin.as_ref().is_some_and(|bin| bin.is_expected) => self.shapes.pods_of(node),
+                Some(node) => self.shapes.all_pods_of(node),
+                None => Vec::new(),
+            };
+            let site = self.topology.add_node(&site, &pods);
             self.sites.insert(index, site.clone());
-            self.bins.extend(bin.map(|bin| Bin { site, ..bin }));
+            if let Some(bin) = bin {
+                self.bins.push(Bin { site, ..bin });
+            }
         }
+
         for node in self.report.other_nodes.iter().take(MAX_NODES) {
             let site = self.topology.rules.site(&self.shapes, &node.labels, &node.taints, &[]);
             self.topology.add_node(&site, &self.shapes.all_pods_of(node));
         }
+
         let is_empty = |bin: &Bin| bin.member.is_some_and(|index| self.members[index].is_empty());
         self.bins.sort_by_key(|bin| (!bin.is_initialized, is_empty(bin)));
     }
@@ -119,6 +127,7 @@ impl Planner<'_> {
         labels
     }
 
+    /// Returns true if a claim counts as what its type promised: it is starting, or is unused within its [`PROBATION`].
     fn is_expected(&self, member: &Member<'_>) -> bool {
         let Some(initialized_at) = member.initialized_at else {
             return true;
@@ -142,6 +151,7 @@ impl Planner<'_> {
         {
             return None;
         }
+
         let machine = claim.status.allocation.as_ref();
         let mut labels = self.labels_of(member);
         let (taints, space, daemons) = if is_expected {
@@ -159,6 +169,7 @@ impl Planner<'_> {
             labels.extend(node.labels.clone());
             (taints, self.shapes.reported_space(node, expected), Vec::new())
         };
+
         Some(Bin {
             member: Some(index),
             new_claim: None,
@@ -193,17 +204,21 @@ impl Planner<'_> {
     pub(super) fn claim_all(&mut self, packing: &Packing, gang: Option<&str>) {
         self.place(&packing.placements);
         self.catalog.headroom = packing.headroom.clone();
+
         for (position, node) in packing.nodes.iter().enumerate() {
             if gang.is_none() || position == 0 {
                 self.plan.create.push(Vec::new());
             }
+
             let offering = &self.catalog.offerings[node.offering];
             let mut claim = offering.claim.clone();
             claim.status.gang = gang.unwrap_or_default().to_owned();
             let group = self.plan.create.len() - 1;
+            let index = self.plan.create[group].len();
+
             self.bins.push(Bin {
                 member: None,
-                new_claim: Some((group, self.plan.create[group].len())),
+                new_claim: Some(ClaimPosition { group, index }),
                 labels: offering.labels.clone(),
                 taints: offering.taints.clone(),
                 space: offering.space.clone(),
@@ -214,6 +229,7 @@ impl Planner<'_> {
                 placed: BTreeMap::new(),
             });
             self.plan.create[group].push(claim);
+
             let bin = self.bins.len() - 1;
             self.place(&Vec::from_iter(node.pods.iter().map(|&pods| Placement { bin, pods })));
         }

@@ -1,21 +1,20 @@
 //! The machines that the pools can claim, and the limits on them.
 
 use super::backoff::{Backoffs, pool_key};
-use super::bins::HOSTNAME;
-use super::drift::current_aspects;
 use super::rules::{Rules, Site};
 use super::shapes::{Pods, Shapes, Space};
 use crate::blocker::{Blocker, clip};
-use crate::machine::{allocation, node_labels, node_taints, pool_amounts, whole_units};
+use crate::machine::{HOSTNAME, allocation, node_labels, node_taints, pool_amounts, whole_units};
 use crate::model::{Input, NewClaim};
 use crate::occupancy::Limit;
 use hanse_api::nodes::claim::{Allocation, NodeClaimSpec, NodeClaimStatus};
+use hanse_api::nodes::drift::{PROFILE, digest};
 use hanse_api::nodes::gpus::includes_gpu;
 use hanse_api::nodes::pool::{MAX_NODES, Pool};
 use hanse_api::nodes::profile::NodeProfileSpec;
 use hanse_api::nodes::properties::resolve;
 use hanse_api::nodes::scheduling::Taint;
-use hanse_api::nodes::{Labels, amount};
+use hanse_api::nodes::{Labels, NodeType, amount};
 use hanse_api::quantity::Quantity;
 use std::collections::BTreeMap;
 
@@ -66,13 +65,14 @@ impl Headroom {
 
     /// Counts one machine and returns true, or returns false if a limit forbids it.
     pub(super) fn take(&mut self, offering: &Offering<'_>) -> bool {
-        let is_permitted = self.permits(offering);
-        if is_permitted {
-            for (limit, need) in &offering.needs {
-                self.0[*limit] -= need;
-            }
+        if !self.permits(offering) {
+            return false;
         }
-        is_permitted
+
+        for (limit, need) in &offering.needs {
+            self.0[*limit] -= need;
+        }
+        true
     }
 
     /// Reverts [`Self::take`].
@@ -104,48 +104,71 @@ pub(super) struct Catalog<'a> {
 
 impl<'a> Catalog<'a> {
     pub(super) fn new(input: &Input<'a>, shapes: &Shapes<'_>, rules: &Rules, backoffs: &Backoffs) -> Self {
-        let mut catalog = Self::default();
         let mut types = input.types.to_vec();
         types.sort_by_key(|&node_type| &node_type.metadata.name);
+
+        let mut catalog = Self::default();
         for pool in input.pools {
-            let problem = pool_problem(input, pool, backoffs);
-            let profile = find_profile(input, profile_name(input, pool));
-            let claims = input.claims.iter().map(|claim| &claim.status);
-            let claims = Vec::from_iter(claims.filter(|status| status.pool == pool.name));
-            let mut used = total_capacity(claims.iter().copied());
-            used.insert(NODES, Quantity::whole(claims.len() as u64));
             let before = catalog.offerings.len();
-            for node_type in types.iter().filter(|t| t.spec.provider_ref == pool.provider) {
-                let node_type = &*resolve(node_type, &pool.properties, &pool.node_type_selector);
-                if !selects(pool, &node_type.spec.properties) {
-                    continue;
-                }
-                let machine = allocation(node_type, input.region);
-                let closed = |blocker| Limit::closed(pool_key(&pool.name), blocker);
-                let mut limits = Vec::from_iter(problem.clone().map(closed));
-                limits.extend(pool_limits(pool, &used, &machine));
-                limits.extend(input.occupancy.limits(input.project, node_type, &machine));
-                limits.push(tenant_limit(input));
-                let own_reservation = input.occupancy.own_reservation(&input.project.metadata.name, &machine);
-                let mut offering = offering(input, shapes, rules, pool, profile, machine);
-                offering.needs = limits.into_iter().map(|limit| catalog.add_limit(limit)).collect();
-                if let Some(limit) = own_reservation {
-                    let mut reserved = offering.clone();
-                    reserved.cost /= RESERVED_DISCOUNT;
-                    reserved.needs.push(catalog.add_limit(limit));
-                    catalog.offerings.push(reserved);
-                }
-                catalog.offerings.push(offering);
-            }
-            let is_empty = catalog.offerings.len() == before;
-            if let Some(problem) = problem.or_else(|| is_empty.then(|| no_types(input, pool))) {
+            let problem = pool_problem(input, pool, backoffs);
+            catalog.add_offerings(input, shapes, rules, pool, &types, problem.as_ref());
+
+            if let Some(problem) = problem {
                 catalog.problems.insert(&pool.name, problem);
+            } else if catalog.offerings.len() == before {
+                catalog.problems.insert(&pool.name, no_types(input, pool));
             }
         }
+
         catalog.offerings.sort_by_key(|offering| offering.cost);
         catalog
     }
 
+    /// Adds an offering for each of `types` that `pool` selects. If the pool has a `problem`, none can be claimed.
+    fn add_offerings(
+        &mut self,
+        input: &Input<'a>,
+        shapes: &Shapes<'_>,
+        rules: &Rules,
+        pool: &'a Pool,
+        types: &[&NodeType],
+        problem: Option<&Blocker>,
+    ) {
+        let claims = input.claims.iter().map(|claim| &claim.status);
+        let claims = Vec::from_iter(claims.filter(|status| status.pool == pool.name));
+        let mut used = total_capacity(claims.iter().copied());
+        used.insert(NODES, Quantity::whole(claims.len() as u64));
+
+        let profile = find_profile(input, profile_name(input, pool));
+        for node_type in types.iter().filter(|t| t.spec.provider_ref == pool.provider) {
+            let node_type = &*resolve(node_type, &pool.properties, &pool.node_type_selector);
+            if !selects(pool, &node_type.spec.properties) {
+                continue;
+            }
+            let machine = allocation(node_type, input.region);
+
+            let mut limits = Vec::new();
+            if let Some(problem) = problem {
+                limits.push(Limit::closed(pool_key(&pool.name), problem.clone()));
+            }
+            limits.extend(pool_limits(pool, &used, &machine));
+            limits.extend(input.occupancy.limits(input.project, node_type, &machine));
+            limits.push(tenant_limit(input));
+
+            let own_reservation = input.occupancy.own_reservation(&input.project.metadata.name, &machine);
+            let mut offering = offering(input, shapes, rules, pool, profile, machine);
+            offering.needs = limits.into_iter().map(|limit| self.add_limit(limit)).collect();
+            if let Some(limit) = own_reservation {
+                let mut reserved = offering.clone();
+                reserved.cost /= RESERVED_DISCOUNT;
+                reserved.needs.push(self.add_limit(limit));
+                self.offerings.push(reserved);
+            }
+            self.offerings.push(offering);
+        }
+    }
+
+    /// Adds a limit unless its key is known. Returns its index, and the amount that one machine takes of it.
     fn add_limit(&mut self, limit: Limit) -> (usize, u64) {
         let next = self.blockers.len();
         let index = *self.limit_by_key.entry(limit.key).or_insert(next);
@@ -191,6 +214,18 @@ pub(super) fn find_profile<'a>(input: &Input<'a>, name: &str) -> Option<&'a Node
     profile.map(|&profile| &profile.spec)
 }
 
+/// Returns what a new machine of a pool would be created from, as far as that is known.
+pub(super) fn current_aspects(input: &Input<'_>, pool: &Pool, node_type: &str) -> Labels {
+    let mut aspects = input.settings.clone();
+    if let Some(found) = input.types.iter().find(|found| found.metadata.name == node_type) {
+        aspects.extend(found.spec.digests.clone());
+    }
+    if let Some(profile) = find_profile(input, profile_name(input, pool)) {
+        aspects.insert(PROFILE.to_owned(), digest(&profile.startup_taints));
+    }
+    aspects
+}
+
 /// Returns the sum of the resources of claims.
 pub(super) fn total_capacity<'c>(claims: impl Iterator<Item = &'c NodeClaimStatus>) -> BTreeMap<&'c str, Quantity> {
     let mut total = BTreeMap::<&str, Quantity>::new();
@@ -231,11 +266,13 @@ fn offering<'a>(
         created_from: current_aspects(input, pool, &machine.node_type),
         ..NodeClaimStatus::default()
     };
+
     let mut labels = node_labels(&spec, &status, profile);
     let taints = node_taints(&spec, profile);
     // The name is not known yet, and no pod can select it.
     labels.insert(HOSTNAME.to_owned(), String::new());
     let (space, daemons) = shapes.new_space(&machine.allocatable, &labels, &taints);
+
     Offering {
         pool,
         space,
@@ -264,6 +301,7 @@ fn pool_problem(input: &Input<'_>, pool: &Pool, backoffs: &Backoffs) -> Option<B
         let message = format!("node profile {profile} of pool {name} does not exist; create it, or choose another");
         return Some(Blocker::new("NodeProfileNotFound", message));
     }
+
     let backoff = backoffs.active(&pool_key(name))?;
     let until = backoff.until.unwrap_or_default();
     let message = format!("pool {name} is paused until {until}, because {}", backoff.message);
@@ -281,6 +319,7 @@ fn no_types(input: &Input<'_>, pool: &Pool) -> Blocker {
         );
         return Blocker::new("NodeProviderUnavailable", message);
     }
+
     let mut requirements = pool.node_type_selector.iter();
     let what = match requirements.find(|r| !types.iter().any(|t| r.matches(&t.spec.properties))) {
         Some(r) => format!("the requirement {} {:?} [{}]", r.key, r.operator, r.values.join(", ")),
@@ -300,14 +339,13 @@ fn pool_limits(pool: &Pool, used: &BTreeMap<&str, Quantity>, machine: &Allocatio
     for resource in pool.limits.keys() {
         let limit = amount(&pool.limits, resource);
         let left = limit.minus(used.get(resource.as_str()).copied().unwrap_or_default());
-        let (total, remaining, need) = match resource.as_str() {
-            NODES => (whole_units(limit), whole_units(left), 1),
-            _ => (
-                limit.as_millis(),
-                left.as_millis(),
-                amounts.get(resource.as_str()).map_or(0, |need| need.as_millis()),
-            ),
+        let (total, remaining, need) = if resource == NODES {
+            (whole_units(limit), whole_units(left), 1)
+        } else {
+            let need = amounts.get(resource.as_str()).map_or(0, |need| need.as_millis());
+            (limit.as_millis(), left.as_millis(), need)
         };
+
         if need > 0 {
             let message = format!(
                 "more nodes would exceed the limit {resource}={} of pool {}; wait for other pods to finish, or raise \

@@ -19,26 +19,35 @@ const MOVING_STEPS: usize = 20_000_000;
 /// Interval at which an exhausted budget with a schedule is checked again. It is the resolution of cron.
 const SCHEDULE_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The nodes that one round of consolidation considers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Candidates {
+    WithReplacement,
+    WithoutReplacement,
+}
+
 impl<'a> Planner<'a> {
     pub(super) fn disrupt(&mut self) {
         let mut effort = Effort(MOVING_STEPS);
         if !self.keep_space_for_drains(&mut effort) {
             effort = Effort(0);
         }
-        let pools = self.input.pools.iter().filter(|pool| pool.quantity.is_none());
+
         // Replacements come first, because each is empty until the node that it replaces is drained.
         for pool in self.input.pools {
             self.roll_out(pool, &mut effort);
         }
+        let pools = self.input.pools.iter().filter(|pool| pool.quantity.is_none());
         for pool in pools.clone() {
-            self.consolidate(pool, true, &mut effort);
+            self.consolidate(pool, Candidates::WithReplacement, &mut effort);
         }
         for pool in pools.clone() {
             self.release_empty(pool);
         }
         for pool in pools {
-            self.consolidate(pool, false, &mut effort);
+            self.consolidate(pool, Candidates::WithoutReplacement, &mut effort);
         }
+
         for index in 0..self.members.len() {
             let member = self.members[index];
             if member.is_leaving || member.awaits_replacement || member.node.is_none() || self.may_remove(index) {
@@ -72,12 +81,13 @@ impl<'a> Planner<'a> {
             .quantity
             .map_or_else(|| self.budgeted(pool).count(), |quantity| quantity as usize);
         let budgets = pool.disruption.budgets.iter();
-        let limits = budgets
-            .filter(|budget| self.applies(budget, reason))
-            .map(|budget| match budget.is_percentage {
-                true => (size * budget.nodes as usize).div_ceil(100),
-                false => budget.nodes as usize,
-            });
+        let limits = budgets.filter(|budget| self.applies(budget, reason)).map(|budget| {
+            if budget.is_percentage {
+                (size * budget.nodes as usize).div_ceil(100)
+            } else {
+                budget.nodes as usize
+            }
+        });
         limits.min().unwrap_or(usize::MAX)
     }
 
@@ -162,14 +172,15 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Releases nodes whose pods fit on other nodes that are in use, or on a cheaper node, the most expensive first. It
-    /// considers either the nodes that have a replacement, or the others.
-    fn consolidate(&mut self, pool: &'a Pool, has_replacement: bool, effort: &mut Effort) {
+    /// Releases nodes whose pods fit on other nodes that are in use, or on a cheaper node, the most expensive first.
+    fn consolidate(&mut self, pool: &'a Pool, considered: Candidates, effort: &mut Effort) {
         if pool.disruption.consolidation_policy != ConsolidationPolicy::WhenEmptyOrUnderutilized
             || pool.disruption.consolidate_after_seconds.is_none()
         {
             return;
         }
+
+        let has_replacement = considered == Candidates::WithReplacement;
         let candidates = self.by_cost(pool);
         let has_idle_node = candidates.iter().any(|index| self.is_idle(*index));
 
@@ -182,6 +193,7 @@ impl<'a> Planner<'a> {
             if self.is_needed(index) || !(has_replacement || self.is_settled(pool, index)) {
                 continue;
             }
+
             let mut targets = self.targets(index, |m| m.is_ready() && !(m.is_dynamic() && m.is_empty()));
             targets.retain(|bin| self.bins[*bin].member.is_some());
             let Ok(packing) = self.plan_relocation(index, &targets, Replacement::Cheaper, effort) else {
@@ -191,6 +203,7 @@ impl<'a> Planner<'a> {
             if has_idle_node && !has_replacement && !packing.nodes.is_empty() {
                 continue;
             }
+
             if !self.spend_budget(pool, &mut budget) {
                 return;
             }

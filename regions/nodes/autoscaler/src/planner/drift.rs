@@ -1,12 +1,12 @@
 //! Which nodes are outdated, and the progress of their replacement.
 
 use super::Planner;
-use super::catalog::{find_profile, profile_name, selects};
+use super::catalog::{current_aspects, profile_name, selects};
 use super::members::Member;
 use crate::model::Input;
 use hanse_api::duration::age;
 use hanse_api::nodes::Labels;
-use hanse_api::nodes::drift::{KUBERNETES, PROFILE, SETUP, affects_machine, digest, kubelet_of};
+use hanse_api::nodes::drift::{KUBERNETES, PROFILE, SETUP, affects_machine, kubelet_of};
 use hanse_api::nodes::pool::Pool;
 use hanse_api::nodes::pool_set::{MAX_OUTDATED_NODES, OutdatedNode, Rollout, RolloutState};
 use hanse_api::tenants::kubernetes_version::Version;
@@ -16,17 +16,6 @@ use std::time::Duration;
 pub(super) const DRIFTED: &str = "Drifted";
 const EXPIRED: &str = "Expired";
 
-/// Returns what a new machine of a pool would be created from, as far as that is known.
-pub(super) fn current_aspects(input: &Input<'_>, pool: &Pool, node_type: &str) -> Labels {
-    let mut aspects = input.settings.clone();
-    if let Some(found) = input.types.iter().find(|found| found.metadata.name == node_type) {
-        aspects.extend(found.spec.digests.clone());
-    }
-    let profile = find_profile(input, profile_name(input, pool));
-    aspects.extend(profile.map(|profile| (PROFILE.to_owned(), digest(&profile.startup_taints))));
-    aspects
-}
-
 /// Returns how a claim differs from what its pool would claim now.
 ///
 /// It compares the version that was asked for, not the one that came. An image with an old kubelet would otherwise be
@@ -35,8 +24,9 @@ fn drift(input: &Input<'_>, member: &Member<'_>, current: &Labels) -> Option<Str
     let pool = member.pool?;
     let spec = &member.claim.spec;
     let status = &member.claim.status;
-    let [own, wanted] =
-        [&spec.properties, &pool.properties].map(|all| all.iter().filter(|(key, _)| affects_machine(key)));
+
+    let own = spec.properties.iter().filter(|(key, _)| affects_machine(key));
+    let wanted = pool.properties.iter().filter(|(key, _)| affects_machine(key));
     let fields = [
         ("provider", spec.provider_ref == pool.provider),
         (
@@ -51,17 +41,21 @@ fn drift(input: &Input<'_>, member: &Member<'_>, current: &Labels) -> Option<Str
     if let Some((field, _)) = fields.into_iter().find(|(_, is_current)| !is_current) {
         return Some(format!("the {field} of pool {} changed", pool.name));
     }
-    let changes = current.iter().filter_map(|(aspect, new)| {
-        let old = status.created_from.get(aspect).filter(|old| *old != new)?;
-        Some(match aspect.as_str() {
-            KUBERNETES if status.kubelet_version == *new => return None,
+
+    let mut changes = Vec::new();
+    for (aspect, new) in current {
+        let Some(old) = status.created_from.get(aspect).filter(|old| *old != new) else {
+            continue;
+        };
+        changes.push(match aspect.as_str() {
+            KUBERNETES if status.kubelet_version == *new => continue,
             KUBERNETES => format!("Kubernetes changed from {old} to {new}"),
             SETUP => "the node setup in privateNodes.joinNode or privateNodes.kubelet changed".to_owned(),
             PROFILE => format!("the startupTaints of node profile {} changed", spec.profile_ref),
             _ => format!("the {aspect} of node type {} changed", spec.type_ref),
-        })
-    });
-    Some(Vec::from_iter(changes).join(", and ")).filter(|text| !text.is_empty())
+        });
+    }
+    (!changes.is_empty()).then(|| changes.join(", and "))
 }
 
 /// Returns the entry of a node whose kubelet is older than the control plane, although it has not drifted.
@@ -87,37 +81,35 @@ impl Planner<'_> {
         for index in 0..self.members.len() {
             let member = self.members[index];
             let Some(pool) = member.pool else { continue };
+
             let mut aspects = current_aspects(&self.input, pool, &member.claim.spec.type_ref);
-            let found = drift(&self.input, &member, &aspects)
-                .map(|cause| (DRIFTED, cause))
-                .or_else(|| {
-                    let lifetime = Duration::from_secs(pool.disruption.expire_after_seconds?);
-                    self.is_due(member.initialized_at?.plus(lifetime)).then(|| {
-                        (
-                            EXPIRED,
-                            format!("the node is older than {} (expireAfter)", age(lifetime)),
-                        )
-                    })
-                });
+            let found = match drift(&self.input, &member, &aspects) {
+                Some(cause) => Some((DRIFTED, cause)),
+                None => self.expiry(&member, pool).map(|cause| (EXPIRED, cause)),
+            };
             if let Some((reason, cause)) = found {
-                let node = member.name().to_owned();
-                let reason = reason.to_owned();
-                self.outdated.insert(
-                    index,
-                    OutdatedNode {
-                        node,
-                        reason,
-                        cause,
-                        ..OutdatedNode::default()
-                    },
-                );
+                let node = OutdatedNode {
+                    node: member.name().to_owned(),
+                    reason: reason.to_owned(),
+                    cause,
+                    ..OutdatedNode::default()
+                };
+                self.outdated.insert(index, node);
             }
+
             let recorded = &member.claim.status.created_from;
             if !member.is_leaving && aspects.keys().any(|aspect| !recorded.contains_key(aspect)) {
                 aspects.extend(recorded.clone());
                 self.plan.adopt.push((member.name().to_owned(), aspects));
             }
         }
+    }
+
+    /// Returns the cause if a node has outlived its pool's `expireAfter`. Otherwise, asks for a plan at that time.
+    fn expiry(&mut self, member: &Member<'_>, pool: &Pool) -> Option<String> {
+        let lifetime = Duration::from_secs(pool.disruption.expire_after_seconds?);
+        let has_expired = self.is_due(member.initialized_at?.plus(lifetime));
+        has_expired.then(|| format!("the node is older than {} (expireAfter)", age(lifetime)))
     }
 
     pub(super) fn has_drifted(&self, index: usize) -> bool {
@@ -128,6 +120,7 @@ impl Planner<'_> {
     pub(super) fn rollout_status(&self) -> Rollout {
         let kubernetes_version = self.input.settings.get(KUBERNETES).cloned().unwrap_or_default();
         let replaced = BTreeSet::from_iter(self.outdated.values().map(|found| &found.node));
+
         let mut outdated = Vec::new();
         let mut current = 0;
         for (index, member) in self.members.iter().enumerate() {
@@ -148,6 +141,7 @@ impl Planner<'_> {
                 },
             }
         }
+
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
         let nodes = current + count(outdated.len());
         let blocked = count(outdated.iter().filter(|found| found.state.needs_attention()).count());

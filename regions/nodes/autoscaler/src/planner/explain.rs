@@ -1,12 +1,11 @@
 //! Why a pod gets no new node, and what would help.
 
 use super::Planner;
-use super::bins::HOSTNAME;
 use super::catalog::Offering;
 use super::packing::Packing;
 use super::shapes::{Shape, meets_volume};
 use crate::blocker::{Blocker, clip};
-use crate::machine::format_amount;
+use crate::machine::{HOSTNAME, format_amount};
 use hanse_api::nodes::amount;
 use hanse_api::nodes::labels::NODE_TYPE;
 use hanse_api::nodes::report::{Relation, TopologyRule};
@@ -36,6 +35,7 @@ impl<'a> Planner<'a> {
         if all.is_empty() {
             return Err(self.no_offerings());
         }
+
         let selected = narrow(&all, |o| shape.selects(&o.labels)).ok_or_else(|| no_match(shape, &all))?;
         let reaching = narrow(&selected, |o| shape.reaches_volumes(&o.labels));
         let selected = reaching.ok_or_else(|| unreachable_volume(shape, &selected))?;
@@ -78,6 +78,7 @@ impl<'a> Planner<'a> {
                 )
             })
         });
+
         let problem = excessive.as_deref();
         let problem = problem.unwrap_or("no matching node type has all resources and host ports that the pod requests");
         let message = format!("{problem}; request less, or allow a larger node type in a dynamic pool");
@@ -112,6 +113,7 @@ fn unreachable_volume(shape: &Shape<'_>, offerings: &[&Offering<'_>]) -> Blocker
         );
         return Blocker::new("DevicesUnavailable", message);
     }
+
     let message = format!(
         "no new node would reach the pod's volumes, because no node type that the pod selects meets {what}; allow such \
          a type in a dynamic pool, or make space on a node that reaches them"

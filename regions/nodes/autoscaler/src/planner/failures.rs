@@ -56,9 +56,10 @@ impl<'a> Planner<'a> {
                 continue;
             };
             // Nothing waits for a replacement, and pending pods may need other node types.
-            let (key, pause) = match status.replaces.is_empty() {
-                true => (pool_key(&pool.name), POOL_BACKOFF),
-                false => (boot_key(&member.claim.spec, status), REPLACEMENT_BACKOFF),
+            let (key, pause) = if status.replaces.is_empty() {
+                (pool_key(&pool.name), POOL_BACKOFF)
+            } else {
+                (boot_key(&member.claim.spec, status), REPLACEMENT_BACKOFF)
             };
             let is_recent = meta
                 .deletion_timestamp
@@ -79,11 +80,13 @@ impl<'a> Planner<'a> {
         if self.input.report.is_none() {
             return;
         }
+
         let is_in_repair = |member: &&Member<'_>| {
             let release = member.claim.status.release.as_ref();
             member.is_in(pool) && member.is_leaving && release.is_some_and(|release| release.reason == UNHEALTHY)
         };
         let in_repair = self.members.iter().filter(is_in_repair).count();
+
         let staying = self.staying(pool);
         let faults = Vec::from_iter(staying.iter().filter_map(|&index| {
             let member = &self.members[index];
@@ -91,6 +94,7 @@ impl<'a> Planner<'a> {
             let rules = profile.map_or(&[][..], |profile| &profile.repair_rules);
             Some((index, first_fault(member, rules, self.input.now)?))
         }));
+
         let unhealthy = faults.len() + in_repair;
         let size = staying.len() + in_repair;
         if !faults.is_empty() && unhealthy > (size * MAX_UNHEALTHY_PERCENT).div_ceil(100) {
@@ -101,10 +105,12 @@ impl<'a> Planner<'a> {
             self.note(pool, Blocker::new("RepairPaused", message));
             return;
         }
-        for (index, (due, action, fault)) in faults {
+
+        for (index, Repair { due, action, fault }) in faults {
             if action == RepairAction::Ignore || !self.is_due(due) {
                 continue;
             }
+
             // A grace period permits deleting protected pods, but not volumes. Those of a missing node are unknown.
             let is_protected =
                 |node: &NodeReport| node.has_local_volumes || (!node.blocked.is_empty() && grace_of(pool).is_none());
@@ -131,41 +137,56 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Returns when and how an unhealthy node is repaired, and its fault. The action is `Ignore` during a reboot.
-fn first_fault(member: &Member<'_>, rules: &[RepairRule], now: Timestamp) -> Option<(Timestamp, RepairAction, String)> {
+/// When and how an unhealthy node is repaired.
+struct Repair {
+    due: Timestamp,
+    /// It is `Ignore` during a reboot.
+    action: RepairAction,
+    fault: String,
+}
+
+/// Returns the repair of a node for its most urgent fault, if it has any.
+fn first_fault(member: &Member<'_>, rules: &[RepairRule], now: Timestamp) -> Option<Repair> {
     let initialized_at = member.initialized_at?;
     let status = &member.claim.status;
     if member.is_rebooting() {
-        return Some(match status.power.failure.as_str() {
-            "" => (now, RepairAction::Ignore, String::new()),
-            failure => (now, RepairAction::Replace, format!("{}; {failure}", status.fault)),
+        let (action, fault) = match status.power.failure.as_str() {
+            "" => (RepairAction::Ignore, String::new()),
+            failure => (RepairAction::Replace, format!("{}; {failure}", status.fault)),
+        };
+        return Some(Repair {
+            due: now,
+            action,
+            fault,
         });
     }
+
     let unhealthy = status.conditions.unmet(HEALTHY);
     let noticed_at = unhealthy.map(|condition| condition.last_transition_time);
     let Some(node) = member.node else {
-        let due = noticed_at?.plus(MISSING_TOLERANCE);
-        return Some((due, RepairAction::Replace, "its Node object is missing".to_owned()));
+        return Some(Repair {
+            due: noticed_at?.plus(MISSING_TOLERANCE),
+            action: RepairAction::Replace,
+            fault: "its Node object is missing".to_owned(),
+        });
     };
+
     let faults = node.problems.iter().filter_map(|fault| {
         let (tolerance, action) = fault.repair(rules)?;
-        Some((
-            fault.since.or(noticed_at)?.max(initialized_at).plus(tolerance),
-            action,
-            fault,
-        ))
+        let due = fault.since.or(noticed_at)?.max(initialized_at).plus(tolerance);
+        Some((due, action, fault))
     });
+    // Of the faults that are due, one that needs a new machine comes first.
     let (due, action, fault) =
         faults.min_by_key(|(due, action, _)| (now.max(*due), *action != RepairAction::Replace))?;
     let fault = format!("{}: {}", clip(&fault.condition), clip(&fault.message));
-    Some(
-        match status.rebooted_at.is_some_and(|time| now < time.plus(REBOOT_MEMORY)) {
-            true => (
-                due,
-                RepairAction::Replace,
-                format!("{fault}; it was already rebooted in the last 24 hours"),
-            ),
-            false => (due, action, fault),
-        },
-    )
+
+    if status.rebooted_at.is_some_and(|time| now < time.plus(REBOOT_MEMORY)) {
+        return Some(Repair {
+            due,
+            action: RepairAction::Replace,
+            fault: format!("{fault}; it was already rebooted in the last 24 hours"),
+        });
+    }
+    Some(Repair { due, action, fault })
 }

@@ -2,10 +2,11 @@
 
 use super::backoff::gang_key;
 use super::bins::Purpose;
-use super::demand::{Demand, Waiting, deferred};
 use super::failures::forced_grace;
-use super::packing::{Packing, pack};
+use super::packer::pack;
+use super::packing::Packing;
 use super::shapes::Pods;
+use super::waiting::{Demand, deferred};
 use super::{Effort, Planner};
 use crate::blocker::{Blocker, clip};
 use hanse_api::Timestamp;
@@ -71,12 +72,17 @@ pub(super) struct Domain {
     pub(super) offerings: Vec<usize>,
 }
 
+/// A domain in which a gang does not fit.
+struct FailedDomain {
+    packing: Packing,
+    offerings: Vec<usize>,
+}
+
 impl<'a> Planner<'a> {
     pub(super) fn gangs(&self) -> Gangs<'a> {
         let mut gangs = Gangs::new();
         for (index, shape) in self.shapes.all.iter().enumerate() {
-            let shape_spec = shape.spec;
-            let Some(spec) = &shape_spec.gang else { continue };
+            let Some(spec) = &shape.spec.gang else { continue };
             let gang = gangs.entry(spec.name.as_str()).or_insert_with(|| GangPods::new(spec));
             gang.is_inconsistent |= gang.spec != spec;
             if let Some(pods) = self.report.pending.get(shape.id).filter(|pods| pods.count > 0) {
@@ -86,6 +92,7 @@ impl<'a> Planner<'a> {
                 gang.since = gang.since.into_iter().chain(pods.since).min();
             }
         }
+
         for (index, member) in self.members.iter().enumerate().filter(|(_, member)| !member.is_leaving) {
             for (shape, count) in member.node.iter().flat_map(|node| self.shapes.pods_of(node)) {
                 let spec = self.shapes.all[shape].spec.gang.as_ref();
@@ -122,16 +129,17 @@ impl<'a> Planner<'a> {
     pub(super) fn release_partial_gangs(&mut self, gangs: &Gangs<'a>) {
         for (name, gang) in gangs {
             let key = gang_key(name);
-            let mut claims = self.claims_of(name);
-            claims.retain(|index| self.serves_only(*index, name));
             let is_booked = gang.request != Some(RequestStage::Consuming) && self.has_booking(gang);
             if is_booked || gang.running >= u64::from(gang.spec.size) {
                 self.backoffs.forget(&key);
                 continue;
             }
+            let mut claims = self.claims_of(name);
+            claims.retain(|index| self.serves_only(*index, name));
             let Some(&oldest) = claims.first().filter(|_| gang.pending > 0) else {
                 continue;
             };
+
             // A gang that loses a node after days has the whole timeout to get another one.
             let start = self.members[oldest].claim.metadata.creation_timestamp.max(gang.since);
             let reboots = claims
@@ -142,18 +150,15 @@ impl<'a> Planner<'a> {
             if !self.is_due(start.unwrap_or_default().plus(timeout)) {
                 continue;
             }
+
             let message = format!(
                 "gang {name} did not get all of its nodes within {} minutes, so they were released; allow more node \
                  types, make the gang smaller, or ask an administrator for a GpuReservation",
                 timeout.as_secs() / 60
             );
             for index in claims {
-                self.release(
-                    index,
-                    "GangTimeout",
-                    message.clone(),
-                    forced_grace(self.members[index].pool),
-                );
+                let grace = forced_grace(self.members[index].pool);
+                self.release(index, "GangTimeout", message.clone(), grace);
             }
             self.backoffs.fail(key, GANG_BACKOFF, message);
         }
@@ -162,16 +167,14 @@ impl<'a> Planner<'a> {
     /// Finds nodes for the gangs, by priority and then oldest first. Each of their pods either gets a node or a
     /// blocker. Other pods of a higher priority come first, at the expense of `others`. Bookings precede all.
     pub(super) fn provision_gangs(&mut self, gangs: &Gangs<'a>, demand: &mut Demand<'a>, others: &mut Effort) {
-        let priority = |gang: &GangPods<'_>| match self.has_booking(gang) {
-            true => Some(i32::MAX),
-            false => Some(self.shapes.all[*gang.shapes.first()?].spec.priority),
-        };
-        let mut gangs = Vec::from_iter(gangs.values().filter_map(|gang| Some((priority(gang)?, gang))));
+        let mut gangs = Vec::from_iter(gangs.values().filter_map(|gang| Some((self.priority_of(gang)?, gang))));
         gangs.sort_by_key(|(priority, gang)| (Reverse(*priority), gang.since));
+
         let mut effort = Effort(GANG_STEPS);
         let mut quota = self.input.pod_quota.free.clone();
         for (priority, gang) in gangs {
             self.provision_others(demand, Some(priority), others);
+
             let waiting = gang
                 .shapes
                 .iter()
@@ -179,18 +182,23 @@ impl<'a> Planner<'a> {
             let pods: Vec<Pods> = waiting.clone().map(|(shape, waiting)| (shape, waiting.left)).collect();
             let all = Vec::from_iter(waiting.clone().map(|(shape, waiting)| (shape, waiting.pods.count)));
             let blocker = waiting.filter_map(|(_, waiting)| waiting.blocker.clone()).next();
+
             // Other pods may have used up the quota while its nodes started.
             if let Some(blocker) = self.pod_quota_problem(gang, &all, &quota) {
                 for (shape, count) in all {
-                    let block = |one: &mut Waiting<'_>| (one.left, one.blocker) = (count, Some(blocker.clone()));
-                    demand.entry(shape).and_modify(block);
+                    if let Some(waiting) = demand.get_mut(&shape) {
+                        waiting.left = count;
+                        waiting.blocker = Some(blocker.clone());
+                    }
                 }
                 continue;
             }
+
             if pods.iter().all(|(_, left)| *left == 0) {
                 self.take_pod_quota(gang, &all, &mut quota);
                 continue;
             }
+
             let outcome = match blocker.or_else(|| self.gang_problem(gang)) {
                 Some(blocker) => Err(blocker),
                 None => self
@@ -201,6 +209,7 @@ impl<'a> Planner<'a> {
                 self.claim_all(packing, Some(&gang.spec.name));
                 self.take_pod_quota(gang, &all, &mut quota);
             }
+
             for shape in &gang.shapes {
                 demand.entry(*shape).and_modify(|waiting| match &outcome {
                     Ok(_) => waiting.left = 0,
@@ -208,6 +217,14 @@ impl<'a> Planner<'a> {
                 });
             }
         }
+    }
+
+    /// Returns the priority of a gang, or `None` if it has neither a booking nor pending pods.
+    fn priority_of(&self, gang: &GangPods<'_>) -> Option<i32> {
+        if self.has_booking(gang) {
+            return Some(i32::MAX);
+        }
+        Some(self.shapes.all[*gang.shapes.first()?].spec.priority)
     }
 
     fn gang_problem(&self, gang: &GangPods<'_>) -> Option<Blocker> {
@@ -221,15 +238,18 @@ impl<'a> Planner<'a> {
             );
             return Some(Blocker::new("InvalidGang", message));
         }
+
         if let Some(backoff) = self.backoffs.active(&gang_key(name)) {
             let until = backoff.until.unwrap_or_default();
             let message = format!("the next attempt is at {until}, because {}", backoff.message);
             return Some(Blocker::new("GangBackoff", message));
         }
-        (pods < u64::from(size)).then(|| {
+
+        if pods < u64::from(size) {
             let message = format!("gang {name} has {pods} of its {size} pods; create the rest, or correct {GANG_SIZE}");
-            Blocker::new("GangIncomplete", message)
-        })
+            return Some(Blocker::new("GangIncomplete", message));
+        }
+        None
     }
 
     /// Returns the domains that a gang may use: that of its claims or running pods, or else all.
@@ -237,6 +257,7 @@ impl<'a> Planner<'a> {
         let key = &gang.spec.topology_key;
         let mut domains = BTreeMap::<&str, Domain>::new();
         let anywhere = key.is_empty().then_some("");
+
         for &index in &usable.bins {
             if let Some(value) = self.bins[index].labels.get(key).map(String::as_str).or(anywhere) {
                 domains.entry(value).or_default().bins.push(index);
@@ -248,6 +269,7 @@ impl<'a> Planner<'a> {
                 domains.entry(value).or_default().offerings.push(index);
             }
         }
+
         let anchor = self.claims_of(&gang.spec.name).first().copied().or(gang.host);
         if let Some(current) = anchor.and_then(|index| self.labels_of(&self.members[index]).remove(key)) {
             domains.retain(|value, _| *value == current);
@@ -266,9 +288,10 @@ impl<'a> Planner<'a> {
         if !effort.spend(LOOKUP_STEPS * (self.bins.len() + self.catalog.offerings.len())) {
             return Err(deferred());
         }
+
         let mut best: Option<Packing> = None;
-        // The domain that comes closest explains a failure.
-        let mut closest: Option<(Packing, Vec<usize>)> = None;
+        // The domain that comes closest explains a failure: one whose types suit the pods, and then by the pods left.
+        let mut closest: Option<FailedDomain> = None;
         let mut least_distance = (true, u64::MAX);
         for domain in self.domains(gang, usable).into_values() {
             if !effort.spend(LOOKUP_STEPS * pods.len() + self.catalog.headroom.size()) {
@@ -282,6 +305,7 @@ impl<'a> Planner<'a> {
             if packing.is_cut_short && packing.pods_left() > 0 && best.is_none() {
                 return Err(deferred());
             }
+
             let size = |packing: &Packing| (packing.cost, packing.nodes.len());
             if packing.pods_left() == 0 && packing.nodes.len() <= MAX_GANG_NODES {
                 if best.as_ref().is_none_or(|best| size(&packing) < size(best)) {
@@ -292,21 +316,25 @@ impl<'a> Planner<'a> {
                 let is_unsuitable = first.is_some_and(|(shape, _)| self.suitable(*shape, &domain.offerings).is_err());
                 if (is_unsuitable, packing.pods_left()) < least_distance {
                     least_distance = (is_unsuitable, packing.pods_left());
-                    closest = Some((packing, domain.offerings));
+                    closest = Some(FailedDomain {
+                        packing,
+                        offerings: domain.offerings,
+                    });
                 }
             }
         }
         best.ok_or_else(|| self.explain_gang(gang, pods, closest))
     }
 
-    fn explain_gang(&self, gang: &GangPods<'_>, pods: &[Pods], closest: Option<(Packing, Vec<usize>)>) -> Blocker {
-        let name = &gang.spec.name;
-        let key = clip(&gang.spec.topology_key);
+    fn explain_gang(&self, gang: &GangPods<'_>, pods: &[Pods], closest: Option<FailedDomain>) -> Blocker {
         let all = self.catalog.dynamic();
         if let Some(blocker) = pods.iter().find_map(|(shape, _)| self.suitable(*shape, &all).err()) {
             return blocker;
         }
-        let Some((packing, offerings)) = closest else {
+
+        let name = &gang.spec.name;
+        let key = clip(&gang.spec.topology_key);
+        let Some(FailedDomain { packing, offerings }) = closest else {
             let message = format!(
                 "no node type of a dynamic pool has the label {key} that the nodes of gang {name} must share; allow \
                  such a type, or change {GANG_TOPOLOGY}"
@@ -317,6 +345,7 @@ impl<'a> Planner<'a> {
             let message = format!("gang {name} needs more than {MAX_GANG_NODES} nodes; use larger types, or split it");
             return Blocker::new("GangTooLarge", message);
         };
+
         let cause = self.explain(shape, &offerings, &packing).unwrap_or_else(deferred);
         if key.is_empty() {
             return cause;

@@ -1,8 +1,8 @@
 //! A trial placement of pods on nodes. Each pod passes the scheduler's filters, given the pods before it.
 
-use super::bins::{Placement, Purpose};
+use super::bins::Purpose;
 use super::catalog::{Catalog, Headroom, Offering};
-use super::packing::{NewNode, Packing};
+use super::packing::{NewNode, Packing, Placement};
 use super::rules::Site;
 use super::shapes::{Pods, Shapes, Space};
 use super::topology::Topology;
@@ -49,9 +49,9 @@ impl<'p> Slot<'p> {
 
     pub(super) fn add(&mut self, shapes: &Shapes<'_>, (shape, count): Pods) {
         self.space.take(&shapes.all[shape], count);
-        match self.pods.last_mut().filter(|last| last.0 == shape) {
-            Some(last) => last.1 += count,
-            None => self.pods.push((shape, count)),
+        match self.pods.last_mut() {
+            Some((last_shape, total)) if *last_shape == shape => *total += count,
+            _ => self.pods.push((shape, count)),
         }
     }
 }
@@ -83,11 +83,13 @@ impl Planner<'_> {
                 pods: Vec::new(),
             }
         };
+
         let is_cut_short = !effort.spend(self.topology.steps_to_copy(demand));
         if is_cut_short {
             // Any new node would copy the topology.
             *effort = Effort(0);
         }
+
         Layout {
             shapes: &self.shapes,
             topology: self.topology.clone(),
@@ -105,8 +107,20 @@ impl Layout<'_> {
         !self.is_cut_short
     }
 
+    /// Returns the index of the shape of an item.
+    pub(super) fn shape_of(&self, item: usize) -> usize {
+        let (shape, _) = self.left[item];
+        shape
+    }
+
+    /// Returns the number of the pods of an item that have no node yet.
+    pub(super) fn count_left(&self, item: usize) -> u32 {
+        let (_, count) = self.left[item];
+        count
+    }
+
     pub(super) fn is_related(&self, item: usize) -> bool {
-        self.topology.rules.is_related(self.left[item].0)
+        self.topology.rules.is_related(self.shape_of(item))
     }
 
     /// Places as many pods as fit. A related pod may fit only after a later one.
@@ -118,7 +132,8 @@ impl Layout<'_> {
                 let mut slots = self.slots_for(item, effort);
                 self.place(item, &mut slots, effort);
             }
-            items.retain(|item| self.is_related(*item) && self.left[*item].1 > 0);
+
+            items.retain(|item| self.is_related(*item) && self.count_left(*item) > 0);
             if items.is_empty() || before == self.left || !self.spend(effort, before.len()) {
                 return;
             }
@@ -127,13 +142,15 @@ impl Layout<'_> {
 
     /// Returns the slots that suit the pods of an item, apart from their rules.
     pub(super) fn slots_for(&mut self, item: usize, effort: &mut Effort) -> Vec<usize> {
-        let shape = &self.shapes.all[self.left[item].0];
+        let shape = &self.shapes.all[self.shape_of(item)];
         let is_related = self.is_related(item);
-        if self.left[item].1 == 0 || (is_related && !self.spend(effort, self.slots.len())) {
+        if self.count_left(item) == 0 || (is_related && !self.spend(effort, self.slots.len())) {
             return Vec::new();
         }
+
         let has_space = |slot: &Slot<'_>| (slot.takes_any_pod || shape.wants_gpu) && slot.space.fits(shape, 1) > 0;
         let mut slots = Vec::from_iter((0..self.slots.len()).filter(|slot| has_space(&self.slots[*slot])));
+
         // The caller has paid for the other pods, which are compared with each node only once.
         let steps: usize = slots.iter().map(|slot| 1 + self.slots[*slot].taints.len()).sum();
         if is_related && !self.spend(effort, steps.saturating_mul(shape.complexity)) {
@@ -156,12 +173,14 @@ impl Layout<'_> {
 
     /// Places pods on one slot. Returns true if a rule stops it that further pods can satisfy.
     fn place_on(&mut self, item: usize, slot: usize, effort: &mut Effort) -> bool {
-        let shape = self.left[item].0;
+        let shape = self.shape_of(item);
         let rules = &self.topology.rules;
         let checks = rules.of(shape).len();
         let counters = rules.counted_by[shape].len();
-        while self.left[item].1 > 0 {
-            let most = if checks == 0 { self.left[item].1 } else { 1 };
+
+        while self.count_left(item) > 0 {
+            // Each pod can change what the rules permit, so pods that have rules are placed one by one.
+            let most = if checks == 0 { self.count_left(item) } else { 1 };
             let count = self.slots[slot].space.fits(&self.shapes.all[shape], most);
             if count == 0 || (checks > 0 && !self.spend(effort, 2 + 2 * checks)) {
                 break;
@@ -172,9 +191,11 @@ impl Layout<'_> {
             if counters > 0 && !self.spend(effort, COUNTING_STEPS * counters) {
                 break;
             }
+
             self.topology.add_pods(&self.slots[slot].site, (shape, count));
             self.slots[slot].add(self.shapes, (shape, count));
-            self.left[item].1 -= count;
+            let (_, left) = &mut self.left[item];
+            *left -= count;
         }
         false
     }
@@ -182,7 +203,9 @@ impl Layout<'_> {
     /// Returns the result. `headroom` must count the new nodes.
     pub(super) fn into_packing(self, catalog: &Catalog<'_>, headroom: Headroom) -> Packing {
         let mut packing = Packing::new(headroom, self.topology);
-        (packing.left, packing.is_cut_short) = (self.left, self.is_cut_short);
+        packing.left = self.left;
+        packing.is_cut_short = self.is_cut_short;
+
         for Slot { origin, pods, .. } in self.slots {
             match origin {
                 Origin::Bin(bin) => packing

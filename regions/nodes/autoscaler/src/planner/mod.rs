@@ -1,13 +1,14 @@
 //! The decisions for one tenant cluster.
 //!
 //! - `members`, `shapes`, `bins`, `catalog`: the claims, the pods, the free space, and what can be claimed.
-//! - `rules`, `topology`, `layout`: the relations between pods, their counts by domain, and trial placements.
+//! - `rules`, `topology`: the relations between pods, and their counts by domain.
+//! - `layout`, `packer`, `related`: trial placements, and the search for the cheapest new nodes; `packing`: its result.
 //! - `failures`, `backoff`: claims that failed, repair, and the pauses after failures.
-//! - `static_pools`, `demand`, `gangs`, `requests`, `packing`, `related`: new claims.
+//! - `static_pools`, `demand`, `gangs`, `requests`: new claims.
 //! - `disruption`, `relocation`, `removal`: which nodes go, where their pods go, and the steps of a removal.
 //! - `arrivals`: the nodes that are kept for evicted pods.
 //! - `drift`, `rollout`: which nodes are outdated, and the order of their replacement.
-//! - `explain`: why pods get no node.
+//! - `waiting`, `explain`: what pending pods wait for, and why they get no node.
 
 mod arrivals;
 mod backoff;
@@ -21,6 +22,7 @@ mod failures;
 mod gangs;
 mod layout;
 mod members;
+mod packer;
 mod packing;
 mod related;
 mod relocation;
@@ -31,6 +33,7 @@ mod rules;
 mod shapes;
 mod static_pools;
 mod topology;
+mod waiting;
 
 use crate::blocker::Blocker;
 use crate::machine::{format_amount, is_deleted};
@@ -110,7 +113,6 @@ impl<'a> Planner<'a> {
     }
 
     fn run(&mut self) {
-        let pools = self.input.pools;
         self.find_outdated();
         self.release_reclaimed();
         self.continue_evictions();
@@ -118,19 +120,24 @@ impl<'a> Planner<'a> {
         self.pause_failing_pools();
         let gangs = self.gangs();
         self.release_partial_gangs(&gangs);
+
+        let pools = self.input.pools;
         self.catalog = Catalog::new(&self.input, &self.shapes, &self.topology.rules, &self.backoffs);
         for pool in pools {
             self.repair(pool);
             self.shrink_static(pool);
         }
+
         self.add_existing_nodes();
         for pool in pools {
             self.grow_static(pool);
         }
         self.provision(&gangs);
+
         self.keep_missing_arrivals();
         self.disrupt();
         self.record_arrivals();
+
         self.plan.status.rollout = self.rollout_status();
         if let Some(time) = self.input.occupancy.next_change() {
             self.replan_at(time);
@@ -193,12 +200,13 @@ impl<'a> Planner<'a> {
 
     fn finish(mut self) -> Plan {
         for bin in &self.bins {
-            if let Some((group, index)) = bin.new_claim {
-                let pods = bin.placed.iter();
-                let pods = pods.map(|(shape, count)| (self.shapes.all[*shape].id.to_owned(), *count));
-                self.plan.create[group][index].status.nominated = pods.collect();
+            if let Some(position) = bin.new_claim {
+                let pods = bin.placed_pods();
+                let pods = pods.map(|(shape, count)| (self.shapes.all[shape].id.to_owned(), count));
+                self.plan.create[position.group][position.index].status.nominated = pods.collect();
             }
         }
+
         // A pool that was removed is shown for as long as it keeps a node.
         let removed = self
             .notes
@@ -209,14 +217,11 @@ impl<'a> Planner<'a> {
             quantity: Some(0),
             ..Pool::default()
         }));
+
+        let pools = self.input.pools.iter().chain(&removed);
+        self.plan.status.pools = pools.map(|pool| self.pool_status(pool)).collect();
         self.plan.status.removals.sort_by(|a, b| a.node.cmp(&b.node));
-        self.plan.status.pools = self
-            .input
-            .pools
-            .iter()
-            .chain(&removed)
-            .map(|pool| self.pool_status(pool))
-            .collect();
+
         for backoff in self.backoffs.list() {
             self.replan_at(backoff.until.unwrap_or_default());
             self.plan.status.backoffs.push(backoff);
@@ -231,8 +236,10 @@ impl<'a> Planner<'a> {
         let claims = claims.chain(new.filter(|status| status.pool == pool.name));
         let capacity = catalog::total_capacity(claims.clone()).into_iter();
         let ready = members.filter(|member| member.is_ready() && !member.is_leaving);
+
         let note = self.notes.get(pool.name.as_str()).cloned();
         let note = note.or_else(|| self.catalog.problem_of(pool));
+
         PoolStatus {
             name: pool.name.clone(),
             provider: pool.provider.clone(),
@@ -255,9 +262,11 @@ struct Effort(usize);
 impl Effort {
     /// Takes `steps` and returns true, or returns false if fewer are left.
     fn spend(&mut self, steps: usize) -> bool {
-        let left = self.0.checked_sub(steps);
-        self.0 = left.unwrap_or(self.0);
-        left.is_some()
+        let Some(left) = self.0.checked_sub(steps) else {
+            return false;
+        };
+        self.0 = left;
+        true
     }
 }
 

@@ -4,10 +4,11 @@
 //! stays after all, the new one is empty, and is released like any other.
 
 use super::backoff::{boot_key, replacement_key};
-use super::bins::{Placement, Purpose};
+use super::bins::Purpose;
 use super::layout::Layout;
 use super::members::Member;
-use super::packing::{Packing, pack};
+use super::packer::pack;
+use super::packing::{Packing, Placement};
 use super::shapes::{Pods, meets};
 use super::{Effort, Planner};
 use crate::machine::is_spot;
@@ -46,9 +47,9 @@ impl<'a> Planner<'a> {
         let mut totals = BTreeMap::<usize, u32>::new();
         for index in 0..self.members.len() {
             let member = self.members[index];
-            if let Some(node) = member
-                .node
-                .filter(|_| member.is_leaving && member.initialized_at.is_some())
+            if let Some(node) = member.node
+                && member.is_leaving
+                && member.initialized_at.is_some()
             {
                 self.vacate(index);
                 for (shape, count) in self.shapes.pods_of(node) {
@@ -57,10 +58,12 @@ impl<'a> Planner<'a> {
                 }
             }
         }
+
         let pods = Vec::from_iter(totals);
         if !effort.spend(self.shapes.complexity(&pods).saturating_mul(self.bin_steps())) {
             return false;
         }
+
         let layout = self.layout(&Vec::from_iter(0..self.bins.len()), &pods, Purpose::Move, effort);
         let packing = pack(layout, &self.catalog, &[], effort);
         self.place(&packing.placements);
@@ -109,6 +112,7 @@ impl<'a> Planner<'a> {
             member.claim.status.replaces == self.members[source].name()
                 && (member.is_ready() || member.initialized_at.is_none())
         };
+
         let drivers = self.drivers_of(source);
         let is_target = |index: usize| {
             let member = &self.members[index];
@@ -118,6 +122,7 @@ impl<'a> Planner<'a> {
                 && (is_replacement(index) || test(member))
                 && drivers_due(member, &drivers).is_none_or(|due| self.input.now < due)
         };
+
         let mut bins = Vec::from_iter((0..self.bins.len()).filter(|bin| self.bins[*bin].member.is_none_or(is_target)));
         bins.sort_by_key(|bin| !self.bins[*bin].member.is_some_and(is_replacement));
         bins
@@ -148,11 +153,13 @@ impl<'a> Planner<'a> {
         if !are_all_known || !pods.iter().all(|(shape, _)| self.is_movable(*shape)) {
             return None;
         }
+
         let steps: usize = targets.iter().map(|bin| 1 + self.bins[*bin].taints.len()).sum();
         let steps = self.shapes.complexity(&pods).saturating_mul(steps);
         if !effort.spend(steps.saturating_add(self.topology.steps_to_copy(&all))) {
             return None;
         }
+
         let mut layout = self.layout(targets, &pods, Purpose::Move, effort);
         layout.topology.vacate(self.sites.get(&index)?, &all);
         Some(layout)
@@ -175,29 +182,16 @@ impl<'a> Planner<'a> {
         if packing.is_cut_short || self.replacements(index).any(|member| member.initialized_at.is_none()) {
             return Err(None);
         }
+
         let key = replacement_key(self.members[index].name());
-        // Pods may be fitted less tightly than they were packed. Further nodes then make up for that.
-        let may_add = matches!(replacement, Replacement::Any) && packing.pods_left() > 0;
-        let used = packing
-            .placements
-            .iter()
-            .filter_map(|placement| self.bins[placement.bin].member);
-        let used = BTreeSet::from_iter(used.filter(|_| may_add).map(|member| self.members[member].name()));
-        // The scheduler prefers empty nodes, so other pods could take one cheaper node after another.
-        let is_taken = |member: &Member<'_>| {
-            matches!(replacement, Replacement::Cheaper)
-                && member.claim.metadata.creation_timestamp >= self.backoffs.until(&key)
-        };
-        let unused = self
-            .replacements(index)
-            .find(|member| is_taken(member) || (member.is_empty() && !used.contains(member.name())));
-        if let Some(name) = unused.map(Member::name) {
+        if let Some(name) = self.wasted_replacement(index, &packing, replacement, &key) {
             let message = format!("its pods did not fit on the new node {name}; check its resources and CSI drivers");
             self.backoffs.fail(key.clone(), REPLACEMENT_BACKOFF, message);
         }
         if let Some(backoff) = self.backoffs.active(&key) {
             return Err(Some(backoff.message.clone()));
         }
+
         let offerings = self.catalog.dynamic();
         if !effort.spend(self.shapes.complexity(&pods).saturating_mul(offerings.len())) {
             return Err(None);
@@ -205,17 +199,46 @@ impl<'a> Planner<'a> {
         if let Replacement::Cheaper = replacement {
             return self.cheaper_node(index, &pods, &offerings, effort).ok_or(None);
         }
-        let packing = pack(
-            self.moving_layout(index, targets, effort).ok_or(None)?,
-            &self.catalog,
-            &offerings,
-            effort,
-        );
+
+        let layout = self.moving_layout(index, targets, effort).ok_or(None)?;
+        let packing = pack(layout, &self.catalog, &offerings, effort);
         if self.is_complete(&packing) {
             return Ok(packing);
         }
+
         let left = packing.left.iter().find(|(_, left)| *left > 0);
         Err(left.and_then(|(shape, _)| Some(self.explain(*shape, &offerings, &packing)?.message)))
+    }
+
+    /// Returns the name of a node that was claimed in vain to replace the node `index`, whose pods fit only as far as
+    /// in `packing`. `backoff_key` is that of the replacement.
+    fn wasted_replacement(
+        &self,
+        index: usize,
+        packing: &Packing,
+        replacement: Replacement,
+        backoff_key: &str,
+    ) -> Option<&'a str> {
+        // Pods may be fitted less tightly than they were packed. Further nodes then make up for that.
+        let mut used = BTreeSet::<&str>::new();
+        if matches!(replacement, Replacement::Any) && packing.pods_left() > 0 {
+            used.extend(self.members_used_by(packing).map(|member| self.members[member].name()));
+        }
+
+        // The scheduler prefers empty nodes, so other pods could take one cheaper node after another.
+        let is_taken = |member: &Member<'_>| {
+            matches!(replacement, Replacement::Cheaper)
+                && member.claim.metadata.creation_timestamp >= self.backoffs.until(backoff_key)
+        };
+        self.replacements(index)
+            .find(|member| is_taken(member) || (member.is_empty() && !used.contains(member.name())))
+            .map(Member::name)
+    }
+
+    /// Returns the index of each existing claim on whose node `packing` places pods.
+    fn members_used_by(&self, packing: &Packing) -> impl Iterator<Item = usize> {
+        let placements = packing.placements.iter();
+        placements.filter_map(|placement| self.bins[placement.bin].member)
     }
 
     /// Pauses the replacement of a node that stays while the one that was claimed for it, `index`, is removed. A node
@@ -236,20 +259,25 @@ impl<'a> Planner<'a> {
     /// unless it also reports that much. An older node must have the very labels that volumes require, or their driver
     /// does not run there.
     fn is_complete(&self, packing: &Packing) -> bool {
-        let holds = |placements: &[Placement]| {
-            let bin = &self.bins[placements[0].bin];
-            let Some(member) = bin.member.filter(|_| bin.is_expected && bin.is_initialized) else {
-                let mut volumes = placements
-                    .iter()
-                    .flat_map(|placement| &self.shapes.all[placement.pods.0].spec.volumes);
-                return bin.is_expected || volumes.all(|terms| meets(terms, |r| r.matches(&bin.labels)));
-            };
-            let earlier = bin.placed.iter().map(|(shape, count)| (*shape, *count));
-            let pods = Vec::from_iter(earlier.chain(placements.iter().map(|placement| placement.pods)));
-            self.bin_of(member, false)
-                .is_some_and(|real| self.shapes.holds(&real.space, &real.labels, &real.taints, &pods))
+        let mut by_bin = packing.placements.chunk_by(|a, b| a.bin == b.bin);
+        packing.pods_left() == 0 && by_bin.all(|placements| self.really_holds(placements))
+    }
+
+    /// Returns true if the node of `placements`, which are all for one bin, can be relied on to take their pods.
+    fn really_holds(&self, placements: &[Placement]) -> bool {
+        let bin = &self.bins[placements[0].bin];
+        let pods = placements.iter().map(|placement| placement.pods);
+        if !bin.is_expected {
+            let mut volumes = pods.flat_map(|(shape, _)| &self.shapes.all[shape].spec.volumes);
+            return volumes.all(|terms| meets(terms, |r| r.matches(&bin.labels)));
+        }
+        let Some(member) = bin.member.filter(|_| bin.is_initialized) else {
+            return true;
         };
-        packing.pods_left() == 0 && packing.placements.chunk_by(|a, b| a.bin == b.bin).all(holds)
+
+        let pods = Vec::from_iter(bin.placed_pods().chain(pods));
+        self.bin_of(member, false)
+            .is_some_and(|real| self.shapes.holds(&real.space, &real.labels, &real.taints, &pods))
     }
 
     /// Returns the cheapest new node for all pods of a node, if it costs less. Reserved GPUs are not given up.
@@ -258,6 +286,7 @@ impl<'a> Planner<'a> {
         let mut holds = self.input.occupancy.holds();
         let is_reserved =
             holds.any(|(model, project, _)| model == old.gpu_model && project == self.input.project.metadata.name);
+
         for &position in offerings {
             let offering = &self.catalog.offerings[position];
             let new = offering.claim.status.allocation.as_ref()?;
@@ -270,25 +299,24 @@ impl<'a> Planner<'a> {
             let is_permitted = !is_spot(&new.properties) || self.members[index].is_in(offering.pool);
             // A request for GPUs does not say how much of their memory a pod needs.
             let keeps_model = new.gpu_model.is_empty() || new.gpu_model == old.gpu_model;
-            if saves
+            let is_candidate = saves
                 && is_permitted
                 && keeps_model
                 && self.catalog.headroom.permits(offering)
-                && offering.holds(&self.shapes, pods)
-                && self
+                && offering.holds(&self.shapes, pods);
+            if !is_candidate
+                || self
                     .backoffs
                     .active(&boot_key(&offering.claim.spec, &offering.claim.status))
-                    .is_none()
+                    .is_some()
             {
-                let packing = pack(
-                    self.moving_layout(index, &[], effort)?,
-                    &self.catalog,
-                    &[position],
-                    effort,
-                );
-                if packing.pods_left() == 0 && packing.nodes.len() == 1 {
-                    return Some(packing);
-                }
+                continue;
+            }
+
+            let layout = self.moving_layout(index, &[], effort)?;
+            let packing = pack(layout, &self.catalog, &[position], effort);
+            if packing.pods_left() == 0 && packing.nodes.len() == 1 {
+                return Some(packing);
             }
         }
         None
@@ -302,23 +330,20 @@ impl<'a> Planner<'a> {
         for claim in self.plan.create[earlier..].iter_mut().flatten() {
             self.members[index].name().clone_into(&mut claim.status.replaces);
         }
+
         let drivers = self.drivers_of(index);
-        let used = packing
-            .placements
-            .iter()
-            .filter_map(|placement| self.bins[placement.bin].member);
-        let due = used
+        let due = self
+            .members_used_by(packing)
             .filter_map(|member| drivers_due(&self.members[member], &drivers))
             .min();
         self.replan_at(due.unwrap_or_default());
-        if packing.nodes.is_empty()
-            && due.is_none()
-            && self.successor(index).is_none_or(Member::is_ready)
-            && packing
-                .placements
-                .iter()
-                .all(|placement| self.bins[placement.bin].is_initialized)
-        {
+
+        let are_initialized = packing
+            .placements
+            .iter()
+            .all(|placement| self.bins[placement.bin].is_initialized);
+        let has_all_nodes = packing.nodes.is_empty() && self.successor(index).is_none_or(Member::is_ready);
+        if has_all_nodes && are_initialized && due.is_none() {
             self.remove(index, reason, message);
         } else {
             self.members[index].awaits_replacement = true;

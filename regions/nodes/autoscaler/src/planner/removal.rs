@@ -24,6 +24,7 @@ impl Planner<'_> {
         let Some(node) = member.node.filter(|_| self.input.state == TenantState::Awake) else {
             return self.release(index, reason, message, grace.unwrap_or(DEFAULT_DRAIN_TIMEOUT));
         };
+
         let since = member.removal.and_then(|removal| removal.since);
         let is_cordoned = since.is_some() && node.cordon == since;
         let is_evicting = is_cordoned && !member.is_empty();
@@ -34,6 +35,7 @@ impl Planner<'_> {
             self.members[index].is_leaving = true;
             self.members[index].is_undecided = !is_evicting;
         }
+
         self.plan
             .status
             .removals
@@ -135,11 +137,12 @@ impl Planner<'_> {
     /// Shows in the status of its pool why a node stays.
     pub(super) fn note_kept(&mut self, index: usize, reason: &'static str) {
         let member = self.members[index];
-        let claim = self.members[index].claim;
+        let claim = member.claim;
         let constraint = member
             .node
             .map(|node| node.immovable.as_str())
             .filter(|cause| !cause.is_empty());
+
         let name = member.name();
         let cause = clip(member.obstacle().or(constraint).unwrap_or("its state is unknown"));
         let message =

@@ -2,10 +2,11 @@
 //! for which its pods wait.
 
 use super::bins::Purpose;
-use super::demand::{Demand, deferred};
 use super::gangs::{Domain, GangPods, Gangs, LOOKUP_STEPS};
-use super::packing::pack;
-use super::shapes::Pods;
+use super::members::Member;
+use super::packer::pack;
+use super::shapes::{Pods, Shape};
+use super::waiting::{Demand, deferred};
 use super::{Effort, Planner};
 use crate::blocker::Blocker;
 use crate::model::quota_usage;
@@ -60,6 +61,7 @@ impl<'a> Planner<'a> {
                 .find(|(name, most)| self.quota_usage(name, pods) > **most)?;
             Some(format!("{name}={}", format_amount(name, *most)))
         };
+
         if let Some(limit) = exceeded(&self.input.pod_quota.limits) {
             let message = format!(
                 "the pods would exceed the quota {limit}, even if no other pod runs; request fewer pods, or ask an \
@@ -67,6 +69,7 @@ impl<'a> Planner<'a> {
             );
             return Some(Blocker::new(UNSATISFIABLE, message));
         }
+
         let message = format!(
             "other pods, requests and regions leave only {} of the quota; wait, or see `hanse quota`",
             exceeded(free)?
@@ -80,7 +83,10 @@ impl<'a> Planner<'a> {
 
     /// Subtracts the `pods` of a request from the quotas that are `free` for later requests.
     pub(super) fn take_pod_quota(&self, gang: &GangPods<'_>, pods: &[Pods], free: &mut Amounts) {
-        for (name, left) in free.iter_mut().filter(|_| gang.request.is_some()) {
+        if gang.request.is_none() {
+            return;
+        }
+        for (name, left) in free.iter_mut() {
             *left = left.minus(self.quota_usage(name, pods));
         }
     }
@@ -96,19 +102,17 @@ impl<'a> Planner<'a> {
         let Some(stage) = gang.request.filter(|_| blocker.reason != deferred().reason) else {
             return blocker;
         };
+
         if stage == RequestStage::Booked {
             // Its pods may be on their way, so it keeps what is left.
             let bins = self.usable_by(gang).bins;
-            let rest = pack(
-                self.layout(&bins, pods, Purpose::Pending, effort),
-                &self.catalog,
-                &[],
-                effort,
-            );
+            let layout = self.layout(&bins, pods, Purpose::Pending, effort);
+            let rest = pack(layout, &self.catalog, &[], effort);
             self.place(&rest.placements);
             let message = "a booked node is gone, or other pods have taken its space; create a new request";
             return Blocker::new(CAPACITY_LOST, message.to_owned());
         }
+
         let message = "the ready nodes have no space for all pods; wait for other pods to finish, or use the class \
                        best-effort-atomic-scale-up.autoscaling.x-k8s.io, which adds nodes";
         match self.permanent_cause(gang, pods, effort) {
@@ -127,11 +131,16 @@ impl<'a> Planner<'a> {
         {
             return None;
         }
-        let mut rest = Vec::from_iter(pods.iter().map(|&pods| (pods.0, self.beyond_fixed_nodes(pods))));
+
+        let mut rest = Vec::from_iter(
+            pods.iter()
+                .map(|&(shape, count)| (shape, self.beyond_fixed_nodes((shape, count)))),
+        );
         rest.retain(|(_, count)| *count > 0);
         if rest.is_empty() {
             return None;
         }
+
         let headroom = std::mem::replace(&mut self.catalog.headroom, self.catalog.totals.clone());
         let new_nodes = Domain {
             bins: Vec::new(),
@@ -139,6 +148,7 @@ impl<'a> Planner<'a> {
         };
         let outcome = self.choose_domain(gang, &rest, &new_nodes, effort);
         self.catalog.headroom = headroom;
+
         let Blocker { reason, message } = outcome.err()?;
         let (cause, remedy) = match reason {
             "Deferred" | "TopologyConflict" => return None,
@@ -155,47 +165,59 @@ impl<'a> Planner<'a> {
     /// Returns how many of `pods` are left, at least, after filling the nodes that no dynamic pool could provide.
     fn beyond_fixed_nodes(&self, (index, count): Pods) -> u32 {
         let shape = &self.shapes.all[index];
-        let has_offering = self.suitable(index, &self.catalog.dynamic()).is_ok();
+
+        // The most pods that each static pool holds.
         let mut by_pool = BTreeMap::<&str, u32>::new();
-        for offering in self
-            .catalog
-            .offerings
-            .iter()
-            .filter(|o| shape.accepts(&o.labels, &o.taints))
-        {
-            let nodes = offering.pool.quantity.unwrap_or(0);
-            let most = by_pool.entry(&offering.pool.name).or_default();
-            *most = offering.space.fits(shape, count).saturating_mul(nodes).max(*most);
-        }
-        // A node can have labels and resources that its type does not declare.
-        let others = self.members.iter().filter(|member| match member.is_dynamic() {
-            true => !has_offering,
-            false => by_pool
-                .get(member.claim.status.pool.as_str())
-                .is_none_or(|most| *most == 0),
-        });
-        let others = others.map(|member| {
-            let mut labels = self.labels_of(member);
-            labels.extend(member.node.iter().flat_map(|node| node.labels.clone()));
-            let Some(node) = member.node.filter(|_| member.is_ready()) else {
-                let may_recover = member.initialized_at.is_some() && shape.selects(&labels);
-                return if may_recover || !member.is_dynamic() { count } else { 0 };
-            };
-            let (space, _) = self.shapes.new_space(&node.allocatable, &labels, &node.taints);
-            if shape.selects(&labels) {
-                space.fits(shape, count)
-            } else {
-                0
+        for offering in &self.catalog.offerings {
+            if shape.accepts(&offering.labels, &offering.taints) {
+                let nodes = offering.pool.quantity.unwrap_or(0);
+                let most = by_pool.entry(&offering.pool.name).or_default();
+                *most = offering.space.fits(shape, count).saturating_mul(nodes).max(*most);
             }
-        });
-        others.chain(by_pool.values().copied()).fold(count, u32::saturating_sub)
+        }
+        let mut left = by_pool.values().copied().fold(count, u32::saturating_sub);
+
+        // A node can have labels and resources that its type does not declare.
+        let has_offering = self.suitable(index, &self.catalog.dynamic()).is_ok();
+        for member in &self.members {
+            let type_suits = if member.is_dynamic() {
+                has_offering
+            } else {
+                by_pool
+                    .get(member.claim.status.pool.as_str())
+                    .is_some_and(|most| *most > 0)
+            };
+            if !type_suits {
+                left = left.saturating_sub(self.most_on_node(member, shape, count));
+            }
+        }
+        left
+    }
+
+    /// Returns how many of `count` pods the node of a claim could hold at most, if it had no other pods.
+    fn most_on_node(&self, member: &Member<'_>, shape: &Shape<'_>, count: u32) -> u32 {
+        let mut labels = self.labels_of(member);
+        if let Some(node) = member.node {
+            labels.extend(node.labels.clone());
+        }
+
+        let Some(node) = member.node.filter(|_| member.is_ready()) else {
+            let may_recover = member.initialized_at.is_some() && shape.selects(&labels);
+            return if may_recover || !member.is_dynamic() { count } else { 0 };
+        };
+        if !shape.selects(&labels) {
+            return 0;
+        }
+
+        let (space, _) = self.shapes.new_space(&node.allocatable, &labels, &node.taints);
+        space.fits(shape, count)
     }
 
     /// Returns true if a ready node cannot take the pods of the request of `shape` that its type promised to hold.
     pub(super) fn falls_short(&self, bin: usize, shape: usize) -> bool {
         let bin = &self.bins[bin];
         let gang = &self.shapes.all[shape].spec.gang;
-        let pods = bin.placed.iter().map(|(shape, count)| (*shape, *count));
+        let pods = bin.placed_pods();
         let pods = Vec::from_iter(pods.filter(|(shape, _)| self.shapes.all[*shape].spec.gang == *gang));
         bin.member
             .filter(|index| bin.is_expected && self.members[*index].is_ready())
@@ -209,10 +231,10 @@ impl<'a> Planner<'a> {
             .iter()
             .filter(|(_, waiting)| waiting.pods.are_planned() && waiting.left == 0);
         let placed = BTreeSet::from_iter(placed.map(|(shape, _)| *shape));
+
         let mut ready = placed.clone();
         for bin in &self.bins {
-            let pods = bin.placed.iter().map(|(shape, count)| (*shape, *count));
-            let pods = Vec::from_iter(pods.filter(|(shape, _)| placed.contains(shape)));
+            let pods = Vec::from_iter(bin.placed_pods().filter(|(shape, _)| placed.contains(shape)));
             let member = bin
                 .member
                 .filter(|index| !pods.is_empty() && self.members[*index].is_ready());
@@ -223,21 +245,10 @@ impl<'a> Planner<'a> {
                 }
             }
         }
+
         let complete = gangs
             .values()
             .filter(|gang| gang.shapes.iter().all(|shape| ready.contains(shape)));
         complete.flat_map(|gang| &gang.shapes).copied().collect()
     }
-}
-
-/// Returns what the pods of a request wait for once none of their nodes is starting.
-pub(super) fn progress(is_booked: bool) -> Blocker {
-    let (reason, message) = match is_booked {
-        true => (CAPACITY_BOOKED, "ready nodes have space for all pods of the request"),
-        false => (
-            "Provisioning",
-            "waiting until all nodes of the request can take its pods",
-        ),
-    };
-    Blocker::new(reason, message.to_owned())
 }

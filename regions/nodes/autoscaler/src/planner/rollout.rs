@@ -38,29 +38,8 @@ impl<'a> Planner<'a> {
     pub(super) fn roll_out(&mut self, pool: &'a Pool, effort: &mut Effort) {
         self.cancel_drifted_replacements(pool);
         let mut nodes = self.staying(pool);
-        let current = nodes
-            .iter()
-            .filter(|index| !self.has_drifted(**index))
-            .map(|index| self.members[*index]);
-        let is_moving = |m: &Member<'_>| m.is_in(pool) && (m.is_leaving || m.initialized_at.is_none());
-        let mut round = Round {
-            pool,
-            budget: self.budget(pool, DRIFTED),
-            cordons: self.budget_limit(pool, DRIFTED),
-            has_cordon: false,
-            has_blocked_pods: self.plan.status.waiting.iter().any(|pods| pods.is_blocked),
-            is_moving: self.members.iter().any(is_moving)
-                || self
-                    .plan
-                    .create
-                    .iter()
-                    .flatten()
-                    .any(|new| new.status.pool == pool.name),
-            proven: current
-                .filter(Member::is_ready)
-                .map(|m| m.claim.spec.type_ref.as_str())
-                .collect(),
-        };
+        let mut round = self.begin_round(pool, &nodes);
+
         nodes.retain(|index| self.outdated.contains_key(index));
         // What has begun comes first.
         nodes.sort_by_cached_key(|&index| {
@@ -71,8 +50,10 @@ impl<'a> Planner<'a> {
                 removal.is_none(),
             )
         });
+
         for index in nodes {
             let (Ok((state, message)) | Err((state, message))) = self.advance(index, &mut round, effort);
+
             let member = self.members[index];
             round.is_moving |= state == Replacing;
             if state != Replacing && self.successor(index).is_some() {
@@ -81,20 +62,48 @@ impl<'a> Planner<'a> {
             if member.is_waiting() && !member.is_leaving && round.cordons > 0 && matches!(state, Replacing | Queued) {
                 self.hold(index, &mut round);
             }
+
             if state.needs_attention() {
                 let reason = if state == Failed {
                     "RolloutStopped"
                 } else {
                     "DriftBlocked"
                 };
-                self.note(
-                    pool,
-                    Blocker::new(reason, format!("node {} is outdated, but {message}", member.name())),
-                );
+                let note = format!("node {} is outdated, but {message}", member.name());
+                self.note(pool, Blocker::new(reason, note));
             }
-            self.outdated
-                .entry(index)
-                .and_modify(|found| (found.state, found.message) = (state, message));
+            if let Some(found) = self.outdated.get_mut(&index) {
+                found.state = state;
+                found.message = message;
+            }
+        }
+    }
+
+    /// Returns what the rollout of `pool`, which has the claims `staying`, may do in this plan.
+    fn begin_round(&self, pool: &'a Pool, staying: &[usize]) -> Round<'a> {
+        let mut proven = BTreeSet::new();
+        for &index in staying {
+            let member = self.members[index];
+            if !self.has_drifted(index) && member.is_ready() {
+                proven.insert(member.claim.spec.type_ref.as_str());
+            }
+        }
+
+        let is_moving = |m: &Member<'_>| m.is_in(pool) && (m.is_leaving || m.initialized_at.is_none());
+        let has_new_claim = self
+            .plan
+            .create
+            .iter()
+            .flatten()
+            .any(|new| new.status.pool == pool.name);
+        Round {
+            pool,
+            budget: self.budget(pool, DRIFTED),
+            cordons: self.budget_limit(pool, DRIFTED),
+            has_cordon: false,
+            is_moving: has_new_claim || self.members.iter().any(is_moving),
+            proven,
+            has_blocked_pods: self.plan.status.waiting.iter().any(|pods| pods.is_blocked),
         }
     }
 
@@ -117,8 +126,11 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Cordons an outdated node, and counts that in `round`.
     fn hold(&mut self, index: usize, round: &mut Round<'a>) {
-        (round.cordons, round.has_cordon) = (round.cordons.saturating_sub(1), true);
+        round.cordons = round.cordons.saturating_sub(1);
+        round.has_cordon = true;
+
         let found = self.outdated[&index].clone();
         self.cordon(index, found.reason, found.cause);
     }
@@ -138,6 +150,7 @@ impl<'a> Planner<'a> {
             Some(cause) => return Err(blocked(&member, cause)),
             None => {}
         }
+
         if round.budget == 0 {
             if round.is_moving {
                 return Err((Queued, "it waits for its turn in the disruption budgets".to_owned()));
@@ -148,15 +161,18 @@ impl<'a> Planner<'a> {
                 "the disruption budgets of its pool permit no further replacement now",
             ));
         }
+
         let mut targets = self.targets(index, |member| member.is_ready() || member.initialized_at.is_none());
         let is_current =
             |new: usize| !self.outdated.contains_key(&new) || self.members[new].claim.status.replaces == member.name();
         targets.retain(|bin| self.bins[*bin].member.is_none_or(is_current));
-        let packing = match member.is_dynamic() || self.successor(index).is_some() {
-            true => self.plan_relocation(index, &targets, Replacement::Any, effort),
-            false => self.plan_successor(index, &targets, effort),
+        let packing = if member.is_dynamic() || self.successor(index).is_some() {
+            self.plan_relocation(index, &targets, Replacement::Any, effort)
+        } else {
+            self.plan_successor(index, &targets, effort)
         };
         let packing = packing.map_err(|cause| no_place(&member, cause, round))?;
+
         self.check_trial(index, &packing, round)?;
         round.budget -= 1;
         let found = self.outdated[&index].clone();
@@ -184,6 +200,7 @@ impl<'a> Planner<'a> {
         {
             return Err(waiting);
         }
+
         let mut packing = Packing::new(self.catalog.headroom.clone(), self.topology.clone());
         if !member.is_dynamic() && self.successor(index).is_none() {
             match self.add_successor(index, &mut packing) {
@@ -192,6 +209,7 @@ impl<'a> Planner<'a> {
                 result => result.map_err(|cause| no_place(&member, cause, round))?,
             }
         }
+
         match self.check_trial(index, &packing, round) {
             Err((Queued, _)) if member.is_waiting() => {}
             Err((Queued, _)) => return Err(waiting),
@@ -218,6 +236,7 @@ impl<'a> Planner<'a> {
                 format!("the rollout is stopped until {until} or the next change, because {cause}"),
             ));
         }
+
         let mut types = Vec::from_iter(new.map(|new| new.spec.type_ref.as_str()));
         if types.is_empty() && packing.placements.is_empty() && self.successor(index).is_none() {
             // Nothing takes its place yet, but the next pods will need a machine like it.
@@ -231,15 +250,16 @@ impl<'a> Planner<'a> {
                     "the latest new node of its pool has failed; it stays until one works".to_owned(),
                 ));
             }
-            types.extend(self.members[index].removal.is_none().then_some(own));
+            if self.members[index].removal.is_none() {
+                types.push(own);
+            }
         }
-        match round.is_moving && types.iter().any(|name| !round.proven.contains(name)) {
-            true => Err((
-                Queued,
-                "nodes are replaced one at a time until a new one is ready".to_owned(),
-            )),
-            false => Ok(()),
+
+        if round.is_moving && types.iter().any(|name| !round.proven.contains(name)) {
+            let message = "nodes are replaced one at a time until a new one is ready";
+            return Err((Queued, message.to_owned()));
         }
+        Ok(())
     }
 }
 

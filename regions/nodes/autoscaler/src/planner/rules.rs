@@ -4,8 +4,8 @@
 //! the nodes that count, which for a spread constraint depend on its pod.
 
 use super::Effort;
-use super::bins::HOSTNAME;
 use super::shapes::Shapes;
+use crate::machine::HOSTNAME;
 use hanse_api::nodes::Labels;
 use hanse_api::nodes::pool::MAX_NODES;
 use hanse_api::nodes::report::{MAX_CONSTRAINTS, NodesReport, PodShape, Relation, TopologyRule};
@@ -124,6 +124,7 @@ impl Rules {
         let mut indices = BTreeMap::new();
         let mut site_steps = Effort(MAX_SITE_STEPS);
         let mut entries = Effort(MAX_ENTRIES);
+
         for (index, shape) in shapes.all.iter().enumerate() {
             let compile = |rule: &TopologyRule| {
                 let counter = Counter {
@@ -132,6 +133,7 @@ impl Rules {
                     is_affinity: rule.relation == Relation::Affinity,
                     is_met_by_new_node: is_met_by_new_node(rule),
                 };
+
                 let known = indices.get(&counter).copied();
                 let position = known.or_else(|| rules.add_counter(counter, groups.get(&rule.group), &mut entries))?;
                 indices.insert(counter, position);
@@ -141,9 +143,12 @@ impl Rules {
                     selects_itself: shape.spec.groups.contains(&rule.group),
                 })
             };
-            let compiled = match shape.spec.rules.len().max(shape.spec.groups.len()) <= MAX_CONSTRAINTS {
-                true => shape.spec.rules.iter().map(compile).collect(),
-                false => None,
+
+            let is_within_limits = shape.spec.rules.len().max(shape.spec.groups.len()) <= MAX_CONSTRAINTS;
+            let compiled = if is_within_limits {
+                shape.spec.rules.iter().map(compile).collect()
+            } else {
+                None
             };
             rules.by_shape.push(compiled);
         }
@@ -182,6 +187,7 @@ impl Rules {
                     .is_none_or(|shape| shapes.all[shape].untolerated(taints).is_none());
             counts.then(|| BuildHasherDefault::<DefaultHasher>::new().hash_one(&labels[&scope.keys[0]]))
         };
+
         let mut counts = BTreeMap::new();
         for counter in daemons.iter().flat_map(|shape| &self.counted_by[*shape]) {
             *counts.entry(*counter).or_default() += 1;
@@ -255,6 +261,7 @@ fn groups(shapes: &Shapes<'_>, report: &NodesReport) -> BTreeMap<u64, Group> {
     {
         totals[shape] = totals[shape].saturating_add(count);
     }
+
     let mut groups = BTreeMap::<u64, Group>::new();
     for (index, shape) in shapes.all.iter().enumerate() {
         for id in shape.spec.groups.iter().take(MAX_CONSTRAINTS) {

@@ -138,9 +138,11 @@ impl<'a> Shapes<'a> {
             let size = ["cpu", "memory"].map(|name| amount(&spec.requests, name));
             Reverse((spec.priority, gpus::total(&spec.requests), size))
         });
+
         let resources = packed_resources(input, report, &specs);
         let with_gpus = specs.iter().filter(|(_, spec)| includes_gpu(&spec.requests));
         let gpu_gangs = BTreeSet::from_iter(with_gpus.filter_map(|(_, spec)| Some(&spec.gang.as_ref()?.name)));
+
         let mut keys = BTreeMap::<&str, usize>::new();
         let mut all = Vec::new();
         for &(id, spec) in &specs {
@@ -167,6 +169,7 @@ impl<'a> Shapes<'a> {
             }
             all.push(shape);
         }
+
         let by_id = BTreeMap::from_iter(all.iter().enumerate().map(|(index, shape)| (shape.id, index)));
         let mut effort = Effort(MAX_DAEMON_COMPLEXITY);
         let daemon_sets = report
@@ -175,6 +178,7 @@ impl<'a> Shapes<'a> {
             .filter_map(|id| by_id.get(id.as_str()).copied());
         let daemon_sets = daemon_sets.filter(|index| effort.spend(all[*index].complexity));
         let daemon_sets = daemon_sets.take(MAX_DAEMON_SETS).collect();
+
         Self {
             all,
             by_id,
@@ -268,9 +272,10 @@ impl<'a> Shapes<'a> {
 
 /// Returns the amount of a node's resource, in thousandths.
 fn capacity(allocatable: &ResourceList, name: &str) -> u64 {
-    match name.starts_with(ATTACHMENTS_PREFIX) && !allocatable.contains_key(name) {
-        true => u64::MAX,
-        false => amount(allocatable, name).as_millis(),
+    if name.starts_with(ATTACHMENTS_PREFIX) && !allocatable.contains_key(name) {
+        u64::MAX
+    } else {
+        amount(allocatable, name).as_millis()
     }
 }
 
@@ -278,6 +283,7 @@ fn capacity(allocatable: &ResourceList, name: &str) -> u64 {
 fn packed_resources<'a>(input: &Input<'a>, report: &'a NodesReport, specs: &[(&String, &'a PodShape)]) -> Vec<&'a str> {
     let requested = specs.iter().flat_map(|(_, spec)| spec.requests.keys());
     let mut requested = BTreeSet::from_iter(requested.map(String::as_str));
+
     let types = input.types.iter().map(|&node_type| &node_type.spec.resources);
     let machines = input
         .claims
@@ -286,6 +292,7 @@ fn packed_resources<'a>(input: &Input<'a>, report: &'a NodesReport, specs: &[(&S
     let lists = types.chain(machines.map(|machine| &machine.resources));
     let lists = lists.chain(report.nodes.iter().map(|node| &node.allocatable));
     let names = lists.flat_map(|list| list.keys()).map(String::as_str);
+
     let attachments = Vec::from_iter(
         requested
             .iter()

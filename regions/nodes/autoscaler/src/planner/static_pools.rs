@@ -2,7 +2,8 @@
 
 use super::catalog::Offering;
 use super::members::Member;
-use super::packing::{NewNode, Packing, pack};
+use super::packer::pack;
+use super::packing::{NewNode, Packing};
 use super::removal::{SCALE_DOWN_BLOCKED, SCALED_DOWN};
 use super::{Effort, Planner};
 use hanse_api::nodes::pool::Pool;
@@ -50,6 +51,7 @@ impl<'a> Planner<'a> {
         let old = self.members[index];
         let pool = old.pool.ok_or(None)?;
         let pods = Vec::from_iter(packing.left.iter().copied().filter(|(_, left)| *left > 0));
+
         let is_same =
             |(_, new): &(usize, &Offering<'_>)| new.is_allowed && new.claim.spec.type_ref == old.claim.spec.type_ref;
         let mut offerings = self.static_offerings(pool);
@@ -62,6 +64,7 @@ impl<'a> Planner<'a> {
         if offerings.iter().any(is_same) {
             offerings.retain(is_same);
         }
+
         let Some(&(offering, _)) = offerings.iter().find(|(_, new)| packing.headroom.take(new)) else {
             let tried = Vec::from_iter(offerings.iter().map(|(_, new)| *new));
             let blocker = self
@@ -93,14 +96,20 @@ impl<'a> Planner<'a> {
         let Some(quantity) = pool.quantity else { return };
         let mut staying = self.counted(pool);
         let surplus = staying.len().saturating_sub(quantity as usize);
+
         let kept = staying.iter().copied().find(|&index| !self.may_remove(index));
         staying.retain(|&index| self.may_remove(index));
+        // The least useful nodes go first, and of those the outdated and then the newest ones.
         staying.sort_by_cached_key(|&index| {
             let member = &self.members[index];
             let is_useful = (member.initialized_at.is_some(), member.is_ready(), !member.is_empty());
             (is_useful, !self.outdated.contains_key(&index), Reverse(index))
         });
-        if let Some(index) = kept.filter(|_| staying.len() < surplus && self.input.report.is_some()) {
+
+        if let Some(index) = kept
+            && staying.len() < surplus
+            && self.input.report.is_some()
+        {
             self.note_kept(index, SCALE_DOWN_BLOCKED);
         }
         if staying.len() < surplus {
@@ -109,6 +118,7 @@ impl<'a> Planner<'a> {
         } else {
             staying.truncate(surplus);
         }
+
         for index in staying {
             let message = format!("pool {} has more nodes than its quantity of {quantity}", pool.name);
             self.remove(index, SCALED_DOWN, message);
@@ -120,6 +130,7 @@ impl<'a> Planner<'a> {
         let Some(quantity) = pool.quantity else { return };
         let undecided = self.members.iter().filter(|m| m.is_in(pool) && m.is_undecided).count();
         let missing = (quantity as usize).saturating_sub(self.counted(pool).len() + undecided);
+
         let mut packing = Packing::new(self.catalog.headroom.clone(), self.topology.clone());
         let mut tried = Vec::new();
         for (index, offering) in self.static_offerings(pool) {
@@ -131,8 +142,10 @@ impl<'a> Planner<'a> {
             }
             tried.push(offering);
         }
-        let blocker = self.catalog.blocker(&tried, &packing.headroom);
-        if let Some(blocker) = blocker.filter(|_| packing.nodes.len() < missing) {
+
+        if packing.nodes.len() < missing
+            && let Some(blocker) = self.catalog.blocker(&tried, &packing.headroom)
+        {
             self.note(pool, blocker);
         }
         self.claim_all(&packing, None);

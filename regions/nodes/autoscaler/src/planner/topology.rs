@@ -79,10 +79,11 @@ impl Topology {
 
     fn domain(&self, site: &Site, scope: usize) -> Option<u64> {
         let value = site.values[scope]?;
-        Some(match self.rules.scopes[scope].is_by_node {
-            true => site.node.unwrap_or(self.nodes),
-            false => value,
-        })
+        if self.rules.scopes[scope].is_by_node {
+            Some(site.node.unwrap_or(self.nodes))
+        } else {
+            Some(value)
+        }
     }
 
     /// Returns the scopes of spread constraints that a node is in, each with its domain.
@@ -100,11 +101,13 @@ impl Topology {
             ..site.clone()
         };
         self.nodes += 1;
+
         for (scope, domain) in self.spread_domains(&site) {
             let domains = Rc::make_mut(&mut self.domains[scope]);
             domains.possible.add(domain, 1);
             domains.certain.add(domain, 1);
         }
+
         for (counter, count) in site.daemons.iter() {
             self.count(&site, *counter, count.cast_signed());
         }
@@ -121,7 +124,8 @@ impl Topology {
         for (scope, domain) in self.spread_domains(site) {
             if !self.rules.scopes[scope].is_by_node {
                 let possible = &mut Rc::make_mut(&mut self.domains[scope]).possible;
-                is_changed |= possible.add(domain, 1).0 == 0 && possible.0.len() > 1;
+                let (nodes_before, _) = possible.add(domain, 1);
+                is_changed |= nodes_before == 0 && possible.0.len() > 1;
             }
         }
         is_changed
@@ -155,7 +159,9 @@ impl Topology {
             let counts = Rc::make_mut(&mut self.counts[counter]);
             let (old, new) = counts.by_domain.add(domain, change);
             counts.histogram.add(old, -1);
-            counts.histogram.add(new, (new > 0).into());
+            if new > 0 {
+                counts.histogram.add(new, 1);
+            }
         }
     }
 
@@ -173,19 +179,29 @@ impl Topology {
         let Some(domain) = self.domain(site, scope) else {
             return rule.relation == Relation::AntiAffinity;
         };
+
         let daemons = site.daemons.get(&rule.counter).filter(|_| site.node.is_none());
         let count = counts.by_domain.get(domain) + daemons.unwrap_or(&0);
+
         match rule.relation {
             Relation::AntiAffinity => count == 0,
             Relation::Affinity => count > 0 || (rule.selects_itself && !self.is_moving && self.is_first(shape)),
             Relation::Spread(spread) => {
                 let Domains { possible, certain } = &*self.domains[scope];
-                let domains = certain.0.len() + usize::from(site.node.is_none() && certain.get(domain) == 0);
-                let least = match domains < spread.min_domains as usize || counts.by_domain.0.len() < possible.0.len() {
-                    true => 0,
-                    false => counts.histogram.0.keys().next().copied().unwrap_or(count),
+                let mut domains = certain.0.len();
+                if site.node.is_none() && certain.get(domain) == 0 {
+                    domains += 1;
+                }
+
+                let has_empty_domain = counts.by_domain.0.len() < possible.0.len();
+                let least = if domains < spread.min_domains as usize || has_empty_domain {
+                    0
+                } else {
+                    counts.histogram.0.keys().next().copied().unwrap_or(count)
                 };
-                count + u64::from(rule.selects_itself) <= least + u64::from(spread.max_skew)
+
+                let count_with_pod = if rule.selects_itself { count + 1 } else { count };
+                count_with_pod <= least + u64::from(spread.max_skew)
             }
         }
     }
@@ -202,23 +218,22 @@ impl Topology {
 
     /// Estimates how many of some pods their rules let share one node.
     pub(super) fn per_node(&self, (shape, count): Pods) -> u32 {
-        let limits = self
-            .rules
-            .of(shape)
-            .iter()
-            .filter(|rule| rule.selects_itself)
-            .map(|rule| {
-                let scope = self.rules.counters[rule.counter].scope;
-                let domains = match self.rules.scopes[scope].is_by_node {
-                    true => 1,
-                    false => u32::try_from(self.domains[scope].possible.0.len()).unwrap_or(u32::MAX),
-                };
-                match rule.relation {
-                    Relation::Affinity => count,
-                    Relation::AntiAffinity => 1,
-                    Relation::Spread(spread) => count.div_ceil(domains.max(spread.min_domains).max(1)),
-                }
-            });
-        limits.fold(count, u32::min)
+        let mut most = count;
+        for rule in self.rules.of(shape).iter().filter(|rule| rule.selects_itself) {
+            let scope = self.rules.counters[rule.counter].scope;
+            let domains = if self.rules.scopes[scope].is_by_node {
+                1
+            } else {
+                u32::try_from(self.domains[scope].possible.0.len()).unwrap_or(u32::MAX)
+            };
+
+            let limit = match rule.relation {
+                Relation::Affinity => count,
+                Relation::AntiAffinity => 1,
+                Relation::Spread(spread) => count.div_ceil(domains.max(spread.min_domains).max(1)),
+            };
+            most = most.min(limit);
+        }
+        most
     }
 }

@@ -26,24 +26,28 @@ pub(super) fn virtual_machine(
         let message = "virtualMachineTemplate has no spec.template.spec; set it in the NodeProvider";
         return Err(ProviderError::Invalid(message.to_owned()));
     }
-    let claim = &request.claim.metadata;
-    let name = object_name(&request.claim.metadata.uid);
-    let mut machine = json!({ "apiVersion": "kubevirt.io/v1", "kind": "VirtualMachine", "spec": template["spec"] });
-    let metadata = &template["metadata"];
-    let inherited = json!({ "metadata": { "labels": metadata["labels"], "annotations": metadata["annotations"] } });
-    merge(&mut machine, &inherited);
-    let owner = format!("{}/{}", claim.namespace.as_deref().unwrap_or_default(), claim.name);
+
     let run_strategy = template["spec"]["runStrategy"].as_str().unwrap_or("Always");
     if !RUN_STRATEGIES.contains(&run_strategy) {
         return Err(ProviderError::Invalid(format!(
             "spec.runStrategy of virtualMachineTemplate is {run_strategy}, so the machine would not start; remove it"
         )));
     }
+
+    let mut machine = json!({ "apiVersion": "kubevirt.io/v1", "kind": "VirtualMachine", "spec": template["spec"] });
+    let metadata = &template["metadata"];
+    let inherited = json!({ "metadata": { "labels": metadata["labels"], "annotations": metadata["annotations"] } });
+    merge(&mut machine, &inherited);
+
+    let claim = &request.claim.metadata;
+    let name = object_name(&claim.uid);
+    let owner = format!("{}/{}", claim.namespace.as_deref().unwrap_or_default(), claim.name);
     let identity = json!({
         "metadata": { "name": name, "labels": labels, "annotations": { "hanse.dev/node-claim": owner } },
         "spec": { "running": null, "runStrategy": run_strategy, "template": { "metadata": { "labels": labels } } },
     });
     merge(&mut machine, &identity);
+
     set_size(&mut machine["spec"], declared);
     rename_data_volumes(&mut machine["spec"], &name);
     if !request.user_data.is_empty() {
@@ -117,6 +121,7 @@ fn attach_user_data(instance: &mut Value, secret: &str) -> Result<(), ProviderEr
         merge(volume, &json!({ kind: reference }));
         return Ok(());
     }
+
     let appended = |pointer: &str, item: Value| {
         let list = instance.pointer(pointer).and_then(Value::as_array);
         Vec::from_iter(list.into_iter().flatten().cloned().chain([item]))

@@ -119,9 +119,12 @@ impl KubeVirt {
                 let instances = self.namespace.owned(INSTANCES, Some(uid)).await?;
                 return Ok(self.describe(&machine, instances.first()));
             }
-            if let Some(error) = failure(&machine).filter(|_| duration >= ERROR_GRACE) {
+            if duration >= ERROR_GRACE
+                && let Some(error) = failure(&machine)
+            {
                 return Err(error);
             }
+
             poll.pause().await?;
             machine = self.get(uid).await?;
         }
@@ -131,14 +134,18 @@ impl KubeVirt {
         let mut poll = self.namespace.poll(TIMEOUT, operation.log.clone());
         loop {
             let machine = self.get(claim_uid).await?;
-            let meta = &machine.metadata;
-            let strategy = &machine.spec["runStrategy"];
             let duration = poll.observe(format!("The VirtualMachine is {}", state(&machine)));
             if !on && has_ephemeral_disk(&machine) {
                 let message = "it would lose its containerDisk or ephemeral volume; use a node type with a dataVolume";
                 return Err(ProviderError::Invalid(message.to_owned()));
             }
-            if (strategy == "Halted") == on {
+
+            let meta = &machine.metadata;
+            let strategy = &machine.spec["runStrategy"];
+            let is_meant_to_run = strategy != "Halted";
+            let target_state = if on { "Running" } else { "Stopped" };
+            if is_meant_to_run != on {
+                // The annotation keeps the strategy of a halted machine, and is removed when it runs again.
                 let previous = meta.annotations.get(RUN_STRATEGY).map_or("Always", String::as_str);
                 let annotations = json!({ RUN_STRATEGY: (!on).then_some(strategy) });
                 let patch = json!({
@@ -146,9 +153,11 @@ impl KubeVirt {
                     "spec": { "runStrategy": if on { previous } else { "Halted" } },
                 });
                 self.namespace.patch(VIRTUAL_MACHINES, &meta.name, patch).await?;
-            } else if state(&machine) == if on { "Running" } else { "Stopped" } {
+            } else if state(&machine) == target_state {
                 return Ok(());
-            } else if let Some(error) = failure(&machine).filter(|_| duration >= ERROR_GRACE) {
+            } else if duration >= ERROR_GRACE
+                && let Some(error) = failure(&machine)
+            {
                 return Err(error);
             }
             poll.pause().await?;
@@ -252,6 +261,7 @@ impl NodeProvider for KubeVirt {
     async fn test(&self, test: &mut ConnectionTest) -> Result<(), ProviderError> {
         let namespace = self.namespace.dry_run();
         namespace.test(&[VIRTUAL_MACHINES, INSTANCES], test).await?;
+
         test.begin("create networkpolicies");
         namespace.create(POLICIES, network::default_deny()).await?;
         test.pass("it is permitted");
@@ -259,16 +269,19 @@ impl NodeProvider for KubeVirt {
             "network",
             "only two machines show whether the cluster's network plugin enforces NetworkPolicies",
         );
+
         for resource in [VIRTUAL_MACHINES, INSTANCES, POLICIES] {
             test.begin(&format!("delete {}", resource.plural));
             namespace.delete(resource, &object_name(&test.uid)).await?;
             test.pass("it is permitted");
         }
+
         test.begin("patch virtualmachines");
         namespace
             .patch(VIRTUAL_MACHINES, &object_name(&test.uid), json!({}))
             .await?;
         test.pass("it is permitted");
+
         for declared in test.node_types(&self.spec.node_types)? {
             test.begin(&format!("node type {}", declared.name));
             let request = test.machine(declared);
@@ -277,6 +290,7 @@ impl NodeProvider for KubeVirt {
             let created = namespace.create(VIRTUAL_MACHINES, manifest).await;
             test.tried(created, "the cluster accepts its VirtualMachine in a dry run")?;
         }
+
         test.skip(
             "machine",
             "only a claim shows whether a host has capacity, the disk image boots, and the node joins",

@@ -139,7 +139,8 @@ impl ConnectionTest {
         };
         let claim = &mut request.claim;
         claim.metadata = self.metadata();
-        (claim.spec.provider_ref, claim.spec.v_cluster_ref) = (self.provider.clone(), NAME.to_owned());
+        claim.spec.provider_ref = self.provider.clone();
+        claim.spec.v_cluster_ref = NAME.to_owned();
         request
     }
 
@@ -151,7 +152,8 @@ impl ConnectionTest {
         };
         request.environment.metadata = self.metadata();
         let spec = &mut request.environment.spec;
-        (spec.provider_ref, spec.v_cluster_ref) = (self.provider.clone(), NAME.to_owned());
+        spec.provider_ref = self.provider.clone();
+        spec.v_cluster_ref = NAME.to_owned();
         request
     }
 

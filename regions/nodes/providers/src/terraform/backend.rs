@@ -154,11 +154,13 @@ impl Backend {
         let handler = self.handler.clone();
         let clock = self.clock.clone();
         let service = service_fn(move |request: Request<Incoming>| handler.clone().respond(request).boxed());
+
         let mut builder = http1::Builder::new();
         let connection = builder
             .keep_alive(false)
             .serve_connection(TokioIo::new(stream), service);
         let connection: BoxFuture<'static, hyper::Result<()>> = Box::pin(connection);
+
         Box::pin(async move {
             let result = timeout(&*clock, CONNECTION_TIMEOUT, connection).await;
             if !matches!(result, Ok(Ok(()))) {

@@ -18,9 +18,11 @@ impl Terraform {
             "" => "it names no credentials".to_owned(),
             name => format!("the shared secret {name} exists, and its keys are valid variables"),
         });
+
         test.begin("program");
         self.deps.tofu.program()?;
         test.pass("tofu is installed");
+
         if let Some(module) = self.environment_module() {
             let inputs = Inputs::for_environment(&self.object, module, &test.environment());
             self.test_module("the environment", &inputs, true, test).await?;
@@ -29,6 +31,7 @@ impl Terraform {
             let inputs = Inputs::for_environment(&self.object, module, &test.environment());
             self.test_module("the tenant's objects", &inputs, false, test).await?;
         }
+
         for declared in test.node_types(&self.spec.node_types)? {
             let module = self.machine_module(declared)?;
             let request = test.machine(declared);
@@ -36,6 +39,7 @@ impl Terraform {
             let can_plan = self.environment_module().is_none();
             self.test_module(&declared.name, &inputs, can_plan, test).await?;
         }
+
         test.skip(
             "apply",
             "only a claim shows whether the credentials may create a machine, scripts work, and the node joins",
@@ -59,6 +63,7 @@ impl Terraform {
             records: Arc::new(MemoryRecords::default()),
             ..self.deps.clone()
         };
+
         let operation = test.operation();
         let name = &self.object.metadata.name;
         test.begin(&format!("module of {subject}"));
@@ -66,10 +71,12 @@ impl Terraform {
         let (lock, _) = Lock::acquire(&deps, "test".to_owned(), &operation).await?;
         let backend = Backend::bind(&deps, &test.uid, lock, None).await?;
         let mut run = Run::new(&deps, name, slot.dir.path(), inputs, &backend, &operation)?;
+
         let work = async {
             let fetched = run.initialize(inputs).await?.git;
             let source = fetched.map(|git| format!("commit {} was fetched, and ", git.commit));
             test.pass(&format!("{}tofu init succeeded", source.unwrap_or_default()));
+
             let check = format!("plan of {subject}");
             if !can_plan {
                 test.skip(&check, "it needs an environment, which the test does not create");

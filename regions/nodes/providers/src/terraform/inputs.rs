@@ -42,8 +42,10 @@ impl Inputs {
         let mut node_type = catalog::node_type(provider, declared);
         // Unlike the NodeType object, a module also gets the properties that are not labels.
         node_type.spec.properties.extend(configured(provider, declared));
+
         let mut properties = node_type.spec.properties.clone();
         properties.extend(claim.spec.properties.clone());
+
         let mut requirements = Labels::new();
         for requirement in &claim.spec.requirements {
             if let (Operator::In, [value]) = (requirement.operator, requirement.values.as_slice()) {
@@ -58,11 +60,12 @@ impl Inputs {
         input["networkID"] = json!(request.network_id());
         input["nodeClaim"] = json!({ "metadata": identity(&claim.metadata), "spec": claim.spec });
         input["nodeType"] = json!({ "metadata": { "name": node_type.metadata.name }, "spec": node_type.spec });
-        let mut secrets = tokens(&request.user_data, &claim.metadata);
         input["power"] = json!("on");
         input["userData"] = json!(request.user_data);
-        secrets.push(request.user_data.clone());
         input["nodeEnvironment"] = json!({ "metadata": { "uid": request.environment_uid } });
+
+        let mut secrets = tokens(&request.user_data, &claim.metadata);
+        secrets.push(request.user_data.clone());
         let inputs = Self {
             module: module.clone(),
             variables: json!({ "vcluster": input }),
@@ -82,6 +85,7 @@ impl Inputs {
                     .extend(strings(&output.value).into_iter().map(str::to_owned));
             }
         }
+
         // Older modules read an output directly, and newer ones below the name of the environment's module.
         let infrastructure = Value::Object(outputs.clone());
         outputs.insert("infrastructure".to_owned(), infrastructure);
@@ -97,6 +101,7 @@ impl Inputs {
         let metadata = &request.environment.metadata;
         let mut spec = request.environment.spec.clone();
         spec.properties = permitted(provider, &spec.properties);
+
         let mut properties = provider.spec.properties.clone();
         // The manifests for vCluster Platform repeat the region in each node type.
         let types = provider.spec.node_types().iter().map(|own| configured(provider, own));
@@ -106,10 +111,12 @@ impl Inputs {
         });
         properties.extend(agreed.unwrap_or_default());
         properties.extend(spec.properties.clone());
+
         let mut input = shared(provider, &request.project, &spec.v_cluster_ref, metadata);
         input["properties"] = json!(properties);
         input["requirements"] = json!(properties);
         input["nodeEnvironment"] = json!({ "metadata": identity(metadata), "spec": spec });
+
         Self {
             module: module.clone(),
             variables: json!({ "vcluster": input }),

@@ -57,6 +57,7 @@ impl Lock {
         let store = deps.records.clone();
         let clock = deps.clock.clone();
         let deadline = clock.mono() + MAX_WAIT;
+        // The revision that the entry had at the last read, and the time since which it has had it.
         let mut observed: Option<(i64, Duration)> = None;
         while clock.mono() < deadline {
             let record = store.get(&key).await?;
@@ -66,6 +67,7 @@ impl Lock {
                 Some(record) => records::decode(&key, record)?,
                 None => Entry::default(),
             };
+
             let unchanged_since = observed.filter(|(seen, _)| Some(*seen) == revision).map(|(_, at)| at);
             if entry.holder.is_none() || unchanged_since.is_some_and(|at| now >= at + TAKEOVER_DELAY) {
                 let id = deps.rng.uuid();
@@ -80,6 +82,7 @@ impl Lock {
                 };
                 return Ok((lock, entry));
             }
+
             if observed.is_none() {
                 operation.log.line("Waiting for an earlier run to release the lock");
             }

@@ -131,9 +131,12 @@ impl Terraform {
         let stored = store.get(&key).await?;
         // A changed module or region could lose track of what an interrupted run has created. A failed machine is
         // replaced instead. An environment cannot be replaced, so a corrected module has to reach it.
-        if let Some(record) = stored.as_ref().filter(|_| prefix == MACHINE) {
+        if prefix == MACHINE
+            && let Some(record) = &stored
+        {
             inputs = records::decode(&key, record)?;
         }
+
         let tenant = self.tenant_api(inputs.tenant.as_ref()).map(TenantApi::adopting);
         let backend = Backend::bind(&self.deps, uid, lock.clone(), tenant).await?;
         let mut run = Run::new(
@@ -144,6 +147,7 @@ impl Terraform {
             &backend,
             operation,
         )?;
+
         let work = async {
             inputs.module = run.initialize(&inputs).await?;
             run.plan().await?;
@@ -152,6 +156,7 @@ impl Terraform {
             run.apply().await
         };
         backend.serve_during(Box::pin(work)).await?;
+
         let outputs = state::outputs(store, uid).await?;
         Ok(Outcome::new(uid, &outputs, run.redactor()))
     }
@@ -169,6 +174,7 @@ impl Terraform {
         if self.deps.records.get(&key).await?.is_none() {
             return Ok(());
         }
+
         let slot = self.deps.tofu.slot(operation).await?;
         let (lock, entry) = Lock::acquire(&self.deps, key.clone(), operation).await?;
         let work = self.destroy_locked(uid, tenant, entry.outcome.is_some(), slot.dir.path(), &lock, operation);
@@ -193,6 +199,7 @@ impl Terraform {
             if tenant.is_some() {
                 KUBERNETES_DESTROY_TIMEOUT.clone_into(&mut inputs.module.timeout);
             }
+
             let backend = Backend::bind(&self.deps, uid, lock.clone(), self.tenant_api(tenant)).await?;
             let mut run = Run::new(
                 &self.deps,
@@ -202,6 +209,7 @@ impl Terraform {
                 &backend,
                 operation,
             )?;
+
             let work = async {
                 run.initialize(&inputs).await?;
                 let recovered = if is_complete { Ok(()) } else { run.recover().await };
@@ -224,6 +232,7 @@ impl NodeProvider for Terraform {
         if let Some(outcome) = self.outcome(MACHINE, uid).await? {
             return Ok(outcome.into_machine(uid));
         }
+
         let declared = request.declared_type(&self.spec.node_types)?;
         let module = self.machine_module(declared)?;
         let environment = self.environment_outputs(request).await?;
@@ -268,10 +277,12 @@ impl NodeProvider for Terraform {
             let inputs = Inputs::for_environment(&self.object, module, request);
             self.apply(ENVIRONMENT, uid, inputs, op).await?;
         }
+
         let has_tenant = !request.environment.spec.v_cluster_ref.is_empty();
         let Some(module) = self.object.spec.kubernetes_module().filter(|_| has_tenant) else {
             return Ok(());
         };
+
         let outputs = state::outputs(&*self.deps.records, uid).await?;
         let mut inputs = Inputs::for_environment(&self.object, module, request).with_outputs(&outputs);
         let stopped = || ProviderError::Failed("the tenant cluster is not running".to_owned());

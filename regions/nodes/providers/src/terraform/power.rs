@@ -19,6 +19,7 @@ impl Terraform {
             return Err(ProviderError::Invalid(message.to_owned()));
         };
         inputs.variables["vcluster"]["power"] = if on { "on" } else { "off" }.into();
+
         let slot = deps.tofu.slot(operation).await?;
         let (lock, _) = Lock::acquire(deps, format!("{MACHINE}{uid}"), operation).await?;
         let locked = async {
@@ -31,6 +32,7 @@ impl Terraform {
             };
             backend.serve_during(Box::pin(work)).await
         };
+
         match lock.hold(Box::pin(locked)).await {
             Ok(()) => lock.release(None).await,
             Err(error) => Err(lock.release_after(error).await),

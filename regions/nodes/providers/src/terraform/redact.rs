@@ -44,6 +44,7 @@ impl Redactor {
             matches.extend(starts.map(|(start, _)| (start, start + pattern.len())));
         }
         matches.sort_unstable();
+
         let mut redacted = String::new();
         let mut position = 0;
         for (start, end) in matches {

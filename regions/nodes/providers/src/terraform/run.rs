@@ -104,6 +104,7 @@ impl<'a> Run<'a> {
                 "the module's timeout {timeout:?} is not a duration such as 30m"
             ))
         })?;
+
         let plugin_cache = deps.tofu.plugin_cache(provider)?;
         let mut access = deps.tofu.isolation.access(provider);
         if let Some(access) = &mut access {
@@ -111,6 +112,7 @@ impl<'a> Run<'a> {
             access.write.push(dir.to_owned());
             access.ports.push(backend.port());
         }
+
         let mut environment: BTreeMap<String, OsString> = BTreeMap::from([
             ("PATH".to_owned(), deps.tofu.search_path().clone()),
             ("HOME".to_owned(), dir.into()),
@@ -122,6 +124,7 @@ impl<'a> Run<'a> {
             environment.insert(name.clone(), value.into());
         }
         environment.extend((backend.variables()).map(|(name, value)| (name.to_owned(), OsString::from(value))));
+
         let secrets = deps.credentials.values().chain(&inputs.secrets).map(String::as_str);
         let redactor = Redactor::new(secrets.chain([backend.password()]));
         Ok(Self {
@@ -153,6 +156,7 @@ impl<'a> Run<'a> {
             None => fs::write(self.module_dir.join("main.tf"), &inputs.module.inline).map_err(file_error)?,
         }
         module::complete(&self.module_dir).map_err(file_error)?;
+
         let mut variables = inputs.variables.clone();
         if let Some(kubeconfig) = &self.kubeconfig {
             let path = self.dir.join("kubeconfig");
@@ -161,6 +165,7 @@ impl<'a> Run<'a> {
         }
         // OpenTofu does not evaluate the strings of a JSON variable file.
         fs::write(self.variable_file(), records::encode(&variables)?).map_err(file_error)?;
+
         self.tofu("init", vec!["-no-color".into(), self.variable_argument()])
             .await?;
         Ok(pinned)
@@ -170,14 +175,17 @@ impl<'a> Run<'a> {
         let repository = git.repository.as_str();
         let revision = module::revision(git);
         self.transcript.log(&format!("Fetching {revision} of the module"));
+
         self.git("init", &["--quiet"]).await?;
         if self.deps.credentials.contains_key("GIT_PASSWORD") {
             self.git("config", &["credential.helper", CREDENTIAL_HELPER]).await?;
         }
+
         let fetch = ["--quiet", "--depth=1", "--no-tags", "--", repository, revision.as_str()];
         self.git("fetch", &fetch).await?;
         self.git("checkout", &["--quiet", "--detach", "FETCH_HEAD"]).await?;
         self.git("rev-parse", &["HEAD"]).await?;
+
         self.module_dir = module::directory(&self.module_dir, &git.sub_path)?;
         Ok(GitSource {
             commit: self.findings.last_line.clone(),
@@ -229,6 +237,7 @@ impl<'a> Run<'a> {
         if addresses.is_empty() {
             return Ok(());
         }
+
         let mut arguments = vec!["-json".into(), "-auto-approve".into(), self.variable_argument()];
         for address in addresses {
             arguments.push(format!("-target={address}").into());
@@ -264,6 +273,7 @@ impl<'a> Run<'a> {
         let mut command = Command::new(self.deps.tofu.program()?);
         command.arg(subcommand).args(arguments);
         let result = self.execute(&format!("tofu {subcommand}"), command).await;
+
         let label = match &result {
             Ok(()) => "success",
             Err(ProviderError::Cancelled) => "cancelled",
@@ -291,17 +301,22 @@ impl<'a> Run<'a> {
         if remaining.is_zero() {
             return Err(timed_out);
         }
+
         let expiry = deps.clock.sleep(remaining);
         let stop = Box::pin(async move { operation.run(expiry).await.err().unwrap_or(timed_out) });
         command
             .current_dir(&self.module_dir)
             .env_clear()
             .envs(&self.environment);
+
         let mut access = self.access.clone();
         // All runs of a provider execute the cached plugins. `init` runs neither plugins nor provisioners.
-        if let Some(access) = access.as_mut().filter(|_| name == "tofu init") {
+        if name == "tofu init"
+            && let Some(access) = &mut access
+        {
             access.write.push(self.plugin_cache.clone());
         }
+
         let confinement = access.as_ref().map(|access| (&deps.tofu.sandbox, access));
         let status = process::run(command, confinement, stop, &*deps.clock, &mut self.transcript).await;
         self.findings = self.transcript.take_findings();
@@ -309,10 +324,12 @@ impl<'a> Run<'a> {
         if status.success() {
             return Ok(());
         }
+
         let cause = self.findings.error.take().unwrap_or_else(|| status.to_string());
-        let remedy = match access.is_some() && cause.to_lowercase().contains("permission denied") {
-            true => "if the module needs this file or port, allow it under [isolation.providers] in server.toml",
-            false => "read the provisioning log, and correct the module or its credentials",
+        let remedy = if access.is_some() && cause.to_lowercase().contains("permission denied") {
+            "if the module needs this file or port, allow it under [isolation.providers] in server.toml"
+        } else {
+            "read the provisioning log, and correct the module or its credentials"
         };
         Err(ProviderError::Failed(format!("{name} failed: {cause}; {remedy}")))
     }

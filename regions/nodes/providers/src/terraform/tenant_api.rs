@@ -61,9 +61,10 @@ impl TenantApi {
         let may_hide = self.note(&head);
         head.headers = retain_headers(head.headers, |name| [ACCEPT, CONTENT_TYPE, USER_AGENT].contains(name));
         let request = Request::from_parts(head, body);
-        let Some(response) = self.clusters.send(&self.recipient, request).await.ok() else {
+        let Ok(response) = self.clusters.send(&self.recipient, request).await else {
             return respond(StatusCode::BAD_GATEWAY, "the tenant cluster cannot be reached");
         };
+
         let (head, body) = response.into_parts();
         let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
         let Ok(body) = body.map(Collected::to_bytes) else {
@@ -72,6 +73,7 @@ impl TenantApi {
         if may_hide && is_applied_by_module(&body) {
             return respond(StatusCode::NOT_FOUND, "");
         }
+
         let mut response = respond(head.status, body);
         *response.headers_mut() = retain_headers(head.headers, |name| name == CONTENT_TYPE);
         response
@@ -106,6 +108,7 @@ fn is_applied_by_module(body: &[u8]) -> bool {
         manager: String,
         operation: String,
     }
+
     let is_own = |entry: &Entry| entry.operation == "Apply" && entry.manager.eq_ignore_ascii_case("terraform");
     serde_json::from_slice::<Object>(body).is_ok_and(|object| object.metadata.managed_fields.iter().any(is_own))
 }

@@ -113,8 +113,6 @@ impl Transcript {
     }
 
     fn push_diagnostic(&mut self, message: &str, diagnostic: &Value) {
-        let summary = text(&diagnostic["summary"]);
-        let detail = text(&diagnostic["detail"]);
         let range = &diagnostic["range"];
         match range["filename"].as_str() {
             Some(file) => self.log(&format!("{message} ({file}:{})", range["start"]["line"])),
@@ -123,15 +121,23 @@ impl Transcript {
         if diagnostic["severity"] != "error" {
             return;
         }
+
+        let summary = text(&diagnostic["summary"]);
+        let detail = text(&diagnostic["detail"]);
         if summary == "local-exec provisioner error" {
             // The detail repeats the script and the end of its output, which can begin in the middle of a secret.
             let output = detail.rsplit_once(". Output: ").map_or("", |(_, output)| output);
-            output.lines().for_each(|line| self.note_capacity(line, true));
+            for line in output.lines() {
+                self.note_capacity(line, true);
+            }
             let error = format!("{summary}: {}", self.findings.last_line);
             return self.note_error(error.trim_end_matches([':', ' ']));
         }
+
         self.log(detail);
-        (summary.lines().chain(detail.lines())).for_each(|line| self.note_capacity(line, true));
+        for line in summary.lines().chain(detail.lines()) {
+            self.note_capacity(line, true);
+        }
         self.note_error(format!("{summary}: {detail}").trim_end_matches([':', ' ']));
     }
 
@@ -147,21 +153,25 @@ impl Transcript {
                 self.note_capacity(output, false);
                 output.clone_into(&mut self.findings.last_line);
             }
-            "planned_change" => {
-                let change = &event["change"];
-                let recoverable = &mut self.findings.recoverable;
-                let is_cleanup = change["resource"]["resource"] == CLEANUP_RESOURCE;
-                if (is_cleanup || change["importing"].is_object()) && recoverable.len() < MAX_RECOVERABLE {
-                    recoverable.push(text(&change["resource"]["addr"]).to_owned());
-                }
-                if change["resource"]["resource_name"] != POWER && !matches!(text(&change["action"]), "noop" | "read") {
-                    let address = text(&change["resource"]["addr"]);
-                    self.findings.other_change = Some(self.redactor.excerpt(address, MAX_ERROR_CHARS));
-                }
-            }
+            "planned_change" => self.note_planned_change(&event["change"]),
             _ => {}
         }
         self.log(message);
+    }
+
+    /// Records a planned resource that a recovery must apply, or that a change of power would also affect.
+    fn note_planned_change(&mut self, change: &Value) {
+        let resource = &change["resource"];
+        let address = text(&resource["addr"]);
+
+        let is_recoverable = resource["resource"] == CLEANUP_RESOURCE || change["importing"].is_object();
+        if is_recoverable && self.findings.recoverable.len() < MAX_RECOVERABLE {
+            self.findings.recoverable.push(address.to_owned());
+        }
+
+        if resource["resource_name"] != POWER && !matches!(text(&change["action"]), "noop" | "read") {
+            self.findings.other_change = Some(self.redactor.excerpt(address, MAX_ERROR_CHARS));
+        }
     }
 }
 

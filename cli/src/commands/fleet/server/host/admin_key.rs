@@ -15,34 +15,38 @@ use std::path::Path;
 
 /// Configuration section that contains the key.
 const SECTION: &str = "[bootstrap]";
-/// Settings in that section that identify the key.
-const KEYS: [&str; 2] = ["admin_key_id", "admin_key_sha256"];
+/// Setting in that section with the ID of the key.
+const ID_SETTING: &str = "admin_key_id";
+/// Setting in that section with the hash of the key.
+const HASH_SETTING: &str = "admin_key_sha256";
 
 /// Returns the configuration text with the administrator's key replaced. Everything else is preserved.
 fn with_key(text: &str, id: &str, sha256: &str) -> String {
-    let lines = format!("{} = \"{id}\"\n{} = \"{sha256}\"\n", KEYS[0], KEYS[1]);
+    let lines = format!("{ID_SETTING} = \"{id}\"\n{HASH_SETTING} = \"{sha256}\"\n");
+
     let mut out = String::with_capacity(text.len() + 200);
     let mut in_section = false;
     let mut done = false;
     for line in text.lines() {
         let trimmed = line.trim();
-        if trimmed.starts_with('[') {
+        let is_header = trimmed.starts_with('[');
+        if is_header {
             in_section = trimmed.split('#').next().unwrap_or_default().trim_end() == SECTION;
         }
-        let is_old = in_section
-            && KEYS
-                .iter()
-                .any(|key| trimmed.split('=').next().unwrap_or_default().trim() == *key);
-        if is_old {
+
+        let setting = trimmed.split('=').next().unwrap_or_default().trim();
+        if in_section && (setting == ID_SETTING || setting == HASH_SETTING) {
             continue;
         }
+
         out.push_str(line);
         out.push('\n');
-        if in_section && !done && trimmed.starts_with('[') {
+        if is_header && in_section && !done {
             out.push_str(&lines);
             done = true;
         }
     }
+
     if !done {
         out.push_str(&format!("\n{SECTION}\n{lines}"));
     }
@@ -53,20 +57,17 @@ fn with_key(text: &str, id: &str, sha256: &str) -> String {
 pub(crate) fn create_admin_key(app: &App, path: &Path) -> Result<()> {
     let check = |path: &Path| load::<ServerConfig>(path).map_err(|e| Error::usage(e.to_string()));
     check(path)?;
+
     let text = files::read_required(path)?;
-    let mode = std::fs::metadata(path)
-        .map_err(|e| Error::io("read", path, &e))?
-        .permissions()
-        .mode()
-        & 0o777;
+    let metadata = std::fs::metadata(path).map_err(|e| Error::io("read", path, &e))?;
+    let mode = metadata.permissions().mode() & 0o777;
+
     let id: String = app.rng.uuid().replace('-', "").chars().take(12).collect();
     let id = format!("admin-{id}");
     let secret = app.rng.token();
-    files::write(
-        path,
-        with_key(&text, &id, &sha256_hex(secret.as_bytes())).as_bytes(),
-        mode,
-    )?;
+    let edited = with_key(&text, &id, &sha256_hex(secret.as_bytes()));
+    files::write(path, edited.as_bytes(), mode)?;
+
     if let Err(error) = check(path) {
         files::write(path, text.as_bytes(), mode)?;
         return Err(error.with_hint(format!(
@@ -74,6 +75,7 @@ pub(crate) fn create_admin_key(app: &App, path: &Path) -> Result<()> {
             path.display()
         )));
     }
+
     app.output.note(
         "this key is shown only once. Restart the server to activate it on all servers. The previous key stays \
          valid until you revoke it (see `hanse key list --all-owners`)",

@@ -36,14 +36,17 @@ pub(crate) fn issue_etcd_cert(app: &App, args: &EtcdCertArgs) -> Result<()> {
     for (noun, name) in [("tenant cluster", &args.name), ("project", &args.project)] {
         check_label(name).map_err(|reason| Error::usage(format!("{noun} {name:?}: {reason}")))?;
     }
+
     let config: ServerConfig = load(&args.config).map_err(|error| Error::usage(error.to_string()))?;
     let credentials = admin_etcd::issue_credentials(&config, &args.project, &args.name, app.clock.wall());
     let credentials = credentials.map_err(|error| Error::failed(error_chain(&error)))?;
-    files::create_dir(&args.dir, true)?;
+
+    files::create_private_dir(&args.dir)?;
     let dir = args
         .dir
         .canonicalize()
         .map_err(|error| Error::io("resolve", &args.dir, &error))?;
+
     app.output.note(&format!(
         "for one day, these files grant read and write access to all data of {}/{}, bypassing its API server. To \
          use them in a shell: eval \"$(hanse server etcd-cert ...)\"",

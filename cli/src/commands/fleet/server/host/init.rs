@@ -51,8 +51,10 @@ pub(crate) async fn init(app: &App, args: &InitArgs) -> Result<PathBuf> {
         external_url: url.to_string(),
         election_ms: args.election_timeout_ms,
     };
+
     let dir = ServerDir::new(&args.setup.dir)?;
     let config = dir.build_config(&args.setup, &founder.assignment())?;
+
     let _lock = files::lock_dir(dir.path())?;
     match dir.completed(&args.setup.name)? {
         Some(_) if args.setup.start => return Ok(dir.config()),
@@ -63,6 +65,7 @@ pub(crate) async fn init(app: &App, args: &InitArgs) -> Result<PathBuf> {
             if founding::has_data(&dir.data()) || (has_keys && !founding::has_permit(&dir.data())) {
                 return Err(dir.leftovers_error());
             }
+
             let mut step = Step::start(app.output, &app.clock, &format!("initialize {}", config.name));
             if args.external_url.is_some() {
                 step.set_status(&format!("checking that {url} is unused"));
@@ -72,6 +75,7 @@ pub(crate) async fn init(app: &App, args: &InitArgs) -> Result<PathBuf> {
             step.done(&format!("CA, keys and configuration are in {}", dir.path().display()));
         }
     }
+
     print_next_steps(app, &args.setup, &dir, &founder.server.gateway)?;
     Ok(dir.config())
 }
@@ -95,17 +99,22 @@ fn check_is_repetition(dir: &ServerDir, existing: &ServerConfig, mut requested: 
 async fn reject_running_installation(app: &App, url: &BaseUrl) -> Result<()> {
     let client = HttpClient::new(url.clone(), &Trust::Insecure, None, app.clock.clone())?;
     let request = HttpRequest::get("/version");
-    let mut attempts = 1..PROBE_ATTEMPTS;
+
+    let mut attempts = 0;
     let response = loop {
+        attempts += 1;
         let started = app.clock.mono();
         if let Ok(Ok(response)) = timeout(app.clock.as_ref(), PROBE_TIMEOUT, client.send_once(&request)).await {
             break response;
         }
+
         // A quick failure is normal, because the load balancer has no server yet. A slow one may be a busy server.
-        if app.clock.mono().saturating_sub(started) < PROBE_TIMEOUT / 2 || attempts.next().is_none() {
+        let was_quick = app.clock.mono().saturating_sub(started) < PROBE_TIMEOUT / 2;
+        if was_quick || attempts == PROBE_ATTEMPTS {
             return Ok(());
         }
     };
+
     if serde_json::from_slice::<Value>(&response.body).is_ok_and(|version| version["hanseVersion"].is_string()) {
         let hint = format!("add this server to it with `{}`", join_command(&url.to_string()));
         return Err(Error::new(ErrorClass::Conflict, format!("{url} already has an installation")).with_hint(hint));
@@ -115,8 +124,9 @@ async fn reject_running_installation(app: &App, url: &BaseUrl) -> Result<()> {
 
 /// Writes all files. Keys from an interrupted attempt are replaced, because nothing has used them.
 fn create_files(app: &App, dir: &ServerDir, founder: &Founder, mut config: ServerConfig) -> Result<()> {
-    files::create_dir(&dir.data(), true)?;
+    files::create_private_dir(&dir.data())?;
     founding::grant_permit(&dir.data()).map_err(server_error)?;
+
     let deps = GenerateDeps {
         rng: app.rng.as_ref(),
         now: app.clock.wall(),
@@ -125,6 +135,7 @@ fn create_files(app: &App, dir: &ServerDir, founder: &Founder, mut config: Serve
     config.bootstrap.kubernetes_versions = true;
     config.bootstrap.admin_key_id = Some(ADMIN_KEY_ID.to_owned());
     config.bootstrap.admin_key_sha256 = Some(admin_sha256);
+
     let cert = founder.certificate(&ca, &dir.load_or_generate_key()?, deps.now);
     dir.complete(&config, &cert.map_err(server_error)?)
 }

@@ -35,12 +35,14 @@ pub(crate) async fn join(app: &App, args: &JoinArgs) -> Result<PathBuf> {
     let JoinArgs { url, token_file, setup } = args;
     let url = BaseUrl::parse(url)?.to_string();
     let description = setup.describe()?;
+
     let dir = ServerDir::new(&setup.dir)?;
     let _lock = files::lock_dir(dir.path())?;
     let is_complete = dir.completed(&setup.name)?.is_some();
     if is_complete && setup.start {
         return Ok(dir.config());
     }
+
     let token = secret::read("Join token", token_file.as_deref())?;
     let token_hash = sha256_hex(token.trim().as_bytes());
     let hash_file = dir.path().join(TOKEN_HASH_FILE);
@@ -54,11 +56,13 @@ pub(crate) async fn join(app: &App, args: &JoinArgs) -> Result<PathBuf> {
         if founding::has_data(&dir.data()) || founding::has_permit(&dir.data()) {
             return Err(dir.leftovers_error());
         }
+
         let key = dir.load_or_generate_key()?;
         let mut step = Step::start(app.output, &app.clock, &format!("join as {}", setup.name));
         step.set_status(&format!("contacting {url}"));
         let joined = Box::pin(request_join(&url, &token, &key, description, &app.clock)).await;
         let joined = joined.map_err(request_error)?;
+
         let config = dir.build_config(setup, &joined.assignment)?;
         joined.keyring.install(&config.tls).map_err(server_error)?;
         files::write(&hash_file, token_hash.as_bytes(), files::PUBLIC)?;
@@ -69,6 +73,7 @@ pub(crate) async fn join(app: &App, args: &JoinArgs) -> Result<PathBuf> {
             config.region,
             config.members.len()
         ));
+
         for file in joined.assignment.files().iter().filter(|file| !file.exists()) {
             app.output.note(&format!(
                 "the inherited settings refer to {}: copy it from another server, or this one will not start",
@@ -76,6 +81,7 @@ pub(crate) async fn join(app: &App, args: &JoinArgs) -> Result<PathBuf> {
             ));
         }
     }
+
     if !setup.start {
         dir.print_start_command(app)?;
     }

@@ -53,7 +53,7 @@ pub(super) fn run(app: &App, command: &HostCommand) -> Result<()> {
 /// Runs the server until it fails or receives a shutdown signal.
 pub(super) fn run_process(args: &ProcessArgs) -> Result<()> {
     let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
-    let outcome = daemon::runtime()?.block_on(hanse_server::run(&args.config, hanse_web::files()));
+    let outcome = daemon::async_runtime()?.block_on(hanse_server::run(&args.config, hanse_web::files()));
     outcome.map_err(|e| Error::failed(error_chain(&e)))
 }
 

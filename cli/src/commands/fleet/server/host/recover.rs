@@ -25,12 +25,14 @@ pub(super) async fn recover(app: &App, args: &RecoverArgs) -> Result<()> {
     let failed = |error: ServerError| Error::failed(error_chain(&error));
     let survivor = Survivor::open(&args.config).map_err(failed)?;
     let name = survivor.name().to_owned();
+
     let step = Step::start(app.output, &app.clock, "contact the other servers");
     let others = survivor.check(&app.clock).await.map_err(failed)?;
     step.done("they form no quorum");
     for (other, state) in others {
         app.output.note(&format!("  {other} at {state}"));
     }
+
     let groups = survivor
         .store_groups()
         .map_err(|error| Error::failed(error_chain(&error)))?;
@@ -40,14 +42,17 @@ pub(super) async fn recover(app: &App, args: &RecoverArgs) -> Result<()> {
              `hanse backup create FILE --store-group {group} --config server.toml` there before you empty it"
         ));
     }
+
     let warning = format!(
         "this permanently removes every server except {name}, and loses the writes that {name} has not received; \
              make sure that the others are destroyed or switched off, and not merely unreachable"
     );
     args.confirm.ask(app, &warning, "server", &name)?;
+
     let step = Step::start(app.output, &app.clock, "recover");
     let warnings = survivor.recover(&app.clock, &app.rng).await.map_err(failed)?;
     step.done("the other servers are locked out");
+
     for warning in warnings {
         app.output.note(&format!("warning: {warning}"));
     }

@@ -1,9 +1,9 @@
 //! Binds a new or rotated credential to the objects that it depends on. `hanse_auth::authn::binding` checks the binding
 //! on each use.
 
-use super::create::invalid;
 use crate::admission::AuthzContext;
 use crate::context::Context;
+use crate::request::invalid;
 use hanse_api::access::access_key::scope_uid;
 use hanse_api::access::{Grantor, Owner, Principal, Scope};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
@@ -60,25 +60,26 @@ pub(crate) async fn scope_uids(
         scope: Scope::default(),
         ..principal.clone()
     };
-    let objects = scope.objects();
     let authz = AuthzContext::new(context, &unscoped);
+
+    let objects = scope.objects();
     if objects.len() > MAX_SCOPE_OBJECTS {
         let message = format!("Too many: must name at most {MAX_SCOPE_OBJECTS} objects");
         return Err(invalid(kind, "", "spec.scope", message));
     }
+
     let mut uids = BTreeMap::new();
     for object in objects {
         let key = ObjectKey::new(object.kind, &object.namespace, &object.name);
         let stored = read_in_scope(context, &key).await?;
+
         let namespace = object.namespace.as_str();
         let name = Some(object.name.as_str());
         let is_visible = authz.require("get", object.kind, None, namespace, name).await.is_ok()
             || authz.require("use", object.kind, None, namespace, name).await.is_ok();
-        let Some(uid) = stored
-            .as_ref()
-            .and_then(|stored| scope_uid(&stored.value))
-            .filter(|_| is_visible)
-        else {
+
+        let uid = stored.as_ref().and_then(|stored| scope_uid(&stored.value));
+        let Some(uid) = uid.filter(|_| is_visible) else {
             let message = format!(
                 "Invalid value: {:?} does not exist, or you have no access to it",
                 object.path()

@@ -1,10 +1,10 @@
 //! Access key rotation. The old secret stays valid for a grace period, so that clients can switch to the new one.
 
 use super::binding;
-use super::create::{KeyResource, authorize_as_owner, invalid, new_secret, present};
+use super::create::{KeyResource, authorize_as_owner, new_secret, present};
 use crate::admission::AuthzContext;
 use crate::context::Context;
-use crate::request::SpecialRequest;
+use crate::request::{SpecialRequest, invalid};
 use hanse_api::access::{AccessKey, KeyBinding, KeyReference, PreviousSecret};
 use hanse_api::requests::RotationSpec;
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -30,6 +30,7 @@ async fn rebind(context: &Context, caller: &Identity, key: &mut Stored<AccessKey
         let message = format!("access key {name:?} cannot be rotated, because {reason}; create a new one");
         Box::new(Status::new(Reason::Conflict, message))
     };
+
     if key.spec.kind == RESET_KEY_TYPE {
         return Err(conflict("it is single-use"));
     }
@@ -37,6 +38,7 @@ async fn rebind(context: &Context, caller: &Identity, key: &mut Stored<AccessKey
     if key.spec.binding.as_ref().is_some_and(|binding| binding.browser) {
         return Err(conflict("it belongs to a browser session"));
     }
+
     let valid = context
         .authenticator
         .validate_key(key)
@@ -45,6 +47,7 @@ async fn rebind(context: &Context, caller: &Identity, key: &mut Stored<AccessKey
             Reason::Unauthorized => conflict(&error.message),
             _ => error,
         })?;
+
     let reference = KeyReference {
         name: name.clone(),
         uid: key.metadata.uid.clone(),
@@ -52,6 +55,7 @@ async fn rebind(context: &Context, caller: &Identity, key: &mut Stored<AccessKey
     if caller.holds(&reference) {
         return Ok(());
     }
+
     let derived = caller.derive_key(Purpose::Standalone, key.spec.expires, context.backend.clock.wall())?;
     if caller.derives_from(&reference) || derived.expires != key.spec.expires {
         let message = format!(
@@ -59,6 +63,7 @@ async fn rebind(context: &Context, caller: &Identity, key: &mut Stored<AccessKey
         );
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
+
     key.spec.binding = Some(KeyBinding {
         owner_uid: valid.owner_uid,
         scope_uids: valid.scope_uids,
@@ -85,6 +90,7 @@ pub(crate) async fn rotate(context: &Context, request: &SpecialRequest<'_>) -> A
             return Err(invalid(resource.names().kind, name, "spec.gracePeriodSeconds", message));
         }
     };
+
     let missing = || Box::new(Status::not_found(resource.names().group, resource.names().plural, name));
     let mut key = objects.api::<AccessKey>().get_opt(name).await?.ok_or_else(missing)?;
     let owner = key.spec.owner();
@@ -97,8 +103,10 @@ pub(crate) async fn rotate(context: &Context, request: &SpecialRequest<'_>) -> A
             authorize_as_owner(AuthzContext::new(context, principal), &key.spec).await?
         }
     }
+
     let now = context.backend.clock.wall();
     rebind(context, caller, &mut key).await?;
+
     key.spec.previous_secret = (!grace_period.is_zero()).then(|| PreviousSecret {
         sha256: key.spec.secret_sha256.clone(),
         expires: now.plus(grace_period),
@@ -106,6 +114,7 @@ pub(crate) async fn rotate(context: &Context, request: &SpecialRequest<'_>) -> A
     key.spec.rotated = Some(now);
     key.metadata.generation += 1;
     let text = new_secret(&context.backend, &mut key);
+
     key.metadata.resource_version = objects.commit(vec![key.update()?]).await?.to_string();
     let mut response = present(&key, resource, text);
     if let Some(old) = &key.spec.previous_secret {

@@ -54,6 +54,7 @@ pub(crate) async fn serve(context: &Context, principal: &Principal, query: &Quer
     let objects = &context.backend.objects;
     let project = query.non_empty("project").filter(|name| check_label(name).is_ok());
     let restriction = authorize(authz, project).await?;
+
     if let Some(name) = LIST_PARAMETERS.iter().find(|name| query.first(name).is_some()) {
         return Err(bad_request(format!(
             "a search of the audit log does not support {name}"
@@ -64,12 +65,14 @@ pub(crate) async fn serve(context: &Context, principal: &Principal, query: &Quer
     if !(1..=MAX_RESULTS).contains(&wanted) {
         return Err(bad_request(format!("last must be from 1 to {MAX_RESULTS}")));
     }
+
     // A watch from this revision repeats some events instead of missing one.
     let revision = match query.first("resourceVersion") {
         Some("0") => objects.store().revision(),
         _ => objects.revision().await?,
     };
     let head = chain_end(objects, HEAD).await?;
+
     // Retention leaves the older events of small projects in front of the anchor.
     let first = event_from(objects, 1).await?;
     let before_first = first.map_or(head, |stored| sequence_of(&stored).saturating_sub(1));
@@ -77,18 +80,21 @@ pub(crate) async fn serve(context: &Context, principal: &Principal, query: &Quer
         after: before_first.max(number(query, "after")?.unwrap_or(0)),
         last: head.min(number(query, "continue")?.unwrap_or(head)),
     };
+
     let mut view = View::Full;
     if let Some(project) = restriction {
         view = enter_project(objects, project, &mut range, head).await?;
         // Another project may have taken the name since the first check.
         authorize(authz, Some(project)).await?;
     }
+
     if let Some(since) = filter.since {
         range.after = bisect(objects, range, |stored| read(stored).spec.at < since.as_millis()).await?;
     }
     if let Some(until) = filter.until {
         range.last = bisect(objects, range, |stored| read(stored).spec.at <= until.as_millis()).await?;
     }
+
     let items = scan(objects, &mut range, wanted, |stored| view.select(&filter, stored)).await?;
     let mut metadata = json!({ "resourceVersion": revision.to_string() });
     if range.last > range.after {
@@ -190,9 +196,11 @@ async fn chain_end(objects: &Objects, name: &str) -> ApiResult<u64> {
 async fn enter_project(objects: &Objects, name: &str, range: &mut Range, head: u64) -> ApiResult<View> {
     let project = objects.get_local(&ObjectKey::new(&PROJECTS, "", name)).await?;
     let project = project.ok_or_else(|| Status::not_found(PROJECTS.group, PROJECTS.plural, name))?;
+
     let all = Range { after: 0, last: head };
     let before = bisect(objects, all, |stored| stored.created < project.created).await?;
     range.after = range.after.max(before);
+
     let creation = event_from(objects, before + 1).await?;
     let creation = creation.filter(|stored| stored.created == project.created);
     Ok(View::Project {
@@ -251,6 +259,7 @@ async fn scan(
             items.extend(select(stored));
         }
     }
+
     items.reverse();
     Ok(items)
 }

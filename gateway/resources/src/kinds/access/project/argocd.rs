@@ -19,11 +19,13 @@ pub(super) async fn admit_project(authz: AuthzContext<'_>, old: Option<&Project>
         return Ok(());
     };
     errors::require_valid(&PROJECTS, new.name(), spec.validate())?;
+
     // The controller checks the caller's permissions, but does not know the scope of this request's key. A key that
     // may write the project has all of its tenant clusters in scope.
     if let target @ Target::Cluster { .. } = spec.target(new.name()) {
         authz.require_use(&target).await?;
     }
+
     // The integration acts as this subject, so a team's key must not lend it the rights of the key's creator.
     let enabled_by = authz.authorizer.identify(authz.principal).await?;
     new.status.argo_cd = Some(ArgoCdStatus { enabled_by });
@@ -48,14 +50,18 @@ pub(crate) async fn admit_tenant(
 ) -> ApiResult<()> {
     let Change { new, written, .. } = *change;
     let namespace = new.namespace();
-    let is_change = written.is_update() && written.changes_grants();
-    let Some(project) = project_of_namespace(namespace).filter(|_| is_change) else {
+    if !(written.is_update() && written.changes_grants()) {
+        return Ok(());
+    }
+    let Some(project) = project_of_namespace(namespace) else {
         return Ok(());
     };
+
     let project = authz.backend.objects.api::<Project>().get_opt(project).await?;
     if project.is_none_or(|project| project.spec.argo_cd.virtual_cluster_instance != new.name()) {
         return Ok(());
     }
+
     let allowed = authz
         .require("create", &VIRTUAL_CLUSTER_INSTANCES, Some("access"), namespace, None)
         .await;

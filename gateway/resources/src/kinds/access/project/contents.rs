@@ -1,7 +1,7 @@
 //! The contents of projects, and their effect on project deletion.
 
 use crate::admission::AuthzContext;
-use crate::kinds::REGISTRY;
+use crate::kinds::SERVED_KINDS;
 use crate::kinds::deletion_protection::{check_deletion_protection, check_tenant_protection};
 use hanse_api::access::limits::UNDELETE_SECONDS;
 use hanse_api::json;
@@ -22,7 +22,7 @@ const MAX_NAMES_IN_WARNING: usize = 5;
 /// Kinds that projects can contain, without aliases.
 pub(crate) static PROJECT_KINDS: LazyLock<Vec<&'static dyn Kind>> = LazyLock::new(|| {
     let mut contents: Vec<&'static dyn Kind> = Vec::new();
-    for kind in REGISTRY.kinds.iter().copied() {
+    for kind in SERVED_KINDS.kinds.iter().copied() {
         let is_duplicate = contents.iter().any(|k| k.stored_as() == kind.stored_as());
         if kind.names().namespaced && kind.info().verbs.contains(&"delete") && !kind.info().is_alias && !is_duplicate {
             contents.push(kind);
@@ -44,38 +44,48 @@ pub(crate) async fn delete_plan(
     for kind in PROJECT_KINDS.iter() {
         if !has_any(backend, kind.stored_as(), &namespace).await? {
             guards.push(Op::none_created_since(kind.stored_as(), &namespace, 0));
-        } else if let Some(authz) = authz.filter(|_| kind.names().traits.project != InProject::Ephemeral) {
+        } else if let Some(authz) = authz
+            && kind.names().traits.project != InProject::Ephemeral
+        {
             authz.require("delete", kind.names(), None, &namespace, None).await?;
         }
     }
-    if guards.len() == PROJECT_KINDS.len() && !is_configured {
+
+    let is_empty = guards.len() == PROJECT_KINDS.len();
+    if is_empty && !is_configured {
         return Ok(DeletePlan {
             guards,
             ..DeletePlan::default()
         });
     }
+
     let tenants = instance_warning(backend, InstanceKind::Tenant, project, &namespace).await?;
     let spaces = instance_warning(backend, InstanceKind::Space, project, &namespace).await?;
     let is_restorable = tenants.is_some() || is_configured;
     let mut warnings = Vec::from_iter(tenants.into_iter().chain(spaces));
     if is_restorable {
-        let limits = crate::limits::load(&backend.objects, &PROJECTS, project).await;
-        warnings.push(match limits?.get(&UNDELETE_SECONDS) {
-            0 => "this cannot be undone".to_owned(),
-            seconds => {
-                let until = backend.clock.wall().plus(Duration::from_secs(seconds));
-                format!(
-                    "until {until}, `hanse project undelete {project}` restores its members and tenant clusters, but \
-                     no spaces, machines, GPU reservations or apps on connected clusters"
-                )
-            }
-        });
+        let limits = crate::limits::load(&backend.objects, &PROJECTS, project).await?;
+        warnings.push(undelete_warning(backend, project, limits.get(&UNDELETE_SECONDS)));
     }
+
     Ok(DeletePlan {
         finalizer: Some(FINALIZER_CONTENTS),
         warnings,
         ..DeletePlan::default()
     })
+}
+
+/// Returns the warning that says what can be restored, for a project that is kept for `seconds`.
+fn undelete_warning(backend: &Backend, project: &str, seconds: u64) -> String {
+    if seconds == 0 {
+        return "this cannot be undone".to_owned();
+    }
+
+    let until = backend.clock.wall().plus(Duration::from_secs(seconds));
+    format!(
+        "until {until}, `hanse project undelete {project}` restores its members and tenant clusters, but no spaces, \
+         machines, GPU reservations or apps on connected clusters"
+    )
 }
 
 async fn has_any(backend: &Backend, kind: &KindName, namespace: &str) -> ApiResult<bool> {
@@ -109,6 +119,7 @@ async fn instance_warning(
                     InstanceKind::Space => check_deletion_protection(kind, &instance.metadata)?,
                 }
             }
+
             if names.len() < MAX_NAMES_IN_WARNING {
                 names.push(stored.name.clone());
             } else {
@@ -116,6 +127,7 @@ async fn instance_warning(
             }
         }
     }
+
     Ok((!names.is_empty()).then(|| warning(instance_kind, project, &names, more)))
 }
 

@@ -19,6 +19,7 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
     let info = request.info;
     let projects = context.api::<Project>();
     let own = Subject::for_principal(request.principal);
+
     if info.verb == "list" {
         let is_own = |entry: &Member| own.contains(&Subject::from(entry));
         let mut items = Vec::new();
@@ -29,14 +30,17 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
         let items = items.into_iter().map(|(name, spec)| (name, json!({ "spec": spec })));
         return request.get_or_list(KIND.kind, items);
     }
+
     let not_found = || Box::new(Status::not_found(KIND.group, KIND.plural, &info.name));
     let project = info.name.split('.').next().unwrap_or_default();
     check_label(project).map_err(|_| not_found())?;
+
     let spec = retry_on_conflict(|| async {
         let mut project = projects.get_readable(project).await?.ok_or_else(not_found)?;
         let mut all = pending(context, &own, &project).await.into_iter();
         let (_, spec) = all.find(|(name, _)| *name == info.name).ok_or_else(not_found)?;
-        answer(&mut project, &spec.member, info.verb == "update");
+        let is_accepted = info.verb == "update";
+        answer(&mut project, &spec.member, is_accepted);
         let ops = vec![project.update()?];
         context.backend.objects.commit(ops).await.map(|_| spec)
     })
@@ -49,9 +53,9 @@ async fn pending(context: &Context, own: &[Subject], project: &Project) -> Vec<(
     if project.metadata.deletion_timestamp.is_some() {
         return Vec::new();
     }
+
     let grantors = &project.status.grantors;
     let authorizer = &context.authorizer;
-    let mut found = Vec::new();
     let target = Target::Resource {
         group: PROJECTS.group,
         resource: PROJECTS.plural,
@@ -59,6 +63,8 @@ async fn pending(context: &Context, own: &[Subject], project: &Project) -> Vec<(
         namespace: None,
         name: Some(project.name()),
     };
+
+    let mut found = Vec::new();
     for member in &project.spec.invitations {
         let subject = Subject::from(member);
         if own.contains(&subject)

@@ -37,10 +37,12 @@ pub(crate) async fn admit_owner(authz: AuthzContext<'_>, change: &Change<'_, Vir
     if !written.is_update() || owner_of(old) == owner || owner.is_only(authz.principal) {
         return Ok(());
     }
-    let quotas = hanse_quota::project_quotas(&authz.backend.objects, namespace).await;
-    if quotas?.user.is_empty() {
+
+    let quotas = hanse_quota::project_quotas(&authz.backend.objects, namespace).await?;
+    if quotas.user.is_empty() {
         return Ok(());
     }
+
     let (allowed, problem) = if owner == Owner::default() {
         let project = project_of_namespace(namespace);
         let allowed = authz.require("update", &PROJECTS, Some("quotas"), "", project).await;
@@ -53,6 +55,7 @@ pub(crate) async fn admit_owner(authz: AuthzContext<'_>, change: &Change<'_, Vir
             "only its administrators may give a tenant cluster to another owner",
         )
     };
+
     let message = format!("the project has per-user quotas, so {problem}");
     allowed.map_err(|_| Box::new(Status::new(Reason::Forbidden, message)))
 }

@@ -25,11 +25,14 @@ pub(crate) async fn project_clusters(context: &Context, request: &SpecialRequest
 /// Returns the tenant clusters of a project as its viewers see them.
 pub(crate) async fn project_tenants(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let project = context.api::<Project>().get(&request.info.name).await?;
-    let mut items = Vec::new();
     let namespace = project_namespace(project.name());
     let api = context.api::<VirtualClusterInstance>().within(&namespace);
+
+    let mut items = Vec::new();
     let scan = api.scan(|tenant| {
-        items.extend(tenant.ok().map(|tenant| summary(&tenant)));
+        if let Ok(tenant) = tenant {
+            items.push(summary(&tenant));
+        }
         Ok(())
     });
     scan.await?;
@@ -45,6 +48,7 @@ fn summary(tenant: &VirtualClusterInstance) -> Value {
     let scheduled = status
         .is_unschedulable()
         .then(|| json!({ "type": "Scheduled", "status": "False" }));
+
     let mut summary = json!({
         "apiVersion": tenant.api_version, "kind": tenant.kind,
         "metadata": {
@@ -87,11 +91,15 @@ async fn allowed_templates(context: &Context, project: &Project, kind: InstanceK
 fn member_view(template: VirtualClusterTemplate) -> Value {
     let meta = template.metadata;
     let mut spec = template.spec;
-    (spec.owner, spec.access, spec.other) = Default::default();
+    spec.owner = Default::default();
+    spec.access = Default::default();
+    spec.other = Default::default();
+
     let versioned = spec.versions.iter_mut().map(|version| &mut version.template);
     for definition in versioned.chain([&mut spec.template]) {
         definition.helm_release.chart.password.clear();
     }
+
     json!({
         "apiVersion": VIRTUAL_CLUSTER_TEMPLATES.api_version(), "kind": template.kind,
         "metadata": { "name": meta.name, "labels": meta.labels, "creationTimestamp": meta.creation_timestamp },

@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 
 /// Returns the principal of the user or team that the request is about.
 async fn subject(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Principal> {
-    let owner = match request.info.resource == USERS.plural {
-        true => Owner::user(&request.info.name),
-        false => Owner::team(&request.info.name),
+    let owner = if request.info.resource == USERS.plural {
+        Owner::user(&request.info.name)
+    } else {
+        Owner::team(&request.info.name)
     };
     context.authorizer.rbac().principal_of(&owner).await
 }
@@ -22,6 +23,7 @@ async fn subject(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<P
 /// Returns the connected clusters that the subject may use and the caller may get.
 pub(crate) async fn clusters(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let principal = subject(context, request).await?;
+
     let mut items = Vec::new();
     let mut pages = context.backend.objects.pager(&CLUSTERS, None).local();
     while let Some(list) = pages.next().await? {
@@ -34,13 +36,17 @@ pub(crate) async fn clusters(context: &Context, request: &SpecialRequest<'_>) ->
                 namespace: None,
                 name: Some(name),
             };
-            let use_action = Action { verb: "use" };
-            let get_action = Action { verb: "get" };
-            let authorizer = &context.authorizer;
             let api = Target::Cluster { name };
-            let caller = request.principal;
-            if authorizer.decision(&principal, &use_action, &api).await.allowed
-                && authorizer.decision(caller, &get_action, &object).await.allowed
+
+            let authorizer = &context.authorizer;
+            if authorizer
+                .decision(&principal, &Action { verb: "use" }, &api)
+                .await
+                .allowed
+                && authorizer
+                    .decision(request.principal, &Action { verb: "get" }, &object)
+                    .await
+                    .allowed
             {
                 let mut cluster = parse_or_placeholder(&CLUSTERS, stored);
                 cluster["apiVersion"] = format!("{STORAGE_GROUP}/v1").into();

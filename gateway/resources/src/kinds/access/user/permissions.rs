@@ -2,7 +2,7 @@
 //! vCluster Platform.
 
 use crate::context::Context;
-use crate::kinds::REGISTRY;
+use crate::kinds::SERVED_KINDS;
 use crate::kinds::dispatch::api_server;
 use crate::request_schemas::merged;
 use hanse_api::access::user::MANAGEMENT_ADMIN;
@@ -39,6 +39,7 @@ pub(crate) async fn of_user(context: &Context, name: &str) -> ApiResult<Value> {
     let rbac = context.authorizer.rbac().snapshot().await?;
     let direct_roles: Vec<String> = user.spec.cluster_roles.iter().map(|role| role.name.clone()).collect();
     let principal = rbac.user_principal(user);
+
     let teams: Vec<Value> = principal
         .teams()
         .map(|team| json!({ "name": team, "displayName": rbac.entity(team).display_name }))
@@ -85,12 +86,11 @@ fn management_roles(rbac: &RbacSnapshot, principal: &Principal, direct_roles: &[
         .collect();
     for team in principal.teams() {
         let roles = rbac.team(team).map(|t| t.cluster_roles.as_slice()).unwrap_or_default();
-        assignments.extend(
-            roles
-                .iter()
-                .map(|role| (role.name.clone(), assigned_via("", team, false))),
-        );
+        for role in roles {
+            assignments.push((role.name.clone(), assigned_via("", team, false)));
+        }
     }
+
     let mut rules: BTreeMap<&str, Vec<PolicyRule>> = BTreeMap::new();
     for (role, _) in &assignments {
         let role_rules = match role.as_str() {
@@ -102,6 +102,7 @@ fn management_roles(rbac: &RbacSnapshot, principal: &Principal, direct_roles: &[
             rules.insert(role, role_rules);
         }
     }
+
     let cluster_roles = rules
         .iter()
         .map(|(role, rules)| json!({ "clusterRole": role, "rules": rules }))
@@ -192,14 +193,14 @@ async fn tenant_cluster_roles(
     principal: &Principal,
     projects: &[ProjectMembership],
 ) -> ApiResult<Vec<Value>> {
-    let kind = REGISTRY.find(
-        VIRTUAL_CLUSTER_INSTANCES.group,
-        VIRTUAL_CLUSTER_INSTANCES.version,
-        VIRTUAL_CLUSTER_INSTANCES.plural,
-    );
-    let Some(kind) = kind.filter(|_| !principal.is_in(GROUP_ADMINS)) else {
+    if principal.is_in(GROUP_ADMINS) {
+        return Ok(Vec::new());
+    }
+    let names = &VIRTUAL_CLUSTER_INSTANCES;
+    let Some(kind) = SERVED_KINDS.find(names.group, names.version, names.plural) else {
         return Ok(Vec::new());
     };
+
     let scope = ListScope {
         namespace: None,
         filtered: true,
@@ -208,26 +209,23 @@ async fn tenant_cluster_roles(
         principal,
         extended: false,
     };
-    let visible = collect(
-        &api_server(context),
-        kind,
-        scope,
-        &ListOptions::read(&Query::default(), false, &[])?,
-        caller,
-    )
-    .await?;
+    let options = ListOptions::read(&Query::default(), false, &[])?;
+    let visible = collect(&api_server(context), kind, scope, &options, caller).await?;
+
     let mut entries = Vec::new();
     for item in visible.items {
         // An undecodable tenant cluster grants nothing.
         let Ok(tenant) = hanse_api::json::decode::<VirtualClusterInstance>(&item.value()?) else {
             continue;
         };
+
         let namespace = tenant.namespace();
         let name = tenant.name();
         let project = project_of_namespace(namespace).unwrap_or_default();
         let object = access(&tenant);
         let project_entry = projects.iter().find(|entry| entry.membership.project == project);
         let membership = project_entry.map(|entry| entry.membership.clone()).unwrap_or_default();
+
         let source = if let Some(subject) = Subject::first_match(&object, principal) {
             let is_owner = object.owner.is(principal);
             match subject {
@@ -235,14 +233,11 @@ async fn tenant_cluster_roles(
                 Subject::Team(team) => assigned_via("", &team, is_owner),
             }
         } else {
-            assigned_via(
-                &principal.user,
-                project_entry
-                    .and_then(|entry| entry.roles().next())
-                    .map_or("", |(_, team)| team),
-                false,
-            )
+            let first_role = project_entry.and_then(|entry| entry.roles().next());
+            let team = first_role.map_or("", |(_, team)| team);
+            assigned_via(&principal.user, team, false)
         };
+
         let roles = Roles {
             project: membership,
             object,

@@ -2,8 +2,7 @@
 
 use crate::admission::AuthzContext;
 use crate::context::Context;
-use crate::kinds::access::access_key::create::invalid;
-use crate::request::SpecialRequest;
+use crate::request::{SpecialRequest, invalid};
 use crate::request_schemas::{Empty, envelope, merged, of};
 use hanse_api::access::User;
 use hanse_api::kinds::USERS;
@@ -73,6 +72,7 @@ fn check_update(name: &str, update: &Profile) -> ApiResult<bool> {
     if ![Value::Null, json!(""), json!({})].contains(&update.secrets) {
         return reject("secrets", "is not supported; use projectsecrets or sharedsecrets");
     }
+
     let fields = [
         ("displayName", &update.display_name, MAX_TEXT_LEN),
         ("email", &update.email, MAX_TEXT_LEN),
@@ -91,29 +91,40 @@ fn check_update(name: &str, update: &Profile) -> ApiResult<bool> {
 pub(super) async fn update_profile(context: &Context, request: &SpecialRequest<'_>, name: &str) -> ApiResult<Value> {
     let update: Profile = request.decode(request.document(&merged(envelope(&of::<Empty>()), of::<Profile>()))?)?;
     let changes_user = check_update(name, &update)?;
+
     let authz = AuthzContext::new(context, request.principal);
     if update.email.is_some() {
         // OIDC clients of Hanse may identify users by email address, so users must not be able to claim an arbitrary
         // one.
         authz.require("update", &USERS, None, "", Some(name)).await?;
     }
+
     let current = Zeroizing::new(update.current_password);
     let password = Zeroizing::new(update.password);
     if !password.is_empty() {
         set_password(context, request, name, current, password).await?;
     }
+
     if changes_user {
         let mut user = context.api::<User>().get(name).await?;
         let User { metadata, spec, .. } = &mut user.object;
-        let set = |field: &mut String, text: Option<String>| *field = text.unwrap_or_else(|| field.clone());
-        set(&mut spec.display_name, update.display_name);
-        set(&mut spec.email, update.email);
-        set(&mut spec.icon, update.icon);
-        let custom = update.custom.map(|text| (CUSTOM_DATA_ANNOTATION.to_owned(), text));
-        metadata.annotations.extend(custom);
+        if let Some(display_name) = update.display_name {
+            spec.display_name = display_name;
+        }
+        if let Some(email) = update.email {
+            spec.email = email;
+        }
+        if let Some(icon) = update.icon {
+            spec.icon = icon;
+        }
+        if let Some(custom) = update.custom {
+            metadata.annotations.insert(CUSTOM_DATA_ANNOTATION.to_owned(), custom);
+        }
+
         metadata.generation += 1;
         context.backend.objects.commit(vec![user.update()?]).await?;
     }
+
     profile(context, name).await
 }
 
@@ -132,6 +143,7 @@ async fn set_password(
         Err(denied) if !is_self => return Err(denied),
         result => result.is_ok(),
     };
+
     let now = context.backend.clock.wall();
     let setter = PasswordSetter {
         source: request.source,

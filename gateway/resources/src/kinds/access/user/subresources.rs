@@ -16,6 +16,7 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
     let info = request.info;
     let name = request.info.name.as_str();
     let is_user = info.resource == USERS.plural;
+
     let (kind, fields) = match (is_user, info.subresource.as_str(), info.verb.as_str()) {
         (true, "profile", "get") => ("Profile", profile::profile(context, name).await?),
         (true, "profile", "create") => ("Profile", profile::update_profile(context, request, name).await?),
@@ -30,6 +31,7 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
         ),
         _ => return Err(method_not_allowed()),
     };
+
     let prefix = if is_user { USERS.kind } else { TEAMS.kind };
     Ok(request.response(&format!("{prefix}{kind}"), fields))
 }
@@ -38,17 +40,23 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
 async fn access_keys(context: &Context, request: &SpecialRequest<'_>, is_user: bool) -> ApiResult<Value> {
     const KEY_KIND: &KindName = &OWNED_ACCESS_KEYS;
     let name = request.info.name.as_str();
-    match is_user {
-        true => drop(context.api::<User>().get(name).await?),
-        false => drop(context.api::<Team>().get(name).await?),
+
+    // An unknown owner is an error, and not an empty list.
+    if is_user {
+        context.api::<User>().get(name).await?;
+    } else {
+        context.api::<Team>().get(name).await?;
     }
+
     let is_own = |key: &AccessKey| name == if is_user { &key.spec.user } else { &key.spec.team };
     let mut keys = Vec::new();
     for mut key in context.api().select(is_own).await? {
         key.metadata.resource_version = key.revision.to_string();
-        (key.api_version, key.kind) = (KEY_KIND.api_version(), KEY_KIND.kind.to_owned());
+        key.api_version = KEY_KIND.api_version();
+        key.kind = KEY_KIND.kind.to_owned();
         keys.push(json!(key.object));
     }
+
     if let Some(kind) = hooks_of(KEY_KIND) {
         let caller = Caller {
             principal: request.principal,

@@ -29,11 +29,13 @@ pub(crate) async fn revoke(context: &Context, request: &SpecialRequest<'_>) -> A
     let backend = &context.backend;
     let cluster = &request.info.name;
     context.api::<Cluster>().get(cluster).await?;
+
     retry_on_conflict(|| async {
         let op = revocation_op(backend, cluster).await?;
         backend.objects.commit(vec![op]).await
     })
     .await?;
+
     tracing::info!(cluster, "revoked cluster agent");
     Ok(request.response("AgentRevocation", json!({ "status": { "revoked": true } })))
 }

@@ -80,14 +80,17 @@ pub(crate) async fn plan(context: &Context, request: &SpecialRequest<'_>) -> Api
         );
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
+
     let backend = &context.backend;
     let name = info.name.as_str();
     let region = context.api::<Region>().get(name).await?;
     let mut servers = context.cluster_status.servers().await;
-    let refusal = match region.spec.drain {
-        true => None,
-        false => refusal(backend, name, &servers).await?,
+    let refusal = if region.spec.drain {
+        None
+    } else {
+        refusal(backend, name, &servers).await?
     };
+
     servers.retain(|server| server.spec.region == name);
     let is_held_here = |lease: &RegionLease| {
         servers.iter().any(|server| server.name() == lease.spec.holder) && !lease.name().ends_with(RENEWAL_SUFFIX)
@@ -95,6 +98,7 @@ pub(crate) async fn plan(context: &Context, request: &SpecialRequest<'_>) -> Api
     let leases = context.api().select(is_held_here).await?;
     let can_leave = |group: &StoreGroup| group.status.id > BUILT_IN_ID && !group.spec.is_regional();
     let groups = context.api().select(can_leave).await?;
+
     let plan = DrainPlan {
         refusal: refusal.unwrap_or_default(),
         leaders: leaders(&servers, &groups),
@@ -126,10 +130,15 @@ async fn plan_tenants(objects: &Objects, region: &str) -> ApiResult<Vec<PlannedM
     let has_host = |store: &TenantStore| !store.spec.cluster.is_empty();
     let stores = objects.api().select(has_host).await?;
     let projects = objects.api::<Project>().select(|_| true).await?;
+
     let mut inventory = Inventory::read(objects).await?;
-    tenants.iter().for_each(|tenant| inventory.add(host(tenant), tenant));
+    for tenant in &tenants {
+        inventory.add(host(tenant), tenant);
+    }
+
     let projects: BTreeMap<&str, &Project> = projects.iter().map(|p| (p.name(), &p.object)).collect();
     let placed: BTreeSet<_> = stores.iter().map(|store| (store.namespace(), store.name())).collect();
+
     let hosts = inventory
         .clusters
         .iter()
@@ -139,6 +148,7 @@ async fn plan_tenants(objects: &Objects, region: &str) -> ApiResult<Vec<PlannedM
         let is_here = hosts.contains(host(tenant)) && placed.contains(&(tenant.namespace(), tenant.name()));
         is_here && !hanse_api::tenants::external::is_external(tenant)
     });
+
     let mut moves = Vec::new();
     for tenant in &tenants {
         let project = project_of_namespace(tenant.namespace()).unwrap_or_default();

@@ -92,6 +92,7 @@ impl Inventory {
         let config = TenantConfig::of(tenant);
         let version = required_version(tenant, config.requested_version(tenant));
         let is_simulated = tenant.status.nodes.is_some_and(NodeKind::has_simulated);
+
         let candidate = |cluster: &Stored<Cluster>| {
             let load = self.loads.get(&cluster.metadata.name).copied().unwrap_or_default();
             let runtime = placement::runtime_on(cluster, tenant, &config);

@@ -74,6 +74,7 @@ async fn request_move(
     let store: Option<Stored<TenantStore>> = context.api().within(&info.namespace).get_opt(&info.name).await?;
     let has_host = store.is_some_and(|store| !store.spec.cluster.is_empty());
     check_state(&tenant.object, has_host, sent)?;
+
     if has_host && cluster == host(&tenant) && !tenant.status.placement.displaced_from.is_empty() {
         // This only cancels the failback. The request makes the audit log show a move, and the controller removes it.
         let request = TenantRequest::Move {
@@ -84,6 +85,7 @@ async fn request_move(
         backend.objects.commit(vec![tenant.update()?]).await?;
         return Ok(cluster.clone());
     }
+
     if !is_admin(principal) {
         check_rate(&tenant.status.placement.history, backend.clock.wall())?;
     }
@@ -91,6 +93,7 @@ async fn request_move(
         let cause = Cause::invalid("cluster", format!("Invalid value: {cluster:?}: {reason}"));
         return Err(Status::invalid(KIND.group, KIND.kind, &info.name, vec![cause]).into());
     }
+
     if !has_host {
         request_first_host(&mut tenant, cluster);
         backend.objects.commit(vec![tenant.update()?]).await?;
@@ -122,13 +125,16 @@ async fn request_store_move(
     if running.is_some_and(|running| running.target == *target) {
         return Ok(tenant.status.store.group.clone());
     }
-    let problem = match sent.abort {
-        true => stores::abort(&mut tenant.status.store, is_admin, now),
-        false => stores::state_problem(&tenant, &sent.from, is_admin),
+
+    let problem = if sent.abort {
+        stores::abort(&mut tenant.status.store, is_admin, now)
+    } else {
+        stores::state_problem(&tenant, &sent.from, is_admin)
     };
     if let Some(problem) = problem {
         return Err(Status::new(Reason::Conflict, format!("tenant cluster {:?} {problem}", info.name)).into());
     }
+
     if !sent.abort {
         if !is_admin {
             check_times(tenant.status.store.requests.iter().copied(), now)?;
@@ -136,6 +142,7 @@ async fn request_store_move(
         if let Some(problem) = stores::target_problem(context, &tenant, target).await? {
             return Err(invalid_field(KIND, &info.name, "storeGroup", &problem).into());
         }
+
         let status = &mut tenant.status.store;
         status.requests.push(now);
         status.requests = status.requests[status.requests.len().saturating_sub(MAX_MOVES)..].to_vec();
@@ -145,6 +152,7 @@ async fn request_store_move(
             ..MigrationStatus::default()
         });
     }
+
     context.backend.objects.commit(vec![tenant.update()?]).await?;
     Ok(tenant.status.store.group.clone())
 }
@@ -222,6 +230,7 @@ async fn target_problem(
             "it already hosts the tenant cluster; choose another cluster".to_owned(),
         ));
     }
+
     let name = project_of_namespace(tenant.namespace()).unwrap_or_default();
     let project = backend.objects.api::<Project>().get(name).await?;
     // Decided before any cluster is read, so that the response does not reveal whether this one exists.
@@ -231,17 +240,26 @@ async fn target_problem(
              project's spec.allowedClusters"
         )));
     }
+
     let inventory = Inventory::read_for_target(&backend.objects, cluster).await?;
     let candidates = inventory.candidates(&project, tenant);
     let checked = candidates.and_then(|all| check_target(cluster, &all).map(|target| target.region.clone()));
-    Ok(match (checked, template_region(tenant)) {
-        (Err(error), _) => Some(error.0),
-        (Ok(region), Some(required)) if !has_host && region != *required => Some(format!(
+    let region = match checked {
+        Ok(region) => region,
+        Err(error) => return Ok(Some(error.0)),
+    };
+    if has_host {
+        return Ok(None);
+    }
+
+    if let Some(required) = template_region(tenant)
+        && region != *required
+    {
+        return Ok(Some(format!(
             "the template requests region {required:?}; choose a cluster there, or another template"
-        )),
-        (Ok(region), _) if !has_host => stores::first_host_problem(&backend.objects, &project, tenant, &region).await?,
-        (Ok(_), _) => None,
-    })
+        )));
+    }
+    Ok(stores::first_host_problem(&backend.objects, &project, tenant, &region).await?)
 }
 
 #[cfg(test)]

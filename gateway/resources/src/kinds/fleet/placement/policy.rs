@@ -76,18 +76,18 @@ impl TypedKind for PlacementPolicies {
                 &after.preferred_regions,
             ),
         ] {
-            if let Some(name) = after
-                .iter()
-                .find(|name| !before.contains(name) && !known.contains(name))
-            {
+            let is_unknown = |name: &&String| !before.contains(name) && !known.contains(name);
+            if let Some(name) = after.iter().find(is_unknown) {
                 let problem = format!("{name:?}: no such region; choose from: {}", known.join(", "));
                 return Err(errors::invalid_field(KIND, new.name(), field, &problem));
             }
         }
+
         let allowed = &after.allowed_regions;
         if allowed.is_empty() || *allowed == before.allowed_regions {
             return Ok(());
         }
+
         let clusters = authz.backend.objects.api::<Cluster>().select(|_| true).await?;
         if clusters.iter().any(|c| allowed.contains(&c.spec.region)) {
             return Ok(());
@@ -156,6 +156,7 @@ pub(in crate::kinds) async fn admit_tenant(
     if written.is_update() && !is_selected {
         return Ok(());
     }
+
     let name = project_of_namespace(new.namespace()).unwrap_or_default();
     // A missing project is reported when the tenant cluster is created.
     let Some(project) = find(backend.objects.api::<Project>(), name).await? else {
@@ -164,6 +165,7 @@ pub(in crate::kinds) async fn admit_tenant(
     if !is_selected && project.spec.placement_policy.is_none() && !project.spec.residency.is_bound() {
         return Ok(());
     }
+
     // Reading the project has brought the local replica up to date.
     let policies = backend
         .objects
@@ -177,15 +179,17 @@ pub(in crate::kinds) async fn admit_tenant(
     if rules.allowed_regions.is_none() && !project.spec.residency.is_bound() {
         return Ok(());
     }
+
     let clusters = backend.objects.api::<Cluster>().local().select(|_| true).await?;
     check_satisfiable(&rules, &project, &clusters).map_err(reject)?;
+
     let rules = rules.confined(&project, new);
     // A deleted tenant cluster cannot be edited. It comes back unschedulable, and can then be moved.
     let is_new = !written.is_update() && new.status.deletion.restores == 0;
-    match conflicting_request(&rules, new, &clusters).filter(|_| is_new) {
-        Some((field, problem)) => Err(errors::invalid_field(kind, new.name(), &field, &problem)),
-        None => Ok(()),
+    if is_new && let Some((field, problem)) = conflicting_request(&rules, new, &clusters) {
+        return Err(errors::invalid_field(kind, new.name(), &field, &problem));
     }
+    Ok(())
 }
 
 /// Fails if `rules` exclude every connected cluster that the project allows.
@@ -214,11 +218,13 @@ fn conflicting_request(
     let allowed = rules.allowed_regions.as_ref()?.join(", ");
     let problem =
         |value: &str| format!("{value:?}: the residency or placement policy allows only these regions: {allowed}");
+
     let host = &tenant.spec.cluster_ref.cluster;
     let is_excluded = |c: &Stored<Cluster>| c.metadata.name == *host && !rules.allows_region(&c.spec.region);
     if clusters.iter().any(is_excluded) {
         return Some(("spec.clusterRef.cluster".to_owned(), problem(host)));
     }
+
     let region = tenant.spec.settings.region.as_ref()?;
     (!rules.allows_region(region)).then(|| ("spec.region".to_owned(), problem(region)))
 }

@@ -46,28 +46,38 @@ pub(in crate::kinds) async fn admit_tenant(
     if change.written.is_update() || tenant.status.deletion.restores > 0 {
         return Ok(());
     }
+
     // The admission of the placement policy has brought the local replica up to date.
     let name = project_of_namespace(tenant.namespace()).unwrap_or_default();
     let project = find(objects.api::<Project>().local(), name).await?;
     let Some(project) = project.filter(|p| p.spec.residency.is_bound() || request != StoreRequest::default()) else {
         return Ok(());
     };
+
     let host = find(objects.api::<Cluster>().local(), &tenant.spec.cluster_ref.cluster).await?;
     let host = host.as_ref().filter(|host| project.spec.allows_cluster(host.name()));
     let requested = tenant.spec.settings.region.as_deref();
     let region = host.map(|host| host.spec.region.as_str()).or(requested);
+
     let all = allowed_groups(objects, &project).await?;
     let residency = &project.spec.residency;
     let groups = all.iter().collect();
     let chosen = StoreChoice { residency, groups }.choose(request, region.filter(|region| !region.is_empty()));
-    chosen.map(drop).map_err(|problem| {
-        let field = if request.group.is_empty() {
-            "spec.store"
-        } else {
-            "spec.storeGroup"
-        };
-        errors::invalid_field(&VIRTUAL_CLUSTER_INSTANCES, tenant.name(), field, &problem)
-    })
+    let Err(problem) = chosen else {
+        return Ok(());
+    };
+
+    let field = if request.group.is_empty() {
+        "spec.store"
+    } else {
+        "spec.storeGroup"
+    };
+    Err(errors::invalid_field(
+        &VIRTUAL_CLUSTER_INSTANCES,
+        tenant.name(),
+        field,
+        &problem,
+    ))
 }
 
 /// Returns the reason why `tenant`, which has no host, cannot have its data together with a host in `region`.
@@ -160,6 +170,7 @@ pub(super) async fn target_problem(
             "it already stores the tenant cluster; choose another store group".to_owned(),
         ));
     }
+
     let project = project_of_namespace(tenant.namespace()).unwrap_or_default();
     let objects = &context.backend.objects;
     let project = context.api::<Project>().get(project).await?;
@@ -173,6 +184,7 @@ pub(super) async fn target_problem(
         Ok(target) => target,
         Err(problem) => return Ok(Some(problem)),
     };
+
     let region = target
         .filter(|group| group.spec.is_regional())
         .map(|group| &group.spec.region);
@@ -182,6 +194,7 @@ pub(super) async fn target_problem(
     {
         return Ok(Some(format!("region {region} is drained; choose another group")));
     }
+
     if let Some(region) = region.filter(|region| **region != tenant.status.placement.region) {
         let mut moved = Box::new(tenant.clone());
         moved.status.store.region.clone_from(region);
@@ -189,15 +202,16 @@ pub(super) async fn target_problem(
             Ok(hosts) => hosts,
             Err(problem) => return Ok(Some(problem.0)),
         };
-        if !hosts
-            .iter()
-            .any(|h| h.region == *region && h.allowed && h.region_allowed && h.runtime_problem.is_none())
-        {
+        let can_follow = hosts.iter().any(|host| {
+            host.region == *region && host.allowed && host.region_allowed && host.runtime_problem.is_none()
+        });
+        if !can_follow {
             return Ok(Some(format!(
                 "the control plane cannot follow it to region {region}; choose another group"
             )));
         }
     }
+
     let state = context.inspector.tenants.describe(&tenant.metadata.uid).await?;
     let needed = state.bytes * SPACE_FACTOR;
     let mut servers = context.cluster_status.sampled_servers().await;
@@ -206,8 +220,12 @@ pub(super) async fn target_problem(
         .iter()
         .filter_map(|server| server.status.free_bytes)
         .any(|free| free < needed);
-    Ok(is_full.then(|| {
-        let needed = format_bytes(needed);
-        format!("each of its servers needs {needed} of free space; ask an administrator for more, or choose another")
-    }))
+    if !is_full {
+        return Ok(None);
+    }
+
+    let needed = format_bytes(needed);
+    Ok(Some(format!(
+        "each of its servers needs {needed} of free space; ask an administrator for more, or choose another"
+    )))
 }

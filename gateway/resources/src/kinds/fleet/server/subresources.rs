@@ -3,8 +3,8 @@
 
 use crate::cluster_status::MembershipError;
 use crate::context::Context;
-use crate::kinds::access::access_key::create::{create_join_token, invalid};
-use crate::request::SpecialRequest;
+use crate::kinds::access::access_key::create::create_join_token;
+use crate::request::{SpecialRequest, invalid};
 use crate::request_schemas::Empty;
 use hanse_api::access::Principal;
 use hanse_api::fleet::{RevokedKey, Server};
@@ -48,6 +48,7 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
         );
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
+
     let (kind, status) = match request.info.subresource.as_str() {
         "keyrotation" => {
             request.spec::<Empty>()?;
@@ -95,6 +96,7 @@ async fn rotate_keys(context: &Context, principal: &Principal, name: &str) -> Ap
         let message = format!("a key rotation applies to all removed servers; use the name {REMOVED_SERVERS:?}");
         return Err(Box::new(Status::new(Reason::NotFound, message)));
     }
+
     let objects = &context.backend.objects;
     let mut ops = Vec::new();
     for mut key in objects.api::<RevokedKey>().list().await? {
@@ -103,6 +105,7 @@ async fn rotate_keys(context: &Context, principal: &Principal, name: &str) -> Ap
             ops.push(key.update()?);
         }
     }
+
     let count = ops.len();
     if count > 0 && !objects.is_dry_run() {
         // Changes of revoked keys have no audit events of their own.

@@ -45,21 +45,25 @@ pub(crate) struct PodArgs {
 
 /// Prepares the pod's volume, and returns the configuration with which to run the server.
 pub(super) async fn prepare(app: &App, args: &PodArgs) -> Result<Option<PathBuf>> {
-    files::create_dir(Path::new(DIR), true)?;
+    files::create_private_dir(Path::new(DIR))?;
     remove_group_access().map_err(|e| Error::io("set permissions in", Path::new(DIR), &e))?;
+
     if args.maintenance {
         app.output
             .note("the server is stopped until the value maintenance is false");
         return signal::shutdown_signal().await.map(|()| None);
     }
+
     let release: Release = serde_json::from_str(&files::read_required(Path::new(RELEASE_FILE))?)
         .map_err(|e| Error::usage(format!("{RELEASE_FILE}: {e}")).with_hint("use the chart of the image's version"))?;
     let dir = ServerDir::new(Path::new(DIR))?;
     let records = Records::connect(app, &release.name)?;
+
     let path = dir.config();
     if files::read(&path)?.is_none() {
         set_up(app, &release, args.index, &records).await?;
     }
+
     let current: ServerConfig = load(&path).map_err(|e| Error::usage(e.to_string()))?;
     let mut config = release.configure(args.index, &current)?;
     if args.index == 0 {
@@ -74,6 +78,7 @@ pub(super) async fn prepare(app: &App, args: &PodArgs) -> Result<Option<PathBuf>
             Err(error) => return Err(error),
         }
     }
+
     let text =
         toml::to_string(&config).map_err(|e| Error::failed(format!("cannot serialize the configuration: {e}")))?;
     let text = format!("# Written at each start, from the values of the chart.\n{text}");
@@ -97,6 +102,7 @@ async fn set_up(app: &App, release: &Release, index: usize, records: &Records<'_
         DIR,
         "--start",
     ];
+
     let uid = &release.initial_namespace_uid;
     let namespace = if records.has_installation().await? {
         NamespaceState::Installed
@@ -105,6 +111,7 @@ async fn set_up(app: &App, release: &Release, index: usize, records: &Records<'_
     } else {
         NamespaceState::Other
     };
+
     match release.setup(index, Path::new(&token).exists(), namespace)? {
         Setup::Join => {
             let args: JoinArgs = parse(&shared, &[&release.join_url, "--token-file", &token])?;
@@ -134,12 +141,14 @@ fn parse<T: Args>(shared: &[&str], own: &[&str]) -> Result<T> {
 async fn write_records(release: &Release, dir: &ServerDir, records: &Records<'_>) -> Result<Option<BootstrapCluster>> {
     let ca = files::read_required(&dir.ca())?;
     records.write_installation(&ca).await?;
+
     let admin_key = files::read(&dir.admin_key())?;
     let cluster = match &release.local_cluster {
         // The key exists only in a new installation, in which a token of an earlier one is useless.
         Some(name) => records.local_cluster(name, &ca, admin_key.is_some()).await?,
         None => None,
     };
+
     if let Some(key) = admin_key {
         records.write_admin_key(key.trim()).await?;
         files::remove(&dir.admin_key())?;

@@ -71,30 +71,36 @@ impl Release {
     pub(super) fn setup(&self, index: usize, has_token: bool, namespace: NamespaceState) -> Result<Setup> {
         let name = self.server_name(index);
         if has_token {
-            Ok(Setup::Join)
-        } else if index > 0 || self.region != self.initial_region {
+            return Ok(Setup::Join);
+        }
+
+        if index > 0 || self.region != self.initial_region {
             let message = format!("{name} has no data and no join token, and is not the first server of initialRegion");
-            Err(Error::usage(message).with_hint(self.join_hint(index)))
-        } else if namespace == NamespaceState::Installed {
-            let message = format!(
-                "the volume of {name} is empty, but the ConfigMap {INSTALLATION} records an installation; refusing to \
-                 create a second one"
-            );
-            let hint = format!(
-                "restore the volume, or run `hanse server remove {name}` and {}. Delete the ConfigMap only if that \
-                 installation is gone for good",
-                self.join_hint(index)
-            );
-            Err(Error::new(ErrorClass::Conflict, message).with_hint(hint))
-        } else if namespace == NamespaceState::Other {
-            let message = format!("{name} has no data, and initialNamespaceUID is not the UID of its namespace");
-            let hint = format!(
-                "to join, {}. Only if no region has an installation, set that value to the namespace's UID",
-                self.join_hint(index)
-            );
-            Err(Error::usage(message).with_hint(hint))
-        } else {
-            Ok(Setup::Init)
+            return Err(Error::usage(message).with_hint(self.join_hint(index)));
+        }
+
+        match namespace {
+            NamespaceState::Initial => Ok(Setup::Init),
+            NamespaceState::Installed => {
+                let message = format!(
+                    "the volume of {name} is empty, but the ConfigMap {INSTALLATION} records an installation; refusing \
+                     to create a second one"
+                );
+                let hint = format!(
+                    "restore the volume, or run `hanse server remove {name}` and {}. Delete the ConfigMap only if that \
+                     installation is gone for good",
+                    self.join_hint(index)
+                );
+                Err(Error::new(ErrorClass::Conflict, message).with_hint(hint))
+            }
+            NamespaceState::Other => {
+                let message = format!("{name} has no data, and initialNamespaceUID is not the UID of its namespace");
+                let hint = format!(
+                    "to join, {}. Only if no region has an installation, set that value to the namespace's UID",
+                    self.join_hint(index)
+                );
+                Err(Error::usage(message).with_hint(hint))
+            }
         }
     }
 
@@ -124,38 +130,42 @@ impl Release {
         let address = self.address(index)?;
         let own = current.own_member().and_then(|member| member.raft.rsplit_once(':'));
         let (current_address, _port) = own.unwrap_or_default();
-        if (current.name.as_str(), current_address) != (name.as_str(), address) {
+        if current.name != name || current_address != address {
             let message = format!(
                 "the volume belongs to {} at {current_address}, but the values describe {name} at {address}",
                 current.name
             );
             return Err(Error::usage(message).with_hint("restore the previous values of region and addresses"));
         }
+
         let document = serde_json::to_value(current).map_err(invalid_config)?;
         let mut settings = self.config.clone();
-        settings.extend(
-            GENERATED
-                .into_iter()
-                .filter_map(|key| Some((key.to_owned(), document.get(key)?.clone()))),
-        );
-        for (section, key, value) in [
-            ("gateway", "external_url", json!(self.external_url)),
-            ("gateway", "listen", json!(current.gateway.listen)),
-            ("tunnel", "listen", json!(current.tunnel.listen)),
-            ("raft", "listen", json!(current.raft.listen)),
-            (
-                "raft",
-                "initial_cluster_state",
-                json!(current.raft.initial_cluster_state),
-            ),
-        ] {
+        for key in GENERATED {
+            if let Some(value) = document.get(key) {
+                settings.insert(key.to_owned(), value.clone());
+            }
+        }
+
+        let mut set = |section: &str, key: &str, value: Value| -> Result<()> {
             let fields = settings.entry(section).or_insert(json!({})).as_object_mut();
             let fields = fields.ok_or_else(|| invalid_config(format!("{section} must be a map")))?;
             fields.insert(key.to_owned(), value);
-        }
+            Ok(())
+        };
+        set("gateway", "external_url", json!(self.external_url))?;
+        set("gateway", "listen", json!(current.gateway.listen))?;
+        set("tunnel", "listen", json!(current.tunnel.listen))?;
+        set("raft", "listen", json!(current.raft.listen))?;
+        set(
+            "raft",
+            "initial_cluster_state",
+            json!(current.raft.initial_cluster_state),
+        )?;
+
         let mut config: ServerConfig = serde_json::from_value(settings.into()).map_err(invalid_config)?;
         let public = |file: &str| self.public_certificate.then(|| Path::new(TLS_DIR).join(file));
-        (config.tls.public_cert, config.tls.public_key) = (public("tls.crt"), public("tls.key"));
+        config.tls.public_cert = public("tls.crt");
+        config.tls.public_key = public("tls.key");
         Ok(config)
     }
 }
