@@ -1,7 +1,7 @@
 //! The built web UI, `web/dist`, embedded as a table of files. `cargo xtask web` builds it.
 //!
 //! Only the binary depends on this crate, so a change of the UI recompiles nothing else. See
-//! `docs/design/0041-web-ui.md`.
+//! `docs/design/management-api.md#the-web-ui`.
 
 /// The files of `dist`, as `build.rs` has listed them. Empty if the UI was not built.
 static BUILT: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/files.rs"));

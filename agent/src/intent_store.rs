@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 /// Maximum size of an intent, in bytes.
 pub const MAX_INTENT_BYTES: usize = hanse_tunnel::frame::INTENT_MAX;
-/// Amount by which a restore or a recovery raises the store's revision (docs/design/0011-backup.md).
+/// Amount by which a restore or a recovery raises the store's revision (docs/design/backups.md).
 pub const RESTORE_GAP: i64 = 1_000_000_000;
 
 /// Outcome of [`IntentStore::accept`].

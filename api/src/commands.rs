@@ -1,4 +1,4 @@
-//! Commands: subresources that change only the status of their object (docs/design/0079-commands.md).
+//! Commands: subresources that change only the status of their object (docs/design/management-api.md#commands).
 //!
 //! Each type here is the `spec` of one command's request. If a controller does the work, the command raises a number
 //! in the status, and the controller records that number with the result.

@@ -7,7 +7,7 @@
 //! - A customer gets at most half of the CPUs, and waiting customers take turns.
 //! - Long polls are charged to the customer's budget. While that is spent, the customer's new work is rejected.
 //!
-//! The state belongs to the process, as its CPUs do. See `docs/design/0020-flow-control.md`.
+//! The state belongs to the process, as its CPUs do. See `docs/design/fair-shares.md`.
 
 use crate::simulation::simulator;
 use parking_lot::Mutex;
@@ -22,7 +22,7 @@ use tracing::Instrument;
 /// Stack size of the threads of servers and agents, in bytes. The fuzz suite runs the parsers in a quarter of it.
 pub const STACK_BYTES: usize = 8 << 20;
 /// Tokio's `event_interval` for a server: the number of tasks between two polls for I/O. See
-/// `docs/design/0020-flow-control.md`.
+/// `docs/design/fair-shares.md`.
 pub const EVENT_INTERVAL: u32 = 8;
 /// CPU time of one poll that is not charged. Ordinary input needs less.
 const FREE_TIME: Duration = Duration::from_millis(20);

@@ -1,4 +1,4 @@
-//! The version of all stored and wire formats (docs/design/0052-upgrades.md).
+//! The version of all stored and wire formats (docs/design/servers.md#upgrades).
 //!
 //! Data directories, backups and the greetings of peers carry it. A build refuses any other version before it reads or
 //! changes anything else. Changes that a rolling upgrade must survive use the store's feature levels instead.

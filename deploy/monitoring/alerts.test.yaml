@@ -15,7 +15,7 @@ tests:
           - exp_labels: {severity: warning, instance: a, job: hanse-server}
             exp_annotations:
               summary: Prometheus cannot scrape the hanse-server at a.
-              runbook_url: docs/guides/alerts.md#hansetargetdown
+              runbook_url: docs/reference/alerts.md#hansetargetdown
   - interval: 1m
     input_series:
       - series: 'up{instance="a",job="hanse-server"}'
@@ -29,7 +29,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: Prometheus scrapes no Hanse server.
-              runbook_url: docs/guides/alerts.md#hanseserversmissing
+              runbook_url: docs/reference/alerts.md#hanseserversmissing
   - interval: 1m
     input_series:
       - series: 'process_start_time_seconds{instance="a",job="hanse-server"}'
@@ -42,7 +42,7 @@ tests:
           - exp_labels: {severity: warning, instance: a, job: hanse-server}
             exp_annotations:
               summary: The hanse-server at a keeps restarting.
-              runbook_url: docs/guides/alerts.md#hanseprocessrestarting
+              runbook_url: docs/reference/alerts.md#hanseprocessrestarting
   - interval: 1m
     input_series:
       - series: 'hanse_server_differing_settings{instance="a"}'
@@ -56,7 +56,7 @@ tests:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
               summary: Shared settings of a differ from those of the other servers.
-              runbook_url: docs/guides/alerts.md#hansesettingsdiffer
+              runbook_url: docs/reference/alerts.md#hansesettingsdiffer
   - interval: 1m
     input_series:
       - series: 'hanse_certificate_expiry_timestamp_seconds{role="public",name="eu-1"}'
@@ -70,7 +70,7 @@ tests:
           - exp_labels: {severity: critical, role: public, name: eu-1}
             exp_annotations:
               summary: The public certificate of eu-1 expires within 14 days.
-              runbook_url: docs/guides/alerts.md#hansecertificateexpiring
+              runbook_url: docs/reference/alerts.md#hansecertificateexpiring
   - interval: 1m
     input_series:
       - series: 'hanse_certificate_expiry_timestamp_seconds{role="ca"}'
@@ -84,7 +84,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: The CA of the installation expires within 180 days.
-              runbook_url: docs/guides/alerts.md#hansecaexpiring
+              runbook_url: docs/reference/alerts.md#hansecaexpiring
   - interval: 1m
     input_series:
       - series: 'hanse_tenant_ca_expiry_timestamp_seconds{instance="a",project="shop",tenant="dev"}'
@@ -97,7 +97,7 @@ tests:
           - exp_labels: {severity: warning, project: shop, tenant: dev}
             exp_annotations:
               summary: The CA of tenant cluster shop/dev expires within 180 days.
-              runbook_url: docs/guides/alerts.md#hansetenantcaexpiring
+              runbook_url: docs/reference/alerts.md#hansetenantcaexpiring
   - interval: 1m
     input_series:
       - series: 'etcd_server_has_leader{instance="a",job="hanse-server",group="tenants"}'
@@ -113,7 +113,7 @@ tests:
           - exp_labels: {severity: critical, instance: a, group: tenants}
             exp_annotations:
               summary: a has no leader of the tenants group.
-              runbook_url: docs/guides/alerts.md#hansenoleader
+              runbook_url: docs/reference/alerts.md#hansenoleader
   - interval: 1m
     input_series:
       - series: 'hanse_raft_peer_up{instance="a",peer="us-1"}'
@@ -129,7 +129,7 @@ tests:
           - exp_labels: {severity: warning, peer: us-1}
             exp_annotations:
               summary: At least one server cannot reach the server us-1.
-              runbook_url: docs/guides/alerts.md#hansepeerunreachable
+              runbook_url: docs/reference/alerts.md#hansepeerunreachable
   - interval: 1m
     input_series:
       - {series: 'hanse_raft_voters{instance="a",group="management"}', values: 3+0x41}
@@ -147,7 +147,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: A Raft group cannot tolerate the loss of another server.
-              runbook_url: docs/guides/alerts.md#hansequorumatrisk
+              runbook_url: docs/reference/alerts.md#hansequorumatrisk
   - interval: 1m
     input_series:
       - series: 'etcd_server_leader_changes_seen_total{instance="a",job="hanse-server",group="tenants"}'
@@ -161,7 +161,7 @@ tests:
           - exp_labels: {severity: warning, group: tenants}
             exp_annotations:
               summary: The tenants group keeps changing its leader.
-              runbook_url: docs/guides/alerts.md#hansefrequentleaderchanges
+              runbook_url: docs/reference/alerts.md#hansefrequentleaderchanges
   - interval: 1m
     input_series:
       - series: 'etcd_server_proposals_applied_total{instance="a",job="hanse-server",group="tenants"}'
@@ -177,7 +177,7 @@ tests:
           - exp_labels: {severity: warning, instance: a, group: tenants, job: hanse-server}
             exp_annotations:
               summary: a is more than a minute behind in the tenants group.
-              runbook_url: docs/guides/alerts.md#hansereplicalagging
+              runbook_url: docs/reference/alerts.md#hansereplicalagging
   - interval: 1m
     input_series:
       - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="a",job="hanse-server",le="0.008"}'
@@ -195,7 +195,7 @@ tests:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
               summary: The 99th percentile of fsync on a is above 250 ms.
-              runbook_url: docs/guides/alerts.md#hanseslowdisk
+              runbook_url: docs/reference/alerts.md#hanseslowdisk
   - interval: 1m
     input_series:
       - series: 'hanse_store_disk_free_bytes{instance="a"}'
@@ -209,7 +209,7 @@ tests:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
               summary: a has less than 2 GiB of free disk space.
-              runbook_url: docs/guides/alerts.md#hansediskspacelow
+              runbook_url: docs/reference/alerts.md#hansediskspacelow
   - interval: 1m
     input_series:
       - series: 'hanse_store_disk_rejecting_writes{instance="a"}'
@@ -223,7 +223,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: Tenant clusters cannot write, because no majority has enough disk space.
-              runbook_url: docs/guides/alerts.md#hansestorerejectingwrites
+              runbook_url: docs/reference/alerts.md#hansestorerejectingwrites
   - interval: 1m
     input_series:
       - series: 'hanse_store_migrations_stalled{instance="a"}'
@@ -238,7 +238,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: A move to another store group has been stuck for 10 minutes.
-              runbook_url: docs/guides/alerts.md#hansestoremovestuck
+              runbook_url: docs/reference/alerts.md#hansestoremovestuck
   - interval: 1m
     input_series:
       - series: 'hanse_gateway_requests_total{route="management",code="200"}'
@@ -256,7 +256,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: More than 5% of the requests to the management API fail.
-              runbook_url: docs/guides/alerts.md#hanseapierrors
+              runbook_url: docs/reference/alerts.md#hanseapierrors
   - interval: 1m
     input_series:
       - series: 'hanse_gateway_request_duration_seconds_bucket{route="management",le="0.1"}'
@@ -274,7 +274,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: The 99th percentile of requests to the management API is above 2 s.
-              runbook_url: docs/guides/alerts.md#hanseapislow
+              runbook_url: docs/reference/alerts.md#hanseapislow
   - interval: 1m
     input_series:
       - series: 'hanse_audit_sink_lag_seconds{sink="siem"}'
@@ -288,7 +288,7 @@ tests:
           - exp_labels: {severity: warning, sink: siem}
             exp_annotations:
               summary: The audit sink siem is more than ten minutes behind.
-              runbook_url: docs/guides/alerts.md#hanseauditsinklagging
+              runbook_url: docs/reference/alerts.md#hanseauditsinklagging
   - interval: 1m
     input_series:
       - series: 'hanse_cluster_online{agent="us",instance="a"}'
@@ -309,7 +309,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: A region with regional tenant clusters is cut off.
-              runbook_url: docs/guides/alerts.md#hanseregioncutoff
+              runbook_url: docs/reference/alerts.md#hanseregioncutoff
       - {alertname: HanseAgentOffline, eval_time: 15m, exp_alerts: []}
       - {alertname: HanseAgentOffline, eval_time: 20m, exp_alerts: []}
       - alertname: HanseAgentOffline
@@ -318,7 +318,7 @@ tests:
           - exp_labels: {severity: warning, agent: us}
             exp_annotations:
               summary: The agent of the connected cluster us is offline.
-              runbook_url: docs/guides/alerts.md#hanseagentoffline
+              runbook_url: docs/reference/alerts.md#hanseagentoffline
   - interval: 1m
     input_series:
       - series: 'hanse_agent_store_calls_total{instance="a",result="success"}'
@@ -334,7 +334,7 @@ tests:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
               summary: More than 5% of the store calls of the agent at a fail.
-              runbook_url: docs/guides/alerts.md#hanseagentstorecallsfailing
+              runbook_url: docs/reference/alerts.md#hanseagentstorecallsfailing
   - interval: 1m
     input_series:
       - series: 'hanse_controller_failing_keys{instance="a",controller="sleep",lease="eu"}'
@@ -348,7 +348,7 @@ tests:
           - exp_labels: {severity: warning, controller: sleep, lease: eu}
             exp_annotations:
               summary: The controller sleep of the lease eu keeps failing.
-              runbook_url: docs/guides/alerts.md#hansecontrollerfailing
+              runbook_url: docs/reference/alerts.md#hansecontrollerfailing
   - interval: 1m
     input_series:
       - series: 'hanse_tenants{phase="Failed",instance="a"}'
@@ -368,7 +368,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: Tenant clusters are in the phase Failed.
-              runbook_url: docs/guides/alerts.md#hansetenantsfailed
+              runbook_url: docs/reference/alerts.md#hansetenantsfailed
   - interval: 1m
     input_series:
       - series: 'hanse_tenants{phase="Pending",instance="a"}'
@@ -388,7 +388,7 @@ tests:
           - exp_labels: {severity: info}
             exp_annotations:
               summary: There have been pending tenant clusters for 30 minutes.
-              runbook_url: docs/guides/alerts.md#hansetenantspending
+              runbook_url: docs/reference/alerts.md#hansetenantspending
   - interval: 1m
     input_series:
       - series: 'hanse_tenant_store_pressure{reason="StoreNearlyFull",instance="a"}'
@@ -406,7 +406,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: Tenant clusters use more than 80% of a store limit.
-              runbook_url: docs/guides/alerts.md#hansetenantstorenearlyfull
+              runbook_url: docs/reference/alerts.md#hansetenantstorenearlyfull
   - interval: 1m
     input_series:
       - series: 'hanse_tenant_store_pressure{reason="StoreFull",instance="a"}'
@@ -424,7 +424,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: The stores of tenant clusters are full, and reject new objects.
-              runbook_url: docs/guides/alerts.md#hansetenantstorefull
+              runbook_url: docs/reference/alerts.md#hansetenantstorefull
   - interval: 1m
     input_series:
       - series: 'hanse_tenant_wake_duration_seconds_bucket{le="60"}'
@@ -442,7 +442,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: More than 10% of wakes take longer than a minute.
-              runbook_url: docs/guides/alerts.md#hanseslowwakes
+              runbook_url: docs/reference/alerts.md#hanseslowwakes
   - interval: 1m
     input_series:
       - series: 'hanse_tenant_host_changes_total{reason="failover"}'
@@ -457,7 +457,7 @@ tests:
           - exp_labels: {severity: info}
             exp_annotations:
               summary: Tenant clusters have failed over to another host.
-              runbook_url: docs/guides/alerts.md#hansetenantsfailedover
+              runbook_url: docs/reference/alerts.md#hansetenantsfailedover
   - interval: 1m
     input_series:
       - series: 'hanse_tenant_moves_blocked{instance="a"}'
@@ -477,7 +477,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: Tenant clusters cannot move to another host.
-              runbook_url: docs/guides/alerts.md#hansefailoverblocked
+              runbook_url: docs/reference/alerts.md#hansefailoverblocked
   - interval: 1m
     input_series:
       - series: 'hanse_failover_suspended{instance="a"}'
@@ -495,7 +495,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: Failover is suspended, because more than half of the agents are unreachable.
-              runbook_url: docs/guides/alerts.md#hansefailoversuspended
+              runbook_url: docs/reference/alerts.md#hansefailoversuspended
   - interval: 1m
     input_series:
       - series: 'hanse_node_claim_oldest_unready_age_seconds{instance="a"}'
@@ -515,7 +515,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: A node claim is still provisioning or joining after 30 minutes.
-              runbook_url: docs/guides/alerts.md#hansenodeclaimstuck
+              runbook_url: docs/reference/alerts.md#hansenodeclaimstuck
   - interval: 1m
     input_series:
       - series: 'hanse_node_provider_calls_total{provider="aws",result="failed"}'
@@ -531,7 +531,7 @@ tests:
           - exp_labels: {severity: warning, provider: aws}
             exp_annotations:
               summary: Most calls to the node provider aws fail.
-              runbook_url: docs/guides/alerts.md#hansenodeproviderfailing
+              runbook_url: docs/reference/alerts.md#hansenodeproviderfailing
   - interval: 1m
     input_series:
       - series: 'hanse_gpus_used{instance="a",model="h100"}'
@@ -549,7 +549,7 @@ tests:
           - exp_labels: {severity: info, model: h100}
             exp_annotations:
               summary: Pods request less than half of the allocated h100 GPUs.
-              runbook_url: docs/guides/alerts.md#hansegpusidle
+              runbook_url: docs/reference/alerts.md#hansegpusidle
   - interval: 1m
     input_series:
       - series: 'hanse_snapshot_schedules_failing{storage="installation"}'
@@ -565,7 +565,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: Scheduled snapshots to the storage of the installation fail.
-              runbook_url: docs/guides/alerts.md#hansesnapshotschedulefailing
+              runbook_url: docs/reference/alerts.md#hansesnapshotschedulefailing
   - interval: 1m
     input_series:
       - series: 'hanse_snapshot_schedules_failing{storage="project"}'
@@ -579,7 +579,7 @@ tests:
           - exp_labels: {severity: info}
             exp_annotations:
               summary: Scheduled snapshots to the bucket of a project fail.
-              runbook_url: docs/guides/alerts.md#hanseprojectsnapshotschedulefailing
+              runbook_url: docs/reference/alerts.md#hanseprojectsnapshotschedulefailing
   - interval: 1m
     input_series:
       - series: 'hanse_orphaned_tenants{instance="a"}'
@@ -592,7 +592,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: The data of a tenant cluster has lost its owner.
-              runbook_url: docs/guides/alerts.md#hansetenantdataorphaned
+              runbook_url: docs/reference/alerts.md#hansetenantdataorphaned
   - interval: 1m
     input_series:
       - series: 'hanse_restores_in_progress{instance="a"}'
@@ -606,7 +606,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: Restores of snapshots have been in progress for an hour.
-              runbook_url: docs/guides/alerts.md#hanserestorestuck
+              runbook_url: docs/reference/alerts.md#hanserestorestuck
   - interval: 1m
     input_series:
       - series: 'hanse_backup_failing{instance="a"}'
@@ -626,7 +626,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: The scheduled backup of the installation fails.
-              runbook_url: docs/guides/alerts.md#hansebackupfailing
+              runbook_url: docs/reference/alerts.md#hansebackupfailing
   - interval: 1m
     input_series:
       - series: 'hanse_backup_next_timestamp_seconds{instance="a"}'
@@ -640,7 +640,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: The scheduled backup of the installation is more than two hours late.
-              runbook_url: docs/guides/alerts.md#hansebackupoverdue
+              runbook_url: docs/reference/alerts.md#hansebackupoverdue
   - interval: 1m
     input_series:
       - series: 'hanse_usage_metered_until_seconds{instance="a"}'
@@ -656,7 +656,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: Usage has not been metered for several minutes.
-              runbook_url: docs/guides/alerts.md#hanseusagemeteringstalled
+              runbook_url: docs/reference/alerts.md#hanseusagemeteringstalled
   - interval: 1m
     input_series:
       - series: 'hanse_usage_history_gaps_total{instance="a"}'
@@ -669,7 +669,7 @@ tests:
           - exp_labels: {severity: info}
             exp_annotations:
               summary: The usage of an interval could not be metered exactly.
-              runbook_url: docs/guides/alerts.md#hanseusagehistorygap
+              runbook_url: docs/reference/alerts.md#hanseusagehistorygap
   - interval: 1m
     input_series:
       - series: 'hanse_webhook_events_pending{scope="platform"}'
@@ -685,7 +685,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: Events for platform webhooks have been pending for 30 minutes.
-              runbook_url: docs/guides/alerts.md#hansewebhookbacklog
+              runbook_url: docs/reference/alerts.md#hansewebhookbacklog
   - interval: 1m
     input_series:
       - series: 'hanse_webhook_events_dropped_total{scope="project"}'
@@ -698,4 +698,4 @@ tests:
           - exp_labels: {severity: warning, scope: project}
             exp_annotations:
               summary: Events for project webhooks were dropped.
-              runbook_url: docs/guides/alerts.md#hansewebhookeventsdropped
+              runbook_url: docs/reference/alerts.md#hansewebhookeventsdropped

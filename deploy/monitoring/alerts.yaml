@@ -1,4 +1,4 @@
-# Alerts for one installation. Each has an entry in docs/guides/alerts.md and a test in alerts.test.yaml.
+# Alerts for one installation. Each has an entry in docs/reference/alerts.md and a test in alerts.test.yaml.
 #
 # Every server exports the gauges that describe the whole installation. Rules take their maximum over the servers whose
 # replica is current, so that nothing is counted twice and a server that is cut off is ignored.
@@ -13,48 +13,48 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus cannot scrape the {{ $labels.job }} at {{ $labels.instance }}."
-          runbook_url: docs/guides/alerts.md#hansetargetdown
+          runbook_url: docs/reference/alerts.md#hansetargetdown
       - alert: HanseServersMissing
         expr: (sum(up{job="hanse-server"}) or vector(0)) == 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "Prometheus scrapes no Hanse server."
-          runbook_url: docs/guides/alerts.md#hanseserversmissing
+          runbook_url: docs/reference/alerts.md#hanseserversmissing
       - alert: HanseProcessRestarting
         expr: changes(process_start_time_seconds{job=~"hanse-server|hanse-agent"}[30m]) > 3
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.job }} at {{ $labels.instance }} keeps restarting."
-          runbook_url: docs/guides/alerts.md#hanseprocessrestarting
+          runbook_url: docs/reference/alerts.md#hanseprocessrestarting
       - alert: HanseSettingsDiffer
         expr: hanse_server_differing_settings > 0
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: "Shared settings of {{ $labels.instance }} differ from those of the other servers."
-          runbook_url: docs/guides/alerts.md#hansesettingsdiffer
+          runbook_url: docs/reference/alerts.md#hansesettingsdiffer
       - alert: HanseCertificateExpiring
         expr: (min by (role, name) (hanse_certificate_expiry_timestamp_seconds) - time()) / 86400 < 14
         for: 15m
         labels: {severity: critical}
         annotations:
           summary: "The {{ $labels.role }} certificate of {{ $labels.name }} expires within 14 days."
-          runbook_url: docs/guides/alerts.md#hansecertificateexpiring
+          runbook_url: docs/reference/alerts.md#hansecertificateexpiring
       - alert: HanseCAExpiring
         expr: (min(hanse_certificate_expiry_timestamp_seconds{role="ca"}) - time()) / 86400 < 180
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "The CA of the installation expires within 180 days."
-          runbook_url: docs/guides/alerts.md#hansecaexpiring
+          runbook_url: docs/reference/alerts.md#hansecaexpiring
       - alert: HanseTenantCAExpiring
         expr: (min by (project, tenant) (hanse_tenant_ca_expiry_timestamp_seconds) - time()) / 86400 < 180
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "The CA of tenant cluster {{ $labels.project }}/{{ $labels.tenant }} expires within 180 days."
-          runbook_url: docs/guides/alerts.md#hansetenantcaexpiring
+          runbook_url: docs/reference/alerts.md#hansetenantcaexpiring
   - name: hanse-store
     rules:
       - alert: HanseNoLeader
@@ -63,28 +63,28 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has no leader of the {{ $labels.group }} group."
-          runbook_url: docs/guides/alerts.md#hansenoleader
+          runbook_url: docs/reference/alerts.md#hansenoleader
       - alert: HansePeerUnreachable
         expr: min by (peer) (hanse_raft_peer_up) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "At least one server cannot reach the server {{ $labels.peer }}."
-          runbook_url: docs/guides/alerts.md#hansepeerunreachable
+          runbook_url: docs/reference/alerts.md#hansepeerunreachable
       - alert: HanseQuorumAtRisk
         expr: min(max by (group) (hanse_raft_reachable_voters - floor((hanse_raft_voters > 2) / 2) - 1)) <= 0
         for: 15m
         labels: {severity: critical}
         annotations:
           summary: "A Raft group cannot tolerate the loss of another server."
-          runbook_url: docs/guides/alerts.md#hansequorumatrisk
+          runbook_url: docs/reference/alerts.md#hansequorumatrisk
       - alert: HanseFrequentLeaderChanges
         expr: max by (group) (increase(etcd_server_leader_changes_seen_total{job="hanse-server"}[15m])) > 5
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.group }} group keeps changing its leader."
-          runbook_url: docs/guides/alerts.md#hansefrequentleaderchanges
+          runbook_url: docs/reference/alerts.md#hansefrequentleaderchanges
       - alert: HanseReplicaLagging
         expr: >-
           max by (group) (etcd_server_proposals_applied_total{job="hanse-server"} offset 1m)
@@ -93,7 +93,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is more than a minute behind in the {{ $labels.group }} group."
-          runbook_url: docs/guides/alerts.md#hansereplicalagging
+          runbook_url: docs/reference/alerts.md#hansereplicalagging
       - alert: HanseSlowDisk
         expr: >-
           histogram_quantile(0.99,
@@ -102,28 +102,28 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The 99th percentile of fsync on {{ $labels.instance }} is above 250 ms."
-          runbook_url: docs/guides/alerts.md#hanseslowdisk
+          runbook_url: docs/reference/alerts.md#hanseslowdisk
       - alert: HanseDiskSpaceLow
         expr: hanse_store_disk_free_bytes / 2^30 < 2
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has less than 2 GiB of free disk space."
-          runbook_url: docs/guides/alerts.md#hansediskspacelow
+          runbook_url: docs/reference/alerts.md#hansediskspacelow
       - alert: HanseStoreRejectingWrites
         expr: max(hanse_store_disk_rejecting_writes) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Tenant clusters cannot write, because no majority has enough disk space."
-          runbook_url: docs/guides/alerts.md#hansestorerejectingwrites
+          runbook_url: docs/reference/alerts.md#hansestorerejectingwrites
       - alert: HanseStoreMoveStuck
         expr: max(hanse_store_migrations_stalled and on (instance) hanse_gateway_replica_age_seconds < 15) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "A move to another store group has been stuck for 10 minutes."
-          runbook_url: docs/guides/alerts.md#hansestoremovestuck
+          runbook_url: docs/reference/alerts.md#hansestoremovestuck
   - name: hanse-gateway
     rules:
       - alert: HanseAPIErrors
@@ -134,7 +134,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "More than 5% of the requests to the management API fail."
-          runbook_url: docs/guides/alerts.md#hanseapierrors
+          runbook_url: docs/reference/alerts.md#hanseapierrors
       - alert: HanseAPISlow
         expr: >-
           histogram_quantile(0.99,
@@ -143,14 +143,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The 99th percentile of requests to the management API is above 2 s."
-          runbook_url: docs/guides/alerts.md#hanseapislow
+          runbook_url: docs/reference/alerts.md#hanseapislow
       - alert: HanseAuditSinkLagging
         expr: max by (sink) (hanse_audit_sink_lag_seconds) > 600
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The audit sink {{ $labels.sink }} is more than ten minutes behind."
-          runbook_url: docs/guides/alerts.md#hanseauditsinklagging
+          runbook_url: docs/reference/alerts.md#hanseauditsinklagging
   - name: hanse-tenants
     rules:
       - alert: HanseRegionCutOff
@@ -159,14 +159,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: A region with regional tenant clusters is cut off.
-          runbook_url: docs/guides/alerts.md#hanseregioncutoff
+          runbook_url: docs/reference/alerts.md#hanseregioncutoff
       - alert: HanseAgentOffline
         expr: max by (agent) (hanse_cluster_online and on (instance) hanse_gateway_replica_age_seconds < 15) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The agent of the connected cluster {{ $labels.agent }} is offline."
-          runbook_url: docs/guides/alerts.md#hanseagentoffline
+          runbook_url: docs/reference/alerts.md#hanseagentoffline
       - alert: HanseAgentStoreCallsFailing
         expr: >-
           sum by (instance) (rate(hanse_agent_store_calls_total{result="failure"}[5m]))
@@ -175,28 +175,28 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 5% of the store calls of the agent at {{ $labels.instance }} fail."
-          runbook_url: docs/guides/alerts.md#hanseagentstorecallsfailing
+          runbook_url: docs/reference/alerts.md#hanseagentstorecallsfailing
       - alert: HanseControllerFailing
         expr: sum by (controller, lease) (hanse_controller_failing_keys) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "The controller {{ $labels.controller }} of the lease {{ $labels.lease }} keeps failing."
-          runbook_url: docs/guides/alerts.md#hansecontrollerfailing
+          runbook_url: docs/reference/alerts.md#hansecontrollerfailing
       - alert: HanseTenantsFailed
         expr: max(hanse_tenants{phase="Failed"} and on (instance) hanse_gateway_replica_age_seconds < 15) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "Tenant clusters are in the phase Failed."
-          runbook_url: docs/guides/alerts.md#hansetenantsfailed
+          runbook_url: docs/reference/alerts.md#hansetenantsfailed
       - alert: HanseTenantsPending
         expr: max(hanse_tenants{phase="Pending"} and on (instance) hanse_gateway_replica_age_seconds < 15) > 0
         for: 30m
         labels: {severity: info}
         annotations:
           summary: "There have been pending tenant clusters for 30 minutes."
-          runbook_url: docs/guides/alerts.md#hansetenantspending
+          runbook_url: docs/reference/alerts.md#hansetenantspending
       - alert: HanseTenantStoreNearlyFull
         expr: >-
           max(hanse_tenant_store_pressure{reason="StoreNearlyFull"}
@@ -205,7 +205,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Tenant clusters use more than 80% of a store limit."
-          runbook_url: docs/guides/alerts.md#hansetenantstorenearlyfull
+          runbook_url: docs/reference/alerts.md#hansetenantstorenearlyfull
       - alert: HanseTenantStoreFull
         expr: >-
           max(hanse_tenant_store_pressure{reason="StoreFull"}
@@ -214,34 +214,34 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The stores of tenant clusters are full, and reject new objects."
-          runbook_url: docs/guides/alerts.md#hansetenantstorefull
+          runbook_url: docs/reference/alerts.md#hansetenantstorefull
       - alert: HanseSlowWakes
         expr: histogram_quantile(0.9, sum by (le) (rate(hanse_tenant_wake_duration_seconds_bucket[30m]))) > 60
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "More than 10% of wakes take longer than a minute."
-          runbook_url: docs/guides/alerts.md#hanseslowwakes
+          runbook_url: docs/reference/alerts.md#hanseslowwakes
       - alert: HanseTenantsFailedOver
         expr: sum(increase(hanse_tenant_host_changes_total{reason="failover"}[15m])) > 0
         labels: {severity: info}
         annotations:
           summary: "Tenant clusters have failed over to another host."
-          runbook_url: docs/guides/alerts.md#hansetenantsfailedover
+          runbook_url: docs/reference/alerts.md#hansetenantsfailedover
       - alert: HanseFailoverBlocked
         expr: max(hanse_tenant_moves_blocked and on (instance) hanse_gateway_replica_age_seconds < 15) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Tenant clusters cannot move to another host."
-          runbook_url: docs/guides/alerts.md#hansefailoverblocked
+          runbook_url: docs/reference/alerts.md#hansefailoverblocked
       - alert: HanseFailoverSuspended
         expr: max(hanse_failover_suspended and on (instance) hanse_controller_queue_depth{controller="failover"}) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "Failover is suspended, because more than half of the agents are unreachable."
-          runbook_url: docs/guides/alerts.md#hansefailoversuspended
+          runbook_url: docs/reference/alerts.md#hansefailoversuspended
   - name: hanse-nodes
     rules:
       - alert: HanseNodeClaimStuck
@@ -252,7 +252,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A node claim is still provisioning or joining after 30 minutes."
-          runbook_url: docs/guides/alerts.md#hansenodeclaimstuck
+          runbook_url: docs/reference/alerts.md#hansenodeclaimstuck
       - alert: HanseNodeProviderFailing
         expr: >-
           (sum by (provider) (rate(hanse_node_provider_calls_total{result=~"ok|no_capacity|cancelled"}[15m]))
@@ -262,7 +262,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Most calls to the node provider {{ $labels.provider }} fail."
-          runbook_url: docs/guides/alerts.md#hansenodeproviderfailing
+          runbook_url: docs/reference/alerts.md#hansenodeproviderfailing
       - alert: HanseGPUsIdle
         expr: >-
           max by (model) (hanse_gpus_used / (hanse_gpus_allocated > 0)
@@ -271,7 +271,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Pods request less than half of the allocated {{ $labels.model }} GPUs."
-          runbook_url: docs/guides/alerts.md#hansegpusidle
+          runbook_url: docs/reference/alerts.md#hansegpusidle
   - name: hanse-services
     rules:
       - alert: HanseSnapshotScheduleFailing
@@ -280,42 +280,42 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Scheduled snapshots to the storage of the installation fail."
-          runbook_url: docs/guides/alerts.md#hansesnapshotschedulefailing
+          runbook_url: docs/reference/alerts.md#hansesnapshotschedulefailing
       - alert: HanseProjectSnapshotScheduleFailing
         expr: max(hanse_snapshot_schedules_failing{storage="project"}) > 0
         for: 5m
         labels: {severity: info}
         annotations:
           summary: "Scheduled snapshots to the bucket of a project fail."
-          runbook_url: docs/guides/alerts.md#hanseprojectsnapshotschedulefailing
+          runbook_url: docs/reference/alerts.md#hanseprojectsnapshotschedulefailing
       - alert: HanseTenantDataOrphaned
         expr: max(hanse_orphaned_tenants) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The data of a tenant cluster has lost its owner."
-          runbook_url: docs/guides/alerts.md#hansetenantdataorphaned
+          runbook_url: docs/reference/alerts.md#hansetenantdataorphaned
       - alert: HanseRestoreStuck
         expr: max(hanse_restores_in_progress) > 0
         for: 60m
         labels: {severity: warning}
         annotations:
           summary: "Restores of snapshots have been in progress for an hour."
-          runbook_url: docs/guides/alerts.md#hanserestorestuck
+          runbook_url: docs/reference/alerts.md#hanserestorestuck
       - alert: HanseBackupFailing
         expr: max(hanse_backup_failing and on (instance) hanse_gateway_replica_age_seconds < 15) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "The scheduled backup of the installation fails."
-          runbook_url: docs/guides/alerts.md#hansebackupfailing
+          runbook_url: docs/reference/alerts.md#hansebackupfailing
       - alert: HanseBackupOverdue
         expr: time() - max(hanse_backup_next_timestamp_seconds) > 7200
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "The scheduled backup of the installation is more than two hours late."
-          runbook_url: docs/guides/alerts.md#hansebackupoverdue
+          runbook_url: docs/reference/alerts.md#hansebackupoverdue
       - alert: HanseUsageMeteringStalled
         expr: >-
           time() - max(hanse_usage_metered_until_seconds
@@ -324,23 +324,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Usage has not been metered for several minutes."
-          runbook_url: docs/guides/alerts.md#hanseusagemeteringstalled
+          runbook_url: docs/reference/alerts.md#hanseusagemeteringstalled
       - alert: HanseUsageHistoryGap
         expr: sum(increase(hanse_usage_history_gaps_total[1h])) > 0
         labels: {severity: info}
         annotations:
           summary: "The usage of an interval could not be metered exactly."
-          runbook_url: docs/guides/alerts.md#hanseusagehistorygap
+          runbook_url: docs/reference/alerts.md#hanseusagehistorygap
       - alert: HanseWebhookBacklog
         expr: max(hanse_webhook_events_pending{scope="platform"}) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: "Events for platform webhooks have been pending for 30 minutes."
-          runbook_url: docs/guides/alerts.md#hansewebhookbacklog
+          runbook_url: docs/reference/alerts.md#hansewebhookbacklog
       - alert: HanseWebhookEventsDropped
         expr: sum by (scope) (increase(hanse_webhook_events_dropped_total[1h])) > 0
         labels: {severity: warning}
         annotations:
           summary: "Events for {{ $labels.scope }} webhooks were dropped."
-          runbook_url: docs/guides/alerts.md#hansewebhookeventsdropped
+          runbook_url: docs/reference/alerts.md#hansewebhookeventsdropped

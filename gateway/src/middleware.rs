@@ -12,7 +12,7 @@
 //!    Likewise, forward requests with a tenant cluster's own tokens ([`crate::proxy::service_account`]).
 //! 7. Authenticate. Every later response, including 404, requires credentials ([`authenticate`]).
 //! 8. Apply impersonation, the limits of the caller's identity, and its project's share ([`crate::limits`]).
-//! 9. In the handler: apply flow control between users (docs/design/0020-flow-control.md).
+//! 9. In the handler: apply flow control between users (docs/design/fair-shares.md).
 //! 10. In the handler: authorize and serve the request. Short requests have a timeout.
 
 use crate::limits::{Account, Connection, QuotaHook};

@@ -1,4 +1,5 @@
-//! The files of the web UI, and the response to a request for one of them. See `docs/design/0041-web-ui.md`.
+//! The files of the web UI, and the response to a request for one of them. See
+//! `docs/design/management-api.md#the-web-ui`.
 
 use crate::deps::WebFiles;
 use hanse_apiserver::body::{self, Response};

@@ -1,4 +1,4 @@
-//! Starts and stops the controllers of each regional registry (docs/design/0071-regional-autonomy.md).
+//! Starts and stops the controllers of each regional registry (docs/design/autonomy.md).
 //!
 //! It decides from this server's replicas alone, so it also works after a restart without the management quorum.
 

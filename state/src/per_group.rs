@@ -1,4 +1,4 @@
-//! What a server runs for each regional store group in which it votes (docs/design/0071-regional-autonomy.md).
+//! What a server runs for each regional store group in which it votes (docs/design/autonomy.md).
 
 use crate::objects::Objects;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Applies, repairs and prunes objects in a cluster whose users can change them (docs/design/0073-tenant-repair.md).
+//! Applies, repairs and prunes objects in a cluster whose users can change them (docs/design/isolation.md#repair).
 //!
 //! A feature describes each of its objects as an [`Entry`], and decides when to pass them to an [`Applier`].
 //!

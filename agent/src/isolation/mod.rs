@@ -1,4 +1,4 @@
-//! Isolation of tenant processes from the host and from each other (docs/design/0013-tenant-isolation.md).
+//! Isolation of tenant processes from the host and from each other (docs/design/isolation.md).
 //!
 //! - `users`: a user ID per tenant, unique on the host.
 //! - `shared_dir`, `programs`: the directory that those users can reach, and the programs in it.

@@ -1,4 +1,4 @@
-//! The role of this process among the replicas of an agent (docs/design/0066-replicated-agent.md).
+//! The role of this process among the replicas of an agent (docs/design/agents.md#replicas-of-an-agent).
 
 use crate::error::AgentError;
 use hanse_base::clock::{Clock, timeout};

@@ -1,5 +1,5 @@
 //! The life of one pod of a replicated agent: it catches up, serves, may become the leader, and drains
-//! (docs/design/0066-replicated-agent.md).
+//! (docs/design/agents.md#replicas-of-an-agent).
 
 use crate::config::AgentConfig;
 use crate::error::AgentError;

@@ -1,5 +1,5 @@
 //! Decides whether a NetworkPolicy is enforced, from probes of a port that it closes
-//! (docs/design/0031-tenant-egress.md). The tenant can crash the scheduler that listens there.
+//! (docs/design/isolation.md#egress). The tenant can crash the scheduler that listens there.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tenant runtimes: the ways in which an agent runs tenant control planes (docs/design/0036-runtimes-and-upgrades.md).
+//! Tenant runtimes: the ways in which an agent runs tenant control planes (docs/design/control-planes.md).
 //!
 //! - [`TenantRuntime`]: the interface that the executor uses. `tests/it/conformance` checks its contract.
 //! - [`process`]: control planes as processes on the agent's host.

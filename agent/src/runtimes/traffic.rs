@@ -335,7 +335,7 @@ impl Traffic<'_, String> {
 }
 
 /// Tells `canary` whether the pod at `ip` accepts a connection that its NetworkPolicy forbids. That policy is
-/// all that stops the connections that bypass the egress selector (docs/design/0031-tenant-egress.md).
+/// all that stops the connections that bypass the egress selector (docs/design/isolation.md#egress).
 async fn check_policy(ip: IpAddr, canary: Arc<Mutex<Canary>>, replicas: Arc<Replicas>, clock: SharedClock) {
     let mut interval = MIN_CANARY_INTERVAL;
     let started = clock.mono();

@@ -1,4 +1,4 @@
-//! Maintains the spaces of the intent in the connected cluster (docs/design/0057-spaces.md).
+//! Maintains the spaces of the intent in the connected cluster (docs/design/tenants.md#spaces).
 //!
 //! Each space has a worker. Shared watches tell it when its namespace, roles or NetworkPolicies have changed.
 //! Its objects and secrets are synced by the same tasks as those of a tenant.

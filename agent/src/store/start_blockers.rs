@@ -1,4 +1,4 @@
-//! Keeps a tenant's own objects from blocking the start of its control plane (docs/design/0073-tenant-repair.md).
+//! Keeps a tenant's own objects from blocking the start of its control plane (docs/design/isolation.md#repair).
 //!
 //! A starting API server writes the default objects that are missing, and so does the syncer of a vCluster. These
 //! writes pass through the tenant's admission, and both programs exit if they keep failing. The responsible objects are

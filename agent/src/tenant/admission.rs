@@ -1,5 +1,5 @@
 //! A tenant's admission webhooks and policies, where they get in the way of the platform
-//! (docs/design/0073-tenant-repair.md).
+//! (docs/design/isolation.md#repair).
 //!
 //! This module names the object that has rejected a request, and finds webhooks that do not work.
 

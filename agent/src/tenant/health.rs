@@ -3,7 +3,7 @@
 //! A starting kube-apiserver listens before its default roles exist, and denies requests until they do. While the gate
 //! is closed, users get a 503 with `Retry-After`, which clients retry, instead of a 403, which they treat as final.
 //!
-//! Nothing that the tenant can change keeps the gate closed (docs/design/0073-tenant-repair.md). The probe only reads,
+//! Nothing that the tenant can change keeps the gate closed (docs/design/isolation.md#repair). The probe only reads,
 //! as a member of `system:masters`. It makes one attempt to create the bootstrap objects, and goes on if that fails.
 
 use super::{bootstrap, simulated_nodes};

@@ -1,5 +1,5 @@
 //! Keeps the platform's objects in a tenant cluster intact, and reports the object of the tenant that gets in the way
-//! (docs/design/0073-tenant-repair.md).
+//! (docs/design/isolation.md#repair).
 //!
 //! Any change of a watched kind starts a pass over all objects. A pass that finds nothing to repair only reads.
 

@@ -1,4 +1,4 @@
-//! The private nodes of a tenant cluster (docs/design/0042-node-pools.md). This crate reports the tenant's nodes and
+//! The private nodes of a tenant cluster (docs/design/node-pools.md). This crate reports the tenant's nodes and
 //! pending pods to a server, and applies the intent that the server derives from the tenant's node claims.
 //!
 //! The tenant's administrator controls every object that is read here, and the agent also serves other tenants. Only

@@ -1,4 +1,4 @@
-//! The record of who made each grant of an object (docs/design/0010-access-control.md#grantors).
+//! The record of who made each grant of an object (docs/design/access.md#grantors).
 //!
 //! The server keeps it in `status.grantors`. A grant without a record has no grantor.
 

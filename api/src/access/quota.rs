@@ -1,4 +1,4 @@
-//! Project quotas (docs/design/0037-quotas.md). `hanse-quota` measures their usage, and `hanse-ledger` enforces them.
+//! Project quotas (docs/design/quotas.md). `hanse-quota` measures their usage, and `hanse-ledger` enforces them.
 //!
 //! - `names`: the names that a quota may limit.
 //! - `holding`: usage, and the limits that apply to its owner.

@@ -1,4 +1,4 @@
-//! Apps and their rules (docs/design/0058-apps.md).
+//! Apps and their rules (docs/design/tenants.md#apps).
 //!
 //! - [`app`], [`app_instance`]: the two kinds. [`validation`] checks them.
 //! - [`embedded`]: turns the `charts` and `apps` of a definition into instances.

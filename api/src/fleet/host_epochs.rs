@@ -1,4 +1,4 @@
-//! The allocator of host epochs (docs/design/0045-failover.md#host-epochs).
+//! The allocator of host epochs (docs/design/failover.md#host-epochs).
 
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};

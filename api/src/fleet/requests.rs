@@ -1,5 +1,5 @@
 //! Numbered requests from the management group to the region that writes an object's status
-//! (docs/design/0071-regional-autonomy.md#requests).
+//! (docs/design/autonomy.md#requests).
 
 use crate::meta::is_default;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! `hanse.dev/v1` Uptime: how long the installation has run (`docs/design/0059-storage.md`).
+//! `hanse.dev/v1` Uptime: how long the installation has run (`docs/design/backups.md#storage-and-retention`).
 //!
 //! Servers count it with their monotonic clocks, so it never advances faster than real time, whatever their wall clocks
 //! show. Data is destroyed only after its period has also passed in this time.

@@ -1,4 +1,4 @@
-//! Private nodes and node pools (docs/design/0042-node-pools.md).
+//! Private nodes and node pools (docs/design/node-pools.md).
 //!
 //! - [`provider`], [`profile`], [`claim`], [`gpu_reservation`]: the kinds that users write.
 //! - [`node_type`], [`environment`], [`pool_set`], [`credential`], [`log`]: the kinds that servers write.

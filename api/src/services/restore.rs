@@ -1,4 +1,5 @@
-//! The restore of a tenant cluster from a snapshot or a backup file (docs/design/0061-restore.md).
+//! The restore of a tenant cluster from a snapshot or a backup file
+//! (docs/design/backups.md#restoring-a-tenant-cluster).
 
 use crate::time::Timestamp;
 use schemars::JsonSchema;

@@ -1,4 +1,4 @@
-//! Schedules and retention of snapshots and backups (`docs/design/0059-storage.md`).
+//! Schedules and retention of snapshots and backups (`docs/design/backups.md#storage-and-retention`).
 //!
 //! A *series* is the sequence of copies that one schedule takes. Each copy records the age of its series, to which
 //! [`Schedule::counted_time`] adds only the time that the schedule explains, and the installation's

@@ -1,4 +1,4 @@
-//! Rules for the snapshots of tenant clusters (docs/design/0060-tenant-snapshots.md).
+//! Rules for the snapshots of tenant clusters (docs/design/backups.md#snapshots).
 
 use super::retention::{Retention, Schedule};
 use super::snapshot::{

@@ -1,5 +1,5 @@
 //! The deprecated APIs that the clients of a tenant cluster use, and which of them an upgrade removes
-//! (docs/design/0036-runtimes-and-upgrades.md).
+//! (docs/design/control-planes.md).
 //!
 //! kube-apiserver lists them in a metric (KEP-1693), which starts empty whenever it restarts. The agent therefore
 //! copies them to the tenant's key space. The tenant influences the metric, so entries are validated and bounded.

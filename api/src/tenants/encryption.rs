@@ -1,4 +1,4 @@
-//! Encryption of the Secrets in a tenant cluster by its own API server (docs/design/0049-key-rotation.md).
+//! Encryption of the Secrets in a tenant cluster by its own API server (docs/design/keys.md).
 
 use crate::meta::is_default;
 use crate::time::Timestamp;

@@ -1,5 +1,5 @@
 //! External tenant clusters: vClusters that were installed by other means, and registered for access and visibility
-//! (docs/design/0056-vcluster-state-and-external-tenants.md).
+//! (docs/design/control-planes.md#external-tenants).
 //!
 //! The owner of an instance puts its registration token into the vCluster's namespace, where an agent finds it. The
 //! token names the instance's UID, so no other instance can claim that vCluster. It also has a secret part, so no other

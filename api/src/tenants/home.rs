@@ -1,4 +1,4 @@
-//! Carries out requests for a tenant cluster (docs/design/0071-regional-autonomy.md#requests).
+//! Carries out requests for a tenant cluster (docs/design/autonomy.md#requests).
 //!
 //! Only its home, the registry that runs it, decides its operating state. Everyone else calls [`submit`].
 

@@ -1,4 +1,4 @@
-//! What happens to a tenant cluster or a space that is not used (docs/design/0038-sleep.md).
+//! What happens to a tenant cluster or a space that is not used (docs/design/tenants.md#sleep).
 //!
 //! Users write these settings in `vcluster.yaml` and in the `sleepmode.loft.sh/` annotations. The controllers, the
 //! proxy and the CLI read them through [`IdlePolicy`], so they agree on which source takes precedence.

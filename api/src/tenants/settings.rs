@@ -1,4 +1,4 @@
-//! The fields that Hanse adds to the `spec` of a tenant cluster or a space (docs/design/0008-management-api.md).
+//! The fields that Hanse adds to the `spec` of a tenant cluster or a space (docs/design/management-api.md).
 
 use crate::fleet::store_group::StoreClass;
 use crate::json;

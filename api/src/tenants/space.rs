@@ -1,5 +1,5 @@
-//! Rules for spaces (docs/design/0057-spaces.md): validation, their part of a project's quotas, and the identities that
-//! the connected cluster sees.
+//! Rules for spaces (docs/design/tenants.md#spaces): validation, their part of a project's quotas, and the identities
+//! that the connected cluster sees.
 
 use super::config::objects::{Manifest, ObjectBundle, parse_manifests};
 use super::settings::SettingsMap;

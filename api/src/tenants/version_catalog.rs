@@ -1,5 +1,5 @@
 //! `hanse.dev/v1` KubernetesVersion: the catalog of releases that agents and nodes download
-//! (docs/design/0036-runtimes-and-upgrades.md).
+//! (docs/design/control-planes.md).
 
 use super::kubernetes_version::{Version, cause};
 use crate::meta::{Object, is_default};

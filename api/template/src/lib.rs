@@ -15,7 +15,7 @@
 //! stopped by a deterministic budget after a fraction of a second and about 100 MiB of memory at most, and fits in a
 //! 2 MiB stack. Async code must therefore call [`render`], [`preview`], [`validate`] and [`trial`] through the
 //! `cpu_shares` of `hanse-base`. [`select`] is cheap.
-//! See `docs/design/0032-template-engine.md`.
+//! See `docs/design/tenants.md#the-template-engine`.
 
 pub mod app;
 mod budget;

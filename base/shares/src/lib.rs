@@ -1,5 +1,5 @@
 //! Fair shares of what customers have in common: when a resource is full, its largest holder loses
-//! (docs/design/0074-fair-shares.md).
+//! (docs/design/fair-shares.md#fair-shares).
 //!
 //! - [`Holder`]: who is charged. It is a project, or a network before login.
 //! - [`Holdings`]: decides who loses. It does no I/O.

@@ -72,4 +72,3 @@ pub(super) fn revision(body: &[u8]) -> Result<String> {
     let object: Object = serde_json::from_slice(body).context("decode the response")?;
     Ok(object.metadata.resource_version)
 }
-

@@ -3,7 +3,8 @@
 use hanse_chaos_tests::summary::Summary;
 use std::fmt;
 
-/// Largest factor by which a noisy neighbour may raise a light client's p99 latency. See design note 0020.
+/// Largest factor by which a noisy neighbour may raise a light client's p99 latency.
+/// See docs/design/fair-shares.md.
 pub(crate) const MAX_NOISY_SLOWDOWN: f64 = 2.0;
 
 /// The values that meet a target.

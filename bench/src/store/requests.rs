@@ -47,4 +47,3 @@ pub(super) fn update(key: &str, revision: i64, value: Vec<u8>) -> pb::TxnRequest
         failure: op(Request::RequestRange(get(key))),
     }
 }
-

@@ -184,7 +184,7 @@ impl<'a> Rehearsal<'a> {
         Ok(())
     }
 
-    /// Follows "Write off a region" in `autonomy.md`, and "Revoke an agent" in `agents.md`.
+    /// Follows "Write off a region" in `partitions.md`, and "Revoke an agent" in `agents.md`.
     fn write_off(&mut self) -> Result<Promises> {
         let region = self.voter;
         self.wait_for_allowance()?;

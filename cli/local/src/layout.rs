@@ -1,5 +1,5 @@
 //! Paths and addresses of a local installation, derived from its home directory and plan
-//! (docs/design/0001-crate-interfaces.md).
+//! (docs/design/management-api.md#the-command-line).
 
 use super::ports::Protocol;
 use crate::error::{Error, Result};

@@ -30,5 +30,3 @@ impl Duty {
         matches!(self, Self::Member | Self::Leaving)
     }
 }
-
-

@@ -18,7 +18,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Settings of server.toml (docs/guides/configuration.md). A change restarts the servers.
+# Settings of server.toml (docs/reference/configuration.md). A change restarts the servers.
 config:
   log_format: json
   gateway:
@@ -31,7 +31,7 @@ tls:
   # Secret of type kubernetes.io/tls with a public certificate for externalURL. Servers reload it when it changes.
   existingSecret: ""
 
-# Default storage for snapshots, and the storage for scheduled backups (docs/guides/snapshot-storage.md).
+# Default storage for snapshots, and the storage for scheduled backups (docs/guides/snapshots.md).
 storage:
   # A bucket, such as s3://BUCKET/PREFIX?region=eu-central-1.
   url: ""
@@ -143,7 +143,7 @@ metrics:
     labels: {}
     # Names of alerts to leave out.
     disabled: []
-    # URL of your copy of docs/guides/alerts.md.
+    # URL of your copy of docs/reference/alerts.md.
     runbookURL: ""
   # A ConfigMap for Grafana's dashboard sidecar. Enable it in one release per Grafana.
   dashboards:

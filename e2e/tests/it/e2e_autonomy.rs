@@ -21,7 +21,7 @@ const BANK: &str = "hanse_bank_default";
 
 /// Returns the commands under a heading of the guide.
 fn scripts<const N: usize>(heading: &str) -> Result<[String; N]> {
-    let blocks = guide::section(&read("docs/guides/autonomy.md"), heading)?;
+    let blocks = guide::section(&read("docs/guides/partitions.md"), heading)?;
     let scripts = Vec::from_iter(blocks.into_iter().map(|block| block.script));
     scripts.try_into().ok().context("the guide has other blocks")
 }

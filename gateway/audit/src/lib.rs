@@ -13,7 +13,7 @@
 //! - `sinks` export the log to files, syslog and webhooks.
 //! - `settings` is the configuration.
 //!
-//! The store chains the events (`hanse_api::audit`). See docs/design/0014-audit-log.md for the design.
+//! The store chains the events (`hanse_api::audit`). See docs/design/records.md#the-audit-log for the design.
 
 pub mod aggregator;
 pub mod budget;

@@ -1,4 +1,4 @@
-//! Finds the tenant clusters that this server serves from a regional registry (docs/design/0071-regional-autonomy.md).
+//! Finds the tenant clusters that this server serves from a regional registry (docs/design/autonomy.md).
 //!
 //! Both local replicas must agree on the delegation. That of the management group decides who has access, and the
 //! regional one where the tenant cluster runs.

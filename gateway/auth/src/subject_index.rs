@@ -1,5 +1,5 @@
 //! Index from subjects (users, teams and groups) to the objects that name them. It lets a caller who may see only a few
-//! objects list them without a full scan (docs/design/0019-filtered-lists.md).
+//! objects list them without a full scan (docs/design/management-api.md#filtered-lists-and-watches).
 //!
 //! The index only yields candidates, which are authorized like any other object. It is used only when it is known to be
 //! complete at the listed revision. Otherwise the whole collection is scanned.

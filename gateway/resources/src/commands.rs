@@ -1,4 +1,4 @@
-//! Declaration of commands (docs/design/0079-commands.md).
+//! Declaration of commands (docs/design/management-api.md#commands).
 //!
 //! A kind implements [`Apply`] for the parameters of a command, and lists it in `TypedKind::COMMANDS`. The API server
 //! provides the route, discovery, authorization, retries, dry runs and the audit event.

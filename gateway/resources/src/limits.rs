@@ -1,4 +1,4 @@
-//! Reading of the configured limits, and the admission of changes to them (docs/guides/limits.md).
+//! Reading of the configured limits, and the admission of changes to them (docs/reference/limits.md).
 
 use crate::admission::{AuthzContext, Written};
 use hanse_api::access::limits::{

@@ -1,5 +1,5 @@
 //! Fair queueing, so that a flood of requests from one user does not delay others. See
-//! docs/design/0020-flow-control.md.
+//! docs/design/fair-shares.md.
 //!
 //! The requests of one user form a flow. A flow with no request in flight never waits. Otherwise the flow with the
 //! lowest cost in flight goes first, and each flow is FIFO.

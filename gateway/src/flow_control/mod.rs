@@ -1,4 +1,4 @@
-//! Flow control between users: an async wrapper around the fair queue (docs/design/0020-flow-control.md).
+//! Flow control between users: an async wrapper around the fair queue (docs/design/fair-shares.md).
 
 mod fair_queue;
 

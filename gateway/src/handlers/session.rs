@@ -1,5 +1,5 @@
 //! `/auth/session` and `/auth/session/link`: start and end browser sessions, and create one-time sign-in links
-//! (docs/design/0040-browser-sessions.md).
+//! (docs/design/access.md#browser-sessions).
 
 use crate::limits::{Account, QuotaHook};
 use crate::middleware::{

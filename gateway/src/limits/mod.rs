@@ -1,4 +1,4 @@
-//! Limits per identity and per project (docs/design/0028-limits.md).
+//! Limits per identity and per project (docs/design/quotas.md#limits-on-stored-objects).
 //!
 //! - `limiter`: what an identity uses of this server; `shares`: what all customers have in common.
 //! - `quota`: the commit hook that enforces quotas on stored objects; `charges`: its records of usage per identity.

@@ -1,4 +1,4 @@
-//! The resources of a server that all customers share (docs/design/0074-fair-shares.md).
+//! The resources of a server that all customers share (docs/design/fair-shares.md#fair-shares).
 
 use crate::deps::GatewayDeps;
 use hanse_shares::{Capacity, Eviction, Holder, Meter, Pool, Share};

@@ -1,4 +1,4 @@
-//! The gateway's part of sleep (docs/design/0038-sleep.md). [`crate::proxy`] decides what happens to each request.
+//! The gateway's part of sleep (docs/design/tenants.md#sleep). [`crate::proxy`] decides what happens to each request.
 //!
 //! - `tenant`: what this server knows about one tenant cluster, and how it is being used.
 //! - `tasks`: keeps that knowledge current with a watch, and records activity in the status.

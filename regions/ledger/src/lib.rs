@@ -1,5 +1,5 @@
 //! The ledger, which keeps stored usage within its limits on all servers and in all regions
-//! (docs/design/0075-ledger.md).
+//! (docs/design/quotas.md#the-ledger).
 //!
 //! A feature supplies a [`Count`]. It then calls [`Ledger::reserve`], and commits [`Ledger::guard`] with its change.
 //!

@@ -1,5 +1,5 @@
 //! Controllers of node claims, pools and types, and the calls that agents make about nodes
-//! (docs/design/0042-node-pools.md). The planner is in [`hanse_autoscaler`], and the providers in [`hanse_providers`].
+//! (docs/design/node-pools.md). The planner is in [`hanse_autoscaler`], and the providers in [`hanse_providers`].
 //!
 //! - `service`: the entry point on one server; `deps`: what the server supplies.
 //! - `cache`: the objects that everything else decides from.

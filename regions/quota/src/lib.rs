@@ -1,4 +1,4 @@
-//! Enforces project quotas (docs/design/0037-quotas.md). This crate counts, and `hanse_ledger` decides.
+//! Enforces project quotas (docs/design/quotas.md). This crate counts, and `hanse_ledger` decides.
 //!
 //! - `instances`: checks the number of tenant clusters in the transaction that changes it.
 //! - `store`: the [`QuotaStore`], through which tenants write. It admits growth only with a reservation.

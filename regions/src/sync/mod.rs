@@ -1,5 +1,5 @@
 //! Delegates tenant clusters to regional registries, and copies objects between those and the management group
-//! (docs/design/0071-regional-autonomy.md).
+//! (docs/design/autonomy.md).
 //!
 //! The holder of a regional registry's lease runs the sync. It watches both registries, and keeps a *view* of which
 //! objects they have. Objects are grouped into *units*, such as one tenant cluster with its claims. For each unit that

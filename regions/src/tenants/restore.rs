@@ -1,4 +1,5 @@
-//! The status of a tenant cluster that is stopped for a restore, or waits for one (docs/design/0061-restore.md).
+//! The status of a tenant cluster that is stopped for a restore, or waits for one
+//! (docs/design/backups.md#restoring-a-tenant-cluster).
 
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_api::fleet::intent::TenantState;

@@ -1,5 +1,5 @@
 //! Upgrades of tenant clusters: the configuration that an agent is asked to run, and the status that follows from its
-//! report. The agent carries out the upgrade (docs/design/0036-runtimes-and-upgrades.md).
+//! report. The agent carries out the upgrade (docs/design/control-planes.md).
 //!
 //! The status records the version and the settings that last worked. An agent forgets them while the tenant sleeps, so
 //! the intent repeats them for as long as they differ from the desired ones.

@@ -1,4 +1,4 @@
-//! Offline restore: creates a data directory from a backup (`docs/design/0011-backup.md`).
+//! Offline restore: creates a data directory from a backup (`docs/design/backups.md`).
 //!
 //! The store is built in a temporary directory, and moved into place once its hash matches the backup's. A failed or
 //! interrupted restore therefore leaves the data directory without data.

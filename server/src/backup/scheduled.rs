@@ -1,4 +1,4 @@
-//! Takes scheduled backups of the installation (`docs/design/0059-storage.md`).
+//! Takes scheduled backups of the installation (`docs/design/backups.md#storage-and-retention`).
 //!
 //! The leader of the management group takes them, and the leader of each regional store group takes those of its
 //! group. All follow the one BackupSchedule, and the backups in the storage decide whether another one is due. Every

@@ -1,4 +1,4 @@
-//! Collects the facts that `hanse doctor` evaluates (`docs/design/0053-diagnostics-and-recovery.md`).
+//! Collects the facts that `hanse doctor` evaluates (`docs/design/servers.md#diagnostics-and-recovery`).
 //!
 //! - [`hanse_api::fleet::diagnostics`] defines them, and has the checks.
 //! - `health` is what each server reports about itself over the Raft port.

@@ -1,4 +1,4 @@
-//! Runs drills: rehearsals of the loss of a region. See `docs/design/0046-drains-and-drills.md`.
+//! Runs drills: rehearsals of the loss of a region. See `docs/design/failover.md#drains-and-drills`.
 //!
 //! - `isolation` runs on every server, and cuts this server's connections for the duration of a drill.
 //! - `observer` starts a drill on one server of another region, and writes its status until it ends.

@@ -1,4 +1,4 @@
-//! The keys that all servers share: the CA and the encryption keys (`docs/design/0049-key-rotation.md`).
+//! The keys that all servers share: the CA and the encryption keys (`docs/design/keys.md`).
 //!
 //! They are in the files `tls.ca`, `tls.ca_key` and `tls.seal_key` until the first change. From then on they are in
 //! one file, so that each change is atomic.

@@ -1,4 +1,4 @@
-//! Decides which keys the Raft port accepts (`docs/design/0009-membership.md`).
+//! Decides which keys the Raft port accepts (`docs/design/servers.md`).
 //!
 //! The keys come from the Server objects of the current members. A copy is kept in a file next to the store, because a
 //! server talks to its peers before the store is open, and after it has lost the store.

@@ -1,4 +1,4 @@
-//! The first server of an installation (`docs/design/0047-installation.md`).
+//! The first server of an installation (`docs/design/servers.md#installation-on-machines`).
 //!
 //! Its configuration never allows it to bootstrap a cluster. It does so only with a one-time permit in its data
 //! directory, so after losing that directory it cannot start a second, empty cluster with the same keys.

@@ -1,4 +1,4 @@
-//! Adds a new server to an installation, using the tunnel's enrolment (`docs/design/0009-membership.md`).
+//! Adds a new server to an installation, using the tunnel's enrolment (`docs/design/servers.md`).
 //!
 //! [`request_join`] is the new server's side, and [`build_config`] turns the response into its configuration.
 //! `JoinHandler` is the existing members' side: it binds the token to the new server's key, adds the server as a

@@ -1,4 +1,4 @@
-//! Offline recovery from the permanent loss of a majority (`docs/design/0053-diagnostics-and-recovery.md`).
+//! Offline recovery from the permanent loss of a majority (`docs/design/servers.md#diagnostics-and-recovery`).
 //!
 //! The data is changed in place. Every step can be repeated, and a marker file keeps the server from starting until
 //! all of them are complete.

@@ -1,7 +1,7 @@
 //! `hanse store`: runs only the engine, consensus and the etcd API, as a replacement for etcd.
 //!
 //! It serves one key space without a prefix: the one in which a Hanse server stores its management objects. See
-//! `docs/design/0007-standalone-store.md`.
+//! `docs/design/store.md#the-standalone-store`.
 //!
 //! [`config`] defines its settings. `members` implements etcd's member API, and `socket_file` its Unix sockets.
 

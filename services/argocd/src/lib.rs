@@ -1,4 +1,5 @@
-//! Registers tenant clusters with Argo CD by writing its cluster Secrets (docs/design/0064-gitops.md).
+//! Registers tenant clusters with Argo CD by writing its cluster Secrets
+//! (docs/design/management-api.md#gitops-and-argo-cd).
 //!
 //! - `controller`: the reconciler, and the condition that it reports. `cache`: what it plans from.
 //! - `sync`: one pass over a destination, which revokes and issues keys, and writes and removes Secrets.

@@ -1,4 +1,4 @@
-//! Signed webhooks for lifecycle events, delivered at least once (docs/design/0063-notifications.md).
+//! Signed webhooks for lifecycle events, delivered at least once (docs/design/records.md#notifications).
 //!
 //! - `event`: the events, and which changes of an object cause them.
 //! - `outbox`: stores one delivery per event and webhook, in the transaction that causes the event.

@@ -1,4 +1,4 @@
-//! Snapshots of tenant clusters (docs/design/0060-tenant-snapshots.md). The controllers run under the fleet lease.
+//! Snapshots of tenant clusters (docs/design/backups.md#snapshots). The controllers run under the fleet lease.
 //! Data that must stay in a region is transferred under that region's lease, and only by a server of that region.
 //!
 //! - [`transfers`]: writes and deletes the files. `queue` shares the capacity for that among projects, and

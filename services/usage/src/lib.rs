@@ -1,4 +1,5 @@
-//! Usage metering and cost reports (docs/design/0062-usage.md). The report's types are in `hanse_api::services::cost`.
+//! Usage metering and cost reports (docs/design/records.md#usage). The report's types are in
+//! `hanse_api::services::cost`.
 //!
 //! The pure core:
 //!

@@ -1,4 +1,4 @@
-//! Backup and restore, using a single file in an engine-independent format (docs/design/0011-backup.md).
+//! Backup and restore, using a single file in an engine-independent format (docs/design/backups.md).
 //!
 //! A backup is taken from an engine snapshot while the store keeps serving. It contains the latest version of every key
 //! with its revisions, and the leases, fences and markers. It omits the history, because clients of a restored store

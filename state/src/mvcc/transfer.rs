@@ -170,4 +170,3 @@ impl PageReader<'_> {
         true
     }
 }
-

@@ -124,5 +124,3 @@ fn check_put(space: &Space, put: &pb::PutRequest) -> Result<(), StoreError> {
     }
     Ok(())
 }
-
-

@@ -1,4 +1,5 @@
-//! Encrypted files in a directory, S3, GCS or Azure, for snapshots and backups (`docs/design/0059-storage.md`).
+//! Encrypted files in a directory, S3, GCS or Azure, for snapshots and backups
+//! (`docs/design/backups.md#storage-and-retention`).
 //!
 //! - `storage`: [`Storage`] writes, reads and deletes files. `encryption` converts them to and from the age format.
 //! - `storages`: [`Storages`] opens the installation's storage, and the buckets of project members.

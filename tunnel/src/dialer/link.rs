@@ -113,4 +113,3 @@ impl StoreHealth {
 fn millis(mono: Duration) -> u64 {
     u64::try_from(mono.as_millis()).unwrap_or(u64::MAX)
 }
-

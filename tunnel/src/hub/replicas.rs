@@ -1,4 +1,4 @@
-//! The sessions of one agent, and the choice between its replicas (docs/design/0001-crate-interfaces.md).
+//! The sessions of one agent, and the choice between its replicas (docs/design/agents.md#replicas-of-an-agent).
 
 use super::Inner;
 use super::session::Session;

@@ -1,7 +1,7 @@
 //! Installs third-party programs and libraries into the user's cache.
 //!
 //! A program comes prebuilt from conda-forge if a conda client is on `PATH`, and is built from pinned sources
-//! otherwise. `docs/design/0002-build-and-tools.md` describes the layout of the cache.
+//! otherwise. `docs/BUILDING.md` describes the layout of the cache.
 
 use anyhow::Result;
 

@@ -1,4 +1,4 @@
-//! The limits of vClusters and spaces in the connected cluster (docs/design/0037-quotas.md#host-clusters).
+//! The limits of vClusters and spaces in the connected cluster (docs/design/quotas.md#host-clusters).
 //!
 //! The cluster's own API server enforces them, so they hold while the agent or a vCluster's syncer does not work.
 //!

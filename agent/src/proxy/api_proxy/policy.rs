@@ -49,7 +49,7 @@ pub fn check(principal: &Principal) -> ApiResult<()> {
 /// Returns the group that `principal` also gets inside a tenant cluster.
 ///
 /// Its administrators already have every permission there. With this group, no role, binding or flow schema of the
-/// tenant can lock them out (docs/design/0073-tenant-repair.md).
+/// tenant can lock them out (docs/design/isolation.md#repair).
 pub(super) fn implied_tenant_group(principal: &Principal) -> Option<&'static str> {
     principal.is_in(GROUP_TENANT_ADMINS).then_some(GROUP_MASTERS)
 }

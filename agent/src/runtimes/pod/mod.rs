@@ -1,5 +1,5 @@
 //! The `pod` runtime: each control plane is a Deployment of the upstream images in the connected cluster
-//! (docs/design/0065-pod-runtime.md). It keeps nothing on the agent's disk.
+//! (docs/design/control-planes.md#the-pod-runtime). It keeps nothing on the agent's disk.
 //!
 //! - `manifests`, `secrets`: the objects of a tenant.
 //! - `state`: the stored rollout, and which pods receive requests.

@@ -1,5 +1,5 @@
 //! The state machine that changes the configuration of a control plane, under every runtime
-//! (docs/design/0036-runtimes-and-upgrades.md#the-rollout).
+//! (docs/design/control-planes.md#the-rollout).
 //!
 //! A worker passes the intent to [`Rollout::follow`], and what it observes to [`Rollout::advance`]. It stores the
 //! rollout, and carries out the [`Action`]. The rollout does no I/O, and reads no clock.

@@ -1,5 +1,5 @@
 //! The `helm` runtime: each control plane is a release of the vCluster chart in the connected cluster
-//! (docs/design/0055-helm-runtime.md).
+//! (docs/design/control-planes.md#the-helm-runtime).
 //!
 //! These modules decide:
 //!

@@ -1,6 +1,6 @@
 //! The starts of a vCluster whose state is in its host. The agent cannot reach that store, so it removes the tenant's
 //! objects from the path of a start through the pod's kube-apiserver, which serves before the vCluster does
-//! (docs/design/0073-tenant-repair.md).
+//! (docs/design/isolation.md#repair).
 
 use super::traffic::Traffic;
 use crate::error::AgentError;

@@ -1,5 +1,5 @@
 //! The tenant store as a TLS Service, for control planes that run in pods
-//! (docs/design/0056-vcluster-state-and-external-tenants.md).
+//! (docs/design/control-planes.md#the-store-service).
 //!
 //! A client certificate names one key space and one host epoch. It is accepted only while the runtime holds the
 //! matching [`StoreGrant`], so certificates need no revocation. Calls are forwarded as by [`super::socket`].

@@ -1,5 +1,5 @@
 //! Saves round trips while a tenant's only API server starts, until it admits users
-//! (docs/design/0069-api-server-start.md).
+//! (docs/design/control-planes.md#starting-far-from-the-quorum).
 //!
 //! Its reads go to the nearby replica after one barrier. In a new tenant, the default roles that it creates one after
 //! another are committed concurrently.

@@ -1,4 +1,4 @@
-//! Makes a vCluster independent of its host cluster (docs/design/0056-vcluster-state-and-external-tenants.md).
+//! Makes a vCluster independent of its host cluster (docs/design/control-planes.md#state-that-outlives-the-host).
 //!
 //! - `secrets`: the host Secrets with the tenant's PKI and with its certificate for the store.
 //! - `values`: the helm values that make the chart use them.

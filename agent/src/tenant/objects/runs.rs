@@ -1,5 +1,5 @@
 //! Objects that run to completion, such as Jobs. Each version of their manifest runs once, so one that is gone is not
-//! drift (docs/design/0035-tenant-configuration.md).
+//! drift (docs/design/tenants.md#configuration).
 //!
 //! Such an object is created with a finalizer, which is removed once the inventory has recorded the run. From its
 //! creation on, either the object or the record therefore proves the run, wherever the agent is interrupted.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
-/// Why a host refuses real nodes (docs/design/0031-tenant-egress.md).
+/// Why a host refuses real nodes (docs/design/isolation.md#egress).
 pub const UNSUPPORTED_HOST: &str = "the host of this tenant cluster cannot confine its API server, so it \
      refuses real nodes; ask the operator to run the agent on Linux 6.7 or later, with Landlock enabled";
 

@@ -1,4 +1,4 @@
-//! What real nodes need inside a tenant cluster (docs/design/0044-real-nodes.md).
+//! What real nodes need inside a tenant cluster (docs/design/node-pools.md#real-nodes).
 //!
 //! - `tokens`: the bootstrap token of each kubelet that has not registered.
 //! - `request`, `approval`: the kubelets' certificate signing requests.

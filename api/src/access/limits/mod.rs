@@ -1,4 +1,4 @@
-//! Limits on what one identity, project or connected cluster may consume (docs/guides/limits.md).
+//! Limits on what one identity, project or connected cluster may consume (docs/reference/limits.md).
 //!
 //! A limit has a built-in default. The ConfigMap [`DEFAULTS_NAME`] overrides it for the installation, and `spec.limits`
 //! overrides it for one user, team, project or cluster.
@@ -331,7 +331,7 @@ mod tests {
 
     #[test]
     fn guide_lists_every_limit() {
-        let guide = include_str!("../../../../docs/guides/limits.md");
+        let guide = include_str!("../../../../docs/reference/limits.md");
         for limit in all() {
             let row = format!("| {:?} | `{}` |", limit.scope, limit.name);
             assert!(guide.contains(&row), "{row}");

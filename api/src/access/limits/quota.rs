@@ -1,5 +1,5 @@
 //! Quotas on the number and size of stored objects. The gateway measures their usage, and the ledger enforces them
-//! (docs/design/0028-limits.md).
+//! (docs/design/quotas.md#limits-on-stored-objects).
 
 use super::{Limit, LimitValues, MIB, UNLIMITED, identity, project};
 use crate::kinds::{

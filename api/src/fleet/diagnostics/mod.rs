@@ -1,4 +1,5 @@
-//! The checks of `hanse doctor` and of the web UI's operations page (`docs/design/0053-diagnostics-and-recovery.md`).
+//! The checks of `hanse doctor` and of the web UI's operations page
+//! (`docs/design/servers.md#diagnostics-and-recovery`).
 //!
 //! A server collects the [`facts`], and the [`rules`] turn them into findings.
 

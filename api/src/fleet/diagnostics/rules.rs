@@ -316,7 +316,7 @@ fn backups(group: Option<&str>, status: &BackupStatus, now: Timestamp) -> Findin
         )
         .fail_if(
             status.failure().is_some(),
-            &format!("Repair {storage}. See \"Troubleshooting\" in docs/guides/snapshot-storage.md."),
+            &format!("Repair {storage}. See \"Storage errors\" in docs/guides/snapshots.md."),
         )
         .fail_if(
             now.since(status.next_time) > MAX_BACKUP_DELAY,
@@ -504,7 +504,7 @@ fn agents(agents: &[AgentFacts]) -> Option<Finding> {
 /// Warns of the `tenants` whose store is in `state`. It is no failure, because the installation itself works.
 fn stores(state: &str, tenants: &[String]) -> Option<Finding> {
     let names = first_names(tenants.iter().map(String::as_str))?;
-    let remedy = "Delete objects in these tenant clusters, or raise their limits (see docs/guides/limits.md).";
+    let remedy = "Delete objects in these tenant clusters, or raise their limits (see docs/reference/limits.md).";
     Some(Finding::new(Check::Stores, INSTALLATION, format!("{state}: {names}")).warn(remedy))
 }
 

@@ -1,5 +1,5 @@
 //! How the intents of regional registries override that of the management group
-//! (docs/design/0071-regional-autonomy.md).
+//! (docs/design/autonomy.md).
 
 use super::{Intent, TenantIntent};
 use serde::{Deserialize, Serialize};

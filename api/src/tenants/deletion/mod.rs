@@ -1,4 +1,4 @@
-//! Rules for deleting tenant clusters and for restoring them (docs/design/0039-deletion.md).
+//! Rules for deleting tenant clusters and for restoring them (docs/design/tenants.md#deletion).
 //!
 //! - [`auto`]: deletion after inactivity, and its warnings.
 //! - [`project`]: what is kept of a deleted project.

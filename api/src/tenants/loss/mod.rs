@@ -1,5 +1,5 @@
 //! What an operation on a tenant cluster or a space would lose, and how a caller confirms that
-//! (docs/guides/data-safety.md).
+//! (docs/reference/data-safety.md).
 //!
 //! [`assess`] is the one decision. The API rejects a request that loses something with a [`Refusal`], and controllers
 //! wait instead. A confirmation code is bound to the state of the object, so one that stays in a manifest does not

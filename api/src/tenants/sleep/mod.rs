@@ -1,4 +1,4 @@
-//! Rules for putting tenant clusters to sleep and waking them (docs/design/0038-sleep.md).
+//! Rules for putting tenant clusters to sleep and waking them (docs/design/tenants.md#sleep).
 //!
 //! `status.sleep` is the state. The `sleep` controller changes it with the functions of this module. The management API
 //! and the gateway do so through a request to [`super::home`].

@@ -23,7 +23,8 @@ const POOLS: &str = "privateNodes:
 fn examples(manifests: bool) -> Vec<String> {
     let merges = format!("{}{{a: [1, 2]}}{}", "{<<: ".repeat(50), "}".repeat(50));
     let mut examples = vec![merges, ALIASES.to_owned(), POOLS.to_owned()];
-    for entry in std::fs::read_dir(repo_path("docs/guides")).unwrap() {
+    let directories = ["docs/guides", "docs/reference"].map(|dir| std::fs::read_dir(repo_path(dir)).unwrap());
+    for entry in directories.into_iter().flatten() {
         let guide = std::fs::read_to_string(entry.unwrap().path()).unwrap_or_default();
         let blocks = guide.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
         examples.extend(

@@ -65,7 +65,7 @@ fn version_constraints_match_as_in_sprig() {
 
 #[test]
 fn every_function_is_compared_and_documented() {
-    let guide = include_str!("../../../../docs/guides/template-syntax.md");
+    let guide = include_str!("../../../../docs/reference/template-syntax.md");
     let words: Vec<&str> = CASES.split(|c: char| !c.is_alphanumeric()).collect();
     for name in functions::names() {
         assert!(words.contains(&name), "oracle.txt does not call {name}");

@@ -1,4 +1,4 @@
-//! `hanse backup create`: writes the contents of the store to a file (docs/design/0011-backup.md).
+//! `hanse backup create`: writes the contents of the store to a file (docs/design/backups.md).
 //!
 //! The client encrypts the file, so the passphrase never leaves this machine.
 

@@ -1,5 +1,5 @@
 //! `hanse backup restore`: restores a data directory offline, or one tenant's key space online
-//! (docs/design/0011-backup.md).
+//! (docs/design/backups.md).
 //!
 //! For an online restore, the client verifies the whole file first, decrypts it locally, and uploads only the tenant's
 //! part. It then follows the restore like that of a snapshot.

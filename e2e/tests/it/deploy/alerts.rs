@@ -21,9 +21,9 @@ fn every_alert_has_a_test_and_a_runbook_entry() {
     let rules = read("deploy/monitoring/alerts.yaml");
     let alerts = after(&rules, "- alert: ");
     assert!(!alerts.is_empty());
-    assert_eq!(alerts, after(&read("docs/guides/alerts.md"), "### "));
+    assert_eq!(alerts, after(&read("docs/reference/alerts.md"), "### "));
     let anchors = Vec::from_iter(alerts.iter().map(|alert| alert.to_lowercase()));
-    let link = "runbook_url: docs/guides/alerts.md#";
+    let link = "runbook_url: docs/reference/alerts.md#";
     assert_eq!(anchors, after(&rules, link));
     // Only a test in which the alert fires has its annotations.
     let tests = read("deploy/monitoring/alerts.test.yaml");

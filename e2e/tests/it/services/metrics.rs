@@ -48,7 +48,7 @@ pub fn check_exposition(metrics: &str) -> Result<()> {
         ensure!(seen.insert(series), "{series} is exported twice");
     }
 
-    let guide = read("docs/guides/metrics.md");
+    let guide = read("docs/reference/metrics.md");
     let is_documented = |name: &str| {
         let prefixes = ["", "hanse_gateway_", "hanse_audit_", "hanse_store_"];
         let mut forms = prefixes.iter().filter_map(|prefix| name.strip_prefix(prefix));
@@ -58,7 +58,7 @@ pub fn check_exposition(metrics: &str) -> Result<()> {
         .into_iter()
         .filter_map(|line| line.split(' ').next());
     let missing = Vec::from_iter(names.filter(|name| name.starts_with("hanse_") && !is_documented(name)));
-    ensure!(missing.is_empty(), "docs/guides/metrics.md lacks {missing:?}");
+    ensure!(missing.is_empty(), "docs/reference/metrics.md lacks {missing:?}");
     Ok(())
 }
 

@@ -1,5 +1,5 @@
 //! Validates an access key against everything that it depends on: its owner, the objects in its scope, its creator and
-//! its parent keys (docs/design/0010-access-control.md).
+//! its parent keys (docs/design/access.md).
 //!
 //! All of these are older than the key, so a replica that has the key has applied them.
 

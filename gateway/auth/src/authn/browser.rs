@@ -1,5 +1,5 @@
 //! Browser sessions that derive from an access key, either directly or through a one-time sign-in link
-//! (docs/design/0040-browser-sessions.md). Both are stored keys whose parent is that access key.
+//! (docs/design/access.md#browser-sessions). Both are stored keys whose parent is that access key.
 
 use super::derive::{Derived, Purpose};
 use super::keys::{BROWSER_SESSION_NAME, create_op};

@@ -1,5 +1,5 @@
 //! The cookie of a browser session, and the decision whether a request may use it
-//! (docs/design/0040-browser-sessions.md).
+//! (docs/design/access.md#browser-sessions).
 //!
 //! A browser attaches the cookie to requests that other pages cause, including pages that a tenant serves through the
 //! proxy. It therefore counts only in requests that no page other than the web UI can make.

@@ -1,10 +1,10 @@
-//! What a credential may create (docs/design/0010-access-control.md).
+//! What a credential may create (docs/design/access.md).
 //!
 //! A new key is a child of the caller's key and ends with it. The exception is a recent login, in which a person has
 //! just proven their identity: its keys are independent, so that a key for automation can outlast a session.
 //!
 //! Likewise, a person who has just started a browser session with an access key has proven that they hold that key. The
-//! session's keys are then children of that key (docs/design/0040-browser-sessions.md).
+//! session's keys are then children of that key (docs/design/access.md#browser-sessions).
 
 use super::binding::{MAX_CHAIN_LEN, ParentLifetime};
 use super::{Credential, Identity, earliest};

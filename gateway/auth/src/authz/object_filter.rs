@@ -1,5 +1,5 @@
 //! Filters lists and watches by permission. Lists are planned from the subject index, so that only the candidates are
-//! read (docs/design/0019-filtered-lists.md).
+//! read (docs/design/management-api.md#filtered-lists-and-watches).
 
 use super::Authorizer;
 use super::roles::{RoleCache, tenant_of_snapshot};

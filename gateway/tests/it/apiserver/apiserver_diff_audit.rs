@@ -1,7 +1,7 @@
 //! Differential test of audit events against a real kube-apiserver with `--audit-policy-file`.
 //!
 //! With the same rules and requests, the events must be equal in level, stage, user, verb, URI, object and outcome.
-//! Intentional differences are listed in `docs/design/0014-audit-log.md` and are not exercised here.
+//! Intentional differences are listed in `docs/design/records.md#the-audit-log` and are not exercised here.
 
 use super::apiserver_diff::{Oracle, PROJECT, ServedKind, definition};
 use crate::fixture::{Client, Fixture};

@@ -3,7 +3,7 @@
 //!
 //! Both servers receive the same generated requests. Responses and watch events must be equal except for UIDs, times
 //! and revisions. Intentional differences are rules in [`super::differences`], documented under the same names in
-//! `docs/design/0018-api-differences.md`. Any other difference fails the test.
+//! `docs/reference/api-differences.md`. Any other difference fails the test.
 //!
 //! `HANSE_SEED` selects the sequences, and `HANSE_FUZZ_CASES` sets the number of requests per kind.
 

@@ -1,6 +1,6 @@
 //! Intentional differences between the responses of this gateway and those of kube-apiserver.
 //!
-//! Each rule has a name, under which `docs/design/0018-api-differences.md` gives the reason. A rule is as narrow as
+//! Each rule has a name, under which `docs/reference/api-differences.md` gives the reason. A rule is as narrow as
 //! possible: it makes one pair of responses equal, and any remaining difference is a bug.
 
 use super::apiserver_diff_kinds::{Request, SEEDED};
@@ -25,7 +25,7 @@ const RULES: [(&str, Rule); 11] = [
     ("`/status` of a kind without status", no_status),
 ];
 
-/// Additional rules for built-in Kubernetes kinds, described in `docs/design/0027-core-kinds.md`.
+/// Additional rules for built-in Kubernetes kinds, described in `docs/design/management-api.md#built-in-kinds`.
 const NATIVE_RULES: [(&str, Rule); 5] = [
     ("Unknown patch media type", patch_type),
     ("Deleting a ServiceAccount", deleted_account),

@@ -1,4 +1,4 @@
-//! The assignment of whole machines to reservations (docs/design/0042-node-pools.md#reservations).
+//! The assignment of whole machines to reservations (docs/design/node-pools.md#reservations).
 
 mod choices;
 

@@ -1,4 +1,4 @@
-//! The pure rules of node pools (docs/design/0042-node-pools.md): which machines to claim, and which to release.
+//! The pure rules of node pools (docs/design/node-pools.md): which machines to claim, and which to release.
 //!
 //! - [`plan`]: the decisions for one tenant cluster.
 //! - [`Occupancy`]: capacity, quotas and reservations across all regions.

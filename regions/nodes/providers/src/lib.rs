@@ -1,4 +1,4 @@
-//! Node providers, which create and release machines (docs/design/0042-node-pools.md).
+//! Node providers, which create and release machines (docs/design/node-pools.md).
 //!
 //! - `provider`: the interface between the controllers and a provider.
 //! - `build`, `deps`: create the provider that a NodeProvider object describes.

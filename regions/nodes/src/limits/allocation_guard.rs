@@ -1,4 +1,4 @@
-//! The scopes of the ledger that limit an allocation (docs/design/0042-node-pools.md#allocation).
+//! The scopes of the ledger that limit an allocation (docs/design/node-pools.md#allocation).
 
 use std::collections::BTreeSet;
 

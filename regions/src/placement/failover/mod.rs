@@ -13,7 +13,7 @@
 //! **Assumptions.** Each agent keeps a session with every server.
 //!
 //! **Caveats.** A tenant cluster that is being deleted does not move. A policy is checked when a host is chosen, so a
-//! change of policy alone moves nothing. A residency does, as a drain. See docs/design/0045-failover.md.
+//! change of policy alone moves nothing. A residency does, as a drain. See docs/design/failover.md.
 
 mod decision;
 mod failback;

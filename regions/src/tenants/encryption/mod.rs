@@ -1,5 +1,5 @@
 //! The `encryption` controller: replaces the key with which a tenant's API server encrypts Secrets, and gives tenants
-//! that have none their first one (docs/design/0049-key-rotation.md).
+//! that have none their first one (docs/design/keys.md).
 //!
 //! **Flow.** The new key first only decrypts, and then also encrypts. The agent confirms each of these steps. The
 //! controller then rewrites the stored Secrets in batches, and deletes the previous key.

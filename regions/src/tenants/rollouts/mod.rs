@@ -1,5 +1,5 @@
 //! The `rollouts` controller: decides when a change of a template reaches each of its tenant clusters
-//! (docs/design/0034-rollouts.md).
+//! (docs/design/tenants.md#rollouts).
 //!
 //! **Flow.** It lists a batch of healthy tenant clusters in the template's status, and the `templates` controllers of
 //! their regions update them. Once the result of each is known, it starts the next batch or pauses. After the last

@@ -1,4 +1,4 @@
-//! Changes the keyring on all servers (`docs/design/0049-key-rotation.md`).
+//! Changes the keyring on all servers (`docs/design/keys.md`).
 //!
 //! - `rules` decides when a step may be taken, from the reports that servers exchange over the Raft port.
 //! - `delivery` encrypts a keyring for the current members.

@@ -1,4 +1,4 @@
-//! Automatic recovery from data loss, shared by `hanse server` and `hanse store` (`docs/design/0009-membership.md`).
+//! Automatic recovery from data loss, shared by `hanse server` and `hanse store` (`docs/design/servers.md`).
 //!
 //! A member with missing log entries or a damaged store obtains a new ID from its peers, records it in the data
 //! directory, quarantines its old data, and starts empty. Progress is derived from the directory's content, so a crash

@@ -1,4 +1,5 @@
-//! Imports a backup file into the staging key space of a new restore (docs/design/0061-restore.md).
+//! Imports a backup file into the staging key space of a new restore
+//! (docs/design/backups.md#restoring-a-tenant-cluster).
 //!
 //! The server that receives the file holds no lease. It writes the request, and after that only the staging key space,
 //! whose fence tells the controller how the upload has ended. The controller also cleans up after one that just stops.

@@ -1,4 +1,5 @@
-//! The `restores` controller: restores tenant clusters from snapshots and backups (docs/design/0061-restore.md).
+//! The `restores` controller: restores tenant clusters from snapshots and backups
+//! (docs/design/backups.md#restoring-a-tenant-cluster).
 //!
 //! **Flow.** The snapshot is read into a staging key space while the tenant runs. The tenant then stops, and a safety
 //! snapshot is taken. One transaction commits the staging key space, which is then copied over the tenant's. A backup

@@ -1,4 +1,4 @@
-//! The usage of delegated tenant clusters (docs/design/0062-usage.md#regional-registries). No I/O.
+//! The usage of delegated tenant clusters (docs/design/records.md#regional-usage). No I/O.
 //!
 //! In the management group, a handover pauses the meters of a tenant cluster, and continues each as a regional meter,
 //! which only the region's entries change. A take-back resumes them, and sets the time at which the regional ones end.

@@ -351,4 +351,3 @@ impl WatchDispatcher {
         watchers.count -= 1;
     }
 }
-

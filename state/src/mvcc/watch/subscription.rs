@@ -302,4 +302,3 @@ impl Drop for Subscription {
         self.space.dispatcher.unregister(&self.range, &self.inbox);
     }
 }
-

@@ -1,4 +1,5 @@
-//! Relaying to agents and nodes that are connected only to another server (docs/design/0051-server-relay.md).
+//! Relaying to agents and nodes that are connected only to another server
+//! (docs/design/agents.md#relaying-between-servers).
 //!
 //! A server opens two connections to each other server, whose first byte gives their purpose. On one it receives that
 //! server's `announcements`, which it keeps in a `directory`. On the other it sends requests (`outgoing`), which that

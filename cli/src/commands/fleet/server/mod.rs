@@ -1,4 +1,4 @@
-//! `hanse server`: runs a server, or lists servers and changes their membership (docs/design/0009-membership.md).
+//! `hanse server`: runs a server, or lists servers and changes their membership (docs/design/servers.md).
 
 #[cfg(feature = "server")]
 mod host;

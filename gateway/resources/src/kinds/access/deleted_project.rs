@@ -1,4 +1,4 @@
-//! Deleted projects, and their restore (docs/design/0039-deletion.md).
+//! Deleted projects, and their restore (docs/design/tenants.md#deletion).
 //!
 //! The objects that are kept stay in the project's namespace, so the record reserves the name. Deleting the record
 //! purges them. Until then, the project has no members.

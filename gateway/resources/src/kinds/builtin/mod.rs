@@ -4,7 +4,7 @@
 //! They behave as in kube-apiserver, and live in project namespaces and in the installation's namespace. Permissions
 //! are defined only by Hanse's own kinds; the RBAC kinds are a read-only view of them ([`rbac`]).
 //!
-//! See docs/design/0027-core-kinds.md for the rationale.
+//! See docs/design/management-api.md#built-in-kinds for the rationale.
 
 pub(crate) mod config_map;
 pub(crate) mod custom_resource_definition;

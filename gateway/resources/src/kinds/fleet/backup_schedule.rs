@@ -1,4 +1,4 @@
-//! The schedule of backups (docs/design/0059-storage.md).
+//! The schedule of backups (docs/design/backups.md#storage-and-retention).
 
 use crate::admission::TypedKind;
 use crate::columns::{Column, cell, column};

@@ -1,4 +1,4 @@
-//! The kinds of node pools (docs/design/0042-node-pools.md). None has a `/status` subresource: quotas and the release
+//! The kinds of node pools (docs/design/node-pools.md). None has a `/status` subresource: quotas and the release
 //! of machines depend on their status, so only controllers write it.
 //!
 //! - `provider`, `profile`, `reservation`: what administrators write.

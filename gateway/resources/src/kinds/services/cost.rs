@@ -1,4 +1,4 @@
-//! The price list and cost reports (docs/design/0062-usage.md).
+//! The price list and cost reports (docs/design/records.md#usage).
 
 use crate::admission::{TypedKind, find};
 use crate::columns::{Column, cell, column};

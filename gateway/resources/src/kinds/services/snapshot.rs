@@ -1,4 +1,4 @@
-//! Snapshots of tenant clusters (docs/design/0060-tenant-snapshots.md).
+//! Snapshots of tenant clusters (docs/design/backups.md#snapshots).
 //!
 //! A snapshot holds every Secret of its tenant cluster, so each write needs *full control* of that tenant cluster:
 //! `update` on its object, and cluster-admin inside it. There is no `/status`, because the status locates the file.

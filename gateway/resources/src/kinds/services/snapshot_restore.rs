@@ -1,5 +1,5 @@
-//! The `restore` subresource of tenant clusters and snapshots (docs/design/0061-restore.md). It records the request in
-//! the status of the tenant cluster, or of a new clone, and a controller restores the data.
+//! The `restore` subresource of tenant clusters and snapshots (docs/design/backups.md#restoring-a-tenant-cluster). It
+//! records the request in the status of the tenant cluster, or of a new clone, and a controller restores the data.
 
 use super::snapshot::{RESTORE, require_control, require_tenant_control};
 use crate::adapter::served;

@@ -1,4 +1,4 @@
-//! Deleted tenant clusters, and their restore (docs/design/0039-deletion.md).
+//! Deleted tenant clusters, and their restore (docs/design/tenants.md#deletion).
 //!
 //! Deleting a record purges the tenant cluster: the `retention` controller drops every key space that has no record. A
 //! restore deletes the record in the transaction that creates the tenant cluster, so only one of them can succeed.

@@ -1,5 +1,5 @@
 //! Admission of a tenant cluster or a space against its template and its project's allow-lists
-//! (docs/design/0033-templates.md).
+//! (docs/design/tenants.md#admission-against-templates).
 //!
 //! Only what a request changes is checked, so a tenant cluster can still be updated after its template was deleted or
 //! disallowed. A caller without `create` on `virtualclusterinstances/restricted` is limited to templates.

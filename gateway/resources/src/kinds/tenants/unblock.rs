@@ -1,5 +1,5 @@
 //! The `unblock` subresource of a tenant cluster, which deletes an admission object directly from its store
-//! (docs/design/0073-tenant-repair.md). It is the way out if that object keeps the API server from starting.
+//! (docs/design/isolation.md#repair). It is the way out if that object keeps the API server from starting.
 
 use crate::admission::AuthzContext;
 use crate::context::Context;

@@ -1,5 +1,5 @@
 //! The `node_allowances` controller: divides the limits on machines between registries
-//! (docs/design/0071-regional-autonomy.md#machines).
+//! (docs/design/quotas.md#machines).
 //!
 //! The allowances for quotas are in the namespace of their project, and those for capacities in that of the platform.
 

@@ -1,4 +1,4 @@
-//! `hanse server init`: creates an installation and its first server (docs/design/0047-installation.md).
+//! `hanse server init`: creates an installation and its first server (docs/design/servers.md#installation-on-machines).
 
 use super::setup::{ServerDir, SetupArgs, config_text, server_error};
 use crate::app::App;

@@ -1,4 +1,4 @@
-//! Admission for the Argo CD integration (docs/design/0064-gitops.md).
+//! Admission for the Argo CD integration (docs/design/management-api.md#gitops-and-argo-cd).
 
 use crate::admission::{AuthzContext, Change, is_stand_in};
 use hanse_api::access::{Project, Target};

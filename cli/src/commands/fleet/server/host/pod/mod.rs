@@ -1,4 +1,4 @@
-//! `hanse server pod`: the command of the chart's StatefulSet (docs/design/0048-kubernetes-installation.md).
+//! `hanse server pod`: the command of the chart's StatefulSet (docs/design/servers.md#installation-on-kubernetes).
 //!
 //! - `release`: the values of the chart, and the decisions that follow from them.
 //! - `records`: the ConfigMap and the Secrets that the first server of a release writes.
