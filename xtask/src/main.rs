@@ -87,7 +87,7 @@ enum Task {
     Web,
     /// Regenerate the screenshots of the web UI in docs/images
     Screenshots(web_runner::ScreenshotOptions),
-    /// Generate the reference of the management API in docs/api, and the API types of the web UI
+    /// Generate the references of the management API and of the configuration, and the API types of the web UI
     ApiDocs,
     /// Build the documentation site into target/docs/site, and check its links. Set HANSE_BIN to skip building Hanse
     Docs,

@@ -9,12 +9,15 @@
 //! - [`real_nodes`]: starting and stopping the nodes that run on this machine.
 //! - [`allow_outbound`], [`exec_on_host`]: options of `hanse up` that change the configuration files.
 //! - [`load_balancer`]: the TCP load balancer in front of the gateways.
+//! - [`config_reference`]: the generated tables of the configuration reference.
 //! - [`error`], [`files`], [`url`]: errors with hints, and the helpers that return them. All commands use these.
 
 #[cfg(feature = "server")]
 pub mod allow_outbound;
 #[cfg(feature = "server")]
 pub mod cleanup;
+#[cfg(feature = "server")]
+pub mod config_reference;
 pub mod error;
 #[cfg(feature = "server")]
 pub mod exec_on_host;
