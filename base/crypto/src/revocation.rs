@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate, X509Extension};
 
 /// Interval at which the file is checked for changes on behalf of open connections.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -319,9 +319,7 @@ fn parse_der(der: &[u8], authorities: &[CertificateDer<'_>]) -> Result<HashSet<C
         return Err(format!("it is signed by {}, which is not a trusted CA", list.issuer()));
     }
 
-    // Reject other critical extensions. A delta CRL or an indirect CRL would be mistaken for a complete list.
-    let unsupported = list.extensions().iter().find(|item| item.critical);
-    let unsupported = unsupported.filter(|item| item.oid.to_id_string() != DISTRIBUTION_POINT_OID);
+    let unsupported = unsupported_extension(list.extensions());
     let unsupported_in_entry = || {
         list.iter_revoked_certificates()
             .flat_map(|item| item.extensions())
@@ -340,12 +338,19 @@ fn parse_der(der: &[u8], authorities: &[CertificateDer<'_>]) -> Result<HashSet<C
     Ok(ids.collect())
 }
 
+/// Returns a critical extension of a CRL that is not understood. A delta CRL would be mistaken for a complete list.
+fn unsupported_extension<'a, 'der>(extensions: &'a [X509Extension<'der>]) -> Option<&'a X509Extension<'der>> {
+    let mut critical = extensions.iter().filter(|item| item.critical);
+    critical.find(|item| item.oid.to_id_string() != DISTRIBUTION_POINT_OID)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::pki::{Ca, LeafSpec};
     use hanse_base::clock::testing::ManualClock;
     use hanse_meta::Timestamp;
+    use x509_parser::extensions::ParsedExtension;
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
@@ -392,6 +397,15 @@ mod tests {
             !list.check_for(&[bad]).is_revoked(),
             "an empty list lifts the revocation"
         );
+    }
+
+    #[test]
+    fn delta_list_is_recognized_behind_a_distribution_point() {
+        let critical = |oid: &str| X509Extension::new(oid.parse().unwrap(), true, &[], ParsedExtension::Unparsed);
+        let delta_indicator = "2.5.29.27";
+
+        assert!(unsupported_extension(&[critical(DISTRIBUTION_POINT_OID)]).is_none());
+        assert!(unsupported_extension(&[critical(DISTRIBUTION_POINT_OID), critical(delta_indicator)]).is_some());
     }
 
     #[test]
