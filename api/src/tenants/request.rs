@@ -8,7 +8,7 @@ use crate::services::restore::RestoreStatus;
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// A request to the registry that runs a tenant cluster. Its times are recorded, and never order requests.
+/// A request to the registry that runs a tenant cluster. Its times never order requests.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum TenantRequest {
@@ -56,6 +56,19 @@ pub enum TenantRequest {
     },
     /// Records what its pods request on shared nodes.
     HostRequests(HostRequests),
+}
+
+impl TenantRequest {
+    /// Returns the request as it takes effect in a region that has received it at `now`.
+    ///
+    /// A sleep and a wake begin then. They may have waited for hours, and an earlier time would end a sleep at once, or
+    /// hide the activity in between.
+    pub fn arrived_at(mut self, now: Timestamp) -> Self {
+        if let Self::Sleep { time, .. } | Self::Wake(Wake { time, .. }) = &mut self {
+            *time = now;
+        }
+        self
+    }
 }
 
 impl Request for TenantRequest {

@@ -222,7 +222,8 @@ impl Answers<'_> {
             _ => {}
         }
 
-        home::carry_out(&mut self.next, request);
+        let arrived = request.clone().arrived_at(self.inspector.clock.wall());
+        home::carry_out(&mut self.next, &arrived);
         Ok(())
     }
 

@@ -382,6 +382,31 @@ async fn request_is_carried_out_once_when_it_arrives_whatever_the_clocks_say() {
 }
 
 #[tokio::test]
+async fn late_request_counts_from_its_arrival() {
+    let used_in_region = START.plus(Duration::from_secs(10 * 3600));
+    let (mut own, mut copy) = handed_over();
+    fall_asleep(&mut copy, SleepType::Inactivity, None, START);
+    own.status.sleep.last_activity = Some(used_in_region);
+    fall_asleep(&mut own, SleepType::Inactivity, None, used_in_region);
+
+    // With an earlier time, the tenant cluster would look idle, and could be deleted automatically.
+    let late_wake = TenantRequest::Wake(Client::default().wake(WakeCause::Request, START));
+    home::submit(&mut copy, None, late_wake);
+    let mut next = exchange(&own, &copy).await;
+    assert!(next.region.status.sleep.last_activity >= Some(used_in_region));
+
+    let late_sleep = TenantRequest::Sleep {
+        time: START,
+        sleep_type: SleepType::ForcedDuration,
+        seconds: 60,
+        confirmed_loss: any_loss().fingerprint(),
+    };
+    home::submit(&mut next.management, None, late_sleep);
+    let next = exchange(&next.region, &next.management).await;
+    assert!(next.region.status.sleep.forced_until > Some(used_in_region));
+}
+
+#[tokio::test]
 async fn change_of_something_else_leaves_held_pools_alone() {
     let (mut own, mut copy) = handed_over();
     own.status.held_definition = Some(Box::default());
