@@ -32,9 +32,9 @@ pub struct PlacementStatus {
     /// Connected cluster to which a user has asked to move it. It is cleared when the move is made or rejected.
     #[serde(skip_serializing_if = "is_default")]
     pub requested_cluster: String,
-    /// True if that user has confirmed what the requested move loses.
+    /// Fingerprint of the loss that this user has confirmed. The move is rejected if it would lose something else.
     #[serde(skip_serializing_if = "is_default")]
-    pub loss_confirmed: bool,
+    pub confirmed_loss: String,
     /// Time since which the host has been trying to make the control plane ready. If that lasts, it fails over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failing_since: Option<Timestamp>,
@@ -47,7 +47,7 @@ impl PlacementStatus {
     /// Removes the request for a move, and its confirmation.
     pub fn end_request(&mut self) {
         self.requested_cluster = String::new();
-        self.loss_confirmed = false;
+        self.confirmed_loss = String::new();
     }
 }
 

@@ -71,11 +71,11 @@ pub fn carry_out(tenant: &mut VirtualClusterInstance, request: &TenantRequest) {
         TenantRequest::Watchers(clients) => sleep::add_watchers(&mut status.sleep, clients),
         TenantRequest::Move {
             cluster,
-            loss_confirmed,
+            confirmed_loss,
         } => {
             let placement = &mut status.placement;
             placement.requested_cluster.clone_from(cluster);
-            placement.loss_confirmed = *loss_confirmed;
+            placement.confirmed_loss.clone_from(confirmed_loss);
             if *cluster == placement.cluster {
                 placement.displaced_from.clear();
             }

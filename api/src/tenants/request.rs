@@ -39,8 +39,8 @@ pub enum TenantRequest {
     Move {
         /// Name of the connected cluster.
         cluster: String,
-        /// True if the caller has confirmed what the move loses.
-        loss_confirmed: bool,
+        /// Fingerprint of the loss that the caller has confirmed.
+        confirmed_loss: String,
     },
     /// Begins a restore.
     Restore {

@@ -542,9 +542,13 @@ async fn move_that_loses_a_volume_needs_a_confirmation() {
     bob.post(&path, &json!({ "cluster": "us", "confirmLoss": causes[1]["message"] }))
         .await
         .ok();
+    let confirmed = hanse_api::tenants::loss::Loss {
+        volumes: vec!["shop/data".to_owned()],
+        ..Default::default()
+    };
     assert_eq!(
-        bob.get(&format!("{TENANTS}/demo")).await.ok()["status"]["placement"]["lossConfirmed"],
-        true
+        bob.get(&format!("{TENANTS}/demo")).await.ok()["status"]["placement"]["confirmedLoss"],
+        confirmed.fingerprint()
     );
 
     edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", |restored| {

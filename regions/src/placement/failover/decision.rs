@@ -82,11 +82,14 @@ impl<'a> Subject<'a> {
         epochs.announce()
     }
 
-    /// Returns true if a change of host for `reason` can lose something that no user has given up.
-    pub(super) fn is_guarded(&self, reason: HostChangeReason) -> bool {
+    /// Returns the fingerprint of the loss that a user has confirmed for a change of host for `reason`, or "".
+    pub(super) fn confirmed_loss(&self, reason: HostChangeReason) -> &str {
         let is_requested = reason == HostChangeReason::Move && !self.is_failback(reason);
-        let is_confirmed = is_requested && self.status().placement.loss_confirmed;
-        self.status().helm.is_some() && !is_confirmed
+        if is_requested {
+            &self.status().placement.confirmed_loss
+        } else {
+            ""
+        }
     }
 
     /// Returns true if the policy lets a failover or a drain delete the volumes.

@@ -26,6 +26,8 @@ const CLAIMS: &str = "/registry/persistentvolumeclaims/";
 /// The preconditions of a move. Each one that applies has the step to take if it fails.
 #[derive(Debug)]
 pub(super) struct Guard {
+    /// Fingerprint of the loss that a user has confirmed. If it covers the loss, the other fields do not apply.
+    confirmed_loss: String,
     volumes: Option<Refusal>,
     work: Option<Refusal>,
 }
@@ -72,6 +74,7 @@ pub(super) fn plan_guarded(
     // The pods on a lost host never report their end. Those on a connected one outlive their control plane.
     let may_run = subject.failure(cache, now).is_some() && starting_since(&subject.tenant.object.status).is_none();
     step.guard = Some(Guard {
+        confirmed_loss: subject.confirmed_loss(cause).to_owned(),
         volumes: (!may_discard || !subject.discards_volumes(cache)).then(|| refusal(HAS_VOLUMES, &volumes)),
         work: (cause != HostChangeReason::Failover || may_run).then(|| refusal(WORK_IN_PROGRESS, work)),
     });
@@ -93,6 +96,10 @@ pub(super) async fn choose<'a>(
     let Some(guard) = &step.guard else {
         return Ok(Some(step));
     };
+    if is_confirmed(inspector, guard, step).await? {
+        return Ok(Some(step));
+    }
+
     if let Some(refusal) = &guard.volumes
         && has_claims(ctx, step).await?
     {
@@ -109,11 +116,25 @@ pub(super) async fn choose<'a>(
 }
 
 /// Fails if the tenant created a claim just before its fence was raised. The next plan then reinstates its host.
-pub(super) async fn confirm(ctx: &StepCtx, step: &Step) -> Result<(), StepError> {
-    if step.guard.as_ref().is_some_and(|guard| guard.volumes.is_some()) && has_claims(ctx, step).await? {
+pub(super) async fn confirm(inspector: &Inspector, ctx: &StepCtx, step: &Step) -> Result<(), StepError> {
+    let Some(guard) = step.guard.as_ref().filter(|guard| guard.volumes.is_some()) else {
+        return Ok(());
+    };
+
+    if has_claims(ctx, step).await? && !is_confirmed(inspector, guard, step).await? {
         return Err(StepError::Conflict(format!("the volume claims of {}", step.key)));
     }
     Ok(())
+}
+
+/// Returns true if a user has confirmed what the move loses now. The request may have waited for hours.
+async fn is_confirmed(inspector: &Inspector, guard: &Guard, step: &Step) -> Result<bool, StepError> {
+    if guard.confirmed_loss.is_empty() {
+        return Ok(false);
+    }
+
+    let loss = inspector.loss(&step.tenant, Operation::Move).await?;
+    Ok(loss.is_covered_by(&guard.confirmed_loss))
 }
 
 async fn has_claims(ctx: &StepCtx, step: &Step) -> Result<bool, StepError> {

@@ -178,7 +178,7 @@ impl Reconciler for Failover {
         };
 
         ops.push(fence(ctx, step, &handover.store).await?);
-        guard::confirm(ctx, step).await?;
+        guard::confirm(&self.inspector, ctx, step).await?;
         let (Some((revision, reservation)), Some(event)) = (&handover.change, &step.event) else {
             return ctx.commit(ops).await;
         };
@@ -313,7 +313,7 @@ fn plan_move(
     });
     let description = event.message.clone();
     step.event = Some(event);
-    if subject.is_guarded(reason) {
+    if subject.status().helm.is_some() {
         return guard::plan_guarded(cache, subject, step, reason, now);
     }
     Plan::one(description, step)

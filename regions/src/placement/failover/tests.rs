@@ -7,6 +7,7 @@ use hanse_api::fleet::HostChangeReason;
 use hanse_api::fleet::intent::TenantReport;
 use hanse_api::fleet::placement_status::STARTUP_QUEUE_MESSAGE;
 use hanse_api::kinds::{CLUSTERS, EVENTS, PLACEMENT_POLICIES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::tenants::loss::Loss;
 use hanse_api::tenants::{Phase, VciStatus, sleep};
 use hanse_api::{Condition, Conditions};
 use hanse_base::clock::Clock;
@@ -499,14 +500,45 @@ async fn only_a_confirmed_move_interrupts_the_job_of_a_release() {
     advance(&sim, 10).await;
     assert_eq!(refusal_reason(&sim).await, "WorkInProgress");
 
-    edit_tenant(&sim, |vci| {
-        vci["status"]["placement"]["requestedCluster"] = "eu".into();
-        vci["status"]["placement"]["lossConfirmed"] = true.into();
-    })
-    .await;
+    let job = Loss {
+        jobs: vec!["default/train".to_owned()],
+        ..Loss::default()
+    };
+    request_confirmed_move(&sim, "eu", &job).await;
     advance(&sim, 10).await;
     assert_eq!(host(&sim).await, "eu 2");
-    assert!(!status(&sim).await.placement.loss_confirmed);
+    assert_eq!(status(&sim).await.placement.confirmed_loss, "");
+}
+
+#[tokio::test]
+async fn confirmation_of_a_move_does_not_cover_a_later_volume() {
+    let (sim, _) = tenant_in("ap").await;
+    edit_tenant(&sim, |vci| vci["status"]["helm"] = json!({ "release": "demo" })).await;
+    sim.put_in_tenant("demo", "/registry/persistentvolumeclaims/default/a", b"")
+        .await;
+    sim.put_in_tenant("demo", "/registry/persistentvolumeclaims/default/b", b"")
+        .await;
+    let volumes = |names: &[&str]| Loss {
+        volumes: names.iter().map(|name| format!("default/{name}")).collect(),
+        ..Loss::default()
+    };
+
+    request_confirmed_move(&sim, "eu", &volumes(&["a"])).await;
+    advance(&sim, 10).await;
+    assert_eq!(host(&sim).await, "ap 1");
+    assert_eq!(refusal_reason(&sim).await, "MoveRejected");
+
+    request_confirmed_move(&sim, "eu", &volumes(&["a", "b"])).await;
+    advance(&sim, 10).await;
+    assert_eq!(host(&sim).await, "eu 2");
+}
+
+async fn request_confirmed_move(sim: &Simulation, cluster: &str, confirmed: &Loss) {
+    edit_tenant(sim, |vci| {
+        vci["status"]["placement"]["requestedCluster"] = cluster.into();
+        vci["status"]["placement"]["confirmedLoss"] = confirmed.fingerprint().into();
+    })
+    .await;
 }
 
 #[tokio::test]

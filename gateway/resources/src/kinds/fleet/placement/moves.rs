@@ -79,7 +79,7 @@ async fn request_move(
         // This only cancels the failback. The request makes the audit log show a move, and the controller removes it.
         let request = TenantRequest::Move {
             cluster: cluster.clone(),
-            loss_confirmed: false,
+            confirmed_loss: String::new(),
         };
         home::submit(&mut tenant, None, request);
         backend.objects.commit(vec![tenant.update()?]).await?;
@@ -103,7 +103,7 @@ async fn request_move(
     let loss = confirmation::require(context, &tenant, Operation::Move, FIELD_CONFIRM, &sent.confirm_loss).await?;
     let request = TenantRequest::Move {
         cluster: cluster.clone(),
-        loss_confirmed: !loss.is_empty(),
+        confirmed_loss: loss.fingerprint(),
     };
     home::submit(&mut tenant, None, request);
     backend.objects.commit(vec![tenant.update()?]).await?;
