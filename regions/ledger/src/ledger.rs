@@ -332,6 +332,19 @@ impl Ledger {
     }
 }
 
+/// Reserves one more object in a `scope` that may have `max`, and had `used` at `revision`. Returns the operations that
+/// belong in the transaction that creates it, or `None` if it does not fit.
+pub fn reserve_one(scope: Scope, revision: i64, used: usize, max: u64) -> Option<Vec<Op>> {
+    let objects = |number: u64| Amounts::from([("objects".to_owned(), Quantity::whole(number))]);
+
+    let mut count = Count::new(scope, revision, Limits::shared(objects(max)));
+    count.add("stored objects", &Holding::unowned(objects(used as u64)));
+
+    let ledger = Ledger::undivided(count);
+    ledger.check("new object", &Holding::unowned(objects(1))).ok()?;
+    Some(ledger.guard())
+}
+
 /// Checks a change against a tenant cluster's own limits. They have only one holder, and so need no ledger.
 ///
 /// # Errors

@@ -17,7 +17,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use ledger::{Balance, Count, Ledger, MAX_WAIT, Needs, RETRY_INTERVAL, Refusal, check_tenant};
+pub use ledger::{Balance, Count, Ledger, MAX_WAIT, Needs, RETRY_INTERVAL, Refusal, check_tenant, reserve_one};
 pub use retry::{Turns, busy, busy_if_conflict, commit};
 pub use scope::{Class, Scope, guard};
 pub use sweep::GuardSweep;

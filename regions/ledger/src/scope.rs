@@ -19,7 +19,7 @@ const HASH_DIGITS: usize = 32;
 pub enum Class {
     /// The objects that one identity has stored.
     Identity,
-    /// The objects in a project's namespace.
+    /// The objects in a project's namespace. With a hashed name, only those of one kind or one tenant cluster.
     Objects,
     /// The tenant clusters and spaces in a project's namespace.
     Instances,

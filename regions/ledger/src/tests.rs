@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::allowances::{Allowances, surrender};
 use crate::sweep::delete_idle;
-use crate::{Class, Count, Ledger, Needs, Refusal, Scope, check_tenant, guard};
+use crate::{Class, Count, Ledger, Needs, Refusal, Scope, check_tenant, guard, reserve_one};
 
 const NAMESPACE: &str = "p-lab";
 const ALLOWANCE: &str = "compute.2.0";
@@ -215,4 +215,15 @@ async fn reservation_fails_after_its_region_has_returned_the_allowance() {
         assert!(commits(&region, returning.unwrap()).await);
         assert!(!commits(&region, ledger.guard()).await);
     }
+}
+
+#[tokio::test]
+async fn last_free_object_goes_to_one_of_two_requests() {
+    let objects = open(GroupId::MANAGEMENT);
+    let revision = objects.revision().await.unwrap();
+    let reserve = |used| reserve_one(scope(), revision, used, 3);
+
+    assert!(reserve(3).is_none());
+    objects.commit(reserve(2).unwrap()).await.unwrap();
+    assert!(objects.commit(reserve(2).unwrap()).await.is_err());
 }

@@ -25,6 +25,7 @@ use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::{KindInfo, Listing, Subresource};
+use hanse_ledger::{Class, Scope, reserve_one};
 use hanse_state::objects::{ObjectError, Op};
 use serde_json::{Value, json};
 
@@ -164,7 +165,6 @@ impl TypedKind for Snapshots {
         let mut guards = require_active_project(backend, &SNAPSHOTS, new.namespace(), new.name()).await?;
         let namespace = new.namespace();
         let revision = backend.objects.revision().await?;
-        guards.push(Op::none_created_since(&SNAPSHOTS, namespace, revision));
 
         let project = project_of_namespace(namespace).unwrap_or_default();
         let max = limits::load(&backend.objects, &PROJECTS, project)
@@ -177,7 +177,12 @@ impl TypedKind for Snapshots {
                 && other.status.trigger == SnapshotTrigger::Manual
                 && other.status.phase != SnapshotPhase::Failed
         });
-        if (counted.await?.len() as u64) < max {
+        let scope = Scope::hashed(
+            Class::Objects,
+            &format!("snapshots/{namespace}/{}", new.spec.tenant_uid),
+        );
+        if let Some(reservation) = reserve_one(scope, revision, counted.await?.len(), max) {
+            guards.extend(reservation);
             return Ok(guards);
         }
 

@@ -16,6 +16,7 @@ use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::kind::KindInfo;
 use hanse_apiserver::{errors, object};
+use hanse_ledger::{Class, Scope, reserve_one};
 use hanse_net::http_client::{Trust, tls_config};
 use hanse_state::objects::{Op, Page};
 use serde_json::json;
@@ -121,12 +122,15 @@ impl TypedKind for Webhooks {
             .objects
             .list(&WEBHOOKS, Some(namespace), Page::default())
             .await?;
-        if existing.items.iter().filter(|other| other.name != new.name()).count() >= MAX_WEBHOOKS {
+        let others = existing.items.iter().filter(|other| other.name != new.name()).count();
+
+        let scope = Scope::hashed(Class::Objects, &format!("webhooks/{namespace}"));
+        let Some(reservation) = reserve_one(scope, existing.revision, others, MAX_WEBHOOKS as u64) else {
             let message = format!("namespace {namespace} has the maximum of {MAX_WEBHOOKS} webhooks; delete one first");
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
-        }
+        };
 
-        guards.push(Op::none_created_since(&WEBHOOKS, namespace, existing.revision));
+        guards.extend(reservation);
         Ok(guards)
     }
 }
