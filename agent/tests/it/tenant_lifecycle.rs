@@ -274,7 +274,7 @@ fn is_running(pid: i32) -> bool {
 async fn tenant_lifecycle_from_creation_to_removal() {
     let _second = tracing_subscriber::fmt()
         .with_ansi(false)
-        .with_env_filter("hanse_agent=info")
+        .with_env_filter("hanse_agent=info,hanse_tenant_nodes=info")
         .with_test_writer()
         .try_init()
         .is_ok();

@@ -1,4 +1,4 @@
-//! Divides limits between registries, so that each admits usage on its own (docs/design/autonomy.md).
+//! Divides limits between registries, so that each admits usage on its own (docs/design/quotas.md#allowances).
 //!
 //! This is the escrow method (O'Neil, "The Escrow Transactional Method", TODS 1986). A region holds what was allotted
 //! and not returned. Each side writes one of the two counters and has a delayed copy of the other, so the management
