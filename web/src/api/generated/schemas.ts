@@ -4254,6 +4254,8 @@ export interface components {
                 placement?: {
                     /** @description Connected cluster that hosts the control plane. After a move, it differs from `spec.clusterRef.cluster`. */
                     cluster?: string;
+                    /** @description Fingerprint of the loss that this user has confirmed. The move is rejected if it would lose something else. */
+                    confirmedLoss?: string;
                     /**
                      * @description Requested region that it had to leave in an outage or a drain. It returns there, unless its policy turns
                      *     failback off. A requested move clears this field.
@@ -4307,8 +4309,6 @@ export interface components {
                         /** @description Region of the new cluster. */
                         toRegion?: string;
                     }[];
-                    /** @description True if that user has confirmed what the requested move loses. */
-                    lossConfirmed?: boolean;
                     /** @description Region of that cluster. */
                     region?: string;
                     /** @description Connected cluster to which a user has asked to move it. It is cleared when the move is made or rejected. */
