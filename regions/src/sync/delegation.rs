@@ -11,6 +11,8 @@ use hanse_api::kinds::{REGIONAL_REGISTRIES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::home;
+use hanse_api::tenants::request::TenantRequest;
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::objects::Op;
 
@@ -205,6 +207,13 @@ impl Reconciler for Delegations {
             if is_void {
                 tenant.status.requests.settle();
                 tenant.status.grantors.suspend_credentials(ctx.clock.wall());
+
+                // The region may have seen it in use until now, so its limits on inactivity start again.
+                let activity = TenantRequest::Activity {
+                    time: ctx.clock.wall(),
+                    info: None,
+                };
+                home::carry_out(&mut tenant, &activity);
             }
             if step.cut_off_since.is_some() {
                 notices.extend(report_cut_off(&mut tenant));

@@ -179,6 +179,22 @@ async fn registry_that_was_written_off_is_replaced_by_the_copies() {
 }
 
 #[tokio::test]
+async fn write_off_starts_the_limits_on_inactivity_again() {
+    let supervisor = Supervisor::default();
+    let (management, region, link) = diverged(&supervisor).await;
+    let (before, _) = get(&management, &VIRTUAL_CLUSTER_INSTANCES, "a").await;
+    assert!(before["status"]["sleep"]["lastActivity"].is_null());
+
+    let raised = json!({ "spec": { "generation": 2, "holder": 0 } });
+    patch(&management, &kinds::REGIONAL_REGISTRIES, "2", raised).await;
+    link.set(LinkState::Open);
+    until(&region, &NODE_CLAIMS, &["old"]).await;
+
+    let (after, _) = get(&management, &VIRTUAL_CLUSTER_INSTANCES, "a").await;
+    assert!(after["status"]["sleep"]["lastActivity"].is_string(), "{after}");
+}
+
+#[tokio::test]
 async fn request_for_a_claim_is_not_repeated_at_the_next_handover() {
     let supervisor = Supervisor::default();
     let (management, region, link) = diverged(&supervisor).await;
