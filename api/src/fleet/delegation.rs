@@ -80,4 +80,9 @@ impl RegistryHeartbeatSpec {
     pub fn cut_off_since(&self, now: Timestamp) -> Option<Timestamp> {
         (self.synced_at.plus(CUT_OFF_AFTER) <= now).then_some(self.synced_at)
     }
+
+    /// Returns true if the management group has all but the last [`CUT_OFF_AFTER`] of the registry's changes.
+    pub fn is_caught_up(&self, now: Timestamp) -> bool {
+        !self.incomplete && self.cut_off_since(now).is_none()
+    }
 }

@@ -131,7 +131,7 @@ impl Reconciler for AutoDeletion {
             if let Some(delegation) = stored.status.store.delegation {
                 let heartbeats = ctx.objects.api::<hanse_api::fleet::RegistryHeartbeat>();
                 let heartbeat = heartbeats.get_opt(&delegation.group.to_string()).await?;
-                if heartbeat.is_none_or(|last| last.spec.cut_off_since(ctx.clock.wall()).is_some()) {
+                if !heartbeat.is_some_and(|last| last.spec.is_caught_up(ctx.clock.wall())) {
                     return Err(StepError::Timeout("waiting for the activity that its region records"));
                 }
             }

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use hanse_api::access::Project;
-use hanse_api::fleet::TenantStore;
+use hanse_api::fleet::delegation::RegistryHeartbeatSpec;
 use hanse_api::fleet::uptime::{UPTIME_NAME, Uptime, UptimeSpec};
+use hanse_api::fleet::{Delegation, RegistryHeartbeat, TenantStore};
 use hanse_api::kinds::{
     ANNOTATION_NON_DELETABLE, AUDIT_EVENTS, CONFIG_MAPS, DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, EVENTS, KindName,
-    PLATFORM_NAMESPACE, PROJECTS, RETAINED_STORES, TENANT_STORES, UPTIMES, VIRTUAL_CLUSTER_INSTANCES,
+    PLATFORM_NAMESPACE, PROJECTS, REGISTRY_HEARTBEATS, RETAINED_STORES, TENANT_STORES, UPTIMES,
+    VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::tenants::deleted::ANNOTATION_DELETE_AFTER;
 use hanse_api::tenants::deletion::retention::{record_name, restored};
@@ -223,6 +225,40 @@ async fn unfinished_job_makes_the_inactivity_limit_start_again() {
     jump(&sim, DAY).await;
     jump(&sim, 61 * MINUTE).await;
     assert!(sim.vci("busy").await.is_none());
+}
+
+#[tokio::test]
+async fn regional_tenant_is_not_found_idle_until_its_region_has_copied_everything() {
+    let sim = two_regions().await;
+    running(&sim, "idle", None).await;
+    let delegation = Delegation::default();
+    let report = async |incomplete: bool| {
+        let name = delegation.group.to_string();
+        let spec = RegistryHeartbeatSpec {
+            region: "eu".to_owned(),
+            synced_at: sim.clock.wall().plus(DAY),
+            incomplete,
+        };
+        let heartbeat = RegistryHeartbeat::new(&REGISTRY_HEARTBEATS, "", &name, spec);
+        let heartbeats = sim.objects.api::<RegistryHeartbeat>();
+        let write = heartbeats.replacement(&name, &heartbeat).await.unwrap();
+        sim.objects.commit(vec![write]).await.unwrap();
+
+        sim.advance(2 * MINUTE).await;
+        sim.vci("idle").await.unwrap().status.deletion.scheduled_at
+    };
+
+    jump(&sim, 3 * DAY).await;
+    edit(&sim, "idle", |vci| {
+        vci.status.store.delegation = Some(delegation);
+        vci.metadata
+            .annotations
+            .insert(ANNOTATION_DELETE_AFTER.into(), "172800".into());
+    })
+    .await;
+
+    assert_eq!(report(true).await, None);
+    assert!(report(false).await.is_some());
 }
 
 #[tokio::test]
