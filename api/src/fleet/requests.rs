@@ -51,6 +51,11 @@ impl<R: Request> Requests<R> {
         !self.pending.is_empty()
     }
 
+    /// Iterates over the requests that wait for the region, oldest first.
+    pub fn pending(&self) -> impl Iterator<Item = &R> {
+        self.pending.iter().map(|pending| &pending.request)
+    }
+
     /// Iterates over the requests that `region` has not answered, oldest first.
     pub fn unanswered_by(&self, region: &Self) -> impl Iterator<Item = &R> + use<'_, R> {
         let answered = region.answered;

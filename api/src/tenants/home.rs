@@ -19,6 +19,7 @@ pub fn submit(tenant: &mut VirtualClusterInstance, registry: Option<u32>, reques
     carry_out(tenant, &request);
 
     if registry.is_none() && tenant.status.store.delegation.is_some() {
+        let request = tenant.status.requests.pending().fold(request, TenantRequest::renewing);
         tenant.status.requests.push(request);
     }
 }

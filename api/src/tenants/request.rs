@@ -69,6 +69,23 @@ impl TenantRequest {
         }
         self
     }
+
+    /// Returns the request as it replaces `earlier`, which still waits for the region.
+    ///
+    /// After one sleep, the tenant cluster already appears to be asleep, so the API does not ask for the confirmation
+    /// of the next. That one therefore keeps the confirmation of the first.
+    pub(super) fn renewing(mut self, earlier: &Self) -> Self {
+        if let Self::Sleep { confirmed_loss, .. } = &mut self
+            && confirmed_loss.is_empty()
+            && let Self::Sleep {
+                confirmed_loss: confirmed_earlier,
+                ..
+            } = earlier
+        {
+            confirmed_loss.clone_from(confirmed_earlier);
+        }
+        self
+    }
 }
 
 impl Request for TenantRequest {

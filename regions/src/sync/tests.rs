@@ -310,6 +310,17 @@ async fn delayed_sleep_applies_only_if_its_confirmation_covers_the_machines_of_t
 }
 
 #[tokio::test]
+async fn renewed_sleep_keeps_the_confirmation_of_the_one_that_waits() {
+    let supervisor = Supervisor::default();
+    let (management, _region, link) = diverged_with_pool(&supervisor).await;
+    submit(&management, sleep_request(&any_loss())).await;
+    submit(&management, sleep_request(&Loss::default())).await;
+    link.set(LinkState::Open);
+
+    assert!(answered(&management).await.status.is_asleep());
+}
+
+#[tokio::test]
 async fn delayed_restore_fails_unless_its_confirmation_covers_the_workloads_of_the_region() {
     for (confirmed, applies) in confirmations() {
         let supervisor = Supervisor::default();
