@@ -15,7 +15,7 @@ use hanse_api::name::project_namespace;
 use hanse_api::nodes::NodeClaim;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_base::clock::timeout;
-use hanse_local::error::{ErrorClass, Result};
+use hanse_local::error::{Error, ErrorClass, Result};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -67,9 +67,21 @@ async fn report(app: &App) -> Option<RegionReport> {
 }
 
 /// Returns true if the status of a regional tenant cluster is only the last known one, on either side of a partition.
-pub(crate) async fn is_outdated(app: &App, store: &StoreStatus) -> bool {
+async fn is_outdated(app: &App, store: &StoreStatus) -> bool {
     let is_in_doubt = store.delegation.is_some() && app.contact.is_in_doubt.load(Ordering::Relaxed);
     store.cut_off_since.is_some() || (is_in_doubt && Box::pin(report(app)).await.is_some())
+}
+
+/// Fails if the status of `tenant` is only the last known one. A command calls this if it finds `tenant` in the `state`
+/// that it asks for, such as `asleep`, because the region then gets no request and may have changed that state.
+pub(crate) async fn require_confirmed(app: &App, tenant: &VirtualClusterInstance, state: &str) -> Result<()> {
+    if !is_outdated(app, &tenant.status.store).await {
+        return Ok(());
+    }
+
+    let name = tenant.name();
+    let message = format!("tenant cluster {name} is shown as {state}, but a region is cut off, so this is not certain");
+    Err(Error::failed(message).with_hint("repeat the command when the region is connected again"))
 }
 
 /// Warns if the server itself is cut off.

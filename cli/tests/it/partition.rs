@@ -48,7 +48,7 @@ fn server_that_is_cut_off_shows_its_regional_tenants() {
 
 #[test]
 fn sleep_does_not_trust_the_last_known_status() {
-    for (transition, code, expected) in [(None, 1, "may be awake"), (Some("Stopping"), 124, "for region eu")] {
+    for (transition, code, expected) in [(None, 1, "not certain"), (Some("Stopping"), 124, "for region eu")] {
         let server = Server::start(move |_, _, _| {
             let sleep = json!({"sleepingSince": SINCE, "transition": transition});
             let status = json!({"sleep": sleep, "store": {"region": "eu", "cutOffSince": SINCE}});
@@ -60,6 +60,52 @@ fn sleep_does_not_trust_the_last_known_status() {
         let run = user.run(&["sleep", "ml/train", "--timeout", "1s"]);
         assert!(run.code == code && run.err.contains(expected), "{run:?}");
     }
+}
+
+#[test]
+fn command_that_finds_its_result_in_the_last_known_status_fails() {
+    for (line, asleep_since) in [
+        ("sleep ml/train --no-wait", Some(SINCE)),
+        ("wake ml/train --no-wait", None),
+        ("move ml/train --to eu", None),
+    ] {
+        let server = Server::start(move |_, _, _| {
+            let status = json!({
+                "sleep": {"sleepingSince": asleep_since},
+                "placement": {"cluster": "eu"},
+                "store": {"region": "eu", "cutOffSince": SINCE},
+            });
+            let tenant = json!({"metadata": {"name": "train"}, "status": status});
+            (200, tenant.to_string())
+        });
+        let user = User::new();
+        user.log_in(&server);
+
+        let run = user.run(&Vec::from_iter(line.split(' ')));
+        assert!(run.code == 1 && run.err.contains("not certain"), "{line}: {run:?}");
+    }
+}
+
+#[test]
+fn sleep_that_waits_for_its_region_has_not_failed() {
+    let server = Server::start(|_, _, _| {
+        let sleep = json!({"time": SINCE, "sleepType": "forcedDurationSleep", "seconds": 0, "confirmedLoss": ""});
+        let status = json!({
+            "sleep": {"sleepingSince": SINCE},
+            "requests": {"pending": [{"number": 1, "request": {"sleep": sleep}}]},
+            "store": {"region": "eu", "cutOffSince": SINCE},
+        });
+        let tenant = json!({"metadata": {"name": "train"}, "status": status});
+        (200, tenant.to_string())
+    });
+    let user = User::new();
+    user.log_in(&server);
+
+    let run = user.run(&["sleep", "ml/train", "--until-woken", "--no-wait"]);
+    assert_eq!(run.code, 0, "{run:?}");
+
+    let run = user.run(&["sleep", "ml/train", "--until-woken", "--timeout", "1s"]);
+    assert!(run.code == 124 && run.err.contains("for region eu"), "{run:?}");
 }
 
 #[test]

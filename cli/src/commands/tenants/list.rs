@@ -257,7 +257,12 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
 
     line("Phase", tenant::shown_phase(vci));
     let store = &vci.status.store;
-    let cut_off = |time| partition::since(time, now) + "; this status is from then";
+    let meaning = if vci.status.requests.is_pending() {
+        "; this status is from then, with the expected effect of requests that wait for the region"
+    } else {
+        "; this status is from then"
+    };
+    let cut_off = |time| partition::since(time, now) + meaning;
     line("Cut off", &objects::cell(store.cut_off_since.map(cut_off)));
     if store.cut_off_since.is_some() && !store.autonomous {
         line("Autonomy", "not confirmed; it may not work in its region either");

@@ -5,6 +5,7 @@ use crate::client::ManagementClient;
 use crate::confirm::ConfirmArgs;
 use crate::flags::{self, ProjectArgs, TimeoutArgs};
 use crate::output::progress::Step;
+use crate::partition;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
 use clap::{ArgGroup, Args};
@@ -79,6 +80,7 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
     let placement = &before.status.placement;
     let is_settled = placement.requested_cluster.is_empty() && placement.displaced_from.is_empty();
     if !before.status.is_unschedulable() && !to.is_empty() && host(&before) == to && is_settled {
+        partition::require_confirmed(app, &before, &format!("hosted on {to}")).await?;
         return app.output.line(&format!("{name} is already on {to}"));
     }
 

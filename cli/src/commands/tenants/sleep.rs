@@ -7,6 +7,7 @@ use crate::duration::{parse_grace_period, parse_ttl};
 use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::objects;
 use crate::output::progress::{Step, age};
+use crate::partition;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
 use clap::Args;
@@ -139,8 +140,13 @@ async fn sleep_one(app: &App, args: &SleepArgs, instance: Instance<'_>) -> Resul
         };
         instance.update(false, edit).await.map(drop)
     };
+
     args.confirm.send(app, InstanceKind::Tenant, name, request).await?;
     if args.no_wait {
+        let tenant = instance.require().await?;
+        if !tenant.status.requests.is_pending() {
+            partition::require_confirmed(app, &tenant, "asleep").await?;
+        }
         return app.output.line(&format!("{name} is being put to sleep"));
     }
 
@@ -161,10 +167,13 @@ async fn sleep_one(app: &App, args: &SleepArgs, instance: Instance<'_>) -> Resul
                 .with_hint("use --for or --until-woken to reject requests while it sleeps"));
         }
 
+        if vci.status.requests.is_pending() {
+            return Ok(Progress::Waiting("waiting for its region".to_owned()));
+        }
+
         let is_stopped = vci.status.sleep.is_stopped();
-        if is_stopped && crate::partition::is_outdated(app, &vci.status.store).await {
-            let message = format!("tenant cluster {name} was asleep when a region was cut off, but may be awake now");
-            return Err(Error::failed(message).with_hint("repeat the command when the region is connected again"));
+        if is_stopped {
+            partition::require_confirmed(app, vci, "asleep").await?;
         }
 
         Ok(if is_stopped {
@@ -205,6 +214,11 @@ pub(crate) async fn wake(app: &App, args: &WakeArgs) -> Result<()> {
 
 async fn wake_one(app: &App, args: &WakeArgs, instance: Instance<'_>) -> Result<()> {
     let name = instance.name;
+    let before = instance.require().await?;
+    if !before.status.is_asleep() {
+        partition::require_confirmed(app, &before, "awake").await?;
+    }
+
     annotate(instance, |vci| wake_changes(app, vci)).await?;
     if args.no_wait {
         return app.output.line(&format!("{name} is waking"));
