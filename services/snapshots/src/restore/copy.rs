@@ -233,7 +233,10 @@ pub(super) async fn stage(
             match treatment(&stored, origin.mode) {
                 Treatment::Restore => {}
                 Treatment::Skip => continue,
-                Treatment::KeepOr(empty) => stored.value = get(ctx, tenant, &stored.key).await?.unwrap_or(empty),
+                Treatment::KeepOr(empty) => {
+                    let current = none_if_closed(get(ctx, tenant, &stored.key).await)?;
+                    stored.value = current.unwrap_or(empty);
+                }
             }
 
             writer
@@ -263,6 +266,15 @@ pub(super) async fn get(ctx: &CopyCtx, access: &Access, key: &[u8]) -> Result<Op
     };
     let mut response = ctx.tenants.range(access, request).await?;
     Ok(response.kvs.pop().map(|stored| stored.value))
+}
+
+/// Treats a closed key space as empty. Its data was lost, or was deleted by a restore that has not completed, and only
+/// another restore opens it.
+pub(super) fn none_if_closed<T>(read: Result<Option<T>, StoreError>) -> Result<Option<T>, StoreError> {
+    match read {
+        Err(StoreError::Restoring(_)) => Ok(None),
+        other => other,
+    }
 }
 
 /// Writes one value.
@@ -321,7 +333,7 @@ impl Pages {
 pub(super) async fn keep_machines(ctx: &CopyCtx, staging: &Access, tenant: &Access) -> Result<(), StoreError> {
     for prefix in MACHINE_PREFIXES {
         let mut pages = Pages::new(prefix, keys::prefix_end(prefix.as_bytes()));
-        while let Some(page) = pages.next(ctx, tenant).await? {
+        while let Some(page) = none_if_closed(pages.next(ctx, tenant).await)? {
             let writes = page
                 .into_iter()
                 .map(|stored| put(ctx, staging, stored.key, stored.value));

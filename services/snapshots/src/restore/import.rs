@@ -6,7 +6,7 @@
 
 use super::copy::{self, CopyCtx, Origin, Progress};
 use super::rules::Mode;
-use super::{Failure, POLL_INTERVAL, staging_id};
+use super::{COMPLETE_FENCE, Failure, POLL_INTERVAL, staging_id};
 use futures::StreamExt as _;
 use hanse_api::fleet::{StoreLimits, TenantStore, TenantStoreSpec};
 use hanse_api::services::restore::{RestorePhase, RestoreStatus};
@@ -28,8 +28,6 @@ use std::time::Duration;
 
 /// Fence of a staging key space while an upload fills it.
 const RECEIVING_FENCE: u64 = 1;
-/// Fence of a staging key space that has the whole verified file.
-pub(super) const RECEIVED_FENCE: u64 = 2;
 /// Key that an import adds with a random value. An open key space with that value has all of the import's data.
 pub(super) const MARKER_KEY: &str = "hanse/import";
 /// Time without progress after which an upload is given up.
@@ -76,7 +74,7 @@ impl Importer {
         }
 
         // Even if this returns an error, the restore may go on. From here, only the controller drops the key space.
-        if let Err(error) = ctx.tenants.set_fence(&staging, RECEIVED_FENCE).await {
+        if let Err(error) = ctx.tenants.set_fence(&staging, COMPLETE_FENCE).await {
             Box::pin(self.require_active(key, &restore)).await?;
             return Err(error.into());
         }

@@ -1,9 +1,9 @@
 //! The phases of one restore. Each can be repeated from its start by another server.
 
 use super::copy::{self, CopyCtx, Progress};
-use super::import::{IDLE_TIMEOUT, MARKER_KEY, RECEIVED_FENCE};
+use super::import::{IDLE_TIMEOUT, MARKER_KEY};
 use super::rules::Mode;
-use super::{Failure, POLL_INTERVAL, Restores, staging_id, working_region};
+use super::{COMPLETE_FENCE, Failure, POLL_INTERVAL, Restores, staging_id, working_region};
 use crate::checks::{self, Depth};
 use bytes::Bytes;
 use hanse_api::Reason;
@@ -17,7 +17,7 @@ use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::virtual_cluster_instance::store_limits;
 use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::objects::{ObjectError, Op, Stored, retry_on_conflict};
-use hanse_state::pb::command::{Ownership, SpaceState};
+use hanse_state::pb::command::SpaceState;
 use hanse_state::{Access, GroupId, StoreError};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -232,7 +232,7 @@ impl Job<'_> {
         loop {
             let staged = self.ctx.tenants.describe(self.staging.space.tenant()).await?;
             self.check_limits(&staged)?;
-            if staged.fence == RECEIVED_FENCE {
+            if staged.fence == COMPLETE_FENCE {
                 return Ok(());
             }
 
@@ -265,10 +265,11 @@ impl Job<'_> {
         let Some(mut ops) = Box::pin(self.admit()).await? else {
             return Ok(StepOutcome::Converged);
         };
-        store.spec.staging = Some(StagingSpace {
-            id: staging_id(&self.restore),
-            committed: true,
-        });
+
+        let id = staging_id(&self.restore);
+        self.ctx.tenants.set_fence(&id, COMPLETE_FENCE).await?;
+
+        store.spec.staging = Some(StagingSpace { id, committed: true });
         ops.push(store.update()?);
         Ok(self.enter(RestorePhase::Replacing, ops).await?)
     }
@@ -276,7 +277,7 @@ impl Job<'_> {
     /// Copies the staged data over the tenant's. A new host epoch fences earlier attempts and control planes.
     async fn replace(&self, mut store: Stored<TenantStore>) -> Result<StepOutcome, Failure> {
         let staged = self.ctx.tenants.describe(self.staging.space.tenant()).await?;
-        if staged.ownership() != Ownership::Active || staged.restoring {
+        if staged.fence != COMPLETE_FENCE {
             let problem = "the store group has lost the data of this restore in a promotion or a recovery";
             return Err(Failure::Fatal(problem.to_owned()));
         }
@@ -325,11 +326,8 @@ impl Job<'_> {
     /// Returns true if the tenant's key space is open, and has the data of this import.
     async fn is_copied(&self) -> Result<bool, StoreError> {
         let staged = copy::get(&self.copy, &self.staging, MARKER_KEY.as_bytes()).await?;
-        match copy::get(&self.copy, &self.target, MARKER_KEY.as_bytes()).await {
-            Ok(found) => Ok(found.is_some() && found == staged),
-            Err(StoreError::Restoring(_)) => Ok(false),
-            Err(error) => Err(error),
-        }
+        let found = copy::none_if_closed(copy::get(&self.copy, &self.target, MARKER_KEY.as_bytes()).await)?;
+        Ok(found.is_some() && found == staged)
     }
 
     /// Closes the key space under a running control plane, so that the one of the next epoch never reads the old data.

@@ -44,6 +44,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of snapshots that are read at once. Each project gets one turn at a time, because its bucket may be
 /// slow on purpose.
 const MAX_READS: usize = 4;
+/// Fence of a staging key space that has all data of its restore. It is set after the last write, so a replica that
+/// lacks any of the data also lacks this fence. Only the fence of a dropped key space is higher.
+const COMPLETE_FENCE: u64 = u64::MAX - 1;
 
 /// Reason why a phase did not finish.
 #[derive(Debug)]
