@@ -20,6 +20,9 @@ use serde_json::{Value, json};
 const MAX_DESCRIPTION_BYTES: usize = 256;
 /// Maximum size of `status.instance`, in bytes.
 const MAX_INSTANCE_BYTES: usize = 16 << 10;
+/// End of the name of a safety snapshot. A restore publishes that name before it takes the snapshot, so users cannot
+/// create such names.
+const SAFETY_SUFFIX: &str = "-undo";
 
 /// The section `snapshots.auto` of `vcluster.yaml`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -107,6 +110,13 @@ pub fn request(
 pub fn name_prefix(tenant: &str, now: Timestamp) -> String {
     let time = jiff::Timestamp::from_millisecond(now.as_millis()).unwrap_or_default();
     format!("{tenant:.40}-{}-", time.strftime("%Y%m%d-%H%M"))
+}
+
+/// Returns the name of the safety snapshot of the restore `id`, such as `demo-20260601-0300-5c343-undo`.
+pub fn safety_name(tenant: &str, now: Timestamp, id: &str) -> String {
+    // The whole name must fit into the 63 characters of a label.
+    let prefix = name_prefix(&format!("{tenant:.35}"), now);
+    format!("{prefix}{id:.5}{SAFETY_SUFFIX}")
 }
 
 /// Records what a restore needs to know about the tenant cluster that a snapshot is taken of. `written` is its
@@ -208,6 +218,11 @@ pub fn validate(old: Option<&Snapshot>, new: &Snapshot) -> Vec<Cause> {
     }
 
     let Some(old) = old else {
+        let name = &new.metadata.name;
+        if name.ends_with(SAFETY_SUFFIX) {
+            let message = format!("Invalid value: {name:?}: only safety snapshots may end with {SAFETY_SUFFIX:?}");
+            errors.push(Cause::invalid("metadata.name", message));
+        }
         return errors;
     };
     for (field, is_changed) in [
@@ -221,4 +236,19 @@ pub fn validate(old: Option<&Snapshot>, new: &Snapshot) -> Vec<Cause> {
         }
     }
     errors
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_cannot_take_the_name_of_a_safety_snapshot() {
+        let mut snapshot = Snapshot::default();
+        snapshot.spec.tenant = "shop".to_owned();
+        snapshot.metadata.name = safety_name(&"a".repeat(63), Timestamp::default(), "5c343f00");
+
+        assert_eq!(validate(None, &snapshot).len(), 1);
+        assert!(validate(Some(&snapshot), &snapshot).is_empty());
+    }
 }

@@ -152,8 +152,7 @@ impl Call<'_> {
         let loss =
             crate::kinds::confirmation::require(self.context, &tenant, Operation::Restore, FIELD_CONFIRM, code).await?;
         if !self.sent.skip_safety_snapshot {
-            let prefix = snapshot_rules::name_prefix(&info.name, restore.started_at);
-            restore.safety_snapshot = format!("{prefix}{:.5}", restore.id);
+            restore.safety_snapshot = snapshot_rules::safety_name(&info.name, restore.started_at, &restore.id);
         }
 
         let request = TenantRequest::Restore {
