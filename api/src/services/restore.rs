@@ -90,6 +90,13 @@ impl RestoreStatus {
         !matches!(self.phase, RestorePhase::Completed | RestorePhase::Failed)
     }
 
+    /// Returns true if another restore may take the place of this one, because this one has ended or changed nothing.
+    ///
+    /// A snapshot in a lost region is never read, and its restore must not delay that of a backup or another snapshot.
+    pub const fn is_replaceable(&self) -> bool {
+        !self.is_active() || !self.holds_tenant()
+    }
+
     /// Returns true if the restore fills a new tenant cluster.
     pub const fn is_clone(&self) -> bool {
         !self.cloned_from.is_empty()
@@ -123,7 +130,11 @@ impl RestoreStatus {
         };
         self.phase = phase;
         self.phase_started_at = now;
-        self.message = message.to_owned();
+        self.message = if phase == RestorePhase::Verifying && !self.snapshot_region.is_empty() {
+            format!("{message}, which needs a server in region {}", self.snapshot_region)
+        } else {
+            message.to_owned()
+        };
         self.percent = if phase == RestorePhase::Completed { 100 } else { 0 };
         self.finished_at = (!self.is_active()).then_some(now);
     }

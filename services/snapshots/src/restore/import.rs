@@ -141,17 +141,15 @@ impl Importer {
     }
 }
 
-/// Returns the reason why no backup can be imported into `tenant` now. An import replaces an earlier one that is not
-/// committed, so that an interrupted command can be repeated at once.
+/// Returns the reason why no backup can be imported into `tenant` now. An import replaces a restore that is still
+/// reading its file, so that an interrupted command can be repeated at once.
 fn blocker(tenant: &VirtualClusterInstance, uid: &str) -> Option<&'static str> {
     if tenant.metadata.uid != uid || tenant.metadata.deletion_timestamp.is_some() {
         return Some("it is being deleted");
     }
 
     match tenant.status.restore.as_deref() {
-        Some(other) if other.is_active() && (other.holds_tenant() || !other.from_backup) => {
-            Some("another restore is in progress; wait until it has ended")
-        }
+        Some(other) if !other.is_replaceable() => Some("another restore is in progress; wait until it has ended"),
         Some(other) if other.holds_tenant() => Some("it is a clone that has failed; delete it"),
         Some(_) | None => unsupported_reason(tenant),
     }

@@ -136,9 +136,14 @@ impl Call<'_> {
             return Box::pin(self.prepare_clone(&snapshot, &tenant.written()?)).await;
         }
 
-        let is_busy = tenant.status.restore.as_ref().is_some_and(|other| other.is_active());
+        // A member must not end an administrator's upload of a backup.
+        let blocks = |other: &RestoreStatus| !other.is_replaceable() || (other.is_active() && other.from_backup);
+        let is_busy = tenant.status.restore.as_deref().is_some_and(blocks);
+        let has_lost_data = !tenant.status.store.restore_command.is_empty();
         let problem = if is_busy {
             Some("another restore is in progress; wait until it has ended")
+        } else if has_lost_data && !self.sent.skip_safety_snapshot {
+            Some("its current data is lost, so it can have no safety snapshot; use --skip-safety-snapshot")
         } else {
             snapshot_rules::blocker(&tenant)
         };

@@ -254,6 +254,30 @@ async fn lost_data_is_restored_from_the_backup_of_its_group() {
 }
 
 #[tokio::test]
+async fn import_replaces_the_restore_of_a_snapshot_in_a_lost_region() {
+    let fixture = Fixture::new().await;
+    let file = fixture.backup_and_change().await;
+
+    let mut waiting = RestoreStatus {
+        id: "waiting".to_owned(),
+        snapshot_region: "lost".to_owned(),
+        ..RestoreStatus::default()
+    };
+    waiting.enter(RestorePhase::Verifying, fixture.ctx.clock.wall());
+    let request = |tenant: &mut VirtualClusterInstance| {
+        tenant.status.restore = Some(Box::new(waiting.clone()));
+        Ok(())
+    };
+    let tenants = fixture.ctx.objects.api().within("p-default");
+    tenants.update_with("shop", request).await.unwrap();
+
+    fixture.upload(&file).await.unwrap();
+    fixture.finish().await;
+
+    assert_eq!(fixture.node().await, "saved");
+}
+
+#[tokio::test]
 async fn invalid_backup_changes_nothing() {
     let fixture = Fixture::new().await;
     let file = fixture.backup_and_change().await;
