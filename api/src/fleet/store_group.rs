@@ -249,7 +249,10 @@ pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
     let problems = [
         (id.is_none(), "waiting for its ID"),
         (!status.established, "waiting for its servers to join"),
-        (!has_quorum, "it has no quorum; start its servers"),
+        (
+            !has_quorum,
+            "it has no quorum, or is cut off; start or reconnect its servers",
+        ),
         (status.leader.is_empty(), "it is electing a leader"),
     ];
     let problem = problems.into_iter().find(|(applies, _)| *applies);

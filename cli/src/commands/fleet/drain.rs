@@ -106,8 +106,9 @@ pub(crate) async fn region(app: &App, command: &RegionCommand) -> Result<()> {
             let edit = |object: &mut Region| object.spec.autonomy_seconds = *autonomy;
             management.api().update_with(region, edit).await?;
             if *autonomy > 0 {
-                app.output
-                    .note("while it is cut off, a revoked credential also works for that long");
+                app.output.note(
+                    "while the region is cut off, revoked credentials keep working there until its autonomy ends",
+                );
             }
             app.output.line(&format!("{region} updated"))
         }
