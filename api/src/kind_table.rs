@@ -24,6 +24,9 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     IDENTITIES: user_written(access::identity::Identity) = served(HANSE_GROUP, "Identity", "identities", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Credential, project: InProject::No,
         control: Control::None, shareable: false, sealed: false, secret: false });
+    /// Refresh token and last revalidation of each identity. The namespace is the UID of its user.
+    IDENTITY_CHECKS: server_written(access::identity::IdentityCheck) = internal("IdentityCheck", "identitychecks",
+        Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::Credential, sealed: true });
     /// Access keys as they are stored: by ID, with the hash of the secret.
     ACCESS_KEYS: user_written(access::access_key::AccessKey) = served(LOFT_GROUP, "AccessKey", "accesskeys", Traits {
         audit: Audit::Always, access: Access::None, subjects: Subjects::Credential, project: InProject::No,

@@ -291,6 +291,33 @@ tests:
               runbook_url: docs/reference/alerts.md#hanseauditsinklagging
   - interval: 1m
     input_series:
+      - series: 'hanse_gateway_identities{state="Failing"}'
+        values: 0+0x15 2+0x61
+    alert_rule_test:
+      - {alertname: HanseRevalidationFailing, eval_time: 15m, exp_alerts: []}
+      - {alertname: HanseRevalidationFailing, eval_time: 75m, exp_alerts: []}
+      - alertname: HanseRevalidationFailing
+        eval_time: 76m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: Identities cannot be revalidated at their provider.
+              runbook_url: docs/reference/alerts.md#hanserevalidationfailing
+  - interval: 1m
+    input_series:
+      - series: hanse_gateway_emergency_logins_total
+        values: 0+0x15 1+0x6
+    alert_rule_test:
+      - {alertname: HanseEmergencyLogin, eval_time: 15m, exp_alerts: []}
+      - alertname: HanseEmergencyLogin
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: An emergency user has logged in with a password.
+              runbook_url: docs/reference/alerts.md#hanseemergencylogin
+  - interval: 1m
+    input_series:
       - series: 'hanse_cluster_online{agent="us",instance="a"}'
         values: 1+0x15 0+0x6
       - series: 'hanse_cluster_online{agent="us",instance="cut-off"}'

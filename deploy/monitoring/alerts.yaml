@@ -151,6 +151,19 @@ groups:
         annotations:
           summary: "The audit sink {{ $labels.sink }} is more than ten minutes behind."
           runbook_url: docs/reference/alerts.md#hanseauditsinklagging
+      - alert: HanseRevalidationFailing
+        expr: max(hanse_gateway_identities{state="Failing"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Identities cannot be revalidated at their provider.
+          runbook_url: docs/reference/alerts.md#hanserevalidationfailing
+      - alert: HanseEmergencyLogin
+        expr: sum(increase(hanse_gateway_emergency_logins_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: An emergency user has logged in with a password.
+          runbook_url: docs/reference/alerts.md#hanseemergencylogin
   - name: hanse-tenants
     rules:
       - alert: HanseRegionCutOff

@@ -110,6 +110,8 @@ pub struct Limits {
     pub audit: AuditRetention,
     /// Rate limits for logins.
     pub logins: LoginLimits,
+    /// Age at which access keys are rejected, whatever their own expiry.
+    pub key_lifetime: Option<Duration>,
 }
 
 impl Default for Limits {
@@ -128,6 +130,7 @@ impl Default for Limits {
             staleness: DEFAULT_MAX_STALENESS,
             audit: AuditRetention::default(),
             logins: LoginLimits::default(),
+            key_lifetime: None,
         }
     }
 }

@@ -38,6 +38,7 @@ use hanse_base::shutdown::Phase;
 use hanse_base::supervisor::TaskKind;
 use hanse_k8s::TunnelClusterApi;
 use hanse_oidc::config::watch_providers;
+use hanse_oidc::revalidation::revalidate_identities;
 use hanse_resources::cleanup;
 use hanse_resources::context::{Context, Inspector, LatestSamples};
 use hanse_resources::kinds::SERVED_KINDS;
@@ -215,6 +216,7 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
     let rbac = RbacCache::new(objects.clone(), generation);
     if let Some(oidc) = &deps.oidc {
         watch_providers(oidc, &backend, supervisor);
+        revalidate_identities(oidc, &backend, &deps.server, &login_metrics, supervisor);
     }
 
     let stop = supervisor.shutdown_token().phase(Phase::Controllers);
@@ -246,7 +248,8 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
         freshness,
         delegations,
         id_tokens,
-    );
+    )
+    .with_max_key_lifetime(deps.limits.key_lifetime);
     let authorizer = Authorizer::new(&backend, authenticator.clone(), rbac, subject_index.clone(), changes);
     Context {
         caches: Arc::new(Caches::new(backend.served_kinds)),

@@ -60,6 +60,7 @@ pub use hanse_auth::freshness::{ConfirmationFile, DEFAULT_MAX_STALENESS};
 pub use hanse_auth::throttle::{LoginLimits, Rate};
 pub use hanse_oidc::config::{Oidc, OidcFiles};
 pub use hanse_oidc::error::ProviderConfigError;
+pub use hanse_oidc::relying_party::identity_check::Revalidation;
 pub use hanse_oidc::relying_party::settings::OidcIssuer;
 pub use hanse_resources::cleanup::served_kinds;
 pub use hanse_resources::cluster_status::{ClusterStatus, MembershipError};

@@ -189,13 +189,28 @@ pub struct GatewaySection {
     /// instead of the server's own, by architecture.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_binaries: BTreeMap<String, hanse_api::nodes::join::NodeBinary>,
-    /// Lifetime in seconds of the access key that a login issues, from 60 to one year. With an identity provider, the
-    /// user's groups are refreshed when it expires.
+    /// Lifetime in seconds of the access key that a login issues, from 60 to one year.
     #[serde(default = "default_session_ttl_seconds")]
     pub session_ttl_seconds: u64,
     /// Allows login by password. No user has a password until one is set explicitly.
     #[serde(default = "default_password_logins")]
     pub password_logins: bool,
+    /// Users who may still log in with a password if `password_logins` is false. Each such
+    /// [emergency login](docs/guides/single-sign-on.md#turn-off-passwords) is audited.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub emergency_users: Vec<String>,
+    /// Seconds between two [revalidations](docs/guides/single-sign-on.md#revalidation) of an identity at its provider,
+    /// from 5 to 86400.
+    #[serde(default = "default_revalidation_interval_seconds")]
+    pub revalidation_interval_seconds: u64,
+    /// Seconds after which a user loses the groups that an identity provider has not confirmed, from twice
+    /// `revalidation_interval_seconds` to one year.
+    #[serde(default = "default_max_group_age_seconds")]
+    pub max_group_age_seconds: u64,
+    /// [Maximum lifetime](docs/guides/access.md#how-long-a-key-lasts) in seconds of new and existing access keys, at
+    /// least `session_ttl_seconds`. By default, there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_key_lifetime_seconds: Option<u64>,
     /// Maximum invalid credentials and failed logins per minute from one address, from 1 to 60000. Further attempts get
     /// status 429. Clients behind a load balancer share one limit, unless it is in `trusted_proxies`.
     #[serde(default = "default_failed_logins")]
@@ -215,6 +230,52 @@ pub struct GatewaySection {
     /// `/readyz` fails, at most 300. It must exceed the time that the load balancer needs to notice.
     #[serde(default)]
     pub shutdown_delay_seconds: u64,
+}
+
+impl GatewaySection {
+    /// Validates the settings that limit who has access, and for how long.
+    fn validate_access(&self, errors: &mut ConfigErrors) {
+        errors.require(
+            (60..=MAX_SESSION_TTL_SECONDS).contains(&self.session_ttl_seconds),
+            "gateway.session_ttl_seconds",
+            "must be from 60 to 31536000 (a year)",
+        );
+        errors.require(
+            self.max_key_lifetime_seconds
+                .is_none_or(|max| max >= self.session_ttl_seconds),
+            "gateway.max_key_lifetime_seconds",
+            "must be gateway.session_ttl_seconds or more",
+        );
+
+        let interval = self.revalidation_interval_seconds;
+        errors.require(
+            (5..=86_400).contains(&interval),
+            "gateway.revalidation_interval_seconds",
+            "must be from 5 to 86400 (a day)",
+        );
+        errors.require(
+            (interval.saturating_mul(2)..=MAX_SESSION_TTL_SECONDS).contains(&self.max_group_age_seconds),
+            "gateway.max_group_age_seconds",
+            "must be from twice gateway.revalidation_interval_seconds to 31536000 (a year)",
+        );
+
+        for name in &self.emergency_users {
+            if let Err(reason) = hanse_api::name::check_subdomain(name) {
+                errors.add(
+                    "gateway.emergency_users",
+                    format!("{name:?} is not a user name: {reason}"),
+                );
+            }
+        }
+    }
+}
+
+const fn default_revalidation_interval_seconds() -> u64 {
+    hanse_gateway::Revalidation::DEFAULT.interval.as_secs()
+}
+
+const fn default_max_group_age_seconds() -> u64 {
+    hanse_gateway::Revalidation::DEFAULT.max_group_age.as_secs()
 }
 
 pub(crate) const fn default_max_staleness_seconds() -> u64 {
@@ -421,12 +482,7 @@ impl Validate for ServerConfig {
             errors.require(binary.is_valid(architecture), "gateway.node_binaries", rule);
         }
 
-        let valid_ttl = (60..=MAX_SESSION_TTL_SECONDS).contains(&self.gateway.session_ttl_seconds);
-        errors.require(
-            valid_ttl,
-            "gateway.session_ttl_seconds",
-            "must be from 60 to 31536000 (a year)",
-        );
+        self.gateway.validate_access(errors);
         let valid_delay = self.gateway.shutdown_delay_seconds <= 300;
         errors.require(valid_delay, "gateway.shutdown_delay_seconds", "must be at most 300");
         let valid_staleness = (5..=86_400).contains(&self.gateway.max_staleness_seconds);
@@ -644,6 +700,21 @@ mod tests {
             "oidc \"device\": issuer",
         ] {
             assert!(errors.contains(part), "{part}: {errors}");
+        }
+    }
+
+    #[test]
+    fn limits_on_access_are_validated() {
+        for (key, valid, invalid) in [
+            ("max_key_lifetime_seconds", "86400", "86399"),
+            ("revalidation_interval_seconds", "5", "4"),
+            ("max_group_age_seconds", "7200", "7199"),
+            ("emergency_users", "[\"root\"]", "[\"root@example.com\"]"),
+        ] {
+            let with = |value| parse(&VALID.replace("[gateway]", &format!("[gateway]\n{key} = {value}")));
+            with(valid).unwrap();
+            let errors = with(invalid).unwrap_err().to_string();
+            assert!(errors.contains(&format!("gateway.{key}: ")), "{errors}");
         }
     }
 

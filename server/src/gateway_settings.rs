@@ -5,7 +5,7 @@ use crate::error::ServerError;
 use crate::files;
 use hanse_base::clock::SharedClock;
 use hanse_crypto::seal::Sealer;
-use hanse_gateway::{AuditSinkFiles, AuditSinks, Limits, LoginLimits, Oidc, OidcFiles, Rate};
+use hanse_gateway::{AuditSinkFiles, AuditSinks, Limits, LoginLimits, Oidc, OidcFiles, Rate, Revalidation};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ pub(crate) fn limits(config: &ServerConfig) -> Limits {
     Limits {
         staleness: Duration::from_secs(config.gateway.max_staleness_seconds),
         audit: config.audit.retention(),
+        key_lifetime: config.gateway.max_key_lifetime_seconds.map(Duration::from_secs),
         logins: LoginLimits {
             by_address: rate(config.gateway.failed_logins_per_minute),
             requests: rate(config.gateway.login_requests_per_minute),
@@ -53,9 +54,18 @@ pub(crate) fn identity_providers(
     }
     let session = Duration::from_secs(config.gateway.session_ttl_seconds);
     let url = &config.gateway.external_url;
-    Oidc::new(issuers, sealer.clone(), url, session, clock)
-        .map(|oidc| Arc::new(oidc.with_passwords(config.gateway.password_logins)))
-        .map_err(|error| ServerError::component("login setup", error))
+    let oidc = Oidc::new(issuers, sealer.clone(), url, session, clock);
+    let oidc = oidc.map_err(|error| ServerError::component("login setup", error))?;
+
+    let revalidation = Revalidation {
+        interval: Duration::from_secs(config.gateway.revalidation_interval_seconds),
+        max_group_age: Duration::from_secs(config.gateway.max_group_age_seconds),
+    };
+    let oidc = oidc
+        .with_passwords(config.gateway.password_logins)
+        .with_emergency_users(config.gateway.emergency_users.clone())
+        .with_revalidation(revalidation);
+    Ok(Arc::new(oidc))
 }
 
 /// Creates the configured audit sinks, reading the files that they refer to.

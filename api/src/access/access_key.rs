@@ -87,6 +87,10 @@ pub struct KeyBinding {
     /// True if the key is a browser session, or a one-time link that starts one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub browser: bool,
+    /// True if `gateway.max_key_lifetime_seconds` does not apply: for the key from a server's configuration, and for
+    /// keys whose secrets Hanse itself replaces.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub uncapped: bool,
     /// The key with which this key was created. This key is valid only while its parent is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parent: Option<KeyReference>,
@@ -120,6 +124,9 @@ pub struct PreviousSecret {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AccessKeyStatus {
+    /// Time at which the key reaches the installation's maximum lifetime, if it does not expire by then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub capped_expires: Option<Timestamp>,
     /// Time at which the key was last used. It may lag by a few minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_activity: Option<Timestamp>,
@@ -137,6 +144,18 @@ pub struct AccessKeyStatus {
 pub struct KeyActivitySpec {
     /// Time of the last use. It may lag by a few minutes.
     pub last: Timestamp,
+}
+
+impl<Status> Object<AccessKeySpec, Status> {
+    /// Returns the time at which the key reaches `max_lifetime`, unless it expires by then or is exempt. A rotation
+    /// does not postpone it, because a thief can rotate a key too.
+    pub fn capped_expiry(&self, max_lifetime: Option<Duration>) -> Option<Timestamp> {
+        if self.spec.binding.as_ref().is_some_and(|binding| binding.uncapped) {
+            return None;
+        }
+        let end = self.metadata.creation_timestamp.unwrap_or_default().plus(max_lifetime?);
+        self.spec.expires.is_none_or(|expires| end < expires).then_some(end)
+    }
 }
 
 impl AccessKeySpec {

@@ -61,6 +61,99 @@ pub fn validate(identity: &Identity) -> Vec<Cause> {
     errors
 }
 
+/// The state of the revalidation of an identity. It has the identity's name, and its namespace is the UID of the user.
+/// Never served, because it contains a refresh token.
+pub type IdentityCheck = Object<IdentityCheckSpec, ()>;
+
+/// What a provider last said about an account, and what is needed to ask it again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct IdentityCheckSpec {
+    /// Name of the user.
+    pub user: String,
+    /// Subject of the account.
+    pub subject: String,
+    /// The client that the token was issued to. The provider would refuse it from any other.
+    pub client_id: String,
+    /// The refresh token, if there is one.
+    pub token: Option<RefreshToken>,
+    /// True if the provider may have replaced the token with one that was not stored. Its refusal then says nothing
+    /// about the account.
+    pub may_be_stale: bool,
+    /// ID of the check that a server has started and not finished, or empty.
+    pub attempt: String,
+    /// Time from which any server may start the next check.
+    pub next: Timestamp,
+    /// The entries of the user's `spec.ssoGroups` that come from this account.
+    pub groups: Vec<String>,
+    /// The part that the user's status shows.
+    pub report: IdentityStatus,
+}
+
+/// A provider's refresh token. `Debug` does not show it.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RefreshToken {
+    /// The token.
+    pub secret: String,
+    /// Expiry time, if the provider has stated one.
+    pub expires: Option<Timestamp>,
+}
+
+impl std::fmt::Debug for RefreshToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RefreshToken(..)")
+    }
+}
+
+/// The result of the revalidation of an identity provider account.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct IdentityStatus {
+    /// Issuer URL of the provider.
+    pub issuer: String,
+    /// `Confirmed`, `Failing` (the last check had no result), `Unchecked` (the provider cannot be asked) or `Refused`.
+    #[schemars(with = "String")]
+    pub state: IdentityState,
+    /// Reason for a state other than `Confirmed`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub message: String,
+    /// Time at which the provider last confirmed the account and its groups.
+    pub confirmed: Timestamp,
+    /// Time after which the groups are removed, unless the provider confirms them again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub groups_expire: Option<Timestamp>,
+}
+
+/// The outcome of the last check of an account.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum IdentityState {
+    /// The provider has confirmed the account.
+    Confirmed,
+    /// The check had no result, and is repeated.
+    Failing,
+    /// There is no refresh token, or no provider to send it to.
+    #[default]
+    Unchecked,
+    /// The provider has refused the account.
+    Refused,
+}
+
+impl IdentityState {
+    /// All states.
+    pub const ALL: [Self; 4] = [Self::Confirmed, Self::Failing, Self::Unchecked, Self::Refused];
+
+    /// Returns the name that the API uses.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Confirmed => "Confirmed",
+            Self::Failing => "Failing",
+            Self::Unchecked => "Unchecked",
+            Self::Refused => "Refused",
+        }
+    }
+}
+
 /// A user's approval, given in a browser, for a waiting client to log in as that user. Never served.
 pub type LoginGrant = Object<LoginGrantSpec, ()>;
 

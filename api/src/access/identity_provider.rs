@@ -37,7 +37,8 @@ pub struct IdentityProviderSpec {
     /// If true, the provider can be used only for test logins.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
-    /// Scopes to request in addition to `openid`. If empty: `profile`, `email`, and `groups` if the provider lists it.
+    /// Scopes to request in addition to `openid`. If empty: `profile` and `email`, and `groups` and `offline_access` if
+    /// the provider lists them. If this names `offline_access`, a login without a refresh token is rejected.
     pub scopes: Vec<String>,
     /// Claim from which the name of a new user is derived. Defaults to `preferred_username`.
     pub username_claim: String,
@@ -58,6 +59,16 @@ pub struct IdentityProviderSpec {
     /// If set, only users with a verified email address in one of these domains may log in.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_domains: Vec<String>,
+    /// If true, an email address counts as verified unless the provider states that it is not. Set it only if users
+    /// cannot choose their address.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub trust_email: bool,
+    /// If set, the `acr` claim of an ID token must be one of these values. Logins request them in this order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub required_acr: Vec<String>,
+    /// If set, the `amr` claim of an ID token must contain one of these methods, such as `mfa`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub required_amr: Vec<String>,
     /// Audiences whose ID tokens the API accepts as credentials. Defaults to none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub api_audiences: Vec<String>,
@@ -94,6 +105,8 @@ pub fn validate(provider: &IdentityProvider) -> Vec<Cause> {
         ("groups", &spec.groups),
         ("allowedGroups", &spec.allowed_groups),
         ("allowedDomains", &spec.allowed_domains),
+        ("requiredAcr", &spec.required_acr),
+        ("requiredAmr", &spec.required_amr),
         ("apiAudiences", &spec.api_audiences),
     ] {
         if names.len() > MAX_LIST_ITEMS {

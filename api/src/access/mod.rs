@@ -28,8 +28,9 @@ pub use access_key::{
 pub use cluster_access::{ClusterAccess, ClusterAccessSpec};
 pub use decision::{Action, Decision, Roles, cluster_roles, decide, tenant_roles};
 pub use identity::{
-    Identity, IdentitySpec, LoginGrant, LoginGrantSpec, LoginSession, LoginSessionSpec, Password, PasswordSpec,
-    SignOut, SignOutSpec, SpentLogin, SpentLoginSpec,
+    Identity, IdentityCheck, IdentityCheckSpec, IdentitySpec, IdentityState, IdentityStatus, LoginGrant,
+    LoginGrantSpec, LoginSession, LoginSessionSpec, Password, PasswordSpec, RefreshToken, SignOut, SignOutSpec,
+    SpentLogin, SpentLoginSpec,
 };
 pub use identity_provider::{IdentityProvider, IdentityProviderSpec};
 pub use membership::{

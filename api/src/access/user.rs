@@ -1,6 +1,6 @@
 //! Users, teams and role templates.
 
-use crate::access::{AccessEntry, Owner, PolicyRule};
+use crate::access::{AccessEntry, IdentityStatus, Owner, PolicyRule};
 use crate::meta::{Object, is_default};
 use crate::name;
 use crate::status::Cause;
@@ -44,7 +44,7 @@ pub struct UserSpec {
     /// Groups of the user, in addition to those that the system assigns.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// Groups assigned by identity providers. Each login replaces the groups from that provider.
+    /// Groups assigned by identity providers. Each login and revalidation replaces the groups from that provider.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sso_groups: Vec<String>,
     /// Roles in the management API.
@@ -53,6 +53,10 @@ pub struct UserSpec {
     /// If true, the user's credentials are rejected.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
+    /// Issuer URL of the identity provider that has refused the user's account. While it is set, the user's credentials
+    /// are rejected. A login through that provider clears it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub suspended_by: String,
     /// Human-readable description.
     #[serde(skip_serializing_if = "is_default")]
     pub description: String,
@@ -98,12 +102,29 @@ pub struct UserStatus {
     /// Names of the teams that the user belongs to.
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub teams: Vec<String>,
+    /// The identity provider accounts with which the user has logged in.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
+    pub identities: Vec<IdentityStatus>,
 }
 
 impl User {
-    /// Returns true if the user is neither disabled nor being deleted.
+    /// Returns true if the user is neither disabled, suspended nor being deleted.
     pub const fn is_enabled(&self) -> bool {
-        !self.spec.disabled && self.metadata.deletion_timestamp.is_none()
+        !self.spec.disabled && self.spec.suspended_by.is_empty() && self.metadata.deletion_timestamp.is_none()
+    }
+
+    /// Returns the cause and the remedy, if only a suspension keeps the user from being enabled.
+    pub fn suspension_message(&self) -> Option<String> {
+        let issuer = &self.spec.suspended_by;
+        if issuer.is_empty() || self.spec.disabled || self.metadata.deletion_timestamp.is_some() {
+            return None;
+        }
+        Some(format!(
+            "the user {:?} is suspended, because the identity provider {issuer} no longer confirms the account or its \
+             last login; log in through that provider with `hanse login` to lift the suspension",
+            self.metadata.name
+        ))
     }
 }
 

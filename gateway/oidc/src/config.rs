@@ -1,6 +1,7 @@
 //! The login configuration of an installation: its identity providers and whether passwords are accepted.
 
 use crate::error::ProviderConfigError;
+use crate::relying_party::identity_check::Revalidation;
 use crate::relying_party::provider::Provider;
 use crate::relying_party::providers::{Providers, watch_objects};
 use crate::relying_party::settings::OidcIssuer;
@@ -41,6 +42,9 @@ pub struct Oidc {
     pub(crate) providers: Providers,
     /// True if password login is enabled.
     pub(crate) passwords: bool,
+    /// Users who may log in with a password even if it is not.
+    emergency_users: Vec<String>,
+    pub(crate) revalidation: Revalidation,
     /// Held while an ID token signing key is generated.
     pub(crate) key_generation_lock: tokio::sync::Mutex<()>,
 }
@@ -76,6 +80,8 @@ impl Oidc {
         Ok(Self {
             providers: Providers::new(configured, &external_url, clock),
             passwords: false,
+            emergency_users: Vec::new(),
+            revalidation: Revalidation::DEFAULT,
             external_url,
             session_ttl,
             sealer,
@@ -88,6 +94,30 @@ impl Oidc {
     pub fn with_passwords(mut self, passwords: bool) -> Self {
         self.passwords = passwords;
         self
+    }
+
+    /// Sets the users who may log in with a password while password login is disabled.
+    #[must_use]
+    pub fn with_emergency_users(mut self, users: Vec<String>) -> Self {
+        self.emergency_users = users;
+        self
+    }
+
+    /// Sets the schedule on which identities are revalidated.
+    #[must_use]
+    pub fn with_revalidation(mut self, revalidation: Revalidation) -> Self {
+        self.revalidation = revalidation;
+        self
+    }
+
+    /// Returns true if any user may log in with a password.
+    pub(crate) fn accepts_passwords(&self) -> bool {
+        self.passwords || !self.emergency_users.is_empty()
+    }
+
+    /// Returns true if the user with this name may log in with a password.
+    pub(crate) fn accepts_password_of(&self, user: &str) -> bool {
+        self.passwords || self.emergency_users.iter().any(|name| name == user)
     }
 
     /// Returns the base URL that browsers use.
@@ -114,7 +144,7 @@ impl Oidc {
 
     /// Returns true if any login method is configured, so that the login endpoints are served.
     pub fn is_enabled(&self) -> bool {
-        self.passwords || !self.providers().is_empty()
+        self.accepts_passwords() || !self.providers().is_empty()
     }
 
     /// Returns the ID of the provider from the configuration file that has this ID or issuer.

@@ -5,6 +5,7 @@
 //! - `config`: the login configuration of an installation.
 //! - `login`: the browser, CLI, device and password flows, test logins and logout.
 //! - `relying_party`: requests to identity providers, claim mapping, user provisioning and sessions.
+//! - `revalidation`: the task that asks providers whether their users' accounts are still valid.
 //! - `issuer`: Hanse as an OpenID provider.
 //! - `sealed`: state that the browser or client carries between steps; `pkce`: checks of PKCE parameters.
 //! - `pages`: the HTML pages; `error`: errors and how they are shown.
@@ -21,5 +22,6 @@ pub mod login;
 mod pages;
 mod pkce;
 pub mod relying_party;
+pub mod revalidation;
 pub mod route;
 mod sealed;

@@ -182,6 +182,8 @@ impl Bootstrapper<'_> {
                         ..UserSpec::default()
                     };
                 }
+                // The key must work even if the user's identity provider does not.
+                user.spec.suspended_by.clear();
             })
             .await?;
 
@@ -192,6 +194,7 @@ impl Bootstrapper<'_> {
             key.spec.user.clone_from(&admin.user);
             key.spec.binding = Some(KeyBinding {
                 owner_uid: user.metadata.uid.clone(),
+                uncapped: true,
                 ..KeyBinding::default()
             });
             key.spec.secret_sha256.clone_from(&admin.secret_sha256);

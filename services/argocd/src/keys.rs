@@ -45,6 +45,7 @@ pub(crate) fn unissued(project: &str, name: &str, uid: &str, owner: &Owner, owne
         team: owner.team.clone(),
         binding: Some(KeyBinding {
             owner_uid,
+            uncapped: true,
             scope_uids: objects.map(|object| (object.path(), uid.to_owned())).collect(),
             ..KeyBinding::default()
         }),

@@ -228,10 +228,15 @@ async fn list(app: &App, all: bool, format: Format) -> Result<()> {
     app.output.list(format, &keys, &table)
 }
 
+/// Returns the time at which a key expires, by itself or by the installation's maximum lifetime.
+fn expiry(key: &KeyView) -> Option<Timestamp> {
+    key.status.capped_expires.or(key.spec.expires)
+}
+
 fn state(key: &KeyView, now: Timestamp) -> &'static str {
     if key.spec.disabled {
         "Disabled"
-    } else if key.spec.expires.is_some_and(|expiry| expiry <= now) {
+    } else if expiry(key).is_some_and(|end| end <= now) {
         "Expired"
     } else if !key.status.invalid_reason.is_empty() {
         "Invalid"
@@ -256,9 +261,7 @@ fn table(keys: &[Served<KeyView>], now: Timestamp) -> Table {
             "" => key.spec.user.clone(),
             team => format!("team {team}"),
         };
-        let remaining = key
-            .spec
-            .expires
+        let remaining = expiry(key)
             .filter(|expiry| *expiry > now)
             .map(|expiry| format!("in {}", age(expiry.since(now))));
         let last_used = key.status.last_activity.map(|at| format!("{} ago", age(now.since(at))));

@@ -1,10 +1,10 @@
-//! Keycloak as the identity provider, with a realm that has only a client, a group and a user.
+//! Keycloak as the identity provider, with a realm that has a group, a user, and a client that manages users.
 
 use super::service::Service;
 use anyhow::{Context as _, Result, ensure};
 use hanse_base::clock::SystemClock;
 use hanse_crypto::pki::{Ca, LeafSpec};
-use hanse_e2e::{Background, Installation, MANAGEMENT, ensure_fails};
+use hanse_e2e::{Background, Installation, MANAGEMENT, ensure_fails, wait_for_text};
 use hanse_testkit::blocking::eventually;
 use hanse_testkit::{Run as _, lease_port, tool};
 use serde_json::{Value, json};
@@ -20,15 +20,21 @@ fn realm(hanse: &str) -> Value {
         "config": { "claim.name": "groups", "full.path": "false", "id.token.claim": "true" },
     });
     json!({
-        "realm": "corp", "enabled": true, "groups": [{ "name": "eng" }],
+        "realm": "corp", "enabled": true, "groups": [{ "name": "eng", "id": "eng-id" }], "revokeRefreshToken": true,
         "clients": [{
             "clientId": "hanse", "secret": CLIENT_SECRET, "redirectUris": [format!("{hanse}/auth/corp/callback")],
             "attributes": { "backchannel.logout.url": format!("{hanse}/auth/corp/backchannel-logout") },
             "protocolMappers": [mapper],
+        }, {
+            "clientId": "operator", "secret": CLIENT_SECRET, "serviceAccountsEnabled": true,
         }],
         "users": [{
             "username": "ann", "enabled": true, "firstName": "Ann", "lastName": "Lee", "email": "ann@example.com",
             "groups": ["eng"], "credentials": [{ "type": "password", "value": "ann-password" }],
+            "id": "ann-id", "realmRoles": ["default-roles-corp"],
+        }, {
+            "username": "service-account-operator", "enabled": true, "serviceAccountClientId": "operator",
+            "clientRoles": { "realm-management": ["manage-users"] },
         }],
     })
 }
@@ -116,18 +122,86 @@ fn log_in(installation: &Installation) -> Result<()> {
     Ok(())
 }
 
+/// Sends a request about Ann to Keycloak's admin API.
+fn manage_ann(installation: &Installation, issuer: &str, method: &str, path: &str, body: &Value) -> Result<()> {
+    let form = format!("grant_type=client_credentials&client_id=operator&client_secret={CLIENT_SECRET}");
+    let tokens = browse(installation, &format!("{issuer}/protocol/openid-connect/token"), &form)?;
+    let token = between(&tokens, "\"access_token\":\"", "\"")?;
+    installation.write(
+        "headers",
+        format!("Authorization: Bearer {token}\nContent-Type: application/json\n"),
+    )?;
+
+    let realm = issuer.replace("/realms/", "/admin/realms/");
+    let mut curl = installation.command("curl");
+    curl.args("-sS --fail-with-body --noproxy * --cacert cas.pem -H @headers".split(' '));
+    curl.args(["-X", method, "--data", &body.to_string()]);
+    curl.arg(format!("{realm}/users/ann-id{path}")).run().map(drop)
+}
+
 #[test]
-fn default_scopes_work_and_an_unknown_scope_fails_the_test_login() -> Result<()> {
+fn disabled_user_loses_their_keys_until_the_next_login() -> Result<()> {
+    let installation = Installation::up_with_regions(&["eu"])?;
+    installation.hanse("down")?;
+    let config = installation.region_dir("eu").join("server.toml");
+    let settings = "[gateway]\nrevalidation_interval_seconds = 5\n";
+    fs::write(&config, fs::read_to_string(&config)?.replace("[gateway]\n", settings))?;
+    installation.ensure_up()?;
+
+    let (keycloak, issuer) = start_keycloak(&installation)?;
+    let checks = installation.hanse("auth test-login corp")?;
+    ensure!(
+        checks.contains("offline_access") && !checks.contains("Warning"),
+        "{checks}"
+    );
+    log_in(&installation)?;
+    let key = installation.run("HANSE_CONFIG=ann.toml hanse key create ci 2>/dev/null")?;
+    let robot = installation.as_user(key.trim())?;
+    let user = robot.hanse("user get ann")?;
+    ensure!(user.contains("Ann Lee") && user.contains("corp:eng"), "{user}");
+
+    manage_ann(&installation, &issuer, "DELETE", "/groups/eng-id", &json!({}))?;
+    eventually("the loss of the group", || {
+        let user = robot.hanse("user get ann")?;
+        ensure!(user.contains("Confirmed") && !user.contains("corp:eng"), "{user}");
+        Ok(())
+    })?;
+
+    manage_ann(&installation, &issuer, "PUT", "", &json!({ "enabled": false }))?;
+    wait_for_text("Suspended", || installation.hanse("user list"))?;
+    ensure_fails(robot.hanse("key list"), "is suspended")?;
+    ensure_fails(installation.run("HANSE_CONFIG=ann.toml hanse key list"), "is suspended")?;
+    // The reason shows that Keycloak refused the account, and not a token that Hanse had used before.
+    let user = installation.hanse("user get ann")?;
+    ensure!(user.contains("User disabled"), "{user}");
+    wait_for_text("spec.suspendedBy", || {
+        installation.hanse("audit list --verb suspend -o yaml")
+    })?;
+    let unlocked = installation.run("hanse user unlock ann 2>&1")?;
+    ensure!(unlocked.contains("stays suspended"), "{unlocked}");
+
+    manage_ann(&installation, &issuer, "PUT", "", &json!({ "enabled": true }))?;
+    fs::remove_file(installation.scratch_path("cookies"))?;
+    log_in(&installation)?;
+    robot.hanse("key list")?;
+    drop(keycloak);
+    installation.finish()
+}
+
+#[test]
+fn logout_ends_the_login_and_an_unknown_scope_fails_the_test_login() -> Result<()> {
     let installation = Installation::up_with_regions(&["eu"])?;
     let (keycloak, issuer) = start_keycloak(&installation)?;
+    // With `offline_access`, Keycloak keeps no session to log out of.
+    let patch = r#"{"spec":{"scopes":["profile","email"]}}"#;
+    installation.management(&format!("patch identityprovider corp --type=merge -p {patch}"))?;
     let checks = installation.hanse("auth test-login corp")?;
     ensure!(checks.contains("Passed") && !checks.contains("Warning"), "{checks}");
 
     log_in(&installation)?;
     let as_ann = || installation.run("HANSE_CONFIG=ann.toml hanse key list");
     as_ann()?;
-    let user = installation.management("get users,identities -o yaml")?;
-    ensure!(user.contains("Ann Lee") && user.contains("corp:eng"), "{user}");
+    wait_for_text("Unchecked", || installation.hanse("user list"))?;
 
     let logout = format!("{issuer}/protocol/openid-connect/logout");
     let page = browse(&installation, &logout, "")?;

@@ -75,7 +75,7 @@ const EXTENSIONS: &[(KindName, &[Extension])] = &[
     (kinds::SPACE_INSTANCES, INSTANCE),
     (kinds::SPACE_TEMPLATES, TEMPLATE),
     (kinds::TEAMS, &[Fields(&["limits"])]),
-    (kinds::USERS, &[Fields(&["limits"])]),
+    (kinds::USERS, &[Fields(&["limits", "suspendedBy"])]),
     (kinds::VIRTUAL_CLUSTER_INSTANCES, INSTANCE),
     (kinds::VIRTUAL_CLUSTER_TEMPLATES, TEMPLATE),
 ];

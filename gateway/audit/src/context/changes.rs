@@ -31,7 +31,7 @@ const PUBLIC_FIELDS: [(KindName, &str); 11] = [
          limits members owner placementPolicy quotas requireTemplate residency",
     ),
     (TEAMS, "access clusterRoles displayName groups limits owner users"),
-    (USERS, "access clusterRoles disabled groups limits owner"),
+    (USERS, "access clusterRoles disabled groups limits owner suspendedBy"),
     (CLUSTER_ACCESSES, "clusters"),
     (CLUSTER_ROLE_TEMPLATES, "management"),
     (STORE_GROUPS, "class learner promoteLearner region voters"),

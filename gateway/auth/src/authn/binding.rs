@@ -128,7 +128,7 @@ impl Authenticator {
         let binding = binding.ok_or_else(|| invalid("it is not bound to an owner"))?;
         let is_same_owner = |owner: &LiveSubject| owner.uid == binding.owner_uid;
         let owner = self.live_subject(&owner_name).await?.filter(is_same_owner);
-        let owner = owner.ok_or_else(|| invalid("its owner was deleted or is disabled"))?;
+        let owner = owner.ok_or_else(|| invalid("its owner was deleted, or is disabled or suspended"))?;
 
         if let Some(creator) = &binding.creator
             && !self.may_still_create(creator, &owner_name, owner.access).await?
@@ -155,7 +155,7 @@ impl Authenticator {
                 name: key.key.name.clone(),
                 uid: key.metadata.uid.clone(),
             }],
-            expires: key.spec.expires,
+            expires: key.capped_expiry(self.max_key_lifetime).or(key.spec.expires),
             has_idle_timeout: key.spec.idle_timeout().is_some(),
             ignores_activity: [&key.metadata.labels, &key.metadata.annotations]
                 .iter()
@@ -175,6 +175,9 @@ impl Authenticator {
         let now = self.clock.wall();
         if earliest(key.spec.expires, idle_expiry).is_some_and(|end| end <= now) {
             return Err(invalid("it has expired"));
+        }
+        if key.capped_expiry(self.max_key_lifetime).is_some_and(|end| end <= now) {
+            return Err(invalid("it is older than this installation allows"));
         }
 
         if key.spec.kind == LOGIN_KEY_TYPE && !key.spec.user.is_empty() {

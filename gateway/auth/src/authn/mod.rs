@@ -110,6 +110,7 @@ pub struct Authenticator {
     id_tokens: Option<Arc<dyn IdTokenVerifier>>,
     /// Cache of identities, by key ID and secret hash.
     cache: LookupCache<Identity>,
+    max_key_lifetime: Option<Duration>,
 }
 
 impl Authenticator {
@@ -133,7 +134,20 @@ impl Authenticator {
             id_tokens,
             leader_lookups: Arc::new(Semaphore::new(MAX_LEADER_LOOKUPS)),
             cache: LookupCache::default(),
+            max_key_lifetime: None,
         }
+    }
+
+    /// Sets the age at which access keys are rejected, whatever their own expiry.
+    #[must_use]
+    pub fn with_max_key_lifetime(mut self, lifetime: Option<Duration>) -> Self {
+        self.max_key_lifetime = lifetime;
+        self
+    }
+
+    /// Returns the age at which access keys are rejected, if the installation has one.
+    pub const fn max_key_lifetime(&self) -> Option<Duration> {
+        self.max_key_lifetime
     }
 
     /// Returns the tracker of the local replica's age.
@@ -152,7 +166,7 @@ impl Authenticator {
         }
     }
 
-    /// Authenticates a request, or fails with 401. The reason is only logged. If `is_regional`, the region's bound
+    /// Authenticates a request, or fails with 401. Most reasons are only logged. If `is_regional`, the region's bound
     /// on the age of the replica applies.
     ///
     /// # Errors
@@ -346,10 +360,14 @@ impl Authenticator {
             return Err(unauthorized("the access key is of the wrong type"));
         }
 
-        let valid = self.validate_key(key).await.map_err(|error| match error.reason {
-            Reason::Unauthorized => unauthorized(&error.message),
-            _ => error,
-        })?;
+        let valid = match self.validate_key(key).await {
+            Ok(valid) => valid,
+            Err(error) if error.reason == Reason::Unauthorized => {
+                let explained = self.explain_rejection(key).await?;
+                return Err(explained.unwrap_or_else(|| unauthorized(&error.message)));
+            }
+            Err(error) => return Err(error),
+        };
 
         let is_browser = key.spec.binding.as_ref().is_some_and(|binding| binding.browser);
         let source = valid.parent.filter(|_| is_browser);
@@ -373,6 +391,30 @@ impl Authenticator {
             impersonation: None,
             is_regional: false,
         })
+    }
+
+    /// Returns the 401 for a caller who has presented the secret of `key`, if the cause is one that the holder cannot
+    /// expect: the installation's maximum lifetime, or the suspension of the key's owner or creator.
+    async fn explain_rejection(&self, key: &AccessKey) -> ApiResult<Option<Box<Status>>> {
+        let explained = |message| Box::new(Status::new(Reason::Unauthorized, message));
+        let capped_expiry = key.capped_expiry(self.max_key_lifetime);
+        if capped_expiry.is_some_and(|end| end <= self.clock.wall()) {
+            let message = "the access key is older than this installation allows; log in and create a new one";
+            return Ok(Some(explained(message.to_owned())));
+        }
+
+        let Some(binding) = key.spec.binding.as_ref().filter(|_| !key.spec.disabled) else {
+            return Ok(None);
+        };
+        let creator = binding.creator.as_ref().map(|creator| (&creator.user, &creator.uid));
+        for (name, uid) in [(&key.spec.user, &binding.owner_uid)].into_iter().chain(creator) {
+            let user = self.get_local::<User>(name).await?;
+            let user = user.filter(|user| user.metadata.uid == *uid);
+            if let Some(message) = user.and_then(|user| user.suspension_message()) {
+                return Ok(Some(explained(message)));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the principal of an object's owner.
@@ -417,6 +459,9 @@ impl Authenticator {
         }
         let user = self.get::<User>(name).await?;
         let user = user.ok_or_else(|| unauthorized("unknown user"))?;
+        if let Some(message) = user.suspension_message() {
+            return Err(Box::new(Status::new(Reason::Unauthorized, message)));
+        }
         if !user.is_enabled() {
             return Err(unauthorized("the user is disabled"));
         }

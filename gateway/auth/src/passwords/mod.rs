@@ -70,6 +70,11 @@ impl Passwords {
         }
     }
 
+    /// Returns the metrics of logins.
+    pub const fn metrics(&self) -> &LoginMetrics {
+        &self.metrics
+    }
+
     fn throttled_error(&self, too_many: Throttled) -> Box<Status> {
         self.metrics.login_throttled(too_many.limit);
         too_many.into_status("too many wrong passwords; wait, or use another login method")

@@ -38,17 +38,18 @@ async fn commit(backend: &Backend, ops: Vec<Op>) -> ApiResult<()> {
 }
 
 /// Consumes a reset code, sets the password of its user, and signs the user out of all sessions. Returns the user's
-/// name.
+/// name. `may_log_in` tells whether a user may log in with a password.
 ///
 /// # Errors
 ///
-/// Returns an error if the code is invalid, the password is unacceptable or the store fails.
+/// Returns an error if the code is invalid, the password is unacceptable or of no use, or the store fails.
 pub async fn reset_with_code(
     backend: &Backend,
     passwords: &Passwords,
     authenticator: &Authenticator,
     code: &str,
     password: Zeroizing<String>,
+    may_log_in: &(dyn Fn(&str) -> bool + Sync),
 ) -> ApiResult<String> {
     let invalid_code =
         || forbidden("the reset code is invalid or expired: it is short-lived and valid only once; ask for a new one");
@@ -81,6 +82,9 @@ pub async fn reset_with_code(
     let owner = get_enabled_user(backend, &spec.user).await?;
     let owner = owner.filter(|user| user.metadata.uid == valid.owner_uid);
     let user = owner.ok_or_else(invalid_code)?;
+    if !may_log_in(&spec.user) {
+        return Err(forbidden("password login is disabled; use another login method"));
+    }
     if let Some(reason) = validate_password(&spec.user, &password) {
         return Err(invalid_password(&spec.user, "password", &reason));
     }

@@ -214,13 +214,13 @@ impl LoginHandler<'_> {
         let code = query
             .non_empty("code")
             .ok_or_else(|| rejected("the identity provider returned no authorization code"))?;
-        let person = provider
+        let (person, refresh_token) = provider
             .exchange_code(&attempt, code)
             .await
             .map_err(LoginError::Refused)?;
 
         if attempt.action == PostLoginAction::TestLogin {
-            return self.finish_test_login(provider, &person).await;
+            return self.finish_test_login(provider, &person, refresh_token.is_some()).await;
         }
         check_enabled(provider)?;
 
@@ -230,6 +230,10 @@ impl LoginHandler<'_> {
             key_ttl: self.oidc.session_ttl,
             expires: attempt.expires,
         };
+        let schedule = &self.oidc.revalidation;
+        let now = self.backend.clock.wall();
+        let jitter = self.backend.rng.unit();
+        let check = schedule.after_login(&provider.settings, &person, refresh_token, now, jitter);
 
         // The transaction may be retried. The key of the last attempt is the one that is stored.
         let key = Mutex::new(None);
@@ -241,7 +245,7 @@ impl LoginHandler<'_> {
             Ok(vec![op])
         };
 
-        let logged_in = complete_login(self.backend, &provider.settings, &person, login, &extra_ops).await?;
+        let logged_in = complete_login(self.backend, &provider.settings, &person, login, &check, &extra_ops).await?;
         tracing::info!(provider = provider.settings.id, user = logged_in.user, "user logged in");
 
         let key = key.lock().take();

@@ -9,7 +9,8 @@ use crate::relying_party::provisioning::require_valid_user;
 use crate::sealed::PostLoginAction;
 use ::http::StatusCode;
 use ::http::header::{CONTENT_TYPE, HeaderMap, LOCATION};
-use hanse_api::kinds::PASSWORDS;
+use hanse_api::audit_event::{AuditEvent, AuditUser, ObjectReference, TARGET};
+use hanse_api::kinds::{PASSWORDS, USERS};
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::body::Response;
 use hanse_apiserver::query::Query;
@@ -139,16 +140,23 @@ impl LoginHandler<'_> {
     /// Verifies a password. Returns its user, and the preconditions that the user is still enabled and that the
     /// password is unchanged.
     async fn check_password(&self, submitted: PasswordForm) -> Result<(AuthenticatedUser, Vec<Op>), LoginError> {
-        let invalid_credentials = || rejected("the name or the password is wrong, or the user has no password");
-        let proof = verify_password(
-            self.backend,
-            self.passwords,
-            self.source,
-            submitted.username.trim(),
-            submitted.password.0,
-        )
-        .await?;
-        let proof = proof.ok_or_else(invalid_credentials)?;
+        let name = submitted.username.trim();
+        // No password is empty. Other users thus fail like an emergency user with a wrong password, so that neither the
+        // response nor its timing reveals who the emergency users are.
+        let password = if self.oidc.accepts_password_of(name) {
+            submitted.password.0
+        } else {
+            Zeroizing::default()
+        };
+
+        let reason = if self.oidc.passwords {
+            "the name or the password is wrong, or the user has no password"
+        } else {
+            "password login is disabled except for emergency users; check the name and the password, or use another \
+             login method"
+        };
+        let proof = verify_password(self.backend, self.passwords, self.source, name, password).await?;
+        let proof = proof.ok_or_else(|| rejected(reason))?;
 
         let logged_in = AuthenticatedUser {
             user: proof.user,
@@ -157,7 +165,27 @@ impl LoginHandler<'_> {
         };
         let mut ops = require_valid_user(self.backend, &logged_in).await?;
         ops.push(proof.precondition);
+
+        if !self.oidc.passwords {
+            self.record_emergency_login(&logged_in.user).await?;
+        }
         Ok((logged_in, ops))
+    }
+
+    /// Records an emergency login before it takes effect, so that none can lack its audit event.
+    async fn record_emergency_login(&self, user: &str) -> Result<(), LoginError> {
+        let id = self.backend.rng.uuid();
+        let object = ObjectReference::new(&USERS, "", user);
+        let now = self.backend.clock.wall();
+        let mut event = AuditEvent::new(id, AuditUser::named(user), "emergency-login", object, now);
+        event.source_ips = vec![self.source.to_string()];
+        event.annotate(TARGET, "login");
+        let events = vec![event.to_string()];
+        self.backend.objects.record_audit_events(events).await?;
+
+        self.passwords.metrics().emergency_login();
+        tracing::warn!(user, source = %self.source, "emergency login with a password");
+        Ok(())
     }
 
     async fn commit_password_login(&self, user: &str, ops: Vec<Op>) -> Result<(), LoginError> {
@@ -183,7 +211,16 @@ impl LoginHandler<'_> {
 
         let code = &submitted.code.0;
         let password = submitted.password.0;
-        let user = reset::reset_with_code(self.backend, self.passwords, self.authenticator, code, password).await?;
+        let may_log_in = |user: &str| self.oidc.accepts_password_of(user);
+        let user = reset::reset_with_code(
+            self.backend,
+            self.passwords,
+            self.authenticator,
+            code,
+            password,
+            &may_log_in,
+        )
+        .await?;
         if is_json(headers) {
             return Ok(response::json(StatusCode::OK, &json!({ "user": user })));
         }
@@ -205,7 +242,7 @@ impl LoginHandler<'_> {
     }
 
     pub(crate) fn check_passwords_enabled(&self) -> Result<(), LoginError> {
-        if self.oidc.passwords {
+        if self.oidc.accepts_passwords() {
             return Ok(());
         }
         let reason = "password login is disabled; use another login method";

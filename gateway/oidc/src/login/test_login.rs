@@ -10,7 +10,6 @@ use crate::relying_party::provider::{CachedMetadata, Provider};
 use crate::relying_party::provisioning::preview_user;
 use crate::sealed::{LoginAttempt, PostLoginAction, TestLoginTicket};
 use ::http::header::LOCATION;
-use ::http::{Method, Request};
 use hanse_api::access::Principal;
 use hanse_api::kinds::IDENTITY_PROVIDERS;
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -23,9 +22,7 @@ use hanse_auth::sealed::{Sealed as _, open, seal};
 use hanse_base::supervisor::error_chain;
 use openidconnect::core::{CoreErrorResponseType, CoreProviderMetadata};
 use openidconnect::url::Url;
-use openidconnect::{
-    AsyncHttpClient as _, AuthorizationCode, HttpResponse, PkceCodeVerifier, RequestTokenError, Scope,
-};
+use openidconnect::{AuthorizationCode, PkceCodeVerifier, RequestTokenError, Scope};
 use serde_json::{Value, json};
 
 /// Returns true for a request to the `test` subresource of an identity provider.
@@ -100,7 +97,14 @@ pub async fn test_provider(
     };
     let sealed = seal(&oidc.sealer, backend.rng.as_ref(), &ticket).ok_or_else(sealing_failed)?;
 
-    let checks = provider.run_checks(backend).await;
+    let mut checks = provider.run_checks(backend).await;
+    let settings = &provider.settings;
+    let requires_second_factor = !settings.required_acr.is_empty() || !settings.required_amr.is_empty();
+    if requires_second_factor && oidc.passwords {
+        let message = "a login by password needs no second factor: set gateway.password_logins = false";
+        checks.push(warning("second factor", message));
+    }
+
     let succeeded = checks.iter().all(|check| check.result != "Failed");
     let to_json = |check: &Check| json!({ "check": check.subject, "result": check.result, "message": check.message });
     let base_url = format!("{}/auth/{name}", oidc.external_url);
@@ -120,12 +124,6 @@ pub async fn test_provider(
 }
 
 impl Provider {
-    async fn send_request(&self, method: Method, url: &str) -> Result<HttpResponse, String> {
-        let request = Request::builder().method(method).uri(url).body(Vec::new());
-        let request = request.map_err(|error| error.to_string())?;
-        self.http.call(request).await.map_err(|error| error.to_string())
-    }
-
     /// Runs all checks that need no user.
     async fn run_checks(&self, backend: &Backend) -> Vec<Check> {
         let mut checks = Vec::new();
@@ -172,8 +170,8 @@ impl Provider {
     /// Fetches the raw discovery document and checks its issuer.
     async fn check_discovery(&self, checks: &mut Vec<Check>) -> Result<Value, Check> {
         let issuer = &self.settings.issuer;
-        let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-        let response = self.send_request(Method::GET, &url).await;
+        let url = self.discovery_url();
+        let response = self.http.get(&url).await;
         let response =
             response.map_err(|reason| failure("connection", format!("the provider cannot be reached: {reason}")))?;
         if response.status() != 200 {
@@ -291,7 +289,7 @@ impl Provider {
         };
 
         let silent_url = format!("{authorization_url}&prompt=none");
-        let response = match self.send_request(Method::GET, &silent_url).await {
+        let response = match self.http.get(&silent_url).await {
             Ok(response) => response,
             Err(reason) => {
                 let reason = format!("the provider's login page cannot be reached from this server: {reason}");
@@ -346,6 +344,7 @@ impl LoginHandler<'_> {
         &self,
         provider: &Provider,
         external_user: &ExternalUser,
+        has_refresh_token: bool,
     ) -> Result<Response, LoginError> {
         let preview = preview_user(self.backend, &provider.settings, external_user).await;
         let result = match preview {
@@ -367,12 +366,19 @@ impl LoginHandler<'_> {
             "reported: a logout at the provider ends only the matching session"
         };
 
+        let revalidation = if has_refresh_token {
+            "possible: the user is suspended when the provider refuses the account"
+        } else {
+            "impossible without the scope offline_access: the user's keys outlast the account, and groups expire"
+        };
+
         let details = [
             ("Subject", external_user.subject.clone()),
             ("Name", or_default(&external_user.display_name, "not reported")),
             ("Verified email", or_default(&external_user.email, "none")),
             ("Imported groups", or_default(&external_user.groups.join(", "), "none")),
             ("Sessions", sessions.to_owned()),
+            ("Revalidation", revalidation.to_owned()),
         ];
         Ok(pages::test_result_page(provider.settings.title(), &result, &details))
     }

@@ -11,20 +11,36 @@ const MAX_GROUPS: usize = 500;
 /// Maximum length of a user name.
 const MAX_NAME_LEN: usize = 63;
 
-/// Maps verified claims to a user. The error message is shown to the user.
-pub(crate) fn map_claims(settings: &OidcIssuer, claims: &Map<String, Value>) -> Result<ExternalUser, ProviderError> {
+/// Reason why claims do not map to a user. The message is shown to the user.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ClaimsError {
+    /// The claims show that the account may not log in.
+    NotAllowed(String),
+    /// The claims are malformed or incomplete.
+    Unusable(String),
+}
+
+impl From<ClaimsError> for ProviderError {
+    fn from(error: ClaimsError) -> Self {
+        let (ClaimsError::NotAllowed(reason) | ClaimsError::Unusable(reason)) = error;
+        Self::Refused(reason)
+    }
+}
+
+/// Maps verified claims to a user.
+pub(crate) fn map_claims(settings: &OidcIssuer, claims: &Map<String, Value>) -> Result<ExternalUser, ClaimsError> {
     let text = |name: &str| claims.get(name).and_then(Value::as_str).unwrap_or_default();
     let subject = text("sub");
     if subject.is_empty() || subject.contains('\0') {
-        return Err(ProviderError::Refused(
+        return Err(ClaimsError::Unusable(
             "the identity provider did not identify you: its response has no sub claim".into(),
         ));
     }
 
-    let verified = claims.get("email_verified").is_some_and(|v| *v == true || v == "true");
-    let email = if verified { text("email") } else { "" };
-    let provider_groups = groups_claim(settings, claims).map_err(ProviderError::Refused)?;
-    check_allowed(settings, email, &provider_groups).map_err(ProviderError::Refused)?;
+    let is_verified = is_email_verified(settings, claims);
+    let email = if is_verified { text("email") } else { "" };
+    let provider_groups = groups_claim(settings, claims).map_err(ClaimsError::Unusable)?;
+    check_allowed(settings, email, &provider_groups).map_err(ClaimsError::NotAllowed)?;
 
     let prefix = settings.groups_prefix();
     let mut groups: Vec<String> = provider_groups
@@ -35,7 +51,7 @@ pub(crate) fn map_claims(settings: &OidcIssuer, claims: &Map<String, Value>) -> 
     groups.sort();
     groups.dedup();
     if groups.len() > MAX_GROUPS {
-        return Err(ProviderError::Refused(format!(
+        return Err(ClaimsError::Unusable(format!(
             "you are in {} groups at the identity provider, but at most {MAX_GROUPS} can be imported: an \
              administrator must narrow them with `groups` of [[oidc]]",
             groups.len()
@@ -59,6 +75,49 @@ pub(crate) fn map_claims(settings: &OidcIssuer, claims: &Map<String, Value>) -> 
     })
 }
 
+/// Checks that the claims of a signed ID token show the required second factor.
+pub(crate) fn check_second_factor(settings: &OidcIssuer, claims: &Map<String, Value>) -> Result<(), ProviderError> {
+    for (claim, accepted) in [("acr", &settings.required_acr), ("amr", &settings.required_amr)] {
+        let stated: Vec<&str> = match claims.get(claim) {
+            Some(Value::Array(list)) => list.iter().filter_map(Value::as_str).collect(),
+            other => other.and_then(Value::as_str).into_iter().collect(),
+        };
+        if !accepted.is_empty() && !accepted.iter().any(|value| stated.contains(&value.as_str())) {
+            return Err(ProviderError::Refused(format!(
+                "this installation requires a second factor: sign out at the identity provider and log in with one. \
+                 The claim {claim} must have one of {accepted:?}, but has {stated:?}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns true for the ways in which providers spell a boolean claim that is set.
+fn is_true(value: &Value) -> bool {
+    *value == true || *value == 1 || value == "true" || value == "1"
+}
+
+/// Returns true if the email address is verified. Entra ID states that in `xms_edov`, if at all.
+fn is_email_verified(settings: &OidcIssuer, claims: &Map<String, Value>) -> bool {
+    let stated = claims.get("email_verified").or_else(|| claims.get("xms_edov"));
+    stated.map_or(settings.trust_email, is_true)
+}
+
+/// Returns true if the provider has left out groups that matter here, as Entra ID does above 200 of them.
+fn has_group_overage(settings: &OidcIssuer, claims: &Map<String, Value>) -> bool {
+    let name = settings.groups_claim.as_str();
+    let is_distributed = claims
+        .get("_claim_names")
+        .is_some_and(|names| names.get(name).is_some());
+    let is_omitted = name == "groups" && claims.get("hasgroups").is_some_and(is_true);
+    let uses_groups = !settings.groups.is_empty() || !allows_all_groups(settings);
+    uses_groups && (is_distributed || is_omitted)
+}
+
+fn allows_all_groups(settings: &OidcIssuer) -> bool {
+    settings.allowed_groups.iter().any(|group| group == "*")
+}
+
 /// Reads the groups claim, which is a list of strings or a single string.
 fn groups_claim(settings: &OidcIssuer, claims: &Map<String, Value>) -> Result<Vec<String>, String> {
     let malformed = || {
@@ -68,6 +127,12 @@ fn groups_claim(settings: &OidcIssuer, claims: &Map<String, Value>) -> Result<Ve
         )
     };
     match claims.get(&settings.groups_claim) {
+        None | Some(Value::Null) if has_group_overage(settings, claims) => Err(
+            "the identity provider left out your groups, because you are in too many: an administrator must have it \
+             send only the groups that are assigned to this application, or use app roles and set the groups claim to \
+             `roles`"
+                .into(),
+        ),
         None | Some(Value::Null) => Ok(Vec::new()),
         Some(Value::String(one)) => Ok(vec![one.clone()]),
         Some(Value::Array(list)) => list
@@ -79,9 +144,8 @@ fn groups_claim(settings: &OidcIssuer, claims: &Map<String, Value>) -> Result<Ve
 }
 
 fn check_allowed(settings: &OidcIssuer, email: &str, groups: &[String]) -> Result<(), String> {
-    let allows_all = settings.allowed_groups.iter().any(|group| group == "*");
     let is_allowed = |group: &String| matches_any_pattern(&settings.allowed_groups, group);
-    if !allows_all && !groups.iter().any(is_allowed) {
+    if !allows_all_groups(settings) && !groups.iter().any(is_allowed) {
         return Err("you are in none of the groups that may log in here (`allowed_groups` of [[oidc]])".into());
     }
 
@@ -139,7 +203,7 @@ mod tests {
         serde_json::from_value(all).unwrap()
     }
 
-    fn map_test_claims(overrides: &Value, claims: &Value) -> Result<ExternalUser, ProviderError> {
+    fn map_test_claims(overrides: &Value, claims: &Value) -> Result<ExternalUser, ClaimsError> {
         map_claims(&settings(overrides), claims.as_object().unwrap())
     }
 
@@ -170,6 +234,55 @@ mod tests {
         let claims = json!({ "sub": "1", "email": "root@corp.example", "email_verified": true });
         assert!(map_test_claims(&json!({ "allowed_domains": ["CORP.example"] }), &claims).is_ok());
         assert!(map_test_claims(&json!({ "allowed_domains": ["orp.example"] }), &claims).is_err());
+    }
+
+    #[test]
+    fn email_is_verified_by_xms_edov_or_trusted_unless_the_provider_denies_it() {
+        for (trust_email, mut claims, is_verified) in [
+            (false, json!({}), false),
+            (false, json!({ "xms_edov": true }), true),
+            (false, json!({ "xms_edov": "1" }), true),
+            (false, json!({ "xms_edov": true, "email_verified": false }), false),
+            (true, json!({}), true),
+            (true, json!({ "xms_edov": false }), false),
+            (true, json!({ "email_verified": false }), false),
+        ] {
+            claims["sub"] = "1".into();
+            claims["email"] = "ann@corp.example".into();
+            let user = map_test_claims(&json!({ "trust_email": trust_email }), &claims).unwrap();
+            assert_eq!(!user.email.is_empty(), is_verified, "{trust_email} {claims}");
+        }
+    }
+
+    #[test]
+    fn group_overage_is_refused_if_groups_matter() {
+        let distributed = json!({ "sub": "1", "_claim_names": { "groups": "src1" }, "roles": ["dev"] });
+        let omitted = json!({ "sub": "1", "hasgroups": true, "roles": ["dev"] });
+        for claims in [distributed, omitted] {
+            for overrides in [json!({}), json!({ "groups": [], "allowed_groups": ["eng"] })] {
+                let error = map_test_claims(&overrides, &claims).unwrap_err();
+                assert!(matches!(error, ClaimsError::Unusable(reason) if reason.contains("app roles")));
+            }
+            assert!(map_test_claims(&json!({ "groups": [] }), &claims).is_ok());
+            let by_role = map_test_claims(&json!({ "groups_claim": "roles" }), &claims).unwrap();
+            assert_eq!(by_role.groups, ["corp:dev"]);
+        }
+    }
+
+    #[test]
+    fn second_factor_needs_one_value_of_each_required_claim() {
+        let both = json!({ "required_acr": ["gold", "silver"], "required_amr": ["mfa", "hwk"] });
+        for (overrides, claims, is_accepted) in [
+            (&json!({}), json!({}), true),
+            (&both, json!({ "acr": "silver", "amr": ["pwd", "hwk"] }), true),
+            (&both, json!({ "acr": "bronze", "amr": ["mfa"] }), false),
+            (&both, json!({ "acr": "gold", "amr": ["pwd"] }), false),
+            (&both, json!({ "acr": "gold" }), false),
+            (&both, json!({ "amr": ["mfa"] }), false),
+        ] {
+            let result = check_second_factor(&settings(overrides), claims.as_object().unwrap());
+            assert_eq!(result.is_ok(), is_accepted, "{claims}");
+        }
     }
 
     #[test]

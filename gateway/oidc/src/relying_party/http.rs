@@ -5,6 +5,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use hanse_base::clock::{SharedClock, timeout};
 use hanse_net::http_client::{Client, Limits, Trust};
+use http::{Request, StatusCode};
 use openidconnect::{AsyncHttpClient, HttpRequest, HttpResponse};
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -21,8 +22,12 @@ const MAX_CONCURRENT_REQUESTS: usize = 32;
 
 /// Error from a request to a provider.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct HttpError(String);
+#[error("{message}")]
+pub(crate) struct HttpError {
+    message: String,
+    /// True if the provider has responded that it did not process the request.
+    pub(crate) is_declined: bool,
+}
 
 impl<'c> AsyncHttpClient<'c> for ProviderHttpClient {
     type Error = HttpError;
@@ -55,7 +60,15 @@ impl ProviderHttpClient {
         })
     }
 
+    /// Fetches `url`.
+    pub(crate) async fn get(&self, url: &str) -> Result<HttpResponse, String> {
+        let request = Request::get(url).body(Vec::new()).map_err(|error| error.to_string())?;
+        self.send(request).await.map_err(|error| error.to_string())
+    }
+
     /// Sends one request. Errors never include the query or the body, which contain codes and secrets.
+    ///
+    /// A server error or a rate limit is an error whatever its body, so that it is never taken for a refusal.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let host = request.uri().host().unwrap_or_default().to_owned();
         let endpoint = format!("{host}{}", request.uri().path());
@@ -65,6 +78,17 @@ impl ProviderHttpClient {
         };
         let result = timeout(self.clock.as_ref(), REQUEST_TIMEOUT, work).await;
         let result = result.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
-        result.map_err(|reason| HttpError(format!("{endpoint}: {reason}")))
+        let response = result.map_err(|reason| HttpError {
+            message: format!("{endpoint}: {reason}"),
+            is_declined: false,
+        })?;
+
+        let status = response.status();
+        let is_declined = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&status);
+        if is_declined || status.is_server_error() {
+            let message = format!("{endpoint} responded with {status}");
+            return Err(HttpError { message, is_declined });
+        }
+        Ok(response)
     }
 }

@@ -1,6 +1,6 @@
 //! Client for one identity provider: cached discovery metadata, authorization code exchange, and token verification.
 
-use super::claims::map_claims;
+use super::claims::{check_second_factor, map_claims};
 use super::http::{HttpError, ProviderHttpClient};
 use super::logout_token::{ALGORITHMS, LogoutClaims, LogoutToken, is_logout};
 use super::sessions::session_name;
@@ -8,6 +8,7 @@ use super::settings::OidcIssuer;
 use crate::error::ProviderConfigError;
 use crate::sealed::{LoginAttempt, PostLoginAction};
 use hanse_api::Timestamp;
+use hanse_api::access::RefreshToken;
 use hanse_auth::authn::id_token::{ExternalUser, ProviderError};
 use hanse_base::clock::SharedClock;
 use openidconnect::core::{
@@ -17,10 +18,11 @@ use openidconnect::core::{
 };
 use openidconnect::url::Url;
 use openidconnect::{
-    AccessToken, AdditionalClaims, AuthorizationCode, ClaimsVerificationError, Client, ClientId, ClientSecret,
-    CsrfToken, EmptyExtraTokenFields, EndpointMaybeSet, EndpointNotSet, EndpointSet, IdToken, IdTokenClaims,
-    IdTokenFields, IdTokenVerifier, IssuerUrl, JsonWebKeySet, Nonce, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl,
-    RequestTokenError, Scope, SignatureVerificationError, StandardErrorResponse, StandardTokenResponse, UserInfoClaims,
+    AccessToken, AdditionalClaims, AuthenticationContextClass, AuthorizationCode, ClaimsVerificationError, Client,
+    ClientId, ClientSecret, CsrfToken, EndpointMaybeSet, EndpointNotSet, EndpointSet, ExtraTokenFields, IdToken,
+    IdTokenClaims, IdTokenFields, IdTokenVerifier, IssuerUrl, JsonWebKeySet, Nonce, PkceCodeChallenge,
+    PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope, SignatureVerificationError, StandardErrorResponse,
+    StandardTokenResponse, UserInfoClaims,
 };
 use openidconnect::{OAuth2TokenResponse as _, TokenResponse as _};
 use parking_lot::RwLock;
@@ -38,6 +40,12 @@ const METADATA_MAX_STALE: Duration = Duration::from_secs(24 * 3600);
 const MIN_DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum time by which a provider's clock may be ahead.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
+/// Scope of a refresh token that outlasts the user's session at the provider (OpenID Connect Core, section 11).
+const OFFLINE_ACCESS: &str = "offline_access";
+/// Maximum length in bytes of a refresh token. A longer one is not stored.
+const MAX_REFRESH_TOKEN_BYTES: usize = 16 * 1024;
+/// Upper bound of the lifetime that a provider states for a refresh token, so that its expiry is a valid date.
+const MAX_STATED_LIFETIME: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// All claims other than the standard ones.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -46,12 +54,33 @@ pub(crate) struct ExtraClaims(Map<String, Value>);
 
 impl AdditionalClaims for ExtraClaims {}
 
-type ProviderIdToken =
+/// The lifetime in seconds of a refresh token, under the names that Keycloak and Entra ID use. No standard has one.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct RefreshLifetime {
+    refresh_expires_in: Value,
+    refresh_token_expires_in: Value,
+}
+
+impl ExtraTokenFields for RefreshLifetime {}
+
+impl RefreshLifetime {
+    /// Returns the lifetime, if it is stated. Keycloak sends 0 for a token without one.
+    fn get(&self) -> Option<Duration> {
+        let seconds = self
+            .refresh_expires_in
+            .as_u64()
+            .or(self.refresh_token_expires_in.as_u64());
+        seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs)
+    }
+}
+
+pub(super) type ProviderIdToken =
     IdToken<ExtraClaims, CoreGenderClaim, CoreJweContentEncryptionAlgorithm, CoreJwsSigningAlgorithm>;
-type ProviderTokenResponse = StandardTokenResponse<
+pub(super) type ProviderTokenResponse = StandardTokenResponse<
     IdTokenFields<
         ExtraClaims,
-        EmptyExtraTokenFields,
+        RefreshLifetime,
         CoreGenderClaim,
         CoreJweContentEncryptionAlgorithm,
         CoreJwsSigningAlgorithm,
@@ -122,16 +151,22 @@ impl Provider {
         })
     }
 
-    /// Returns the scopes to request in addition to `openid`. `groups` is no standard scope, and providers such as
-    /// Keycloak reject a request with a scope that they do not know.
+    /// Returns the scopes to request in addition to `openid`. Providers such as Keycloak reject a request with a scope
+    /// that they do not know, so the optional ones must be listed in the metadata.
     pub(crate) fn scopes(&self, metadata: &CoreProviderMetadata) -> Vec<Scope> {
         if let Some(scopes) = &self.settings.scopes {
             return scopes.iter().cloned().map(Scope::new).collect();
         }
-        let mut listed = metadata.scopes_supported().into_iter().flatten();
-        let groups = listed.find(|scope| scope.as_str() == "groups").cloned();
-        let standard = ["profile", "email"].map(|scope| Scope::new(scope.to_owned()));
-        standard.into_iter().chain(groups).collect()
+        let scope = |name: &str| Scope::new(name.to_owned());
+        let is_listed = |scope: &Scope| metadata.scopes_supported().is_some_and(|listed| listed.contains(scope));
+        let optional = ["groups", OFFLINE_ACCESS].map(scope).into_iter().filter(is_listed);
+        ["profile", "email"].map(scope).into_iter().chain(optional).collect()
+    }
+
+    /// Returns the URL of the discovery document.
+    pub(crate) fn discovery_url(&self) -> String {
+        let issuer = self.settings.issuer.trim_end_matches('/');
+        format!("{issuer}/.well-known/openid-configuration")
     }
 
     /// Returns the authorization URL to redirect the browser to.
@@ -151,6 +186,9 @@ impl Provider {
             .add_scopes(self.scopes(&discovered.metadata))
             .set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&verifier));
 
+        for value in &self.settings.required_acr {
+            request = request.add_auth_context_value(AuthenticationContextClass::new(value.clone()));
+        }
         if let PostLoginAction::Client(authorization) = &attempt.action {
             if authorization.force_login {
                 request = request.add_prompt(CoreAuthPrompt::Login);
@@ -165,13 +203,14 @@ impl Provider {
         Ok(url)
     }
 
-    /// Exchanges an authorization code and returns the verified user.
+    /// Exchanges an authorization code and returns the verified user, with the refresh token that revalidates it.
     pub(crate) async fn exchange_code(
         &self,
         attempt: &LoginAttempt,
         code: &str,
-    ) -> Result<ExternalUser, ProviderError> {
-        let client = self.client(&*self.metadata().await?);
+    ) -> Result<(ExternalUser, Option<RefreshToken>), ProviderError> {
+        let discovered = self.metadata().await?;
+        let client = self.client(&discovered);
         let request = client
             .exchange_code(AuthorizationCode::new(code.to_owned()))
             .map_err(|_| self.rejection("has no token endpoint"))?
@@ -197,15 +236,57 @@ impl Provider {
 
         self.add_user_info(&client, response.access_token(), &mut claims)
             .await?;
-        self.external_user(&signed, &claims)
+        let user = self.external_user(&signed, &claims)?;
+        Ok((user, self.offline_token(&discovered.metadata, &response)?))
     }
 
-    /// Maps claims to a user. The session ID and times are taken only from the signed token.
+    /// Returns the refresh token of a login, unless it ends with the user's session at the provider. The end of such a
+    /// token would look like the removal of the account.
+    fn offline_token(
+        &self,
+        metadata: &CoreProviderMetadata,
+        response: &ProviderTokenResponse,
+    ) -> Result<Option<RefreshToken>, ProviderError> {
+        let has_offline_access = |scopes: &Vec<Scope>| scopes.iter().any(|scope| scope.as_str() == OFFLINE_ACCESS);
+        if !has_offline_access(&self.scopes(metadata)) {
+            return Ok(None);
+        }
+
+        // Entra ID omits the scope from its response although it has granted it, and states no lifetime.
+        let is_granted = response.scopes().is_none_or(has_offline_access);
+        let token = self.refresh_token(response);
+        let token = token.filter(|token| is_granted || token.expires.is_none());
+
+        // The request passes through the browser, so a user can remove the scope to avoid the revalidation.
+        if token.is_none() && self.settings.scopes.is_some() {
+            return Err(self.rejection(
+                "did not grant offline_access, which this installation requires: log in again and allow it, or ask an \
+                 administrator to allow refresh tokens at the provider",
+            ));
+        }
+        Ok(token)
+    }
+
+    /// Returns the refresh token in a response.
+    pub(super) fn refresh_token(&self, response: &ProviderTokenResponse) -> Option<RefreshToken> {
+        let secret = response.refresh_token()?.secret();
+        let lifetime = response.extra_fields().extra_fields().get();
+        (1..=MAX_REFRESH_TOKEN_BYTES)
+            .contains(&secret.len())
+            .then(|| RefreshToken {
+                secret: secret.clone(),
+                expires: lifetime.map(|lifetime| self.clock.wall().plus(lifetime.min(MAX_STATED_LIFETIME))),
+            })
+    }
+
+    /// Maps claims to a user. The second factor, the session ID and times are taken only from the signed token.
     fn external_user(
         &self,
         signed: &IdTokenClaims<ExtraClaims, CoreGenderClaim>,
         claims: &Map<String, Value>,
     ) -> Result<ExternalUser, ProviderError> {
+        check_second_factor(&self.settings, &flatten_claims(signed)?)?;
+
         let sid = signed.additional_claims().0.get("sid").and_then(Value::as_str);
         let sid = sid.filter(|sid| !sid.is_empty());
         Ok(ExternalUser {
@@ -253,7 +334,7 @@ impl Provider {
 
     /// Merges in the claims from the UserInfo endpoint, which is where many providers report groups. ID token claims
     /// take precedence.
-    async fn add_user_info(
+    pub(super) async fn add_user_info(
         &self,
         client: &OidcClient,
         token: &AccessToken,
@@ -298,7 +379,7 @@ impl Provider {
     }
 
     /// Verifies the signature, issuer, audience and times of an ID token, and its nonce if one is expected.
-    async fn verify_id_token(
+    pub(super) async fn verify_id_token(
         &self,
         token: &ProviderIdToken,
         audience: &str,
@@ -366,7 +447,7 @@ impl Provider {
     }
 
     /// Returns the provider's metadata, refreshing it if it is older than [`METADATA_TTL`].
-    async fn metadata(&self) -> Result<Arc<CachedMetadata>, ProviderError> {
+    pub(super) async fn metadata(&self) -> Result<Arc<CachedMetadata>, ProviderError> {
         let cached = self.cached.read().clone();
         let age = |cached: &CachedMetadata| self.clock.mono().saturating_sub(cached.fetched_at);
         match cached {
@@ -442,6 +523,11 @@ impl Provider {
         error: RequestTokenError<HttpError, StandardErrorResponse<CoreErrorResponseType>>,
     ) -> ProviderError {
         match error {
+            // Keycloak responds like this if the user lacks the role for offline tokens.
+            RequestTokenError::ServerResponse(response) if response.error().as_ref() == "not_allowed" => self.rejection(
+                "does not allow you the scope offline_access: an administrator must allow it there, or leave it out of \
+                 the setting `scopes`",
+            ),
             RequestTokenError::ServerResponse(response) => {
                 tracing::warn!(provider = self.settings.id, code = %response.error(), "the identity provider rejected an authorization code");
                 self.rejection(
@@ -467,7 +553,9 @@ impl Provider {
 }
 
 /// Flattens all claims into one JSON map.
-fn flatten_claims(claims: &IdTokenClaims<ExtraClaims, CoreGenderClaim>) -> Result<Map<String, Value>, ProviderError> {
+pub(super) fn flatten_claims(
+    claims: &IdTokenClaims<ExtraClaims, CoreGenderClaim>,
+) -> Result<Map<String, Value>, ProviderError> {
     match serde_json::to_value(claims) {
         Ok(Value::Object(claims)) => Ok(claims),
         Ok(_) | Err(_) => Err(ProviderError::Refused("the claims cannot be read".into())),

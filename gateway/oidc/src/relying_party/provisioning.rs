@@ -6,7 +6,9 @@ use super::sessions::{self, PendingLogin, require_active_session};
 use super::settings::OidcIssuer;
 use crate::error::{LoginError, rejected};
 use hanse_api::Timestamp;
-use hanse_api::access::{Identity, IdentitySpec, Owner, SpentLogin, SpentLoginSpec, User, UserSpec};
+use hanse_api::access::{
+    Identity, IdentityCheck, IdentityCheckSpec, IdentitySpec, Owner, SpentLogin, SpentLoginSpec, User, UserSpec,
+};
 use hanse_api::kinds::{IDENTITIES, KindName, OIDC_GRANTS, SPENT_LOGINS, USERS};
 use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::{Backend, new_object};
@@ -24,12 +26,13 @@ const CLEANUP_BATCH_SIZE: i64 = 2;
 pub(crate) type ExtraOpsFn<'a> = dyn Fn(&AuthenticatedUser) -> ApiResult<Vec<Op>> + Send + Sync + 'a;
 
 /// Completes a login in one transaction: finds or creates the user, updates it from the provider's claims, starts a
-/// session, marks the login as used, and applies `extra_ops`.
+/// session, stores `check` for the revalidation, marks the login as used, and applies `extra_ops`.
 pub(crate) async fn complete_login(
     backend: &Backend,
     settings: &OidcIssuer,
     external_user: &ExternalUser,
     login: PendingLogin<'_>,
+    check: &IdentityCheckSpec,
     extra_ops: &ExtraOpsFn<'_>,
 ) -> Result<AuthenticatedUser, LoginError> {
     let token = OneTimeToken {
@@ -52,11 +55,26 @@ pub(crate) async fn complete_login(
 
         let identity = identity_name(&external_user.issuer, &external_user.subject);
         ops.extend(sessions::start_session_ops(backend, login, &identity, &logged_in).await?);
+        ops.push(replace_check_op(backend, &identity, &logged_in, check.clone()).await?);
         ops.extend(extra_ops(&logged_in)?);
         commit_once(backend, ops, &token).await?;
         Ok(logged_in)
     })
     .await
+}
+
+/// Returns the operation that replaces the identity's refresh token. A revalidation in flight then discards its result.
+async fn replace_check_op(
+    backend: &Backend,
+    identity: &str,
+    logged_in: &AuthenticatedUser,
+    mut spec: IdentityCheckSpec,
+) -> Result<Op, ObjectError> {
+    spec.user.clone_from(&logged_in.user);
+    let mut check = new_object(backend, identity, spec);
+    check.metadata.namespace = Some(logged_in.uid.clone());
+    let checks = backend.objects.api::<IdentityCheck>().within(&logged_in.uid);
+    checks.replacement(identity, &check).await
 }
 
 /// Commits `ops` and marks `token` as used in the same transaction.
@@ -158,12 +176,23 @@ async fn resolve_user(
         let user = backend.objects.api::<User>().get_opt(&link.spec.user).await;
         // The identity may link to an earlier user with the same name.
         let is_linked = |user: &Stored<User>| link.spec.links_to(link.revision, &user.metadata.uid, user.created);
-        if let Some(user) = user.map_err(|error| corrupt("user", error))?.filter(is_linked) {
+        if let Some(mut user) = user.map_err(|error| corrupt("user", error))?.filter(is_linked) {
+            let previous = user.spec.clone();
+            // Only the provider that has refused the user can take that back.
+            if user.spec.suspended_by == external_user.issuer {
+                user.spec.suspended_by.clear();
+            }
+            if let Some(message) = user.suspension_message() {
+                return Err(rejected(message));
+            }
             if !user.is_enabled() {
                 let reason = format!("the user {:?} is disabled; contact an administrator", user.name());
                 return Err(rejected(reason));
             }
-            return Ok((authenticated(&user), vec![update_user_op(external_user, user)?]));
+            return Ok((
+                authenticated(&user),
+                vec![update_user_op(external_user, &previous, user)?],
+            ));
         }
     }
 
@@ -178,9 +207,12 @@ async fn resolve_user(
 }
 
 /// Returns the operation that updates a user from the provider's claims: display name, verified email address and
-/// groups. Groups from other providers and fields without a claim are kept.
-fn update_user_op(external_user: &ExternalUser, mut user: Stored<User>) -> Result<Op, ObjectError> {
-    let previous = user.spec.clone();
+/// groups. Groups from other providers and fields without a claim are kept. `previous` is the stored spec.
+fn update_user_op(
+    external_user: &ExternalUser,
+    previous: &UserSpec,
+    mut user: Stored<User>,
+) -> Result<Op, ObjectError> {
     user.spec.sso_groups = external_user.sso_groups(&previous.sso_groups);
     if !external_user.display_name.is_empty() {
         user.spec.display_name.clone_from(&external_user.display_name);
@@ -189,7 +221,7 @@ fn update_user_op(external_user: &ExternalUser, mut user: Stored<User>) -> Resul
         user.spec.email.clone_from(&external_user.email);
     }
 
-    if user.spec == previous {
+    if user.spec == *previous {
         // The user must not change between the check and the commit.
         return Ok(user.require());
     }
@@ -256,7 +288,11 @@ pub(crate) async fn require_valid_user(
     logged_in: &AuthenticatedUser,
 ) -> Result<Vec<Op>, LoginError> {
     let user = backend.objects.api::<User>().get_readable(&logged_in.user).await?;
-    let user = user.filter(|user| user.metadata.uid == logged_in.uid && user.is_enabled());
+    let user = user.filter(|user| user.metadata.uid == logged_in.uid);
+    if let Some(message) = user.as_ref().and_then(|user| user.suspension_message()) {
+        return Err(rejected(message));
+    }
+    let user = user.filter(|user| user.is_enabled());
     let user = user.ok_or_else(|| rejected(format!("the user {:?} was deleted or disabled", logged_in.user)))?;
     let session = require_active_session(backend, &logged_in.session).await?;
     Ok(session.into_iter().chain([user.require()]).collect())

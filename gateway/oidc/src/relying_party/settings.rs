@@ -29,8 +29,8 @@ pub struct OidcIssuer {
     /// File with the CA certificates that verify the provider. Defaults to the system roots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
-    /// Scopes to request in addition to `openid`. Defaults to `profile`, `email`, and `groups` if the provider lists
-    /// it.
+    /// Scopes to request in addition to `openid`. Defaults to `profile` and `email`, and `groups` and `offline_access`
+    /// if the provider lists them. If this names `offline_access`, a login without a refresh token is rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<String>>,
     /// Claim from which the name of a new user is derived.
@@ -58,6 +58,17 @@ pub struct OidcIssuer {
     /// If set, only users with a verified email address in one of these domains may log in.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allowed_domains: Vec<String>,
+    /// If true, an email address counts as verified unless the provider states that it is not. Set it only if users
+    /// cannot choose their address.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub trust_email: bool,
+    /// If set, the `acr` claim of an ID token must be one of these values. Logins request them in this order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub required_acr: Vec<String>,
+    /// If set, the `amr` claim of an ID token must contain one of these methods, such as `mfa`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub required_amr: Vec<String>,
     /// Audiences whose ID tokens the API accepts as credentials. Defaults to none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub api_audiences: Vec<String>,
@@ -87,6 +98,9 @@ impl From<&IdentityProvider> for OidcIssuer {
             create_users: !spec.disable_user_creation,
             allowed_groups: spec.allowed_groups,
             allowed_domains: spec.allowed_domains,
+            trust_email: spec.trust_email,
+            required_acr: spec.required_acr,
+            required_amr: spec.required_amr,
             api_audiences: spec.api_audiences,
             disabled: spec.disabled,
         }

@@ -1,5 +1,6 @@
 //! Tests of the access key lifecycle, passwords, sign-out, and who-can reviews.
 
+use super::audit::wait_for_event;
 use super::oidc_fixture::{BoundGateway, OffsetClock};
 use crate::fixture::{API, Client, Fixture, soon};
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, CLUSTERS, KEY_ACTIVITIES, PASSWORDS, PROJECTS, TEAMS, USERS};
@@ -605,4 +606,54 @@ async fn who_can_review_lists_subjects_with_reasons() {
     .await
     .unwrap();
     admin.post(path, &json!({ "spec": {} })).await.fails(400);
+}
+
+#[tokio::test]
+async fn only_emergency_users_log_in_while_passwords_are_off_and_each_login_is_audited() {
+    let fixture = Fixture::with(|deps| {
+        let ttl = Duration::from_secs(3600);
+        let oidc = Oidc::new(
+            Vec::new(),
+            deps.sealer.clone(),
+            "https://hanse.example",
+            ttl,
+            &deps.clock,
+        )
+        .unwrap();
+        deps.oidc = Some(Arc::new(oidc.with_emergency_users(vec!["root".into()])));
+    })
+    .await;
+    fixture.user("root", &[]).await;
+    let admin = fixture.admin();
+    let anonymous = fixture.client(None);
+    let password = "correct horse battery";
+    let log_in = async |user: &str, password: &str| {
+        let body = json!({ "username": user, "password": password });
+        anonymous.post(LOGIN, &body).await
+    };
+    let reset = async |user: &str| {
+        let request = json!({ "spec": { "user": user } });
+        let code = key_of(&admin.post(&format!("{API}/resetaccesskeys"), &request).await.ok());
+        let body = json!({ "code": code, "password": password });
+        anonymous.post("/auth/password/reset", &body).await
+    };
+    reset("root").await.ok();
+    reset("bob").await.fails(403);
+    let profile = json!({ "password": password });
+    admin.post(&format!("{API}/users/bob/profile"), &profile).await.ok();
+
+    let methods = anonymous.get("/auth/info").await.ok();
+    assert_eq!(methods["methods"]["password"]["enabled"], false);
+    assert_eq!(
+        log_in("bob", password).await.fails(403),
+        log_in("root", "wrong").await.fails(403)
+    );
+
+    let key = log_in("root", password).await.ok()["accessKey"]
+        .as_str()
+        .map(str::to_owned);
+    assert_eq!(whoami(&fixture.client(key)).await["user"]["name"], "root");
+    let event = wait_for_event(&admin, |event| event["verb"] == "emergency-login").await;
+    assert_eq!(event["user"]["username"], "root");
+    assert_eq!(event["sourceIPs"], json!(["127.0.0.1"]));
 }

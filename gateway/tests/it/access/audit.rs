@@ -23,7 +23,7 @@ async fn events(client: &Client) -> Vec<Value> {
 }
 
 /// Waits for the first event that matches `predicate`.
-async fn wait_for_event(client: &Client, predicate: impl Fn(&Value) -> bool) -> Value {
+pub async fn wait_for_event(client: &Client, predicate: impl Fn(&Value) -> bool) -> Value {
     let find = async || events(client).await.into_iter().find(|one| predicate(&one["status"]));
     eventually("the event", find).await.unwrap()["status"].take()
 }

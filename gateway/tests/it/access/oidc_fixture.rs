@@ -56,6 +56,17 @@ impl BoundGateway {
         clock: SharedClock,
         session: Duration,
     ) -> (Fixture, GatewayDeps) {
+        self.serve_with(issuers, clock, session, |oidc| oidc).await
+    }
+
+    /// Like [`Self::serve_with_clock`], with further settings from `adapt`.
+    pub async fn serve_with(
+        self,
+        issuers: Vec<(OidcIssuer, &str)>,
+        clock: SharedClock,
+        session: Duration,
+        adapt: impl FnOnce(Oidc) -> Oidc,
+    ) -> (Fixture, GatewayDeps) {
         let rng = SystemRng::shared();
         let sealer = Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap();
         let with_files = |(issuer, ca): (OidcIssuer, &str)| {
@@ -69,7 +80,7 @@ impl BoundGateway {
         let oidc = Oidc::new(issuers, sealer, &self.url, session, &clock).unwrap();
         let mut saved_deps = None;
         let fixture = Fixture::at(self.listener, |deps| {
-            deps.oidc = Some(Arc::new(oidc));
+            deps.oidc = Some(Arc::new(adapt(oidc)));
             deps.clock = clock;
             saved_deps = Some(deps.clone());
         })

@@ -14,36 +14,40 @@ use hanse_crypto::pki::{load_certs, load_key};
 use hanse_gateway::tls_config;
 use hanse_state::objects::Page;
 use http::Response;
-use http_body_util::Full;
+use http_body_util::{BodyExt as _, Full};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 /// The scopes that the issuer knows. Like Keycloak, it rejects an authorization request with any other.
-const SCOPES: [&str; 3] = ["openid", "profile", "email"];
+const SCOPES: [&str; 4] = ["openid", "profile", "email", "offline_access"];
+
+/// Returns the status and the body with which the issuer responds to a path and a form, or `None` for the default.
+pub type Script = Box<dyn FnMut(&str, &str) -> Option<(u16, Value)> + Send>;
 
 /// An in-process issuer whose responses the test controls.
 pub struct Issuer {
     pub url: String,
-    ca: String,
+    pub ca: String,
     key: EcdsaKeyPair,
     /// Response of the token endpoint.
     pub token: Mutex<Value>,
     /// Response of the UserInfo endpoint. If `None`, discovery does not advertise the endpoint.
     pub user_info: Mutex<Option<Value>>,
+    /// Overrides responses.
+    pub script: Mutex<Script>,
     /// Overrides the `issuer` field of the discovery document.
     issuer_override: Mutex<Option<String>>,
     request_count: AtomicUsize,
 }
 
 impl Issuer {
-    async fn start() -> Arc<Self> {
+    pub async fn start() -> Arc<Self> {
         let pki = authority();
         let cert = leaf(&pki);
         let tls = tls_config(load_certs(&cert.cert).unwrap(), load_key(&cert.key).unwrap()).unwrap();
@@ -54,6 +58,7 @@ impl Issuer {
             key: EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap(),
             token: Mutex::default(),
             user_info: Mutex::default(),
+            script: Mutex::new(Box::new(|_, _| None)),
             issuer_override: Mutex::default(),
             request_count: AtomicUsize::new(0),
         });
@@ -68,8 +73,12 @@ impl Issuer {
                         return;
                     };
                     let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
-                        let response = issuer.respond(request.uri());
-                        async move { Ok::<_, Infallible>(response) }
+                        let issuer = Arc::clone(&issuer);
+                        async move {
+                            let (head, body) = request.into_parts();
+                            let form = body.collect().await?.to_bytes();
+                            Ok::<_, hyper::Error>(issuer.respond(&head.uri, &String::from_utf8_lossy(&form)))
+                        }
                     });
                     let http = hyper::server::conn::http1::Builder::new();
                     http.serve_connection(TokioIo::new(stream), service).await.ok();
@@ -79,10 +88,16 @@ impl Issuer {
         issuer
     }
 
-    fn respond(&self, uri: &http::Uri) -> Response<Full<Bytes>> {
+    fn respond(&self, uri: &http::Uri, form: &str) -> Response<Full<Bytes>> {
         self.request_count.fetch_add(1, Ordering::SeqCst);
         let url = &self.url;
         let path = uri.path();
+        if let Some((status, value)) = (*self.script.lock())(path, form) {
+            let response = Response::builder()
+                .status(status)
+                .header("content-type", "application/json");
+            return response.body(Full::new(value.to_string().into())).unwrap();
+        }
         if path == "/auth" {
             let get = |name| parameter(&format!("{url}{uri}"), name).unwrap();
             let is_known = get("scope").split('+').all(|scope| SCOPES.contains(&scope));

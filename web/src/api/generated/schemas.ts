@@ -2260,6 +2260,7 @@ export interface components {
             };
             /** @description Observed state of an access key. It is computed on request. */
             status?: {
+                cappedExpires?: string;
                 /** @description Reason why the key is rejected. Absent for a valid key. */
                 invalidReason?: string;
                 /**
@@ -3748,6 +3749,7 @@ export interface components {
                 ssoGroups?: string[];
                 /** @description Subject of the user at an identity provider. */
                 subject?: string;
+                suspendedBy?: string;
                 /** @description A field of vCluster Platform that has no effect: it revokes nothing; use `hanse user sign-out`. */
                 tokenGeneration?: number;
                 /** @description Login name. */
@@ -3755,6 +3757,13 @@ export interface components {
             };
             /** @description Observed state of a user. It is computed on request. */
             status?: {
+                identities?: {
+                    confirmed?: string;
+                    groupsExpire?: string;
+                    issuer?: string;
+                    message?: string;
+                    state?: string;
+                }[];
                 /** @description Names of the teams that the user belongs to. */
                 teams?: string[];
             };
@@ -5721,6 +5730,9 @@ export interface components {
             spec?: {
                 /** @description If set, only users with a verified email address in one of these domains may log in. */
                 allowedDomains?: string[];
+                requiredAcr?: string[];
+                requiredAmr?: string[];
+                trustEmail?: boolean;
                 /** @description Patterns of the provider's groups whose members may log in. `*` matches any text and is the default. */
                 allowedGroups?: string[];
                 /** @description Audiences whose ID tokens the API accepts as credentials. Defaults to none. */
@@ -6857,6 +6869,7 @@ export interface components {
             };
             /** @description Observed state of an access key. It is computed on request. */
             status?: {
+                cappedExpires?: string;
                 /** @description Reason why the key is rejected. Absent for a valid key. */
                 invalidReason?: string;
                 /**

@@ -20,6 +20,7 @@ import { RolesField } from './roles/RolesField';
 import { AddMemberDialog, RemoveMemberItem } from './teams/actions';
 import { describeMembership, membership, type Membership } from './teams/membership';
 import { UserMenuItems, UserStatus } from './users/actions';
+import { IdentityNotices } from './users/IdentityNotices';
 
 export default function UserPage() {
   const { name = '' } = useRouteParams();
@@ -47,6 +48,7 @@ export default function UserPage() {
             </MoreMenu>
           }
         >
+          <IdentityNotices user={user} />
           <PageTabs
             base={paths.user(name)}
             tabs={[

@@ -10,7 +10,7 @@ import { paths } from '@/lib/paths';
 import { ageColumn, CreateButton, Names, Noted, useCreating } from './parts';
 import { ADMIN_GROUP, ADMIN_ROLE, roleNames } from './roles/model';
 import { membership } from './teams/membership';
-import { UserMenuItems, UserStatus } from './users/actions';
+import { UserMenuItems, userState, UserStatus } from './users/actions';
 import { CreateUserDrawer } from './users/CreateUserDrawer';
 
 function roles(user: User): string[] {
@@ -28,9 +28,9 @@ const COLUMNS: Column<User>[] = [
   {
     id: 'state',
     header: 'State',
-    width: 105,
+    width: 120,
     facet: true,
-    value: ({ spec }) => (spec?.disabled ? 'Disabled' : 'Active'),
+    value: userState,
     cell: (user) => <UserStatus user={user} />,
   },
   { id: 'email', header: 'Email', wideOnly: true, value: ({ spec }) => spec?.email },

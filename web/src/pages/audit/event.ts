@@ -171,6 +171,11 @@ const VERBS = new Map<string, Phrase>([
   ['share', ['changed the sharing of', 'change the sharing of']],
   ['transfer', ['changed the owner of', 'change the owner of']],
   ['deliver', ['received', 'receive']],
+  ['suspend', ['suspended', 'suspend']],
+  ['sync-groups', ['updated the groups of', 'update the groups of']],
+  ['expire-groups', ['removed the unconfirmed groups of', 'remove the unconfirmed groups of']],
+  ['stop-revalidation', ['stopped revalidating', 'stop revalidating']],
+  ['emergency-login', ['used the emergency login of', 'use the emergency login of']],
 ]);
 
 const SUBRESOURCES = new Map<string, Phrase>([

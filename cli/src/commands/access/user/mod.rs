@@ -9,7 +9,7 @@ use crate::flags::OutputArgs;
 use crate::objects;
 use crate::output::table::Table;
 use clap::Subcommand;
-use hanse_api::access::{RoleName, User, UserSpec, UserStatus};
+use hanse_api::access::{IdentityState, RoleName, User, UserSpec, UserStatus};
 use hanse_api::kinds::USERS;
 use hanse_api::meta::Object;
 use hanse_local::error::Result;
@@ -65,6 +65,9 @@ pub(crate) enum UserCommand {
     Unlock {
         /// Name of the user
         name: String,
+        /// Also lift a suspension by an identity provider, without a login there. The user's keys work again
+        #[arg(long)]
+        lift_suspension: bool,
     },
     /// Delete a user, their credentials and their memberships. What they owned remains, without an owner
     Delete {
@@ -80,14 +83,15 @@ pub(crate) async fn user(app: &App, command: UserCommand) -> Result<()> {
     let management = app.management()?;
     match command {
         UserCommand::List(output) => {
-            let headers = &["NAME", "USERNAME", "EMAIL", "STATE", "TEAMS", "ROLES"];
+            let headers = &["NAME", "USERNAME", "EMAIL", "STATE", "SSO", "TEAMS", "ROLES"];
             let row = |user: &Served<UserView>| {
-                let state = if user.spec.disabled { "Locked" } else { "Active" };
+                let identities = user.status.identities.iter().map(|identity| identity.state);
                 vec![
                     user.name().to_owned(),
                     user.spec.username.clone(),
                     user.spec.email.clone(),
-                    state.to_owned(),
+                    state(&user.spec).to_owned(),
+                    Vec::from_iter(identities.map(IdentityState::as_str)).join(","),
                     user.status.teams.join(","),
                     objects::role_names(&user.spec.cluster_roles),
                 ]
@@ -125,17 +129,47 @@ pub(crate) async fn user(app: &App, command: UserCommand) -> Result<()> {
         UserCommand::SignOut { name, include_current } => {
             password::sign_out(app, name.as_deref(), include_current).await
         }
-        UserCommand::Lock { name } => set_locked(app, &management, &name, true).await,
-        UserCommand::Unlock { name } => set_locked(app, &management, &name, false).await,
+        UserCommand::Lock { name } => lock(app, &management, &name).await,
+        UserCommand::Unlock { name, lift_suspension } => unlock(app, &management, &name, lift_suspension).await,
         UserCommand::Delete { name, confirm } => {
             objects::delete_owner(app, management.api::<User>(), &name, confirm).await
         }
     }
 }
 
-async fn set_locked(app: &App, management: &ManagementClient, name: &str, lock: bool) -> Result<()> {
-    let edit = |user: &mut UserView| user.spec.disabled = lock;
+fn state(user: &UserSpec) -> &'static str {
+    if user.disabled {
+        "Locked"
+    } else if user.suspended_by.is_empty() {
+        "Active"
+    } else {
+        "Suspended"
+    }
+}
+
+async fn lock(app: &App, management: &ManagementClient, name: &str) -> Result<()> {
+    let edit = |user: &mut UserView| user.spec.disabled = true;
     management.api_of(&USERS).update_with(name, edit).await?;
-    app.output
-        .line(&format!("{name} {}", if lock { "locked" } else { "unlocked" }))
+    app.output.line(&format!("{name} locked"))
+}
+
+async fn unlock(app: &App, management: &ManagementClient, name: &str, lift_suspension: bool) -> Result<()> {
+    let mut issuer = String::new();
+    let edit = |user: &mut UserView| {
+        user.spec.disabled = false;
+        if lift_suspension {
+            user.spec.suspended_by.clear();
+        }
+        issuer.clone_from(&user.spec.suspended_by);
+    };
+    management.api_of(&USERS).update_with(name, edit).await?;
+
+    app.output.line(&format!("{name} unlocked"))?;
+    if !issuer.is_empty() {
+        app.output.note(&format!(
+            "{name} stays suspended until they log in through {issuer}; to overrule that provider, run `hanse user \
+             unlock {name} --lift-suspension`"
+        ));
+    }
+    Ok(())
 }

@@ -86,7 +86,10 @@ impl TypedKind for AccessKeys {
         column("Disabled", "Whether the key is disabled", |key| {
             cell_if_set(key.spec.disabled)
         }),
-        column("Expires", "Expiry time", |key| cell(key.spec.expires)),
+        column("Expires", "Expiry time", |key| {
+            let capped = key.status.as_ref().and_then(|status| status.capped_expires);
+            cell(capped.or(key.spec.expires))
+        }),
         wide_column("Last Activity", "Time of last use", |key| {
             cell(key.status.as_ref().map(|status| status.last_activity))
         }),
@@ -114,10 +117,12 @@ impl TypedKind for AccessKeys {
 
     async fn decorate(context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
         for key in objects {
-            let spec = json::decode::<AccessKeySpec>(object::spec(key)).ok();
+            let decoded = json::decode::<ServedKey>(key).ok();
+            let max_lifetime = context.authenticator.max_key_lifetime();
             let name = object::name(key);
             let status = AccessKeyStatus {
-                previous_expires: spec.and_then(|spec| Some(spec.previous_secret?.expires)),
+                capped_expires: decoded.as_ref().and_then(|key| key.capped_expiry(max_lifetime)),
+                previous_expires: decoded.and_then(|key| Some(key.spec.previous_secret?.expires)),
                 // Omit the last activity if it is unavailable, rather than fail the read.
                 last_activity: context.activity.last_use(name).await.ok().flatten(),
                 invalid_reason: context.authenticator.invalid_reason(name).await.unwrap_or_default(),

@@ -155,7 +155,7 @@ async fn who_can(context: &Context, spec: &ReviewSpec) -> ApiResult<Vec<AllowedS
         let decision = evaluate(context, &rbac.team_principal(name), spec).await;
         record("Team", name.to_owned(), decision);
     }
-    for user in context.api::<User>().local().select(|user| !user.spec.disabled).await? {
+    for user in context.api::<User>().local().select(User::is_enabled).await? {
         let decision = evaluate(context, &rbac.user_principal(user.object), spec).await;
         record("User", user.key.name, decision);
     }

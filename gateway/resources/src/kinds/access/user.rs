@@ -11,7 +11,7 @@ use crate::columns::{Column, cell, column};
 use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::access::user::{self, MANAGEMENT_ADMIN};
-use hanse_api::access::{Owner, Principal, RoleName, User, UserSpec, UserStatus};
+use hanse_api::access::{IdentityCheck, IdentityStatus, Owner, Principal, RoleName, User, UserSpec, UserStatus};
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, USERS};
 use hanse_api::meta::Object;
 use hanse_api::meta::ObjectMeta;
@@ -136,7 +136,26 @@ impl TypedKind for Users {
             let spec: UserSpec = hanse_api::json::decode(object::spec(object)).unwrap_or_default();
             let groups = spec.own_groups();
             let teams = rbac.teams_of(object::name(object), &groups);
-            object["status"] = json!({ "teams": teams });
+            let teams = teams.into_iter().map(str::to_owned).collect();
+            let identities = identities(context, object::meta_str(object, "uid")).await;
+            object["status"] = json!(UserStatus { teams, identities });
+        }
+    }
+}
+
+/// Returns the state of the accounts with which the user who has this UID has logged in. It is omitted if it cannot be
+/// read, so that the read of the user does not fail.
+async fn identities(context: &Context, uid: &str) -> Vec<IdentityStatus> {
+    // The object of a dry run may have no UID, and an empty namespace selects all users.
+    if uid.is_empty() {
+        return Vec::new();
+    }
+    let api = context.api::<IdentityCheck>().within(uid).local();
+    match api.list().await {
+        Ok(checks) => checks.into_iter().map(|check| check.object.spec.report).collect(),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the identities of a user");
+            Vec::new()
         }
     }
 }

@@ -19,7 +19,7 @@ import { ageColumn, CreateButton, Noted, useCreating } from '../parts';
 import { fromOwner, subjectKey, type Subject } from '../subjects';
 import { keyLimits, KeyMenuItems, revokeKeys } from './actions';
 import { CreateKeyDrawer, useOwnSubjects } from './CreateKeyDrawer';
-import { describeScope, keyState, sessionType } from './model';
+import { describeScope, keyExpiry, keyState, sessionType } from './model';
 
 const TONES = { Active: 'success', Disabled: 'neutral', Expired: 'neutral', Invalid: 'danger' } as const;
 
@@ -76,8 +76,8 @@ function keyColumns(sessions: boolean, withOwner: boolean): Column<AccessKey>[] 
       header: 'Expires',
       width: 90,
       unsearchable: true,
-      value: ({ spec }) => spec?.expires,
-      cell: ({ spec }) => (spec?.expires ? <Age time={spec.expires} relative /> : 'Never'),
+      value: keyExpiry,
+      cell: (key) => (keyExpiry(key) ? <Age time={keyExpiry(key)} relative /> : 'Never'),
     },
     ageColumn(),
   ];

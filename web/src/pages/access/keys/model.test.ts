@@ -8,6 +8,7 @@ test.each([
   [{}, {}, 'Active'],
   [{ expires: '2030-01-01T00:00:01Z' }, {}, 'Active'],
   [{ expires: '2030-01-01T00:00:00Z' }, { invalidReason: 'expired' }, 'Expired'],
+  [{}, { cappedExpires: '2030-01-01T00:00:00Z', invalidReason: 'too old' }, 'Expired'],
   [{ disabled: true, expires: '2020-01-01T00:00:00Z' }, {}, 'Disabled'],
   [{}, { invalidReason: 'its creator is locked' }, 'Invalid'],
 ])('a key with %j and %j is %s', (spec, status, state) => {

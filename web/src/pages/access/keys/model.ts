@@ -11,9 +11,14 @@ const MAX_CHAIN_LENGTH = 8;
 
 export type KeyState = 'Active' | 'Disabled' | 'Expired' | 'Invalid';
 
-export function keyState({ spec, status }: AccessKey, now: number): KeyState {
+/** Returns when a key expires, by itself or by the installation's maximum lifetime. */
+export const keyExpiry = ({ spec, status }: AccessKey) => status?.cappedExpires ?? spec?.expires;
+
+export function keyState(key: AccessKey, now: number): KeyState {
+  const { spec, status } = key;
   if (spec?.disabled) return 'Disabled';
-  if (spec?.expires && Date.parse(spec.expires) <= now) return 'Expired';
+  const expires = keyExpiry(key);
+  if (expires && Date.parse(expires) <= now) return 'Expired';
   return status?.invalidReason ? 'Invalid' : 'Active';
 }
 

@@ -87,6 +87,15 @@ function MappingFields({ editor }: { editor: Editor<IdentityProvider> }) {
       <TagsInput label="Allowed groups" {...list('spec.allowedGroups', 'All groups')} />
       <TagsInput label="Allowed email domains" {...list('spec.allowedDomains', 'All domains')} />
       <Checkbox
+        label="Trust email addresses"
+        description="An address counts as verified unless the provider denies it. Users must not be able to choose it."
+        {...editor.flag('spec.trustEmail')}
+      />
+      <SimpleGrid cols={2} spacing="sm">
+        <TagsInput label="Second factor: one of these acr" {...list('spec.requiredAcr', 'Any')} />
+        <TagsInput label="Second factor: one of these amr" {...list('spec.requiredAmr', 'Any')} />
+      </SimpleGrid>
+      <Checkbox
         label="Only existing users"
         description="A first sign-in does not create a user."
         {...editor.flag('spec.disableUserCreation')}
@@ -103,7 +112,7 @@ function MappingFields({ editor }: { editor: Editor<IdentityProvider> }) {
         />
       </SimpleGrid>
       <TagsInput label="Groups to import" {...list('spec.groups', 'All groups')} />
-      <TagsInput label="Scopes" {...list('spec.scopes', 'profile, email, and groups if offered')} />
+      <TagsInput label="Scopes" {...list('spec.scopes', 'profile and email; groups and offline_access if offered')} />
       <TagsInput
         label="API audiences"
         description="The API accepts ID tokens for these audiences as credentials."

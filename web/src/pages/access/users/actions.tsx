@@ -11,13 +11,19 @@ import { notifySuccess } from '@/components/notify';
 import { command } from '@/lib/format';
 import { PasswordDialog, PasswordLinkDialog, RESET_CODES } from './password';
 
+export function userState({ spec }: User): 'Active' | 'Disabled' | 'Suspended' {
+  if (spec?.disabled) return 'Disabled';
+  return spec?.suspendedBy ? 'Suspended' : 'Active';
+}
+
 export function UserStatus({ user }: { user: User }) {
-  return user.spec?.disabled ? (
-    <Badge tone="warning" icon={Ban}>
-      Disabled
-    </Badge>
-  ) : (
+  const state = userState(user);
+  return state === 'Active' ? (
     <Badge tone="success">Active</Badge>
+  ) : (
+    <Badge tone="warning" icon={Ban}>
+      {state}
+    </Badge>
   );
 }
 
@@ -52,6 +58,21 @@ function disableUser(user: User): void {
   });
 }
 
+function liftSuspension(user: User): void {
+  const { name } = user.metadata;
+  confirm({
+    title: `Lift the suspension of ${name}?`,
+    body: 'The keys of the user work again, although the identity provider has refused the account. The provider is not asked again until the user signs in through it.',
+    action: 'Lift suspension',
+    danger: true,
+    cli: command('hanse', 'user', 'unlock', name, '--lift-suspension'),
+    run: async () => {
+      await patch(USERS, user, { spec: { suspendedBy: '' } });
+      notifySuccess(`Lifted the suspension of ${name}.`);
+    },
+  });
+}
+
 function deleteUser(user: User, onDeleted?: () => void): void {
   const { name } = user.metadata;
   confirm({
@@ -73,6 +94,7 @@ export function UserMenuItems({ user, onDeleted }: { user: User; onDeleted?: () 
   const { name } = user.metadata;
   const isSelf = useSelf().user?.name === name;
   const disabled = user.spec?.disabled;
+  const noPassword = disabled ? 'Enable the user first.' : !!user.spec?.suspendedBy && 'The user is suspended.';
   const on = (verb: string, subresource?: string) => ({ verb, resource: USERS, name, subresource });
 
   return (
@@ -80,7 +102,7 @@ export function UserMenuItems({ user, onDeleted }: { user: User; onDeleted?: () 
       <ActionMenuItem
         icon={Link}
         requires={{ verb: 'create', resource: RESET_CODES }}
-        disabledReason={disabled && 'Enable the user first.'}
+        disabledReason={noPassword}
         onClick={() => openDialog((close) => <PasswordLinkDialog user={name} close={close} />)}
       >
         Create password link
@@ -88,7 +110,7 @@ export function UserMenuItems({ user, onDeleted }: { user: User; onDeleted?: () 
       <ActionMenuItem
         icon={RectangleEllipsis}
         requires={isSelf ? on('create', 'profile') : on('impersonate')}
-        disabledReason={disabled && 'Enable the user first.'}
+        disabledReason={noPassword}
         onClick={() => openDialog((close) => <PasswordDialog user={name} close={close} />)}
       >
         Set password
@@ -97,6 +119,11 @@ export function UserMenuItems({ user, onDeleted }: { user: User; onDeleted?: () 
         Sign out everywhere
       </ActionMenuItem>
       <Menu.Divider />
+      {userState(user) === 'Suspended' && (
+        <ActionMenuItem icon={CircleCheck} requires={on('patch')} onClick={() => liftSuspension(user)}>
+          Lift suspension
+        </ActionMenuItem>
+      )}
       <ActionMenuItem
         icon={disabled ? CircleCheck : Ban}
         requires={on('patch')}

@@ -323,9 +323,25 @@ async fn bind_key(
         scope_uids: binding::scope_uids(context, &caller.principal, resource.names().kind, &key.scope).await?,
         login: false,
         browser: false,
+        uncapped: false,
         parent: derived.parent,
         creator,
     });
+    Ok(())
+}
+
+/// Limits the expiry of a new key to `max_lifetime`. A person who asks for more would not notice a shorter lifetime, so
+/// such a request is rejected.
+fn cap_lifetime(key: &mut AccessKey, purpose: Purpose, max_lifetime: Option<Duration>) -> Result<(), Cause> {
+    let Some((end, max_lifetime)) = key.capped_expiry(max_lifetime).zip(max_lifetime) else {
+        return Ok(());
+    };
+    if purpose == Purpose::Standalone && key.spec.expires.is_some() && key.spec.kind != RESET_KEY_TYPE {
+        let seconds = max_lifetime.as_secs();
+        let message = format!("Invalid value: access keys of this installation last at most {seconds} seconds");
+        return Err(Cause::invalid("spec.ttl", message));
+    }
+    key.spec.expires = Some(end);
     Ok(())
 }
 
@@ -344,8 +360,9 @@ pub(crate) async fn create_key(
         name => name.to_owned(),
     };
 
-    let mut key = build_key(backend, principal, resource, &name, request)
-        .map_err(|cause| invalid(resource.names().kind, &name, &cause.field, cause.message))?;
+    let to_status = |cause: Cause| invalid(resource.names().kind, &name, &cause.field, cause.message);
+    let mut key = build_key(backend, principal, resource, &name, request).map_err(to_status)?;
+    cap_lifetime(&mut key, purpose, context.authenticator.max_key_lifetime()).map_err(to_status)?;
     if resource != KeyResource::Owned {
         authorize_as_owner(AuthzContext::new(context, principal), &key.spec).await?;
     }

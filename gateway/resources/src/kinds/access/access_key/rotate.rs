@@ -69,9 +69,15 @@ async fn rebind(context: &Context, caller: &Identity, key: &mut Stored<AccessKey
         scope_uids: valid.scope_uids,
         login: false,
         browser: false,
+        uncapped: false,
         parent: derived.parent,
         creator: binding::creator(caller, &key.spec.owner()),
     });
+
+    let capped_expiry = key.capped_expiry(context.authenticator.max_key_lifetime());
+    if capped_expiry.is_some_and(|end| end <= context.backend.clock.wall()) {
+        return Err(conflict("it is older than this installation allows"));
+    }
     Ok(())
 }
 
