@@ -67,7 +67,7 @@ impl Command for Redeploy {
     const DESCRIPTION: &'static str = "Deploys it again with the same inputs, by raising `status.requestedDeployment`.";
 }
 
-/// Requests that a template's rollout skips the failures that have paused it.
+/// Requests that the rollout of a template or a Kubernetes version skips the failures that have paused it.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ResumeRollout {}
 

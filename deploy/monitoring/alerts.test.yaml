@@ -670,6 +670,36 @@ tests:
               runbook_url: docs/reference/alerts.md#hansebackupoverdue
   - interval: 1m
     input_series:
+      - series: 'hanse_kubernetes_patch_rollout_tenants{version="1.36.9",state="failed"}'
+        values: 1+0x20
+      - series: 'hanse_kubernetes_patch_rollout_phase{version="1.36.9",phase="Paused"}'
+        values: 0+0x10 1+0x9
+    alert_rule_test:
+      - {alertname: HansePatchRolloutStopped, eval_time: 10m, exp_alerts: []}
+      - alertname: HansePatchRolloutStopped
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, version: 1.36.9}
+            exp_annotations:
+              summary: A failure has stopped the rollout of Kubernetes 1.36.9.
+              runbook_url: docs/reference/alerts.md#hansepatchrolloutstopped
+  - interval: 1m
+    input_series:
+      - series: 'hanse_kubernetes_version_withdrawn_tenants{version="1.36.8",state="awake"}'
+        values: 2+0x100
+      - series: 'hanse_kubernetes_version_withdrawal_deadline_timestamp_seconds{version="1.36.8"}'
+        values: 3600+0x100
+    alert_rule_test:
+      - {alertname: HanseWithdrawnKubernetesInUse, eval_time: 89m, exp_alerts: []}
+      - alertname: HanseWithdrawnKubernetesInUse
+        eval_time: 92m
+        exp_alerts:
+          - exp_labels: {severity: warning, version: 1.36.8}
+            exp_annotations:
+              summary: Tenant clusters run the withdrawn Kubernetes 1.36.8 after its deadline.
+              runbook_url: docs/reference/alerts.md#hansewithdrawnkubernetesinuse
+  - interval: 1m
+    input_series:
       - series: 'hanse_usage_metered_until_seconds{instance="a"}'
         values: 0+60x12 720+0x5
       - series: 'hanse_controller_queue_depth{instance="a",controller="usage"}'

@@ -329,6 +329,23 @@ groups:
         annotations:
           summary: "The scheduled backup of the installation is more than two hours late."
           runbook_url: docs/reference/alerts.md#hansebackupoverdue
+      - alert: HansePatchRolloutStopped
+        expr: >-
+          max by (version) (hanse_kubernetes_patch_rollout_tenants{state="failed"}) > 0
+          and on (version) hanse_kubernetes_patch_rollout_phase{phase="Paused"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "A failure has stopped the rollout of Kubernetes {{ $labels.version }}."
+          runbook_url: docs/reference/alerts.md#hansepatchrolloutstopped
+      - alert: HanseWithdrawnKubernetesInUse
+        expr: >-
+          max by (version) (hanse_kubernetes_version_withdrawn_tenants{state="awake"}) > 0
+          and on (version) hanse_kubernetes_version_withdrawal_deadline_timestamp_seconds < time()
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Tenant clusters run the withdrawn Kubernetes {{ $labels.version }} after its deadline."
+          runbook_url: docs/reference/alerts.md#hansewithdrawnkubernetesinuse
       - alert: HanseUsageMeteringStalled
         expr: >-
           time() - max(hanse_usage_metered_until_seconds

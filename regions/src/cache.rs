@@ -25,7 +25,7 @@ use hanse_api::tenants::config::{SharedConfig, TenantConfig};
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::host_name::TenantDomain;
 use hanse_api::tenants::kubernetes_version::Version;
-use hanse_api::tenants::version_catalog::KubernetesVersion;
+use hanse_api::tenants::version_catalog::{Catalog, KubernetesVersion};
 use hanse_api::tenants::virtual_cluster_instance::version_in_use;
 use hanse_controller::{Cache, CachedObject, Delta, Handlers, Index, KindCache, ObjectRef, Scope};
 use parking_lot::Mutex;
@@ -147,6 +147,10 @@ pub struct ManagementCache {
     pub(crate) node_kinds: NodeKinds,
     /// The catalog of Kubernetes versions.
     pub versions: KindCache<KubernetesVersion>,
+    /// The summary of `versions`.
+    pub(crate) catalog: Catalog,
+    /// The tenant clusters, by the patch release that is planned for them.
+    pub(crate) by_patch: Index<String>,
     /// Parsed definitions of the tenant clusters, so that no plan has to parse YAML.
     configs: BTreeMap<ObjectRef, SharedConfig>,
     by_tenant: Index<String>,
@@ -188,6 +192,8 @@ impl ManagementCache {
 
         let before = self.catalog_in_use();
         self.by_version.set(key, tenant.and_then(version_in_use));
+        let maintenance = tenant.and_then(|tenant| tenant.status.maintenance.as_ref());
+        self.by_patch.set(key, maintenance.map(|it| it.version.clone()));
         let release = tenant.and_then(|tenant| tenant.status.helm.as_ref());
         self.by_host_namespace.set(key, release.map(|r| r.namespace.clone()));
 
@@ -209,6 +215,25 @@ impl ManagementCache {
         listed
             .filter(|version| !self.by_version.get(version).is_empty())
             .collect()
+    }
+
+    fn apply_version(&mut self, delta: &Delta) -> Vec<Change> {
+        let before = self.versions.apply(delta);
+        self.catalog = Catalog::new(self.versions.objects());
+
+        let entries = [before.as_deref(), self.versions.object(&delta.key)];
+        let [old, new] = entries.map(|entry| entry.map(|entry| (&entry.spec, entry.status.requested_resume)));
+        if old != new {
+            return vec![Change::Versions];
+        }
+
+        // The progress of a rollout concerns only the tenant clusters that join or leave its batch.
+        let [old, new] = entries.map(|entry| {
+            let rollout = entry.and_then(|entry| entry.status.rollout.as_ref());
+            BTreeSet::from_iter(rollout.into_iter().flat_map(|it| &it.batch).map(|member| &member.uid))
+        });
+        let changed = old.symmetric_difference(&new).filter_map(|uid| self.tenant_ref(uid));
+        changed.cloned().map(Change::Tenant).collect()
     }
 
     fn apply_provider(&mut self, delta: &Delta) -> Vec<Change> {
@@ -449,6 +474,12 @@ impl ManagementCache {
         })
     }
 
+    /// Returns the project of a tenant cluster.
+    pub(crate) fn project_of(&self, key: &ObjectRef) -> Option<&Project> {
+        let name = hanse_api::name::project_of_namespace(&key.namespace)?;
+        Some(self.projects.get_by_name(name)?.object.as_ref())
+    }
+
     /// Returns the scope responsible for `cluster`: its region if that exists, otherwise the fleet.
     pub fn scope_of_cluster(&self, cluster: &str) -> Scope {
         if self.registry.is_some() {
@@ -576,7 +607,7 @@ impl Cache for ManagementCache {
             })
             .store(CLUSTER_ROLE_TEMPLATES, |c| &mut c.roles, |key| Change::Role(key.name))
             .store(CLUSTER_ACCESSES, |c| &mut c.accesses, |key| Change::Role(key.name))
-            .store(KUBERNETES_VERSIONS, |c| &mut c.versions, |_| Change::Versions)
+            .on(KUBERNETES_VERSIONS, Self::apply_version)
             .store(PLACEMENT_POLICIES, |c| &mut c.policies, |key| Change::Policy(key.name))
             .store(
                 APPS,

@@ -35,7 +35,8 @@ use crate::store_groups::moves::StoreMoves;
 use crate::store_groups::probe::{await_ownership, probe_groups};
 use crate::tenants::store_usage::StoreUsages;
 use crate::tenants::{
-    AutoDeletion, DeletionMetrics, Encryption, Retention, RetentionCache, Rollouts, Sleep, Templates, TenantLifecycle,
+    AutoDeletion, DeletionMetrics, Encryption, PatchRollouts, Retention, RetentionCache, Rollouts, Sleep, Templates,
+    TenantLifecycle,
 };
 use crate::{ApiServer, Apps, Expiry, GarbageCollector, Spaces};
 
@@ -315,6 +316,7 @@ fn register_fleet_controllers(
         tenure.run(&locations, ResidencyStatus);
         tenure.run(&cache, placement.clone());
         tenure.run(&cache, Rollouts);
+        tenure.run(&cache, PatchRollouts);
         tenure.run(&cache, Apps { server: server.clone() });
         let spaces = Spaces {
             inspector: inspector.clone(),

@@ -11,6 +11,7 @@ use crate::name;
 use crate::services::argocd::ArgoCdSpec;
 use crate::status::Cause;
 use crate::tenants::InstanceKind;
+use crate::tenants::maintenance::MaintenanceWindow;
 use crate::tenants::settings::non_empty;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -123,6 +124,9 @@ pub struct ProjectSpec {
     /// Binds the project's data to regions. Only an administrator of the installation may change it.
     #[serde(skip_serializing_if = "is_default")]
     pub residency: Residency,
+    /// When the tenant clusters without a window of their own take patch releases of Kubernetes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maintenance_window: Option<Box<MaintenanceWindow>>,
     /// Templates that the project's tenant clusters may be created from. An empty list allows none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_templates: Vec<AllowedTemplate>,

@@ -136,6 +136,7 @@ pub fn record_source(status: &mut SnapshotStatus, tenant: &VirtualClusterInstanc
 
     let spec = &tenant.spec;
     let mut kept = VciSpec {
+        maintenance_window: spec.maintenance_window.clone(),
         parameters: spec.parameters.clone(),
         settings: spec.settings.clone(),
         template_ref: spec.template_ref.clone(),

@@ -93,6 +93,12 @@ pub enum WebhookEventType {
     /// A tenant cluster will be deleted unless it is used.
     #[serde(rename = "tenant.auto_deletion_scheduled")]
     TenantAutoDeletionScheduled,
+    /// A tenant cluster will be upgraded to a patch release of Kubernetes, or the time of that has changed.
+    #[serde(rename = "tenant.maintenance_scheduled")]
+    TenantMaintenanceScheduled,
+    /// The planned upgrade of a tenant cluster to a patch release has failed.
+    #[serde(rename = "tenant.maintenance_failed")]
+    TenantMaintenanceFailed,
     /// Usage has reached 80% of a project's quota, or of an owner's quota in a project.
     #[serde(rename = "quota.nearly_used")]
     QuotaNearlyUsed,
@@ -103,11 +109,13 @@ pub enum WebhookEventType {
 
 impl WebhookEventType {
     /// All types.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 8] = [
         Self::TenantReady,
         Self::TenantFailed,
         Self::TenantFailedOver,
         Self::TenantAutoDeletionScheduled,
+        Self::TenantMaintenanceScheduled,
+        Self::TenantMaintenanceFailed,
         Self::QuotaNearlyUsed,
         Self::SnapshotFailed,
     ];
@@ -119,6 +127,8 @@ impl WebhookEventType {
             Self::TenantFailed => "tenant.failed",
             Self::TenantFailedOver => "tenant.failed_over",
             Self::TenantAutoDeletionScheduled => "tenant.auto_deletion_scheduled",
+            Self::TenantMaintenanceScheduled => "tenant.maintenance_scheduled",
+            Self::TenantMaintenanceFailed => "tenant.maintenance_failed",
             Self::QuotaNearlyUsed => "quota.nearly_used",
             Self::SnapshotFailed => "snapshot.failed",
         }

@@ -98,6 +98,9 @@ pub fn validate(vci: &VirtualClusterInstance) -> Vec<Cause> {
     let settings = vci.spec.settings.to_map();
     let managed = MANAGED_SETTINGS.into_iter().filter(|name| settings.contains_key(*name));
     fields.extend(managed.map(|name| format!("spec.{name}")));
+    if vci.spec.maintenance_window.is_some() {
+        fields.push("spec.maintenanceWindow".to_owned());
+    }
 
     if vci.spec.template_ref.is_some() {
         fields.push("spec.templateRef".to_owned());

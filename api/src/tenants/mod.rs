@@ -16,6 +16,8 @@ pub mod instance_metadata;
 pub mod issuer;
 pub mod kubernetes_version;
 pub mod loss;
+pub mod maintenance;
+pub mod maintenance_window;
 mod node_kind;
 mod parameter;
 pub mod protobuf;

@@ -1,7 +1,6 @@
-//! Rollouts of template changes: their settings and their status.
+//! Rollouts of template changes and of Kubernetes patch releases: their settings and their status.
 //!
-//! The status identifies tenant clusters only by UID, because a template's readers may not know other projects' tenant
-//! clusters.
+//! The status identifies tenant clusters only by UID, because its readers may not know other projects' tenant clusters.
 
 use crate::meta::is_default;
 use crate::status::Cause;
@@ -10,14 +9,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Type of the template's condition that summarizes its latest rollout.
+/// Type of the condition of a template or a Kubernetes version that summarizes its latest rollout.
 pub const ROLLED_OUT: &str = "RolledOut";
 /// Maximum batch size, and maximum number of tolerated failures.
 const MAX_BATCH_SIZE: usize = 100;
 /// Maximum length of each list in [`RolloutStatus`]. It holds the tolerated failures and one more batch.
 pub const MAX_LISTED_TENANTS: usize = 2 * MAX_BATCH_SIZE;
 
-/// Settings of a template's rollouts.
+/// Settings of rollouts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RolloutSettings {
@@ -73,7 +72,7 @@ pub struct RolloutPolicy {
 }
 
 impl RolloutPolicy {
-    /// Combines a template's `spec.rollout` with its `status.requestedResume`.
+    /// Combines an object's `spec.rollout` with its `status.requestedResume`.
     pub fn new(settings: &RolloutSettings, resume: u64) -> Self {
         Self {
             batch_size: settings.batch_size.unwrap_or(10),
@@ -97,11 +96,11 @@ pub enum RolloutPhase {
     Complete,
 }
 
-/// Progress of a template's latest rollout.
+/// Progress of a rollout.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RolloutStatus {
-    /// Digest of the template's content that is rolled out.
+    /// What is rolled out: the digest of a template's content, or a Kubernetes version.
     pub revision: String,
     /// Phase of the rollout.
     pub phase: RolloutPhase,
@@ -145,6 +144,12 @@ impl RolloutStatus {
     /// Returns true if the tenant cluster with this UID is in the current batch.
     pub fn is_updating(&self, uid: &str) -> bool {
         self.batch.iter().any(|member| member.uid == uid)
+    }
+
+    /// Returns true if the update of the tenant cluster with this UID has failed, even if that was skipped.
+    pub fn has_failed(&self, uid: &str) -> bool {
+        let failed = self.failures.iter().map(|failure| &failure.uid);
+        failed.chain(&self.skipped).any(|other| other == uid)
     }
 }
 

@@ -167,6 +167,10 @@ pub fn validate(old: Option<&VirtualClusterInstance>, space: &VirtualClusterInst
         let message = "Forbidden: only a tenant cluster has load balancer addresses; remove this field";
         errors.push(Cause::forbidden("spec.withheldAddresses", message));
     }
+    if spec.maintenance_window.is_some() {
+        let message = "Forbidden: only a tenant cluster has a Kubernetes version; remove this field";
+        errors.push(Cause::forbidden("spec.maintenanceWindow", message));
+    }
 
     let rules = ObjectAccess::default().with_roles(&spec.extra_access_rules, &Definition::empty().access);
     errors.extend(check_roles("spec.extraAccessRules", &rules));

@@ -1,18 +1,21 @@
 //! `hanse.dev/v1` KubernetesVersion: the catalog of releases that agents and nodes download
 //! (docs/design/control-planes.md).
 
-use super::kubernetes_version::{Version, cause};
-use crate::meta::{Object, is_default};
+use super::kubernetes_version::{self as rules, Version, VersionError, cause};
+use super::rollout::{RolloutSettings, RolloutStatus};
+use crate::meta::{Condition, Object, is_default};
 use crate::{Artifact, Cause, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// A release of Kubernetes that is offered. Its name is the version, such as `1.36.8`.
-pub type KubernetesVersion = Object<KubernetesVersionSpec, ()>;
+pub type KubernetesVersion = Object<KubernetesVersionSpec, KubernetesVersionStatus>;
 
 /// Condition of a tenant cluster that warns about its Kubernetes version. It is either false or absent.
 pub const VERSION_SUPPORTED: &str = "VersionSupported";
+/// Reason of that condition while the tenant cluster runs a withdrawn release.
+pub const WITHDRAWN: &str = "Withdrawn";
 /// Condition of a tenant cluster whose host lacks its Kubernetes version so far. It is either false or absent.
 pub const VERSION_DOWNLOADED: &str = "VersionDownloaded";
 
@@ -20,6 +23,8 @@ pub const VERSION_DOWNLOADED: &str = "VersionDownloaded";
 pub const MAX_CATALOG_VERSIONS: usize = 32;
 /// Maximum length of the URL of a mirror.
 const MAX_MIRROR_BYTES: usize = 256;
+/// Maximum length of the reason for a withdrawal. A condition of each affected tenant cluster repeats it.
+const MAX_REASON_BYTES: usize = 256;
 
 /// The supported CPU architectures, as Kubernetes names them.
 pub const ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
@@ -54,7 +59,7 @@ pub fn local_architecture() -> &'static str {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KubernetesVersionSpec {
-    /// Date such as 2027-06-28 from which tenant clusters with this version get a warning. They keep running.
+    /// Date such as 2027-06-28 on which support ends. Tenant clusters get a warning 30 days earlier, and keep running.
     #[serde(skip_serializing_if = "is_default")]
     pub end_of_life: String,
     /// True if new tenant clusters that request no version get this one. Of several, or of none, the newest is used.
@@ -76,6 +81,55 @@ pub struct KubernetesVersionSpec {
     /// published beside it, which requires HTTPS.
     #[serde(skip_serializing_if = "is_default")]
     pub sha256: BTreeMap<String, BTreeMap<String, String>>,
+    /// Set if the release must no longer be used. No tenant cluster gets it, and those that have it move to the newest
+    /// patch release of its minor version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub withdrawal: Option<Withdrawal>,
+    /// The batches in which tenant clusters with an older patch release take this one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub rollout: RolloutSettings,
+}
+
+/// The withdrawal of a release.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Withdrawal {
+    /// Reason for the withdrawal, such as the ID of a vulnerability. Every user can read it.
+    pub reason: String,
+    /// Time at which the remaining tenant clusters are upgraded, whatever their windows and the rollout say.
+    pub deadline: Timestamp,
+}
+
+/// The progress with which tenant clusters take a release as a patch. It identifies them and their projects only by
+/// UID, because every user can read it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct KubernetesVersionStatus {
+    /// The rollout. Absent until the release is planned for a tenant cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutStatus>,
+    /// The projects in which an upgrade to this release has failed or was interrupted. They come last.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub delayed_projects: Vec<DelayedProject>,
+    /// Number of the latest request to the subresource `resumerollout`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requested_resume: u64,
+    /// Conditions that describe the current state.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
+}
+
+/// A project in which an upgrade to a patch release has failed or was interrupted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DelayedProject {
+    /// UID of the project.
+    pub uid: String,
+    /// Time before which none of its tenant clusters joins a batch. Absent unless an upgrade has failed. Once it is
+    /// set, further failures in this project do not stop the rollout.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_until: Option<Timestamp>,
 }
 
 impl Default for KubernetesVersionSpec {
@@ -88,6 +142,8 @@ impl Default for KubernetesVersionSpec {
             runc: "1.4.5".into(),
             cni_plugins: "1.9.1".into(),
             sha256: BTreeMap::new(),
+            withdrawal: None,
+            rollout: RolloutSettings::default(),
         }
     }
 }
@@ -148,6 +204,116 @@ impl KubernetesVersionSpec {
             sha256: pin.cloned().unwrap_or_default(),
             checksum_url: format!("{dir}/{checksums}"),
         }
+    }
+}
+
+/// The releases of the catalog with their withdrawals. Admission, the controllers and the CLI choose versions with it.
+#[derive(Clone, Debug, Default)]
+pub struct Catalog(BTreeMap<Version, Option<Withdrawal>>);
+
+impl Catalog {
+    /// Summarizes the entries of the catalog.
+    pub fn new<'a>(entries: impl IntoIterator<Item = &'a KubernetesVersion>) -> Self {
+        let summary = |entry: &KubernetesVersion| Some((Version::parse(entry.name())?, entry.spec.withdrawal.clone()));
+        Self(entries.into_iter().filter_map(summary).collect())
+    }
+
+    /// Returns true if `version` has an entry.
+    pub fn contains(&self, version: Version) -> bool {
+        self.0.contains_key(&version)
+    }
+
+    /// Returns the withdrawal of `version`, if it is withdrawn.
+    pub fn withdrawal(&self, version: Version) -> Option<&Withdrawal> {
+        self.0.get(&version)?.as_ref()
+    }
+
+    /// Iterates over the later patch releases of `version` that are not withdrawn, newest first.
+    pub fn patches_of(&self, version: Version) -> impl Iterator<Item = Version> {
+        let usable = self.0.iter().rev().filter(|(_, withdrawal)| withdrawal.is_none());
+        usable
+            .map(|(other, _)| *other)
+            .filter(move |other| other.has_minor_of(version) && *other > version)
+    }
+
+    /// Returns a warning if the tenant clusters of the withdrawn `version` have no release to move to.
+    pub fn missing_patch_warning(&self, version: Version) -> Option<String> {
+        self.patches_of(version).next().is_none().then(|| {
+            format!(
+                "the catalog has no later patch release of Kubernetes {version}, so its tenant clusters keep it even \
+                 after the deadline; add a KubernetesVersion for that release"
+            )
+        })
+    }
+
+    /// Returns the `offered` versions that are not withdrawn.
+    pub fn usable(&self, offered: &[Version]) -> Vec<Version> {
+        let all = offered.iter().copied();
+        all.filter(|version| self.withdrawal(*version).is_none()).collect()
+    }
+
+    /// Returns the default of a host. A withdrawn one is replaced with the newest usable version of its minor version,
+    /// or else of any. If there is none, it stays, and [`Self::check_use`] rejects it.
+    pub fn default_among(&self, default: Version, offered: &[Version]) -> Version {
+        if self.withdrawal(default).is_none() {
+            return default;
+        }
+        let usable = self.usable(offered).into_iter();
+        let closest = usable.max_by_key(|version| (version.has_minor_of(default), *version));
+        closest.unwrap_or(default)
+    }
+
+    /// Same as [`rules::resolve`], but treats withdrawn releases as not offered. If only such a release satisfies the
+    /// request, it returns that one, so that [`Self::check_use`] can give the reason.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`rules::resolve`].
+    pub fn resolve(
+        &self,
+        requested: &str,
+        running: Option<Version>,
+        offered: &[Version],
+    ) -> Result<Version, VersionError> {
+        let among_all = || rules::resolve(requested, running, offered);
+        match self.usable(offered).as_slice() {
+            // An empty list would mean that the versions are unknown.
+            [] => among_all(),
+            usable => rules::resolve(requested, running, usable).or_else(|error| among_all().or(Err(error))),
+        }
+    }
+
+    /// Returns `version` if a tenant cluster that runs `running` may have it.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason for the withdrawal, unless the tenant cluster already runs that release.
+    pub fn check_use(&self, version: Version, running: Option<Version>) -> Result<Version, VersionError> {
+        let Some(withdrawal) = self.withdrawal(version).filter(|_| running != Some(version)) else {
+            return Ok(version);
+        };
+        Err(VersionError(withdrawal.describe(version)))
+    }
+}
+
+impl Withdrawal {
+    /// Returns the start of a message about the withdrawal of `version`.
+    pub fn describe(&self, version: Version) -> String {
+        format!("Kubernetes {version} is withdrawn ({})", self.reason)
+    }
+
+    fn validate(&self) -> Vec<Cause> {
+        let mut errors = Vec::new();
+        let reason = &self.reason;
+        if reason.trim().is_empty() || reason.len() > MAX_REASON_BYTES || reason.contains(char::is_control) {
+            let rule = format!("must be one line of 1 to {MAX_REASON_BYTES} bytes");
+            errors.push(cause("spec.withdrawal.reason", reason, &rule));
+        }
+        if self.deadline == Timestamp::default() {
+            let message = "Required value: a time such as 2027-06-28T12:00:00Z";
+            errors.push(Cause::required("spec.withdrawal.deadline", message));
+        }
+        errors
     }
 }
 
@@ -225,7 +391,8 @@ pub fn end_of_life<'a>(
 /// Validates an entry of the catalog and returns all errors.
 pub fn validate(entry: &KubernetesVersion) -> Vec<Cause> {
     let spec = &entry.spec;
-    let mut errors = Vec::new();
+    let mut errors = spec.rollout.validate();
+    errors.extend(spec.withdrawal.iter().flat_map(Withdrawal::validate));
     for (field, text) in [
         ("metadata.name", &entry.metadata.name),
         ("spec.containerd", &spec.containerd),
@@ -328,6 +495,63 @@ mod tests {
         assert_eq!([&files[0].sha256, &files[1].sha256], ["a", ""]);
     }
 
+    const DEADLINE: &str = "2027-01-11T00:00:00Z";
+
+    /// Returns a catalog with 1.35.0, 1.34.5, 1.34.3 and 1.33.4, and those versions.
+    fn catalog(withdrawn: &str) -> (Catalog, Vec<Version>) {
+        let names = ["1.35.0", "1.34.5", "1.34.3", "1.33.4"];
+        let entries = names.map(|name| {
+            let withdrawal = json!({ "reason": "CVE-1", "deadline": DEADLINE });
+            entry(
+                name,
+                &json!({ "withdrawal": withdrawn.contains(name).then_some(withdrawal) }),
+            )
+        });
+        (
+            Catalog::new(&entries),
+            names.into_iter().filter_map(Version::parse).collect(),
+        )
+    }
+
+    #[test]
+    fn only_a_tenant_that_already_runs_a_withdrawn_release_gets_it() {
+        const ALL: &str = "1.35.0 1.34.5 1.34.3 1.33.4";
+        for (withdrawn, running, requested, expected) in [
+            ("1.34.5", "", "1.34", "1.34.3"),
+            ("1.34.3", "", "1.34.3", "1.34.5"),
+            ("1.34.3", "1.34.3", "1.34.3", "1.34.3"),
+            ("1.34.3", "1.34.5", "1.34.3", "1.34.5"),
+            ("1.34.5", "1.34.3", "1.34.5", "1.34.3"),
+            ("1.35.0", "1.34.3", "1.35", "Kubernetes 1.35.0 is withdrawn (CVE-1)"),
+            ("1.33.4", "", "1.33", "Kubernetes 1.33.4 is withdrawn (CVE-1)"),
+            (ALL, "", "1.34", "Kubernetes 1.34.5 is withdrawn (CVE-1)"),
+            (ALL, "1.34.3", "1.34", "1.34.3"),
+            ("1.34.3", "", "1.30", "(available versions: 1.35.0, 1.34.5, 1.33.4)"),
+        ] {
+            let (catalog, offered) = catalog(withdrawn);
+            let running = Version::parse(running);
+            let chosen = catalog.resolve(requested, running, &offered);
+            match chosen.and_then(|chosen| catalog.check_use(chosen, running)) {
+                Ok(version) => assert_eq!(version.to_string(), expected, "{requested} without {withdrawn}"),
+                Err(error) => assert!(expected.ends_with(')') && error.0.ends_with(expected), "{error}"),
+            }
+        }
+    }
+
+    #[test]
+    fn withdrawn_default_is_replaced_with_the_closest_usable_version() {
+        let default = Version::parse("1.34.3").unwrap();
+        for (withdrawn, expected, patches) in [
+            ("", "1.34.3", 1),
+            ("1.34.3", "1.34.5", 1),
+            ("1.34.3 1.34.5", "1.35.0", 0),
+        ] {
+            let (catalog, offered) = catalog(withdrawn);
+            assert_eq!(catalog.default_among(default, &offered).to_string(), expected);
+            assert_eq!(catalog.patches_of(default).count(), patches);
+        }
+    }
+
     #[test]
     fn invalid_fields_are_named() {
         for (name, date, _) in INITIAL_VERSIONS {
@@ -344,6 +568,21 @@ mod tests {
             ("1.36.8", json!({ "mirror": "https://ann:secret@m" }), "spec.mirror"),
             ("1.36.8", json!({ "mirror": "https://m/$(id)" }), "spec.mirror"),
             ("1.36.8", json!({ "mirror": "http://m" }), "spec.sha256"),
+            (
+                "1.36.8",
+                json!({ "rollout": { "batchSize": 0 } }),
+                "spec.rollout.batchSize",
+            ),
+            (
+                "1.36.8",
+                json!({ "withdrawal": { "reason": "CVE-1" } }),
+                "spec.withdrawal.deadline",
+            ),
+            (
+                "1.36.8",
+                json!({ "withdrawal": { "deadline": DEADLINE } }),
+                "spec.withdrawal.reason",
+            ),
             ("1.36.8", json!({ "sha256": { "x86": {} } }), "spec.sha256"),
             (
                 "1.36.8",

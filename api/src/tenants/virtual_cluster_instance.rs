@@ -4,6 +4,7 @@ use super::InstanceKind;
 use super::definition::Definition;
 use super::deleted::{DeletionStatus, delete_after};
 use super::kubernetes_version::Version;
+use super::maintenance::{MaintenanceStatus, MaintenanceWindow};
 use super::settings::Settings;
 pub use super::sleep_status::SleepStatus;
 use super::template::{AppliedTemplate, RenderInputs, TemplateRef};
@@ -73,6 +74,9 @@ pub struct VciSpec {
     /// Addresses that its load balancers must not use. A clone starts with those of its original.
     #[serde(skip_serializing_if = "is_default")]
     pub withheld_addresses: Vec<AddressRange>,
+    /// When it takes patch releases of Kubernetes. The default is the window of its project.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maintenance_window: Option<Box<MaintenanceWindow>>,
     /// True for a vCluster that was installed by other means. Immutable.
     #[serde(skip_serializing_if = "is_default")]
     pub external: bool,
@@ -195,6 +199,9 @@ pub struct VciStatus {
     /// Version to which the tenant cluster is being upgraded. Empty if it runs the requested one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub target_kubernetes_version: String,
+    /// The patch release of Kubernetes that it takes next, and when. Absent if none is planned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<Box<MaintenanceStatus>>,
     /// Settings with which the control plane last ran successfully. It starts with them when it wakes.
     #[serde(skip_serializing_if = "crate::fleet::intent::ControlPlaneConfig::is_default")]
     #[schemars(with = "Value", extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]

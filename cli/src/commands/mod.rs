@@ -88,6 +88,9 @@ pub(crate) enum Command {
     /// Show or rotate the key with which a tenant cluster encrypts its Secrets
     #[command(subcommand)]
     Encryption(tenants::encryption::EncryptionCommand),
+    /// Plan, follow and enforce the patch releases of Kubernetes
+    #[command(subcommand)]
+    Maintenance(tenants::maintenance::MaintenanceCommand),
     /// Manage spaces, which are namespaces in connected clusters
     #[command(subcommand)]
     Space(tenants::space::SpaceCommand),
@@ -270,6 +273,7 @@ fn run_command(app: &App, command: Command) -> Result<()> {
         Command::Migrate(command) => tenants::migrate::run(app, &command),
         Command::Template(command) => block_on(tenants::template::template(app, &command)),
         Command::Snapshot(command) => block_on(services::snapshot::snapshot(app, &command)),
+        Command::Maintenance(command) => block_on(tenants::maintenance::run(app, &command)),
         Command::Encryption(command) => block_on(tenants::encryption::run(app, &command)),
         Command::Webhook(command) => block_on(services::webhook::run(app, &command)),
         Command::App(command) => block_on(apps::run(app, &command)),

@@ -31,7 +31,7 @@ data:
     -- These reasons are no failures, or wait for objects of later sync waves.
     local is_expected = {
       DestinationNotFound = true, DestinationUnavailable = true, NamespaceNotFound = true, Pending = true,
-      RemovalPending = true, RolloutProgressing = true, RolloutPaused = true,
+      RemovalPending = true, RolloutProgressing = true, RolloutPaused = true, EndOfLifeSoon = true,
     }
     local health = { status = "Healthy", message = "" }
     for _, condition in ipairs((obj.status or {}).conditions or {}) do

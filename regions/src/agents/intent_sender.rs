@@ -305,7 +305,7 @@ fn arriving(cache: &ManagementCache, key: &ObjectRef) -> Option<TenantStoreSpec>
     let listed = &cache.intents.get_by_name(&spec.cluster)?.object.spec.tenants;
     let is_arriving = !status.online
         && status.placement.epoch == spec.epochs.current()
-        && should_run(&tenant.object, store)
+        && should_run(cache, key, &tenant.object, store)
         && listed.iter().all(|other| other.tenant != spec.tenant)
         && listed.len() < cache.capacity_of(&spec.cluster);
     is_arriving.then(|| spec.clone())

@@ -42,6 +42,7 @@ use super::{intent_limits, intent_records};
 use crate::cache::{Change, ManagementCache};
 use crate::servers::key_rotation::total_key_version;
 use crate::tenants::template_conditions::awaits_template;
+use crate::tenants::upgrades::withdrawal_blocker;
 use crate::tenants::{helm, replicas};
 
 /// Maximum number of stopped tenants that a regional intent names. The management group's intent decides for the rest.
@@ -269,7 +270,7 @@ fn tenants_to_run(
         };
         // The cache may show the `TenantStore` before the status that names the release.
         let is_stale = has_releases && tenant.object.status.placement.cluster.is_empty();
-        if is_stale || !should_run(&tenant.object, &store.object) {
+        if is_stale || !should_run(cache, object_ref, &tenant.object, &store.object) {
             continue;
         }
 
@@ -365,12 +366,18 @@ fn is_tenant_known(cache: &ManagementCache, old: &TenantIntent) -> bool {
     })
 }
 
-pub(super) fn should_run(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
+pub(super) fn should_run(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> bool {
     let is_stopped = tenant.status.is_asleep() || tenant.status.is_stopped_by_restore();
     (!is_stopped || tenant.status.helm.is_some())
         && tenant.metadata.deletion_timestamp.is_none()
         && tenant.metadata.uid == store.spec.tenant
         && !awaits_template(tenant)
+        && withdrawal_blocker(cache, key, tenant, store).is_none()
 }
 
 /// Builds the intent of one tenant. An invalid annotation is treated as absent, and a condition of the tenant cluster

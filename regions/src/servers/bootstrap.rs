@@ -11,7 +11,7 @@ use hanse_api::kinds::{
     REGIONS, SERVERS, USERS,
 };
 use hanse_api::meta::Object;
-use hanse_api::tenants::version_catalog::{INITIAL_VERSIONS, KubernetesVersionSpec};
+use hanse_api::tenants::version_catalog::{INITIAL_VERSIONS, KubernetesVersionSpec, KubernetesVersionStatus};
 use hanse_base::clock::Clock;
 use hanse_base::rng::Rng;
 use hanse_controller::StepError;
@@ -149,7 +149,7 @@ impl Bootstrapper<'_> {
             return Ok(());
         }
         for (name, end_of_life, default) in INITIAL_VERSIONS {
-            self.ensure::<KubernetesVersionSpec, ()>(KUBERNETES_VERSIONS, name, |entry, new| {
+            self.ensure::<KubernetesVersionSpec, KubernetesVersionStatus>(KUBERNETES_VERSIONS, name, |entry, new| {
                 if new {
                     entry.spec.end_of_life = end_of_life.to_owned();
                     entry.spec.default = default;

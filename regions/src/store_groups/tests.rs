@@ -500,6 +500,42 @@ async fn region_sleeps_wakes_and_fails_over_without_the_management_group() {
 }
 
 #[tokio::test]
+async fn regional_tenant_takes_a_patch_in_its_batch_or_at_the_deadline_while_cut_off() {
+    use hanse_api::kinds::KUBERNETES_VERSIONS;
+    use hanse_api::tenants::VirtualClusterInstance;
+    use hanse_base::clock::Clock as _;
+
+    // It is due after 30 seconds, and overdue after 60.
+    for (link, seconds) in [(LinkState::Open, 45), (LinkState::Partitioned, 65)] {
+        let mut sim = upgraded().await;
+        request(&sim, "target", "eu-local").await;
+        sim.advance(Duration::from_secs(20)).await;
+        let registry = sim.start_registry("eu", LOCAL);
+        let id = sim.store("shop").await.unwrap().spec.tenant;
+        let hosts = sim.nodes["eu-1"].regions.hosts().clone();
+        sim.until("the handover", |_| hosts.registry_of(&id).is_some()).await;
+
+        sim.agents["eu"].versions.lock().push("1.36.4".into());
+        let deadline = sim.clock.wall().plus(Duration::from_secs(60));
+        let withdrawn = json!({ "withdrawal": { "reason": "CVE-1", "deadline": deadline } });
+        for (name, spec) in [("1.36.4", json!({})), ("1.36.3", withdrawn)] {
+            let key = ObjectRef::cluster_scoped(name).key(KUBERNETES_VERSIONS);
+            let entry = json!({ "metadata": { "name": name, "uid": name }, "spec": spec });
+            let create = Op::put(key, &entry, None).unwrap();
+            sim.objects.commit(vec![create]).await.unwrap();
+        }
+        sim.advance(Duration::from_secs(10)).await;
+
+        let tenants = registry.api::<VirtualClusterInstance>().within("p-default");
+        assert_eq!(tenants.get("shop").await.unwrap().status.kubernetes_version, "v1.36.3");
+
+        sim.set_link("eu", link);
+        sim.advance(Duration::from_secs(seconds)).await;
+        assert_eq!(tenants.get("shop").await.unwrap().status.kubernetes_version, "v1.36.4");
+    }
+}
+
+#[tokio::test]
 async fn region_reports_a_full_store_until_its_limit_is_raised() {
     use hanse_api::Conditions as _;
     use hanse_api::tenants::store_usage::{STORE_FULL, STORE_PRESSURE};

@@ -83,6 +83,7 @@ fn status(region: VciStatus, management: VciStatus) -> VciStatus {
         helm: region.helm,
         kubernetes_version: region.kubernetes_version,
         target_kubernetes_version: region.target_kubernetes_version,
+        maintenance: region.maintenance,
         control_plane: region.control_plane,
         service_cidr: region.service_cidr,
         pod_cidr: region.pod_cidr,

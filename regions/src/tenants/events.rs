@@ -54,6 +54,8 @@ pub(crate) async fn update_tenant(
         notices.extend(super::sleep_status::woken_message(before, after).map(|text| Notice::normal("Woken", text)));
         notices.extend(status_event(before, tenant));
         notices.extend(super::upgrades::event(before, after));
+        notices.extend(super::versions::event(before, after));
+        notices.extend(super::maintenance::event(before, after));
 
         let events = ctx.events();
         let about = &tenant.metadata;

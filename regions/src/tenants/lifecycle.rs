@@ -26,6 +26,7 @@ use hanse_api::access::limits::CLUSTER_TENANTS;
 use hanse_api::fleet::intent::{Runtime, TenantState};
 use hanse_api::fleet::{StoreLimits, TenantStore};
 use hanse_api::kinds::TENANT_STORES;
+use hanse_api::name::project_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::virtual_cluster_instance::store_limits;
@@ -37,7 +38,7 @@ use super::conditions::{self, ISOLATED, ONLINE, READY, RECONCILED, SCHEDULED, ST
 use super::events::update_tenant;
 use super::observed_conditions::{HostState, deployed, isolated, online, ready};
 use super::template_conditions::{render_expected_by, start_blocker};
-use super::{helm, replicas, restore, sleep_status, upgrades};
+use super::{helm, maintenance, replicas, restore, sleep_status, upgrades};
 use crate::agents::intents::tenant_intent;
 use crate::cache::{Change, ManagementCache};
 use crate::metrics::LifecycleMetrics;
@@ -97,8 +98,9 @@ impl Reconciler for TenantLifecycle {
                 .collect(),
             Change::Region(_) | Change::Versions | Change::StoreGroups => return self.keys(cache),
             Change::Template { .. } | Change::Policy(_) => Vec::new(),
-            Change::Project(_)
-            | Change::Server(_)
+            // Its maintenance window may have changed.
+            Change::Project(project) => cache.tenants.refs_in(&project_namespace(project)).cloned().collect(),
+            Change::Server(_)
             | Change::Lease(_)
             | Change::Role(_)
             | Change::Space { .. }
@@ -283,6 +285,7 @@ fn plan_live_tenant(
     let plan = plan_status_update(key, tenant, "status changed", |status| {
         compute_status(cache, key, store, now, status)
     });
+    let plan = plan.with_requeue(maintenance::next_change(&tenant.object.status, now));
 
     // Set limits last, so that a store that rejects them does not block the status.
     match limits_step(key, &tenant.object, store) {
@@ -370,6 +373,8 @@ fn compute_status(
     sleep_status::explain(&host, tenant, &mut observed);
     let has_no_data = restore::observe(cache, spec, now, &mut tenant.status, &mut observed);
 
+    tenant.status.maintenance =
+        maintenance::observe(cache, object_ref, tenant, &store.object, report, now).map(Box::new);
     let applied = match tenant.status.helm {
         Some(_) => helm::observe(cache, object_ref, tenant, &store.object, report),
         None if is_external(tenant) => None,
@@ -397,7 +402,10 @@ fn synced_condition(
     tenant: &VirtualClusterInstance,
     store: &TenantStore,
 ) -> Condition {
-    if let Some(blocker) = start_blocker(tenant).or_else(|| helm::install_blocker(cache, object_ref, tenant, store)) {
+    let blocker = start_blocker(tenant)
+        .or_else(|| helm::install_blocker(cache, object_ref, tenant, store))
+        .or_else(|| upgrades::withdrawal_blocker(cache, object_ref, tenant, store));
+    if let Some(blocker) = blocker {
         return blocker;
     }
 

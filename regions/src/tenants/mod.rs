@@ -5,6 +5,7 @@
 //! - [`conditions`], `observed_conditions`, [`template_conditions`], `settings`: status conditions. `events` records
 //!   their changes.
 //! - `sleep_status`, `restore`, [`upgrades`]: the progress of a sleep or wake, a restore and an upgrade.
+//! - `versions`, `maintenance`: what follows from the catalog, and when a tenant cluster takes a patch release.
 //! - `helm`, `external`: what differs under the `helm` runtime, and for external tenant clusters.
 //! - `store_usage`: the controller that reports how full the store of a tenant cluster is.
 //! - [`template_cache`]: the cached templates.
@@ -21,6 +22,7 @@ pub(crate) mod helm;
 #[cfg(test)]
 mod helm_tests;
 pub mod lifecycle;
+pub(crate) mod maintenance;
 pub(crate) mod node_kinds;
 #[cfg(test)]
 mod node_tests;
@@ -45,6 +47,6 @@ pub use auto_deletion::AutoDeletion;
 pub use encryption::Encryption;
 pub use lifecycle::TenantLifecycle;
 pub use retention::{DeletionMetrics, Retention, RetentionCache};
-pub use rollouts::Rollouts;
+pub use rollouts::{PatchRollouts, Rollouts};
 pub use sleep::Sleep;
 pub use templates::Templates;

@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use hanse_api::event::Notice;
+use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::intent::{
     ControlPlaneConfig, PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage,
 };
-use hanse_api::fleet::{ClusterStatus, TenantStore};
 use hanse_api::nodes::drift::check_skew;
 use hanse_api::tenants::kubernetes_version::{self as rules, Selector, Version};
 use hanse_api::tenants::version_catalog::{Download, DownloadState};
@@ -20,7 +20,7 @@ use hanse_api::{Condition, Conditions};
 use hanse_controller::{ObjectRef, SharedCache};
 use hanse_telemetry::metrics::{self, MetricFamily, Registry};
 
-use super::conditions::{COMPONENT_FAILED, CONFIGURATION_APPLIED};
+use super::conditions::{COMPONENT_FAILED, CONFIGURATION_APPLIED, SYNCED};
 use crate::cache::ManagementCache;
 
 /// Reason of [`CONFIGURATION_APPLIED`] while the agent replaces the control plane.
@@ -41,6 +41,7 @@ pub(super) fn how_to_change(tenant: &VirtualClusterInstance) -> &'static str {
 }
 
 /// The version for a tenant's intent.
+#[derive(Default)]
 pub(crate) struct DesiredVersion {
     /// A release if the host's versions are known. Empty if nothing is known at all.
     pub(crate) version: String,
@@ -48,41 +49,105 @@ pub(crate) struct DesiredVersion {
     pub(crate) error: Option<String>,
 }
 
+/// Returns the version that `tenant` should run: the requested one, or the patch release of its maintenance.
 pub(crate) fn desired_version(
     cache: &ManagementCache,
     object_ref: &ObjectRef,
     tenant: &VirtualClusterInstance,
     store: &TenantStore,
 ) -> DesiredVersion {
-    let unknown = ClusterStatus::default();
-    let host = cache.clusters.get_by_name(&store.spec.cluster);
-    let host = host.map_or(&unknown, |cluster| &cluster.object.status);
+    let mut desired = requested_version(cache, object_ref, tenant, store);
+
+    // An upgrade that a user has requested comes first, because it may be the way out of a patch that fails.
+    let running = Version::parse(&tenant.status.kubernetes_version);
+    let maintenance = tenant.status.maintenance.as_ref();
+    if let Some(patch) = maintenance.and_then(|maintenance| maintenance.started_version())
+        && running.is_some_and(|running| running.has_minor_of(patch) && running < patch)
+        && Version::parse(&desired.version) == running
+    {
+        desired.version = patch.to_string();
+    }
+    desired
+}
+
+/// Returns the versions that the host of `tenant` offers to it, and the default among them.
+pub(super) fn offered_versions<'a>(
+    cache: &'a ManagementCache,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> (Vec<Version>, &'a str) {
+    let Some(host) = cache.clusters.get_by_name(&store.spec.cluster) else {
+        return (Vec::new(), "");
+    };
+    let host = &host.object.status;
     let has_private_nodes = cache.config(object_ref).private_nodes.is_some();
     let (offered, default) = host.versions_of(host.runtime_for(tenant.status.runtime, has_private_nodes));
+    (Version::parse_all(offered), default)
+}
 
+/// Returns the version that the definition of `tenant` asks for, apart from any maintenance.
+pub(super) fn requested_version(
+    cache: &ManagementCache,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> DesiredVersion {
+    let (available, default) = offered_versions(cache, object_ref, tenant, store);
+    let catalog = &cache.catalog;
     let running = Version::parse(&tenant.status.kubernetes_version);
-    let kept = |otherwise: &str| running.map_or_else(|| otherwise.to_owned(), |running| running.to_string());
-    let Some(requested) = cache.config(object_ref).requested_version(tenant) else {
-        return DesiredVersion {
-            version: kept(default),
-            error: None,
-        };
+    let usable = |version: Version| DesiredVersion {
+        version: version.to_string(),
+        error: catalog.check_use(version, running).err().map(|reason| reason.0),
     };
 
-    let available = Version::parse_all(offered);
-    let chosen = rules::resolve(requested, running, &available)
-        .and_then(|chosen| check_skew(running, chosen, cache.node_kinds.kubelets(object_ref)));
-    let (version, error) = match chosen {
-        Ok(chosen) if available.is_empty() && Some(chosen) != running => (requested.to_owned(), None),
-        Ok(chosen) => (chosen.to_string(), None),
-        Err(reason) => {
-            // A new tenant must not start with another version, from which the requested one may be unreachable.
-            let unavailable = Selector::parse(requested).map_or("", |_| requested);
-            let error = rules::cause("", requested, &reason.0).message;
-            (kept(unavailable), Some(error))
-        }
+    let Some(requested) = cache.config(object_ref).requested_version(tenant) else {
+        let default = Version::parse(default).map(|default| catalog.default_among(default, &available));
+        return running.or(default).map(usable).unwrap_or_default();
     };
-    DesiredVersion { version, error }
+
+    let chosen = catalog
+        .resolve(requested, running, &available)
+        .and_then(|chosen| check_skew(running, chosen, cache.node_kinds.kubelets(object_ref)));
+    let mut desired = match chosen {
+        Ok(chosen) if available.is_empty() && Some(chosen) != running => DesiredVersion {
+            version: requested.to_owned(),
+            error: None,
+        },
+        Ok(chosen) => usable(chosen),
+        Err(reason) => DesiredVersion {
+            // A new tenant must not start with another version, from which the requested one may be unreachable.
+            version: Selector::parse(requested).map_or("", |_| requested).to_owned(),
+            error: Some(rules::cause("", requested, &reason.0).message),
+        },
+    };
+    if let Some(running) = running.filter(|_| desired.error.is_some()) {
+        desired.version = running.to_string();
+    }
+    desired
+}
+
+/// Returns the `VirtualClusterSynced` condition of a tenant cluster that has never run, and would start with a
+/// withdrawn release. Under the `helm` runtime, any version that is rejected keeps the release from being installed.
+pub(crate) fn withdrawal_blocker(
+    cache: &ManagementCache,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> Option<Condition> {
+    let status = &tenant.status;
+    if !status.kubernetes_version.is_empty() || status.helm.is_some() || tenant.spec.external {
+        return None;
+    }
+
+    let version = Version::parse(&requested_version(cache, object_ref, tenant, store).version)?;
+    let message = format!(
+        "{}, and its host offers no replacement; request another version {}, or ask an administrator for a patch \
+         release",
+        cache.catalog.withdrawal(version)?.describe(version),
+        how_to_change(tenant)
+    );
+    Some(Condition::no(SYNCED, "VersionWithdrawn", message))
 }
 
 /// Returns true if the tenant cluster requests a version that it cannot run.

@@ -1,18 +1,26 @@
 //! The catalog of Kubernetes versions: its part of the intents, and the conditions and metrics that follow from it.
 
+use hanse_api::event::Notice;
 use hanse_api::fleet::TenantStore;
-use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::kubernetes_version::{Version, not_offered};
 use hanse_api::tenants::version_catalog::{
     self, CatalogEntry, Download, DownloadState, KubernetesVersionSpec, VERSION_DOWNLOADED, VERSION_SUPPORTED,
+    WITHDRAWN,
 };
+use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{ObjectRef, SharedCache};
 use hanse_telemetry::metrics::{self, MetricFamily, Registry};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::upgrades::desired_version;
 use crate::cache::ManagementCache;
+
+/// Time before the end of life of a version from which its tenant clusters get a warning.
+const END_OF_LIFE_NOTICE: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Reason of the warning that another patch release than the requested one is used.
+const PATCH_NOT_OFFERED: &str = "PatchNotOffered";
 
 /// Returns the catalog as agents receive it.
 pub(crate) fn catalog(cache: &ManagementCache) -> Vec<CatalogEntry> {
@@ -52,14 +60,15 @@ pub(crate) fn observe(
     let patch = requested
         .zip(target)
         .and_then(|(requested, target)| patch_warning(requested, target));
+    let withdrawal = running.and_then(|running| withdrawal_warning(cache, tenant, running));
     let expiry = running.and_then(|running| expiry_warning(cache, running, now));
-    let reason = if expiry.is_some() {
-        "EndOfLife"
-    } else {
-        "PatchNotOffered"
-    };
-    let warnings = Vec::from_iter(patch.into_iter().chain(expiry));
-    let support = (!warnings.is_empty()).then(|| Condition::no(VERSION_SUPPORTED, reason, warnings.join("; ")));
+
+    // The most urgent warning gives the reason.
+    let warnings = Vec::from_iter([withdrawal, expiry, patch].into_iter().flatten());
+    let support = warnings.first().map(|first| {
+        let messages = Vec::from_iter(warnings.iter().map(|warning| warning.message.as_str()));
+        Condition::no(VERSION_SUPPORTED, &first.reason, messages.join("; "))
+    });
 
     let mut observed = Vec::new();
     for (kind, condition) in [(VERSION_DOWNLOADED, download), (VERSION_SUPPORTED, support)] {
@@ -71,29 +80,72 @@ pub(crate) fn observe(
     observed
 }
 
-fn patch_warning(requested: Version, used: Version) -> Option<String> {
+fn warning(reason: &str, message: String) -> Condition {
+    Condition::no(VERSION_SUPPORTED, reason, message)
+}
+
+fn patch_warning(requested: Version, used: Version) -> Option<Condition> {
     let until = if used < requested {
         " until that patch or a later one is"
     } else {
         ""
     };
     let remedy = "request a version that `hanse tenant versions` lists";
-    (requested != used).then(|| format!("{}, so {used} is used{until}; {remedy}", not_offered(requested)))
+    let message = || format!("{}, so {used} is used{until}; {remedy}", not_offered(requested));
+    (requested != used).then(|| warning(PATCH_NOT_OFFERED, message()))
+}
+
+fn withdrawal_warning(cache: &ManagementCache, tenant: &VirtualClusterInstance, running: Version) -> Option<Condition> {
+    let withdrawal = cache.catalog.withdrawal(running)?;
+    let target = &tenant.status.target_kubernetes_version;
+    let outlook = match &tenant.status.maintenance {
+        _ if tenant.spec.external => "upgrade it with the tool that installed it".to_owned(),
+        _ if !target.is_empty() => format!("the upgrade to {target} is not complete"),
+        Some(maintenance) => format!(
+            "the upgrade to {} begins by {}, or at once with `hanse upgrade --kubernetes`",
+            maintenance.version, withdrawal.deadline
+        ),
+        None => "no patch release of the catalog is offered by its host; ask an administrator for one, or choose a \
+                 newer version with `hanse upgrade --kubernetes`"
+            .to_owned(),
+    };
+    Some(warning(
+        WITHDRAWN,
+        format!("{}; {outlook}", withdrawal.describe(running)),
+    ))
 }
 
 fn dated_entry(cache: &ManagementCache, version: Version) -> Option<&KubernetesVersionSpec> {
     version_catalog::end_of_life(cache.versions.iter().map(|(_, entry)| entry.object.as_ref()), version)
 }
 
-fn expiry_warning(cache: &ManagementCache, version: Version, now: Timestamp) -> Option<String> {
+fn expiry_warning(cache: &ManagementCache, version: Version, now: Timestamp) -> Option<Condition> {
     let entry = dated_entry(cache, version)?;
+    let (reason, verb) = match entry.end_of_life_time()? {
+        end if end <= now => ("EndOfLife", "reached"),
+        end if end <= now.plus(END_OF_LIFE_NOTICE) => ("EndOfLifeSoon", "reaches"),
+        _ => return None,
+    };
+
     let date = &entry.end_of_life;
     let remedy = "choose a newer version with `hanse upgrade --kubernetes`";
-    (entry.end_of_life_time()? <= now)
-        .then(|| format!("Kubernetes {version} reached its end of life on {date}; {remedy}"))
+    Some(warning(
+        reason,
+        format!("Kubernetes {version} {verb} its end of life on {date}; {remedy}"),
+    ))
 }
 
-/// Exports the end of life of each version, and the downloads that hosts have not completed.
+/// Returns the event for a new warning about the withdrawal or the end of life of the running version.
+pub(crate) fn event(before: &VciStatus, now: &VciStatus) -> Option<Notice> {
+    let new = now.conditions.find(VERSION_SUPPORTED)?;
+    let is_known = before
+        .conditions
+        .find(VERSION_SUPPORTED)
+        .is_some_and(|old| old.reason == new.reason);
+    (!is_known && new.reason != PATCH_NOT_OFFERED).then(|| Notice::warning(&new.reason, &new.message))
+}
+
+/// Exports the end of life and the withdrawal of each version, and the downloads that hosts have not completed.
 pub(crate) fn export_metrics(registry: &Registry, cache: &Arc<SharedCache<ManagementCache>>) {
     let cache = Arc::clone(cache);
     metrics::register_callback(registry, "kubernetes_versions", move || cache.read(metric_families));
@@ -125,7 +177,37 @@ fn metric_families(cache: &ManagementCache) -> Vec<MetricFamily> {
                 .inc();
         }
     }
-    metrics::collect(&[&expiry, &downloads])
+    let mut families = metrics::collect(&[&expiry, &downloads]);
+    families.extend(withdrawal_families(cache));
+    families
+}
+
+fn withdrawal_families(cache: &ManagementCache) -> Vec<MetricFamily> {
+    let deadlines = metrics::gauge_vec(
+        "hanse_kubernetes_version_withdrawal_deadline_timestamp_seconds",
+        "Deadline of each withdrawn Kubernetes version, as a Unix time.",
+        &["version"],
+    );
+    for (key, entry) in cache.versions.iter() {
+        if let Some(withdrawal) = &entry.object.spec.withdrawal {
+            let gauge = deadlines.with_label_values(&[key.name.as_str()]);
+            gauge.set(withdrawal.deadline.as_millis() / 1000);
+        }
+    }
+
+    let tenants = metrics::gauge_vec(
+        "hanse_kubernetes_version_withdrawn_tenants",
+        "Number of tenant clusters that have a withdrawn Kubernetes version, by whether they are awake or asleep.",
+        &["version", "state"],
+    );
+    for tenant in cache.tenants.objects() {
+        let version = Version::parse(&tenant.status.kubernetes_version);
+        if let Some(version) = version.filter(|version| cache.catalog.withdrawal(*version).is_some()) {
+            let state = if tenant.status.is_asleep() { "asleep" } else { "awake" };
+            tenants.with_label_values(&[version.to_string().as_str(), state]).inc();
+        }
+    }
+    metrics::collect(&[&deadlines, &tenants])
 }
 
 #[cfg(test)]
@@ -167,6 +249,30 @@ mod tests {
             let observed = Vec::from_iter(observed.into_iter().map(|condition| condition.reason));
             assert_eq!(observed.join(" "), reasons, "{running} to {requested}");
             assert_eq!(catalog(cache).iter().filter(|entry| entry.in_use).count(), in_use);
+        }
+    }
+
+    #[test]
+    fn end_of_life_is_announced_thirty_days_earlier() {
+        let version = Version::parse("1.34.3").unwrap();
+        // The time is late on 2023-11-14.
+        for (date, expected) in [
+            ("2023-12-15", None),
+            ("2023-12-14", Some("EndOfLifeSoon")),
+            ("2023-11-15", Some("EndOfLifeSoon")),
+            ("2023-11-14", Some("EndOfLife")),
+        ] {
+            let mut fixture = Fixture::new();
+            let entry = json!({ "metadata": { "name": "1.34.3" }, "spec": { "endOfLife": date } });
+            fixture.put(KUBERNETES_VERSIONS, &ObjectRef::cluster_scoped("1.34.3"), &entry);
+
+            let status = VciStatus {
+                conditions: Vec::from_iter(expiry_warning(&fixture.cache, version, START)),
+                ..VciStatus::default()
+            };
+            let notice = event(&VciStatus::default(), &status);
+            assert_eq!(notice.as_ref().map(|notice| &*notice.reason), expected, "{date}");
+            assert!(event(&status, &status).is_none());
         }
     }
 }

@@ -85,6 +85,10 @@ pub(crate) struct Agent {
     running: Mutex<BTreeMap<String, u64>>,
     objects: Mutex<BTreeMap<String, ApplyResult>>,
     pub(crate) behaviour: Mutex<AgentBehaviour>,
+    /// The Kubernetes versions that it offers, the default first.
+    pub(crate) versions: Mutex<Vec<String>>,
+    /// Names of the tenants whose upgrades it rolls back.
+    pub(crate) rolls_back: Mutex<BTreeSet<String>>,
 }
 
 impl Agent {
@@ -96,6 +100,8 @@ impl Agent {
             running: Mutex::default(),
             objects: Mutex::default(),
             behaviour: Mutex::new(AgentBehaviour::Normal),
+            versions: Mutex::new(vec!["1.36.3".into()]),
+            rolls_back: Mutex::default(),
         })
     }
 
@@ -138,11 +144,34 @@ impl Agent {
             }
             (!result.digest.is_empty()).then(|| result.clone())
         };
+        let versions = self.versions.lock().clone();
+        let rolls_back = self.rolls_back.lock().clone();
+        let kept = |tenant: &str| {
+            desired(tenant)
+                .filter(|t| rolls_back.contains(&t.name))?
+                .previous
+                .as_ref()
+        };
+        let version = |tenant: &str| {
+            let previous = kept(tenant).map(|previous| &previous.kubernetes_version);
+            let wanted = previous.or(desired(tenant).map(|t| &t.kubernetes_version));
+            format!(
+                "v{}",
+                wanted
+                    .filter(|wanted| versions.contains(wanted))
+                    .unwrap_or(&versions[0])
+            )
+        };
         let tenants = running.iter().map(|(tenant, epoch)| TenantReport {
-            config_digest: desired(tenant).map(|t| t.config_digest()).unwrap_or_default(),
+            config_digest: match kept(tenant) {
+                Some(_) => "previous".into(),
+                None => desired(tenant).map(|t| t.config_digest()).unwrap_or_default(),
+            },
             failed_config: desired(tenant)
-                .filter(|_| behaviour == AgentBehaviour::RollsBackArguments)
-                .filter(|t| !t.control_plane.api_server_args.is_empty())
+                .filter(|t| {
+                    let has_arguments = !t.control_plane.api_server_args.is_empty();
+                    kept(tenant).is_some() || (behaviour == AgentBehaviour::RollsBackArguments && has_arguments)
+                })
                 .map(|t| ApplyResult {
                     digest: t.config_digest(),
                     error: "kube-apiserver exited".into(),
@@ -157,7 +186,7 @@ impl Agent {
             state: desired(tenant)
                 .filter(|t| t.is_sleeping())
                 .map_or(state, |_| TenantState::Sleeping),
-            kubernetes_version: "v1.36.3".into(),
+            kubernetes_version: version(tenant),
             ..Default::default()
         });
         let is_helm = behaviour == AgentBehaviour::Helm;
@@ -166,7 +195,8 @@ impl Agent {
             runtime: if is_helm { Runtime::Helm } else { Runtime::Process },
             default_chart_version: if is_helm { "0.36.1" } else { "" }.into(),
             version: "test".into(),
-            kubernetes_versions: vec!["1.36.3".into()],
+            kubernetes_versions: versions.clone(),
+            default_kubernetes_version: versions[0].clone(),
             intent_generation,
             intent_epoch,
             intent_revision,

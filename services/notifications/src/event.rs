@@ -9,12 +9,13 @@ use hanse_api::meta::Condition;
 use hanse_api::services::snapshot::{Snapshot, SnapshotPhase};
 use hanse_api::services::webhook::WebhookEventType;
 use hanse_api::tenants::deleted::AUTO_DELETION_SCHEDULED;
+use hanse_api::tenants::maintenance::MaintenanceChange;
 use hanse_api::tenants::{Phase, VciStatus, VirtualClusterInstance};
 use serde_json::{Value, json};
 
 /// Kinds whose changes can cause events.
 pub(crate) const SOURCES: [KindName; 2] = [VIRTUAL_CLUSTER_INSTANCES, SNAPSHOTS];
-/// Maximum length of a text in an event. Up to sixty copies must fit into the transaction of the cause.
+/// Maximum length of a text in an event. Up to eighty copies must fit into the transaction of the cause.
 const MAX_TEXT_BYTES: usize = 1024;
 
 /// Something that has happened in a project.
@@ -49,7 +50,7 @@ fn of_snapshot(old: &Snapshot, new: &Snapshot) -> Option<Event> {
     })
 }
 
-/// Returns at most three events.
+/// Returns at most four events.
 fn of_tenant(before: &VciStatus, tenant: &VirtualClusterInstance) -> Vec<Event> {
     let after = &tenant.status;
     let mut events = Vec::new();
@@ -100,6 +101,20 @@ fn of_tenant(before: &VciStatus, tenant: &VirtualClusterInstance) -> Vec<Event> 
             "reason": warning.reason, "message": warning.message, "deleteAt": after.deletion.scheduled_at,
         });
         add(WebhookEventType::TenantAutoDeletionScheduled, data);
+    }
+
+    if let Some(maintenance) = &after.maintenance
+        && let Some(change) = maintenance.change_from(before.maintenance.as_deref())
+    {
+        let kind = match change {
+            MaintenanceChange::Scheduled => WebhookEventType::TenantMaintenanceScheduled,
+            MaintenanceChange::Failed => WebhookEventType::TenantMaintenanceFailed,
+        };
+        let data = json!({
+            "message": truncated(&maintenance.message), "version": truncated(&maintenance.version),
+            "plannedAt": maintenance.planned_at, "deadline": maintenance.deadline,
+        });
+        add(kind, data);
     }
     events
 }
@@ -153,7 +168,16 @@ mod tests {
             let reason = reason.into();
             json!({ "conditions": [Condition { kind, reason, ..Condition::default() }] })
         };
+        let patch = |phase: &str, day: u8| {
+            let planned_at = format!("2027-01-{day}T02:00:00Z");
+            json!({ "maintenance": { "version": "1.36.9", "phase": phase, "plannedAt": planned_at } })
+        };
         for (before, after, expected) in [
+            (json!({}), patch("Scheduled", 10), "tenant.maintenance_scheduled"),
+            (patch("Due", 10), patch("Scheduled", 17), "tenant.maintenance_scheduled"),
+            (patch("Scheduled", 10), patch("Due", 10), ""),
+            (patch("Started", 10), patch("Failed", 10), "tenant.maintenance_failed"),
+            (patch("Started", 10), json!({}), ""),
             (phase("Pending"), phase("Ready"), "tenant.ready"),
             (phase("Ready"), phase("Failed"), "tenant.failed"),
             (phase("Ready"), phase("Sleeping"), ""),

@@ -269,6 +269,10 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     }
 
     line("Version", &vci.status.kubernetes_version);
+    line(
+        "Maintenance",
+        vci.status.maintenance.as_ref().map_or("", |it| &it.message),
+    );
     line("Runtime", &objects::variant(vci.status.runtime));
     if let (Some(ready), Some(requested)) = (vci.status.ready_replicas, vci.status.replicas) {
         line("Replicas", &format!("{ready} of {requested} up to date and ready"));

@@ -9,6 +9,7 @@ pub(crate) mod encryption;
 pub(crate) mod hosts;
 pub(crate) mod list;
 pub(crate) mod logs;
+pub(crate) mod maintenance;
 pub(crate) mod migrate;
 pub(crate) mod move_tenant;
 pub(crate) mod owner;

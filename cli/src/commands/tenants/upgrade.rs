@@ -16,7 +16,7 @@ use hanse_api::fleet::intent::Runtime;
 use hanse_api::tenants::config::{TenantConfig, helm};
 use hanse_api::tenants::kubernetes_version::{Selector, Version};
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
-use hanse_api::tenants::version_catalog::{Download, KubernetesVersion, end_of_life};
+use hanse_api::tenants::version_catalog::{Catalog, Download, KubernetesVersion, Withdrawal, end_of_life};
 use hanse_api::tenants::virtual_cluster_instance::POOLS_HELD;
 use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_api::tenants::{Definition, InstanceKind, VirtualClusterInstance};
@@ -300,11 +300,14 @@ struct Offer {
     end_of_life: String,
     /// Absent if the connected cluster has the version.
     download: Option<Download>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    withdrawal: Option<Withdrawal>,
 }
 
 impl Offer {
     fn cells(&self) -> Vec<String> {
         let status = match self.download.as_ref().map(|download| download.message.as_str()) {
+            _ if self.withdrawal.is_some() => "withdrawn",
             None => "ready",
             Some("") => "downloaded on demand",
             Some(message) => message,
@@ -328,7 +331,8 @@ pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
     let project = &args.project.project;
     tenant::require_project(&management, project).await?;
     let allowed = super::hosts::allowed_in(&management, project).await?;
-    let catalog = management.api::<KubernetesVersion>().list().await?;
+    let entries = management.api::<KubernetesVersion>().list().await?;
+    let catalog = Catalog::new(entries.iter().map(|entry| &**entry));
 
     let mut offers = Vec::new();
     for Cluster {
@@ -337,16 +341,19 @@ pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
     {
         for runtime in status.runtimes() {
             let (versions, default) = status.versions_of(runtime);
-            for version in Version::parse_all(versions) {
-                let entry = end_of_life(catalog.iter().map(|entry| &**entry), version);
+            let versions = Version::parse_all(versions);
+            let default = Version::parse(default).map(|default| catalog.default_among(default, &versions));
+            for version in versions {
+                let entry = end_of_life(entries.iter().map(|entry| &**entry), version);
                 offers.push(Offer {
                     cluster: metadata.name.clone(),
                     region: spec.region.clone(),
                     version: version.to_string(),
                     runtime,
-                    default: Version::parse(default) == Some(version),
+                    default: default == Some(version),
                     end_of_life: entry.map(|entry| entry.end_of_life.clone()).unwrap_or_default(),
                     download: Download::find(&status.kubernetes_downloads, version).cloned(),
+                    withdrawal: catalog.withdrawal(version).cloned(),
                 });
             }
         }

@@ -42,7 +42,7 @@ const DEFINITION: &[Extension] = &[
 ];
 const INSTANCE: &[Extension] = &[
     Fields(&settings::NAMES),
-    Fields(&["withheldAddresses"]),
+    Fields(&["maintenanceWindow", "withheldAddresses"]),
     Member("template", DEFINITION),
 ];
 const TEMPLATE: &[Extension] = &[
@@ -70,7 +70,13 @@ const EXTENSIONS: &[(KindName, &[Extension])] = &[
     (kinds::OIDC_CLIENTS, &[Fields(&["public"])]),
     (
         kinds::PROJECTS,
-        &[Fields(&["invitations", "limits", "placementPolicy", "residency"])],
+        &[Fields(&[
+            "invitations",
+            "limits",
+            "maintenanceWindow",
+            "placementPolicy",
+            "residency",
+        ])],
     ),
     (kinds::SPACE_INSTANCES, INSTANCE),
     (kinds::SPACE_TEMPLATES, TEMPLATE),

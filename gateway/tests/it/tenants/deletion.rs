@@ -280,6 +280,41 @@ async fn tenant_is_restored_although_its_region_is_no_longer_allowed() {
 }
 
 #[tokio::test]
+async fn withdrawn_release_blocks_no_undelete_and_a_deleted_tenant_does_not_keep_it() {
+    const CATALOG: &str = "/kubernetes/management/apis/hanse.dev/v1/kubernetesversions";
+    let fixture = start().await;
+    let admin = fixture.admin();
+    admin
+        .post(CATALOG, &json!({ "metadata": { "name": "1.34.3" } }))
+        .await
+        .ok();
+
+    let mut records = Vec::new();
+    for name in ["restored", "deleted"] {
+        let path = create(&fixture, name, &["get"]).await;
+        admin
+            .merge(&path, &json!({ "spec": { "kubernetesVersion": "1.34.3" } }))
+            .await
+            .ok();
+        let has_run = json!({ "status": { "kubernetesVersion": "v1.34.3" } });
+        admin.merge(&format!("{path}/status"), &has_run).await.ok();
+        records.push(retain(&fixture, name, DAY).await);
+    }
+    let entry = format!("{CATALOG}/1.34.3");
+    admin.delete(&entry).await.fails(409);
+
+    let withdrawal = json!({ "spec": { "withdrawal": { "reason": "CVE-1", "deadline": "2001-01-01T00:00:00Z" } } });
+    admin.merge(&entry, &withdrawal).await.ok();
+    admin.post(&format!("{}/restore", records[0]), &json!({})).await.ok();
+    admin.delete(&entry).await.fails(409);
+
+    fixture.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-lab", "restored").await;
+    let removal = admin.delete(&entry).await;
+    removal.ok();
+    assert!(removal.headers["warning"].to_str().unwrap().contains("p-lab/deleted"));
+}
+
+#[tokio::test]
 async fn first_owner_is_recorded_and_cannot_be_forged() {
     let fixture = start().await;
     let bob = fixture.bob();

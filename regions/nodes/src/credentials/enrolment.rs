@@ -18,7 +18,7 @@ use hanse_api::nodes::{NodeClaim, NodeCredential, NodeProfile, NodeType};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::kubernetes_version::Version;
-use hanse_api::tenants::version_catalog::{ARCHITECTURES, KubernetesVersion};
+use hanse_api::tenants::version_catalog::{ARCHITECTURES, Catalog, KubernetesVersion};
 use hanse_api::{Conditions, Timestamp};
 use hanse_crypto::pki::{Ca, LeafSpec, csr_key_sha256, sha256_hex};
 use hanse_crypto::seal::Sealer;
@@ -332,15 +332,17 @@ async fn settings(objects: &Objects, claim: &Stored<NodeClaim>) -> Result<NodeBo
     let tenant = tenant
         .filter(|tenant| tenant.metadata.uid == claim.status.tenant_uid)
         .ok_or_else(no_tenant)?;
-    let version = Version::parse(&tenant.status.kubernetes_version).ok_or_else(no_tenant)?;
-    node.kubernetes_version = version.to_string();
+    let running = Version::parse(&tenant.status.kubernetes_version).ok_or_else(no_tenant)?;
     node.setup = TenantConfig::of(&tenant).private_nodes.unwrap_or_default().setup;
 
-    if let Some(release) = objects
-        .api::<KubernetesVersion>()
-        .get_opt(&node.kubernetes_version)
-        .await?
-    {
+    // The version skew policy concerns only minor versions, so a node need not wait for its control plane's patch.
+    let releases = objects.api::<KubernetesVersion>().select(|_| true).await?;
+    let catalog = Catalog::new(releases.iter().map(|release| &release.object));
+    let patch = catalog.withdrawal(running).and(catalog.patches_of(running).next());
+    let version = patch.unwrap_or(running);
+    node.kubernetes_version = version.to_string();
+
+    if let Some(release) = releases.iter().find(|it| it.name() == node.kubernetes_version) {
         let artifacts = ARCHITECTURES.map(|name| (name.to_owned(), release.spec.node_artifacts(version, name)));
         node.artifacts = artifacts.into();
     }

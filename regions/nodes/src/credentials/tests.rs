@@ -3,7 +3,8 @@
 use super::*;
 use futures::future::BoxFuture;
 use hanse_api::kinds::{
-    NODE_CLAIMS, NODE_PROFILES, REGISTRY_HEARTBEATS, SERVERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    KUBERNETES_VERSIONS, NODE_CLAIMS, NODE_PROFILES, REGISTRY_HEARTBEATS, SERVERS, TENANT_STORES,
+    VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::nodes::credential::TOKEN_REUSED;
 use hanse_base::clock::{Clock, SystemClock};
@@ -154,6 +155,22 @@ async fn user_data_stays_the_same_and_no_token_is_stored_in_the_clear() {
     assert!(!visible.contains(again.token.secret()) && !visible.contains(&token[7..]));
     credential.metadata.name = "another-claim".into();
     assert!(bootstrap_token(&issuer.sealer, &credential).is_err());
+}
+
+#[tokio::test]
+async fn new_node_gets_the_patch_release_that_replaces_a_withdrawn_one() {
+    let withdrawn = json!({ "withdrawal": { "reason": "CVE-1", "deadline": "2999-01-01T00:00:00Z" } });
+    for (spec, expected) in [(json!({}), "1.34.3"), (withdrawn, "1.34.4")] {
+        let fixture = Fixture::new().await;
+        for (name, spec) in [("1.34.3", spec), ("1.34.4", json!({})), ("1.35.0", json!({}))] {
+            let entry = json!({ "metadata": { "name": name }, "spec": spec });
+            put(&fixture.objects, ObjectKey::new(&KUBERNETES_VERSIONS, "", name), &entry).await;
+        }
+
+        let node = fixture.enrol(&csr(), NOW).await.unwrap().bootstrap;
+        assert_eq!(node.kubernetes_version, expected);
+        assert!(node.artifacts["amd64"][0].url.contains(expected));
+    }
 }
 
 #[tokio::test]

@@ -77,7 +77,12 @@ impl Tenants for CachedTenants<'_> {
 
 /// Returns the health of a tenant cluster with the definition that it has now. Reports are matched by digest, so that
 /// one about an earlier definition is never taken for a result.
-fn health(cache: &ManagementCache, key: &ObjectRef, tenant: &VirtualClusterInstance, store: &TenantStore) -> Health {
+pub(super) fn health(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> Health {
     if tenant.status.is_asleep() || tenant.status.is_held_by_restore() {
         return Health::Exempt;
     }

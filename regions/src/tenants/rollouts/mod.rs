@@ -10,9 +10,12 @@
 //!
 //! **Caveats.** A tenant cluster is judged once. A failure that appears after it was healthy does not pause the
 //! rollout.
+//!
+//! [`PatchRollouts`] uses the same batches for the patch releases of Kubernetes.
 
 mod health;
 mod metrics;
+mod patches;
 mod progress;
 #[cfg(test)]
 mod tests;
@@ -28,6 +31,7 @@ use hanse_template::update::pattern;
 
 use self::health::CachedTenants;
 pub use self::metrics::export_metrics;
+pub use self::patches::PatchRollouts;
 use crate::cache::{Change, ManagementCache};
 
 /// Maximum number of failed tenant clusters that an event names.

@@ -48,9 +48,9 @@ pub(super) struct Survey<'a> {
     pub(super) render_errors: usize,
 }
 
-/// The tenant clusters of one template.
+/// The tenant clusters of one rollout.
 pub(super) trait Tenants {
-    /// Returns the health of a tenant cluster with respect to the template's current content.
+    /// Returns the health of a tenant cluster with respect to the change.
     fn judge(&self, uid: &str) -> Health;
     /// Looks at every tenant cluster. This is called between batches only.
     fn survey(&self) -> Survey<'_>;
@@ -136,20 +136,26 @@ pub(super) fn advance(
 }
 
 /// Skips the failures that have paused the rollout, if there is a new request.
-fn resume(rollout: &mut RolloutStatus, policy: &RolloutPolicy) {
+pub(super) fn resume(rollout: &mut RolloutStatus, policy: &RolloutPolicy) {
     if policy.resume <= rollout.observed_resume {
         return;
     }
     rollout.observed_resume = policy.resume;
     if rollout.failures.len() > policy.max_failures {
-        rollout.skipped.extend(rollout.failures.drain(..).map(|f| f.uid));
-        let excess = rollout.skipped.len().saturating_sub(MAX_LISTED_TENANTS);
-        rollout.skipped.drain(..excess);
+        let failures = std::mem::take(&mut rollout.failures);
+        skip(rollout, failures);
     }
 }
 
+/// Records `failures` as skipped, so that they do not pause the rollout.
+pub(super) fn skip(rollout: &mut RolloutStatus, failures: impl IntoIterator<Item = RolloutFailure>) {
+    rollout.skipped.extend(failures.into_iter().map(|failure| failure.uid));
+    let excess = rollout.skipped.len().saturating_sub(MAX_LISTED_TENANTS);
+    rollout.skipped.drain(..excess);
+}
+
 /// Removes the members of the batch whose result is known. Returns the next time at which one may become known.
-fn judge_batch(
+pub(super) fn judge_batch(
     rollout: &mut RolloutStatus,
     policy: &RolloutPolicy,
     tenants: &impl Tenants,
@@ -184,7 +190,7 @@ fn judge_batch(
 }
 
 /// Starts the next batch. Returns false if no tenant cluster is left that could prove the change.
-fn start_batch(rollout: &mut RolloutStatus, policy: &RolloutPolicy, survey: &Survey<'_>) -> bool {
+pub(super) fn start_batch(rollout: &mut RolloutStatus, policy: &RolloutPolicy, survey: &Survey<'_>) -> bool {
     let mut uids = std::mem::take(&mut rollout.retry);
     if uids.is_empty() {
         // Until one tenant cluster has proved the change, only one at a time is put at risk.

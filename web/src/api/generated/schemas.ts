@@ -2386,6 +2386,7 @@ export interface components {
                 };
                 /** @description Name of the PlacementPolicy of the project's tenant clusters. The project's administrators cannot change it. */
                 placementPolicy?: string;
+                maintenanceWindow?: { duration?: string; schedule?: string; timeZone?: string };
                 /** @description Limits on the number of tenant clusters and on what runs in them. */
                 quotas?: {
                     /**
@@ -3834,6 +3835,7 @@ export interface components {
                 parameters?: string;
                 /** @description Name of a PlacementPolicy. It can only narrow the regions that the project's policy allows. */
                 placementPolicy?: string;
+                maintenanceWindow?: { duration?: string; schedule?: string; timeZone?: string };
                 /** @description If true, the charts and apps that leave the definition are uninstalled. By default, their releases stay. */
                 pruneApps?: boolean;
                 /** @description Region to start in, and to return to after a failover. Only a placement policy keeps the tenant cluster there. */
@@ -4673,6 +4675,7 @@ export interface components {
                 };
                 /** @description Version to which the tenant cluster is being upgraded. Empty if it runs the requested one. */
                 targetKubernetesVersion?: string;
+                maintenance?: { message?: string; phase?: "Scheduled" | "WaitingForWake" | "Due" | "Started" | "Failed" };
                 /** @description Definition that was rendered from the template. */
                 virtualCluster?: {
                     /** @description Roles inside the tenant cluster. */
@@ -5798,6 +5801,8 @@ export interface components {
                 mirror?: string;
                 /** @description Version of runc for new nodes. */
                 runc?: string;
+                rollout?: { paused?: boolean };
+                withdrawal?: { deadline?: string; reason?: string };
                 /**
                  * @description Pinned checksums by architecture (amd64, arm64) and file (kube-apiserver, kube-controller-manager,
                  *     kube-scheduler, kubelet, containerd, runc, cni-plugins). Any other file is verified with the checksum that is
@@ -5810,7 +5815,10 @@ export interface components {
                 };
             };
             /** @description Observed state. */
-            status?: Record<string, unknown>;
+            status?: {
+                conditions?: { message?: string; reason?: string; type?: string }[];
+                rollout?: { failures?: { uid?: string }[]; phase?: "Progressing" | "Paused" | "Complete" };
+            };
         };
         /** @description The state of the node pools of the tenant cluster of the same name, and what its pending pods wait for. The pools are declared in `privateNodes.autoNodes` of its `vcluster.yaml`. */
         "dev.hanse.v1.NodePoolSet": {
@@ -6452,7 +6460,7 @@ export interface components {
                 /** @description CA certificates of the receiver, in PEM. By default, the servers' system trust store is used. */
                 caCertificates?: string;
                 /** @description Types of events to send. If it is empty, all are sent. */
-                events?: ("tenant.ready" | "tenant.failed" | "tenant.failed_over" | "tenant.auto_deletion_scheduled" | "quota.nearly_used" | "snapshot.failed")[];
+                events?: ("tenant.ready" | "tenant.failed" | "tenant.failed_over" | "tenant.auto_deletion_scheduled" | "tenant.maintenance_scheduled" | "tenant.maintenance_failed" | "quota.nearly_used" | "snapshot.failed")[];
                 /**
                  * @description Signing secret: `whsec_` and 24 to 64 random bytes in base64. During a rotation, give two, separated by a
                  *     space. It is stored sealed and never returned. An update that omits it keeps it.

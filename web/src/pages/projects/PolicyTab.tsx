@@ -16,6 +16,7 @@ import { paths, withSearch } from '@/lib/paths';
 import { versionsOf } from '../create-tenant/versions';
 import { policyName } from '../failover/policy';
 import { PolicySelect } from '../failover/PolicySelect';
+import { MaintenanceWindow } from '../versions/MaintenanceWindow';
 import { changeField } from './actions';
 import { allowedQuery } from './allowedQuery';
 import { AllowedNodes, NodePolicyFields } from './NodePolicy';
@@ -49,6 +50,11 @@ export function PolicyTab({ project }: { project: Project }) {
         <Notice tone="neutral">The project's stores, snapshots and control planes are bound to {residency}.</Notice>
       )}
       <AllowedNodes project={project} />
+      <MaintenanceWindow
+        resource={PROJECTS}
+        object={project}
+        without="Tenant clusters without a window of their own keep their release, unless it is withdrawn."
+      />
       {params.edit && <EditPolicy project={project} onClose={() => update({ edit: undefined })} />}
     </>
   );

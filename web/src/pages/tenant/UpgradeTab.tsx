@@ -14,7 +14,8 @@ import { findCondition, hostOf, projectOf, runtimeOf, tenantState } from '@/lib/
 import { parametersOf, resolveVersion, versionChoices, versionsOf } from '../create-tenant/versions';
 import { NodeRollout } from '../nodes/NodeRollout';
 import { lacksPrivateNodes } from '../nodes/privateNodes';
-import { useEndOfLife } from '../versions/catalog';
+import { useEndOfLife, useWithdrawn } from '../versions/catalog';
+import { MaintenanceWindow } from '../versions/MaintenanceWindow';
 import { ChartChange, ChartVersion } from './ChartVersion';
 import { DefinitionPreview, useDraftDefinition } from './DefinitionPreview';
 import { ValuesField } from './fields';
@@ -28,9 +29,10 @@ interface FieldsProps {
   editor: Editor<Tenant>;
 }
 
-/** The download of the Kubernetes version, and the warnings about it. */
+/** The download of the Kubernetes version, the warnings about it, and the patch release that is planned. */
 export function VersionNotices({ tenant }: { tenant: Tenant }) {
-  return ['VersionDownloaded', 'VersionSupported'].map((type) => {
+  const { phase, message: plan } = tenant.status?.maintenance ?? {};
+  const warnings = ['VersionDownloaded', 'VersionSupported'].map((type) => {
     const { reason, message } = findCondition(tenant, type) ?? {};
     if (!message) return null;
     return (
@@ -39,6 +41,13 @@ export function VersionNotices({ tenant }: { tenant: Tenant }) {
       </Notice>
     );
   });
+
+  return (
+    <>
+      {warnings}
+      {plan && <Notice tone={phase === 'Failed' ? 'danger' : 'neutral'}>{sentence(plan)}</Notice>}
+    </>
+  );
 }
 
 /** The progress or failure of an upgrade or a change of configuration. */
@@ -102,6 +111,11 @@ export function UpgradeTab({ tenant }: { tenant: Tenant }) {
           )}
         </ObjectForm>
       </Card>
+      <MaintenanceWindow
+        resource={TENANTS}
+        object={tenant}
+        without="It has no window of its own. That of its project applies, if there is one."
+      />
     </>
   );
 }
@@ -139,9 +153,10 @@ function useKubernetesVersions({ tenant, editor }: FieldsProps) {
 function KubernetesVersion({ tenant, editor }: FieldsProps) {
   const { offered, running, pinned, before, after: value, error } = useKubernetesVersions({ tenant, editor });
   const hasEnded = useEndOfLife();
+  const isWithdrawn = useWithdrawn();
 
   const data = [...new Set([...offered, value ?? ''])].filter(Boolean).map((version) => {
-    const blocker = upgradeBlocker(running, version);
+    const blocker = version !== running && isWithdrawn(version) ? 'withdrawn' : upgradeBlocker(running, version);
     const note = version === running ? 'current' : (blocker ?? (hasEnded(version) && 'end of life'));
     return { value: version, label: note ? `${version} (${note})` : version, disabled: blocker !== undefined };
   });

@@ -19,3 +19,9 @@ export function useEndOfLife(): (version: string) => boolean {
     return entry !== undefined && hasEnded(entry);
   };
 }
+
+/** Returns a function that tells whether a release, such as `1.34.3`, is withdrawn. */
+export function useWithdrawn(): (version: string) => boolean {
+  const { items } = useList(VERSIONS);
+  return (version) => items.some(({ metadata, spec }) => metadata.name === version && spec?.withdrawal !== undefined);
+}

@@ -18,6 +18,7 @@ use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, KindName, PROJECTS}
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::deletion::project::is_configured;
+use hanse_api::tenants::maintenance_window;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::{KindInfo, Listing, Subresource};
@@ -25,7 +26,14 @@ use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
 /// Fields that need no permission on a subresource of the project. `limits` has [its own](crate::limits).
-const UNRESTRICTED_FIELDS: &[&str] = &["displayName", "description", "members", "invitations", "limits"];
+const UNRESTRICTED_FIELDS: &[&str] = &[
+    "displayName",
+    "description",
+    "members",
+    "invitations",
+    "limits",
+    "maintenanceWindow",
+];
 /// Cause by which Kubernetes clients recognize a terminating namespace.
 const TERMINATING_CAUSE: &str = "NamespaceTerminating";
 
@@ -94,6 +102,12 @@ impl TypedKind for Projects {
     /// Also forbids removing the contents finalizer from a terminating project, which would orphan its objects.
     fn validate(old: Option<&Project>, new: &Project) -> Vec<Cause> {
         let mut errors = project::validate(new);
+        errors.extend(
+            new.spec
+                .maintenance_window
+                .as_deref()
+                .and_then(maintenance_window::validate),
+        );
         let Some(old) = old else { return errors };
         errors.extend(argocd::validate_status(old, new));
 
@@ -114,8 +128,8 @@ impl TypedKind for Projects {
         argocd::admit_project(authz, old, new).await
     }
 
-    /// Project administrators may change the members, invitations, display name and description. Any other field, such
-    /// as the allowed clusters, requires `update` on `projects/<field>`.
+    /// Project administrators may change the members, invitations, maintenance window, display name and description.
+    /// Any other field, such as the allowed clusters, requires `update` on `projects/<field>`.
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Project>) -> ApiResult<()> {
         let Change { old, new, written } = change;
         crate::kinds::fleet::residency::admit_project(authz, &change).await?;

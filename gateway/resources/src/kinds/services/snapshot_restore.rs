@@ -29,8 +29,9 @@ use serde_json::{Value, json};
 
 const TENANTS: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
 /// Fields of `spec` that a clone gets from its source.
-const CLONED_FIELDS: [&str; 11] = [
+const CLONED_FIELDS: [&str; 12] = [
     "chartVersion",
+    "maintenanceWindow",
     "parameters",
     "placementPolicy",
     "region",

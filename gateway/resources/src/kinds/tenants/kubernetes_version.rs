@@ -9,8 +9,9 @@ use hanse_api::nodes::NodeClaim;
 use hanse_api::nodes::drift::{check_skew, kubelet_of};
 use hanse_api::status::{ApiResult, Cause};
 use hanse_api::tenants::config::TenantConfig;
-use hanse_api::tenants::kubernetes_version::{self as rules, Version};
-use hanse_api::tenants::virtual_cluster_instance::{host, template_name};
+use hanse_api::tenants::kubernetes_version::{self as rules, Version, VersionError};
+use hanse_api::tenants::version_catalog::{Catalog, KubernetesVersion};
+use hanse_api::tenants::virtual_cluster_instance::{definition, host, template_name};
 use hanse_api::tenants::{TemplateSpec, VirtualClusterInstance};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
@@ -18,8 +19,9 @@ use hanse_state::objects::Stored;
 
 const FIELD: &str = "spec.kubernetesVersion";
 
-/// Rejects a change of the requested version that no host could carry out, or that leaves a kubelet too far behind. A
-/// request that stays the same is not judged again, so a host that loses a version does not block unrelated changes.
+/// Rejects a change of the requested version that no host could carry out, that needs a withdrawn release, or that
+/// leaves a kubelet too far behind. A request that stays the same is not judged again, so a host that loses a version
+/// does not block unrelated changes.
 pub(crate) async fn admit_version(
     backend: &Backend,
     old: &VirtualClusterInstance,
@@ -59,7 +61,16 @@ pub(crate) async fn admit_version(
     }
 
     let running = Version::parse(&old.status.kubernetes_version);
-    let chosen = rules::resolve(requested, running, &available(backend, new).await?);
+    let offered = available(backend, new).await?;
+    let is_undelete = running.is_none() && new.status.deletion.restores > 0;
+    let chosen = if is_undelete {
+        // It starts with the release that it had, and maintenance then replaces a withdrawn one.
+        rules::resolve(requested, None, &offered)
+    } else {
+        let is_inherited = is_inherited(old, new, &after);
+        choose(&catalog(backend).await?, requested, is_inherited, running, &offered)
+    };
+
     let mut claims = Vec::new();
     if running.is_some() {
         let all = backend.objects.api::<NodeClaim>().within(new.namespace());
@@ -75,6 +86,43 @@ pub(crate) async fn admit_version(
     }
 }
 
+/// Returns the catalog of Kubernetes versions.
+pub(super) async fn catalog(backend: &Backend) -> ApiResult<Catalog> {
+    let entries = backend.objects.api::<KubernetesVersion>().select(|_| true).await?;
+    Ok(Catalog::new(entries.iter().map(|entry| &entry.object)))
+}
+
+/// Returns true if the requested version comes from a template or from the source of a clone, which the caller cannot
+/// change.
+fn is_inherited(old: &VirtualClusterInstance, new: &VirtualClusterInstance, config: &TenantConfig) -> bool {
+    let is_clone = old.status.restore.is_none() && new.status.restore.is_some();
+    let settings = &definition(new).instance_template.spec;
+    let is_defined = config.kubernetes_version.is_some() || settings.contains_key("kubernetesVersion");
+    is_clone || (template_name(new).is_some() && is_defined)
+}
+
+/// Returns the version that a request gets. A withdrawn release that the caller has named is rejected, whereas an
+/// inherited one is replaced with another patch release.
+fn choose(
+    catalog: &Catalog,
+    requested: &str,
+    is_inherited: bool,
+    running: Option<Version>,
+    offered: &[Version],
+) -> Result<Version, VersionError> {
+    let with_remedy = |error: VersionError| {
+        VersionError(format!(
+            "{error}; request a version that `hanse tenant versions` offers"
+        ))
+    };
+    if let Some(named) = Version::parse(requested).filter(|_| !is_inherited) {
+        catalog.check_use(named, running).map_err(with_remedy)?;
+    }
+
+    let chosen = catalog.resolve(requested, running, offered)?;
+    catalog.check_use(chosen, running).map_err(with_remedy)
+}
+
 /// Returns a warning if no host offers the version that the latest version of a template requests with its default
 /// parameters. It is no error, because a host may offer it later.
 pub(crate) async fn template_warning(backend: &Backend, template: &TemplateSpec) -> Option<String> {
@@ -87,17 +135,26 @@ pub(crate) async fn template_warning(backend: &Backend, template: &TemplateSpec)
     let config = TenantConfig::parse(&definition);
     let offered = offered_to(&clusters, &tenant, &config);
     let requested = config.kubernetes_version?;
-    if offered.is_empty() || rules::choose(&requested, None, &offered).is_ok() {
+    let catalog = catalog(backend).await.ok()?;
+    let usable = catalog.usable(&offered);
+    if offered.is_empty() || (!usable.is_empty() && rules::choose(&requested, None, &usable).is_ok()) {
         return None;
     }
 
-    let outcome = match rules::resolve(&requested, None, &offered) {
+    let problem = match rules::choose(&requested, None, &offered) {
+        Ok(_) => "is withdrawn",
+        Err(_) => "is not offered",
+    };
+    let outcome = match choose(&catalog, &requested, true, None, &offered) {
         Ok(_) => "get another patch release",
         Err(_) => "are rejected",
     };
+    let remedy = match usable.as_slice() {
+        [] => "add a KubernetesVersion".to_owned(),
+        usable => format!("choose one of {}", rules::join(usable)),
+    };
     Some(format!(
-        "Kubernetes {requested} is not offered, so new tenant clusters of this template {outcome}; choose one of {}",
-        rules::join(&offered)
+        "Kubernetes {requested} {problem}, so new tenant clusters of this template {outcome}; {remedy}"
     ))
 }
 

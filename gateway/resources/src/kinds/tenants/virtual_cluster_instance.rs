@@ -22,7 +22,9 @@ use hanse_api::nodes::NodeProvider;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::config::{TenantConfig, admission as config_rules};
 use hanse_api::tenants::host_name::HOST_NAME_OPEN;
-use hanse_api::tenants::{InstanceKind, VirtualClusterInstance, external, virtual_cluster_instance as rules};
+use hanse_api::tenants::{
+    InstanceKind, VirtualClusterInstance, external, maintenance_window, virtual_cluster_instance as rules,
+};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::{KindInfo, Listing, Subresource, WriteInfo};
@@ -197,6 +199,9 @@ impl TypedKind for VirtualClusterInstances {
         warnings.extend(old.and_then(|old| stores::warning(old, new)));
         if old.is_none_or(|old| old.spec != new.spec) {
             warnings.extend(property_warnings(backend, new).await);
+            if new.spec.maintenance_window.is_some() {
+                warnings.extend(maintenance_window::pinned_patch_warning(new));
+            }
         }
         if old.is_some_and(|old| old.spec.owner != new.spec.owner) {
             let is_affected = |tenant: &str, by: &Owner| tenant == new.name() && Some(by) != new.spec.owner.as_ref();
@@ -283,6 +288,12 @@ fn validate_all(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
     [
         old.map_or_else(|| rules::validate(new), |old| rules::validate_update(old, new)),
         external::validate(new),
+        Vec::from_iter(
+            new.spec
+                .maintenance_window
+                .as_deref()
+                .and_then(maintenance_window::validate),
+        ),
         old.map_or_else(Vec::new, |old| external::validate_change(old, new)),
         config_rules::validate(old, new),
         old.map_or_else(Vec::new, |old| validate_placement(old, new)),

@@ -10,6 +10,8 @@ export const EVENT_TYPES: Record<NonNullable<NonNullable<Webhook['spec']>['event
   'tenant.failed': 'A tenant cluster has failed',
   'tenant.failed_over': 'A tenant cluster has failed over',
   'tenant.auto_deletion_scheduled': 'A tenant cluster is about to be deleted for inactivity',
+  'tenant.maintenance_scheduled': 'A Kubernetes patch release is planned',
+  'tenant.maintenance_failed': 'A Kubernetes patch release has failed',
   'quota.nearly_used': 'A quota is nearly used',
   'snapshot.failed': 'A snapshot has failed',
 };
