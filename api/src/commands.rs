@@ -21,32 +21,27 @@ pub fn next_request(requested: u64, observed: u64) -> u64 {
     requested.max(observed).saturating_add(1)
 }
 
-/// The grants that a [`TakeOverGrants`] applies to.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum GrantScope {
-    /// Shares, invitations, webhooks, machines and registrations.
-    #[default]
-    Grants,
-    /// Service account tokens.
-    Tokens,
-    /// Service account tokens and client certificates.
-    Credentials,
-}
-
 /// Makes the caller the grantor of what another user or team has granted.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TakeOverGrants {
     /// Name of that user or team.
     pub grantor: String,
-    /// The grants to take over.
-    pub scope: GrantScope,
 }
 
 impl Command for TakeOverGrants {
     const NAME: &'static str = "takeovergrants";
-    const DESCRIPTION: &'static str = "Makes the caller the grantor of what `spec.grantor` has granted. `spec.scope` \
-        is `Grants` (the default), `Tokens`, or `Credentials` for tokens and certificates.";
+    const DESCRIPTION: &'static str = "Makes the caller the grantor of what `spec.grantor` has granted.";
+}
+
+/// Ends the service account tokens and client certificates that a tenant cluster has issued.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct RevokeCredentials {}
+
+impl Command for RevokeCredentials {
+    const NAME: &'static str = "revokecredentials";
+    const DESCRIPTION: &'static str = "Makes the gateway reject all service account tokens and client certificates \
+        that it has issued so far, by advancing `status.issuedCredentials.notBefore`.";
 }
 
 /// Requests a new key for the Secrets of a tenant cluster.

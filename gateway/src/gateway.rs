@@ -212,7 +212,7 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
         sealer: deps.sealer.clone(),
     };
 
-    let (changes, generation) = watch_permissions(objects, clock, rng, supervisor);
+    let (changes, generation, affected_tenants) = watch_permissions(objects, clock, rng, supervisor);
     let rbac = RbacCache::new(objects.clone(), generation);
     if let Some(oidc) = &deps.oidc {
         watch_providers(oidc, &backend, supervisor);
@@ -236,7 +236,7 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
     supervisor.spawn(TaskKind::Controller, "regional autonomy", autonomy_task);
 
     let activity = ActivityTracker::new(objects.clone());
-    let activity_task = activity.clone().run(clock.clone(), stop);
+    let activity_task = activity.clone().run(clock.clone(), stop.clone());
     supervisor.spawn(TaskKind::Controller, "access key activity", activity_task);
 
     let id_tokens = deps.oidc.clone().map(|oidc| oidc as Arc<dyn IdTokenVerifier>);
@@ -250,11 +250,22 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
         id_tokens,
     )
     .with_max_key_lifetime(deps.limits.key_lifetime);
-    let authorizer = Authorizer::new(&backend, authenticator.clone(), rbac, subject_index.clone(), changes);
+    let authorizer = Arc::new(Authorizer::new(
+        &backend,
+        authenticator.clone(),
+        rbac,
+        subject_index.clone(),
+        changes,
+        &deps.metrics,
+    ));
+    let cut_offs = Arc::clone(&authorizer).store_cut_offs(affected_tenants, stop);
+    let cut_off_task = futures::FutureExt::map(cut_offs, Ok);
+    supervisor.spawn(TaskKind::Controller, "credential cut-offs", cut_off_task);
+
     Context {
         caches: Arc::new(Caches::new(backend.served_kinds)),
         backend,
-        authorizer: Arc::new(authorizer),
+        authorizer,
         authenticator: Arc::new(authenticator),
         activity,
         passwords: Arc::new(Passwords::new(deps.limits.logins, login_metrics, subject_index)),

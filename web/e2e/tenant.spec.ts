@@ -237,6 +237,15 @@ test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and d
   await expect(async () => expect(read()).rejects.toThrow(': 404 ')).toPass({ timeout: 90_000 });
 });
 
+test('the owner revokes the tokens and certificates of a tenant cluster', async ({ api, context, page }) => {
+  const read = await createTenant(api, 'tokens', { template: {} });
+  await openAs(context, page, owner, 'tokens');
+  await page.getByRole('button', { name: 'Revoke all' }).click();
+  await page.getByRole('dialog').getByRole('button', { name: 'Revoke', exact: true }).click();
+  await expect(page.getByText('All from before')).toBeVisible();
+  expect((await read()).status.issuedCredentials.reason).toBe(`${owner} revoked them`);
+});
+
 test('the owner rotates the encryption key of a sleeping tenant cluster', async ({ api, context, page }) => {
   const read = await createTenant(api, 'keys', {});
   await openAs(context, page, owner, 'keys');

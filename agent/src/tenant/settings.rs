@@ -2,6 +2,7 @@
 
 use crate::paths::TenantDir;
 use hanse_api::fleet::intent::{ControlPlaneConfig, TenantIntent};
+use hanse_api::tenants::cut_off::{DEFAULT_MAX_TOKEN_LIFETIME, MAX_TOKEN_LIFETIME_FLAG};
 use hanse_api::tenants::encryption::PROVIDER_CONFIG_FLAG;
 use hanse_api::tenants::issuer::{self, IN_CLUSTER, KEYS_PATH};
 use hanse_crypto::pki::sha256_hex;
@@ -76,6 +77,11 @@ fn issuer_args(intent: &TenantIntent) -> Vec<String> {
     args.push(format!("--api-audiences={IN_CLUSTER}"));
     // The default is the port on the host, which pods cannot reach.
     args.push(format!("--service-account-jwks-uri={IN_CLUSTER}{KEYS_PATH}"));
+    // The tenant's own argument follows, and replaces this one.
+    args.push(format!(
+        "{MAX_TOKEN_LIFETIME_FLAG}={}s",
+        DEFAULT_MAX_TOKEN_LIFETIME.as_secs()
+    ));
     args
 }
 

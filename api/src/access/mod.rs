@@ -4,6 +4,7 @@ pub mod access_key;
 pub mod cluster_access;
 mod decision;
 pub mod grantors;
+pub mod holders;
 pub mod identity;
 pub mod identity_provider;
 pub mod limits;

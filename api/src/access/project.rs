@@ -2,6 +2,7 @@
 
 use super::quota::{QuotaStatus, Quotas};
 use crate::access::grantors::Grantors;
+use crate::access::holders::LostAccessPolicy;
 use crate::access::{AccessEntry, Member, Owner, ProjectAccess};
 use crate::fleet::placement_policy::validate_regions;
 use crate::fleet::residency::Residency;
@@ -145,6 +146,10 @@ pub struct ProjectSpec {
     /// With `disabled: true`, members may create tenant clusters without a template.
     #[serde(skip_serializing_if = "is_default")]
     pub require_template: RequireTemplate,
+    /// What happens to the service account tokens and client certificates of a tenant cluster when a user who could
+    /// have obtained one loses access. The project's administrators cannot change it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub on_lost_access: LostAccessPolicy,
     /// Registers the tenant clusters that have the label `loft.sh/import-argocd: "true"` with Argo CD.
     #[serde(rename = "argoCD", skip_serializing_if = "is_default")]
     pub argo_cd: ArgoCdSpec,

@@ -84,5 +84,6 @@ pub fn carry_out(tenant: &mut VirtualClusterInstance, request: &TenantRequest) {
         TenantRequest::Restore { restore, .. } => status.restore = Some(restore.clone()),
         TenantRequest::ApplyPools { .. } => status.release_pools(),
         TenantRequest::HostRequests(requests) => status.host_requests = Some(Box::new(*requests)),
+        TenantRequest::Credentials(change) => status.issued_credentials.apply(change),
     }
 }

@@ -8,9 +8,6 @@ use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::num::NonZeroU16;
 
-/// Type of the condition that says why a host name is closed. Only responses to `?extended=true` have it.
-pub const HOST_NAME_OPEN: &str = "HostNameOpen";
-
 /// Lengths of the parts of a UID.
 const UID_PARTS: [usize; 5] = [8, 4, 4, 4, 12];
 /// Maximum length of the domain, so that a host name has at most 253 bytes.

@@ -2,6 +2,7 @@
 //! [`super::home`] carries them out.
 
 use super::sleep_status::{ActivityInfo, SleepType, Wake};
+use crate::access::holders::CredentialsChange;
 use crate::access::quota::host::HostRequests;
 use crate::fleet::requests::Request;
 use crate::services::restore::RestoreStatus;
@@ -56,16 +57,23 @@ pub enum TenantRequest {
     },
     /// Records what its pods request on shared nodes.
     HostRequests(HostRequests),
+    /// Changes the holders or the cut-off time of the credentials that it issues.
+    Credentials(Box<CredentialsChange>),
 }
 
 impl TenantRequest {
     /// Returns the request as it takes effect in a region that has received it at `now`.
     ///
     /// A sleep and a wake begin then. They may have waited for hours, and an earlier time would end a sleep at once, or
-    /// hide the activity in between.
+    /// hide the activity in between. A cut-off also covers the credentials that the region has issued meanwhile.
     pub fn arrived_at(mut self, now: Timestamp) -> Self {
         if let Self::Sleep { time, .. } | Self::Wake(Wake { time, .. }) = &mut self {
             *time = now;
+        }
+        if let Self::Credentials(change) = &mut self
+            && let Some(cut_off) = &mut change.cut_off
+        {
+            cut_off.time = cut_off.time.max(now);
         }
         self
     }
@@ -73,8 +81,11 @@ impl TenantRequest {
     /// Returns the request as it replaces `earlier`, which still waits for the region.
     ///
     /// After one sleep, the tenant cluster already appears to be asleep, so the API does not ask for the confirmation
-    /// of the next. That one therefore keeps the confirmation of the first.
+    /// of the next. That one therefore keeps the confirmation of the first. Changes of credentials add up.
     pub(super) fn renewing(mut self, earlier: &Self) -> Self {
+        if let (Self::Credentials(change), Self::Credentials(earlier)) = (&mut self, earlier) {
+            **change = std::mem::take(&mut **change).after(earlier);
+        }
         if let Self::Sleep { confirmed_loss, .. } = &mut self
             && confirmed_loss.is_empty()
             && let Self::Sleep {

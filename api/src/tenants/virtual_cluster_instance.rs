@@ -9,6 +9,7 @@ use super::settings::Settings;
 pub use super::sleep_status::SleepStatus;
 use super::template::{AppliedTemplate, RenderInputs, TemplateRef};
 use crate::access::grantors::Grantors;
+use crate::access::holders::IssuedCredentials;
 use crate::access::{AccessEntry, MAX_CUSTOM_ROLES, ObjectAccess, Owner, RoleRule, is_role_name};
 use crate::fleet::StoreLimits;
 use crate::fleet::intent::{BackingStore, Runtime};
@@ -274,13 +275,12 @@ pub struct VciStatus {
     /// The latest restore from a snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<Box<crate::services::restore::RestoreStatus>>,
-    /// The user or team that made each share, and those that may hold its credentials.
+    /// The user or team that made each share.
     #[serde(skip_serializing_if = "is_default")]
     pub grantors: Grantors,
-    /// The holders of credentials that its region has recorded, until the management group has them.
+    /// The cut-off time of its service account tokens and client certificates, and the users who could have one.
     #[serde(skip_serializing_if = "is_default")]
-    #[schemars(skip)]
-    pub unreported_holders: Grantors,
+    pub issued_credentials: Box<IssuedCredentials>,
     /// Its owner before the first change of ownership, as `user:NAME` or `team:NAME`. Absent until then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_owner: Option<String>,

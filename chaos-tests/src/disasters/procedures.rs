@@ -115,9 +115,6 @@ impl<'a> Rehearsal<'a> {
         self.check(&promises)?;
 
         self.replace_lost_servers()?;
-        if !matches!(disaster.procedure, Procedure::Replace { .. }) {
-            self.end_suspension()?;
-        }
         self.wait_for_health()?;
         self.site.run("audit verify")?;
         self.check(&Promises::EVERYTHING)
@@ -394,13 +391,6 @@ impl<'a> Rehearsal<'a> {
         let voter = self.name(self.voter);
         let learner = self.name(self.learner);
         let line = format!("store-group update {GROUP} --voters {voter} --learner {learner}");
-        self.site.run(&line).map(drop)
-    }
-
-    /// Ends the suspension of the regional tenant cluster's tokens and host name, as `autonomy.md` describes.
-    fn end_suspension(&self) -> Result<()> {
-        let name = self.regional.name;
-        let line = format!("owner take-grants {name} --from UNKNOWN --credentials");
         self.site.run(&line).map(drop)
     }
 

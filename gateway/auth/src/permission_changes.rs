@@ -1,21 +1,24 @@
-//! Notifies long-running requests when permissions may have changed.
+//! Notifies long-running requests, and the check of tenant clusters' holders, when permissions may have changed.
 
-use hanse_api::access::{ObjectAccess, changes_roles};
+use hanse_api::access::{ObjectAccess, User, changes_roles};
 use hanse_api::kinds::{
     self, ACCESS_KEYS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, IDENTITIES, KindName, LOGIN_SESSIONS, PROJECT_SECRETS,
-    PROJECTS, SHARED_SECRETS, SIGN_OUTS, TEAMS, USERS,
+    PROJECTS, SHARED_SECRETS, SIGN_OUTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
 };
+use hanse_api::name::project_namespace;
 use hanse_base::backoff::Backoff;
 use hanse_base::clock::SharedClock;
 use hanse_base::rng::SharedRng;
 use hanse_base::shutdown::Phase;
 use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_state::objects::{ObjectEvent, Objects, StoredObject};
+use parking_lot::Mutex;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// Signals every change that may affect permissions: to a key, user, team or role, to a project's members, or to a
 /// tenant cluster's access settings.
@@ -29,6 +32,47 @@ impl PermissionChanges {
             // The sender is dropped only at shutdown, so no more changes will be signalled.
             std::future::pending::<()>().await;
         }
+    }
+}
+
+/// A set of tenant clusters.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tenants {
+    All,
+    /// Those in a namespace.
+    Within(String),
+    One {
+        namespace: String,
+        name: String,
+    },
+}
+
+/// Maximum number of entries in [`AffectedTenants`]. Beyond it, all tenant clusters count as affected.
+const MAX_AFFECTED: usize = 4096;
+
+/// Queue of the tenant clusters to which a user may have lost access.
+#[derive(Debug, Default)]
+pub struct AffectedTenants {
+    queued: Mutex<BTreeSet<Tenants>>,
+    added: Notify,
+}
+
+impl AffectedTenants {
+    pub(crate) fn add(&self, tenants: Tenants) {
+        let mut queued = self.queued.lock();
+        if queued.len() < MAX_AFFECTED {
+            queued.insert(tenants);
+        } else {
+            *queued = BTreeSet::from([Tenants::All]);
+        }
+        drop(queued);
+        self.added.notify_one();
+    }
+
+    /// Waits for an addition, and empties the queue.
+    pub(crate) async fn take(&self) -> BTreeSet<Tenants> {
+        self.added.notified().await;
+        std::mem::take(&mut *self.queued.lock())
     }
 }
 
@@ -50,6 +94,10 @@ impl Generation {
         let all_active = self.active_watches.load(Ordering::SeqCst) == CACHED_KINDS.len() as u64;
         all_active.then(|| self.changes.load(Ordering::SeqCst))
     }
+
+    pub(crate) fn advance(&self) {
+        self.changes.fetch_add(1, Ordering::SeqCst);
+    }
 }
 
 /// Spawns the background watches.
@@ -58,10 +106,11 @@ pub fn watch_permissions(
     clock: &SharedClock,
     rng: &SharedRng,
     supervisor: &Supervisor,
-) -> (PermissionChanges, Generation) {
+) -> (PermissionChanges, Generation, Arc<AffectedTenants>) {
     let sender = Arc::new(watch::Sender::new(0));
     let generation = Generation::default();
     let changes = PermissionChanges(sender.subscribe());
+    let affected = Arc::new(AffectedTenants::default());
 
     for &kind in kinds::ALL {
         let is_cached = CACHED_KINDS.contains(&kind);
@@ -73,6 +122,7 @@ pub fn watch_permissions(
             kind,
             sender: Arc::clone(&sender),
             generation: is_cached.then(|| generation.clone()),
+            affected: Arc::clone(&affected),
         };
         let task = watcher.run(objects.clone(), clock.clone(), rng.clone());
         let shutdown = supervisor.shutdown_token().phase(Phase::Drain);
@@ -85,13 +135,14 @@ pub fn watch_permissions(
             Ok(())
         });
     }
-    (changes, generation)
+    (changes, generation, affected)
 }
 
 struct KindWatcher {
     kind: KindName,
     sender: Arc<watch::Sender<u64>>,
     generation: Option<Generation>,
+    affected: Arc<AffectedTenants>,
 }
 
 impl KindWatcher {
@@ -102,6 +153,7 @@ impl KindWatcher {
                 Ok(mut changes) => {
                     // Changes between two watches were missed, so every subscriber must check again.
                     self.bump();
+                    self.affected.add(Tenants::All);
                     if let Some(generation) = &self.generation {
                         generation.active_watches.fetch_add(1, Ordering::SeqCst);
                     }
@@ -109,11 +161,12 @@ impl KindWatcher {
 
                     while let Some(Ok(event)) = changes.next().await {
                         match event {
-                            ObjectEvent::Put { new, old } if self.affects_permissions(&new, old.as_ref()) => {
-                                self.bump()
+                            ObjectEvent::Put { new, old } => self.on_put(&new, old.as_ref()),
+                            ObjectEvent::Deleted { old, .. } => {
+                                self.bump();
+                                self.queue_tenants(&old);
                             }
-                            ObjectEvent::Deleted { .. } => self.bump(),
-                            ObjectEvent::Put { .. } | ObjectEvent::Progress { .. } => {}
+                            ObjectEvent::Progress { .. } => {}
                             ObjectEvent::Expired { .. } => break,
                         }
                     }
@@ -131,9 +184,40 @@ impl KindWatcher {
         }
     }
 
+    fn on_put(&self, new: &StoredObject, old: Option<&StoredObject>) {
+        let affects_permissions = self.affects_permissions(new, old);
+        if affects_permissions {
+            self.bump();
+        }
+
+        let affects_holders = match self.kind {
+            USERS => old.is_some_and(|old| changes_rights(old, new)),
+            // Its holders may have lost access while it was deleted.
+            VIRTUAL_CLUSTER_INSTANCES => affects_permissions || old.is_none(),
+            _ => affects_permissions,
+        };
+        if affects_holders {
+            self.queue_tenants(new);
+        }
+    }
+
+    /// Queues the tenant clusters whose users depend on `object`. The caches must already reflect its change.
+    fn queue_tenants(&self, object: &StoredObject) {
+        let tenants = match self.kind {
+            USERS | TEAMS | CLUSTER_ROLE_TEMPLATES => Tenants::All,
+            PROJECTS => Tenants::Within(project_namespace(&object.name)),
+            VIRTUAL_CLUSTER_INSTANCES => Tenants::One {
+                namespace: object.namespace.clone(),
+                name: object.name.clone(),
+            },
+            _ => return,
+        };
+        self.affected.add(tenants);
+    }
+
     fn bump(&self) {
         if let Some(generation) = &self.generation {
-            generation.changes.fetch_add(1, Ordering::SeqCst);
+            generation.advance();
         }
         self.sender.send_modify(|n| *n += 1);
     }
@@ -146,10 +230,16 @@ impl KindWatcher {
         let changes: fn(&Value, &Value) -> bool = match self.kind {
             // More than the access rules of these decides about permissions.
             USERS | TEAMS | PROJECT_SECRETS | SHARED_SECRETS => return true,
+            VIRTUAL_CLUSTER_INSTANCES => |old, new| {
+                old["status"]["issuedCredentials"] != new["status"]["issuedCredentials"]
+                    || ObjectAccess::from_object(old) != ObjectAccess::from_object(new)
+            },
+            PROJECTS => |old, new| {
+                old["spec"]["onLostAccess"] != new["spec"]["onLostAccess"] || changes_roles(&old["spec"], &new["spec"])
+            },
             kind if kind.traits.access.has_rules() => {
                 |old, new| ObjectAccess::from_object(old) != ObjectAccess::from_object(new)
             }
-            PROJECTS => |old, new| changes_roles(&old["spec"], &new["spec"]),
             _ => return true,
         };
         let parse = |stored: &StoredObject| hanse_api::json::from_slice::<Value>(&stored.value);
@@ -159,5 +249,14 @@ impl KindWatcher {
             (Some(Ok(old)), Ok(new)) => changes(&old, &new),
             (Some(_), _) => true,
         }
+    }
+}
+
+/// Returns true if an update of a user may take rights away.
+fn changes_rights(old: &StoredObject, new: &StoredObject) -> bool {
+    let decode = |stored: &StoredObject| hanse_api::json::from_slice::<User>(&stored.value);
+    match (decode(old), decode(new)) {
+        (Ok(old), Ok(new)) => old.spec != new.spec || old.is_enabled() != new.is_enabled(),
+        _ => true,
     }
 }

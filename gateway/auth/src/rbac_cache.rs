@@ -225,6 +225,11 @@ impl RbacCache {
         Some((self.objects.store().revision(), generation))
     }
 
+    /// Makes the next lookup read the replica. The cache otherwise learns of a change a moment after the replica.
+    pub(crate) fn invalidate(&self) {
+        self.generation.advance();
+    }
+
     /// Returns the roles cached under `key`, or awaits `load` if the store has changed since they were cached.
     pub async fn roles(&self, key: Vec<u8>, load: impl Future<Output = Roles>) -> Arc<Roles> {
         let version = self.version();

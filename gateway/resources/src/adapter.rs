@@ -106,7 +106,7 @@ fn rejection(kind: &KindName, object: &Value, cause: Cause) -> Box<Status> {
 
 /// Returns the error for a write to `/status` that changes a record on which access decisions depend.
 fn changed_record(old: &Value, new: &Value) -> Option<Cause> {
-    let mut records = ["firstOwner", "grantors", "unreportedHolders"].into_iter();
+    let mut records = ["firstOwner", "grantors", "issuedCredentials"].into_iter();
     let field = records.find(|field| old["status"][field] != new["status"][field])?;
     Some(Cause::forbidden(
         format!("status.{field}"),

@@ -263,6 +263,14 @@ impl<'a> AuthzContext<'a> {
         self.authorizer.authorize(self.principal, &["use"], target).await
     }
 
+    /// Records the caller as a holder of the credentials of the tenant cluster `name`, except in a dry run.
+    pub(crate) async fn record_contributor(&self, namespace: &str, name: &str) -> ApiResult<()> {
+        if self.backend.objects.is_dry_run() {
+            return Ok(());
+        }
+        Box::pin(self.authorizer.record_contributor(namespace, name, self.principal)).await
+    }
+
     /// Returns the caller's roles for this version of an object in `project`.
     pub(crate) async fn roles_for(&self, project: &str, object: &Value) -> Roles {
         let mut roles = RoleCache::new(self.authorizer, self.principal);

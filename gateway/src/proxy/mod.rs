@@ -8,13 +8,13 @@ mod audit;
 mod exchange;
 mod headers;
 mod impersonation;
+mod issuing;
 mod redirect;
 mod retry;
 pub(crate) mod service_account;
 mod space;
 mod stream;
 mod switch;
-mod token_grants;
 pub(crate) mod unprefixed;
 mod upgrade;
 mod wake;
@@ -273,11 +273,15 @@ fn nodes_warning(admitted: &AdmittedRequest, headers: &HeaderMap) -> Option<Head
     HeaderValue::from_str(&format!("299 - \"{text}\"")).ok()
 }
 
-/// Forwards an admitted request. A response that may contain tokens is held back until their grantor is recorded.
+/// Forwards an admitted request. A new token is returned only if a cut-off can still end it.
 async fn dispatch(state: Arc<GatewayState>, admitted: AdmittedRequest, request: Request<Body>) -> ApiResult<Response> {
-    let token_request = token_grants::TokenRequest::of(&state, &admitted);
+    let token_request = issuing::TokenRequest::of(&admitted);
+    if let Some(token_request) = &token_request {
+        token_request.wait_for_cut_off(&state).boxed().await?;
+    }
+
     let warning = nodes_warning(&admitted, request.headers());
-    let mut response = send_audited(state, admitted, request).await?;
+    let mut response = send_audited(Arc::clone(&state), admitted, request).await?;
 
     if let Some(warning) = warning
         && response.status().is_success()
@@ -285,7 +289,10 @@ async fn dispatch(state: Arc<GatewayState>, admitted: AdmittedRequest, request: 
         response.headers_mut().append(WARNING, warning);
     }
     if let Some(token_request) = token_request {
-        response = token_request.record(response).boxed().await?;
+        token_request
+            .check(&state, response.status(), response.headers())
+            .boxed()
+            .await?;
     }
     Ok(response)
 }
@@ -321,6 +328,8 @@ async fn send_audited(
 }
 
 async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: Request<Body>) -> ApiResult<Response> {
+    issuing::record_caller(&state, &admitted).await?;
+
     let audit = admitted.audit;
     let info = admitted.info;
     let protocol = admitted.protocol;

@@ -91,11 +91,11 @@ async fn serve(
         .acquire_seat(&state.proxy_flow, &account.name, 1, in_flight)
         .await?;
 
-    state
-        .context
-        .authorizer
+    let authorizer = &state.context.authorizer;
+    authorizer
         .authorize_tenant_token(&project, &name, &caller.token)
         .await?;
+    authorizer.check_token_age(&project, &name, &caller.token).await?;
     let info = parse_request(&rest, &request)?;
 
     let headers = request.headers();

@@ -190,7 +190,7 @@ async fn only_the_chosen_agent_gets_the_job_with_the_current_permissions_of_the_
 }
 
 #[tokio::test]
-async fn host_name_closes_when_the_author_of_a_deployed_app_leaves() {
+async fn credentials_end_when_the_author_of_a_deployed_app_leaves() {
     let (fixture, gateway) = Fixture::with_gateway().await;
     set_up(&fixture, "admin").await;
     fixture
@@ -209,9 +209,16 @@ async fn host_name_closes_when_the_author_of_a_deployed_app_leaves() {
     let job = gateway.app_call(CLUSTER, AppCall { task, result: None }).await;
     assert!(job.unwrap().is_some());
     fixture.remove(&APP_INSTANCES, "p-default", "a").await;
-    assert!(gateway.authorizer().allows_passthrough("default", "demo").await);
     set_members(&fixture, &[]).await;
-    assert!(!gateway.authorizer().allows_passthrough("default", "demo").await);
+    let is_cut_off = async || {
+        gateway
+            .authorizer()
+            .cut_off_time("default", "demo")
+            .await
+            .unwrap()
+            .is_some()
+    };
+    hanse_testkit::eventually("the cut-off", is_cut_off).await.unwrap();
 }
 
 #[tokio::test]

@@ -189,6 +189,7 @@ pub struct Fixture {
     pub objects: Objects,
     pub hub: Arc<LoopbackHub>,
     pub agent: Arc<TestAgent>,
+    pub authorizer: Arc<hanse_gateway::Authorizer>,
     pub supervisor: Supervisor,
 }
 
@@ -297,6 +298,7 @@ impl Fixture {
         let step_ctx = controllers::acquire_fleet_lease(&deps).await;
         let gateway = Gateway::new(deps);
         controllers::start(&gateway, step_ctx, &supervisor);
+        let authorizer = gateway.authorizer();
         let addr = listener.local_addr().unwrap();
         supervisor.spawn(TaskKind::Listener, "gateway", async move {
             Ok(gateway.serve(listener, tls).await?)
@@ -307,6 +309,7 @@ impl Fixture {
             objects,
             hub,
             agent,
+            authorizer,
             supervisor,
         };
         fixture.seed().await;

@@ -565,8 +565,8 @@ async fn machine_of_a_previous_owner_is_suspended_until_it_is_taken_over() {
         .await;
     let request = json!({ "spec": { "nodeName": "desk" } });
     bob.post(&format!("{train}/nodetoken"), &request).await.ok();
-    let holders = hanse_api::access::grantors::Grantors::of(&admin.get(&train).await.ok());
-    assert_eq!(holders.of_credentials()[0].name(), "bob");
+    let credentials = admin.get(&train).await.ok()["status"]["issuedCredentials"].take();
+    assert!(credentials["holders"].to_string().contains("bob"));
     let is_accepted = async || {
         let claim = serde_json::from_value(admin.get(&desk).await.ok()).unwrap();
         gateway.authorizer().authorize_machine(&claim).await.is_ok()
@@ -589,8 +589,8 @@ async fn machine_of_a_previous_owner_is_suspended_until_it_is_taken_over() {
     eventually("the suspension", async || !is_accepted().await)
         .await
         .unwrap();
-    take_over(&bob, &desk, "Grants").await.fails(403);
-    take_over(&pat, &desk, "Grants").await.ok();
+    take_over(&bob, &desk).await.fails(403);
+    take_over(&pat, &desk).await.ok();
     assert!(is_accepted().await);
 }
 

@@ -5,6 +5,7 @@
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
+use hanse_api::access::holders::CredentialsChange;
 use hanse_api::event::Notice;
 use hanse_api::fleet::{Delegation, StoreGroup, TenantStore};
 use hanse_api::kinds::{REGIONAL_REGISTRIES, VIRTUAL_CLUSTER_INSTANCES};
@@ -186,8 +187,8 @@ impl Reconciler for Delegations {
         if is_void {
             // The region may have moved it to another host unobserved.
             store.spec.epochs.advance_after_loss(ctx.clock.wall());
-            let message = "its region was written off or restored, so its service account tokens and its host name are \
-                suspended; create new tokens, and check its node providers for machines without a claim";
+            let message = "its region was written off or restored, so its service account tokens and client \
+                certificates are revoked; create new ones, and check its node providers for machines without a claim";
             notices.push(Notice::warning("RegionalStateLost", message));
         }
         let mut ops = vec![
@@ -206,7 +207,10 @@ impl Reconciler for Delegations {
 
             if is_void {
                 tenant.status.requests.settle();
-                tenant.status.grantors.suspend_credentials(ctx.clock.wall());
+
+                // The region may have recorded holders, and missed cut-offs.
+                let cut_off = CredentialsChange::cut_off(ctx.clock.wall(), "its region was written off or restored");
+                tenant.status.issued_credentials.apply(&cut_off);
 
                 // The region may have seen it in use until now, so its limits on inactivity start again.
                 let activity = TenantRequest::Activity {

@@ -4,7 +4,6 @@
 //! request from that copy, and a partition can delay it for any time after that. So the region inspects its loss again.
 //! For a move, its `failover` controller does that.
 
-use hanse_api::access::grantors::Grantors;
 use hanse_api::event::Notice;
 use hanse_api::fleet::{TenantStore, TenantStoreSpec};
 use hanse_api::services::restore::RestorePhase;
@@ -96,7 +95,7 @@ fn status(region: VciStatus, management: VciStatus) -> VciStatus {
         placement: region.placement,
         store_usage: region.store_usage,
         restore: region.restore,
-        unreported_holders: region.unreported_holders,
+        issued_credentials: region.issued_credentials,
         encryption: region.encryption,
         sleep: region.sleep,
 
@@ -164,22 +163,10 @@ pub(super) async fn exchange(
     }
 
     let mut region = answers.next;
-    report_holders(&mut region.status);
-
     let mut management = region.clone();
-    management.status.unreported_holders = Grantors::default();
     order_like(&mut management.status.conditions, &copy.status.conditions);
     order_like(&mut region.status.conditions, &own.status.conditions);
     Ok((Versions { region, management }, answers.rejections))
-}
-
-/// Adds the holders of credentials that the region has recorded, or forgets them if the management group has them all.
-fn report_holders(status: &mut VciStatus) {
-    let known = status.grantors.clone();
-    status.grantors.add_holders(&status.unreported_holders);
-    if status.grantors == known {
-        status.unreported_holders = Grantors::default();
-    }
 }
 
 /// Sorts `conditions` as they are `stored`, so that their order alone causes no write.

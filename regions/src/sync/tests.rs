@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hanse_api::access::grantors::{Grantors, Tokens, UNKNOWN};
+use hanse_api::access::holders::{CredentialsChange, Holder};
 use hanse_api::kinds::{self, KindName, NODE_CLAIMS, PROVIDER_RECORDS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::nodes::NodeProvider;
 use hanse_api::services::restore::{RestorePhase, RestoreStatus};
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::cut_off;
 use hanse_api::tenants::home;
 use hanse_api::tenants::loss::Loss;
 use hanse_api::tenants::request::TenantRequest;
@@ -167,15 +168,8 @@ async fn registry_that_was_written_off_is_replaced_by_the_copies() {
     until(&region, &NODE_CLAIMS, &["old"]).await;
     until(&region, &PROVIDER_RECORDS, &["p.state.old"]).await;
     assert!(get(&region, &TENANT_STORES, "a").await.0["spec"]["epoch"].as_u64() > Some(0));
-    let grantors = Grantors::of(&get(&management, &VIRTUAL_CLUSTER_INSTANCES, "a").await.0);
-    let issued_at = |time| Tokens::Requested {
-        account: "a/b".into(),
-        issued: (time, time),
-    };
-    for tokens in [issued_at(1), Tokens::InSecrets("a".into())] {
-        assert_eq!(grantors.of_tokens(&tokens)[0].name(), UNKNOWN);
-    }
-    assert!(grantors.of_tokens(&issued_at(i64::MAX)).is_empty());
+    let tenant = get(&management, &VIRTUAL_CLUSTER_INSTANCES, "a").await.0;
+    assert!(tenant["status"]["issuedCredentials"]["notBefore"].is_string());
 }
 
 #[tokio::test]
@@ -471,24 +465,23 @@ async fn tenant_is_autonomous_from_its_arrival_in_the_region_until_its_recall() 
 }
 
 #[tokio::test]
-async fn holder_from_the_region_is_reported_until_the_management_group_has_it() {
-    let (mut own, copy) = handed_over();
-    own.status
-        .grantors
-        .add_tokens(&Tokens::Certificates, &Default::default());
-    let holders = own.status.grantors.clone();
-    own.status.unreported_holders = holders.clone();
+async fn late_cut_off_covers_what_the_region_has_issued_and_keeps_the_holders_of_both_sides() {
+    let holder = |user: &str| {
+        let mut holder = Holder::default();
+        holder.subject.user = user.to_owned();
+        holder
+    };
+    let (mut own, mut copy) = handed_over();
+    cut_off::add_holders(&mut own, Some(2), &[holder("ann")]).unwrap();
+    cut_off::submit(&mut copy, None, CredentialsChange::cut_off(Default::default(), "test"));
+    cut_off::add_holders(&mut copy, None, &[holder("bob")]).unwrap();
+    assert!(cut_off::is_pending(&copy, Some(&own)));
 
-    // The first write to the management group is lost.
-    own = exchange(&own, &copy).await.region;
     let next = exchange(&own, &copy).await;
-    assert_eq!(next.management.status.grantors, holders);
-
-    own = exchange(&next.region, &next.management).await.region;
-    assert_eq!(own.status.grantors, holders);
-
-    // Someone takes the credentials over.
-    assert_eq!(exchange(&own, &copy).await.region.status.grantors, Grantors::default());
+    assert!(!cut_off::is_pending(&copy, Some(&next.region)) && !cut_off::is_pending(&next.management, None));
+    let credentials = &next.management.status.issued_credentials;
+    assert!(credentials.not_before > Some(START));
+    assert_eq!(credentials.holders, [holder("ann"), holder("bob")]);
 }
 
 #[test]

@@ -91,6 +91,7 @@ pub fn record(
         default_simulated_nodes: status.default_simulated_nodes,
         helm: status.helm.clone(),
         grantors: status.grantors.clone(),
+        issued_credentials: status.issued_credentials.clone(),
         first_owner: status.first_owner.clone(),
         requested_key_rotation: status.requested_key_rotation,
         encryption: status.encryption.clone(),

@@ -116,6 +116,7 @@ pub(super) async fn settled_tenants() -> Result<()> {
         let running = hosts.remove(text(tenant, "/metadata/uid")).unwrap_or_default();
         check_settled(tenant, &running).with_context(|| describe(tenant))?;
         check_rotated(tenant).with_context(|| describe(tenant))?;
+        check_cut_off(tenant).with_context(|| describe(tenant))?;
     }
     ensure!(
         hosts.is_empty(),
@@ -152,6 +153,17 @@ fn check_settled(tenant: &Value, running: &[(&str, bool)]) -> Result<()> {
         "Sleeping" => ensure!(running.is_empty(), "{running:?} run it"),
         _ => bail!("it is neither ready nor asleep"),
     }
+    Ok(())
+}
+
+/// Fails if the cut-off time of its credentials is earlier than one that a revocation has acknowledged.
+fn check_cut_off(tenant: &Value) -> Result<()> {
+    let stored = text(tenant, "/status/issuedCredentials/notBefore");
+    let acknowledged = fleet(|fleet| fleet.tenant(text(tenant, "/metadata/uid")).cut_off.clone());
+    ensure!(
+        stored >= acknowledged.as_str(),
+        "its cut-off time moved from {acknowledged} back to {stored:?}"
+    );
     Ok(())
 }
 

@@ -14,7 +14,7 @@ use crate::cluster::Fault;
 use crate::world::{HOSTS, machine, random_millis, step_start};
 use anyhow::{Context as _, Result, ensure};
 use futures::future::{LocalBoxFuture, join_all, try_join_all};
-use hanse_api::commands::{Command as _, RotateEncryptionKey};
+use hanse_api::commands::{Command as _, RevokeCredentials, RotateEncryptionKey};
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::sleep::annotations::{FORCE, LAST_ACTIVITY};
 use hanse_fakes::LinkState;
@@ -165,6 +165,7 @@ pub(super) const OPERATIONS: &[Action] = &actions! {
     take_claim_name: 1,
     rename_pool: 1,
     rotate_key: 2,
+    revoke_credentials: 1,
 };
 
 /// The faults. Each lasts until [`HEAL`]. Most mixed seeds have the first three.
@@ -358,6 +359,18 @@ async fn force_update(step: Step) -> Result<()> {
 async fn rename_pool(step: Step) -> Result<()> {
     let template = definition(step.choose(&["other", POOL]), 3);
     patch_tenant(step, json!({ "spec": { "template": template } })).await
+}
+
+async fn revoke_credentials(step: Step) -> Result<()> {
+    let path = format!("{}/{}", instance(step.tenant), RevokeCredentials::NAME);
+    let revoked = step.customer().post(&path, &json!({})).await.ok()?;
+
+    let time = text(&revoked, "/status/issuedCredentials/notBefore");
+    fleet(|fleet| {
+        let tenant = fleet.tenant(text(&revoked, "/metadata/uid"));
+        tenant.cut_off = time.max(tenant.cut_off.as_str()).to_owned();
+    });
+    Ok(())
 }
 
 async fn rotate_key(step: Step) -> Result<()> {

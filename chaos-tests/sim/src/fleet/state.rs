@@ -179,6 +179,8 @@ pub(super) struct Tenant {
     pub(super) last_node: Option<String>,
     /// The acknowledged write with the highest revision.
     pub(super) last_write: AcknowledgedWrite,
+    /// The latest cut-off time that a revocation has acknowledged, in RFC 3339, which sorts as text.
+    pub(super) cut_off: String,
     /// True once a request may have deleted it, after which its pods may not count against quotas.
     pub(super) may_be_deleted: bool,
     /// True once a request may have replaced its objects with older ones.

@@ -36,7 +36,7 @@ pub(super) async fn write_off(app: &App, name: &str, confirm: ConfirmArgs) -> Re
 async fn losses(management: &ManagementClient, region: &str) -> Result<Vec<String>> {
     let mut losses = vec![
         "the record of machines that it has created since; look for them at their providers".to_owned(),
-        "the record of who holds credentials, so its tenant clusters' tokens and host names are suspended".to_owned(),
+        "the service account tokens and client certificates of its tenant clusters, which are revoked".to_owned(),
     ];
     let mut groups = management.api::<StoreGroup>().list().await?;
     groups.retain(|group| group.spec.region == region && group.status.cut_off_since.is_some());

@@ -13,7 +13,6 @@ use crate::tenant::{self, Instance};
 use clap::Args;
 use hanse_api::fleet::Cluster;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::host_name::HOST_NAME_OPEN;
 use hanse_local::error::{Error, ErrorClass, Result};
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
@@ -109,12 +108,7 @@ async fn direct_kubeconfig(
     name: &str,
 ) -> Result<String> {
     let path = management.api::<VirtualClusterInstance>().project(project).path(name);
-    let tenant: VirtualClusterInstance = management.fetch(&format!("{path}?extended=true")).await?;
-    let conditions = &tenant.status.conditions;
-    if let Some(closed) = conditions.iter().find(|found| found.kind == HOST_NAME_OPEN) {
-        return Err(Error::failed(closed.message.clone()));
-    }
-
+    let tenant: VirtualClusterInstance = management.fetch(&path).await?;
     let url = &tenant.status.direct_url;
     if url.is_empty() {
         return Err(

@@ -310,7 +310,13 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     } else if tenant::phase(vci) != "Ready" && tenant::phase(vci) != "Sleeping" {
         line("Waiting for", &tenant::waiting_for(vci));
     }
-    for (label, value) in [super::sleep::describe(vci, now), super::deletion::describe(vci)].concat() {
+    for (label, value) in [
+        super::sleep::describe(vci, now),
+        super::deletion::describe(vci),
+        super::revoke_credentials::describe(vci),
+    ]
+    .concat()
+    {
         line(label, &value);
     }
 

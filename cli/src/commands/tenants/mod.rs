@@ -13,6 +13,7 @@ pub(crate) mod maintenance;
 pub(crate) mod migrate;
 pub(crate) mod move_tenant;
 pub(crate) mod owner;
+mod revoke_credentials;
 mod selection;
 mod share;
 pub(crate) mod sleep;

@@ -7,7 +7,7 @@ use crate::flags::ProjectArgs;
 use crate::tenant;
 use clap::{Args, Subcommand};
 use hanse_api::access::{AccessEntry, OWNERSHIP_OFFER, Owner};
-use hanse_api::commands::{GrantScope, TakeOverGrants};
+use hanse_api::commands::TakeOverGrants;
 use hanse_api::kinds::{
     APP_INSTANCES, NODE_CLAIMS, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SPACE_INSTANCES,
     VIRTUAL_CLUSTER_INSTANCES, WEBHOOKS,
@@ -55,12 +55,6 @@ pub(crate) struct TakeGrantsArgs {
     /// User or team that made the grants
     #[arg(long, value_name = "NAME")]
     from: String,
-    /// Instead, accept the service account tokens of which they may have copies
-    #[arg(long, conflicts_with = "credentials")]
-    tokens: bool,
-    /// Instead, accept the tokens and the client certificates of which they may have copies
-    #[arg(long)]
-    credentials: bool,
 }
 
 /// Selects an object in a project.
@@ -139,15 +133,8 @@ async fn take_grants(app: &App, management: &ManagementClient, args: &TakeGrants
         )));
     };
 
-    let scope = if args.credentials {
-        GrantScope::Credentials
-    } else if args.tokens {
-        GrantScope::Tokens
-    } else {
-        GrantScope::Grants
-    };
     let grantor = args.from.clone();
-    api.command(&object, TakeOverGrants { grantor, scope }).await?;
+    api.command(&object, TakeOverGrants { grantor }).await?;
 
     app.output
         .line(&format!("took over the grants of {} on {}", args.from, args.name))

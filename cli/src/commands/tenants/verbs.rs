@@ -1,6 +1,9 @@
 //! `hanse tenant`: the commands for tenant clusters. The everyday ones also work without the noun.
 
-use super::{connect, create, delete, list, logs, move_tenant, share, sleep, unblock, undelete, update, upgrade};
+use super::{
+    connect, create, delete, list, logs, move_tenant, revoke_credentials, share, sleep, unblock, undelete, update,
+    upgrade,
+};
 use crate::app::App;
 use crate::commands::access::token;
 use crate::commands::block_on;
@@ -17,6 +20,11 @@ pub(crate) enum TenantCommand {
     Versions(upgrade::VersionsArgs),
     /// Delete an admission policy or a webhook configuration that keeps a tenant cluster from starting
     Unblock(unblock::UnblockArgs),
+    /// Revoke all service account tokens and client certificates that a tenant cluster has issued
+    ///
+    /// The gateway rejects them from now on, and never again accepts the tokens that are stored in Secrets. Pods,
+    /// nodes, logins and access keys are not affected.
+    RevokeCredentials(revoke_credentials::RevokeArgs),
 }
 
 /// The subcommands of `tenant` that are also top-level commands.
@@ -71,6 +79,7 @@ pub(crate) fn run(app: &App, command: TenantCommand) -> Result<()> {
         TenantCommand::Everyday(verb) => verb,
         TenantCommand::Versions(args) => return block_on(upgrade::versions(app, &args)),
         TenantCommand::Unblock(args) => return block_on(unblock::run(app, &args)),
+        TenantCommand::RevokeCredentials(args) => return block_on(revoke_credentials::run(app, &args)),
     };
     match verb {
         TenantVerb::Create(args) => block_on(create::create(app, *args)),

@@ -261,7 +261,7 @@ fn check_grantors(installation: &Installation, context: &str) -> Result<()> {
         user.kubectl("get secret ci --template={{.data.token|base64decode}}")
             .run()
     })?;
-    let tokens = [stored, user.kubectl("create token ci").run()?];
+    let token = user.kubectl("create token ci").run()?;
     let call = |token: &str| {
         let key = token.trim().to_owned();
         TestUser {
@@ -272,19 +272,24 @@ fn check_grantors(installation: &Installation, context: &str) -> Result<()> {
         .kubectl("get --raw /apis")
         .run()
     };
+    // Users have lost access in the earlier steps, and the token of a Secret does not show that it is newer.
+    ensure_fails(call(&stored), "without a date")?;
+
     lead.hanse("member add --user dan --role admin")?;
     lead.hanse("owner take inner -p grants")?;
-    for token in &tokens {
-        call(token)?;
-    }
+    call(&token)?;
     lead.hanse("member remove --user dan")?;
-    for token in &tokens {
-        ensure_fails(call(token), "this token is suspended")?;
-    }
-    eventually("a new token", || {
-        call(&installation.kubectl(context, "create token ci")?)
-    })
-    .map(|_| ())
+    ensure_fails(call(&token), "revoked")?;
+    eventually("the cut-off", || {
+        anyhow::ensure!(lead.hanse("get inner -p grants")?.contains("dan lost access"));
+        Ok(())
+    })?;
+
+    // The gateway holds the request until the cut-off time has passed.
+    let new_token = installation.kubectl(context, "create token ci --duration 87600h")?;
+    call(&new_token)?;
+    lead.hanse("tenant revoke-credentials inner -p grants --yes")?;
+    ensure_fails(call(&new_token), "revoked").map(drop)
 }
 
 fn cluster_access(role: &str) -> Value {

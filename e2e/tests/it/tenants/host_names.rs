@@ -64,10 +64,6 @@ fn client_certificate_works_at_the_host_name_only_while_it_is_allowed() -> Resul
     admin.hanse("owner take ci -p host-names")?;
     admin.hanse("wake ci")?;
     ensure_fails(owner.run(&list), "tls: access denied")?;
-    let remedy = "owner take-grants ci -p host-names --from host-names-owner --credentials";
-    ensure_fails(admin.hanse("connect ci --direct"), remedy)?;
-    admin.hanse(remedy)?;
-    owner.wait_for(&list)?;
     admin.hanse("delete ci --yes")?;
     rejected("tls: unrecognized name")?;
     admin.finish()

@@ -74,6 +74,7 @@ const EXTENSIONS: &[(KindName, &[Extension])] = &[
             "invitations",
             "limits",
             "maintenanceWindow",
+            "onLostAccess",
             "placementPolicy",
             "residency",
         ])],

@@ -28,7 +28,7 @@ const PUBLIC_FIELDS: [(KindName, &str); 11] = [
     (
         PROJECTS,
         "access allowedClusters allowedNodeProfiles allowedNodeTypes allowedTemplates defaultNodeProfile displayName \
-         limits members owner placementPolicy quotas requireTemplate residency",
+         limits members onLostAccess owner placementPolicy quotas requireTemplate residency",
     ),
     (TEAMS, "access clusterRoles displayName groups limits owner users"),
     (USERS, "access clusterRoles disabled groups limits owner suspendedBy"),

@@ -12,7 +12,6 @@ use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use hanse_api::Timestamp;
-use hanse_api::access::grantors::Tokens;
 use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
 use hanse_api::fleet::RevokedKey;
 use hanse_api::name::{check_label, check_subdomain, project_namespace};
@@ -26,11 +25,11 @@ use std::sync::Arc;
 /// Seconds for which kube-apiserver still accepts an expired token.
 const LEEWAY_SECONDS: i64 = 60;
 
-/// The claims of a service account token that show who may have a copy of it.
+/// What decides whether a credential that a tenant cluster has issued is revoked.
 #[derive(Clone, Debug)]
 pub struct TenantToken {
-    /// What identifies it among the grants of its tenant cluster.
-    pub grant: Tokens,
+    /// Time at which it was issued, on the clock of its host. The tokens in Secrets have none.
+    pub issued: Option<Timestamp>,
     /// Name of the node of the pod that it is bound to (KEP-4193). A kubelet can request only such tokens.
     pub node: Option<String>,
 }
@@ -40,7 +39,7 @@ pub struct TenantToken {
 pub struct ServiceAccountCaller {
     /// The account that the token names. It is for the audit log, and is never asserted to the API server.
     pub principal: Principal,
-    /// What shows who may have a copy of the token.
+    /// What decides whether the token is revoked.
     pub token: TenantToken,
     /// ID of the tenant's key space.
     pub tenant: String,
@@ -193,15 +192,7 @@ fn verify_token(token: &str, key: &TenantKey, now: Timestamp) -> Option<(Princip
         return None;
     }
 
-    let (namespace, name) = split_user_name(&sub)?;
-    let grant = match iat {
-        Some(time) => Tokens::Requested {
-            account: format!("{namespace}/{name}"),
-            issued: (time, time),
-        },
-        None => Tokens::InSecrets(namespace.to_owned()),
-    };
-
+    let (namespace, _) = split_user_name(&sub)?;
     let groups = vec![
         "system:serviceaccounts".to_owned(),
         format!("system:serviceaccounts:{namespace}"),
@@ -213,7 +204,8 @@ fn verify_token(token: &str, key: &TenantKey, now: Timestamp) -> Option<(Princip
         ..Principal::default()
     };
     let node = binding.node.map(|node| node.name);
-    Some((principal, TenantToken { grant, node }))
+    let issued = iat.map(|seconds| Timestamp::from_millis(seconds.saturating_mul(1000)));
+    Some((principal, TenantToken { issued, node }))
 }
 
 fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {

@@ -123,18 +123,6 @@ impl Authorizer {
         })
     }
 
-    /// Returns the grantor to record for a former owner. One that was deleted has no UID, and so never has access.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error from the store.
-    pub async fn former_owner(&self, owner: Owner) -> ApiResult<Grantor> {
-        let uid = self.uid_of(&owner).await?;
-        let Owner { user, team } = uid.as_ref().map_or_else(|| Owner::user("deleted-owner"), |_| owner);
-        let uid = uid.unwrap_or_default();
-        Ok(Grantor { user, team, uid })
-    }
-
     /// Returns the principal of a grantor, unless that user or team was deleted or is disabled.
     ///
     /// # Errors
@@ -249,7 +237,7 @@ impl Authorizer {
         )))
     }
 
-    async fn uid_of(&self, subject: &Owner) -> ApiResult<Option<String>> {
+    pub(super) async fn uid_of(&self, subject: &Owner) -> ApiResult<Option<String>> {
         let (kind, name) = subject.kind_and_name();
         if check_subdomain(name).is_err() {
             return Ok(None);

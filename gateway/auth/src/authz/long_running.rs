@@ -7,7 +7,7 @@ use super::{Authorizer, cluster_access};
 use crate::authn::{Identity, activity};
 use futures::future::{BoxFuture, FutureExt};
 use hanse_api::access::{Principal, Role, Target};
-use hanse_api::status::{ApiResult, Reason};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::authorization::EndReason;
 
 /// Owned version of [`Target`].
@@ -93,6 +93,11 @@ impl Grant {
         &self.identity
     }
 
+    /// Returns the caller or the impersonated user.
+    pub(super) const fn principal(&self) -> &Principal {
+        &self.principal
+    }
+
     /// Sets whether the response is filtered to the objects that the caller may get.
     #[must_use]
     pub fn filtered(self, filtered: bool) -> Self {
@@ -166,6 +171,19 @@ impl Authorizer {
         let mut current = self.authenticator.revalidate(identity).await?;
         current.impersonation.clone_from(&identity.impersonation);
         self.effective_principal(&current, None).await
+    }
+
+    /// Checks that the `grant` of a proxied request is still valid.
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 if not.
+    pub async fn require_unrevoked(&self, grant: &Grant) -> ApiResult<()> {
+        if self.reauthorize(&mut grant.clone(), &[]).await.is_none() {
+            return Ok(());
+        }
+        let message = "the caller has lost access while the request was in progress";
+        Err(Box::new(Status::new(Reason::Forbidden, message)))
     }
 
     /// Completes when `grant` is no longer valid, or when the replica has become too old to tell.

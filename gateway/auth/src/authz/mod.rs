@@ -6,10 +6,12 @@
 //! - `cluster_access`: access to tenant and connected clusters, and the identity that their API servers see.
 //! - `long_running`: authorizes proxied requests, and re-authorizes any request for as long as it runs.
 //! - `object_filter`: lists and watches that show only what the caller may get.
-//! - `tenant_tokens`: whether a tenant cluster's own service account tokens may reach it.
+//! - `tenant_tokens`: whether the tokens and certificates that a tenant cluster has issued may reach it.
+//! - `holders`: who could have obtained one, and the cut-off when they lose access.
 
 mod absent_users;
 mod cluster_access;
+mod holders;
 mod impersonation;
 pub mod long_running;
 mod object_filter;
@@ -27,6 +29,7 @@ use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_base::clock::SharedClock;
 use hanse_state::objects::Objects;
+use hanse_telemetry::metrics::{IntCounter, Registry, counter, register};
 use roles::roles_for;
 use std::collections::BTreeSet;
 
@@ -39,10 +42,9 @@ pub struct Authorizer {
     /// Revalidates credentials and resolves impersonated users.
     authenticator: Authenticator,
     changes: PermissionChanges,
-    /// For each service account token, the reason if it may not reach its tenant cluster.
-    tenant_tokens: LookupCache<Result<(), String>>,
-    /// Results of [`Self::allows_passthrough`].
-    passthrough: LookupCache<bool>,
+    /// By project and name of the tenant cluster.
+    validities: LookupCache<tenant_tokens::Validity>,
+    cut_offs: IntCounter,
 }
 
 impl Authorizer {
@@ -53,7 +55,12 @@ impl Authorizer {
         rbac: RbacCache,
         subject_index: SubjectIndex,
         changes: PermissionChanges,
+        metrics: &Registry,
     ) -> Self {
+        let cut_offs = counter(
+            "hanse_gateway_credential_cut_offs_total",
+            "Number of times that a loss of access has revoked the tokens and certificates of a tenant cluster.",
+        );
         Self {
             objects: backend.objects.clone(),
             clock: backend.clock.clone(),
@@ -61,8 +68,8 @@ impl Authorizer {
             subject_index,
             authenticator,
             changes,
-            tenant_tokens: LookupCache::default(),
-            passthrough: LookupCache::default(),
+            validities: LookupCache::default(),
+            cut_offs: register(metrics, cut_offs),
         }
     }
 

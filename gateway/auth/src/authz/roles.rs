@@ -186,7 +186,7 @@ async fn management_roles(authorizer: &Authorizer, principal: &Principal) -> Vec
 
 /// Returns true if the user and the team that own an object of `project` belong to that project, or if the object has
 /// never had an owner.
-pub(super) async fn owner_belongs_to_project(authorizer: &Authorizer, object: &ObjectAccess, project: &str) -> bool {
+async fn owner_belongs_to_project(authorizer: &Authorizer, object: &ObjectAccess, project: &str) -> bool {
     let Owner { user, team } = object.owner.clone();
     let owners = [Owner::user(&user), Owner::team(&team)];
     for owner in &owners {

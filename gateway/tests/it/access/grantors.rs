@@ -21,9 +21,9 @@ pub async fn set_members(fixture: &Fixture, users: &[(&str, &str)]) {
     fixture.admin().merge(PROJECT, &spec("members", members)).await.ok();
 }
 
-/// Takes over Bob's grants in `scope` on the object at `path`.
-pub async fn take_over(client: &Client, path: &str, scope: &str) -> TestResponse {
-    let request = json!({ "spec": { "grantor": "bob", "scope": scope } });
+/// Takes over Bob's grants on the object at `path`.
+pub async fn take_over(client: &Client, path: &str) -> TestResponse {
+    let request = json!({ "spec": { "grantor": "bob" } });
     client.post(&format!("{path}/takeovergrants"), &request).await
 }
 
@@ -232,6 +232,6 @@ async fn share_ends_with_its_grantor_whose_record_cannot_be_forged() {
         groups
     };
     assert!(roles().await.is_empty());
-    take_over(&admin, TENANT, "Grants").await.ok();
+    take_over(&admin, TENANT).await.ok();
     assert_eq!(roles().await, ["hanse:tenant-role:view"]);
 }

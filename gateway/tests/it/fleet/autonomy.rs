@@ -2,8 +2,12 @@
 
 use crate::fixture::{API, CLUSTER, DEMO, Fixture, TENANT, soon};
 use crate::proxy::streams::streaming_response;
+use hanse_api::Timestamp;
+use hanse_api::access::holders::CredentialsChange;
 use hanse_api::kinds::{AUDIT_EVENTS, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::cut_off;
+use hanse_auth::authn::service_account::TenantToken;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::objects::{ObjectKey, Objects, Op, Page};
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
@@ -88,6 +92,50 @@ async fn credentials_stay_valid_only_for_delegated_tenants() {
 }
 
 #[tokio::test]
+async fn region_records_holders_and_applies_a_cut_off_without_the_management_group() {
+    let (fixture, region) = start(json!({ "phase": "Ready" })).await;
+    fixture
+        .admin()
+        .wait_for_code(&format!("{DEMO}/api/v1/secrets"), 200)
+        .await;
+    let in_region = || region.api::<VirtualClusterInstance>().within("p-default");
+    let mut own = in_region().get("demo").await.unwrap();
+    assert_eq!(own.status.issued_credentials.holders[0].subject.name(), "admin");
+
+    let tenants = fixture.objects.api::<VirtualClusterInstance>().within("p-default");
+    let mut copy = tenants.get("demo").await.unwrap();
+    assert!(copy.status.issued_credentials.holders.is_empty());
+    copy.status.store.delegation = Some(Default::default());
+    cut_off::submit(
+        &mut copy,
+        None,
+        CredentialsChange::cut_off(Timestamp::default(), "test"),
+    );
+    fixture.objects.commit(vec![copy.update().unwrap()]).await.unwrap();
+
+    // Until the region has answered, even a later token may be one that it has issued in exchange for a revoked one.
+    let is_accepted = async |seconds: i64| {
+        let token = TenantToken {
+            issued: Some(Timestamp::from_millis(seconds * 1000)),
+            node: None,
+        };
+        fixture
+            .authorizer
+            .authorize_tenant_token("default", "demo", &token)
+            .await
+            .is_ok()
+    };
+    assert!(!is_accepted(200).await);
+
+    // The answer is not copied up.
+    own.status.requests = copy.status.requests.clone();
+    own.status.requests.settle();
+    own.status.issued_credentials.not_before = Some(Timestamp::from_millis(200_000));
+    region.commit(vec![own.update().unwrap()]).await.unwrap();
+    assert!(!is_accepted(199).await && is_accepted(200).await);
+}
+
+#[tokio::test]
 async fn holder_is_recorded_in_the_management_group_after_a_recall() {
     // The recall arrives after the gateway has chosen the regional registry.
     let delegation = json!({ "group": 2, "generation": 1, "recalledAt": "2026-01-01T00:00:00Z" });
@@ -100,8 +148,15 @@ async fn holder_is_recorded_in_the_management_group_after_a_recall() {
         .wait_for_code(&format!("{DEMO}/api/v1/secrets"), 200)
         .await;
     let tenants = fixture.objects.api::<VirtualClusterInstance>().within("p-default");
-    let holders = tenants.get("demo").await.unwrap().object.status.grantors;
-    assert_eq!(holders.of_credentials()[0].name(), "bob");
+    let holders = tenants
+        .get("demo")
+        .await
+        .unwrap()
+        .object
+        .status
+        .issued_credentials
+        .holders;
+    assert_eq!(holders[0].subject.name(), "bob");
 }
 
 #[tokio::test]

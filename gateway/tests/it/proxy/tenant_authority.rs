@@ -1,8 +1,7 @@
 //! Tests of what the gateway leaves to a tenant cluster: its own tokens, its impersonation rules and its redirects.
 
 use super::audit::event;
-use super::streams::streaming_response;
-use crate::access::grantors::{self, set_members, take_over};
+use crate::access::grantors::set_members;
 use crate::fixture::{API, CLUSTER, DEMO, Fixture, TENANT, plain};
 use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::rand::SystemRandom;
@@ -19,10 +18,10 @@ use hanse_tunnel::{Target, empty_body, full_body};
 use http::Response;
 use serde_json::{Value, json};
 
-const ACCOUNT: &str = "system:serviceaccount:default:ci";
+pub(super) const ACCOUNT: &str = "system:serviceaccount:default:ci";
 
 /// Starts a gateway whose tenant cluster has keys, and returns the one that signs tokens.
-async fn with_keys() -> (Fixture, KeyPair) {
+pub(super) async fn with_keys() -> (Fixture, KeyPair) {
     let mut saved = None;
     let fixture = Fixture::with(|deps| saved = Some(deps.clone())).await;
     let deps = saved.unwrap();
@@ -34,7 +33,7 @@ async fn with_keys() -> (Fixture, KeyPair) {
 }
 
 /// Returns a token that has the key ID of `named` and the signature of `signer`.
-fn token(named: &KeyPair, signer: &KeyPair, claims: &Value) -> String {
+pub(super) fn token(named: &KeyPair, signer: &KeyPair, claims: &Value) -> String {
     let public: String = named.cert.lines().filter(|line| !line.starts_with('-')).collect();
     let id = URL_SAFE_NO_PAD.encode(digest(&SHA256, &STANDARD.decode(public).unwrap()));
     let parts = [&json!({ "alg": "ES256", "kid": id }), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
@@ -95,67 +94,6 @@ async fn other_tokens_get_one_401_and_never_reach_a_cluster() {
 }
 
 #[tokio::test]
-async fn own_tokens_work_only_while_the_owner_belongs_to_the_project() {
-    let (fixture, key) = with_keys().await;
-    let client = fixture.client(Some(token(&key, &key, &json!({ "sub": ACCOUNT }))));
-    let pods = format!("{DEMO}/api/v1/pods");
-    fixture.add_viewer("bob").await;
-    let spec = json!({ "clusterRef": { "cluster": CLUSTER }, "owner": { "user": "bob" } });
-    fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
-    let _feed = streaming_response(&fixture);
-    let mut watch = client.watch(&format!("{pods}?watch=1")).await;
-    fixture.agent.respond(|_, _| plain(200, "ok"));
-    assert_eq!(client.get(&pods).await.code, 200);
-    // This replaces Bob as the only member.
-    fixture.add_viewer("admin").await;
-    assert_eq!(watch.next().await, None);
-    client.get(&pods).await.fails(403);
-}
-
-#[tokio::test]
-async fn tokens_end_with_the_user_who_obtained_them() {
-    let (fixture, key) = with_keys().await;
-    let client = |account: &str, issued: Option<i64>| {
-        let claims = json!({ "sub": format!("system:serviceaccount:{account}"), "iat": issued });
-        fixture.client(Some(token(&key, &key, &claims)))
-    };
-    fixture.agent.respond(|_, _| {
-        let response = Response::builder().header("date", "Thu, 01 Jan 1970 01:00:00 GMT");
-        response.body(full_body("{}")).unwrap()
-    });
-    set_members(&fixture, &[("bob", "admin")]).await;
-    let bob = fixture.bob();
-    let api = format!("{DEMO}/api/v1/namespaces/a");
-    let own = [
-        client("a:ci", Some(3600)),
-        client("a:next", Some(3600)),
-        client("a:any", None),
-    ];
-    bob.post(&format!("{api}/serviceaccounts/ci/token"), &json!({}))
-        .await
-        .ok();
-    own[0]
-        .post(&format!("{api}/serviceaccounts/next/token"), &json!({}))
-        .await
-        .ok();
-    bob.get(&format!("{api}/secrets")).await.ok();
-    set_members(&fixture, &[]).await;
-    for client in &own {
-        client.get(&api).await.fails(403);
-    }
-    for other in [
-        client("a:ci", Some(3601)),
-        client("a:web", Some(3600)),
-        client("b:any", None),
-    ] {
-        other.get(&api).await.ok();
-    }
-    take_over(&fixture.admin(), grantors::TENANT, "Grants").await.fails(400);
-    take_over(&fixture.admin(), grantors::TENANT, "Tokens").await.ok();
-    own[2].get(&api).await.ok();
-}
-
-#[tokio::test]
 async fn tokens_of_pods_end_with_the_user_who_added_their_machine() {
     let (fixture, key) = with_keys().await;
     set_members(&fixture, &[("bob", "admin")]).await;
@@ -169,13 +107,11 @@ async fn tokens_of_pods_end_with_the_user_who_added_their_machine() {
     let put = Op::put(ObjectKey::new(&NODE_CLAIMS, "p-default", "desk"), &claim, None).unwrap();
     fixture.objects.commit(vec![put]).await.unwrap();
     let client = |claims: Value| fixture.client(Some(token(&key, &key, &claims)));
-    let on = |node: &str| client(json!({ "sub": ACCOUNT, "iat": 1, "kubernetes.io": { "node": { "name": node } } }));
-    let in_secret = client(json!({ "sub": "system:serviceaccount:a:any" }));
+    let on = |node: &str| client(json!({ "sub": ACCOUNT, "kubernetes.io": { "node": { "name": node } } }));
     let secrets = format!("{DEMO}/api/v1/namespaces/a/secrets");
     assert_eq!(on("desk").get(&secrets).await.code, 200);
     set_members(&fixture, &[]).await;
     on("desk").get(&secrets).await.fails(403);
-    in_secret.get(&secrets).await.fails(403);
     fixture
         .put(&NODE_CLAIMS, "p-default", "other", claim["spec"].clone())
         .await;
@@ -187,53 +123,6 @@ async fn tokens_of_pods_end_with_the_user_who_added_their_machine() {
     tenant.status.nodes = Some(NodeKind::Shared);
     fixture.objects.commit(vec![tenant.update().unwrap()]).await.unwrap();
     assert_eq!(on("unclaimed").get(&secrets).await.code, 200);
-}
-
-#[tokio::test]
-async fn host_name_closes_when_a_possible_holder_of_credentials_leaves() {
-    let requests = "apis/certificates.k8s.io/v1/certificatesigningrequests";
-    for (used, closes) in [
-        ("api/v1/pods", false),
-        ("api/v1/secrets", true),
-        (requests, true),
-        ("owner", true),
-        ("objects", true),
-    ] {
-        let (fixture, gateway) = Fixture::with_gateway().await;
-        let admin = fixture.admin();
-        let authorizer = gateway.authorizer();
-        set_members(&fixture, &[("bob", "admin")]).await;
-        if used == "owner" {
-            for user in ["bob", "admin"] {
-                let change = json!({ "spec": { "owner": { "user": user } } });
-                admin.merge(grantors::TENANT, &change).await.ok();
-            }
-        } else if used == "objects" {
-            let objects = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: a\n";
-            let change = json!({ "spec": { "template": { "objects": objects } } });
-            fixture.bob().merge(grantors::TENANT, &change).await.ok();
-        } else if used == requests {
-            assert_eq!(
-                fixture.bob().merge(&format!("{DEMO}/{used}/a"), &json!({})).await.code,
-                200
-            );
-        } else {
-            assert_eq!(fixture.bob().get(&format!("{DEMO}/{used}")).await.code, 200);
-        }
-        assert!(authorizer.allows_passthrough("default", "demo").await, "{used}");
-        set_members(&fixture, &[]).await;
-        assert_eq!(
-            authorizer.allows_passthrough("default", "demo").await,
-            !closes,
-            "{used}"
-        );
-        if closes {
-            take_over(&admin, grantors::TENANT, "Tokens").await;
-            assert!(!authorizer.allows_passthrough("default", "demo").await, "{used}");
-            take_over(&admin, grantors::TENANT, "Credentials").await.ok();
-            assert!(authorizer.allows_passthrough("default", "demo").await, "{used}");
-        }
-    }
 }
 
 /// Makes Bob a viewer of a tenant cluster that allows everything, except for impersonating anything named `no`.

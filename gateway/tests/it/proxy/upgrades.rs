@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 
-const EXEC: &str = "/api/v1/namespaces/a/pods/p/exec?command=sh";
-const WEBSOCKET: [(&str, &str); 5] = [
+pub(super) const EXEC: &str = "/api/v1/namespaces/a/pods/p/exec?command=sh";
+pub(super) const WEBSOCKET: [(&str, &str); 5] = [
     ("connection", "Upgrade"),
     ("upgrade", "websocket"),
     ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
@@ -40,7 +40,7 @@ fn switching(
     receiver
 }
 
-fn granted(protocol: &'static str) -> Response<()> {
+pub(super) fn granted(protocol: &'static str) -> Response<()> {
     Response::builder()
         .status(101)
         .header("connection", "Upgrade")

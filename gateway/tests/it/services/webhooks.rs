@@ -79,8 +79,6 @@ async fn webhook_ends_with_its_grantor_until_it_is_taken_over() {
     assert!(may_send().await);
     set_members(&fixture, &[("bob", "viewer")]).await;
     assert!(!may_send().await);
-    take_over(&fixture.admin(), &format!("{OF_PROJECT}/a"), "Grants")
-        .await
-        .ok();
+    take_over(&fixture.admin(), &format!("{OF_PROJECT}/a")).await.ok();
     assert!(may_send().await);
 }

@@ -94,9 +94,9 @@ async fn registration_ends_with_its_grantor_and_the_project_cannot_keep_it() {
     ann.merge(&path, &json!({ "spec": { "owner": { "user": "ann" } } }))
         .await
         .ok();
-    take_over(&ann, &path, "Grants").await.fails(400);
+    take_over(&ann, &path).await.fails(400);
     ann.get(api).await.fails(403);
-    take_over(&fixture.admin(), &path, "Grants").await.ok();
+    take_over(&fixture.admin(), &path).await.ok();
     // The request is authorized, but no agent has found the vCluster.
     ann.get(api).await.fails(503);
 }

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use hanse_api::access::holders::CredentialsChange;
 use hanse_api::access::limits::UNDELETE_SECONDS;
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::intent::{HelmIntent, TenantIntent, TenantState};
@@ -237,11 +238,10 @@ async fn retire(
         });
         record(ctx, &object_ref.namespace, &tenant.object, &written).await?
     } else {
-        Some(orphan_record(
-            ctx,
-            &retention::stand_in(&store.object, release),
-            &written,
-        ))
+        let mut stand_in = Box::new(retention::stand_in(&store.object, release));
+        let change = CredentialsChange::cut_off(ctx.clock.wall(), "its object was lost, with its earlier revocations");
+        stand_in.status.issued_credentials.apply(&change);
+        Some(orphan_record(ctx, &stand_in, &written))
     };
     if let Some(mut record) = record {
         record.metadata.uid = ctx.rng.uuid();

@@ -4335,6 +4335,11 @@ export interface components {
                 registrationHash?: string;
                 /** @description Requested number of replicas of the control plane, while it is awake under the `pod` runtime. */
                 replicas?: number;
+                issuedCredentials?: {
+                    formerHolders?: string[];
+                    notBefore?: string;
+                    reason?: string;
+                };
                 /** @description Number of the latest request to the subresource `rotateencryptionkey`. */
                 requestedKeyRotation?: number;
                 /** @description The requests that its region has yet to answer. Until then, the status shows their expected effect. */

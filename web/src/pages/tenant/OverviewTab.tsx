@@ -24,6 +24,7 @@ import {
 } from '@/lib/tenant';
 import { formatAmount, quotaLabel } from '../projects/quotas';
 import { EncryptionCard } from './EncryptionCard';
+import { IssuedCredentialsCard } from './IssuedCredentialsCard';
 import { grantsOf } from './sharing';
 import { describeSleep, exactDuration, sleepConfig } from './sleep';
 import { LastActivity } from './SleepTab';
@@ -108,6 +109,7 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
             </Stack>
           </Card>
           <EncryptionCard tenant={tenant} />
+          <IssuedCredentialsCard tenant={tenant} />
         </Stack>
       </div>
     </>

@@ -1,6 +1,5 @@
 //! Defaulting and admission of an object's owner and access list, and the record of its grantors.
 
-use super::certificate_holders;
 use crate::admission::{AuthzContext, ServedCommand, Written};
 use crate::commands::{Apply, command};
 use async_trait::async_trait;
@@ -176,8 +175,6 @@ pub(crate) async fn record_grantors(
     };
 
     let mut grantors = Grantors::of(old);
-    certificate_holders::record_write(authz, kind, [old, &*new], &mut grantors).await?;
-
     if after.iter().all(|(grant, content)| before.get(grant) == Some(content)) {
         grantors.update(&before, &after, None);
     } else {
@@ -227,7 +224,7 @@ pub(crate) fn take_over(
     caller: &Grantor,
 ) -> ApiResult<()> {
     // An external vCluster is its grantor's, so the project cannot decide to keep it.
-    if grantors.take_over(request, caller, authz.is_admin()) {
+    if grantors.take_over(&request.grantor, caller, authz.is_admin()) {
         return Ok(());
     }
 

@@ -5,7 +5,6 @@
 pub(crate) mod access_key;
 pub(crate) mod access_review;
 pub(crate) mod audit;
-pub(crate) mod certificate_holders;
 pub(crate) mod cluster_access;
 pub(crate) mod cluster_role_template;
 pub(crate) mod credentials;

@@ -8,7 +8,7 @@ use crate::commands::{Apply, command};
 use crate::kinds::access::grants::{TAKE_OVER_GRANTS, admit_grants, prepare_owner};
 use crate::kinds::access::project::require_active_project;
 use async_trait::async_trait;
-use hanse_api::access::Principal;
+use hanse_api::access::{Principal, Target};
 use hanse_api::apps::app::{App, AppSpec};
 use hanse_api::apps::app_instance::{AppInstance, FINALIZER_APP, is_retained};
 use hanse_api::apps::validation::validate_instance;
@@ -98,7 +98,13 @@ impl TypedKind for AppInstances {
             Some(reference) => authz.backend.objects.api::<App>().get_opt(&reference.name).await?,
             None => None,
         };
-        errors::require_valid(&APP_INSTANCES, new.name(), check_parameters(new, app.as_deref()))
+        errors::require_valid(&APP_INSTANCES, new.name(), check_parameters(new, app.as_deref()))?;
+
+        // What an app installs can obtain credentials, which outlast the app.
+        if let Some(Target::Tenant { name, .. }) = target(new) {
+            authz.record_contributor(new.namespace(), name).await?;
+        }
+        Ok(())
     }
 
     async fn admit_create(backend: &Backend, new: &AppInstance) -> ApiResult<Vec<Op>> {

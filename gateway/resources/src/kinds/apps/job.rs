@@ -2,7 +2,6 @@
 
 use super::{project, read, secret_target, target};
 use crate::context::Context;
-use crate::kinds::access::certificate_holders::copy_to_tenant;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::access::{
@@ -18,7 +17,6 @@ use hanse_api::meta::Object;
 use hanse_api::name::project_namespace;
 use hanse_api::status::{Reason, Status};
 use hanse_api::tenants::space;
-use hanse_state::objects::retry_on_conflict;
 use hanse_template::{BuiltIns, TemplateError};
 use serde_json::{Value, json};
 
@@ -45,17 +43,6 @@ pub async fn build_job(context: &Context, instance: &AppInstance) -> Result<AppJ
     } else {
         Some(Box::pin(content(context, instance)).await?)
     };
-
-    if let (Target::Tenant { name, .. }, Some(_)) = (&target, &content) {
-        let recorded = retry_on_conflict(|| async {
-            match copy_to_tenant(&context.backend, &instance.status.grantors, instance.namespace(), name).await? {
-                Some(change) => context.backend.objects.commit(vec![change]).await.map(drop),
-                None => Ok(()),
-            }
-        });
-        let recorded = Box::pin(recorded).await;
-        recorded.map_err(|error| failure("DeployFailed")(error.into()))?;
-    }
 
     Ok(AppJob {
         tenant: matches!(target, Target::Tenant { .. }).then(|| status.destination_uid.clone()),

@@ -4,7 +4,6 @@ use super::claim::{NodeClaims, bind_to_tenant};
 use crate::admission::AuthzContext;
 use crate::admission::TypedKind;
 use crate::context::Context;
-use crate::kinds::access::certificate_holders::copy_to_tenant;
 use crate::kinds::access::credentials::TenantRef;
 use crate::request::SpecialRequest;
 use hanse_api::access::grantors::MACHINE;
@@ -68,6 +67,7 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
 
     let name = claim.name();
     errors::require_valid(KIND, name, NodeClaims::validate(None, &claim))?;
+    authz.record_contributor(&info.namespace, &info.name).await?;
 
     let issuer = Issuer {
         sealer: backend.sealer.clone(),
@@ -85,10 +85,6 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
         let mut ops = vec![Op::put(ObjectKey::new(KIND, &info.namespace, name), &claim, None)?];
         ops.extend(NodeClaims::admit_create(backend, &claim).await?);
         ops.extend(credential.iter().cloned());
-        let copy = copy_to_tenant(backend, &claim.status.grantors, &info.namespace, &info.name);
-        if let Some(op) = Box::pin(copy).await? {
-            ops.push(op);
-        }
 
         backend.objects.commit(ops).await.map_err(|error| match error {
             ObjectError::PreconditionFailed { index: 0, .. } => {

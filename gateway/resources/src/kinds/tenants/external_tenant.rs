@@ -36,7 +36,6 @@ pub(crate) async fn issue_token(
         check_creator(&tenant, caller)?;
         let grantors = &mut tenant.status.grantors;
         grantors.set(REGISTRATION, &context.authorizer.grantor(caller).await?);
-        grantors.check_size()?;
 
         tenant.status.registration_hash = hash;
         backend.objects.commit(vec![tenant.update()?]).await?;

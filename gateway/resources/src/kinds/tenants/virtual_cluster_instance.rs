@@ -12,18 +12,17 @@ use crate::kinds::access::project::require_active_project;
 use crate::kinds::deletion_protection::check_tenant_protection;
 use crate::kinds::fleet::placement::stores;
 use async_trait::async_trait;
-use hanse_api::Condition;
-use hanse_api::access::{Action, ObjectAccess, Owner, Principal, Target, decide};
-use hanse_api::commands::{RotateEncryptionKey, next_request};
+use hanse_api::access::holders::CredentialsChange;
+use hanse_api::access::{Action, Owner, Principal, Target, decide};
+use hanse_api::commands::{RevokeCredentials, RotateEncryptionKey, next_request};
 use hanse_api::compatibility;
 use hanse_api::kinds::{FINALIZER_TENANT, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::NodeProvider;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::config::{TenantConfig, admission as config_rules};
-use hanse_api::tenants::host_name::HOST_NAME_OPEN;
 use hanse_api::tenants::{
-    InstanceKind, VirtualClusterInstance, external, maintenance_window, virtual_cluster_instance as rules,
+    InstanceKind, VirtualClusterInstance, cut_off, external, maintenance_window, virtual_cluster_instance as rules,
 };
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
@@ -90,7 +89,11 @@ impl TypedKind for VirtualClusterInstances {
         listing: Listing::CopiedUnlessExtended,
         ..KindInfo::of::<Self::Object>(&VIRTUAL_CLUSTER_INSTANCES)
     };
-    const COMMANDS: &[&dyn ServedCommand] = &[command::<RotateEncryptionKey, Self::Object>(), TAKE_OVER_GRANTS];
+    const COMMANDS: &[&dyn ServedCommand] = &[
+        command::<RevokeCredentials, Self::Object>(),
+        command::<RotateEncryptionKey, Self::Object>(),
+        TAKE_OVER_GRANTS,
+    ];
     const COLUMNS: &[Column<Self::Object>] = &[
         column("Phase", "Lifecycle phase", phase_cell),
         column("Online", "Whether its API server is reachable", |tenant| {
@@ -157,6 +160,9 @@ impl TypedKind for VirtualClusterInstances {
         if old.is_none() {
             crate::limits::set_defaults(&authz.backend.objects, new).await?;
         }
+        if changes_content(old, new) {
+            Box::pin(authz.authorizer.add_author(old, new, authz.principal)).await?;
+        }
         Ok(())
     }
 
@@ -206,11 +212,6 @@ impl TypedKind for VirtualClusterInstances {
         if old.is_some_and(|old| old.spec.owner != new.spec.owner) {
             let is_affected = |tenant: &str, by: &Owner| tenant == new.name() && Some(by) != new.spec.owner.as_ref();
             warnings.extend(suspension_warning(backend, new.namespace(), is_affected).await);
-            if !new.status.direct_url.is_empty() {
-                let text = "the host name is closed now, unless the previous owner may still use the tenant cluster; \
-                            `hanse connect --direct` says how to open it";
-                warnings.push(text.to_owned());
-            }
         }
         warnings
     }
@@ -255,7 +256,6 @@ impl TypedKind for VirtualClusterInstances {
             };
             let can_update = allows("update", &resource);
 
-            Box::pin(add_host_name_condition(context, project, object)).await;
             super::sleep::add_sleep_mode_config(object, context.backend.clock.wall());
 
             // `vcluster describe` reads the definition here, even if it is inline.
@@ -269,18 +269,16 @@ impl TypedKind for VirtualClusterInstances {
     }
 }
 
-/// Adds a condition if the host name is closed. That depends on users' rights, which the controllers do not know.
-async fn add_host_name_condition(context: &Context, project: &str, tenant: &mut Value) {
-    if tenant["status"]["directURL"].as_str().is_none_or(str::is_empty) {
-        return;
-    }
-    let name = object::name(tenant);
-    let access = ObjectAccess::from_object(tenant);
-    let message = context.authorizer.host_name_suspension(project, name, &access).await;
-    if let Some((message, conditions)) = message.zip(tenant["status"]["conditions"].as_array_mut()) {
-        let mut condition = Condition::no(HOST_NAME_OPEN, "FormerUser", message);
-        condition.last_transition_time = context.backend.clock.wall();
-        conditions.push(json!(condition));
+/// Returns true if a write decides what runs in the tenant cluster. That can obtain credentials for its author.
+fn changes_content(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstance) -> bool {
+    let spec = &new.spec;
+    match old {
+        Some(old) => {
+            old.spec.template != spec.template
+                || old.spec.template_ref != spec.template_ref
+                || old.spec.parameters != spec.parameters
+        }
+        None => spec.template.is_some() || spec.template_ref.is_some(),
     }
 }
 
@@ -311,6 +309,30 @@ async fn property_warnings(backend: &Backend, tenant: &VirtualClusterInstance) -
     let found = backend.objects.api::<NodeProvider>().select(is_used).await;
     let providers = Vec::from_iter(found.into_iter().flatten().map(|provider| provider.object));
     compatibility::warnings(config_rules::property_findings(tenant, &providers))
+}
+
+#[async_trait]
+impl Apply<VirtualClusterInstance> for RevokeCredentials {
+    async fn apply(
+        self,
+        authz: AuthzContext<'_>,
+        _kind: &KindName,
+        tenant: &mut VirtualClusterInstance,
+    ) -> ApiResult<()> {
+        if external::is_external(tenant) {
+            let message = "the credentials of an external tenant cluster do not pass the gateway, so Hanse cannot \
+                           revoke them; recreate its service accounts";
+            return Err(Box::new(Status::new(Reason::Invalid, message)));
+        }
+
+        let reason = format!("{} revoked them", authz.principal.user);
+        cut_off::submit(
+            tenant,
+            None,
+            CredentialsChange::cut_off(authz.backend.clock.wall(), reason),
+        );
+        Ok(())
+    }
 }
 
 #[async_trait]

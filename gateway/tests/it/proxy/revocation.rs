@@ -1,0 +1,517 @@
+//! Tests that access to a tenant cluster ends when it is revoked, whatever the credential and the path.
+
+use super::tenant_authority::{ACCOUNT, token, with_keys};
+use super::upgrades::{EXEC, WEBSOCKET, granted};
+use crate::access::grantors::{TENANT, set_members};
+use crate::fixture::{API, Client, DEMO, Fixture, WatchStream, soon};
+use bytes::Bytes;
+use hanse_api::Timestamp;
+use hanse_api::access::GROUP_ADMINS;
+use hanse_api::access::holders::IssuedCredentials;
+use hanse_api::fleet::intent::KeyPair;
+use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, TEAMS, USERS};
+use hanse_api::tenants::{NodeKind, VirtualClusterInstance};
+use hanse_base::clock::{Clock as _, SystemClock};
+use hanse_testkit::eventually;
+use hanse_tunnel::{TunnelError, TunnelIo, UpgradeOutcome, full_body};
+use http::Response;
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+const PROJECT: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects/default";
+const BOB: &str = "/kubernetes/management/apis/management.loft.sh/v1/users/bob";
+const TEAM: &str = "/kubernetes/management/apis/management.loft.sh/v1/teams/ops";
+const PODS: &str = "/api/v1/namespaces/a/pods";
+const NEW_TOKEN: &str = "/api/v1/namespaces/a/serviceaccounts/ci/token";
+
+/// A change that an administrator makes.
+enum Step {
+    /// Stores a cluster-scoped object with this `spec`.
+    Store(KindName, &'static str, Value),
+    /// Merges this into the `spec` of the object at the path.
+    Patch(&'static str, Value),
+    Delete(&'static str),
+    RevokeCredentials,
+}
+
+impl Step {
+    async fn run(&self, fixture: &Fixture) {
+        let admin = fixture.admin();
+        let response = match self {
+            Self::Store(kind, name, spec) => return fixture.put(kind, "", name, spec.clone()).await,
+            Self::Patch(path, spec) => admin.merge(path, &json!({ "spec": spec })).await,
+            Self::Delete(path) => admin.delete(path).await,
+            Self::RevokeCredentials => admin.post(&format!("{TENANT}/revokecredentials"), &json!({})).await,
+        };
+        response.ok();
+    }
+}
+
+/// What a loss does to the credentials that Hanse has issued to Bob.
+#[derive(Clone, Copy, PartialEq)]
+enum OwnCredentials {
+    Rejected,
+    /// They work with a weaker role, so only the open streams end.
+    Weakened,
+    Unaffected,
+}
+
+/// A way for Bob to have access, and to lose it.
+struct Loss {
+    name: &'static str,
+    grant: Vec<Step>,
+    revoke: Step,
+    own: OwnCredentials,
+}
+
+fn losses() -> Vec<Loss> {
+    use Step::{Delete, Patch, RevokeCredentials, Store};
+
+    let member = |kind: &str, name: &str, role: &str| {
+        let role = format!("loft-management-project-{role}");
+        Patch(
+            PROJECT,
+            json!({ "members": [{ "kind": kind, "name": name, "clusterRole": role }] }),
+        )
+    };
+    let as_member = || vec![Patch(BOB, json!({ "disabled": false })), member("User", "bob", "admin")];
+    let in_team = |spec| vec![Store(TEAMS, "ops", spec), member("Team", "ops", "admin")];
+    let bob_with = |field: &str, value: Value| Store(USERS, "bob", json!({ "username": "bob", field: value }));
+    let shared = |role: &str| {
+        Patch(
+            TENANT,
+            json!({ "extraAccessRules": [{ "users": ["bob"], "clusterRole": role }] }),
+        )
+    };
+    let owned_by = |user: &str| Patch(TENANT, json!({ "owner": { "user": user } }));
+    let role_with = |verb: &str| {
+        let rule = json!({ "apiGroups": ["*"], "resources": ["*"], "verbs": [verb] });
+        Store(
+            CLUSTER_ROLE_TEMPLATES,
+            "operator",
+            json!({ "management": true, "rules": [rule] }),
+        )
+    };
+    let loss = |name, grant, revoke| Loss {
+        name,
+        grant,
+        revoke,
+        own: OwnCredentials::Rejected,
+    };
+
+    vec![
+        loss("user deleted", as_member(), Delete(BOB)),
+        loss("user locked", as_member(), Patch(BOB, json!({ "disabled": true }))),
+        loss(
+            "removed from the project",
+            as_member(),
+            Patch(PROJECT, json!({ "members": [] })),
+        ),
+        loss("project role lowered", as_member(), member("User", "bob", "viewer")),
+        loss(
+            "removed from the team",
+            in_team(json!({ "users": ["bob"] })),
+            Patch(TEAM, json!({ "users": [] })),
+        ),
+        loss("team deleted", in_team(json!({ "users": ["bob"] })), Delete(TEAM)),
+        loss(
+            "removed from the group",
+            in_team(json!({ "groups": ["devs"] })),
+            Patch(BOB, json!({ "groups": [] })),
+        ),
+        loss(
+            "share removed",
+            vec![shared("edit")],
+            Patch(TENANT, json!({ "extraAccessRules": [] })),
+        ),
+        loss(
+            "removed from the access list",
+            vec![Patch(
+                TENANT,
+                json!({ "access": [{ "users": ["bob"], "verbs": ["use"] }] }),
+            )],
+            Patch(TENANT, json!({ "access": [] })),
+        ),
+        loss(
+            "ownership transferred",
+            vec![member("User", "bob", "user"), owned_by("bob")],
+            owned_by("admin"),
+        ),
+        loss(
+            "no longer a global administrator",
+            vec![bob_with("groups", json!([GROUP_ADMINS]))],
+            bob_with("groups", json!([])),
+        ),
+        loss(
+            "management role narrowed",
+            vec![
+                role_with("*"),
+                bob_with("clusterRoles", json!([{ "name": "operator" }])),
+            ],
+            role_with("get"),
+        ),
+        Loss {
+            own: OwnCredentials::Weakened,
+            ..loss(
+                "role in the tenant cluster lowered",
+                vec![shared("admin")],
+                shared("view"),
+            )
+        },
+        Loss {
+            own: OwnCredentials::Unaffected,
+            ..loss("revoked on request", as_member(), RevokeCredentials)
+        },
+    ]
+}
+
+/// A gateway, and a tenant cluster that accepts every request and keeps its streams open.
+struct Scene {
+    fixture: Fixture,
+    key: KeyPair,
+}
+
+impl Scene {
+    async fn start() -> Self {
+        let (fixture, key) = with_keys().await;
+        let tenants = fixture.objects.api::<VirtualClusterInstance>().within("p-default");
+        let mut tenant = tenants.get("demo").await.unwrap();
+        tenant.status.nodes = Some(NodeKind::Shared);
+        fixture.objects.commit(vec![tenant.update().unwrap()]).await.unwrap();
+        // Without an owner, a share would admit only members of the project.
+        let owner = Step::Patch(TENANT, json!({ "owner": { "user": "admin" } }));
+        owner.run(&fixture).await;
+
+        fixture.agent.respond(|head, _| {
+            if head.path_and_query.query() != Some("watch=1") {
+                return Response::new(full_body("{}"));
+            }
+            let silence = futures::stream::pending::<Result<Frame<Bytes>, TunnelError>>();
+            Response::new(BodyExt::boxed_unsync(StreamBody::new(silence)))
+        });
+        let shells = Mutex::new(Vec::new());
+        fixture.agent.on_upgrade(move |_| {
+            let (ours, theirs) = tokio::io::duplex(1024);
+            shells.lock().push(theirs);
+            UpgradeOutcome::Switched {
+                response: granted("websocket"),
+                io: TunnelIo::new(ours),
+            }
+        });
+        Self { fixture, key }
+    }
+
+    fn client_with(&self, claims: &Value) -> Client {
+        self.fixture.client(Some(token(&self.key, &self.key, claims)))
+    }
+
+    fn token_of(&self, time: Timestamp) -> Client {
+        self.client_with(&json!({ "sub": ACCOUNT, "iat": time.as_millis() / 1000 }))
+    }
+
+    /// Returns each kind of credential that Hanse issues to Bob.
+    async fn own_credentials(&self) -> Vec<(&'static str, Client)> {
+        let scope = json!({ "virtualClusters": [{ "project": "default", "virtualCluster": "demo" }] });
+        let path = "/kubernetes/management/apis/hanse.dev/v1/scopedtokens";
+        let scoped = self
+            .fixture
+            .bob()
+            .post(path, &json!({ "spec": { "scope": scope } }))
+            .await
+            .ok();
+        let client = |text: &Value| self.fixture.client(Some(text.as_str().unwrap().to_owned()));
+
+        let request = json!({ "metadata": { "name": "ci" }, "spec": { "user": "bob", "scope": scope } });
+        let derived = self
+            .fixture
+            .bob()
+            .post(&format!("{API}/ownedaccesskeys"), &request)
+            .await
+            .ok();
+        vec![
+            ("access key", self.fixture.bob()),
+            ("scoped access key", client(&derived["spec"]["key"])),
+            ("scoped token", client(&scoped["status"]["token"])),
+        ]
+    }
+
+    /// Returns each kind of credential that the tenant cluster issues.
+    fn issued_credentials(&self) -> Vec<(&'static str, Client)> {
+        let now = now();
+        let of_pod =
+            json!({ "sub": ACCOUNT, "iat": now.as_millis() / 1000, "kubernetes.io": { "node": { "name": "a" } } });
+        vec![
+            ("requested token", self.token_of(now)),
+            ("token of a pod", self.client_with(&of_pod)),
+            ("token in a Secret", self.client_with(&json!({ "sub": ACCOUNT }))),
+        ]
+    }
+
+    async fn status(&self) -> IssuedCredentials {
+        let tenants = self.fixture.objects.api::<VirtualClusterInstance>().within("p-default");
+        *tenants.get("demo").await.unwrap().object.status.issued_credentials
+    }
+
+    async fn wait_for_cut_off(&self) -> Timestamp {
+        eventually("the cut-off", async || self.status().await.not_before.is_some())
+            .await
+            .unwrap();
+        self.status().await.not_before.unwrap()
+    }
+}
+
+fn now() -> Timestamp {
+    SystemClock::new().wall()
+}
+
+/// The streams that one credential has open.
+struct Streams {
+    watch: WatchStream,
+    shell: TokioIo<Upgraded>,
+}
+
+impl Streams {
+    async fn open(client: &Client) -> Self {
+        let watch = client.watch(&format!("{DEMO}{PODS}?watch=1")).await;
+        let response = client
+            .open(client.request("GET", &format!("{DEMO}{EXEC}"), &WEBSOCKET, ""))
+            .await;
+        assert_eq!(response.status(), 101);
+        let shell = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
+        Self { watch, shell }
+    }
+
+    async fn wait_for_end(mut self) {
+        assert_eq!(self.watch.next().await, None);
+        assert!(!matches!(soon(self.shell.read(&mut [0])).await, Ok(1)));
+    }
+}
+
+/// Returns the status codes of a read, a request for another token, a watch and a shell.
+async fn try_every_path(client: &Client) -> Vec<u16> {
+    let mut codes = Vec::new();
+    for (method, path, headers) in [
+        ("GET", format!("{DEMO}{PODS}"), &[][..]),
+        ("POST", format!("{DEMO}{NEW_TOKEN}"), &[][..]),
+        ("GET", format!("{DEMO}{PODS}?watch=1"), &[][..]),
+        ("GET", format!("{DEMO}{EXEC}"), &WEBSOCKET[..]),
+    ] {
+        codes.push(
+            client
+                .open(client.request(method, &path, headers, ""))
+                .await
+                .status()
+                .as_u16(),
+        );
+    }
+    codes
+}
+
+#[tokio::test]
+async fn every_credential_ends_on_every_path_with_every_loss_of_access() {
+    for loss in losses() {
+        let way = loss.name;
+        println!("{way}");
+        let scene = Scene::start().await;
+        let fixture = &scene.fixture;
+        for step in &loss.grant {
+            step.run(fixture).await;
+        }
+        fixture.bob().wait_for_code(&format!("{DEMO}{PODS}"), 200).await;
+
+        let own = scene.own_credentials().await;
+        let issued = scene.issued_credentials();
+        let mut ending = Vec::new();
+        for (index, (kind, client)) in issued.iter().chain(&own).enumerate() {
+            assert_eq!(try_every_path(client).await, [200, 200, 200, 101], "{way}: {kind}");
+            if index < issued.len() || loss.own != OwnCredentials::Unaffected {
+                ending.push(Streams::open(client).await);
+            }
+        }
+
+        loss.revoke.run(fixture).await;
+        for streams in ending {
+            streams.wait_for_end().await;
+        }
+        for (kind, client) in &issued {
+            assert_eq!(try_every_path(client).await, [401; 4], "{way}: {kind}");
+        }
+        for (kind, client) in &own {
+            if loss.own == OwnCredentials::Rejected {
+                let codes = try_every_path(client).await;
+                assert!(
+                    codes.iter().all(|code| matches!(code, 401 | 403)),
+                    "{way}: {kind}: {codes:?}"
+                );
+            } else {
+                assert_eq!(client.get(&format!("{DEMO}{PODS}")).await.code, 200, "{way}: {kind}");
+            }
+        }
+
+        // Access that returns revives nothing.
+        if !matches!(loss.revoke, Step::Delete(_)) {
+            for step in &loss.grant {
+                step.run(fixture).await;
+            }
+        }
+        for (kind, client) in &issued {
+            let status = client.get(&format!("{DEMO}{PODS}")).await.fails(401);
+            assert!(
+                status["message"].to_string().contains("kubectl create token"),
+                "{way}: {kind}"
+            );
+        }
+        let new_token = scene.token_of(scene.wait_for_cut_off().await);
+        assert_eq!(new_token.get(&format!("{DEMO}{PODS}")).await.code, 200, "{way}");
+    }
+}
+
+#[tokio::test]
+async fn only_users_who_could_have_obtained_a_credential_cause_a_cut_off() {
+    let objects = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: a\n";
+    let definition = json!({ "spec": { "template": { "objects": objects } } }).to_string();
+    let reviews = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+    for (method, path, is_holder) in [
+        ("GET", format!("{DEMO}{PODS}"), false),
+        ("POST", format!("{DEMO}{reviews}"), false),
+        ("GET", format!("{DEMO}/api/v1/secrets"), true),
+        ("GET", format!("{DEMO}{PODS}/p/proxy/"), true),
+        ("PATCH", format!("{DEMO}{PODS}/p"), true),
+        ("PATCH", TENANT.to_owned(), true),
+    ] {
+        let scene = Scene::start().await;
+        set_members(&scene.fixture, &[("bob", "admin")]).await;
+        let bob = scene.fixture.bob();
+        let body = if method == "GET" { "" } else { definition.as_str() };
+        let headers = [("content-type", "application/merge-patch+json")];
+        bob.send(bob.request(method, &path, &headers, body.to_owned()))
+            .await
+            .ok();
+
+        set_members(&scene.fixture, &[]).await;
+        let response = scene.token_of(now()).get(&format!("{DEMO}{PODS}")).await;
+        assert_eq!(response.code == 401, is_holder, "{method} {path}");
+    }
+}
+
+#[tokio::test]
+async fn loss_is_stored_although_no_token_is_used() {
+    let scene = Scene::start().await;
+    let fixture = &scene.fixture;
+    fixture.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
+    let team = json!({ "kind": "Team", "name": "ops", "clusterRole": "loft-management-project-admin" });
+    Step::Patch(PROJECT, json!({ "members": [team] })).run(fixture).await;
+    fixture.bob().wait_for_code(&format!("{DEMO}{PODS}"), 200).await;
+
+    // The team keeps its access, but Bob has had its key.
+    let request = json!({ "metadata": { "name": "ci" }, "spec": { "team": "ops" } });
+    let key = fixture
+        .bob()
+        .post(&format!("{API}/ownedaccesskeys"), &request)
+        .await
+        .ok();
+    let as_team = fixture.client(key["spec"]["key"].as_str().map(str::to_owned));
+    as_team.post(&format!("{DEMO}{NEW_TOKEN}"), &json!({})).await.ok();
+    Step::Patch(TEAM, json!({ "users": [] })).run(fixture).await;
+
+    scene.wait_for_cut_off().await;
+    let status = scene.status().await;
+    assert_eq!(status.reason, "bob lost access");
+    assert_eq!(
+        Vec::from_iter(status.holders.iter().map(|holder| holder.subject.name())),
+        ["ops"]
+    );
+
+    let erased = json!({ "status": { "issuedCredentials": null } });
+    fixture
+        .admin()
+        .merge(&format!("{TENANT}/status"), &erased)
+        .await
+        .fails(422);
+}
+
+#[tokio::test]
+async fn project_can_choose_a_warning() {
+    let scene = Scene::start().await;
+    let fixture = &scene.fixture;
+    set_members(fixture, &[("bob", "admin")]).await;
+    let warn = json!({ "onLostAccess": "Warn" });
+    fixture.bob().merge(PROJECT, &json!({ "spec": warn })).await.fails(403);
+    Step::Patch(PROJECT, warn).run(fixture).await;
+
+    fixture.bob().post(&format!("{DEMO}{NEW_TOKEN}"), &json!({})).await.ok();
+    set_members(fixture, &[]).await;
+    let is_shown = async || scene.status().await.former_holders.contains("bob");
+    eventually("the warning", is_shown).await.unwrap();
+    let client = scene.token_of(now());
+    client.get(&format!("{DEMO}{PODS}")).await.ok();
+
+    Step::Patch(PROJECT, json!({ "onLostAccess": "Revoke" }))
+        .run(fixture)
+        .await;
+    scene.wait_for_cut_off().await;
+    client.get(&format!("{DEMO}{PODS}")).await.fails(401);
+    assert!(scene.status().await.former_holders.is_empty());
+}
+
+#[tokio::test]
+async fn token_is_withheld_if_its_caller_loses_access_before_the_response() {
+    for is_token in [false, true] {
+        let scene = Scene::start().await;
+        let fixture = &scene.fixture;
+        set_members(fixture, &[("bob", "admin")]).await;
+        fixture.bob().get(&format!("{DEMO}/api/v1/secrets")).await.ok();
+
+        // The client sends the head of its request, and holds back the body.
+        let client = if is_token { scene.token_of(now()) } else { fixture.bob() };
+        let mut connection = client.tls(b"http/1.1").await;
+        let head = format!(
+            "POST {DEMO}{NEW_TOKEN} HTTP/1.1\r\nhost: gateway\r\nauthorization: Bearer {}\r\n\
+             expect: 100-continue\r\ncontent-length: 2\r\n\r\n",
+            client.token.as_ref().unwrap()
+        );
+        connection.write_all(head.as_bytes()).await.unwrap();
+        let mut interim = [0; "HTTP/1.1 100 Continue\r\n\r\n".len()];
+        soon(connection.read_exact(&mut interim)).await.unwrap();
+        assert!(interim.starts_with(b"HTTP/1.1 100"));
+
+        set_members(fixture, &[]).await;
+        connection.write_all(b"{}").await.unwrap();
+        let mut status = [0; "HTTP/1.1 200".len()];
+        soon(connection.read_exact(&mut status)).await.unwrap();
+        assert_eq!(&status, if is_token { b"HTTP/1.1 401" } else { b"HTTP/1.1 403" });
+    }
+}
+
+#[tokio::test]
+async fn token_is_withheld_if_the_clock_of_its_host_is_ahead() {
+    let fixture = Fixture::start().await;
+    fixture.agent.respond(|_, _| {
+        let response = Response::builder().header("date", "Fri, 01 Jan 2100 00:00:00 GMT");
+        response.body(full_body("{}")).unwrap()
+    });
+    fixture
+        .admin()
+        .post(&format!("{DEMO}{NEW_TOKEN}"), &json!({}))
+        .await
+        .fails(502);
+    fixture.admin().post(&format!("{DEMO}{PODS}"), &json!({})).await.ok();
+}
+
+#[tokio::test]
+async fn token_is_rejected_after_its_maximum_lifetime() {
+    let scene = Scene::start().await;
+    let two_days_old = scene.token_of(Timestamp::from_millis(now().as_millis() - 48 * 3_600_000));
+    two_days_old.get(&format!("{DEMO}{PODS}")).await.fails(401);
+
+    let values =
+        "controlPlane: {distro: {k8s: {apiServer: {extraArgs: [--service-account-max-token-expiration=72h]}}}}";
+    let template = json!({ "template": { "helmRelease": { "values": values } } });
+    Step::Patch(TENANT, template).run(&scene.fixture).await;
+    two_days_old.get(&format!("{DEMO}{PODS}")).await.ok();
+}
