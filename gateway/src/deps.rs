@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use hanse_api::nodes::join::NodeBinary;
 use hanse_api::status::ApiResult;
+use hanse_api::tenants::host_name::TenantDomain;
 use hanse_audit::policy::AuditPolicy;
 use hanse_audit::settings::AuditRetention;
 use hanse_audit::sinks::AuditSinks;
@@ -24,11 +25,10 @@ use hanse_resources::context::PublicNames;
 use hanse_state::objects::{ObjectKey, Objects};
 use hanse_state::{Registries, StoreError};
 use hanse_telemetry::metrics::Registry;
+use hanse_tunnel::AgentHub;
 use hanse_tunnel::assertion::Signer;
-use hanse_tunnel::{AgentHub, TunnelIo};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,22 +62,6 @@ pub trait Backups: Send + Sync + 'static {
     ///
     /// Returns an error if the tenant cluster cannot be restored now, or the file is not an intact backup of it.
     async fn import(&self, key: &ObjectKey, uid: &str, file: BackupStream) -> ApiResult<String>;
-}
-
-/// Charges a client's connection to a holder other than its address.
-pub type Charge<'a> = dyn Fn(&hanse_shares::Holder) + Sync + 'a;
-
-/// Serves the TLS connections that a tenant cluster's API server terminates.
-#[async_trait]
-pub trait Passthrough: Send + Sync + 'static {
-    /// Returns the UID of the tenant cluster that `server_name` stands for, or `None` if the gateway serves that name.
-    fn tenant<'a>(&self, server_name: &'a str) -> Option<&'a str>;
-    /// Rejects the connection `io` from `client`, or calls `charge` and relays it until it ends.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the connection to the client or to the API server fails.
-    async fn serve(&self, tenant: &str, client: IpAddr, io: TunnelIo, charge: &Charge<'_>) -> std::io::Result<()>;
 }
 
 /// Limits and timeouts. The defaults suit production; tests lower some of them.
@@ -187,6 +171,8 @@ pub struct GatewayDeps {
     pub keyring: Option<Arc<dyn KeyringService>>,
     /// Peers that may state a client's address.
     pub trusted_proxies: TrustedProxies,
+    /// Domain of the host names of tenant clusters, if the installation has one.
+    pub tenant_domain: Option<TenantDomain>,
     /// Identity providers for login, if any.
     pub oidc: Option<Arc<Oidc>>,
     /// Policy that selects requests to audit, in addition to those that are always audited.

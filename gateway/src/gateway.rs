@@ -1,6 +1,6 @@
 //! The gateway of one server: wires its parts together and starts their background tasks.
 
-use crate::deps::{GatewayDeps, Passthrough};
+use crate::deps::GatewayDeps;
 use crate::error::GatewayError;
 use crate::flow_control::FlowController;
 use crate::gzip::Gzip;
@@ -92,7 +92,6 @@ impl Gateway {
             )),
             context,
             tenant_names: OnceLock::new(),
-            passthrough: OnceLock::new(),
             hosts: LookupCache::default(),
             regional_recorders: Mutex::default(),
             shares: Shares::new(&deps),
@@ -129,20 +128,10 @@ impl Gateway {
         router(&self.state).layer(axum::Extension(ClientAddress(client)))
     }
 
-    /// Starts to serve service account issuers. `find_name` returns the namespace and name of the tenant cluster with a
-    /// UID. It must be cheap, because anonymous clients choose the UID.
+    /// Starts to serve service account issuers and host names. `find_name` returns the namespace and name of the tenant
+    /// cluster with a UID. It must be cheap, because anonymous clients choose the UID.
     pub fn serve_issuers(&self, find_name: impl Fn(&str) -> Option<(String, String)> + Send + Sync + 'static) {
         self.state.tenant_names.get_or_init(|| Box::new(find_name));
-    }
-
-    /// Starts to hand connections for the host names of tenant clusters to `passthrough`.
-    pub fn serve_passthrough(&self, passthrough: impl Passthrough) {
-        self.state.passthrough.get_or_init(|| Box::new(passthrough));
-    }
-
-    /// Returns the tracker of activity, for connections that are not requests to the gateway.
-    pub fn sleep_tracker(&self) -> Arc<SleepTracker> {
-        Arc::clone(&self.state.sleep)
     }
 
     /// Returns the authorizer, for controllers that act with a user's permissions.

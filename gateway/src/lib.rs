@@ -3,6 +3,7 @@
 //!
 //! - `gateway`, `deps`, `state`: wiring, the dependencies that the server provides, and the state that requests share.
 //! - `listener`: TLS, HTTP/1.1 and HTTP/2 on one port; connection limits; draining.
+//! - `host_connection`: binds a connection for a host name to its tenant cluster.
 //! - `client_address`: the PROXY protocol and `X-Forwarded-For`, from trusted proxies only.
 //! - `router`: the table of all endpoints; `route`: the strict parser for the paths below `/kubernetes`.
 //! - `middleware`: the steps before every handler; `flow_control`: fairness between users.
@@ -32,6 +33,7 @@ mod fuzzing;
 mod gateway;
 mod gzip;
 mod handlers;
+mod host_connection;
 mod keyring;
 mod limits;
 mod listener;
@@ -48,7 +50,7 @@ mod state;
 mod web_ui;
 
 pub use client_address::{Network, TrustedProxies};
-pub use deps::{BackupScope, BackupStream, Backups, Charge, GatewayDeps, Limits, Passthrough, WebFiles};
+pub use deps::{BackupScope, BackupStream, Backups, GatewayDeps, Limits, WebFiles};
 pub use error::GatewayError;
 pub use gateway::Gateway;
 pub use hanse_audit::policy::{AuditLevel, AuditPolicy, AuditResources, AuditRule, AuditStage, AuditTarget};
@@ -68,4 +70,3 @@ pub use hanse_resources::context::PublicNames;
 pub use hanse_resources::reference::api_reference;
 pub use keyring::{KeyringError, KeyringService};
 pub use listener::tls_config;
-pub use sleep::SleepTracker;

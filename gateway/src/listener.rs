@@ -1,13 +1,16 @@
 //! TLS listener. Serves HTTP/1.1 (with upgrades) and HTTP/2 on one port, selected by ALPN, with limits and graceful
 //! shutdown. Connections of the tunnel arrive on the same port, and are passed to the hub. Those for the host name
-//! of a tenant cluster are passed on without a handshake.
+//! of a tenant cluster get a certificate of that cluster's CA, and reach only its API server.
+
+mod host_names;
 
 use crate::client_address::proxy_protocol;
 use crate::error::GatewayError;
+use crate::host_connection::{HostConnection, refused};
 use crate::limits::Connection;
 use crate::middleware::ClientAddress;
 use crate::proxy::unprefixed::add_prefix;
-use crate::router::router;
+use crate::router::{host_name_router, router};
 use crate::state::GatewayState;
 use axum::Router;
 use axum::body::Body;
@@ -19,7 +22,8 @@ use hanse_base::supervisor::TaskKind;
 use hanse_net::cork::Cork;
 use hanse_shares::{Eviction, Holder, Share};
 use hanse_telemetry::metrics::GaugeGuard;
-use hanse_tunnel::{ClientHello, TCP_ALPN, TcpHandshake, TunnelIo};
+use hanse_tunnel::{ClientHello, TCP_ALPN, TcpHandshake};
+use host_names::HostNames;
 use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -30,7 +34,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
 use tower::ServiceExt as _;
@@ -71,8 +75,30 @@ pub fn tls_config(
         .with_no_client_auth()
         .with_single_cert(chain, key)
         .map_err(GatewayError::Certificate)?;
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    offer_http(&mut config);
     Ok(Arc::new(config))
+}
+
+fn offer_http(config: &mut ServerConfig) {
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+}
+
+/// What all connections of a listener share.
+struct Endpoints {
+    /// Configuration and router for the gateway's own names.
+    tls: Arc<ServerConfig>,
+    router: Router,
+    host_names: HostNames,
+    host_name_router: Router,
+}
+
+/// A connection whose TLS handshake is complete.
+struct Established {
+    stream: TlsStream<TcpStream>,
+    /// The address that it counts as coming from.
+    peer: IpAddr,
+    /// `None` unless it is for the host name of a tenant cluster.
+    host: Option<Arc<HostConnection>>,
 }
 
 /// Accepts connections until shutdown begins. Connections close themselves in the drain phase.
@@ -81,7 +107,12 @@ pub(crate) async fn serve(
     listener: TcpListener,
     tls: Arc<ServerConfig>,
 ) -> Result<(), GatewayError> {
-    let router = router(&state);
+    let endpoints = Arc::new(Endpoints {
+        tls,
+        router: router(&state),
+        host_names: HostNames::new(),
+        host_name_router: host_name_router(&state),
+    });
     let mut failures = 0;
     loop {
         let accepted = tokio::select! {
@@ -103,14 +134,13 @@ pub(crate) async fn serve(
         let eviction = Eviction::default();
         let connection = Arc::new(state.shares.admit_connection(peer.ip(), &eviction));
         let task_state = Arc::clone(&state);
-        let tls = Arc::clone(&tls);
-        let router = router.clone();
+        let endpoints = Arc::clone(&endpoints);
         state
             .deps
             .supervisor
             .spawn(TaskKind::Request, "gateway connection", async move {
                 let _gauge_guard = GaugeGuard::new(&task_state.metrics.connections);
-                let serving = serve_connection(Arc::clone(&task_state), router, tls, stream, peer.ip(), connection);
+                let serving = serve_connection(Arc::clone(&task_state), &endpoints, stream, peer.ip(), connection);
                 let result = eviction.run(Box::pin(serving)).await;
                 let result = result.unwrap_or_else(|over_share| Err(over_share.to_string()));
                 if let Err(error) = result {
@@ -124,28 +154,53 @@ pub(crate) async fn serve(
 
 async fn serve_connection(
     state: Arc<GatewayState>,
-    router: Router,
-    tls: Arc<ServerConfig>,
+    endpoints: &Endpoints,
     stream: TcpStream,
     peer: IpAddr,
     connection: Arc<Connection>,
 ) -> Result<(), String> {
-    let accepted = Box::pin(accept_tls(&state, tls, stream, peer, &connection)).await;
-    let Some((stream, peer)) = accepted.map_err(|e| e.to_string())? else {
+    let accepted = Box::pin(accept_tls(&state, endpoints, stream, peer, &connection)).await;
+    let Some(established) = accepted.map_err(|e| e.to_string())? else {
         return Ok(());
     };
 
-    let trusted = state.deps.trusted_proxies.clone();
+    let host = established.host.clone();
+    let router = match host {
+        Some(_) => &endpoints.host_name_router,
+        None => &endpoints.router,
+    };
+    tokio::select! {
+        result = serve_http(state, router.clone(), established, connection) => result,
+        () = refused(host.as_deref()) => Ok(()),
+    }
+}
+
+async fn serve_http(
+    state: Arc<GatewayState>,
+    router: Router,
+    established: Established,
+    connection: Arc<Connection>,
+) -> Result<(), String> {
+    let Established { stream, peer, host } = established;
     let request_state = Arc::clone(&state);
     let service = service_fn(move |mut request: http::Request<Incoming>| {
-        let client = trusted.request_client(peer, request.headers());
-        request.extensions_mut().insert(Arc::clone(&connection));
-        request.extensions_mut().insert(ClientAddress(client));
         let state = Arc::clone(&request_state);
         let connection = Arc::clone(&connection);
         let router = router.clone();
+        let host = host.clone();
         async move {
-            add_prefix(&state, client, &mut request).await;
+            let client = if let Some(host) = host {
+                // No proxy can have terminated this connection, so only the client can have set `X-Forwarded-For`.
+                request.extensions_mut().insert(host);
+                peer.to_canonical()
+            } else {
+                let client = state.deps.trusted_proxies.request_client(peer, request.headers());
+                add_prefix(&state, client, &mut request).await;
+                client
+            };
+            request.extensions_mut().insert(Arc::clone(&connection));
+            request.extensions_mut().insert(ClientAddress(client));
+
             let response = router.oneshot(request).await;
             let share = state.shares.admit_response(&connection);
             response.map(|response| response.map(|body| OpenResponse { body, _share: share }))
@@ -215,18 +270,17 @@ impl http_body::Body for OpenResponse {
     }
 }
 
-/// Performs the TLS handshake, and returns the stream and the client's address.
+/// Performs the TLS handshake.
 ///
 /// Returns `None` for a connection of the tunnel, but only once the hub has accepted or closed it. Until then it counts
-/// against the gateway's limit, like any other anonymous connection. Also returns `None` when a connection for a
-/// tenant cluster's host name has ended.
+/// against the gateway's limit, like any other anonymous connection.
 async fn accept_tls(
     state: &GatewayState,
-    tls: Arc<ServerConfig>,
+    endpoints: &Endpoints,
     mut stream: TcpStream,
     peer: IpAddr,
     connection: &Connection,
-) -> std::io::Result<Option<(TlsStream<TcpStream>, IpAddr)>> {
+) -> std::io::Result<Option<Established>> {
     stream.set_nodelay(true)?;
     let clock = state.deps.clock.as_ref();
     let limit = state.deps.limits.handshake;
@@ -238,24 +292,26 @@ async fn accept_tls(
         ClientHello::read(&mut stream).await.map(|hello| (hello, peer))
     });
     let (hello, peer) = hello.await.map_err(std::io::Error::other)??;
+    let remaining = deadline.saturating_sub(clock.mono());
 
-    if let Some(passthrough) = state.passthrough.get()
-        && let Some(name) = hello.server_name()
-        && let Some(tenant) = passthrough.tenant(&name)
-    {
-        let (read, write) = stream.into_split();
-        let io = TunnelIo::new(tokio::io::join(std::io::Cursor::new(hello.bytes).chain(read), write));
-        let charge = |holder: &Holder| connection.charge_to(holder);
-        return tokio::select! {
-            result = passthrough.serve(tenant, peer, io, &charge) => result.map(|()| None),
-            () = state.drain().then(|()| clock.sleep(state.deps.limits.drain)) => Ok(None),
-        };
-    }
-
+    let server_name = hello.server_name();
     let Some(accepted) = hello.accepted else {
         stream.write_all(&hello.alert).await?;
         return Err(std::io::Error::other("the client sent no valid TLS ClientHello"));
     };
+
+    if let Some(domain) = &state.deps.tenant_domain
+        && let Some(uid) = server_name.as_deref().and_then(|name| domain.tenant(name))
+    {
+        let host_name = domain.host_name(uid);
+        let accepting = endpoints
+            .host_names
+            .accept(state, &host_name, uid, peer, accepted, stream);
+        let result = timeout(clock, remaining, Box::pin(accepting)).await;
+        let (stream, host) = result.map_err(std::io::Error::other)??;
+        let host = Some(Arc::new(host));
+        return Ok(Some(Established { stream, peer, host }));
+    }
 
     let handshake = TcpHandshake::from_parts(accepted, stream);
     let is_tunnel = handshake
@@ -266,8 +322,12 @@ async fn accept_tls(
         return state.deps.hub.accept_tcp(handshake, peer).await.map(|()| None);
     }
 
-    let stream = timeout(clock, deadline.saturating_sub(clock.mono()), handshake.into_stream(tls)).await;
-    Ok(Some((stream.map_err(std::io::Error::other)??, peer)))
+    let stream = timeout(clock, remaining, handshake.into_stream(Arc::clone(&endpoints.tls))).await;
+    Ok(Some(Established {
+        stream: stream.map_err(std::io::Error::other)??,
+        peer,
+        host: None,
+    }))
 }
 
 /// Reads the PROXY protocol header, if there is one, and returns the address that the connection counts as coming from.

@@ -16,6 +16,7 @@ pub(crate) struct GatewayMetrics {
     pub(crate) in_flight: IntGauge,
     pub(crate) streams: IntGauge,
     pub(crate) connections: IntGauge,
+    pub(crate) host_name_handshakes: IntCounterVec,
     pub(crate) panics: IntCounter,
     pub(crate) untrusted_proxy_headers: IntCounter,
     pub(crate) rejected: IntCounter,
@@ -59,6 +60,11 @@ impl GatewayMetrics {
                 "Number of open watches, log streams and upgraded connections.",
             ),
             connections: gauge("hanse_gateway_connections", "Number of open connections."),
+            host_name_handshakes: counter_vec(
+                "hanse_gateway_host_name_handshakes_total",
+                "Number of TLS handshakes that were started for the host name of a tenant cluster.",
+                &["result"],
+            ),
             untrusted_proxy_headers: counter(
                 "hanse_gateway_untrusted_proxy_headers_total",
                 "Number of PROXY protocol headers that were ignored because their sender is not a trusted proxy.",

@@ -9,12 +9,13 @@
 //! 5. Take a permit of the source address before doing any lookup, and end a request that loses a share
 //!    ([`limit_in_flight`]).
 //! 6. Serve the login endpoints, if login is enabled. They need no credentials ([`login`]).
-//!    Likewise, forward requests with a tenant cluster's own tokens ([`crate::proxy::service_account`]).
+//!    Likewise, forward requests with a tenant cluster's own credentials ([`crate::proxy::service_account`]).
 //! 7. Authenticate. Every later response, including 404, requires credentials ([`authenticate`]).
 //! 8. Apply impersonation, the limits of the caller's identity, and its project's share ([`crate::limits`]).
 //! 9. In the handler: apply flow control between users (docs/design/fair-shares.md).
 //! 10. In the handler: authorize and serve the request. Short requests have a timeout.
 
+use crate::host_connection::HostConnection;
 use crate::limits::{Account, Connection, QuotaHook};
 use crate::partition;
 use crate::route::{Resolver, Route};
@@ -164,7 +165,10 @@ pub(crate) async fn observe(
     next: Next,
 ) -> Result<Response, ApiError> {
     let ClientAddress(client) = take(request.extensions_mut())?;
-    let route = resolver.route(request.uri().path());
+    let route = match request.extensions().get::<Arc<HostConnection>>() {
+        Some(connection) => connection.route(request.uri().path()),
+        None => resolver.route(request.uri().path()),
+    };
     let label = route.label();
     let is_public = route.is_public();
     let version = request.version();
@@ -346,7 +350,7 @@ pub(crate) async fn authenticate(
     let mut identity = match identity {
         Ok(identity) => identity,
         Err(status) if status.code == 401 && request.extensions().get::<FromCookie>().is_some() => {
-            return Ok(ended_session(&state, &audit, status));
+            return Ok(ended_credential(&state, &audit, status));
         }
         Err(status) => return Err(failed_login(&state, request.headers(), &audit, status).into()),
     };
@@ -469,9 +473,10 @@ fn failed_login(
     }
 }
 
-/// Returns the 401 for an invalid session cookie. An open page causes many at once when its session ends, so they never
-/// become a 429 and do not count against the user's next login. Only their audit events are throttled.
-fn ended_session(state: &GatewayState, audit_context: &AuditContext, status: Box<Status>) -> Response {
+/// Returns the 401 for an invalid session cookie or client certificate. An open page or a controller causes many at
+/// once when its credential ends, so they never become a 429 and do not count against the next login. Only their audit
+/// events are throttled.
+pub(crate) fn ended_credential(state: &GatewayState, audit_context: &AuditContext, status: Box<Status>) -> Response {
     let source = audit_context.source;
     let now = state.deps.clock.mono();
     let counted = state.cookie_throttle.lock().record_failure(source, None, now);

@@ -36,6 +36,8 @@ enum Access {
     Authenticated,
     /// Authenticated callers, and holders of a service account token that the addressed tenant cluster has signed.
     Tenant,
+    /// The same callers, and holders of a client certificate of that tenant cluster. A session cookie does not count.
+    HostName,
 }
 
 /// One path pattern of the router.
@@ -207,6 +209,12 @@ pub(crate) fn router(state: &Arc<GatewayState>) -> Router {
     router
 }
 
+/// Builds the router for connections to host names. It has one endpoint, whose route the connection supplies.
+pub(crate) fn host_name_router(state: &Arc<GatewayState>) -> Router {
+    let resolve = Resolver::Fixed(Route::Unknown);
+    Router::new().fallback_service(with_middleware(state, Access::HostName, resolve, any(proxy::serve)))
+}
+
 /// Wraps a handler in the middleware for its kind of access. The layer that is added last runs first.
 fn with_middleware(state: &Arc<GatewayState>, access: Access, resolve: Resolver, mut handler: Handler) -> MethodRouter {
     if access != Access::Public {
@@ -216,7 +224,7 @@ fn with_middleware(state: &Arc<GatewayState>, access: Access, resolve: Resolver,
         if access == Access::Login {
             handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::login));
         }
-        if access == Access::Tenant {
+        if matches!(access, Access::Tenant | Access::HostName) {
             handler = handler.layer(from_fn_with_state(Arc::clone(state), proxy::service_account::intercept));
         }
         handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::limit_in_flight));

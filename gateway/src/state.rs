@@ -1,6 +1,6 @@
 //! The state that all requests share.
 
-use crate::deps::{GatewayDeps, Passthrough};
+use crate::deps::GatewayDeps;
 use crate::flow_control::{FlowController, FlowPermit};
 use crate::gzip::Gzip;
 use crate::limits::{Account, Limiter, QuotaHook, RequestHooks, Reservation, Shares};
@@ -39,7 +39,6 @@ pub(crate) struct GatewayState {
     pub(crate) context: Context,
     pub(crate) service_accounts: ServiceAccountVerifier,
     pub(crate) tenant_names: OnceLock<TenantNames>,
-    pub(crate) passthrough: OnceLock<Box<dyn Passthrough>>,
     /// Cache from a tenant cluster's project and name to its host cluster and its ID.
     pub(crate) hosts: LookupCache<(String, String)>,
     /// Sleep state and activity of the tenant clusters that are in use.
@@ -63,7 +62,7 @@ pub(crate) struct GatewayState {
     /// The recorders of each regional registry. Their queues do not fill up without the management quorum.
     pub(crate) regional_recorders: Mutex<HashMap<u32, (Recorder, ProxyRecorder)>>,
     pub(crate) throttle: Mutex<LoginThrottle>,
-    /// Limits the audit events for invalid session cookies, which are not failed logins.
+    /// Limits the audit events for invalid session cookies and client certificates, which are not failed logins.
     pub(crate) cookie_throttle: Mutex<LoginThrottle>,
     pub(crate) shutdown: Shutdown,
 }

@@ -373,7 +373,6 @@ impl<'a> Startup<'a> {
         let shared = self.shared_by_controllers(&gateway, Arc::clone(&hub) as _, &signer)?;
         let files = crate::snapshots::files(&backups, &storage, &gateway, &self.config.region);
         let regions = self.start_management_controllers(manager, &shared, files);
-        crate::relay::host_names::start(&gateway, &hub, &regions, self.clock, self.metrics);
         self.spawn_drills(hub, signer, &regions);
         install(&handlers, regions.clone(), gateway);
         crate::metrics::start(self.config, self.node, self.metrics, self.clock, self.supervisor).await?;
@@ -407,6 +406,7 @@ impl<'a> Startup<'a> {
             outbound: self.context.outbound.clone(),
             public_names: self.secrets.public_names(),
             trusted_proxies: self.config.gateway.trusted_proxies.clone(),
+            tenant_domain: self.config.gateway.tenant_domain.clone(),
             oidc: Some(identity_providers(self.config, self.clock, &self.secrets.sealer)?),
             audit_policy: self.config.audit.policy(),
             audit_sinks: audit_sinks(self.config, self.clock)?,

@@ -69,7 +69,7 @@ pub struct AuditContext {
     /// IP address of the client.
     pub source: IpAddr,
     /// True if the request carried any credentials.
-    has_credentials: bool,
+    has_credentials: AtomicBool,
     user_info: OnceLock<UserInfo>,
     /// Request body, if a rule asks for it.
     request_body: OnceLock<RecordedBody>,
@@ -110,6 +110,7 @@ impl AuditContext {
         received: Timestamp,
     ) -> Self {
         let headers = request.headers();
+        let has_token = headers.contains_key(AUTHORIZATION) || headers.contains_key(SEC_WEBSOCKET_PROTOCOL);
         Self {
             id,
             destination,
@@ -119,7 +120,7 @@ impl AuditContext {
             uri: request.uri().clone(),
             user_agent: headers.get(USER_AGENT).cloned(),
             source,
-            has_credentials: headers.contains_key(AUTHORIZATION) || headers.contains_key(SEC_WEBSOCKET_PROTOCOL),
+            has_credentials: AtomicBool::new(has_token),
             user_info: OnceLock::new(),
             request_body: OnceLock::new(),
             has_change_events: AtomicBool::new(false),
@@ -139,6 +140,11 @@ impl AuditContext {
             key: key.to_owned(),
             impersonated: (effective != user).then(|| effective.clone()),
         });
+    }
+
+    /// Records that the request has a client certificate, which its headers do not show.
+    pub fn set_has_certificate(&self) {
+        self.has_credentials.store(true, Ordering::Relaxed);
     }
 
     /// Records the error status returned to the caller.
@@ -303,7 +309,7 @@ impl AuditContext {
     pub fn denial_event(&self, policy: &AuditPolicy, code: u16, reason: &str, now: Timestamp) -> Option<Denial> {
         let login = matches!(self.destination, Destination::Login { .. });
         // A request without credentials is only a prompt to log in, not a denial.
-        if self.user_info().is_none() && !login && !self.has_credentials {
+        if self.user_info().is_none() && !login && !self.has_credentials.load(Ordering::Relaxed) {
             return None;
         }
 

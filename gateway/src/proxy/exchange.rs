@@ -5,6 +5,7 @@ use super::redirect::rewrite_location;
 use super::retry::{Failure, RetryDecision, decide};
 use super::stream::{GuardedBody, RetryableBody, StreamEnd};
 use super::{Credential, Upstream, UpstreamRequest};
+use crate::host_connection::refused;
 use crate::limits::Limiter;
 use crate::sleep::TrackedRequest;
 use crate::state::{GatewayState, StreamPermit};
@@ -230,6 +231,7 @@ pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) 
     let stream = outgoing.tracked.as_ref().map(TrackedRequest::open_stream);
     let tracked = outgoing.tracked.clone();
     let host = outgoing.cluster.clone();
+    let host_connection = outgoing.host_connection.clone();
 
     async move {
         let moved = async {
@@ -251,14 +253,24 @@ pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) 
                 (Credential::Token(token), Upstream::Tenant { project, name }) => {
                     authorizer.tenant_token_revoked(&project, &name, &token).await
                 }
-                (Credential::Token(_), Upstream::Cluster { .. } | Upstream::Space { .. } | Upstream::Logs { .. }) => {
-                    EndReason::Terminated
+                (Credential::Certificate(token, certificate), Upstream::Tenant { project, name }) => {
+                    let ended = state.service_accounts.certificate_ended(&certificate, &project, &name);
+                    tokio::select! {
+                        reason = authorizer.tenant_token_revoked(&project, &name, &token) => reason,
+                        () = ended.boxed() => EndReason::Terminated,
+                    }
                 }
+                (
+                    Credential::Token(_) | Credential::Certificate(..),
+                    Upstream::Cluster { .. } | Upstream::Space { .. } | Upstream::Logs { .. },
+                ) => EndReason::Terminated,
             }
         };
 
         tokio::select! {
             _ending = revoked => StreamEnd::Abort,
+            // The listener closes such a connection too, unless it was upgraded.
+            () = refused(host_connection.as_deref()) => StreamEnd::Abort,
             _over_share = eviction.wait() => StreamEnd::Abort,
                 () = asleep => if is_watch { StreamEnd::Clean } else { StreamEnd::Abort },
                 () = moved => if is_watch { StreamEnd::Clean } else { StreamEnd::Abort },

@@ -86,7 +86,7 @@ impl TokenRequest {
 
         let authorizer = &state.context.authorizer;
         match &self.credential {
-            Credential::Token(token) => {
+            Credential::Token(token) | Credential::Certificate(token, _) => {
                 authorizer
                     .authorize_tenant_token(&self.project, &self.name, token)
                     .await?

@@ -20,6 +20,7 @@ mod upgrade;
 mod wake;
 
 use crate::deps::GatewayDeps;
+use crate::host_connection::HostConnection;
 use crate::limits::Account;
 use crate::middleware::{ApiError, Authenticated, FromCookie, request_body};
 use crate::partition;
@@ -40,6 +41,7 @@ use hanse_apiserver::errors::unknown_path;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::request_info::{self, RequestInfo};
 use hanse_audit::context::{AuditContext, is_sensitive};
+use hanse_auth::authn::certificate::TenantCertificate;
 use hanse_auth::authn::impersonation_headers::parse_headers;
 use hanse_auth::authn::service_account::TenantToken;
 use hanse_auth::authz::long_running::{Grant, OwnedTarget, ProxyAuthorization};
@@ -83,6 +85,8 @@ enum Credential {
     User(Box<Grant>),
     /// A service account token, which the API server authenticates itself.
     Token(TenantToken),
+    /// A client certificate of the tenant cluster. It is revoked like a token, and its subject is impersonated.
+    Certificate(TenantToken, Arc<TenantCertificate>),
 }
 
 impl Credential {
@@ -127,6 +131,8 @@ struct UpstreamRequest {
     /// Seat in the concurrency limit for short requests.
     permit: Option<Seat>,
     tracked: Option<TrackedRequest>,
+    /// `None` unless the request has arrived at a host name.
+    host_connection: Option<Arc<HostConnection>>,
 }
 
 /// Returns true if the request is a protocol upgrade. Returns 400 if its upgrade headers are ambiguous.
@@ -328,6 +334,10 @@ async fn send_audited(
 }
 
 async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: Request<Body>) -> ApiResult<Response> {
+    let host_connection = request.extensions().get::<Arc<HostConnection>>().cloned();
+    if let Some(connection) = &host_connection {
+        connection.check_target(&admitted.target)?;
+    }
     issuing::record_caller(&state, &admitted).await?;
 
     let audit = admitted.audit;
@@ -371,17 +381,22 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
 
     // A browser would follow a redirect with its session, to a request that the web UI did not make.
     let may_redirect = request.extensions().get::<FromCookie>().is_none();
+    let prefix = match host_connection {
+        Some(_) => Some(String::new()),
+        None => path_prefix(&admitted.upstream),
+    };
     let outgoing = UpstreamRequest {
         cluster: admitted.cluster,
         head,
         upstream_name: describe(&admitted.upstream),
-        prefix: path_prefix(&admitted.upstream).filter(|_| may_redirect),
+        prefix: prefix.filter(|_| may_redirect),
         upstream: admitted.upstream,
         info,
         credential: admitted.credential,
         permit: Some(admitted.seat),
         account: admitted.account,
         tracked: admitted.tracked,
+        host_connection,
     };
 
     let result = match protocol {

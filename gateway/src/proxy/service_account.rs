@@ -1,28 +1,34 @@
-//! Forwards requests that carry one of a tenant cluster's own service account tokens.
+//! Forwards requests that carry one of a tenant cluster's own credentials.
 //!
-//! The API server authenticates and authorizes them, including any impersonation. Neither the gateway nor the agent
-//! adds an identity or credentials. Every other request goes on to the usual authentication, so a token that the tenant
-//! has not signed gets the same 401 as on any other path.
+//! The API server authenticates and authorizes a service account token, including any impersonation. Neither the
+//! gateway nor the agent adds an identity or credentials. A client certificate cannot be forwarded, so the agent
+//! impersonates its subject. Every other request goes on to the usual authentication, so a token that the tenant has
+//! not signed gets the same 401 as on any other path.
 
-use super::{AdmittedRequest, Credential, Upstream, dispatch, parse_request, upgrade, wake};
+use super::{AdmittedRequest, Credential, Upstream, dispatch, impersonation, parse_request, upgrade, wake};
+use crate::host_connection::HostConnection;
 use crate::limits::Connection;
-use crate::middleware::{ApiError, Observed, admit_account, request_body, take};
+use crate::middleware::{ApiError, Observed, admit_account, ended_credential, request_body, take};
 use crate::route::Route;
 use crate::state::{AnonymousPermit, GatewayState};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use futures::FutureExt as _;
+use hanse_api::access::Principal;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body;
 use hanse_apiserver::errors::unknown_path;
 use hanse_auth::authn::impersonation_headers::{ImpersonationRequest, parse_headers};
 use hanse_auth::authn::service_account::ServiceAccountCaller;
+use hanse_auth::authz::{check_certificate_subject, record_original_user};
 use hanse_tunnel::Target;
-use http::HeaderMap;
+use http::header::AUTHORIZATION;
+use http::{Extensions, HeaderMap};
+use rustls_pki_types::CertificateDer;
 use std::sync::Arc;
 
-/// Middleware that serves a request itself if its token is from the tenant cluster that it is addressed to.
+/// Middleware that serves a request itself if its credential is from the tenant cluster that it is addressed to.
 /// It also notes the regional registry of that tenant cluster for the later steps.
 pub(crate) async fn intercept(
     State(state): State<Arc<GatewayState>>,
@@ -35,7 +41,16 @@ pub(crate) async fn intercept(
             if let Some(home) = state.delegations().home(project, name).await {
                 audit.group.get_or_init(|| home.group);
             }
-            verify(&state, &head.headers, project, name).await
+            if let Some(der) = client_certificate(&head.headers, &head.extensions) {
+                audit.set_has_certificate();
+                match verify_certificate(&state, der, project, name).boxed().await {
+                    Ok(caller) => Some(caller),
+                    Err(status) if status.code == 401 => return Ok(ended_credential(&state, audit, status)),
+                    Err(status) => return Err(status.into()),
+                }
+            } else {
+                verify(&state, &head.headers, project, name).await
+            }
         }
         _ => None,
     };
@@ -59,6 +74,29 @@ async fn verify(state: &GatewayState, headers: &HeaderMap, project: &str, name: 
     Some(caller)
 }
 
+/// Returns the client certificate of a request's connection, unless the request has a token, which takes precedence.
+fn client_certificate<'a>(headers: &HeaderMap, extensions: &'a Extensions) -> Option<&'a CertificateDer<'static>> {
+    let certificate = extensions.get::<Arc<HostConnection>>()?.certificate.as_ref();
+    certificate.filter(|_| !headers.contains_key(AUTHORIZATION))
+}
+
+/// Returns the holder of a client certificate of the tenant cluster, and the current host.
+async fn verify_certificate(
+    state: &GatewayState,
+    der: &CertificateDer<'_>,
+    project: &str,
+    name: &str,
+) -> ApiResult<ServiceAccountCaller> {
+    let home = state.delegations().home(project, name).await;
+    state.context.authenticator.check_freshness(home.is_some()).await?;
+
+    let mut caller = state.service_accounts.verify_certificate(der, project, name).await?;
+    if let Some(home) = home {
+        caller.cluster = home.cluster;
+    }
+    Ok(caller)
+}
+
 async fn serve(
     state: Arc<GatewayState>,
     mut caller: ServiceAccountCaller,
@@ -80,11 +118,9 @@ async fn serve(
         connection.charge_to(&account.holder);
     }
 
-    let impersonation = parse_headers(request.headers())?;
-    let audited_as = impersonation
-        .as_ref()
-        .map_or(&caller.principal, ImpersonationRequest::requested);
-    audit.set_user(&caller.principal, "", audited_as);
+    let asked = parse_headers(request.headers())?;
+    let requested = asked.as_ref().map(ImpersonationRequest::requested);
+    audit.set_user(&caller.principal, "", requested.unwrap_or(&caller.principal));
 
     let in_flight = admit_account(&state, &account, &audit)?;
     let mut seat = state
@@ -95,18 +131,53 @@ async fn serve(
     authorizer
         .authorize_tenant_token(&project, &name, &caller.token)
         .await?;
-    authorizer.check_token_age(&project, &name, &caller.token).await?;
+    match &caller.certificate {
+        Some(certificate) => check_certificate_subject(&certificate.subject, requested)?,
+        None => authorizer.check_token_age(&project, &name, &caller.token).await?,
+    }
     let info = parse_request(&rest, &request)?;
 
     let headers = request.headers();
     let host = &caller.cluster;
-    let principal = &caller.principal;
-    let (tracked, hold) = wake::check_token(&state, &project, &name, host, principal, &info, headers).await?;
+    let (tracked, hold) = match &caller.certificate {
+        Some(certificate) => {
+            let principal = Principal {
+                groups: certificate.subject.groups.clone(),
+                ..caller.principal.clone()
+            };
+            let check = wake::check_certificate(&state, &project, &name, host, &principal, &info, headers);
+            check.boxed().await?
+        }
+        None => wake::check_token(&state, &project, &name, host, &caller.principal, &info, headers).await?,
+    };
     let mut _resume_permit = None;
     if let Some(hold) = hold {
         (seat, _resume_permit) = hold.wait(&state, &account, seat).boxed().await?;
-        caller = verify_again(&state, headers, &project, &name).boxed().await?;
+        let der = client_certificate(headers, request.extensions());
+        caller = verify_again(&state, headers, der, &project, &name).boxed().await?;
     }
+
+    let (target, principal, credential) = match caller.certificate {
+        Some(certificate) => {
+            let target = Target::Tenant { id: caller.tenant };
+            let subject = &certificate.subject;
+            let principal = match requested {
+                Some(requested) => {
+                    let review = impersonation::review(&state, &audit.id, subject, requested, &caller.cluster, &target);
+                    review.boxed().await?;
+                    let mut principal = requested.clone();
+                    record_original_user(&mut principal, subject);
+                    principal
+                }
+                None => subject.clone(),
+            };
+            (target, principal, Credential::Certificate(caller.token, certificate))
+        }
+        None => {
+            let target = Target::TenantWithToken { id: caller.tenant };
+            (target, caller.principal, Credential::Token(caller.token))
+        }
+    };
 
     let admitted = AdmittedRequest {
         protocol: upgrade::requested_protocol(request.headers(), request.version())?,
@@ -115,9 +186,9 @@ async fn serve(
         account,
         upstream: Upstream::Tenant { project, name },
         cluster: caller.cluster,
-        target: Target::TenantWithToken { id: caller.tenant },
-        principal: caller.principal,
-        credential: Credential::Token(caller.token),
+        target,
+        principal,
+        credential,
         seat,
         tracked: Some(tracked.clone()),
     };
@@ -129,17 +200,21 @@ async fn serve(
     Ok(response)
 }
 
-/// Verifies the token of a request that was held, and finds the current host.
+/// Verifies the credential of a request that was held, and finds the current host.
 async fn verify_again(
     state: &GatewayState,
     headers: &HeaderMap,
+    certificate: Option<&CertificateDer<'static>>,
     project: &str,
     name: &str,
 ) -> ApiResult<ServiceAccountCaller> {
     let is_regional = state.delegations().home(project, name).await.is_some();
     state.context.authenticator.check_freshness(is_regional).await?;
 
-    let caller = verify(state, headers, project, name).await;
+    let caller = match certificate {
+        Some(der) => Some(verify_certificate(state, der, project, name).await?),
+        None => verify(state, headers, project, name).await,
+    };
     let caller = caller.ok_or_else(|| Box::new(Status::new(Reason::Unauthorized, "Unauthorized")))?;
     state
         .context

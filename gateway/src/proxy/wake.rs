@@ -136,22 +136,53 @@ pub(super) async fn check(
         let message = format!("tenant cluster {name:?} is asleep, so it has no processes and no logs: {message}");
         return Err(Box::new(Status::new(Reason::Conflict, message)));
     }
-    require_data(&tenant)?;
 
     let request = attributes(&identity.principal, info, headers);
-    let mut tracked = track(Arc::clone(&tenant), &request, &identity.key, headers);
+    let mut tracked = track(tenant, &request, &identity.key, headers);
     if identity.ignores_activity {
         tracked.activity = None;
     }
+    let hold = hold_or_wake(state, &tracked, &request, &identity.key).await?;
+    Ok((Some(tracked), hold))
+}
+
+/// Checks a request with a client certificate. The gateway has authenticated it, so it counts like that of a user.
+pub(super) async fn check_certificate(
+    state: &GatewayState,
+    project: &str,
+    name: &str,
+    host: &str,
+    principal: &Principal,
+    info: &RequestInfo,
+    headers: &HeaderMap,
+) -> ApiResult<(TrackedRequest, Option<Hold>)> {
+    let tenant = state.sleep.tenant_on(InstanceKind::Tenant, project, name, host).await?;
+    let request = attributes(principal, info, headers);
+    let tracked = track(tenant, &request, "", headers);
+    let hold = hold_or_wake(state, &tracked, &request, "").await?;
+    Ok((tracked, hold))
+}
+
+/// Returns a hold for the request of an authenticated caller, unless it can be forwarded at once.
+async fn hold_or_wake(
+    state: &GatewayState,
+    tracked: &TrackedRequest,
+    request: &sleep::Request<'_>,
+    key: &str,
+) -> ApiResult<Option<Hold>> {
+    let tenant = Arc::clone(&tracked.tenant);
+    require_data(&tenant)?;
+
+    let current = tenant.state();
     if !current.is_asleep() && (!current.is_starting() || request.is_probe()) {
         tracked.note_activity(state.deps.clock.wall());
-        return Ok((Some(tracked), None));
+        return Ok(None);
     }
 
     let waker = tracked.activity.clone().map(|activity| WakeRequest {
         user: request.client.user.to_owned(),
         user_agent: request.client.user_agent.to_owned(),
-        client: client_digest(&identity.key, request.client),
+        client: client_digest(key, request.client),
         activity,
     });
     let hold = Hold { tenant, waker };
@@ -165,9 +196,9 @@ pub(super) async fn check(
     match hold.denial(state) {
         Some((reason, message)) => {
             let status = reject(state, &hold.tenant, reason, &message);
-            Err(back_off(status, &request, asleep_for(state, &hold.tenant)))
+            Err(back_off(status, request, asleep_for(state, &hold.tenant)))
         }
-        None => Ok((Some(tracked), Some(hold))),
+        None => Ok(Some(hold)),
     }
 }
 

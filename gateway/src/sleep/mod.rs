@@ -13,8 +13,8 @@ pub(crate) use wake::WakeRequest;
 
 use crate::deps::GatewayDeps;
 use hanse_api::name::project_namespace;
+use hanse_api::tenants::InstanceKind;
 use hanse_api::tenants::config::TenantConfig;
-use hanse_api::tenants::{InstanceKind, sleep};
 use hanse_auth::delegations::Delegations;
 use hanse_base::clock::SharedClock;
 use hanse_base::rng::SharedRng;
@@ -33,7 +33,7 @@ use tokio::sync::Notify;
 type InstanceId = (InstanceKind, String, String);
 
 /// Tracks the tenant clusters and spaces that this server has recently received requests for.
-pub struct SleepTracker {
+pub(crate) struct SleepTracker {
     delegations: Delegations,
     clock: SharedClock,
     rng: SharedRng,
@@ -42,12 +42,6 @@ pub struct SleepTracker {
     /// Signals that watchers must be recorded without delay.
     urgent: Notify,
     pub(crate) metrics: SleepMetrics,
-}
-
-impl std::fmt::Debug for SleepTracker {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("SleepTracker(..)")
-    }
 }
 
 /// Metrics of sleep.
@@ -156,28 +150,6 @@ impl SleepTracker {
             Box::pin(self.reload(&tenant)).await?;
         }
         Ok(tenant)
-    }
-
-    /// Counts a connection to the host name of a tenant cluster as an open session, until the result is dropped.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the tenant cluster cannot be read.
-    pub async fn track_passthrough(&self, project: &str, name: &str) -> Result<Box<dyn Send>, ObjectError> {
-        let tenant = self.tenant(InstanceKind::Tenant, project, name).await?;
-        let mut request = sleep::Request::default();
-        request.client.user = "a client";
-        request.verb = "connect";
-        request.resource = "hostname";
-
-        let activity = tenant.state().filter.counts(&request).then(|| request.info());
-        let tracked = TrackedRequest {
-            tenant,
-            activity,
-            stream: StreamKind::Session,
-        };
-        tracked.note_activity(self.clock.wall());
-        Ok(Box::new(tracked.open_stream()))
     }
 
     /// Returns true if `tenant` may be delegated to a registry that this server runs.

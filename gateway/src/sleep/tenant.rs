@@ -3,6 +3,8 @@
 use hanse_api::Timestamp;
 use hanse_api::status::Status;
 use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::host_name::HostNameSettings;
 use hanse_api::tenants::idle::IdlePolicy;
 use hanse_api::tenants::sleep::{self, ActivityFilter, ActivityInfo, MAX_WATCHERS, SleepStatus};
 use hanse_api::tenants::{InstanceKind, Phase, VirtualClusterInstance};
@@ -30,7 +32,9 @@ pub(crate) struct SleepState {
     /// Store group of the regional registry that the object was read from. Each registry has its own revisions.
     pub(super) group: Option<u32>,
     /// Empty if the tenant cluster does not exist, is being deleted or cannot be decoded. It then counts as awake.
-    pub(super) uid: String,
+    pub(crate) uid: String,
+    /// `None` unless it has a host name.
+    pub(crate) host_name: Option<HostNameSettings>,
     pub(crate) sleep: SleepStatus,
     /// Why it is asleep, or else what it is waiting for.
     pub(crate) message: String,
@@ -60,7 +64,8 @@ impl SleepState {
             };
         };
 
-        let policy = IdlePolicy::of(&vci, &TenantConfig::of(&vci));
+        let config = TenantConfig::of(&vci);
+        let policy = IdlePolicy::of(&vci, &config);
         let limits = [policy.sleep.after_inactivity, policy.delete_after];
         let message = if vci.status.is_asleep() {
             sleep::describe_sleep(&vci)
@@ -71,6 +76,7 @@ impl SleepState {
             revision,
             group,
             message,
+            host_name: config.host_name.filter(|_| !is_external(&vci)),
             is_stuck: vci.status.phase == Phase::Failed || vci.status.reason == "AgentOffline",
             host: vci.status.placement.cluster.clone(),
             is_moving: is_moving(&vci),

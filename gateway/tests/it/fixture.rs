@@ -5,6 +5,7 @@ use anyhow::ensure;
 use bytes::Bytes;
 use hanse_api::access::{GROUP_ADMINS, User};
 use hanse_api::fleet::Server;
+use hanse_api::fleet::intent::KeyPair;
 use hanse_api::kinds::{ACCESS_KEYS, CLUSTERS, KindName, PROJECTS, TENANT_STORES, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::ApiResult;
 use hanse_base::clock::SharedClock;
@@ -31,6 +32,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use rustls::RootCertStore;
+use rustls_pki_types::ServerName;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -45,6 +47,8 @@ pub const CLUSTER: &str = "eu";
 pub const TENANT: &str = "uid-demo";
 /// Path of the tenant cluster that every fixture has.
 pub const DEMO: &str = "/kubernetes/project/default/virtualcluster/demo";
+/// Domain of the host names.
+pub const DOMAIN: &str = "tenants.test";
 pub const API: &str = "/kubernetes/management/apis/management.loft.sh/v1";
 
 /// Cluster status without live servers. It reports that agents are awaited while the flag is set.
@@ -286,6 +290,7 @@ impl Fixture {
             ca_sha256: "c".repeat(64),
             ca_pem: ca_pem.clone(),
             trusted_proxies: hanse_gateway::TrustedProxies::default(),
+            tenant_domain: Some(DOMAIN.to_owned().try_into().unwrap()),
             oidc: None,
             audit_policy: AuditPolicy::default(),
             audit_sinks: AuditSinks::default(),
@@ -297,6 +302,8 @@ impl Fixture {
         adapt(&mut deps);
         let step_ctx = controllers::acquire_fleet_lease(&deps).await;
         let gateway = Gateway::new(deps);
+        // As with an outdated cache, every UID leads to this name.
+        gateway.serve_issuers(|_uid| Some(("p-default".to_owned(), "demo".to_owned())));
         controllers::start(&gateway, step_ctx, &supervisor);
         let authorizer = gateway.authorizer();
         let addr = listener.local_addr().unwrap();
@@ -420,6 +427,9 @@ pub struct Client {
     pub addr: SocketAddr,
     pub ca_pem: String,
     pub token: Option<String>,
+    /// The name that the handshake asks for, instead of the address.
+    pub server_name: Option<String>,
+    pub certificate: Option<KeyPair>,
 }
 
 #[derive(Debug)]
@@ -462,28 +472,44 @@ pub async fn soon<F: Future>(future: F) -> F::Output {
 
 impl Client {
     pub fn new(addr: SocketAddr, ca_pem: String, token: Option<String>) -> Self {
-        Self { addr, ca_pem, token }
+        Self {
+            addr,
+            ca_pem,
+            token,
+            server_name: None,
+            certificate: None,
+        }
     }
 
     pub async fn tls(&self, alpn: &[u8]) -> TlsStream<TcpStream> {
+        self.try_tls(alpn).await.unwrap()
+    }
+
+    pub async fn try_tls(&self, alpn: &[u8]) -> std::io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         for cert in load_certs(&self.ca_pem).unwrap() {
             roots.add(cert).unwrap();
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let mut config = rustls::ClientConfig::builder_with_provider(provider)
+        let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+            .with_root_certificates(roots);
+        let mut config = match &self.certificate {
+            Some(pair) => builder
+                .with_client_auth_cert(load_certs(&pair.cert).unwrap(), load_key(&pair.key).unwrap())
+                .unwrap(),
+            None => builder.with_no_client_auth(),
+        };
         config.alpn_protocols = vec![alpn.to_vec()];
         let stream = TcpStream::connect(self.addr).await.unwrap();
         // Otherwise, the request may wait 40 ms for a delayed ACK of the handshake.
         stream.set_nodelay(true).unwrap();
-        TlsConnector::from(Arc::new(config))
-            .connect(self.addr.ip().into(), stream)
-            .await
-            .unwrap()
+        let name = match self.server_name.clone() {
+            Some(name) => ServerName::try_from(name).unwrap(),
+            None => self.addr.ip().into(),
+        };
+        TlsConnector::from(Arc::new(config)).connect(name, stream).await
     }
 
     pub fn request(

@@ -1,7 +1,7 @@
 //! Starts a server for the deterministic simulation (`cargo xtask sim`).
 //!
 //! It has everything but the listeners, the QUIC tunnel, and what needs those: joins, drills, the rotation of the
-//! installation's keys, and the relays for nodes and host names.
+//! installation's keys, and the relay for nodes.
 
 use super::{
     GatewayParts, ProcessContext, Startup, WrapStore, credentials_and_signer, install, node_config, open_registry,

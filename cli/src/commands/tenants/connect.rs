@@ -12,7 +12,6 @@ use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use clap::Args;
 use hanse_api::fleet::Cluster;
-use hanse_api::tenants::VirtualClusterInstance;
 use hanse_local::error::{Error, ErrorClass, Result};
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
@@ -77,7 +76,7 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
         }
 
         if args.direct {
-            let kubeconfig = direct_kubeconfig(&management, target, project, name).await?;
+            let kubeconfig = direct_kubeconfig(&management, target, name, &vci.status.direct_url).await?;
             return app.output.print(&kubeconfig);
         }
         if let Some(warning) = tenant::nodes_warning(&vci) {
@@ -104,12 +103,9 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
 async fn direct_kubeconfig(
     management: &ManagementClient,
     target: &ContextTarget,
-    project: &str,
     name: &str,
+    url: &str,
 ) -> Result<String> {
-    let path = management.api::<VirtualClusterInstance>().project(project).path(name);
-    let tenant: VirtualClusterInstance = management.fetch(&path).await?;
-    let url = &tenant.status.direct_url;
     if url.is_empty() {
         return Err(
             Error::failed(format!("tenant cluster {name} has no host name")).with_hint(

@@ -25,15 +25,22 @@ fn client_certificate_works_at_the_host_name_only_while_it_is_allowed() -> Resul
     };
     owner.wait_for(&list)?;
     ensure_fails(owner.run(&format!("{kubectl} get secrets")), r#"User "robot" cannot"#)?;
+    owner.run(&format!("{kubectl} auth whoami | grep 'Username *robot'"))?;
+    ensure_fails(
+        owner.run(&format!("{kubectl} get secrets --as eve")),
+        "cannot impersonate",
+    )?;
+
+    let token = "--token $(kubectl create token default)";
+    owner.run(&format!(
+        "{kubectl} {token} auth whoami | grep system:serviceaccount:default:default"
+    ))?;
 
     // This is the load balancer's own address, which must not stand in for the client's.
     let balancer = owner.url().replace("https://", "").replace(".1:8443", ".2");
     let watch = format!("{list}?watch=true > events || true; touch ended");
     owner.run(&format!("({watch}) > /dev/null 2>&1 &"))?;
     owner.wait_for("test -s events -a ! -e ended")?;
-    owner.hanse("auto-sleep ci --after 1m")?;
-    owner.wait_for("hanse get ci -o json | grep 'verb.*connect'")?;
-    owner.hanse("auto-sleep ci --off")?;
     configure(&format!("{{enabled: true, allowedSources: [{balancer}]}}"))?;
     owner.wait_for("test -e ended")?;
     rejected("tls: access denied")?;
@@ -57,13 +64,11 @@ fn client_certificate_works_at_the_host_name_only_while_it_is_allowed() -> Resul
     })?;
 
     owner.hanse("sleep ci")?;
-    rejected("tls: internal error")?;
-    ensure!(status(&owner, "ci")?["phase"] == "Sleeping");
+    owner.wait_for(&format!("{kubectl} auth whoami"))?;
+    ensure!(status(&owner, "ci")?["sleep"]["lastWake"]["user"] == "certificate:robot");
+
     admin.hanse("member remove --user host-names-owner")?;
-    rejected("tls: access denied")?;
-    admin.hanse("owner take ci -p host-names")?;
-    admin.hanse("wake ci")?;
-    ensure_fails(owner.run(&list), "tls: access denied")?;
+    rejected("this credential is revoked")?;
     admin.hanse("delete ci --yes")?;
     rejected("tls: unrecognized name")?;
     admin.finish()

@@ -8,6 +8,7 @@ pub mod activity;
 mod bearer;
 pub mod binding;
 pub mod browser;
+pub mod certificate;
 pub mod cookie;
 pub mod derive;
 pub mod id_token;

@@ -1,10 +1,11 @@
-//! Recognizes the service account tokens of tenant clusters.
+//! Recognizes the credentials that tenant clusters issue: service account tokens and client certificates.
 //!
 //! Only a tenant's API server can authenticate such a token, because only it knows the accepted audiences and whether
 //! the account still exists. The gateway verifies the signature first, which grants nothing by itself. It ensures that
 //! a tenant receives only tokens that it has issued, never a user's ID token, and that a forged token costs it nothing.
 
 use super::bearer;
+use super::certificate::{self, TenantCertificate};
 use crate::delegations::own_store;
 use crate::rbac_cache::{LookupCache, RbacCache};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -14,16 +15,23 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use hanse_api::Timestamp;
 use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
 use hanse_api::fleet::RevokedKey;
+use hanse_api::fleet::intent::KeyPair;
 use hanse_api::name::{check_label, check_subdomain, project_namespace};
+use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::Backend;
+use hanse_crypto::pki::load_certs;
 use http::HeaderMap;
+use rustls_pki_types::CertificateDer;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Seconds for which kube-apiserver still accepts an expired token.
 const LEEWAY_SECONDS: i64 = 60;
+/// Interval at which a long-running request checks its client certificate again.
+const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What decides whether a credential that a tenant cluster has issued is revoked.
 #[derive(Clone, Debug)]
@@ -34,20 +42,22 @@ pub struct TenantToken {
     pub node: Option<String>,
 }
 
-/// A request with an unexpired token that its tenant cluster has signed.
+/// A request with an unexpired token or certificate that its tenant cluster has signed.
 #[derive(Clone, Debug)]
 pub struct ServiceAccountCaller {
-    /// The account that the token names. It is for the audit log, and is never asserted to the API server.
+    /// The holder that the credential names. It is for the audit log, and is never asserted to the API server.
     pub principal: Principal,
     /// What decides whether the token is revoked.
     pub token: TenantToken,
+    /// `None` for a token, which the API server authenticates itself.
+    pub certificate: Option<Arc<TenantCertificate>>,
     /// ID of the tenant's key space.
     pub tenant: String,
     /// Connected cluster that hosts the tenant.
     pub cluster: String,
 }
 
-/// The key with which a tenant cluster signs tokens, and the tenant's location.
+/// The keys with which a tenant cluster signs tokens and certificates, and the tenant's location.
 struct TenantKey {
     /// `SubjectPublicKeyInfo` in DER.
     public_key: Vec<u8>,
@@ -55,6 +65,10 @@ struct TenantKey {
     id: String,
     /// Empty if the tenant cluster has no public issuer.
     issuer: String,
+    /// The CA that signs the certificate of its host name.
+    signing_ca: KeyPair,
+    /// The CAs whose client certificates it accepts.
+    trusted_cas: Vec<CertificateDer<'static>>,
     tenant: String,
     cluster: String,
 }
@@ -85,10 +99,11 @@ struct BoundObject {
     name: String,
 }
 
-/// The public part of a [`hanse_api::fleet::intent::TenantPki`] that verifies tokens.
+/// The part of a [`hanse_api::fleet::intent::TenantPki`] that the gateway needs.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct PublicPki {
+struct GatewayPki {
+    ca: KeyPair,
     service_account: PublicKey,
 }
 
@@ -97,7 +112,8 @@ struct PublicKey {
     cert: String,
 }
 
-/// Verifies service account tokens. It reads only the local replica, so anonymous clients cannot load the leader.
+/// Verifies service account tokens and client certificates. It reads only the local replica, so anonymous clients
+/// cannot load the leader.
 pub struct ServiceAccountVerifier {
     backend: Backend,
     rbac: RbacCache,
@@ -122,9 +138,51 @@ impl ServiceAccountVerifier {
         Some(ServiceAccountCaller {
             principal,
             token,
+            certificate: None,
             tenant: key.tenant.clone(),
             cluster: key.cluster.clone(),
         })
+    }
+
+    /// Returns the caller that has proven to hold the key of the client certificate `der`.
+    ///
+    /// # Errors
+    ///
+    /// Returns 401 unless the tenant cluster `name` in `project` has signed it for a client, and it is valid now.
+    pub async fn verify_certificate(
+        &self,
+        der: &CertificateDer<'_>,
+        project: &str,
+        name: &str,
+    ) -> ApiResult<ServiceAccountCaller> {
+        let key = self.key(project, name).await.ok_or_else(certificate::untrusted)?;
+        let certificate = TenantCertificate::verify(der, &key.trusted_cas, self.backend.clock.wall())?;
+        Ok(ServiceAccountCaller {
+            principal: certificate.audited_as(),
+            token: TenantToken {
+                issued: Some(certificate.issued),
+                node: None,
+            },
+            certificate: Some(Arc::new(certificate)),
+            tenant: key.tenant.clone(),
+            cluster: key.cluster.clone(),
+        })
+    }
+
+    /// Completes when `certificate` has expired, or its tenant cluster no longer trusts its CA.
+    pub async fn certificate_ended(&self, certificate: &TenantCertificate, project: &str, name: &str) {
+        let clock = &self.backend.clock;
+        while let Some(key) = self.key(project, name).await
+            && certificate.is_valid(&key.trusted_cas, clock.wall())
+        {
+            clock.sleep(CERTIFICATE_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Returns the CA that signs the certificate of a tenant cluster's host name, if its UID is `uid`.
+    pub async fn signing_ca(&self, project: &str, name: &str, uid: &str) -> Option<KeyPair> {
+        let key = self.key(project, name).await?;
+        (key.tenant == uid).then(|| key.signing_ca.clone())
     }
 
     /// Returns the public issuer of a tenant cluster and its JSON Web Key (RFC 7517), if its UID is `uid`.
@@ -157,7 +215,8 @@ impl ServiceAccountVerifier {
         let spec = store.spec;
         let sealed = STANDARD.decode(&spec.sealed_pki).ok()?;
         let plain = self.backend.sealer.open(&sealed, spec.tenant.as_bytes()).ok()?;
-        let pem = serde_json::from_slice::<PublicPki>(&plain).ok()?.service_account.cert;
+        let pki: GatewayPki = serde_json::from_slice(&plain).ok()?;
+        let pem = pki.service_account.cert;
         let base64: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
         let public_key = STANDARD.decode(base64).ok()?;
 
@@ -165,6 +224,8 @@ impl ServiceAccountVerifier {
             id: URL_SAFE_NO_PAD.encode(digest(&SHA256, &public_key)),
             public_key,
             issuer: spec.issuer,
+            trusted_cas: load_certs(&pki.ca.cert).ok()?,
+            signing_ca: pki.ca,
             tenant: spec.tenant,
             cluster: spec.cluster,
         });

@@ -12,7 +12,7 @@ use hanse_api::access::{
 use hanse_api::status::{ApiResult, Reason, Status};
 
 /// Prefix of groups that grant permissions inside tenant clusters. Only the gateway assigns them.
-const RESERVED_GROUP_PREFIX: &str = "hanse:";
+pub(super) const RESERVED_GROUP_PREFIX: &str = "hanse:";
 /// Group of anonymous users.
 pub(crate) const UNAUTHENTICATED: &str = "system:unauthenticated";
 

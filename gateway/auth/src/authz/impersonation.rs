@@ -1,7 +1,7 @@
 //! Authorizes impersonation. Upstream servers see the resulting principal, which records the original caller.
 
 use super::Authorizer;
-use super::cluster_access::{self, UNAUTHENTICATED, is_reserved_group};
+use super::cluster_access::{self, RESERVED_GROUP_PREFIX, UNAUTHENTICATED, is_reserved_group};
 use crate::authn::Identity;
 use crate::authn::impersonation_headers::ImpersonationRequest;
 use hanse_api::access::{GROUP_ADMINS, GROUP_AUTHENTICATED, Principal, Target};
@@ -64,6 +64,24 @@ pub(super) fn defer_to_tenant(
     };
     check_not_reserved(&caller.principal, requested)?;
     Ok(requested.clone())
+}
+
+/// Checks the `subject` of a tenant cluster's client certificate, and the identity that its holder asks to impersonate.
+/// The agent impersonates both, so neither may be reserved.
+///
+/// # Errors
+///
+/// Returns 403 if one of them is reserved.
+pub fn check_certificate_subject(subject: &Principal, requested: Option<&Principal>) -> ApiResult<()> {
+    let is_own_user = subject.user.starts_with(RESERVED_GROUP_PREFIX);
+    let own_user = is_own_user.then(|| format!("user {:?}", subject.user));
+    if let Some(reserved) = own_user.or_else(|| reserved_identity(subject)) {
+        return Err(forbidden(format!(
+            "the client certificate names {reserved}, which is reserved; use one for an ordinary user, and bind roles \
+             to that user"
+        )));
+    }
+    requested.map_or(Ok(()), |requested| check_not_reserved(subject, requested))
 }
 
 fn check_not_reserved(caller: &Principal, requested: &Principal) -> ApiResult<()> {

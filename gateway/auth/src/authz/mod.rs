@@ -18,7 +18,7 @@ mod object_filter;
 pub mod roles;
 mod tenant_tokens;
 
-pub use impersonation::record_original_user;
+pub use impersonation::{check_certificate_subject, record_original_user};
 
 use crate::authn::Authenticator;
 use crate::permission_changes::PermissionChanges;

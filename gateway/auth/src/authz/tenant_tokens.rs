@@ -111,16 +111,6 @@ impl Authorizer {
         Ok(self.validity(project, name).await?.not_before)
     }
 
-    /// Returns true if connections with credentials that the gateway cannot see may reach a tenant cluster: none of
-    /// its credentials is revoked, and the replica is recent enough to tell.
-    pub async fn allows_passthrough(&self, project: &str, name: &str) -> bool {
-        if self.authenticator.is_expired_for(Some((project, name))).await {
-            return false;
-        }
-        let validity = self.validity(project, name).await;
-        validity.is_ok_and(|validity| validity.check(project, name, None).is_ok())
-    }
-
     /// Completes when a token or a certificate of a tenant cluster may no longer reach it, or when the replica has
     /// become too old to tell.
     pub async fn tenant_token_revoked(&self, project: &str, name: &str, token: &TenantToken) -> EndReason {

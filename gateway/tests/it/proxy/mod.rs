@@ -1,6 +1,7 @@
 //! Requests to tenant clusters.
 
 pub(crate) mod audit;
+pub(crate) mod host_names;
 pub(crate) mod revocation;
 pub(crate) mod smuggling;
 pub(crate) mod streams;

@@ -1,6 +1,7 @@
 //! Tests that access to a tenant cluster ends when it is revoked, whatever the credential and the path.
 
-use super::tenant_authority::{ACCOUNT, token, with_keys};
+use super::host_names::{Named, at_host_name, client_certificate};
+use super::tenant_authority::{ACCOUNT, token};
 use super::upgrades::{EXEC, WEBSOCKET, granted};
 use crate::access::grantors::{TENANT, set_members};
 use crate::fixture::{API, Client, DEMO, Fixture, WatchStream, soon};
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use hanse_api::Timestamp;
 use hanse_api::access::GROUP_ADMINS;
 use hanse_api::access::holders::IssuedCredentials;
-use hanse_api::fleet::intent::KeyPair;
+use hanse_api::fleet::intent::TenantPki;
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, TEAMS, USERS};
 use hanse_api::tenants::{NodeKind, VirtualClusterInstance};
 use hanse_base::clock::{Clock as _, SystemClock};
@@ -173,12 +174,12 @@ fn losses() -> Vec<Loss> {
 /// A gateway, and a tenant cluster that accepts every request and keeps its streams open.
 struct Scene {
     fixture: Fixture,
-    key: KeyPair,
+    pki: TenantPki,
 }
 
 impl Scene {
     async fn start() -> Self {
-        let (fixture, key) = with_keys().await;
+        let Named { fixture, pki, .. } = Named::start().await;
         let tenants = fixture.objects.api::<VirtualClusterInstance>().within("p-default");
         let mut tenant = tenants.get("demo").await.unwrap();
         tenant.status.nodes = Some(NodeKind::Shared);
@@ -203,15 +204,33 @@ impl Scene {
                 io: TunnelIo::new(ours),
             }
         });
-        Self { fixture, key }
+        Self { fixture, pki }
     }
 
     fn client_with(&self, claims: &Value) -> Client {
-        self.fixture.client(Some(token(&self.key, &self.key, claims)))
+        let key = &self.pki.service_account;
+        self.fixture.client(Some(token(key, key, claims)))
     }
 
     fn token_of(&self, time: Timestamp) -> Client {
         self.client_with(&json!({ "sub": ACCOUNT, "iat": time.as_millis() / 1000 }))
+    }
+
+    fn certificate_of(&self, time: Timestamp) -> Client {
+        Client {
+            certificate: Some(client_certificate(&self.pki, "robot", &[], time)),
+            ..at_host_name(&self.pki, &self.fixture.client(None))
+        }
+    }
+
+    /// Returns each of `credentials` twice: for the gateway's path, and for the host name.
+    fn at_both_addresses(&self, credentials: Vec<(&str, Client)>) -> Vec<(String, Client)> {
+        let mut both = Vec::new();
+        for (kind, client) in credentials {
+            both.push((format!("{kind} at the host name"), at_host_name(&self.pki, &client)));
+            both.push((kind.to_owned(), client));
+        }
+        both
     }
 
     /// Returns each kind of credential that Hanse issues to Bob.
@@ -269,6 +288,11 @@ fn now() -> Timestamp {
     SystemClock::new().wall()
 }
 
+/// Returns the path at which `client` finds the API server.
+fn root(client: &Client) -> &'static str {
+    if client.server_name.is_some() { "" } else { DEMO }
+}
+
 /// The streams that one credential has open.
 struct Streams {
     watch: WatchStream,
@@ -277,9 +301,10 @@ struct Streams {
 
 impl Streams {
     async fn open(client: &Client) -> Self {
-        let watch = client.watch(&format!("{DEMO}{PODS}?watch=1")).await;
+        let root = root(client);
+        let watch = client.watch(&format!("{root}{PODS}?watch=1")).await;
         let response = client
-            .open(client.request("GET", &format!("{DEMO}{EXEC}"), &WEBSOCKET, ""))
+            .open(client.request("GET", &format!("{root}{EXEC}"), &WEBSOCKET, ""))
             .await;
         assert_eq!(response.status(), 101);
         let shell = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
@@ -294,12 +319,13 @@ impl Streams {
 
 /// Returns the status codes of a read, a request for another token, a watch and a shell.
 async fn try_every_path(client: &Client) -> Vec<u16> {
+    let root = root(client);
     let mut codes = Vec::new();
     for (method, path, headers) in [
-        ("GET", format!("{DEMO}{PODS}"), &[][..]),
-        ("POST", format!("{DEMO}{NEW_TOKEN}"), &[][..]),
-        ("GET", format!("{DEMO}{PODS}?watch=1"), &[][..]),
-        ("GET", format!("{DEMO}{EXEC}"), &WEBSOCKET[..]),
+        ("GET", format!("{root}{PODS}"), &[][..]),
+        ("POST", format!("{root}{NEW_TOKEN}"), &[][..]),
+        ("GET", format!("{root}{PODS}?watch=1"), &[][..]),
+        ("GET", format!("{root}{EXEC}"), &WEBSOCKET[..]),
     ] {
         codes.push(
             client
@@ -324,8 +350,10 @@ async fn every_credential_ends_on_every_path_with_every_loss_of_access() {
         }
         fixture.bob().wait_for_code(&format!("{DEMO}{PODS}"), 200).await;
 
-        let own = scene.own_credentials().await;
-        let issued = scene.issued_credentials();
+        let own = scene.at_both_addresses(scene.own_credentials().await);
+        let mut issued = scene.at_both_addresses(scene.issued_credentials());
+        issued.push(("client certificate".to_owned(), scene.certificate_of(now())));
+
         let mut ending = Vec::new();
         for (index, (kind, client)) in issued.iter().chain(&own).enumerate() {
             assert_eq!(try_every_path(client).await, [200, 200, 200, 101], "{way}: {kind}");
@@ -349,7 +377,8 @@ async fn every_credential_ends_on_every_path_with_every_loss_of_access() {
                     "{way}: {kind}: {codes:?}"
                 );
             } else {
-                assert_eq!(client.get(&format!("{DEMO}{PODS}")).await.code, 200, "{way}: {kind}");
+                let response = client.get(&format!("{}{PODS}", root(client))).await;
+                assert_eq!(response.code, 200, "{way}: {kind}");
             }
         }
 
@@ -360,14 +389,17 @@ async fn every_credential_ends_on_every_path_with_every_loss_of_access() {
             }
         }
         for (kind, client) in &issued {
-            let status = client.get(&format!("{DEMO}{PODS}")).await.fails(401);
+            let status = client.get(&format!("{}{PODS}", root(client))).await.fails(401);
             assert!(
                 status["message"].to_string().contains("kubectl create token"),
                 "{way}: {kind}"
             );
         }
-        let new_token = scene.token_of(scene.wait_for_cut_off().await);
-        assert_eq!(new_token.get(&format!("{DEMO}{PODS}")).await.code, 200, "{way}");
+
+        let cut_off = scene.wait_for_cut_off().await;
+        for client in [scene.token_of(cut_off), scene.certificate_of(cut_off)] {
+            assert_eq!(client.get(&format!("{}{PODS}", root(&client))).await.code, 200, "{way}");
+        }
     }
 }
 
@@ -461,19 +493,27 @@ async fn project_can_choose_a_warning() {
 
 #[tokio::test]
 async fn token_is_withheld_if_its_caller_loses_access_before_the_response() {
-    for is_token in [false, true] {
+    for (caller, expected) in [("user", 403), ("token", 401), ("certificate", 401)] {
         let scene = Scene::start().await;
         let fixture = &scene.fixture;
         set_members(fixture, &[("bob", "admin")]).await;
         fixture.bob().get(&format!("{DEMO}/api/v1/secrets")).await.ok();
 
         // The client sends the head of its request, and holds back the body.
-        let client = if is_token { scene.token_of(now()) } else { fixture.bob() };
+        let client = match caller {
+            "user" => fixture.bob(),
+            "token" => scene.token_of(now()),
+            _ => scene.certificate_of(now()),
+        };
+        let authorization = client
+            .token
+            .as_ref()
+            .map(|token| format!("authorization: Bearer {token}\r\n"));
         let mut connection = client.tls(b"http/1.1").await;
         let head = format!(
-            "POST {DEMO}{NEW_TOKEN} HTTP/1.1\r\nhost: gateway\r\nauthorization: Bearer {}\r\n\
-             expect: 100-continue\r\ncontent-length: 2\r\n\r\n",
-            client.token.as_ref().unwrap()
+            "POST {}{NEW_TOKEN} HTTP/1.1\r\nhost: gateway\r\n{}expect: 100-continue\r\ncontent-length: 2\r\n\r\n",
+            root(&client),
+            authorization.unwrap_or_default()
         );
         connection.write_all(head.as_bytes()).await.unwrap();
         let mut interim = [0; "HTTP/1.1 100 Continue\r\n\r\n".len()];
@@ -484,7 +524,11 @@ async fn token_is_withheld_if_its_caller_loses_access_before_the_response() {
         connection.write_all(b"{}").await.unwrap();
         let mut status = [0; "HTTP/1.1 200".len()];
         soon(connection.read_exact(&mut status)).await.unwrap();
-        assert_eq!(&status, if is_token { b"HTTP/1.1 401" } else { b"HTTP/1.1 403" });
+        assert_eq!(
+            String::from_utf8_lossy(&status),
+            format!("HTTP/1.1 {expected}"),
+            "{caller}"
+        );
     }
 }
 

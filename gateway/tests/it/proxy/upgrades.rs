@@ -24,7 +24,7 @@ pub(super) const WEBSOCKET: [(&str, &str); 5] = [
 ];
 
 /// Makes the agent accept upgrades with the given response head. The test receives the other end of each stream.
-fn switching(
+pub fn switching(
     fixture: &Fixture,
     head: impl Fn() -> Response<()> + Send + Sync + 'static,
 ) -> mpsc::Receiver<DuplexStream> {
