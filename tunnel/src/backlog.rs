@@ -398,27 +398,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn clients_of_a_host_name_do_not_abort_the_responses_of_its_tenant() {
-        let backlogs = Backlogs::new(LIMITS);
-        let head = crate::DialHead {
-            tenant: "0".into(),
-            project: "shop".into(),
-            is_anonymous: true,
-            ..crate::DialHead::default()
-        };
-        let mut large = stream(&backlogs, "shop", 0, 100);
-        let anonymous = Vec::from_iter((0..20).map(|_| stream(&backlogs, "shop", 0, 6)));
-        for stream in &anonymous {
-            stream.backlog().charge_to(head.holder());
-        }
-
-        for _ in 0..20 {
-            backlogs.relieve();
-        }
-        large.read_to_end(&mut Vec::new()).await.unwrap();
-    }
-
-    #[tokio::test]
     async fn readers_that_make_progress_are_left_to_flow_control() {
         let backlogs = Backlogs::new(LIMITS);
         let mut streams = Vec::from_iter((0..20).map(|tenant| stream(&backlogs, "shop", tenant, 50)));

@@ -47,7 +47,7 @@ pub use enrol::{EnrolmentToken, JoiningServer, enrol, enrol_node, join};
 pub use error::{Delivery, DialError, TunnelError};
 pub use exchange::splice::{LINGER, splice};
 pub use exchange::writer::ready_frame;
-pub use hub::{AgentKeys, BlockedAgents, DialFor, Hub, HubConfig, NodeEvents, PeerRelay, TunnelDeps};
+pub use hub::{AgentKeys, BlockedAgents, Hub, HubConfig, NodeEvents, PeerRelay, TunnelDeps};
 pub use identity::{Credentials, Identity};
 pub use interface::{
     AgentAuthority, AgentEvents, AgentHub, Body, EnrolledAgent, EnrolledNode, EnrolledServer, NodeEnrolments,

@@ -139,9 +139,6 @@ pub struct DialHead {
     /// Project that is charged for unread data, or empty if it is unknown. Only servers set it.
     #[prost(string, tag = "5")]
     pub project: String,
-    /// True if the client may be anyone, because it has connected to the tenant's host name.
-    #[prost(bool, tag = "6")]
-    pub is_anonymous: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -403,11 +400,6 @@ pub(crate) fn check_name(kind: Kind, what: &str, name: &str) -> Result<(), Tunne
 impl DialHead {
     /// Returns the holder of the connection's unread data.
     pub(crate) fn holder(&self) -> Holder {
-        if self.is_anonymous {
-            return Holder::project_or_unassigned(&self.project)
-                .visitors()
-                .member(&self.tenant);
-        }
         holder_of(&self.project, &self.tenant)
     }
 }

@@ -55,8 +55,6 @@ struct IssuanceRecord {
     address: IpAddr,
     service_ip: IpAddr,
     domain: String,
-    #[serde(default)]
-    host_name: String,
 }
 
 /// Issues the certificates of `tenant` unless those stored are current. kube-apiserver reloads its certificate when it
@@ -85,7 +83,6 @@ pub(crate) fn ensure(
         && issued.authority == authority
         && (issued.address, issued.service_ip) == (address, service_ip)
         && issued.domain == domain
-        && issued.host_name == intent.host_name
         && exists("front-proxy-client.crt")
         && from_intent.iter().all(|(name, _)| exists(name))
     {
@@ -98,11 +95,7 @@ pub(crate) fn ensure(
     dir.write("front-proxy-ca.crt", front_proxy_ca.cert_pem())?;
 
     for (name, ca, spec) in [
-        (
-            "apiserver",
-            &ca,
-            apiserver(address, service_ip, domain, &intent.host_name),
-        ),
+        ("apiserver", &ca, apiserver(address, service_ip, domain)),
         ("kubelet", &ca, kubelet(address)),
         ("kwok", &ca, kwok()),
         (
@@ -125,7 +118,6 @@ pub(crate) fn ensure(
         address,
         service_ip,
         domain: domain.to_owned(),
-        host_name: intent.host_name.clone(),
     };
     let text = serde_json::to_string(&issued).map_err(|error| AgentError::Malformed {
         what: "certificate issuance record",
@@ -140,7 +132,7 @@ pub(super) fn invalidate(dir: &impl KeyStore) -> Result<(), AgentError> {
     dir.write(RECORD_FILE, "")
 }
 
-fn apiserver(address: IpAddr, service_ip: IpAddr, domain: &str, host_name: &str) -> LeafSpec {
+fn apiserver(address: IpAddr, service_ip: IpAddr, domain: &str) -> LeafSpec {
     let qualified = format!("kubernetes.default.svc.{domain}");
     let names = [
         "kubernetes",
@@ -148,17 +140,12 @@ fn apiserver(address: IpAddr, service_ip: IpAddr, domain: &str, host_name: &str)
         "kubernetes.default.svc",
         qualified.as_str(),
         "localhost",
-        host_name,
     ];
     let mut ips = vec![address, IpAddr::V4(Ipv4Addr::LOCALHOST), service_ip, NODE_LOCAL_IP];
     ips.dedup();
     LeafSpec {
         common_name: "kube-apiserver".into(),
-        dns: names
-            .into_iter()
-            .filter(|name| !name.is_empty())
-            .map(str::to_owned)
-            .collect(),
+        dns: names.map(str::to_owned).to_vec(),
         ips,
         server: true,
         days: API_SERVER_CERT_DAYS,

@@ -173,8 +173,7 @@ pub(crate) fn render_with(
         wiring,
     };
     let files = context.files(pki);
-    // The certificates are written with the files, and one has the host name.
-    let digest = digest(&files) + intent.host_name.as_str();
+    let digest = digest(&files);
 
     let mut specs = BTreeMap::from([
         (Component::ApiServer, context.apiserver()),

@@ -109,9 +109,6 @@ pub struct TenantIntent {
     /// Its [public service account issuer](crate::tenants::issuer), except under the `helm` runtime.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub issuer: String,
-    /// Its [host name](crate::tenants::host_name), for the API server's certificate. A release has it in its values.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub host_name: String,
     /// Roles that its access rules refer to, in addition to those that every tenant cluster binds.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub roles: BTreeSet<String>,

@@ -5,7 +5,7 @@
 //!
 //! - `reader`: typed access to settings. `shared`: parses each definition once per process.
 //! - `control_plane`, `arguments`, `policies`, `lifecycle`, `private_nodes`, `size`, `snapshots`: one section each.
-//! - `host_name`: whether clients may bypass the proxy, and from which addresses.
+//! - `host_name`: whether it has a host name, and which addresses may connect to it.
 //! - `network`, `addons`: the address ranges and the domain, and what is installed for real nodes.
 //! - [`objects`]: the manifests that are applied inside the tenant cluster, and the call that delivers them.
 //! - [`helm`], `helm_policy`: the chart and the values under the `helm` runtime, and who may set them.

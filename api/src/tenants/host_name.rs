@@ -1,4 +1,4 @@
-//! The host name at which clients reach a tenant cluster's API server without the gateway's proxy.
+//! The host name at which clients reach a tenant cluster without a path prefix, and with client certificates.
 //!
 //! Its first label is the tenant cluster's UID. Users cannot choose that, and it is never reused.
 

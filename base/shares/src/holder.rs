@@ -97,12 +97,6 @@ impl Holder {
         self.followed_by([Part::Member(name.into())])
     }
 
-    /// Returns the clients of this holder that have not logged in. Together they count as one member.
-    #[must_use]
-    pub fn visitors(&self) -> Self {
-        self.followed_by([Part::Anonymous])
-    }
-
     /// Returns a client of this holder, within the networks that contain its address.
     #[must_use]
     pub fn client(&self, address: IpAddr) -> Self {

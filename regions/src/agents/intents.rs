@@ -405,9 +405,6 @@ pub(crate) fn tenant_intent(
         name: object_ref.name.clone(),
         epoch: store.spec.epochs.current(),
         issuer: store.spec.issuer.clone(),
-        host_name: cache
-            .domain_of(object_ref)
-            .map_or_else(String::new, |domain| domain.host_name(&store.spec.tenant)),
         key_generation: store.spec.key_generation(),
         simulated_nodes: fixed_simulated_nodes(tenant, config.private_nodes.is_some()),
         simulated_gpus: tenant.spec.settings.simulated_gpus_per_node.unwrap_or(0),

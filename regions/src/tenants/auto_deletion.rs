@@ -100,7 +100,6 @@ impl Reconciler for AutoDeletion {
         };
 
         let stage = auto::stage(&cached.object, cache.config(key), now);
-        let stage = unless_reachable_directly(stage, &cached.object);
         let mut tenant = cached.object.as_ref().clone();
         let warning = apply(&stage, &mut tenant, now);
         if tenant == *cached.object {
@@ -157,18 +156,6 @@ impl Reconciler for AutoDeletion {
             .await?;
         self.deletions.inc();
         Ok(outcome)
-    }
-}
-
-/// Blocks the deletion of a tenant cluster that may be in use at its host name, where no gateway sees the requests.
-fn unless_reachable_directly(stage: Stage, tenant: &VirtualClusterInstance) -> Stage {
-    let status = &tenant.status;
-    if status.direct_url.is_empty() || status.is_asleep() || matches!(stage, Stage::Off | Stage::Blocked { .. }) {
-        return stage;
-    }
-    Stage::Blocked {
-        reason: "HasHostName",
-        remedy: "disable controlPlane.hostName, or put it to sleep".to_owned(),
     }
 }
 
@@ -241,20 +228,4 @@ fn mark_for_deletion(tenant: &mut VirtualClusterInstance, now: Timestamp) {
         meta.finalizers.push(FINALIZER_TENANT.to_owned());
     }
     tenant.status.deletion.automatic = true;
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn tenant_with_a_host_name_is_deleted_only_while_it_sleeps() {
-        let mut tenant = crate::testing::vci("demo");
-        tenant.status.direct_url = "https://a.example.com".into();
-        for since in [None, Some(crate::testing::START)] {
-            tenant.status.sleep.sleeping_since = since;
-            let stage = unless_reachable_directly(Stage::Delete, &tenant);
-            assert_eq!(matches!(stage, Stage::Delete), since.is_some());
-        }
-    }
 }

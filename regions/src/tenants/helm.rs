@@ -143,9 +143,6 @@ pub(crate) fn requested(
         return Err(("InvalidVersion", format!("{error}; request another Kubernetes version")));
     }
     helm::set_kubernetes_version(&mut config, &kubernetes.version);
-    if let Some(domain) = cache.domain_of(key) {
-        helm::add_host_name(&mut config, domain.host_name(&store.spec.tenant));
-    }
     Ok(config)
 }
 

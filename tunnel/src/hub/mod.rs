@@ -18,7 +18,7 @@ mod session;
 mod tcp;
 
 pub use isolation::BlockedAgents;
-pub use nodes::{DialFor, NODE_STREAMS_MAX, NodeEvents};
+pub use nodes::{NODE_STREAMS_MAX, NodeEvents};
 pub use peers::PeerRelay;
 pub(crate) use replicas::REPLICAS_MAX;
 

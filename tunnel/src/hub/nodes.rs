@@ -33,15 +33,6 @@ pub const NODE_STREAMS_MAX: u32 = 256;
 /// Maximum number of nodes that are connected to one server. Agents have a limit of their own.
 const SESSIONS_MAX: usize = 32_768;
 
-/// The client for which a server connects to an API server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DialFor {
-    /// A node of the tenant.
-    Node,
-    /// Anyone who connects to the tenant's host name.
-    Anonymous,
-}
-
 /// Callbacks through which a server decides what nodes may do.
 #[async_trait]
 pub trait NodeEvents: NodeEnrolments + 'static {
@@ -180,11 +171,10 @@ impl Hub {
     /// # Errors
     ///
     /// Returns an error if the agent is not connected, or does not run the API server.
-    pub async fn dial_api_server(&self, cluster: &str, tenant: &str, client: DialFor) -> Result<TunnelIo, DialError> {
+    pub async fn dial_api_server(&self, cluster: &str, tenant: &str) -> Result<TunnelIo, DialError> {
         let head = DialHead {
             tenant: tenant.to_owned(),
             project: self.inner.project_of(tenant),
-            is_anonymous: client == DialFor::Anonymous,
             ..DialHead::default()
         };
         match self.relay_for(cluster, Recipient::Any).await {

@@ -324,17 +324,6 @@ pub fn set_kubernetes_version(config: &mut HelmConfig, version: &str) {
     );
 }
 
-/// Adds a DNS name to the certificate that the vCluster serves.
-pub fn add_host_name(config: &mut HelmConfig, name: String) {
-    set_default(&mut config.values, "controlPlane.proxy.extraSANs", Value::Null);
-    let section = config.values.get_mut("controlPlane");
-    match section.and_then(|section| section.pointer_mut("/proxy/extraSANs")) {
-        Some(Value::Array(names)) => names.push(name.into()),
-        Some(names @ Value::Null) => *names = vec![name].into(),
-        _rejected_by_the_schema => {}
-    }
-}
-
 /// Sets the value at a path with dots, unless there is one. The chart's schema rejects a section that is no mapping.
 fn set_default(values: &mut Map<String, Value>, path: &str, value: Value) {
     let Some((key, rest)) = path.split_once('.') else {

@@ -76,14 +76,9 @@ mod tests {
     }
 
     #[test]
-    fn chart_gets_the_name_instead_of_the_section() {
+    fn chart_does_not_get_the_section() {
         let vci = VirtualClusterInstance::default();
-        let mut release = helm::resolve(&vci, &parse("{enabled: true}"), "0.36.1").unwrap();
-        helm::add_host_name(&mut release, "a".into());
-        helm::add_host_name(&mut release, "b".into());
-        assert_eq!(
-            release.values["controlPlane"],
-            json!({"proxy": {"extraSANs": ["a", "b"]}})
-        );
+        let release = helm::resolve(&vci, &parse("{enabled: true}"), "0.36.1").unwrap();
+        assert!(!json!(release.values).to_string().contains("hostName"));
     }
 }

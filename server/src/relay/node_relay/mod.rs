@@ -29,8 +29,8 @@ use hanse_state::Registries;
 use hanse_state::objects::{ObjectError, ObjectEvent, Objects};
 use hanse_telemetry::metrics::{self, GaugeGuard, IntCounterVec, IntGaugeVec, Registry};
 use hanse_tunnel::{
-    DialError, DialFor, DialHead, EnrolledNode, EnrolmentToken, Hub, NodeEnrolments, NodeEvents, NodeGrant,
-    NodeRejection, TunnelIo, Upstream,
+    DialError, DialHead, EnrolledNode, EnrolmentToken, Hub, NodeEnrolments, NodeEvents, NodeGrant, NodeRejection,
+    TunnelIo, Upstream,
 };
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
@@ -371,7 +371,7 @@ impl NodeRelay {
 
     async fn connect_node(&self, hub: &Hub, node: &NodeGrant) -> Result<Upstream, DialError> {
         let host = self.host(&node.tenant)?;
-        let dial = hub.dial_api_server(&host.0, &node.tenant, DialFor::Node);
+        let dial = hub.dial_api_server(&host.0, &node.tenant);
         self.connect(&self.from_node, &node.tenant, &host, dial).await
     }
 
