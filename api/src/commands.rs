@@ -53,6 +53,23 @@ impl Command for RotateEncryptionKey {
     const DESCRIPTION: &'static str = "Requests a new key for its Secrets, by raising `status.requestedKeyRotation`.";
 }
 
+/// Requests a new CA, a new key for service account tokens and a new encryption key for a tenant cluster.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RotateCredentials {
+    /// Makes the gateway and the public issuer drop the current keys at once.
+    pub compromised: bool,
+    /// Time for which the current certificates and tokens keep working after new ones can be issued, in seconds.
+    pub grace_period_seconds: u64,
+}
+
+impl Command for RotateCredentials {
+    const NAME: &'static str = "rotatecredentials";
+    const DESCRIPTION: &'static str = "Requests a new CA, signing key and encryption key, by raising \
+        `status.requestedCredentials.number`. `spec.gracePeriodSeconds` keeps the previous certificates and tokens \
+        valid for a while, and `spec.compromised` rejects them at once.";
+}
+
 /// Requests another deployment of an app.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Redeploy {}

@@ -176,7 +176,8 @@ fn tenant_report(tenant: &TenantIntent, is_ready: bool) -> TenantReport {
         state: TenantState::Ready,
         kubernetes_version: format!("v{KUBERNETES_VERSION}"),
         config_digest: tenant.config_digest(),
-        encryption: tenant.confirm_encryption_keys(),
+        keys: tenant.confirm_keys(),
+        renewal: tenant.renewal(None),
         objects: (!tenant.objects_digest.is_empty()).then(|| ApplyResult {
             digest: tenant.objects_digest.clone(),
             ..ApplyResult::default()

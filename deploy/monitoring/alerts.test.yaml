@@ -100,6 +100,19 @@ tests:
               runbook_url: docs/reference/alerts.md#hansetenantcaexpiring
   - interval: 1m
     input_series:
+      - series: 'hanse_tenant_compromised_credentials{instance="a"}'
+        values: 0+0x4 2+0x70
+    alert_rule_test:
+      - {alertname: HanseTenantCredentialsCompromised, eval_time: 64m, exp_alerts: []}
+      - alertname: HanseTenantCredentialsCompromised
+        eval_time: 66m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: Tenant clusters have trusted compromised credentials for an hour.
+              runbook_url: docs/reference/alerts.md#hansetenantcredentialscompromised
+  - interval: 1m
+    input_series:
       - series: 'etcd_server_has_leader{instance="a",job="hanse-server",group="tenants"}'
         values: 1+0x11 0+0x2
       - series: 'etcd_server_has_leader{instance="b",job="etcd"}'

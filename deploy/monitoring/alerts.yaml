@@ -55,6 +55,13 @@ groups:
         annotations:
           summary: "The CA of tenant cluster {{ $labels.project }}/{{ $labels.tenant }} expires within 180 days."
           runbook_url: docs/reference/alerts.md#hansetenantcaexpiring
+      - alert: HanseTenantCredentialsCompromised
+        expr: max(hanse_tenant_compromised_credentials) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Tenant clusters have trusted compromised credentials for an hour."
+          runbook_url: docs/reference/alerts.md#hansetenantcredentialscompromised
   - name: hanse-store
     rules:
       - alert: HanseNoLeader

@@ -123,31 +123,35 @@ pub(crate) fn fleet_families(cache: &ManagementCache) -> Vec<MetricFamily> {
 fn key_families(cache: &ManagementCache) -> Vec<MetricFamily> {
     let expiry = metrics::gauge_vec(
         "hanse_tenant_ca_expiry_timestamp_seconds",
-        "Unix time at which the CA of a tenant cluster expires, for those that expire first.",
+        "Unix time at which the oldest trusted CA of a tenant cluster expires, for those that expire first.",
         &["project", "tenant"],
     );
-    let encryption = metrics::gauge_vec(
-        "hanse_tenant_encryption",
-        "Number of tenant clusters with their state in the store, by the phase of their newest encryption key.",
+    let rotations = metrics::gauge_vec(
+        "hanse_tenant_key_rotations",
+        "Number of tenant clusters whose keys are being rotated, by phase.",
         &["phase"],
     );
 
     let mut authorities = Vec::new();
+    let mut compromised = 0;
+    let mut unencrypted = 0;
     for (key, _) in cache.stores.iter() {
         // An external tenant cluster has its own CA.
         let Some((tenant, store)) = cache.placed(key).filter(|(tenant, _)| !is_external(&tenant.object)) else {
             continue;
         };
-        authorities.extend(store.spec.ca_expires.map(|at| (at.as_millis() / 1000, key)));
-        if !tenant.object.status.has_state_in_cluster() {
-            let phase = store
-                .spec
-                .encryption
-                .as_ref()
-                .map(|state| format!("{:?}", state.status.phase));
-            encryption
-                .with_label_values(&[phase.as_deref().unwrap_or("None")])
-                .inc();
+
+        let keys = &store.spec.keys;
+        let oldest = keys.previous.as_ref().unwrap_or(&keys.newest);
+        authorities.push((oldest.status.ca_expires_at.as_millis() / 1000, key));
+        if let Some(phase) = keys.phase() {
+            rotations.with_label_values(&[format!("{phase:?}").as_str()]).inc();
+        }
+        if keys.compromise().is_some() {
+            compromised += 1;
+        }
+        if keys.encryption.is_none() && !tenant.object.status.has_state_in_cluster() {
+            unencrypted += 1;
         }
     }
 
@@ -156,7 +160,21 @@ fn key_families(cache: &ManagementCache) -> Vec<MetricFamily> {
         let project = project_of_namespace(&key.namespace).unwrap_or_default();
         expiry.with_label_values(&[project, key.name.as_str()]).set(seconds);
     }
-    metrics::collect(&[&expiry, &encryption])
+
+    let mut families = metrics::collect(&[&expiry, &rotations]);
+    families.extend([
+        gauge_value(
+            "hanse_tenant_compromised_credentials",
+            "Number of tenant clusters whose API server still trusts a compromised CA and signing key.",
+            compromised,
+        ),
+        gauge_value(
+            "hanse_tenant_unencrypted",
+            "Number of tenant clusters with their state in the store, and no key for their Secrets.",
+            unencrypted,
+        ),
+    ]);
+    families
 }
 
 /// Returns the metrics of a controller that runs on this server.

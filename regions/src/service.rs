@@ -27,7 +27,6 @@ use crate::placement::hosts::Hosts;
 use crate::placement::reservations::SharedReservations;
 use crate::placement::residency::{Locations, ResidencyStatus};
 use crate::placement::{Failover, FailoverMetrics, Placement};
-use crate::servers::KeyRotation;
 use crate::store_groups::allocation::StoreGroups;
 use crate::store_groups::leftovers::Leftovers;
 use crate::store_groups::migration::{self, Migrations};
@@ -35,7 +34,7 @@ use crate::store_groups::moves::StoreMoves;
 use crate::store_groups::probe::{await_ownership, probe_groups};
 use crate::tenants::store_usage::StoreUsages;
 use crate::tenants::{
-    AutoDeletion, DeletionMetrics, Encryption, PatchRollouts, Retention, RetentionCache, Rollouts, Sleep, Templates,
+    AutoDeletion, DeletionMetrics, KeyRotation, PatchRollouts, Retention, RetentionCache, Rollouts, Sleep, Templates,
     TenantLifecycle,
 };
 use crate::{ApiServer, Apps, Expiry, GarbageCollector, Spaces};
@@ -290,7 +289,7 @@ fn register_common_fleet_controllers(
         };
         tenure.run(&cache, failover);
         tenure.run(&cache, RestoredEpochs);
-        tenure.run(&cache, Encryption);
+        tenure.run(&cache, KeyRotation);
         tenure.run(&no_cache, Expiry);
     });
     reservations
@@ -324,7 +323,6 @@ fn register_fleet_controllers(
         };
         tenure.run(&cache, spaces);
         tenure.run(&cache, AgentUpgrades);
-        tenure.run(&cache, KeyRotation);
     });
 }
 

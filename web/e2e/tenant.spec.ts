@@ -246,6 +246,16 @@ test('the owner revokes the tokens and certificates of a tenant cluster', async 
   expect((await read()).status.issuedCredentials.reason).toBe(`${owner} revoked them`);
 });
 
+test('the owner replaces the credentials of a sleeping tenant cluster', async ({ api, context, page }) => {
+  const read = await createTenant(api, 'credentials', {});
+  await openAs(context, page, owner, 'credentials');
+  await button(page, 'Replace credentials').click();
+  await expect(page.getByRole('dialog')).toContainText('hanse tenant rotate-credentials credentials');
+  await button(page, 'Replace').click();
+  await expect.poll(async () => (await read()).status.credentials.request).toBe(1);
+  await expect(page.getByText('None in progress')).toBeVisible();
+});
+
 test('the owner rotates the encryption key of a sleeping tenant cluster', async ({ api, context, page }) => {
   const read = await createTenant(api, 'keys', {});
   await openAs(context, page, owner, 'keys');

@@ -13,7 +13,8 @@ pub(crate) const CLIENT_CERT: &str = "kubelet-pki/kubelet-client-current.pem";
 const RESERVABLE: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pid"];
 const CONFIG: &str = "kubelet.json";
 const BOOTSTRAP_KUBECONFIG: &str = "bootstrap.kubeconfig";
-const TENANT_CA: &str = "tenant-ca.crt";
+/// The CAs of the tenant cluster.
+pub(crate) const TENANT_CA: &str = "tenant-ca.crt";
 /// The upstream resolvers of systemd-resolved. Pods cannot reach its stub, which `/etc/resolv.conf` names.
 pub(crate) const RESOLVED_CONF: &str = "/run/systemd/resolve/resolv.conf";
 

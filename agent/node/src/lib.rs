@@ -5,6 +5,7 @@
 //! - `install`, `containerd`: the programs, the kernel's settings and the configuration of containerd.
 //! - [`run()`] is the long-running process. It never sees the join token.
 //! - `kubelet`, `systemd`: render the kubelet's files and the units. `supervise` runs the kubelet without systemd.
+//! - `kubelet_keys`: gives the kubelet new certificates when the CA of its tenant cluster is replaced.
 //! - `state`, `error`: the data directory and the error type.
 
 mod containerd;
@@ -12,6 +13,7 @@ mod error;
 mod install;
 mod join;
 mod kubelet;
+mod kubelet_keys;
 mod run;
 mod start;
 mod state;

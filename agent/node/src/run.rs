@@ -1,12 +1,14 @@
 //! `hanse node run`: stays connected to all servers, and relays TCP connections in both directions.
 
 use crate::error::NodeError;
+use crate::kubelet_keys::KubeletKeys;
 use crate::state::{CA, CERT, DataDir, KEY, RUN_LOCK, SERVERS, State};
-use crate::supervise;
+use crate::supervise::{self, Restarter};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::fleet::server_list::ServerList;
 use hanse_api::nodes::join::API_SERVER_ADDRESS;
+use hanse_api::nodes::kubelet_keys;
 use hanse_base::clock::{Clock, SharedClock, timeout};
 use hanse_base::supervisor::{TaskKind, error_chain};
 use hanse_tunnel::relay::CONNECT_TIMEOUT;
@@ -30,6 +32,8 @@ const MAX_CONNECTIONS: usize = 768;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// Time for which a connection waits until any server is connected.
 const SERVER_WAIT: Duration = Duration::from_secs(5);
+/// Size of the buffer between the tunnel and [`KubeletKeys`], in bytes.
+const KEYS_BUFFER_BYTES: usize = 4096;
 
 /// Options of [`run`].
 #[derive(Clone, Debug)]
@@ -74,8 +78,10 @@ pub async fn run(options: &RunOptions, deps: &TunnelDeps) -> Result<(), NodeErro
         settings: Settings::default(),
     };
     let (sender, lists) = watch::channel(list);
+    let restarter = Restarter::new(&state, &deps.clock);
     let events = Arc::new(Events {
         servers: sender,
+        kubelet_keys: Arc::new(KubeletKeys::new(dir.clone(), restarter.clone())),
         clock: Arc::clone(&deps.clock),
     });
 
@@ -93,7 +99,7 @@ pub async fn run(options: &RunOptions, deps: &TunnelDeps) -> Result<(), NodeErro
         () = follow_servers(&dir, &state, &dialer, lists) => Ok(()),
         () = follow_renewals(&dir, &dialer) => Ok(()),
         never = forward(listener, &dialer, deps) => match never {},
-        never = supervise::kubelet(&state, deps) => match never {},
+        never = supervise::kubelet(&state, &restarter, deps) => match never {},
         never = supervise::rotate_log(&dir, &*deps.clock) => match never {},
     }
 }
@@ -234,7 +240,25 @@ async fn dial_api_server(dialer: &Dialer, clock: &dyn Clock) -> Result<TunnelIo,
 /// Handles what servers send to a node.
 struct Events {
     servers: watch::Sender<ServerList>,
+    kubelet_keys: Arc<KubeletKeys>,
     clock: SharedClock,
+}
+
+impl Events {
+    /// Returns a connection on which this process responds itself, for as long as that is open.
+    fn serve_kubelet_keys(&self) -> Upstream {
+        let (agent, node) = tokio::io::duplex(KEYS_BUFFER_BYTES);
+        let keys = Arc::clone(&self.kubelet_keys);
+        let until = Box::pin(async move {
+            keys.serve(node).await;
+            // The last response has yet to be relayed.
+            std::future::pending().await
+        });
+        Upstream {
+            io: TunnelIo::new(agent),
+            until,
+        }
+    }
 }
 
 fn not_an_agent() -> http::Response<Body> {
@@ -274,6 +298,10 @@ impl AgentEvents for Events {
 
     async fn dial(&self, head: DialHead) -> Result<Upstream, DialError> {
         let address = head.address.as_str();
+        if address == kubelet_keys::ADDRESS {
+            return Ok(self.serve_kubelet_keys());
+        }
+
         let failed = |reason: String| DialError::Failed(format!("the node cannot connect to {address}: {reason}"));
         let connected = timeout(&*self.clock, CONNECT_TIMEOUT, TcpStream::connect(address)).await;
         let connected = connected.map_err(|elapsed| failed(elapsed.to_string()))?;

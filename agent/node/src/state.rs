@@ -99,6 +99,15 @@ impl DataDir {
         write_atomic(&path, content.as_ref(), FileMode::Exact(0o600)).map_err(NodeError::file("write", &path))
     }
 
+    /// Removes a file or a link, if it exists.
+    pub(crate) fn remove(&self, name: &str) -> Result<(), NodeError> {
+        let path = self.path(name);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(NodeError::file("remove", &path)(error)),
+            _ => Ok(()),
+        }
+    }
+
     pub(crate) fn state(&self) -> Result<State, NodeError> {
         let text = self.read_optional(STATE)?;
         let text = text.ok_or_else(|| NodeError::NotJoined(self.0.clone()))?;

@@ -2,15 +2,18 @@
 
 use crate::error::NodeError;
 use crate::state::{DataDir, LOG, State};
+use crate::systemd::KUBELET_UNIT;
 use hanse_base::backoff::Backoff;
-use hanse_base::clock::{Clock, timeout};
+use hanse_base::clock::{Clock, SharedClock, timeout};
 use hanse_os::process;
 use hanse_tunnel::TunnelDeps;
 use std::convert::Infallible;
 use std::io;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::process::Command;
+use tokio::sync::Notify;
 
 /// Timeout for a short command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -78,11 +81,41 @@ pub(crate) async fn run_user_commands(
     Err(NodeError::UserCommands(field, reason))
 }
 
-/// Keeps the kubelet running, unless systemd does. Dropping the future kills it, which leaves its pods running.
-pub(crate) async fn kubelet(state: &State, deps: &TunnelDeps) -> Infallible {
-    if state.systemd {
-        return std::future::pending().await;
+/// Restarts the kubelet on request.
+#[derive(Clone)]
+pub(crate) enum Restarter {
+    /// systemd runs it.
+    Systemd(SharedClock),
+    /// [`kubelet`] runs it, and waits for this signal.
+    Child(Arc<Notify>),
+}
+
+impl Restarter {
+    pub(crate) fn new(state: &State, clock: &SharedClock) -> Self {
+        if state.systemd {
+            Self::Systemd(Arc::clone(clock))
+        } else {
+            Self::Child(Arc::default())
+        }
     }
+
+    /// Replaces the kubelet's process, which leaves its pods running.
+    pub(crate) async fn restart(&self) -> Result<(), NodeError> {
+        match self {
+            Self::Systemd(clock) => {
+                run_command("systemctl", &["restart", KUBELET_UNIT], &**clock).await?;
+            }
+            Self::Child(signal) => signal.notify_one(),
+        }
+        Ok(())
+    }
+}
+
+/// Keeps the kubelet running, unless systemd does. Dropping the future kills it, which leaves its pods running.
+pub(crate) async fn kubelet(state: &State, restarter: &Restarter, deps: &TunnelDeps) -> Infallible {
+    let Restarter::Child(restart) = restarter else {
+        return std::future::pending().await;
+    };
     let mut backoff = Backoff::new(MIN_RESTART_BACKOFF, MAX_RESTART_BACKOFF);
     loop {
         let began = deps.clock.mono();
@@ -91,7 +124,12 @@ pub(crate) async fn kubelet(state: &State, deps: &TunnelDeps) -> Infallible {
             .args(state.all_kubelet_args())
             .stdin(Stdio::null())
             .kill_on_drop(true);
-        match command.status().await {
+        let exit = tokio::select! {
+            exit = command.status() => exit,
+            // The next kubelet waits for the lock file of this one.
+            () = restart.notified() => continue,
+        };
+        match exit {
             Ok(status) => tracing::warn!(%status, "the kubelet exited; restarting it"),
             Err(error) => tracing::error!(path = %state.kubelet.display(), %error, "cannot start the kubelet"),
         }

@@ -74,13 +74,13 @@ mod tests {
         let targets = Targets::default();
         let pair = Ca::generate("t1", 1, clock.wall()).unwrap().key_pair();
         let pki = TenantPki {
-            encryption: Default::default(),
             ca: pair.clone(),
             admin: pair.clone(),
             controller_manager: pair.clone(),
             scheduler: pair.clone(),
             kubelet_client: pair.clone(),
             service_account: pair,
+            ..TenantPki::default()
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

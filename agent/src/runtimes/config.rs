@@ -3,8 +3,7 @@
 use crate::error::AgentError;
 use crate::runtimes::KubernetesVersions;
 use crate::runtimes::rollout::{Configuration, Request, Rollout, Upgrade};
-use hanse_api::fleet::intent::{ApplyResult, ControlPlaneConfig, TenantIntent};
-use hanse_api::tenants::encryption::EncryptionKeys;
+use hanse_api::fleet::intent::{ApplyResult, ControlPlaneConfig, TenantIntent, TenantPki};
 use hanse_api::tenants::kubernetes_version::{Version, choose};
 use hanse_api::tenants::version_catalog::Download;
 use serde::{Deserialize, Serialize};
@@ -16,8 +15,8 @@ pub(super) struct Config {
     pub(super) digest: String,
     pub(super) version: Version,
     pub(super) control_plane: ControlPlaneConfig,
-    /// Keys for Secrets. The digest does not cover them.
-    pub(super) keys: EncryptionKeys,
+    /// Keys and certificates. The digest does not cover them.
+    pub(super) keys: Box<TenantPki>,
 }
 
 impl Configuration for Config {
@@ -32,7 +31,7 @@ impl Config {
         let mut intent = intent.clone();
         intent.control_plane.clone_from(&self.control_plane);
         if let Some(pki) = &mut intent.pki {
-            pki.encryption.clone_from(&self.keys);
+            pki.clone_from(&self.keys);
         }
         intent
     }
@@ -53,7 +52,7 @@ impl Config {
             digest: intent.config_digest(),
             version,
             control_plane: intent.control_plane.clone(),
-            keys: intent.encryption_keys(),
+            keys: keys_of(intent),
         })
     }
 
@@ -71,7 +70,7 @@ impl Config {
             active.digest.clone_from(&digest);
         }
 
-        let keys = intent.encryption_keys();
+        let keys = keys_of(intent);
         if !keys.is_compatible(&active.keys) {
             // This host has missed a step of a rotation, so its API server must stop at once.
             active.keys.clone_from(&keys);
@@ -105,6 +104,10 @@ impl Config {
     }
 }
 
+fn keys_of(intent: &TenantIntent) -> Box<TenantPki> {
+    Box::new(intent.pki.clone().unwrap_or_default())
+}
+
 /// Returns the rollout of a tenant that has not worked on this host since it arrived or woke.
 pub(super) fn start(intent: &TenantIntent, versions: &KubernetesVersions) -> Result<Rollout<Config>, AgentError> {
     let previous = intent.previous.as_ref().and_then(|previous| {
@@ -120,9 +123,9 @@ pub(super) fn start(intent: &TenantIntent, versions: &KubernetesVersions) -> Res
 }
 
 /// Returns the report on the keys of `intent`. `is_alone` says that only the active configuration runs.
-pub(super) fn encryption(rollout: &Rollout<Config>, intent: &TenantIntent, is_alone: bool) -> Option<ApplyResult> {
-    let has_keys = is_alone && rollout.active().keys == intent.encryption_keys();
-    let confirmed = intent.confirm_encryption_keys().filter(|_| has_keys);
+pub(super) fn confirm_keys(rollout: &Rollout<Config>, intent: &TenantIntent, is_alone: bool) -> Option<ApplyResult> {
+    let has_keys = is_alone && intent.pki.as_ref() == Some(&*rollout.active().keys);
+    let confirmed = intent.confirm_keys().filter(|_| has_keys);
     rollout.failed_keys().or(confirmed)
 }
 
@@ -205,12 +208,12 @@ pub(super) mod tests {
         let request = active.request(&desired, &versions());
         let candidate = request.with_new_keys.unwrap();
         assert_eq!(request.active, active);
-        assert_eq!(candidate.keys, desired.encryption_keys());
+        assert_eq!(candidate.keys, keys_of(&desired));
         assert_eq!(candidate.version, active.version);
 
         desired.pki.get_or_insert_default().encryption.activate("a");
         let request = active.request(&desired, &versions());
         assert_eq!(request.with_new_keys, None);
-        assert_eq!(request.active.keys, desired.encryption_keys());
+        assert_eq!(request.active.keys, keys_of(&desired));
     }
 }

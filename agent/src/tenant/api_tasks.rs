@@ -3,6 +3,7 @@
 
 use super::health::{self, Health, Origin, Probe};
 use super::nodes::NodeTask;
+use super::reissue::Reissuer;
 use super::repair::Repairer;
 use super::simulated_nodes::DesiredNodes;
 use super::{Host, deprecated_apis, objects, secret_sync};
@@ -26,8 +27,8 @@ const START_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::f
 /// The tasks of one API server. Dropping it stops them.
 pub(crate) struct ApiTasks {
     address: SocketAddr,
-    /// The client certificate from the intent.
-    admin: KeyPair,
+    /// The keys with which the tasks were started. They serve until the API server is replaced.
+    pki: TenantPki,
     key_space: KeySpace,
     pub(crate) target: Arc<ApiTarget>,
     pub(crate) client: kube::Client,
@@ -85,7 +86,7 @@ impl ApiTasks {
 
         let tasks = Self {
             address,
-            admin: pki.admin.clone(),
+            pki: pki.clone(),
             key_space: host.key_space(&intent.tenant, intent.epoch),
             client: health::renewing_client(&target, address, pki, None)?,
             client_without_retries: health::client_without_retries(&target, address, pki)?,
@@ -139,17 +140,19 @@ impl ApiTasks {
         });
     }
 
-    /// Returns true if the tasks use `address` and the keys of `intent`.
+    /// Returns true if the tasks use `address`, and the keys of `intent` or those of the preceding step of a rotation.
     pub(crate) fn is_for(&self, intent: &TenantIntent, address: SocketAddr) -> bool {
-        self.address == address && intent.pki.as_ref().is_some_and(|pki| pki.admin == self.admin)
+        let standby = self.pki.standby.as_ref().map(|standby| &standby.ca);
+        let has_keys = |pki: &TenantPki| pki.admin == self.pki.admin || standby == Some(&pki.ca);
+        self.address == address && intent.pki.as_ref().is_some_and(has_keys)
     }
 
     /// Passes the number of nodes and the latest client certificate on to the tasks.
     pub(crate) fn update(&self, intent: &TenantIntent, renewed: Option<&KeyPair>) -> Result<(), AgentError> {
-        let pki = keys(intent)?;
-        // The renewed certificate is out of date if the intent has brought another key since.
-        let admin = renewed.filter(|admin| admin.key == pki.admin.key);
-        self.target.renew(&pki.ca.cert, admin.unwrap_or(&pki.admin))?;
+        // During a rotation, the renewed certificate may be for the keys of another API server.
+        let admin = renewed.filter(|admin| admin.key == self.pki.admin.key);
+        let admin = admin.unwrap_or(&self.pki.admin);
+        self.target.renew(&self.pki.ca_bundle(), admin)?;
 
         let desired = DesiredNodes::of(intent);
         self.nodes
@@ -199,6 +202,9 @@ impl ApiTasks {
         let api = ApiClient::new(self.client.clone(), host.clock.clone());
         let recorder = deprecated_apis::run(self.key_space.clone(), api, desired.clone());
         self.reconcile(host, "deprecated APIs", recorder);
+
+        let reissuer = Reissuer::new(host, desired, &self.health, &self.client);
+        self.reconcile(host, "certificates and tokens", reissuer.run());
 
         let node_task = NodeTask::new(host, tenant, desired, &self.health);
         self.while_serving(host, "nodes", node_task.run(self.client_without_retries.clone()));

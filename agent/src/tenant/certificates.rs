@@ -33,8 +33,42 @@ pub(crate) trait KeyStore {
     fn write(&self, name: &str, content: &str) -> Result<(), AgentError>;
 }
 
+/// Returns the name of the key or certificate `name` of the authority that signs in `pki`. Consecutive authorities have
+/// different names, so that a control plane with the new one can start beside one with the old one.
+pub(crate) fn file_name(pki: &TenantPki, name: &str) -> String {
+    let prefix = if pki.serial.is_multiple_of(2) { "" } else { "b-" };
+    format!("{prefix}{name}")
+}
+
+/// The files in a [`KeyStore`] that belong to the authority that signs in `pki`.
+pub(super) struct SignerFiles<'a, S> {
+    pub(super) store: &'a S,
+    pub(super) pki: &'a TenantPki,
+}
+
+impl<S: KeyStore> SignerFiles<'_, S> {
+    pub(super) fn read(&self, name: &str) -> Result<Option<Vec<u8>>, AgentError> {
+        self.store.read(&file_name(self.pki, name))
+    }
+
+    /// Creates or replaces the file `name`. The certificates that pods and kubelets verify get their chain.
+    pub(super) fn write(&self, name: &str, content: &str) -> Result<(), AgentError> {
+        let path = file_name(self.pki, name);
+        match name {
+            "apiserver.crt" | "kubelet-client.crt" => self.store.write(&path, &self.pki.chain(content)),
+            _ => self.store.write(&path, content),
+        }
+    }
+
+    /// Makes the next call of [`ensure`] issue all certificates again.
+    pub(super) fn invalidate(&self) -> Result<(), AgentError> {
+        self.write(RECORD_FILE, "")
+    }
+}
+
 fn path_in(dir: &TenantDir, name: &str) -> PathBuf {
-    let parent = if name == RECORD_FILE { dir.conf() } else { dir.pki() };
+    let is_record = name.ends_with(RECORD_FILE);
+    let parent = if is_record { dir.conf() } else { dir.pki() };
     parent.join(name)
 }
 
@@ -61,7 +95,7 @@ struct IssuanceRecord {
 /// changes.
 pub(crate) fn ensure(
     intent: &TenantIntent,
-    dir: &impl KeyStore,
+    store: &impl KeyStore,
     pki: &TenantPki,
     address: IpAddr,
     now: Timestamp,
@@ -71,6 +105,7 @@ pub(crate) fn ensure(
     let service_ip = super::settings::kubernetes_service_ip(config);
     let domain = config.cluster_domain();
 
+    let dir = SignerFiles { store, pki };
     let exists = |name: &str| matches!(dir.read(name), Ok(Some(_)));
     let authority = sha256_hex(pki.ca.cert.as_bytes());
     let from_intent = [
@@ -92,7 +127,6 @@ pub(crate) fn ensure(
     let owner = format!("tenant {tenant}");
     let ca = Ca::load(&pki.ca.cert, &pki.ca.key).map_err(AgentError::keys(&owner))?;
     let front_proxy_ca = front_proxy::derive_ca(&pki.ca).map_err(AgentError::keys(&owner))?;
-    dir.write("front-proxy-ca.crt", front_proxy_ca.cert_pem())?;
 
     for (name, ca, spec) in [
         ("apiserver", &ca, apiserver(address, service_ip, domain)),
@@ -125,11 +159,6 @@ pub(crate) fn ensure(
     })?;
     // Written last, so that a crash before this point causes everything to be reissued.
     dir.write(RECORD_FILE, &text)
-}
-
-/// Makes the next call of [`ensure`] issue all certificates again.
-pub(super) fn invalidate(dir: &impl KeyStore) -> Result<(), AgentError> {
-    dir.write(RECORD_FILE, "")
 }
 
 fn apiserver(address: IpAddr, service_ip: IpAddr, domain: &str) -> LeafSpec {
@@ -184,27 +213,31 @@ mod tests {
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
     #[test]
-    fn existing_tenant_gets_the_same_front_proxy_ca_on_every_host() {
+    fn lost_certificate_is_issued_again_and_the_next_authority_has_its_own_files() {
         let root = tempfile::tempdir().unwrap();
-        let [one, two] = ["one", "two"].map(|name| TenantPki {
-            ca: Ca::generate(name, 10, NOW).unwrap().key_pair(),
-            ..TenantPki::default()
-        });
-        let issue = |host: &str, pki: &TenantPki, now: Timestamp| {
-            let dir = Layout::new(&root.path().join(host)).tenant("t");
-            dir.all().iter().for_each(|dir| files::private_dir(dir).unwrap());
+        let dir = Layout::new(root.path()).tenant("t");
+        dir.all().iter().for_each(|dir| files::private_dir(dir).unwrap());
+        let issue = |serial: u64| {
+            let pki = TenantPki {
+                ca: Ca::generate("t", 10, NOW).unwrap().key_pair(),
+                serial,
+                cross_certificates: vec![format!("chain {serial}")],
+                ..TenantPki::default()
+            };
             let address = IpAddr::from([127, 0, 0, 1]);
-            ensure(&TenantIntent::default(), &dir, pki, address, now).unwrap();
-            // Lost files are issued again.
-            for name in ["front-proxy-ca.crt", "front-proxy-client.crt", "front-proxy-client.key"] {
-                std::fs::remove_file(dir.pki().join(name)).unwrap();
-            }
-            ensure(&TenantIntent::default(), &dir, pki, address, now).unwrap();
-            std::fs::read_to_string(dir.pki().join("front-proxy-ca.crt")).unwrap()
+            ensure(&TenantIntent::default(), &dir, &pki, address, NOW).unwrap();
+
+            let lost = dir.pki().join(file_name(&pki, "front-proxy-client.crt"));
+            std::fs::remove_file(&lost).unwrap();
+            ensure(&TenantIntent::default(), &dir, &pki, address, NOW).unwrap();
+            assert!(lost.exists());
+            dir.pki().join(file_name(&pki, "apiserver.crt"))
         };
-        let first = issue("a", &one, NOW);
-        assert_eq!(issue("b", &one, NOW.plus(Duration::from_secs(3600))), first);
-        assert_ne!(issue("c", &two, NOW), first);
+
+        for (serial, path) in [0, 1].map(|serial| (serial, issue(serial))) {
+            let chain = std::fs::read_to_string(path).unwrap();
+            assert!(chain.ends_with(&format!("chain {serial}")), "{chain}");
+        }
     }
 
     #[test]

@@ -368,7 +368,7 @@ fn build_client(
         .map_err(|e: http::uri::InvalidUri| malformed(e.to_string()))?;
 
     let mut config = kube::Config::new(uri);
-    let roots = load_certs(&pki.ca.cert).map_err(AgentError::keys(&format!("tenant {tenant}")))?;
+    let roots = load_certs(&pki.ca_bundle()).map_err(AgentError::keys(&format!("tenant {tenant}")))?;
     config.root_cert = Some(roots.iter().map(|cert| cert.to_vec()).collect());
     config.connect_timeout = Some(PROBE_TIMEOUT);
     config.tls_server_name = server_name.map(str::to_owned);

@@ -13,6 +13,7 @@ pub mod health;
 pub(crate) mod network;
 mod nodes;
 pub(crate) mod objects;
+mod reissue;
 pub mod render;
 pub(crate) mod renewal;
 mod repair;
@@ -32,7 +33,7 @@ use crate::replica::records::Records;
 use crate::replica::self_upgrade::SelfUpgrade;
 use crate::store::key_space::KeySpace;
 use futures::stream::BoxStream;
-use hanse_api::fleet::intent::{AppTask, ApplyResult, SpaceIntent, SpaceReport, TenantReport};
+use hanse_api::fleet::intent::{AppTask, ApplyResult, Renewal, SpaceIntent, SpaceReport, TenantIntent, TenantReport};
 use hanse_api::nodes::addons::AddonHealth;
 use hanse_base::BoxError;
 use hanse_base::backoff::Backoff;
@@ -234,6 +235,7 @@ impl StatusCache {
         report.addons = reports.get(&report.tenant).and_then(|old| old.addons.clone());
         if let Some(old) = reports.get(&report.tenant) {
             report.obstacle.clone_from(&old.obstacle);
+            report.renewal.clone_from(&old.renewal);
         }
         if reports.get(&report.tenant) != Some(&report) {
             reports.insert(report.tenant.clone(), report);
@@ -268,6 +270,20 @@ impl StatusCache {
     fn set_obstacle(&self, tenant: &str, obstacle: String) {
         if let Some(report) = self.lock().get_mut(tenant).filter(|report| report.obstacle != obstacle) {
             report.obstacle = obstacle;
+            self.changed.send_modify(|n| *n += 1);
+        }
+    }
+
+    /// Returns true if the report of the tenant says that its whole control plane has the keys of `intent`.
+    fn has_confirmed_keys(&self, intent: &TenantIntent) -> bool {
+        let reported = self.lock().get(&intent.tenant).and_then(|report| report.keys.clone());
+        reported.is_some() && reported == intent.confirm_keys()
+    }
+
+    /// Stores the progress of renewing a tenant's certificates and tokens, if it has a report.
+    fn set_renewal(&self, tenant: &str, renewal: Option<Renewal>) {
+        if let Some(report) = self.lock().get_mut(tenant).filter(|report| report.renewal != renewal) {
+            report.renewal = renewal;
             self.changed.send_modify(|n| *n += 1);
         }
     }

@@ -96,7 +96,7 @@ impl Drop for Network {
 /// Returns what the egress proxy knows about a tenant without simulated nodes. `refusal` denies it its real nodes.
 pub(crate) fn egress_info(host: &Host, intent: &TenantIntent, refusal: Option<&'static str>) -> TenantInfo {
     TenantInfo {
-        ca: intent.pki.as_ref().map(|pki| pki.ca.clone()).unwrap_or_default(),
+        pki: intent.pki.clone().unwrap_or_default(),
         kubelet: None,
         services: Some(super::settings::service_cidr(&intent.control_plane)),
         nodes: intent.private_nodes.then(|| NodeAccess {

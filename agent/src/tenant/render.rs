@@ -1,5 +1,6 @@
 //! Renders a tenant's files and process specs. These are pure functions of the intent and the host information.
 
+use super::certificates::file_name;
 use super::component::Component;
 use super::settings;
 use crate::error::AgentError;
@@ -47,6 +48,10 @@ const NO_PORTWORX: &str = "--feature-gates=InTreePluginPortworxUnregister=true";
 /// Makes Go collect garbage at 1.5 times the live heap instead of twice. This reduced kube-apiserver from 295 MB to 250
 /// MB, without slowing a tenant's startup.
 const GOGC: &str = "50";
+/// Names of the files with the trusted CAs, keys for tokens and front-proxy CAs.
+const CA_BUNDLE: &str = "ca-bundle.crt";
+const TOKEN_KEYS: &str = "sa.pub";
+const FRONT_PROXY_CAS: &str = "front-proxy-ca.crt";
 
 /// Properties of the host that a tenant's processes depend on.
 #[derive(Clone, Debug)]
@@ -168,11 +173,12 @@ pub(crate) fn render_with(
 
     let context = RenderContext {
         intent,
+        pki,
         host_info,
         ports,
         wiring,
     };
-    let files = context.files(pki);
+    let files = context.files()?;
     let digest = digest(&files);
 
     let mut specs = BTreeMap::from([
@@ -215,26 +221,38 @@ fn digest(files: &BTreeMap<PathBuf, String>) -> String {
 
 struct RenderContext<'a> {
     intent: &'a TenantIntent,
+    pki: &'a TenantPki,
     host_info: &'a HostInfo,
     ports: TenantPorts,
     wiring: Wiring,
 }
 
 impl RenderContext<'_> {
-    fn files(&self, pki: &TenantPki) -> BTreeMap<PathBuf, String> {
+    fn files(&self) -> Result<BTreeMap<PathBuf, String>, AgentError> {
+        let pki = self.pki;
         let key_files = [
             ("ca.crt", &pki.ca.cert),
             ("ca.key", &pki.ca.key),
             ("controller-manager.key", &pki.controller_manager.key),
             ("scheduler.key", &pki.scheduler.key),
             ("kubelet-client.key", &pki.kubelet_client.key),
-            ("sa.pub", &pki.service_account.cert),
             ("sa.key", &pki.service_account.key),
         ];
         let mut files: BTreeMap<PathBuf, String> = key_files
             .into_iter()
-            .map(|(name, text)| (self.wiring.dir.pki().join(name), text.clone()))
+            .map(|(name, text)| (self.pki_path(name).into(), text.clone()))
             .collect();
+
+        // What a control plane trusts changes from one configuration to the next, even if the same authority signs.
+        let owner = format!("tenant {}", self.intent.tenant);
+        let front_proxy_cas = egress::front_proxy::ca_bundle(pki).map_err(AgentError::keys(&owner))?;
+        for (name, text) in [
+            (CA_BUNDLE, pki.ca_bundle()),
+            (TOKEN_KEYS, pki.token_keys()),
+            (FRONT_PROXY_CAS, front_proxy_cas),
+        ] {
+            files.insert(self.trust_path(name).into(), text);
+        }
 
         for user in ["controller-manager", "scheduler", "kwok"] {
             files.insert(self.kubeconfig_path(user), self.kubeconfig(user));
@@ -247,21 +265,21 @@ impl RenderContext<'_> {
             files.insert(self.kwok_config_path(), self.kwok_config());
             files.insert(self.pod_log_path(), pod_log());
         }
-        files
+        Ok(files)
     }
 
     /// Returns the digest of the files that process `name` reads, so that a change restarts only the affected
     /// processes.
     fn inputs(&self, files: &BTreeMap<PathBuf, String>, name: &str) -> String {
         let reads: &[&str] = match Component::from_name(name) {
-            Some(Component::ApiServer) => &["ca.crt", "kubelet-client.key", "sa.pub", "sa.key", "encryption.json"],
-            Some(Component::ControllerManager) => &["ca.crt", "ca.key", "sa.key", "controller-manager.key"],
-            Some(Component::Scheduler) => &["ca.crt", "scheduler.key"],
-            Some(Component::Kwok) | None => &["ca.crt", "ca.key", "kwok.yaml"],
+            Some(Component::ApiServer) => &[CA_BUNDLE, "kubelet-client.key", TOKEN_KEYS, "sa.key", "encryption.json"],
+            Some(Component::ControllerManager) => &[CA_BUNDLE, "ca.key", "sa.key", "controller-manager.key"],
+            Some(Component::Scheduler) => &[CA_BUNDLE, "scheduler.key"],
+            Some(Component::Kwok) | None => &[CA_BUNDLE, "ca.key", "kwok.yaml"],
         };
         let read = |path: &Path| {
-            path.file_name()
-                .is_some_and(|file| reads.iter().any(|name| file == *name))
+            let is_named = |name: &&str| path.ends_with(name) || path.ends_with(file_name(self.pki, name));
+            reads.iter().any(is_named)
         };
         digest(
             &files
@@ -273,7 +291,12 @@ impl RenderContext<'_> {
     }
 
     fn pki_path(&self, name: &str) -> String {
-        self.wiring.dir.pki().join(name).display().to_string()
+        let path = self.wiring.dir.pki().join(file_name(self.pki, name));
+        path.display().to_string()
+    }
+
+    fn trust_path(&self, name: &str) -> String {
+        self.wiring.dir.conf().join(name).display().to_string()
     }
 
     fn kubeconfig_path(&self, user: &str) -> PathBuf {
@@ -300,7 +323,7 @@ impl RenderContext<'_> {
             "kind": "Config",
             "clusters": [{
                 "name": "tenant",
-                "cluster": { "server": server, "certificate-authority": self.pki_path("ca.crt") },
+                "cluster": { "server": server, "certificate-authority": self.trust_path(CA_BUNDLE) },
             }],
             "users": [{
                 "name": user,
@@ -406,14 +429,14 @@ impl RenderContext<'_> {
             "--feature-gates=APIServerIdentity=false,UnknownVersionInteroperabilityProxy=false".to_owned(),
             format!("--tls-cert-file={}", self.pki_path("apiserver.crt")),
             format!("--tls-private-key-file={}", self.pki_path("apiserver.key")),
-            format!("--client-ca-file={}", self.pki_path("ca.crt")),
-            format!("--service-account-key-file={}", self.pki_path("sa.pub")),
+            format!("--client-ca-file={}", self.trust_path(CA_BUNDLE)),
+            format!("--service-account-key-file={}", self.trust_path(TOKEN_KEYS)),
             format!("--service-account-signing-key-file={}", self.pki_path("sa.key")),
             format!("--service-cluster-ip-range={}", settings::service_cidr(config)),
             "--authorization-mode=Node,RBAC".to_owned(),
             "--enable-admission-plugins=NodeRestriction".to_owned(),
             "--allow-privileged=true".to_owned(),
-            format!("--kubelet-certificate-authority={}", self.pki_path("ca.crt")),
+            format!("--kubelet-certificate-authority={}", self.trust_path(CA_BUNDLE)),
             format!("--kubelet-client-certificate={}", self.pki_path("kubelet-client.crt")),
             format!("--kubelet-client-key={}", self.pki_path("kubelet-client.key")),
             "--kubelet-preferred-address-types=InternalIP".to_owned(),
@@ -422,7 +445,7 @@ impl RenderContext<'_> {
             "--runtime-config=/v1/componentstatuses=false".to_owned(),
             format!("--proxy-client-cert-file={}", self.pki_path("front-proxy-client.crt")),
             format!("--proxy-client-key-file={}", self.pki_path("front-proxy-client.key")),
-            format!("--requestheader-client-ca-file={}", self.pki_path("front-proxy-ca.crt")),
+            format!("--requestheader-client-ca-file={}", self.trust_path(FRONT_PROXY_CAS)),
             format!("--requestheader-allowed-names={}", egress::front_proxy::CLIENT_NAME),
             "--requestheader-username-headers=X-Remote-User".to_owned(),
             "--requestheader-group-headers=X-Remote-Group".to_owned(),
@@ -468,7 +491,7 @@ impl RenderContext<'_> {
         let mut args = vec![
             format!("--kubeconfig={}", self.kubeconfig_path("controller-manager").display()),
             format!("--service-account-private-key-file={}", self.pki_path("sa.key")),
-            format!("--root-ca-file={}", self.pki_path("ca.crt")),
+            format!("--root-ca-file={}", self.trust_path(CA_BUNDLE)),
             format!("--cluster-signing-cert-file={}", self.pki_path("ca.crt")),
             format!("--cluster-signing-key-file={}", self.pki_path("ca.key")),
             "--use-service-account-credentials=true".to_owned(),

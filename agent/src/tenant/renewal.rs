@@ -2,7 +2,7 @@
 //!
 //! Only certificates change, never keys. A process that reloads its files therefore cannot read a mismatched pair.
 
-use super::certificates::{self, KeyStore};
+use super::certificates::{KeyStore, SignerFiles};
 use crate::error::AgentError;
 use crate::proxy::egress::front_proxy;
 use hanse_api::Timestamp;
@@ -26,7 +26,7 @@ pub(crate) struct Renewed {
 /// Renews the stored certificates that are due, and issues the agent's own.
 pub(crate) fn renew(
     tenant: &str,
-    dir: &impl KeyStore,
+    store: &impl KeyStore,
     pki: &TenantPki,
     lifetime: Duration,
     now: Timestamp,
@@ -36,6 +36,7 @@ pub(crate) fn renew(
     let ca = Ca::load(&pki.ca.cert, &pki.ca.key).map_err(keys())?;
     let front_proxy_ca = front_proxy::derive_ca(&pki.ca).map_err(keys())?;
 
+    let dir = SignerFiles { store, pki };
     let client_go = lifetime.max(MIN_CLIENT_GO_LIFETIME);
     let mut next = lifetime / 2;
     for (name, ca, lifetime) in [
@@ -51,7 +52,7 @@ pub(crate) fn renew(
         let parsed = cert.and_then(|cert| Ok((cert_expiry(&cert)?, cert)));
         if parsed.is_err() {
             // The file is missing or damaged. The next attempt replaces it.
-            certificates::invalidate(dir)?;
+            dir.invalidate()?;
         }
 
         let (expires, cert) = parsed.map_err(keys())?;
@@ -86,6 +87,7 @@ pub(crate) fn issue_admin(
 mod tests {
     use super::*;
     use crate::paths::Layout;
+    use crate::tenant::certificates;
     use hanse_crypto::pki::{LeafSpec, cert_key_sha256};
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);

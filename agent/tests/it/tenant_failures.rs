@@ -65,13 +65,13 @@ impl Fixture {
         };
         let any = ca.issue(&spec, now).unwrap();
         let pki = TenantPki {
-            encryption: Default::default(),
             ca: ca.key_pair(),
             admin: ca.issue(&spec, now).unwrap(),
             controller_manager: any.clone(),
             scheduler: any.clone(),
             kubelet_client: any.clone(),
             service_account: any,
+            ..TenantPki::default()
         };
         Self {
             dir: tempfile::tempdir().unwrap(),

@@ -2,6 +2,7 @@
 //! sent as JSON on the control stream.
 
 mod helm;
+mod pki;
 mod pod;
 mod regional;
 mod registration;
@@ -18,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use hanse_meta::KeyPair;
 pub use helm::{BackingStore, ChartRef, HelmConfig, HelmIntent, Runtime};
+pub use pki::{Authority, TenantPki};
 pub use pod::{ControlPlaneSize, PodOffer};
 pub use regional::{RegionalPosition, RegionalScope};
 pub use registration::{ExternalRelease, Registration, TokenProof};
@@ -134,7 +136,7 @@ pub struct TenantIntent {
     /// The vCluster of an external tenant cluster. The agent then only connects to it and binds the roles.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external: Option<Box<ExternalRelease>>,
-    /// [`EncryptionKeys::generation`] when the intent was compiled. It is never sent with older keys.
+    /// [`TenantPki::generation`] when the intent was compiled. It is never sent with older keys.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     pub key_generation: u64,
     /// Keys and certificates. They are added when the intent is sent and are never stored in plain text.
@@ -148,13 +150,24 @@ impl TenantIntent {
         self.pki.as_ref().map(|pki| pki.encryption.clone()).unwrap_or_default()
     }
 
-    /// Returns the report that those keys are in effect. Keys that are ahead of this intent are not confirmed, because
+    /// Returns the report that its keys are in effect. Keys that are ahead of this intent are not confirmed, because
     /// the next intent may come with earlier ones.
-    pub fn confirm_encryption_keys(&self) -> Option<ApplyResult> {
-        let keys = &self.pki.as_ref()?.encryption;
-        (!keys.is_empty() && keys.generation == self.key_generation).then(|| ApplyResult {
-            digest: keys.version(),
+    pub fn confirm_keys(&self) -> Option<ApplyResult> {
+        let pki = self.pki.as_ref()?;
+        (pki.generation() == self.key_generation).then(|| ApplyResult {
+            digest: pki.version(),
             ..ApplyResult::default()
+        })
+    }
+
+    /// Returns the report on the renewal of certificates and tokens, while the previous authority is trusted. `pending`
+    /// describes what remains.
+    pub fn renewal(&self, pending: Option<String>) -> Option<Renewal> {
+        let pki = self.pki.as_ref().filter(|pki| pki.trusts_previous())?;
+        Some(Renewal {
+            serial: pki.serial,
+            is_complete: pending.is_none(),
+            message: pending.unwrap_or_default(),
         })
     }
 
@@ -254,27 +267,6 @@ impl ControlPlaneConfig {
     }
 }
 
-/// Keys and certificates of a tenant control plane. They are the same on every host that may run it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct TenantPki {
-    /// Root CA of the tenant.
-    pub ca: KeyPair,
-    /// Client certificate of the agent's API proxy, allowed to impersonate (O=system:masters).
-    pub admin: KeyPair,
-    /// Client certificate of kube-controller-manager (CN=system:kube-controller-manager).
-    pub controller_manager: KeyPair,
-    /// Client certificate of kube-scheduler (CN=system:kube-scheduler).
-    pub scheduler: KeyPair,
-    /// Client certificate that kube-apiserver presents to kubelets.
-    pub kubelet_client: KeyPair,
-    /// Signs service account tokens (PKCS#8 PEM private key in `key`, PEM public key in `cert`).
-    pub service_account: KeyPair,
-    /// Keys with which kube-apiserver encrypts Secrets.
-    #[serde(default, skip_serializing_if = "EncryptionKeys::is_empty")]
-    pub encryption: EncryptionKeys,
-}
-
 /// An agent's complete observed state. It is sent on every change and at least every few seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -334,10 +326,13 @@ impl AgentReport {
                 .objects
                 .iter_mut()
                 .chain(&mut tenant.failed_config)
-                .chain(&mut tenant.encryption);
+                .chain(&mut tenant.keys);
             for result in results {
                 truncate(&mut result.error);
                 truncate(&mut result.retained);
+            }
+            if let Some(renewal) = &mut tenant.renewal {
+                truncate(&mut renewal.message);
             }
             truncate(&mut tenant.message);
             truncate(&mut tenant.kubernetes_version);
@@ -418,9 +413,12 @@ pub struct TenantReport {
     /// True if the controller manager or the scheduler keeps failing. A rollback hides that from `failedConfig`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crashing: bool,
-    /// [`EncryptionKeys::version`] of the desired keys once every API server has them, or else the obstacle.
+    /// [`TenantPki::version`] of the desired keys once every API server has them, or else the obstacle.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub encryption: Option<ApplyResult>,
+    pub keys: Option<ApplyResult>,
+    /// Progress of replacing the certificates and tokens of the previous authority, while that is trusted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub renewal: Option<Renewal>,
     /// Health of the add-ons. `None` without a real node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub addons: Option<crate::nodes::addons::AddonHealth>,
@@ -430,6 +428,19 @@ pub struct TenantReport {
     /// Result of the last attempt to apply the objects of [`TenantIntent::objects_digest`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<ApplyResult>,
+}
+
+/// Progress of replacing the certificates and tokens inside a tenant cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Renewal {
+    /// [`Authority::serial`] of the authority that signs the new ones.
+    pub serial: u64,
+    /// True if nothing in the tenant cluster needs the previous authority.
+    pub is_complete: bool,
+    /// What the agent is waiting for otherwise.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub message: String,
 }
 
 /// Stage of an upgrade of the version or the settings of a control plane.

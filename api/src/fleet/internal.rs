@@ -4,6 +4,7 @@ use super::host_epochs::HostEpochs;
 use super::intent::{AppTask, RegionalScope, SpaceIntent, TenantIntent, TenantRole};
 use crate::kinds::AGENT_KEYS;
 use crate::meta::{Object, ObjectMeta, is_zero};
+use crate::tenants::rotation::{KeyHolder, KeyState};
 use crate::tenants::version_catalog::CatalogEntry;
 use crate::time::Timestamp;
 use hanse_meta::StoreLimits;
@@ -32,19 +33,17 @@ pub struct TenantStoreSpec {
     pub limits: StoreLimits,
     /// PKI of the tenant ([`super::intent::TenantPki`] as JSON), sealed, in base64.
     pub sealed_pki: String,
-    /// Number of revoked keys that had [`RevokedKeySpec::rotates_tenant_keys`] when the service account key in it was
-    /// generated.
-    #[serde(skip_serializing_if = "crate::meta::is_default")]
-    pub key_version: usize,
-    /// Expiry of the CA in it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ca_expires: Option<Timestamp>,
-    /// State of the encryption keys in it, if there are any.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub encryption: Option<Box<crate::tenants::encryption::EncryptionState>>,
-    /// Version of the encryption keys that every API server which can write to the key space is known to have.
+    /// State of the keys in it.
+    pub keys: Box<KeyState>,
+    /// The hosts to which the tenant has moved since the oldest of those keys was generated.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub arrivals: Vec<KeyHolder>,
+    /// Version of the keys that every API server which can write to the key space is known to have.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub confirmed_keys: String,
+    /// Serial number of the latest authority whose predecessor nothing inside the tenant cluster needs any more.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub renewed_serial: u64,
     /// True if the tenant is being deleted without waiting for its host to stop it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force_deletion: bool,
@@ -137,9 +136,32 @@ impl TenantStoreSpec {
         self.epochs.advance_after_loss(now);
     }
 
-    /// Returns the generation of the encryption keys, or 0 if there are none.
-    pub fn key_generation(&self) -> u64 {
-        self.encryption.as_ref().map_or(0, |state| state.generation)
+    /// Makes `cluster` the host at the current epoch, and records that its agent gets the keys. `revocations` is
+    /// [`AgentKeySpec::revocations`] of that agent.
+    pub fn assign_to(&mut self, cluster: &str, revocations: u64) {
+        cluster.clone_into(&mut self.cluster);
+
+        let oldest = self.keys.previous.as_ref().unwrap_or(&self.keys.newest);
+        let is_repeated = |holder: &KeyHolder| holder.cluster == cluster && holder.revocations == revocations;
+        self.arrivals
+            .retain(|holder| holder.epoch > oldest.first_holder.epoch && !is_repeated(holder));
+        self.arrivals.push(KeyHolder {
+            cluster: cluster.to_owned(),
+            revocations,
+            epoch: self.epochs.current(),
+        });
+    }
+
+    /// Iterates over the agents that may have any keys which the control plane trusts.
+    pub fn key_holders(&self) -> impl Iterator<Item = &KeyHolder> {
+        let all = self.keys.credentials();
+        all.flat_map(|credentials| credentials.holders(&self.arrivals))
+    }
+
+    /// Returns true if the agent of `cluster` may be sent the keys, because its revocation would replace all of them.
+    pub fn shares_keys_with(&self, cluster: &str) -> bool {
+        let mut holders = self.keys.newest.holders(&self.arrivals);
+        self.cluster == cluster || holders.any(|holder| holder.cluster == cluster)
     }
 
     /// Returns the ID of the staging key space, if a restore is copying the tenant's data from it.
@@ -160,9 +182,6 @@ pub struct IntentSpec {
     pub epoch: i64,
     /// Tenant clusters to run.
     pub tenants: Vec<TenantIntent>,
-    /// Sum of their [`TenantStoreSpec::key_version`], so that a new key changes the intent.
-    #[serde(skip_serializing_if = "crate::meta::is_default")]
-    pub key_version: usize,
     /// Spaces to maintain.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub spaces: Vec<SpaceIntent>,
@@ -262,6 +281,9 @@ pub struct AgentKeySpec {
     /// Store revision of the last revocation before the current key enrolled, or 0 if there was none.
     #[serde(skip_serializing_if = "is_zero")]
     pub revoked_at: i64,
+    /// Number of times that an agent of the cluster was revoked.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub revocations: u64,
 }
 
 /// Maximum number of revoked keys recorded per cluster.
@@ -309,6 +331,7 @@ pub fn agent_key(
     spec.revoked_at = revoked_at;
     let previous = std::mem::replace(&mut spec.key_sha256, key_sha256.unwrap_or_default());
     if spec.is_revoked() && !previous.is_empty() {
+        spec.revocations += 1;
         spec.revoked.push(previous);
         let excess = spec.revoked.len().saturating_sub(MAX_REVOKED_KEYS);
         spec.revoked.drain(..excess);
@@ -360,9 +383,6 @@ pub struct RevokedKeySpec {
     pub server: String,
     /// ID of the server.
     pub id: u64,
-    /// True once an administrator has asked to replace the tenant keys that the server knew.
-    #[serde(skip_serializing_if = "crate::meta::is_default")]
-    pub rotates_tenant_keys: bool,
 }
 
 /// The lease under which one server runs the controllers of the region with the same name.

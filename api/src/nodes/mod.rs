@@ -12,6 +12,7 @@
 //! - [`health`], [`power`]: repair rules, validation Jobs, quarantine and power control.
 //! - [`intent`], [`report`]: messages between servers and agents.
 //! - [`join`], [`setup`]: what a machine is told when it joins, and the part of it that `vcluster.yaml` sets.
+//! - [`kubelet_keys`]: how it later receives a new CA.
 //! - [`user_data`]: what a standalone machine is told instead.
 
 pub mod addons;
@@ -28,6 +29,7 @@ pub mod gpus;
 pub mod health;
 pub mod intent;
 pub mod join;
+pub mod kubelet_keys;
 pub mod labels;
 pub mod log;
 pub mod node_type;

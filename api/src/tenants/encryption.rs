@@ -105,60 +105,17 @@ impl EncryptionKeys {
     }
 }
 
-/// Progress of the newest key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum EncryptionPhase {
-    /// The API server is being given the key, and does not encrypt with it yet.
-    #[default]
-    Distributing,
-    /// The API server is being made to encrypt with the key.
-    Activating,
-    /// The stored Secrets are being encrypted with the key.
-    Rewriting,
-    /// All Secrets are encrypted with the key, and the earlier ones are deleted.
-    Encrypted,
-}
-
-/// Encryption of the Secrets in a tenant cluster.
+/// The newest key for the Secrets in a tenant cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EncryptionStatus {
-    /// Progress of the newest key.
-    pub phase: EncryptionPhase,
-    /// Name of that key.
+    /// Name of the key. Until `status.keyRotation` has passed the phase `Rewriting`, Secrets may have the previous one.
     pub key: String,
     /// Time at which it was generated.
     pub key_created_at: Timestamp,
     /// Value of `status.requestedKeyRotation` at that time.
     #[serde(skip_serializing_if = "is_default")]
     pub request: u64,
-    /// Number of Secrets that have been rewritten with it.
-    #[serde(skip_serializing_if = "is_default")]
-    pub rewritten: u64,
-    /// Number of Secrets that remain to be rewritten, once they have been counted.
-    #[serde(skip_serializing_if = "is_default")]
-    pub remaining: u64,
-    /// The problem that holds up a rotation, and its remedy.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub message: String,
-}
-
-/// What the controllers know about a tenant's [`EncryptionKeys`] without unsealing them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct EncryptionState {
-    /// The part that users see.
-    pub status: EncryptionStatus,
-    /// [`EncryptionKeys::generation`].
-    pub generation: u64,
-    /// [`EncryptionKeys::version`].
-    pub version: String,
-    /// Storage key of the last Secret that was rewritten.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub cursor: String,
-    /// True if a removed server may know the newest key.
-    #[serde(skip_serializing_if = "is_default")]
-    pub exposed: bool,
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ mod parameter;
 pub mod protobuf;
 pub mod request;
 pub mod rollout;
+pub mod rotation;
 pub mod secret_sync;
 pub mod settings;
 pub mod sleep;

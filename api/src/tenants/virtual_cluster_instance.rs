@@ -290,6 +290,15 @@ pub struct VciStatus {
     /// Encryption of its Secrets. Absent if Hanse does not encrypt them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Box<super::encryption::EncryptionStatus>>,
+    /// The requests to the subresource `rotatecredentials`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requested_credentials: super::rotation::CredentialRequests,
+    /// Its CA and its key for service account tokens. Absent if Hanse does not issue them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub credentials: Option<Box<super::rotation::CredentialsStatus>>,
+    /// The rotation of those or of its encryption key that is in progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_rotation: Option<Box<super::rotation::RotationStatus>>,
     /// Sleep state and last activity.
     pub sleep: SleepStatus,
     /// Sleep settings and statistics. Computed on request.

@@ -118,19 +118,26 @@ impl Ca {
     }
 
     fn self_signed(key: &RcgenKey, common_name: &str, days: u32, now: Timestamp) -> Result<Self, PkiError> {
-        let operation = "generating a CA";
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![
-            KeyUsagePurpose::KeyCertSign,
-            KeyUsagePurpose::CrlSign,
-            KeyUsagePurpose::DigitalSignature,
-        ];
-        params.distinguished_name.push(DnType::CommonName, common_name);
-        set_validity(&mut params, DAY.saturating_mul(days), now)?;
-
-        let cert = params.self_signed(key).map_err(pki_error(operation))?;
+        let params = ca_params(common_name, DAY.saturating_mul(days), now)?;
+        let cert = params.self_signed(key).map_err(pki_error("generating a CA"))?;
         Self::load(&cert.pem(), &key.serialize_pem())
+    }
+
+    /// Issues a certificate (PEM) for the name and key of the CA `other`, which must come from [`Self::generate`]. A
+    /// peer that trusts only this CA accepts the certificates of `other` together with it (RFC 5280, section 3.2).
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `other` cannot be parsed, or if signing fails.
+    pub fn cross_sign(&self, other: &CertificateDer<'_>, now: Timestamp) -> Result<String, PkiError> {
+        let operation = "cross-signing a CA";
+        let (_, parsed) = X509Certificate::from_der(other).map_err(pki_error(operation))?;
+        let key = SubjectPublicKeyInfo::from_der(parsed.public_key().raw).map_err(pki_error(operation))?;
+
+        let mut params = ca_params(&cert_spec(other)?.common_name, cert_expiry(other)?.since(now), now)?;
+        params.use_authority_key_identifier_extension = true;
+        let signed = params.signed_by(&key, &self.issuer).map_err(pki_error(operation))?;
+        Ok(signed.pem())
     }
 
     /// Loads a CA from its PEM certificate and key.
@@ -335,6 +342,18 @@ pub fn cert_expiry(cert: &CertificateDer<'_>) -> Result<Timestamp, PkiError> {
     Ok(Timestamp::from_millis(seconds.saturating_mul(1000)))
 }
 
+/// Returns true if `cert` names `ca` as its issuer. The signature is not verified.
+///
+/// # Errors
+///
+/// Returns an error if a certificate cannot be parsed.
+pub fn names_issuer(cert: &CertificateDer<'_>, ca: &CertificateDer<'_>) -> Result<bool, PkiError> {
+    let operation = "reading a certificate";
+    let (_, cert) = X509Certificate::from_der(cert).map_err(pki_error(operation))?;
+    let (_, ca) = X509Certificate::from_der(ca).map_err(pki_error(operation))?;
+    Ok(cert.issuer().as_raw() == ca.subject().as_raw())
+}
+
 /// Returns the subject, names and usage of a certificate. `days` is 0.
 ///
 /// # Errors
@@ -388,6 +407,19 @@ pub fn generate_key_pair() -> Result<KeyPair, PkiError> {
         cert: key.public_key_pem(),
         key: key.serialize_pem(),
     })
+}
+
+fn ca_params(common_name: &str, lifetime: Duration, now: Timestamp) -> Result<CertificateParams, PkiError> {
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![
+        KeyUsagePurpose::KeyCertSign,
+        KeyUsagePurpose::CrlSign,
+        KeyUsagePurpose::DigitalSignature,
+    ];
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    set_validity(&mut params, lifetime, now)?;
+    Ok(params)
 }
 
 fn leaf_params(spec: &LeafSpec, lifetime: Duration, now: Timestamp) -> Result<CertificateParams, PkiError> {

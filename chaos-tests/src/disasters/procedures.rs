@@ -198,7 +198,7 @@ impl<'a> Rehearsal<'a> {
         self.site.wait_for_quorum()?;
         self.wait_for_group("no contact", |status| status["cutOffSince"].is_string())?;
         self.site.run(&format!("region write-off {region} --yes"))?;
-        self.site.run(&format!("agent revoke {region}"))?;
+        self.site.run(&format!("agent revoke {region} --yes"))?;
         self.check_whole_quota_is_available()?;
 
         self.promote_learner()?;

@@ -6,6 +6,7 @@ mod csi;
 mod machine;
 mod mirror;
 mod networks;
+mod rotation;
 mod stock_os;
 
 use anyhow::{Context as _, Result, ensure};

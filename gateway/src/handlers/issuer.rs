@@ -1,4 +1,4 @@
-//! The discovery document and the public key of each tenant cluster's service account issuer (KEP-1393).
+//! The discovery document and the public keys of each tenant cluster's service account issuer (KEP-1393).
 //!
 //! Anyone may read them. They come from this server's caches, so a request reaches neither the leader nor the tenant.
 
@@ -16,7 +16,7 @@ use http::header::{CACHE_CONTROL, HeaderValue};
 use serde_json::json;
 use std::sync::Arc;
 
-/// Lets a cache keep a replaced key for five minutes.
+/// Lets a cache keep the keys for five minutes. A planned rotation publishes a new key for that long before it signs.
 const CACHE_POLICY: HeaderValue = HeaderValue::from_static("public, max-age=300");
 
 /// Handles a request below `/issuers/UID`.
@@ -41,10 +41,10 @@ pub(crate) async fn serve(
 
     let (project, name) = tenant.ok_or_else(unknown_path)?;
     let published = state.service_accounts.issuer(project, name, &uid).await;
-    let (issuer, key) = published.ok_or_else(unknown_path)?;
+    let (issuer, keys) = published.ok_or_else(unknown_path)?;
 
     let document = if head.uri.path().ends_with(KEYS_PATH) {
-        json!({ "keys": [key] })
+        json!({ "keys": keys })
     } else {
         json!({
             "issuer": issuer,
@@ -54,7 +54,7 @@ pub(crate) async fn serve(
             "response_types_supported": ["id_token"],
             "subject_types_supported": ["public"],
             "claims_supported": ["sub", "iss"],
-            "id_token_signing_alg_values_supported": [key["alg"]],
+            "id_token_signing_alg_values_supported": ["ES256"],
         })
     };
 

@@ -7,9 +7,9 @@ use super::offer_http;
 use crate::host_connection::{HostConnection, Refusal};
 use crate::state::GatewayState;
 use hanse_api::Timestamp;
-use hanse_api::fleet::intent::KeyPair;
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::InstanceKind;
+use hanse_auth::authn::tenant_keys::TenantKeys;
 use hanse_base::BoxError;
 use hanse_base::cache::GenerationalCache;
 use hanse_crypto::pki::{Ca, LeafSpec, load_certs, load_key};
@@ -115,8 +115,9 @@ impl HostNames {
         };
         connection.check(&connection.tenant.state())?;
 
-        let ca = state.service_accounts.signing_ca(project, &name, uid).await;
-        let config = self.config(host_name, &ca.ok_or(Refusal::Unavailable)?, state.deps.clock.wall());
+        let keys = state.service_accounts.keys(project, &name).await;
+        let keys = keys.filter(|keys| keys.tenant == uid).ok_or(Refusal::Unavailable)?;
+        let config = self.config(host_name, &keys, state.deps.clock.wall());
         let config = config.map_err(|error| {
             tracing::error!(%error, host_name, "failed to issue the certificate of a host name");
             Refusal::Unavailable
@@ -124,8 +125,10 @@ impl HostNames {
         Ok((connection, config))
     }
 
-    /// Returns the configuration for `host_name`, with a recent certificate from `ca`.
-    fn config(&self, host_name: &str, ca: &KeyPair, now: Timestamp) -> Result<Arc<ServerConfig>, BoxError> {
+    /// Returns the configuration for `host_name`, with a recent certificate from the CA that signs.
+    fn config(&self, host_name: &str, keys: &TenantKeys, now: Timestamp) -> Result<Arc<ServerConfig>, BoxError> {
+        let ca = &keys.signing_ca;
+
         // The lock is held while signing, so that concurrent handshakes share one certificate.
         let mut cache = self.issued.lock();
         if let Some(issued) = cache.get(host_name.as_bytes())
@@ -135,7 +138,7 @@ impl HostNames {
             return Ok(issued.config);
         }
 
-        let config = Arc::new(issue(host_name, ca, now)?);
+        let config = Arc::new(issue(host_name, keys, now)?);
         let issued = Issued {
             config: Arc::clone(&config),
             ca: ca.cert.as_str().into(),
@@ -146,7 +149,7 @@ impl HostNames {
     }
 }
 
-fn issue(host_name: &str, ca: &KeyPair, now: Timestamp) -> Result<ServerConfig, BoxError> {
+fn issue(host_name: &str, keys: &TenantKeys, now: Timestamp) -> Result<ServerConfig, BoxError> {
     let spec = LeafSpec {
         common_name: "hanse gateway".to_owned(),
         dns: vec![host_name.to_owned()],
@@ -154,14 +157,16 @@ fn issue(host_name: &str, ca: &KeyPair, now: Timestamp) -> Result<ServerConfig, 
         days: CERTIFICATE_DAYS,
         ..LeafSpec::default()
     };
+    let ca = &keys.signing_ca;
     let leaf = Ca::load(&ca.cert, &ca.key)?.issue(&spec, now)?;
+    let chain = load_certs(&format!("{}{}", leaf.cert, keys.cross_certificates))?;
 
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let verifier = ProofOfPossession(provider.signature_verification_algorithms);
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(Arc::new(verifier))
-        .with_single_cert(load_certs(&leaf.cert)?, load_key(&leaf.key)?)?;
+        .with_single_cert(chain, load_key(&leaf.key)?)?;
     offer_http(&mut config);
 
     // Without resumption, every connection proves that its client holds the key of the certificate.

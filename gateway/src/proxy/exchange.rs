@@ -251,13 +251,17 @@ pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) 
             match (credential, upstream) {
                 (Credential::User(grant), _) => authorizer.revoked(*grant).await,
                 (Credential::Token(token), Upstream::Tenant { project, name }) => {
-                    authorizer.tenant_token_revoked(&project, &name, &token).await
-                }
-                (Credential::Certificate(token, certificate), Upstream::Tenant { project, name }) => {
-                    let ended = state.service_accounts.certificate_ended(&certificate, &project, &name);
                     tokio::select! {
                         reason = authorizer.tenant_token_revoked(&project, &name, &token) => reason,
-                        () = ended.boxed() => EndReason::Terminated,
+                        () = state.service_accounts.distrusted(&project, &name, token.authority) => EndReason::Terminated,
+                    }
+                }
+                (Credential::Certificate(token, certificate), Upstream::Tenant { project, name }) => {
+                    let distrusted = state.service_accounts.distrusted(&project, &name, token.authority);
+                    tokio::select! {
+                        reason = authorizer.tenant_token_revoked(&project, &name, &token) => reason,
+                        () = distrusted.boxed() => EndReason::Terminated,
+                        () = state.service_accounts.expired(&certificate) => EndReason::Terminated,
                     }
                 }
                 (

@@ -92,7 +92,7 @@ impl SecretCipher {
     ///
     /// Returns an error if the tenant's keys cannot be unsealed.
     pub fn of(sealer: &Sealer, rng: &dyn Rng, store: &TenantStoreSpec) -> Result<(Self, Vec<KeyValue>), StepError> {
-        if store.encryption.is_none() {
+        if store.keys.encryption.is_none() {
             return Ok((Self::default(), Vec::new()));
         }
         let keys = tenant_pki::open(sealer, &store.tenant, &store.sealed_pki)?.encryption;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use hanse_api::fleet::intent::{Intent, TenantIntent};
-use hanse_api::fleet::{IntentObject, TenantStoreSpec};
+use hanse_api::fleet::{AgentKeySpec, IntentObject, TenantStoreSpec};
 use hanse_api::name::project_of_namespace;
 use hanse_base::clock::SharedClock;
 use hanse_controller::{CachedObject, ObjectRef, SharedCache, StepError};
@@ -29,7 +29,6 @@ use super::intents::should_run;
 use super::key_audit::KeyAudit;
 use super::liveness::MAX_PROMPT_AGENTS;
 use crate::cache::{Change, ManagementCache};
-use crate::servers::key_rotation::total_key_version;
 use crate::tenant_pki;
 
 /// Interval between retries of undelivered intents when nothing changes.
@@ -311,13 +310,10 @@ fn arriving(cache: &ManagementCache, key: &ObjectRef) -> Option<TenantStoreSpec>
     is_arriving.then(|| spec.clone())
 }
 
-/// Returns the intent of `cluster` with its sealed keys, or `None` if any of them is not cached yet.
+/// Returns the intent of `cluster` with its sealed keys, or `None` if any of them is not cached yet or must not be
+/// sent.
 fn sealed_intent(cache: &ManagementCache, cluster: &str) -> Option<SealedIntent> {
     let intent = cache.intents.get_by_name(cluster)?.clone();
-    // An agent accepts each revision once, so it would keep an old key that is sent with this one.
-    if total_key_version(cache, &intent.object.spec.tenants) < intent.object.spec.key_version {
-        return None;
-    }
     let keys = intent
         .object
         .spec
@@ -326,13 +322,27 @@ fn sealed_intent(cache: &ManagementCache, cluster: &str) -> Option<SealedIntent>
         .map(|tenant| {
             cache
                 .host_of(&tenant.tenant)
-                .filter(|store| store.object.spec.key_generation() >= tenant.key_generation)
-                .map(|store| store.object.spec.sealed_pki.clone())
+                .map(|store| &store.object.spec)
+                // An agent accepts each revision once, so it would keep an old key that is sent with this one.
+                .filter(|store| store.keys.generation >= tenant.key_generation)
+                .filter(|store| may_receive_keys(cache, cluster, store))
+                .map(|store| store.sealed_pki.clone())
                 // The release of a deleted tenant is only kept, which needs no keys.
                 .or_else(|| tenant.is_sleeping().then(String::new))
         })
         .collect::<Option<Vec<_>>>()?;
     Some(SealedIntent { intent, keys })
+}
+
+/// Returns false if the keys in `store` could reach an agent of `cluster` whose revocation would not replace them. Its
+/// intent may be older than a move, and its session may not have ended yet after a revocation.
+fn may_receive_keys(cache: &ManagementCache, cluster: &str, store: &TenantStoreSpec) -> bool {
+    let agent = cache.agent_keys.get_by_name(cluster).map(|key| &key.object.spec);
+    let known = agent.map_or(0, |agent| agent.revocations);
+    let mut holders = store.key_holders();
+    let is_cache_behind = holders.any(|holder| holder.cluster == cluster && holder.revocations > known);
+
+    store.shares_keys_with(cluster) && !is_cache_behind && !agent.is_some_and(AgentKeySpec::is_revoked)
 }
 
 /// Returns the tenants with their keys, and the IDs of those whose keys cannot be unsealed. It removes such keys from
@@ -483,7 +493,7 @@ mod tests {
         let mut fixture = Fixture::new();
         fixture.tenant(&vci("a")).store("a", "eu").intent("eu", &["a"]);
         let mut intent = fixture.cache.intents.get_by_name("eu").unwrap().object.as_ref().clone();
-        intent.spec.key_version = 1;
+        intent.spec.tenants[0].key_generation = 1;
         fixture.put(INTENTS, &ObjectRef::cluster_scoped("eu"), &intent);
         assert!(sealed_intent(&fixture.cache, "eu").is_none());
         let mut store = fixture
@@ -494,8 +504,43 @@ mod tests {
             .object
             .as_ref()
             .clone();
-        store.spec.key_version = 1;
+        store.spec.keys.generation = 1;
         fixture.put(TENANT_STORES, &tenant_ref("a"), &store);
         assert!(sealed_intent(&fixture.cache, "eu").is_some());
+    }
+
+    #[test]
+    fn new_keys_reach_neither_a_former_nor_a_revoked_host() {
+        use hanse_api::fleet::agent_key;
+        use hanse_api::kinds::AGENT_KEYS;
+
+        let mut fixture = Fixture::new();
+        fixture.tenant(&vci("a")).store("a", "eu").intent("eu", &["a"]);
+        let mut store = fixture.cache.stores.object(&tenant_ref("a")).unwrap().clone();
+        let mut is_sent = |fixture: &mut Fixture, host: &str, first_holder: &str, revocations| {
+            store.spec.cluster = host.into();
+            store.spec.keys.newest.first_holder.cluster = first_holder.into();
+            store.spec.keys.newest.first_holder.revocations = revocations;
+            fixture.put(TENANT_STORES, &tenant_ref("a"), &store);
+            sealed_intent(&fixture.cache, "eu").is_some()
+        };
+        assert!(is_sent(&mut fixture, "us", "eu", 0));
+        assert!(!is_sent(&mut fixture, "us", "us", 0));
+        assert!(
+            !is_sent(&mut fixture, "eu", "eu", 1),
+            "the revocation is not cached yet"
+        );
+
+        let name = ObjectRef::cluster_scoped("eu");
+        let enrolled = agent_key(None, 0, "eu", Some("a".into()), START);
+        let revoked = agent_key(Some(enrolled), 1, "eu", None, START);
+        fixture.put(AGENT_KEYS, &name, &revoked);
+        assert!(!is_sent(&mut fixture, "eu", "eu", 1));
+        fixture.put(
+            AGENT_KEYS,
+            &name,
+            &agent_key(Some(revoked), 2, "eu", Some("b".into()), START),
+        );
+        assert!(is_sent(&mut fixture, "eu", "eu", 1));
     }
 }

@@ -40,7 +40,6 @@ use std::time::Duration;
 use super::observation::MAX_TENANTS;
 use super::{intent_limits, intent_records};
 use crate::cache::{Change, ManagementCache};
-use crate::servers::key_rotation::total_key_version;
 use crate::tenants::template_conditions::awaits_template;
 use crate::tenants::upgrades::withdrawal_blocker;
 use crate::tenants::{helm, replicas};
@@ -405,7 +404,7 @@ pub(crate) fn tenant_intent(
         name: object_ref.name.clone(),
         epoch: store.spec.epochs.current(),
         issuer: store.spec.issuer.clone(),
-        key_generation: store.spec.key_generation(),
+        key_generation: store.spec.keys.generation,
         simulated_nodes: fixed_simulated_nodes(tenant, config.private_nodes.is_some()),
         simulated_gpus: tenant.spec.settings.simulated_gpus_per_node.unwrap_or(0),
         roles: hanse_api::tenants::virtual_cluster_instance::custom_roles(tenant),
@@ -430,7 +429,6 @@ fn compile(cache: &ManagementCache, cluster: &str, before: &IntentSpec) -> Inten
     let upgrade = stored.and_then(|stored| stored.object.status.agent_upgrade.as_ref());
     IntentSpec {
         epoch: before.epoch,
-        key_version: total_key_version(cache, &tenants),
         apps: cache.apps.tasks(cluster),
         spaces: cache.spaces.intents(&cache.projects, cluster),
         roles: role_definitions(cache, &tenants, &cluster_roles, &before.roles),
@@ -486,7 +484,6 @@ fn compile_regional(
 
     IntentSpec {
         epoch: before.epoch,
-        key_version: total_key_version(cache, &tenants),
         roles: role_definitions(cache, &tenants, &BTreeSet::new(), &before.roles),
         regional: Some(RegionalScope {
             group,
@@ -757,12 +754,12 @@ mod tests {
             .object
             .as_ref()
             .clone();
-        store.spec.key_version = 1;
+        store.spec.keys.generation = 1;
         fixture.put(hanse_api::kinds::TENANT_STORES, &tenant_ref("a"), &store);
         let Step::Write { intent, .. } = compiler.plan(&fixture.cache, &key, START).steps.remove(0).step else {
             panic!("expected a write");
         };
-        assert_eq!(intent.spec.key_version, 1);
+        assert_eq!(intent.spec.tenants[0].key_generation, 1);
         fixture.put(INTENTS, &ObjectRef::cluster_scoped("eu"), &intent);
         assert!(compiler.plan(&fixture.cache, &key, START).steps.is_empty());
     }

@@ -8,12 +8,11 @@ use hanse_api::tenants::virtual_cluster_instance::store_limits;
 use hanse_api::tenants::{VirtualClusterInstance, issuer};
 use hanse_base::fault_injection::Bug;
 use hanse_base::simulation::is_planted;
-use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome, tenant_pki};
+use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::Op;
 use hanse_state::{GroupId, StoreError};
 
-use crate::servers::key_rotation::read_key_version;
-use crate::tenants::encryption::first_key;
+use crate::tenants::key_rotation::{first_credentials, first_key, read_revocations};
 
 /// Commits the store group of the new tenant cluster `planned`, so that no later attempt creates its key space in
 /// another one. Returns the revision that replaces `revision`.
@@ -71,9 +70,8 @@ pub(super) async fn assign_store(
     let id = &tenant.metadata.uid;
     let key = object_ref.key(TENANT_STORES);
     if tenant.status.deletion.restores == 0 {
-        let version = read_key_version(ctx).await?;
-        let mut store = tenant_store(ctx, object_ref, id, cluster)?;
-        store.spec.key_version = version;
+        let mut store = tenant_store(ctx, object_ref, id, cluster);
+        Box::pin(first_credentials(ctx, &mut store.spec)).await?;
         if tenant.status.helm.is_none() && !is_external(tenant) {
             store.spec.issuer = issuer::public_url(external_url, id);
         }
@@ -92,7 +90,8 @@ pub(super) async fn assign_store(
         .filter(|store| store.spec.tenant == *id && store.spec.cluster.is_empty())
         .filter(|store| group.is_none_or(|id| id == store.spec.group_id()))
         .ok_or_else(|| StepError::Conflict(format!("the TenantStore {object_ref}")))?;
-    cluster.clone_into(&mut store.spec.cluster);
+    let revocations = read_revocations(ctx, cluster).await?;
+    store.spec.assign_to(cluster, revocations);
     Ok(store.update()?)
 }
 
@@ -121,16 +120,13 @@ async fn prepare_key_space(
     }
 }
 
-fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) -> Result<TenantStore, StepError> {
-    let now = ctx.clock.wall();
-    let pki = tenant_pki::generate(id, now)?;
+fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) -> TenantStore {
     let spec = TenantStoreSpec {
-        ca_expires: Some(tenant_pki::ca_expiry(&pki)?),
         tenant: id.to_owned(),
         cluster: cluster.to_owned(),
         epochs: HostEpochs::FIRST,
-        sealed_pki: tenant_pki::seal(&ctx.sealer, ctx.rng.as_ref(), id, &pki)?,
         ..TenantStoreSpec::default()
     };
-    Ok(TenantStore::new(&TENANT_STORES, &object_ref.namespace, &object_ref.name, spec).created(ctx.rng.uuid(), now))
+    let store = TenantStore::new(&TENANT_STORES, &object_ref.namespace, &object_ref.name, spec);
+    store.created(ctx.rng.uuid(), ctx.clock.wall())
 }

@@ -438,7 +438,8 @@ fn plan_assignment(
     let epochs = restored.map_or(HostEpochs::FIRST, |store| store.epochs);
     status::set_host(cache, &mut hosted.status, cluster, epochs.current());
     if hosted.status.deletion.restores == 0 {
-        hosted.status.encryption = crate::tenants::encryption::can_encrypt(cache, &hosted, cluster).then(Box::default);
+        let encrypts = crate::tenants::key_rotation::can_encrypt(cache, &hosted, cluster);
+        hosted.status.encryption = encrypts.then(Box::default);
     }
 
     if let Some(group) = choice.group {

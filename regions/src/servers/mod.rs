@@ -1,7 +1,4 @@
-//! Servers: the initial objects, joining, and the rotation of the installation's keys.
+//! Servers: the initial objects, and joining.
 
 pub mod bootstrap;
 pub mod join;
-pub mod key_rotation;
-
-pub use key_rotation::KeyRotation;

@@ -182,7 +182,7 @@ pub(crate) fn intent(
         project: project_name.unwrap_or_default().to_owned(),
         name: key.name.clone(),
         epoch: store.spec.epochs.current(),
-        key_generation: store.spec.key_generation(),
+        key_generation: store.spec.keys.generation,
         roles: custom_roles(tenant),
         objects_digest: cache.config(key).objects_digest.clone(),
         helm: Some(Box::new(release)),

@@ -392,7 +392,7 @@ fn compute_status(
     tenant.status.conditions.unset(RECONCILED);
     conditions::update_status(&mut tenant.status, &tenant.metadata, now, observed, failed);
 
-    tenant.status.encryption = super::encryption::status(cache, spec);
+    super::key_rotation::observe(cache, spec, tenant);
     crate::placement::status::observe(cache, spec, report, now, &mut tenant.status);
 }
 

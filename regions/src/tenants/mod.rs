@@ -1,6 +1,6 @@
 //! Tenant clusters: their lifecycle, status, templates, sleep, upgrades and deletion.
 //!
-//! - [`lifecycle`], [`templates`], [`rollouts`], [`sleep`], [`encryption`], [`auto_deletion`], [`retention`]: the
+//! - [`lifecycle`], [`templates`], [`rollouts`], [`sleep`], [`key_rotation`], [`auto_deletion`], [`retention`]: the
 //!   controllers.
 //! - [`conditions`], `observed_conditions`, [`template_conditions`], `settings`: status conditions. `events` records
 //!   their changes.
@@ -15,12 +15,12 @@ pub mod auto_deletion;
 pub mod conditions;
 #[cfg(test)]
 mod deletion_tests;
-pub mod encryption;
 pub(crate) mod events;
 pub(crate) mod external;
 pub(crate) mod helm;
 #[cfg(test)]
 mod helm_tests;
+pub mod key_rotation;
 pub mod lifecycle;
 pub(crate) mod maintenance;
 pub(crate) mod node_kinds;
@@ -44,7 +44,7 @@ pub mod upgrades;
 pub(crate) mod versions;
 
 pub use auto_deletion::AutoDeletion;
-pub use encryption::Encryption;
+pub use key_rotation::KeyRotation;
 pub use lifecycle::TenantLifecycle;
 pub use retention::{DeletionMetrics, Retention, RetentionCache};
 pub use rollouts::{PatchRollouts, Rollouts};

@@ -178,9 +178,10 @@ impl Agent {
                     ..ApplyResult::default()
                 }),
             objects: objects(tenant),
-            encryption: desired(tenant)
+            keys: desired(tenant)
                 .filter(|_| behaviour == AgentBehaviour::Normal)
-                .and_then(|t| t.confirm_encryption_keys()),
+                .and_then(|t| t.confirm_keys()),
+            renewal: desired(tenant).and_then(|t| t.renewal(None)),
             tenant: tenant.clone(),
             epoch: *epoch,
             state: desired(tenant)

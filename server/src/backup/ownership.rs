@@ -47,10 +47,16 @@ fn replace(engine: &SharedEngine, mut row: KeyValue, store: &TenantStore) -> Res
     Ok(copies::replace_registry_row(engine, &row)?)
 }
 
-/// Keeps all control planes out of a restored store, until they have restarted with a new host epoch.
-pub(super) fn expire_epochs(engine: &SharedEngine) -> Result<(), BoxError> {
-    for (row, mut store) in read::<TenantStore>(engine.as_ref(), &[TENANT_STORES])? {
-        store.spec.epochs.mark_restored();
+/// Keeps all control planes out of a restored store, until they have restarted with a new host epoch. Their keys may
+/// have been replaced after the backup, so those count as compromised.
+pub(super) fn expire_epochs_and_keys(engine: &SharedEngine) -> Result<(), BoxError> {
+    for (row, mut store) in tenant_stores(engine.as_ref())? {
+        // A deleted tenant cluster has no host.
+        if !store.spec.cluster.is_empty() {
+            store.spec.epochs.mark_restored();
+        }
+        let reason = "they were restored from a backup of the installation";
+        store.spec.keys.mark_compromised(|_| Some(reason.to_owned()));
         replace(engine, row, &store)?;
     }
     engine.sync()?;

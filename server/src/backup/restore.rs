@@ -161,7 +161,7 @@ fn build(config: &ServerConfig, dir: &Path, input: Box<dyn Read>, path: &Path) -
         engine.write(batch, true).map_err(map_error)?;
     }
 
-    super::ownership::expire_epochs(&engine).map_err(|error| ServerError::component("the store", error))?;
+    super::ownership::expire_epochs_and_keys(&engine).map_err(|error| ServerError::component("the store", error))?;
     let warnings = super::ownership::settle(&engine, config.id, &members);
     Ok(RestoreSummary {
         warnings: warnings.map_err(|error| ServerError::component("the store", error))?,

@@ -321,7 +321,7 @@ impl ApiTarget {
                 address: (address.ip().to_string(), address.port()),
                 proxy: None,
                 server_name: name.clone().unwrap_or_else(|| address.ip().into()),
-                tls: client_tls(&display_name, load_certs(&pki.ca.cert).map_err(keys())?, identity)?,
+                tls: client_tls(&display_name, load_certs(&pki.ca_bundle()).map_err(keys())?, identity)?,
                 token: None,
                 display_name: display_name.clone(),
             };

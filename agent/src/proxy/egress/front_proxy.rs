@@ -3,7 +3,7 @@
 use super::SETUP_TIMEOUT;
 use super::stream::relay;
 use hanse_api::Timestamp;
-use hanse_api::fleet::intent::KeyPair;
+use hanse_api::fleet::intent::{KeyPair, TenantPki};
 use hanse_base::BoxError;
 use hanse_base::clock::{Clock, timeout};
 use hanse_crypto::pki::{Ca, LeafSpec, PkiError, load_certs, load_key};
@@ -33,7 +33,13 @@ pub(crate) fn derive_ca(tenant_ca: &KeyPair) -> Result<Ca, PkiError> {
     Ca::derive("front-proxy-ca", secret.as_bytes(), CA_DAYS, CA_VALID_FROM)
 }
 
-/// Returns the spec of a client certificate of that CA, which is valid for `days`.
+/// Returns the certificates of the CAs that are derived from those that `pki` trusts, in PEM.
+pub(crate) fn ca_bundle(pki: &TenantPki) -> Result<String, PkiError> {
+    let derived = pki.authorities().map(|it| Ok(derive_ca(&it.ca)?.cert_pem().to_owned()));
+    derived.collect()
+}
+
+/// Returns the spec of a client certificate of such a CA, which is valid for `days`.
 pub(crate) fn client(days: u32) -> LeafSpec {
     LeafSpec {
         common_name: CLIENT_NAME.into(),
@@ -52,10 +58,10 @@ pub(super) async fn relay_availability_check(
     client: impl AsyncRead + AsyncWrite + Unpin,
     server: TcpStream,
     target: &Target,
-    tenant_ca: &KeyPair,
+    pki: &TenantPki,
     clock: &dyn Clock,
 ) -> Result<(), BoxError> {
-    let (acceptor, connector) = tls(tenant_ca, clock.wall())?;
+    let (acceptor, connector) = tls(pki, clock.wall())?;
     let client = timeout(clock, SETUP_TIMEOUT, Box::pin(acceptor.accept(client))).await??;
     let name = match &target.host {
         Host::Name(name) => ServerName::try_from(name.clone())?,
@@ -67,8 +73,8 @@ pub(super) async fn relay_availability_check(
 }
 
 /// Builds both ends of one connection, with a certificate that is issued for it.
-fn tls(tenant_ca: &KeyPair, now: Timestamp) -> Result<(TlsAcceptor, TlsConnector), BoxError> {
-    let ca = derive_ca(tenant_ca)?;
+fn tls(pki: &TenantPki, now: Timestamp) -> Result<(TlsAcceptor, TlsConnector), BoxError> {
+    let ca = derive_ca(&pki.ca)?;
     let spec = LeafSpec {
         common_name: CLIENT_NAME.into(),
         client: true,
@@ -80,7 +86,7 @@ fn tls(tenant_ca: &KeyPair, now: Timestamp) -> Result<(TlsAcceptor, TlsConnector
 
     let provider = Arc::new(default_provider());
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(load_certs(ca.cert_pem())?);
+    roots.add_parsable_certificates(load_certs(&ca_bundle(pki)?)?);
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build()?;
     let server = ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()?

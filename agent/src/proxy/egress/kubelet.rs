@@ -6,7 +6,7 @@
 
 use super::stream::{read_head, reject, relay, request_line};
 use super::{ESTABLISHED, SETUP_TIMEOUT};
-use hanse_api::fleet::intent::KeyPair;
+use hanse_api::fleet::intent::{KeyPair, TenantPki};
 use hanse_base::BoxError;
 use hanse_base::clock::{Clock, timeout};
 use hanse_crypto::pki::{Ca, LeafSpec, load_certs, load_key};
@@ -37,18 +37,18 @@ pub(crate) struct SimulatedKubelet {
 }
 
 impl SimulatedKubelet {
-    /// Responds to the CONNECT request of `client`, and serves the connection. `ca` is the tenant's CA.
+    /// Responds to the CONNECT request of `client`, and serves the connection.
     pub(super) async fn serve(
         &self,
         mut client: BufReader<TunnelIo>,
-        ca: &KeyPair,
+        pki: &TenantPki,
         clock: &dyn Clock,
     ) -> Result<(), BoxError> {
-        let Ok(Ok(mut kwok)) = timeout(clock, SETUP_TIMEOUT, Box::pin(self.connect(ca))).await else {
+        let Ok(Ok(mut kwok)) = timeout(clock, SETUP_TIMEOUT, Box::pin(self.connect(pki))).await else {
             return Ok(reject(&mut client, 502, NOT_RUNNING).await?);
         };
 
-        let acceptor = self.acceptor(ca, clock)?;
+        let acceptor = self.acceptor(&pki.ca, clock)?;
         client.write_all(ESTABLISHED).await?;
         let mut client = BufReader::new(timeout(clock, SETUP_TIMEOUT, acceptor.accept(client)).await??);
 
@@ -65,9 +65,9 @@ impl SimulatedKubelet {
     }
 
     /// Connects to kwok. Its certificate proves that no other process has taken its port.
-    async fn connect(&self, ca: &KeyPair) -> Result<TlsStream<TcpStream>, BoxError> {
+    async fn connect(&self, pki: &TenantPki) -> Result<TlsStream<TcpStream>, BoxError> {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(load_certs(&ca.cert)?);
+        roots.add_parsable_certificates(load_certs(&pki.ca_bundle())?);
         let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)

@@ -27,7 +27,7 @@ pub use route::{EgressConfig, Policy};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use hanse_api::fleet::intent::KeyPair;
+use hanse_api::fleet::intent::TenantPki;
 use hanse_base::BoxError;
 use hanse_base::clock::{SharedClock, timeout};
 use hanse_net::address::{Host, Scope, Target, is_on_host};
@@ -122,8 +122,8 @@ fn config(transport: impl Fn(Selector) -> serde_json::Value) -> String {
 /// What the proxy knows about its tenant. Nothing in the tenant cluster can change what this host connects to.
 #[derive(Clone, Default)]
 pub(crate) struct TenantInfo {
-    /// The tenant's CA.
-    pub(crate) ca: KeyPair,
+    /// The tenant's keys.
+    pub(crate) pki: TenantPki,
     /// The tenant's simulated nodes, if it has any.
     pub(crate) kubelet: Option<SimulatedKubelet>,
     /// The tenant's range of Services. Its definition chooses it, so it only adds to what is denied.
@@ -238,10 +238,10 @@ impl Egress {
         match route.and_then(|destination| destination.outside(info.services)) {
             Ok(Destination::SimulatedKubelet) => {
                 let kubelet = info.kubelet.as_ref().ok_or("the tenant has no simulated nodes")?;
-                Box::pin(kubelet.serve(client, &info.ca, &*self.clock)).await
+                Box::pin(kubelet.serve(client, &info.pki, &*self.clock)).await
             }
             Ok(Destination::Allowed(addresses)) => {
-                self.serve_allowed(client, selector, &target, &addresses, &info.ca)
+                self.serve_allowed(client, selector, &target, &addresses, &info.pki)
                     .await
             }
             Err(denial) => {
@@ -279,7 +279,7 @@ impl Egress {
         selector: Selector,
         target: &Target,
         addresses: &[SocketAddr],
-        ca: &KeyPair,
+        pki: &TenantPki,
     ) -> Result<(), BoxError> {
         let mut server = match self.dial(addresses).await {
             Ok(server) => server,
@@ -305,7 +305,7 @@ impl Egress {
             if !is_service_call(target, server_name.as_deref()) {
                 let (read, write) = tokio::io::split(client);
                 let client = tokio::io::join(io::Cursor::new(hello).chain(read), write);
-                return front_proxy::relay_availability_check(client, server, target, ca, &*self.clock).await;
+                return front_proxy::relay_availability_check(client, server, target, pki, &*self.clock).await;
             }
             server.write_all(&hello).await?;
         }

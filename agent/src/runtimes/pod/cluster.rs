@@ -204,10 +204,11 @@ impl<'a> Cluster<'a> {
         self.reader.connected.bounded("copy the image pull Secret", copy).await
     }
 
-    /// Creates or repairs all objects, and renews the certificates. No pod starts before its NetworkPolicy exists.
+    /// Creates or repairs all objects, and renews the certificates for the keys of each of the `intents`. No pod starts
+    /// before its NetworkPolicy exists.
     pub(super) async fn apply(
         &self,
-        intent: &TenantIntent,
+        intents: &[TenantIntent],
         manifests: &Manifests,
         grant: &StoreGrant,
     ) -> Result<(), Error> {
@@ -226,7 +227,8 @@ impl<'a> Cluster<'a> {
 
             let pki = |mut files: Files| {
                 files.extend(manifests.keys.clone());
-                secrets::pki(files, intent, lifetime, now)
+                let issue = |files, intent| secrets::pki(files, intent, lifetime, now);
+                intents.iter().try_fold(files, issue)
             };
             ensure(&api, PKI_SECRET, pki).await?;
             ensure(&api, STORE_SECRET, |files| secrets::store(files, grant, now)).await?;

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 /// What the other agents need to know about a tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
-    /// Digest of the host epoch, the CAs and the agent's address. If one of them changes, the pods are of no use.
+    /// Digest of the host epoch, and the agent's address and CA. If one of them changes, the pods are of no use.
     pub(super) access: String,
     pub(super) rollout: Rollout<Config>,
     /// The size with which failed configurations were tried.
@@ -27,7 +27,7 @@ pub(super) struct State {
     pub(super) is_isolated: bool,
 }
 
-/// Returns the digest of the version, the settings and the encryption keys. Pods that share it are interchangeable.
+/// Returns the digest of the version, the settings and the keys. Pods that share it are interchangeable.
 pub(super) fn revision(config: &Config) -> String {
     short_hash(&json!([config.version, config.control_plane, config.keys]).to_string())
 }

@@ -15,6 +15,8 @@ use std::net::Ipv4Addr;
 const CERTIFICATE_DAYS: u32 = 3650;
 /// Number of generations that one rotation of the encryption key takes.
 const ROTATION_GENERATIONS: u64 = 3;
+/// The last line of a certificate in PEM.
+const END_OF_CERTIFICATE: &str = "-----END CERTIFICATE-----\n";
 
 /// Returns the name of the encryption configuration. It has the generation, so that a pod fails rather than starts with
 /// older keys if its kubelet has a stale copy of the Secret.
@@ -40,13 +42,33 @@ pub(super) fn pki_files(
     release: &str,
     now: Timestamp,
 ) -> Result<Files, PkiError> {
-    let mut files = if current.get("ca.crt") == Some(&pki.ca.cert) {
+    let mut files = if current.get("ca.key") == Some(&pki.ca.key) {
         current
     } else {
         issue_all(pki, namespace, release, now)?
     };
-    files.insert("sa.key".into(), pki.service_account.key.clone());
-    files.insert("sa.pub".into(), pki.service_account.cert.clone());
+
+    // vCluster's own front-proxy CA comes first. The agent's are only trusted: vCluster could not renew a certificate
+    // with one of them, because their keys are Ed25519.
+    let front_proxy_cas = files.get("front-proxy-ca.crt").map_or("", String::as_str);
+    let own = front_proxy_cas.split_inclusive(END_OF_CERTIFICATE).next();
+    let front_proxy_cas = format!("{}{}", own.unwrap_or_default(), front_proxy::ca_bundle(pki)?);
+
+    // The controller manager signs with this file, so it must have a single certificate. vCluster sends that after its
+    // own, which lets the pods that know only the previous CA connect.
+    let cross_certificate = pki.cross_certificates.first().filter(|_| pki.trusts_previous());
+    let server_ca = cross_certificate.unwrap_or(&pki.ca.cert);
+
+    for (name, content) in [
+        ("ca.crt", pki.ca_bundle()),
+        ("client-ca.crt", pki.ca_bundle()),
+        ("server-ca.crt", server_ca.clone()),
+        ("front-proxy-ca.crt", front_proxy_cas),
+        ("sa.key", pki.service_account.key.clone()),
+        ("sa.pub", pki.token_keys()),
+    ] {
+        files.insert(name.into(), content);
+    }
     Ok(files)
 }
 
@@ -63,11 +85,7 @@ fn issue_all(pki: &TenantPki, namespace: &str, release: &str, now: Timestamp) ->
         add_pair(&mut files, name, pki.ca.clone());
     }
 
-    // The agent's own CA is only trusted. vCluster could not renew a certificate with it, because its key is Ed25519.
-    let mut front_proxy_bundle = front_proxy_ca.key_pair();
-    front_proxy_bundle.cert += front_proxy::derive_ca(&pki.ca)?.cert_pem();
-    add_pair(&mut files, "front-proxy-ca", front_proxy_bundle);
-
+    add_pair(&mut files, "front-proxy-ca", front_proxy_ca.key_pair());
     add_pair(&mut files, "etcd-ca", etcd_ca.key_pair());
     add_pair(&mut files, "apiserver-kubelet-client", pki.kubelet_client.clone());
     for (name, issuer, spec) in [
@@ -153,6 +171,7 @@ fn kubeconfig(ca: &str, user: &KeyPair) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_api::fleet::intent::Authority;
     use hanse_crypto::pki::generate_key_pair;
 
     #[test]
@@ -176,5 +195,17 @@ mod tests {
         let replaced = update(&rotated, &pki);
         assert_eq!(replaced["client-ca.crt"], pki.ca.cert);
         assert_ne!(replaced["apiserver.crt"], first["apiserver.crt"]);
+
+        let count = |files: &Files, name: &str| files[name].matches(END_OF_CERTIFICATE).count();
+        let counts =
+            |files: &Files| ["client-ca.crt", "front-proxy-ca.crt", "server-ca.crt"].map(|it| count(files, it));
+        pki.standby = Some(Box::new(Authority {
+            ca: new_ca(),
+            ..Authority::default()
+        }));
+        let trusting = update(&replaced, &pki);
+        assert_eq!(counts(&trusting), [2, 3, 1]);
+        pki.standby = None;
+        assert_eq!(update(&trusting, &pki), replaced);
     }
 }

@@ -17,6 +17,8 @@ const KEYS_ANNOTATION: &str = "hanse.dev/encryption-keys";
 /// Name and mount path of the volume with the credentials for the store.
 const VOLUME: &str = "hanse-store";
 const MOUNT_PATH: &str = "/run/hanse-store";
+/// Gives pods all trusted CAs, where vCluster would give them only the one that signs.
+const PUBLISH_ALL_CAS: &str = "--root-ca-file=/data/pki/ca.crt";
 /// Port of the kube-apiserver behind the proxy of a vCluster.
 pub(crate) const KUBE_API_SERVER_PORT: u16 = 6443;
 
@@ -24,6 +26,8 @@ pub(crate) const KUBE_API_SERVER_PORT: u16 = 6443;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateValues {
     credentials_digest: String,
+    /// True while the tenant trusts two CAs.
+    is_rotating: bool,
     /// Address of the store Service, and name of the Secret for it.
     store: Option<(SocketAddr, String)>,
     encryption: Option<Encryption>,
@@ -47,9 +51,10 @@ impl StateValues {
     pub fn new(release: &str, intent: &TenantIntent, grant: Option<&StoreGrant>) -> Result<Self, AgentError> {
         let pki = keys(intent)?;
         let store = grant.map(|grant| (grant.ca_certificate(), grant.epoch()));
-        let credentials = json!([pki.ca.cert, pki.service_account.cert, store]);
+        let credentials = json!([pki.ca_bundle(), pki.token_keys(), store]);
         Ok(Self {
             credentials_digest: sha256_hex(credentials.to_string().as_bytes()),
+            is_rotating: pki.standby.is_some(),
             store: grant.map(|grant| (grant.address(), store_secret(release))),
             encryption: (grant.is_some() && !pki.encryption.is_empty()).then(|| Encryption {
                 file: encryption_file(pki.encryption.generation),
@@ -70,6 +75,11 @@ impl StateValues {
         let encryption = self.encryption.as_ref().filter(|_| !self.yields_to(values));
         let plane = entry(values, &["controlPlane"]);
         *entry(plane, &["statefulSet", "pods", "annotations", CREDENTIALS_ANNOTATION]) = json!(self.credentials_digest);
+        if self.is_rotating {
+            let args = entry(plane, &["distro", "k8s", "controllerManager", "extraArgs"]);
+            append(args, json!(PUBLISH_ALL_CAS));
+        }
+
         let Some((address, secret)) = &self.store else {
             return expose_kube_api_server(values);
         };
@@ -142,6 +152,7 @@ mod tests {
     fn control_plane(own: &Value) -> Value {
         let state = StateValues {
             credentials_digest: "digest".into(),
+            is_rotating: false,
             store: Some(("[fd00::1]:8443".parse().unwrap(), "shop-store".into())),
             encryption: Some(Encryption {
                 file: encryption_file(1),

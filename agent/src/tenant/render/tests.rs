@@ -38,13 +38,13 @@ fn intent() -> TenantIntent {
         epoch: 3,
         simulated_nodes: 2,
         pki: Some(TenantPki {
-            encryption: Default::default(),
             ca: pair("ca"),
             admin: pair("admin"),
             controller_manager: pair("cm"),
             scheduler: pair("sched"),
             kubelet_client: pair("kubelet"),
             service_account: pair("sa"),
+            ..TenantPki::default()
         }),
         ..TenantIntent::default()
     }

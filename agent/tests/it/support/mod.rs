@@ -134,13 +134,13 @@ pub(crate) fn tenant_pki() -> TenantPki {
         ca.issue(&spec, now).unwrap()
     };
     TenantPki {
-        encryption: Default::default(),
         ca: ca.key_pair(),
         admin: leaf("hanse:proxy", &["system:masters"]),
         controller_manager: leaf("system:kube-controller-manager", &[]),
         scheduler: leaf("system:kube-scheduler", &[]),
         kubelet_client: leaf("kube-apiserver-kubelet-client", &["system:masters"]),
         service_account: generate_key_pair().unwrap(),
+        ..TenantPki::default()
     }
 }
 

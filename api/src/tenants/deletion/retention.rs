@@ -48,7 +48,7 @@ pub fn stand_in(store: &TenantStore, release: Option<&HelmIntent>) -> VirtualClu
     status.deletion.previous_cluster.clone_from(&store.spec.cluster);
     // Each deletion raises the epoch, so no scoped key is bound to this number of restores.
     status.deletion.restores = store.spec.epochs.current().cast_signed();
-    status.encryption = store.spec.encryption.as_ref().map(|keys| Box::new(keys.status.clone()));
+    status.encryption = store.spec.keys.encryption.clone().map(Box::new);
     status.runtime = Some(if release.is_some() {
         Runtime::Helm
     } else {
@@ -95,6 +95,8 @@ pub fn record(
         first_owner: status.first_owner.clone(),
         requested_key_rotation: status.requested_key_rotation,
         encryption: status.encryption.clone(),
+        requested_credentials: status.requested_credentials,
+        credentials: status.credentials.clone(),
         service_cidr: status.service_cidr.clone(),
         pod_cidr: status.pod_cidr.clone(),
         cluster_domain: status.cluster_domain.clone(),

@@ -216,7 +216,8 @@ fn tenant_report(control_plane: &ControlPlane) -> TenantReport {
             String::new()
         },
         objects: Some(objects).filter(|objects| has_started && !objects.digest.is_empty()),
-        encryption: intent.confirm_encryption_keys().filter(|_| has_started),
+        keys: intent.confirm_keys().filter(|_| has_started),
+        renewal: intent.renewal(None).filter(|_| has_started),
         ..TenantReport::default()
     }
 }

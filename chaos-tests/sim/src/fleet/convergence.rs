@@ -167,21 +167,31 @@ fn check_cut_off(tenant: &Value) -> Result<()> {
     Ok(())
 }
 
-/// Fails unless every requested rotation of the encryption key is complete, and the control plane has only the new key.
+/// Fails unless every rotation is complete, and the control plane has only the newest keys.
 fn check_rotated(tenant: &Value) -> Result<()> {
-    let Some(requested) = tenant["status"]["requestedKeyRotation"].as_u64() else {
+    let status = &tenant["status"];
+    let encryption = &status["encryption"];
+    let credentials = &status["credentials"];
+    let is_answered = |requested: &Value, keys: &Value| keys["request"].as_u64() >= requested.as_u64();
+    let is_complete = status["keyRotation"].is_null()
+        && credentials["compromise"].is_null()
+        && is_answered(&status["requestedKeyRotation"], encryption)
+        && is_answered(&status["requestedCredentials"]["number"], credentials);
+    ensure!(
+        is_complete,
+        "a rotation is not complete: {} {encryption} {credentials}",
+        status["keyRotation"]
+    );
+    if encryption.is_null() {
         return Ok(());
-    };
-
-    let encryption = &tenant["status"]["encryption"];
-    let is_complete = encryption["phase"] == "Encrypted" && encryption["request"].as_u64() >= Some(requested);
-    ensure!(is_complete, "key rotation {requested} is not complete: {encryption}");
+    }
 
     let uid = text(tenant, "/metadata/uid");
     let expected = text(encryption, "/key");
     fleet(|fleet| {
         let running = fleet.agents.iter().filter_map(|agent| agent.control_planes.get(uid));
         for pki in running.filter_map(|running| running.intent.pki.as_ref()) {
+            ensure!(pki.standby.is_none(), "its control plane still trusts two CAs");
             let keys = &pki.encryption;
             let is_only_key = keys.active.as_deref() == Some(expected) && keys.iter().count() == 1;
             ensure!(

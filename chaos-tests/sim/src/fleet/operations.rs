@@ -14,7 +14,7 @@ use crate::cluster::Fault;
 use crate::world::{HOSTS, machine, random_millis, step_start};
 use anyhow::{Context as _, Result, ensure};
 use futures::future::{LocalBoxFuture, join_all, try_join_all};
-use hanse_api::commands::{Command as _, RevokeCredentials, RotateEncryptionKey};
+use hanse_api::commands::{Command as _, RevokeCredentials, RotateCredentials, RotateEncryptionKey};
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::sleep::annotations::{FORCE, LAST_ACTIVITY};
 use hanse_fakes::LinkState;
@@ -166,6 +166,7 @@ pub(super) const OPERATIONS: &[Action] = &actions! {
     rename_pool: 1,
     rotate_key: 2,
     revoke_credentials: 1,
+    rotate_credentials: 2,
 };
 
 /// The faults. Each lasts until [`HEAL`]. Most mixed seeds have the first three.
@@ -376,6 +377,12 @@ async fn revoke_credentials(step: Step) -> Result<()> {
 async fn rotate_key(step: Step) -> Result<()> {
     let path = format!("{}/{}", instance(step.tenant), RotateEncryptionKey::NAME);
     step.customer().post(&path, &json!({})).await.ok().map(drop)
+}
+
+async fn rotate_credentials(step: Step) -> Result<()> {
+    let path = format!("{}/{}", instance(step.tenant), RotateCredentials::NAME);
+    let request = json!({ "spec": { "compromised": step.choose(&[false, true]) } });
+    step.customer().post(&path, &request).await.ok().map(drop)
 }
 
 fn sleep_patch() -> Value {

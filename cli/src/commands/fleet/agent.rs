@@ -5,6 +5,7 @@ use crate::app::App;
 use crate::client::management::path as api_path;
 use crate::client::{ManagementClient, Reply, Served};
 use crate::commands::block_on;
+use crate::confirm::ConfirmArgs;
 use crate::duration::parse_ttl;
 use crate::flags::OutputArgs;
 use crate::objects;
@@ -14,10 +15,14 @@ use hanse_api::fleet::{Cluster, ClusterSpec, Region};
 use hanse_api::kinds::CLUSTERS;
 use hanse_api::requests::TokenStatus;
 use hanse_local::error::{Error, ErrorClass, Result};
+use serde::Deserialize;
 use serde_json::json;
 #[cfg(feature = "server")]
 use std::path::PathBuf;
 use std::time::Duration;
+
+/// Maximum number of tenant clusters that the warning before a revocation names.
+const MAX_LISTED_TENANTS: usize = 50;
 
 /// Options of `agent`. With `--config` and no subcommand, it runs the agent process.
 #[derive(Debug, Args)]
@@ -49,10 +54,14 @@ pub(crate) enum AgentCommand {
         #[command(subcommand)]
         command: AgentTokenCommand,
     },
-    /// Revoke the agent of a connected cluster immediately (a new token is required to enrol again)
+    /// Revoke the agent of a connected cluster immediately, and replace the keys of the tenant clusters that it had
+    ///
+    /// A new token is required to enrol again.
     Revoke {
         /// Name of the connected cluster
         cluster: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
 }
 
@@ -105,7 +114,7 @@ fn run_subcommand(app: &App, command: &AgentCommand) -> Result<()> {
                     output,
                 },
         } => block_on(token(app, cluster, region.as_deref(), *ttl, output.output)),
-        AgentCommand::Revoke { cluster } => block_on(revoke(app, cluster)),
+        AgentCommand::Revoke { cluster, confirm } => block_on(revoke(app, cluster, *confirm)),
     }
 }
 
@@ -175,11 +184,43 @@ async fn token(app: &App, cluster: &str, region: Option<&str>, ttl: Option<Durat
     app.output.line(&created.status.token)
 }
 
-async fn revoke(app: &App, cluster: &str) -> Result<()> {
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Revocation {
+    /// The tenant clusters whose keys the agent has received, as `project/name`.
+    tenants: Vec<String>,
+}
+
+/// Returns the warning that the keys of `tenants` are replaced.
+fn rotation_warning(cluster: &str, tenants: &[String]) -> String {
+    let mut names = tenants[..tenants.len().min(MAX_LISTED_TENANTS)].join(", ");
+    if tenants.len() > MAX_LISTED_TENANTS {
+        names.push_str(", ...");
+    }
+    format!(
+        "the agent of {cluster} has had the keys of {} tenant cluster(s): {names}\nTheir CAs, signing keys and \
+         encryption keys are replaced. The service account tokens and client certificates that they have issued stop \
+         working at the gateway at once, and the pods of vClusters must be restarted.",
+        tenants.len()
+    )
+}
+
+async fn revoke(app: &App, cluster: &str, confirm: ConfirmArgs) -> Result<()> {
     let management = app.management()?;
     management.api::<Cluster>().require_exists(cluster).await?;
     let path = format!("{}/agentrevocation", api_path(&CLUSTERS, None, Some(cluster)));
+
+    let plan: Reply<Revocation> = management.call(format!("{path}?dryRun=All"), &json!({})).await?;
+    if !plan.status.tenants.is_empty() {
+        let warning = rotation_warning(cluster, &plan.status.tenants);
+        confirm.show_and_ask(app, &warning, "cluster", cluster)?;
+    }
+
     management.post(path, &json!({})).await?;
+    if !plan.status.tenants.is_empty() {
+        app.output
+            .note("`hanse tenant credentials NAME` shows the progress of each rotation");
+    }
     app.output.note(&format!(
         "the cluster's tenant processes keep running, but have no store until a new agent enrols: `hanse agent \
          token create --cluster {cluster}`"

@@ -1,5 +1,6 @@
 //! `hanse encryption`: shows and rotates the key with which a tenant cluster encrypts its Secrets.
 
+use super::credentials::describe_rotation;
 use crate::app::App;
 use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::output::progress::Step;
@@ -8,7 +9,7 @@ use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
 use hanse_api::commands::RotateEncryptionKey;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::encryption::EncryptionPhase;
+use hanse_api::tenants::rotation::RotationPhase;
 use hanse_local::error::{Error, Result};
 
 const NOT_ENCRYPTED: &str = "Hanse does not encrypt its Secrets: either its state is not in Hanse's store, its values \
@@ -98,11 +99,16 @@ async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
     app.output.line(&format!("{name}: {text}"))
 }
 
-/// Returns true if the Secrets are encrypted, and no rotation is requested or in progress.
+/// Returns true if all Secrets are encrypted with the newest key.
+fn is_rewritten(vci: &VirtualClusterInstance) -> bool {
+    let phase = vci.status.key_rotation.as_ref().map(|rotation| rotation.phase);
+    matches!(phase, None | Some(RotationPhase::Renewing | RotationPhase::Retiring))
+}
+
+/// Returns true if the Secrets are encrypted, and no rotation of their key is requested or in progress.
 fn is_settled(vci: &VirtualClusterInstance) -> bool {
-    vci.status.encryption.as_ref().is_some_and(|status| {
-        status.phase == EncryptionPhase::Encrypted && vci.status.requested_key_rotation <= status.request
-    })
+    let key = vci.status.encryption.as_ref();
+    is_rewritten(vci) && key.is_some_and(|key| vci.status.requested_key_rotation <= key.request)
 }
 
 /// Describes the key, or the progress of its rotation.
@@ -111,25 +117,12 @@ fn describe(vci: &VirtualClusterInstance) -> String {
         return NOT_ENCRYPTED.to_owned();
     };
 
-    let is_requested = vci.status.requested_key_rotation > status.request;
-    match status.phase {
-        _ if !status.message.is_empty() => status.message.clone(),
-        EncryptionPhase::Encrypted if is_requested => "waiting for the rotation to start".to_owned(),
-        EncryptionPhase::Encrypted => {
-            format!(
-                "its Secrets are encrypted with the key {} of {}",
-                status.key, status.key_created_at
-            )
-        }
-        EncryptionPhase::Rewriting if status.remaining == 0 => "step 3 of 3: rewriting its Secrets".to_owned(),
-        EncryptionPhase::Rewriting => {
-            let total = status.rewritten + status.remaining;
-            format!("step 3 of 3: {} of {total} Secrets are rewritten", status.rewritten)
-        }
-        _ if tenant::phase(vci) != "Ready" => {
-            "waiting for its API server to run; if its host is lost, continue on another with `hanse move`".to_owned()
-        }
-        EncryptionPhase::Distributing => "step 1 of 3: giving the new key to its API server".to_owned(),
-        EncryptionPhase::Activating => "step 2 of 3: switching its API server to the new key".to_owned(),
+    if is_settled(vci) {
+        return format!(
+            "its Secrets are encrypted with the key {} of {}",
+            status.key, status.key_created_at
+        );
     }
+    let progress = describe_rotation(&vci.status).filter(|_| !is_rewritten(vci));
+    progress.unwrap_or_else(|| "waiting for the rotation to start".to_owned())
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod connect;
 pub(crate) mod create;
+mod credentials;
 pub(crate) mod definition;
 pub(crate) mod delete;
 mod deletion;

@@ -1,7 +1,7 @@
 //! `hanse tenant`: the commands for tenant clusters. The everyday ones also work without the noun.
 
 use super::{
-    connect, create, delete, list, logs, move_tenant, revoke_credentials, share, sleep, unblock, undelete, update,
+    connect, create, credentials, delete, list, logs, move_tenant, revoke_credentials, share, sleep, unblock, undelete, update,
     upgrade,
 };
 use crate::app::App;
@@ -25,6 +25,14 @@ pub(crate) enum TenantCommand {
     /// The gateway rejects them from now on, and never again accepts the tokens that are stored in Secrets. Pods,
     /// nodes, logins and access keys are not affected.
     RevokeCredentials(revoke_credentials::RevokeArgs),
+    /// Show the age of a tenant cluster's CA and signing key, and the progress of their rotation
+    Credentials(credentials::ShowArgs),
+    /// Replace the CA, the service account signing key and the encryption key of a tenant cluster
+    ///
+    /// Workloads keep running, and access keys keep working. Watches have to reconnect, and the kubelets of private
+    /// nodes are restarted once. Service account tokens and client certificates that are used outside the cluster stop
+    /// working.
+    RotateCredentials(credentials::RotateArgs),
 }
 
 /// The subcommands of `tenant` that are also top-level commands.
@@ -80,6 +88,8 @@ pub(crate) fn run(app: &App, command: TenantCommand) -> Result<()> {
         TenantCommand::Versions(args) => return block_on(upgrade::versions(app, &args)),
         TenantCommand::Unblock(args) => return block_on(unblock::run(app, &args)),
         TenantCommand::RevokeCredentials(args) => return block_on(revoke_credentials::run(app, &args)),
+        TenantCommand::Credentials(args) => return block_on(credentials::show(app, &args)),
+        TenantCommand::RotateCredentials(args) => return block_on(credentials::rotate(app, &args)),
     };
     match verb {
         TenantVerb::Create(args) => block_on(create::create(app, *args)),

@@ -2,3 +2,4 @@
 
 mod certificate_renewal;
 mod key_rotation;
+mod tenant_credentials;

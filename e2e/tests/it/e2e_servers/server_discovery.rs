@@ -2,7 +2,7 @@
 //!
 //! Under tenant writes, an installation grows from one server to three and then shrinks to one of the new servers. The
 //! agent and the load balancer must reconnect after a restart, although none of their configured servers is left.
-//! A service account token must survive the removals, and become invalid after `hanse server rotate-keys`.
+//! A removal must invalidate the earlier service account tokens.
 
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::joining_server::{JoiningServer, join_under_load, path_arg, servers, wait_for_voters};
@@ -58,12 +58,8 @@ fn wait_for_unauthorized(installation: &Installation, context: &str, token: &str
     })
 }
 
-/// Checks that `rotate-keys` covers both removals once, and that only new tokens work afterwards.
+/// Checks that only new tokens work after a removal.
 fn check_key_rotation(installation: &Installation, context: &str, old_token: &str) -> Result<()> {
-    for expected in ["2 removed servers", "nothing to do"] {
-        let output = installation.hanse("server rotate-keys")?;
-        ensure!(output.contains(expected), "expected {expected:?}: {output}");
-    }
     wait_for_unauthorized(installation, context, old_token)?;
     working_token(installation, context)?;
     // The old token must stay invalid once the API server has the new key.
@@ -86,9 +82,7 @@ async fn agent_and_load_balancer_follow_membership_changes_across_a_restart() ->
         installation.hanse(&["server", "remove", removed])?;
         wait_for_voters(&installation, remaining)?;
         load.wait_for_acks(ACKS_PER_PHASE).await?;
-        eventually("the acceptance of the old token", || {
-            installation.kubectl(&context, &["--token", token.as_str(), "get", "--raw", "/api"])
-        })?;
+        wait_for_unauthorized(&installation, &context, &token)?;
     }
     wait_for_agent_sessions(&installation, &["ap-1"])?;
     println!("tries that failed meanwhile: {:?}", load.failures());
@@ -109,7 +103,6 @@ async fn agent_and_load_balancer_follow_membership_changes_across_a_restart() ->
     load.wait_for_acks(ACKS_PER_PHASE).await?;
     let written = load.stop().await?;
     check_no_lost_writes("tenant writes", &written, &config_map_names(&client).await?)?;
-    // The rotation restarts the API server, so it follows the end of the load.
     check_key_rotation(&installation, &context, &token)?;
     drop((_load_balancer, _agent));
     ap.stop()?;

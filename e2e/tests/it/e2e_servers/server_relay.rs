@@ -131,7 +131,7 @@ fn agent_of_one_server_is_served_through_all() -> Result<()> {
     );
 
     wait_for_metric(&installation, "eu", "hanse_relay_agents 3")?;
-    installation.hanse("agent revoke ap")?;
+    installation.hanse("agent revoke ap --yes")?;
     wait_for_metric(&installation, "eu", "hanse_relay_agents 2")?;
     installation.finish()
 }

@@ -148,7 +148,7 @@ fn check_agent_join(machines: &mut Machines) -> Result<()> {
     )?;
     machines.spawn("agent", &format!("{join} --start"))?;
     machines.wait_for_online("agent", 1)?;
-    machines.run("agent revoke lab")?;
+    machines.run("agent revoke lab --yes")?;
     machines.wait_for_online("agent", 0)?;
     machines.run(create)?;
     machines.run(&join)?;

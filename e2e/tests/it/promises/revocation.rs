@@ -332,7 +332,7 @@ fn wait_for_agents(installation: &Installation, agents: &[&str]) -> Result<()> {
 
 fn check_agent_revocation(installation: &Installation) -> Result<()> {
     wait_for_agents(installation, &["ap", "eu", "us"])?;
-    installation.hanse("agent revoke ap")?;
+    installation.hanse("agent revoke ap --yes")?;
     wait_for_agents(installation, &["eu", "us"])?;
     let remedy = "hanse agent token create --cluster ap";
     eventually("the revocation in `hanse status`", || {

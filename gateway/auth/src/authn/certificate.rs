@@ -2,7 +2,9 @@
 
 use hanse_api::Timestamp;
 use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
+use hanse_api::fleet::intent::Authority;
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_crypto::pki::load_certs;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use std::time::Duration;
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, anchor_from_trusted_cert};
@@ -23,9 +25,9 @@ pub struct TenantCertificate {
     pub subject: Principal,
     /// Time at which it was signed, rounded down to a second.
     pub issued: Timestamp,
-    expires: Timestamp,
-    /// Certificate of the CA that has signed it.
-    issuer: CertificateDer<'static>,
+    pub(super) expires: Timestamp,
+    /// Serial number of the authority that has signed it.
+    pub(super) authority: u64,
 }
 
 impl TenantCertificate {
@@ -33,7 +35,7 @@ impl TenantCertificate {
     /// signs no intermediate CAs, so there is no chain.
     pub(super) fn verify(
         der: &CertificateDer<'_>,
-        trusted: &[CertificateDer<'static>],
+        trusted: &[Authority],
         now: Timestamp,
     ) -> ApiResult<Self> {
         if der.len() > MAX_BYTES {
@@ -51,20 +53,19 @@ impl TenantCertificate {
             return Err(rejected(&format!("expired at {expires}")));
         }
 
-        let issuer = trusted.iter().find(|ca| is_client_of(der, ca, now).is_ok());
+        let is_issuer = |authority: &&Authority| {
+            let cas = load_certs(&authority.ca.cert);
+            cas.is_ok_and(|cas| cas.iter().any(|ca| is_client_of(der, ca, now).is_ok()))
+        };
+        let issuer = trusted.iter().find(is_issuer);
         let issuer = issuer.ok_or_else(untrusted)?;
         let subject = principal(parsed.subject());
         Ok(Self {
             subject: subject.ok_or_else(|| rejected("has an empty or malformed common name or organization"))?,
             issued: not_before.plus(KUBERNETES_BACKDATE),
             expires,
-            issuer: issuer.clone(),
+            authority: issuer.serial,
         })
-    }
-
-    /// Returns true if it has not expired at `now`, and its CA is still among the `trusted` ones.
-    pub(super) fn is_valid(&self, trusted: &[CertificateDer<'static>], now: Timestamp) -> bool {
-        now <= self.expires && trusted.contains(&self.issuer)
     }
 
     /// Returns its holder as the audit log names them. The groups are left out, because audit rules match on them.

@@ -650,22 +650,6 @@ async fn deleting_or_moving_a_server_is_a_membership_change() {
 }
 
 #[tokio::test]
-async fn key_rotation_is_for_administrators_and_covers_each_removal_once() {
-    let fixture = Fixture::start().await;
-    let path = "/kubernetes/management/apis/hanse.dev/v1/servers/removed/keyrotation";
-    let body = json!({ "spec": {} });
-    let revoked = json!({ "server": "us-1", "id": 2 });
-    fixture.put(&hanse_api::kinds::REVOKED_KEYS, "", "us-1", revoked).await;
-    fixture.bob().post(path, &body).await.fails(403);
-    let named = path.replace("removed", "us-1");
-    fixture.admin().post(&named, &body).await.fails(404);
-    for (query, covered) in [("?dryRun=All", 1), ("", 1), ("", 0)] {
-        let response = fixture.admin().post(&format!("{path}{query}"), &body).await.ok();
-        assert_eq!(response["status"]["removedServers"], covered, "{query}");
-    }
-}
-
-#[tokio::test]
 async fn join_tokens_are_for_administrators_shown_once_and_stored_hashed() {
     let fixture = Fixture::start().await;
     let path = "/kubernetes/management/apis/hanse.dev/v1/regions/mars/jointoken";

@@ -118,6 +118,7 @@ async fn region_records_holders_and_applies_a_cut_off_without_the_management_gro
         let token = TenantToken {
             issued: Some(Timestamp::from_millis(seconds * 1000)),
             node: None,
+            authority: 0,
         };
         fixture
             .authorizer

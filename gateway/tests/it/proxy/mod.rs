@@ -7,5 +7,6 @@ pub(crate) mod smuggling;
 pub(crate) mod streams;
 pub(crate) mod tenant_authority;
 pub(crate) mod tenant_impersonation;
+mod tenant_keys;
 pub(crate) mod upgrades;
 pub(crate) mod vulnerabilities;

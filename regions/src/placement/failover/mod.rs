@@ -49,6 +49,7 @@ use super::status::set_host;
 use crate::audit::with_change_reason;
 use crate::cache::{Change, ManagementCache};
 use crate::tenants::conditions::{self, DEPLOYED, ONLINE, READY, SCHEDULED};
+use crate::tenants::key_rotation::read_revocations;
 
 /// Reason of the `Relocated` condition if a requested move was rejected.
 const MOVE_REJECTED: &str = "MoveRejected";
@@ -213,8 +214,10 @@ async fn fence(ctx: &StepCtx, step: &Step, cached: &CachedObject<TenantStore>) -
     let fenced = ctx.tenants.set_fence(&store.spec.tenant, epoch).await;
     fenced.map_err(StepError::TenantStore)?;
 
-    store.spec.cluster.clone_from(&step.tenant.status.placement.cluster);
+    let cluster = &step.tenant.status.placement.cluster;
+    let revocations = read_revocations(ctx, cluster).await?;
     store.spec.epochs.complete_move();
+    store.spec.assign_to(cluster, revocations);
     Ok(Op::put(key, &store, Some(expected))?)
 }
 

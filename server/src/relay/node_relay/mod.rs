@@ -316,7 +316,7 @@ impl NodeRelay {
         let servers = list_local(&self.objects, &SERVERS).await?;
         let revoked = list_local(&self.objects, &REVOKED_KEYS).await?;
         let bootstrap = NodeBootstrap {
-            ca_pem: pki.ca.cert.clone(),
+            ca_pem: pki.ca_bundle(),
             cluster_dns: cluster_dns(control_plane.service_cidr()).to_string(),
             cluster_domain: control_plane.cluster_domain().to_owned(),
             servers: server_list(&servers, &revoked),

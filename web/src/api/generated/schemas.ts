@@ -4166,19 +4166,15 @@ export interface components {
                      * @description Time at which it was generated.
                      */
                     keyCreatedAt?: string;
-                    /** @description The problem that holds up a rotation, and its remedy. */
-                    message?: string;
-                    /**
-                     * @description Progress of the newest key.
-                     * @enum {string}
-                     */
-                    phase?: "Distributing" | "Activating" | "Rewriting" | "Encrypted";
-                    /** @description Number of Secrets that remain to be rewritten, once they have been counted. */
-                    remaining?: number;
                     /** @description Value of `status.requestedKeyRotation` at that time. */
                     request?: number;
-                    /** @description Number of Secrets that have been rewritten with it. */
-                    rewritten?: number;
+                };
+                credentials?: { caExpiresAt?: string; compromise?: string; createdAt?: string; request?: number };
+                requestedCredentials?: { compromised?: number; gracePeriodSeconds?: number; number?: number };
+                keyRotation?: {
+                    error?: string;
+                    message?: string;
+                    phase?: "Distributing" | "Activating" | "Rewriting" | "Renewing" | "Retiring";
                 };
                 /** @description Inputs for which the template could not be rendered. The condition `TemplateResolved` gives the reason. */
                 failedRender?: {

@@ -24,7 +24,7 @@ function revokeAgent(cluster: Cluster): void {
   const { name } = cluster.metadata;
   confirm({
     title: `Revoke the agent of ${name}?`,
-    body: 'All servers disconnect the agent at once. Its tenant clusters lose access to their data until an agent enrols with a new token.',
+    body: 'All servers disconnect the agent at once. Its tenant clusters lose access to their data until they fail over or an agent enrols with a new token. All tenant clusters whose keys it had get new ones, and their service account tokens and client certificates stop working at once.',
     action: 'Revoke agent',
     danger: true,
     typeToConfirm: name,

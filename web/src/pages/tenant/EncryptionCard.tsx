@@ -5,18 +5,15 @@ import { ActionButton } from '@/components/actions';
 import { Age } from '@/components/Age';
 import { confirm } from '@/components/ConfirmDialog';
 import { Card, Facts, type Fact } from '@/components/Page';
-import { Notice } from '@/components/states';
-import { sentence } from '@/lib/format';
 import { tenantAction, tenantCommand, terminatingReason } from './tenant';
 
 /** Describes the rotation that is requested or in progress, if there is one. */
 function rotation({ status }: Tenant): string | false {
-  const { phase, request = 0, rewritten = 0, remaining = 0 } = status?.encryption ?? {};
-  if (phase === 'Distributing') return 'Step 1 of 3: giving the new key to the API server';
-  if (phase === 'Activating') return 'Step 2 of 3: switching to the new key';
-  if (phase === 'Rewriting') {
-    return `Step 3 of 3: rewriting Secrets${remaining ? ` (${rewritten} of ${rewritten + remaining})` : ''}`;
-  }
+  const { phase, message } = status?.keyRotation ?? {};
+  // The later phases concern only the credentials.
+  if (phase === 'Distributing' || phase === 'Activating' || phase === 'Rewriting') return `${phase}: ${message}`;
+
+  const request = status?.encryption?.request ?? 0;
   return (status?.requestedKeyRotation ?? 0) > request && 'Rotation requested';
 }
 
@@ -45,7 +42,6 @@ export function EncryptionCard({ tenant }: { tenant: Tenant }) {
   return (
     <Card title="Encryption">
       <Stack>
-        {encryption.message && <Notice tone="warning">{sentence(encryption.message)}</Notice>}
         <Facts facts={facts} />
         <Group>
           <ActionButton

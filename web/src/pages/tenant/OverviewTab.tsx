@@ -23,6 +23,7 @@ import {
   waitingFor,
 } from '@/lib/tenant';
 import { formatAmount, quotaLabel } from '../projects/quotas';
+import { CredentialsCard } from './CredentialsCard';
 import { EncryptionCard } from './EncryptionCard';
 import { IssuedCredentialsCard } from './IssuedCredentialsCard';
 import { grantsOf } from './sharing';
@@ -108,6 +109,7 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
               <CodeBlock label="connect command" code={tenantCommand('connect', tenant)} />
             </Stack>
           </Card>
+          <CredentialsCard tenant={tenant} />
           <EncryptionCard tenant={tenant} />
           <IssuedCredentialsCard tenant={tenant} />
         </Stack>

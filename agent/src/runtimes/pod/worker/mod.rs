@@ -251,12 +251,11 @@ impl<'a> Worker<'a> {
         let is_starting = is_alone && self.state.as_ref().is_none_or(is_unproven);
         grant.set_starting(is_starting, &self.host.targets);
 
-        let access = json!([intent.epoch, grant.address(), grant.ca_certificate(), pki.ca.cert]);
+        let access = json!([intent.epoch, grant.address(), grant.ca_certificate()]);
         let access = short_hash(&access.to_string());
 
         // Pods that have missed a step of a key rotation must not run beside new ones.
-        let is_stale =
-            |state: &State| state.access != access || !pki.encryption.is_compatible(&state.rollout.active().keys);
+        let is_stale = |state: &State| state.access != access || !pki.is_compatible(&state.rollout.active().keys);
         self.grant = (!self.state.as_ref().is_some_and(is_stale)).then_some(grant);
         Ok(self.grant.clone().map(|grant| (grant, access)))
     }
@@ -379,8 +378,9 @@ impl<'a> Worker<'a> {
         if let Some(name) = &self.runtime.settings.image_pull_secret {
             cluster.copy_pull_secret(name).await?;
         }
-        let intent = state.rollout.active().apply_to(intent);
-        cluster.apply(&intent, &manifests, grant).await?;
+        let configs = [Some(state.rollout.active()), state.rollout.candidate()];
+        let intents = Vec::from_iter(configs.into_iter().flatten().map(|config| config.apply_to(intent)));
+        cluster.apply(&intents, &manifests, grant).await?;
         if is_complete {
             cluster.prune(fingerprint).await?;
         }

@@ -46,10 +46,10 @@ impl Worker<'_> {
     }
 
     /// Confirms the keys of `intent` once no pod with other keys is left, not even one that is terminating.
-    fn encryption(&self, intent: &TenantIntent) -> Option<ApplyResult> {
+    fn confirm_keys(&self, intent: &TenantIntent) -> Option<ApplyResult> {
         let state = self.state.as_ref()?;
         let is_alone = self.pods.observed.pods.iter().all(|pod| state.is_active(pod));
-        config::encryption(&state.rollout, intent, is_alone && self.pods.was_ready)
+        config::confirm_keys(&state.rollout, intent, is_alone && self.pods.was_ready)
     }
 
     /// Publishes the state of the tenant.
@@ -104,7 +104,7 @@ impl Worker<'_> {
                 .unwrap_or_default(),
             ready_replicas: desired.map(|_| ready_replicas),
             crashing,
-            encryption: desired.and_then(|intent| self.encryption(intent)),
+            keys: desired.and_then(|intent| self.confirm_keys(intent)),
             ..status.into_report(rollout, desired)
         });
     }

@@ -45,8 +45,9 @@ impl Worker {
             scheduler: ports.api,
             ..ports
         };
-        let rendered = self.render_with_ports(&config.apply_to(intent), config.version, slot, ports)?;
-        self.write_standby_files(&rendered)?;
+        let intent = &config.apply_to(intent);
+        let rendered = self.render_with_ports(intent, config.version, slot, ports)?;
+        self.write_standby_files(intent, &rendered)?;
 
         for (component, spec) in rendered.specs {
             if !component.is_configurable_client() {

@@ -51,17 +51,17 @@ impl Worker {
             restarts: self.restarts,
             isolation: self.sandbox.as_ref().map(|_| self.host.isolation.status()),
             crashing: status.component_failure.is_some(),
-            encryption: desired.and_then(|intent| self.encryption(intent)),
+            keys: desired.and_then(|intent| self.confirm_keys(intent)),
             ..status.into_report(self.rollout(), desired)
         });
     }
 
     /// Confirms the keys of `intent` once the only API server has them.
-    fn encryption(&self, intent: &TenantIntent) -> Option<ApplyResult> {
+    fn confirm_keys(&self, intent: &TenantIntent) -> Option<ApplyResult> {
         let api_server = self.running.get(&Component::ApiServer);
         let is_active = api_server.is_some_and(|running| self.api_spec.as_ref() == Some(&running.record.spec));
         let is_alone = is_active && self.was_ready && self.standby.is_none();
-        config::encryption(self.rollout()?, intent, is_alone)
+        config::confirm_keys(self.rollout()?, intent, is_alone)
     }
 
     /// Describes the controller manager or the scheduler, if it keeps exiting soon after it starts, or has not become

@@ -14,6 +14,7 @@ use crate::runtimes::process::plan::{ComponentState, Plan, Standby};
 use crate::runtimes::process::record::Record;
 use crate::runtimes::rollout::{Action, Activity, Previous, Rollout, Upgrade};
 use crate::tenant::api_tasks::{ApiTasks, keys};
+use crate::tenant::certificates;
 use crate::tenant::component::Component;
 use crate::tenant::health::Origin;
 use crate::tenant::network::POD_PORT;
@@ -316,7 +317,7 @@ impl Worker {
             }
         }
 
-        match self.spawn_candidate(intent, rendered) {
+        match self.spawn_candidate(&config.apply_to(intent), rendered) {
             Ok(None) => self.requeue_candidate(),
             Ok(Some((process, tasks))) => {
                 self.standby = Some(StandbyProcess {
@@ -336,19 +337,26 @@ impl Worker {
         let Some(spec) = rendered.specs.get(&Component::ApiServer) else {
             return Ok(None);
         };
-        self.write_standby_files(rendered)?;
+        self.write_standby_files(intent, rendered)?;
         let address = SocketAddr::new(self.host.info.address, spec.ports.first().copied().unwrap_or_default());
         let tasks = ApiTasks::start(&self.host, intent, self.admin.as_ref(), address, Origin::Candidate)?;
         Ok(self.spawn_standby(spec)?.map(|process| (process, tasks)))
     }
 
-    /// Writes the files of a configuration that was rendered for the free slot.
-    pub(super) fn write_standby_files(&self, rendered: &RenderedTenant) -> Result<(), AgentError> {
+    /// Writes the files of `intent`, which was rendered for the free slot.
+    pub(super) fn write_standby_files(
+        &self,
+        intent: &TenantIntent,
+        rendered: &RenderedTenant,
+    ) -> Result<(), AgentError> {
         files::private_dir(&self.dir.clone().with_slot(self.slot().other()).conf())?;
         for (path, content) in &rendered.files {
             files::write_if_changed(path, content.as_bytes())?;
         }
-        Ok(())
+
+        // It may sign with another CA than the active configuration.
+        let now = self.host.clock.wall();
+        certificates::ensure(intent, &self.dir, keys(intent)?, self.host.info.address, now)
     }
 
     /// Starts a process in the free slot. Returns `None` if its port or the sandbox must be set up first.

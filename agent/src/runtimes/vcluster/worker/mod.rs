@@ -77,8 +77,8 @@ struct Attempt {
     error: Option<(Error, Duration)>,
     /// Time at which the Secrets of the release are checked again.
     prepare_at: Duration,
-    /// The report on the encryption keys of the target configuration.
-    encryption: Option<ApplyResult>,
+    /// The report on the keys of the target configuration.
+    keys: Option<ApplyResult>,
 }
 
 /// Reconciler of one tenant.
@@ -401,7 +401,7 @@ impl<'a> Worker<'a> {
             rollout.mark_proven();
         }
 
-        self.attempt.encryption = self.encryption(intent, target);
+        self.attempt.keys = self.confirm_keys(intent, target);
         let problem = self.observed.problem(&self.attempt.target);
         cluster.reader.read_last_exit(problem, &mut self.last_exit).await;
         let is_judging = self.is_leader && candidate.is_some();

@@ -42,13 +42,13 @@ impl Worker<'_> {
             kubernetes_version: self.traffic.health().version,
             restarts: restarts.max().unwrap_or(0),
             crashing,
-            encryption: self.attempt.encryption.clone(),
+            keys: self.attempt.keys.clone(),
             ..status.into_report(self.record.rollout.as_ref(), desired)
         });
     }
 
     /// Confirms the keys of `intent` once no pod with other keys is left, not even one that is terminating.
-    pub(super) fn encryption(&self, intent: &TenantIntent, target: &Rendered) -> Option<ApplyResult> {
+    pub(super) fn confirm_keys(&self, intent: &TenantIntent, target: &Rendered) -> Option<ApplyResult> {
         if target.has_own_encryption {
             return Some(ApplyResult {
                 error: "its values set --encryption-provider-config, so Hanse's key is not used".to_owned(),
@@ -60,9 +60,7 @@ impl Worker<'_> {
             .pods
             .iter()
             .all(|pod| pod.instance.fingerprint == target.fingerprint);
-        intent
-            .confirm_encryption_keys()
-            .filter(|_| is_alone && self.attempt.has_succeeded)
+        intent.confirm_keys().filter(|_| is_alone && self.attempt.has_succeeded)
     }
 
     fn upgrade_stage(&self) -> Option<UpgradeStage> {

@@ -116,11 +116,9 @@ async fn key_is_confirmed_once_all_replicas_have_it(suite: &mut Suite<'_, Pods<'
         keys.add("a", &[1; 32]);
         tenant.key_generation = keys.generation;
     });
-    let report = suite
-        .wait("the key", |report| report.unwrap().encryption.is_some())
-        .await;
+    let confirmed = suite.desired.confirm_keys();
+    suite.wait("the key", |report| report.unwrap().keys == confirmed).await;
     writes.await;
-    assert_eq!(report.encryption, suite.desired.confirm_encryption_keys());
     assert!(suite.harness.instances().keys().all(|pod| !before.contains_key(pod)));
 }
 

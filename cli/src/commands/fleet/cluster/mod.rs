@@ -23,6 +23,8 @@ pub(crate) enum ClusterCommand {
     /// Run the command again to continue after an error, or to change values. Earlier values are kept.
     Add(Box<connect::ConnectArgs>),
     /// Revoke and uninstall the agent of a cluster that hosts nothing, and list what stays
+    ///
+    /// Tenant clusters that ran there get new keys, as with `hanse agent revoke`.
     Remove(disconnect::DisconnectArgs),
     /// List connected clusters
     #[command(visible_alias = "ls")]

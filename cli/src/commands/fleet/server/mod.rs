@@ -24,7 +24,6 @@ use hanse_api::kinds::{REGIONS, SERVERS};
 use hanse_api::name::check_label;
 use hanse_api::requests::TokenStatus;
 use hanse_local::error::{Error, ErrorClass, Result};
-use serde::Deserialize;
 use serde_json::json;
 #[cfg(feature = "server")]
 use std::path::PathBuf;
@@ -87,9 +86,10 @@ pub(crate) enum ServerCommand {
     /// Set the preferred region for the leaders of the built-in Raft groups (writes are fastest near the leader)
     LeaderPreference(LeaderPreferenceArgs),
     /// Permanently remove a server (rejected if too few servers would remain)
+    ///
+    /// The server knows the keys of all tenant clusters, so those are replaced. The service account tokens and client
+    /// certificates that they have issued stop working at the gateway at once.
     Remove(RemoveArgs),
-    /// Replace the tenant keys that removed servers know (restarts tenants' API servers and invalidates their tokens)
-    RotateKeys,
 }
 
 #[derive(Debug, Subcommand)]
@@ -130,9 +130,6 @@ pub(crate) struct RemoveArgs {
     /// Try once, instead of retrying until the server is removed
     #[arg(long)]
     pub(crate) no_wait: bool,
-    /// Also replace the tenant keys that it knows (restarts tenants' API servers and invalidates their tokens)
-    #[arg(long)]
-    pub(crate) rotate_keys: bool,
     #[command(flatten)]
     pub(crate) timeout: TimeoutArgs,
 }
@@ -163,7 +160,6 @@ fn run_subcommand(app: &App, command: &ServerCommand) -> Result<()> {
         } => block_on(update_peer_address(app, name_or_id, peer_address)),
         ServerCommand::LeaderPreference(args) => block_on(set_leader_preference(app, args)),
         ServerCommand::Remove(args) => block_on(remove(app, args)),
-        ServerCommand::RotateKeys => block_on(rotate_keys(app)),
     }
 }
 
@@ -347,54 +343,11 @@ async fn remove(app: &App, args: &RemoveArgs) -> Result<()> {
     }
 
     step.done("no longer a member; its process exits by itself");
-    app.output.line(&format!("{name} removed"))?;
-
-    if args.rotate_keys {
-        let outcome = rotate_keys_after_removal(app, &name, args.timeout.timeout).await;
-        return outcome.map_err(|error| error.with_hint("run `hanse server rotate-keys` to replace the keys"));
-    }
     app.output.note(
-        "if the machine's disk is not destroyed, run `hanse server rotate-keys`, which restarts tenants' API servers",
+        "it knew the keys of all tenant clusters, so those are now replaced, and their earlier service account tokens \
+         and client certificates are rejected; `hanse tenant credentials NAME` shows the progress",
     );
-    Ok(())
-}
-
-/// Requests new tenant keys once the `Server` object is gone, because only then is its key revoked. Transient errors
-/// are retried, because a request may still reach the removed server.
-async fn rotate_keys_after_removal(app: &App, name: &str, timeout: Duration) -> Result<()> {
-    Wait::silent(&app.clock, timeout, |_, status| status.to_owned())
-        .wait_for(app.management()?.api::<Server>(), name, async |found| match found {
-            Some(_) => Ok(Progress::Waiting(format!("{name} is still listed"))),
-            None => rotate_keys(app).await.map(Progress::Done),
-        })
-        .await
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Rotation {
-    removed_servers: u64,
-}
-
-/// Requests new service account signing keys for all tenant clusters, if a removed server knows the current ones.
-async fn rotate_keys(app: &App) -> Result<()> {
-    let management = app.management()?;
-    let path = format!("{}/keyrotation", api_path(&SERVERS, None, Some("removed")));
-    let rotation: Reply<Rotation> = management.call(path, &json!({ "spec": {} })).await?;
-
-    let servers = match rotation.status.removed_servers {
-        0 => {
-            return app
-                .output
-                .line("nothing to do: no server was removed since the last key rotation");
-        }
-        1 => "1 removed server".to_owned(),
-        count => format!("{count} removed servers"),
-    };
-
-    app.output
-        .note("tenants' API servers now restart; issue new service account tokens afterwards");
-    app.output.line(&format!("key rotation started for {servers}"))
+    app.output.line(&format!("{name} removed"))
 }
 
 #[cfg(test)]

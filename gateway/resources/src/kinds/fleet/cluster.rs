@@ -49,7 +49,8 @@ impl TypedKind for Clusters {
                 kind: "AgentRevocation",
                 verbs: &["create"],
                 description: "Revokes the cluster's agent. Every server closes its sessions and rejects it until an \
-                    agent enrols with a new token.",
+                    agent enrols with a new token. The keys of the tenant clusters that it had are replaced. \
+                    `status.tenants` names them, also in a dry run.",
             },
             Subresource {
                 name: "enrolmenttoken",

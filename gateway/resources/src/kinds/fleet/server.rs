@@ -27,26 +27,17 @@ impl TypedKind for Servers {
 
     const INFO: KindInfo = KindInfo {
         description: "A Hanse server. Servers are added with `hanse server join`, and deleting one removes it \
-            permanently. Its status is queried on each read.",
+            permanently and replaces the keys of all tenant clusters. Its status is queried on each read.",
         // Servers are created by `hanse server join`, and deletion is permanent.
         verbs: &["delete", "get", "list", "watch"],
         status_interval: Some(STATUS_INTERVAL),
-        subresources: &[
-            Subresource {
-                name: "move",
-                kind: "ServerMove",
-                verbs: &["create"],
-                description: "Changes the peer address (`spec.raft`) at which other members reach the server. For \
+        subresources: &[Subresource {
+            name: "move",
+            kind: "ServerMove",
+            verbs: &["create"],
+            description: "Changes the peer address (`spec.raft`) at which other members reach the server. For \
                     administrators.",
-            },
-            Subresource {
-                name: "keyrotation",
-                kind: "ServerKeyRotation",
-                verbs: &["create"],
-                description: "Replaces the service account signing keys that removed servers know, which restarts the \
-                    API servers of all tenant clusters. The name must be `removed`. For administrators.",
-            },
-        ],
+        }],
         ..KindInfo::of::<Self::Object>(&SERVERS)
     };
     const COLUMNS: &[Column<Self::Object>] = &[

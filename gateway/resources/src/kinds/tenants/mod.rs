@@ -5,6 +5,7 @@ pub(crate) mod deletion;
 pub(crate) mod external_tenant;
 pub(crate) mod force_deletion;
 pub(crate) mod helm;
+mod key_rotation;
 pub(crate) mod kubernetes_version;
 pub(crate) mod sleep;
 pub(crate) mod space;

@@ -14,7 +14,7 @@ use crate::kinds::fleet::placement::stores;
 use async_trait::async_trait;
 use hanse_api::access::holders::CredentialsChange;
 use hanse_api::access::{Action, Owner, Principal, Target, decide};
-use hanse_api::commands::{RevokeCredentials, RotateEncryptionKey, next_request};
+use hanse_api::commands::{RevokeCredentials, RotateCredentials, RotateEncryptionKey};
 use hanse_api::compatibility;
 use hanse_api::kinds::{FINALIZER_TENANT, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
@@ -92,6 +92,7 @@ impl TypedKind for VirtualClusterInstances {
     const COMMANDS: &[&dyn ServedCommand] = &[
         command::<RevokeCredentials, Self::Object>(),
         command::<RotateEncryptionKey, Self::Object>(),
+        command::<RotateCredentials, Self::Object>(),
         TAKE_OVER_GRANTS,
     ];
     const COLUMNS: &[Column<Self::Object>] = &[
@@ -335,26 +336,6 @@ impl Apply<VirtualClusterInstance> for RevokeCredentials {
     }
 }
 
-#[async_trait]
-impl Apply<VirtualClusterInstance> for RotateEncryptionKey {
-    async fn apply(
-        self,
-        _authz: AuthzContext<'_>,
-        _kind: &KindName,
-        tenant: &mut VirtualClusterInstance,
-    ) -> ApiResult<()> {
-        if tenant.status.has_state_in_cluster() || external::is_external(tenant) {
-            let message = "the tenant cluster has no key, because its state is not in Hanse's store";
-            return Err(Box::new(Status::new(Reason::Invalid, message)));
-        }
-
-        let status = &mut tenant.status;
-        let observed = status.encryption.as_ref().map_or(0, |encryption| encryption.request);
-        status.requested_key_rotation = next_request(status.requested_key_rotation, observed);
-        Ok(())
-    }
-}
-
 /// Rejects a write to `/status` that changes the placement, which must agree with the tenant's fenced host.
 fn validate_placement(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Vec<Cause> {
     let old = &old.status;
@@ -377,6 +358,11 @@ fn validate_placement(old: &VirtualClusterInstance, new: &VirtualClusterInstance
         )
     } else if old.requests != new.requests {
         ("status.requests", "Forbidden: only the server writes it")
+    } else if old.requested_credentials != new.requested_credentials {
+        (
+            "status.requestedCredentials",
+            "Forbidden: only the server writes it; use `hanse tenant rotate-credentials`",
+        )
     } else if old.store != new.store {
         (
             "status.store",

@@ -2,12 +2,15 @@
 //! that key.
 //!
 //! Each server closes the agent's sessions as soon as it applies the change. A new enrolment token admits an agent with
-//! a new key.
+//! a new key. The `key_rotation` controller replaces the keys of the tenant clusters that the revoked one had.
 
 use crate::context::Context;
 use crate::request::SpecialRequest;
-use hanse_api::fleet::{AgentKey, Cluster, agent_key};
+use hanse_api::fleet::{AgentKey, Cluster, TenantStore, agent_key};
+use hanse_api::name::project_of_namespace;
 use hanse_api::status::ApiResult;
+use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::external::is_external;
 use hanse_apiserver::backend::Backend;
 use hanse_state::objects::{Op, retry_on_conflict};
 use serde_json::{Value, json};
@@ -30,12 +33,34 @@ pub(crate) async fn revoke(context: &Context, request: &SpecialRequest<'_>) -> A
     let cluster = &request.info.name;
     context.api::<Cluster>().get(cluster).await?;
 
+    let tenants = tenants_with_keys_on(backend, cluster).await?;
     retry_on_conflict(|| async {
         let op = revocation_op(backend, cluster).await?;
         backend.objects.commit(vec![op]).await
     })
     .await?;
 
-    tracing::info!(cluster, "revoked cluster agent");
-    Ok(request.response("AgentRevocation", json!({ "status": { "revoked": true } })))
+    if !backend.objects.is_dry_run() {
+        tracing::info!(cluster, tenants = tenants.len(), "revoked cluster agent");
+    }
+    let status = json!({ "revoked": true, "tenants": tenants });
+    Ok(request.response("AgentRevocation", json!({ "status": status })))
+}
+
+/// Returns the tenant clusters, as `project/name`, that trust keys which an agent of `cluster` has received.
+async fn tenants_with_keys_on(backend: &Backend, cluster: &str) -> ApiResult<Vec<String>> {
+    let objects = &backend.objects;
+    let had_keys = |store: &TenantStore| store.spec.key_holders().any(|holder| holder.cluster == cluster);
+
+    let mut names = Vec::new();
+    for store in objects.api::<TenantStore>().select(had_keys).await? {
+        let key = &store.key;
+        let tenants = objects.api::<VirtualClusterInstance>().local().within(&key.namespace);
+        let tenant = tenants.get_readable(&key.name).await?;
+        if !tenant.is_some_and(|tenant| is_external(&tenant.object)) {
+            let project = project_of_namespace(&key.namespace).unwrap_or_default();
+            names.push(format!("{project}/{}", key.name));
+        }
+    }
+    Ok(names)
 }

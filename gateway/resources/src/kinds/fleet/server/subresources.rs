@@ -1,13 +1,12 @@
-//! Administrative subresources of regions and servers: join tokens, peer address changes and key rotation. Removing a
-//! server is part of the Server kind.
+//! Administrative subresources of regions and servers: join tokens and peer address changes. Removing a server
+//! is part of the Server kind.
 
 use crate::cluster_status::MembershipError;
 use crate::context::Context;
 use crate::kinds::access::access_key::create::create_join_token;
 use crate::request::{SpecialRequest, invalid};
-use crate::request_schemas::Empty;
 use hanse_api::access::Principal;
-use hanse_api::fleet::{RevokedKey, Server};
+use hanse_api::fleet::Server;
 use hanse_api::kinds::SERVERS;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::request_info::RequestInfo;
@@ -16,11 +15,6 @@ use hanse_state::objects::ObjectError;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
-
-/// Name in the path of a key rotation, which applies to all removed servers.
-const REMOVED_SERVERS: &str = "removed";
-/// Maximum number of `RevokedKey` objects that one transaction marks. Any others follow in further transactions.
-const MAX_MARKS_PER_COMMIT: usize = 64;
 
 /// The `spec` of a ServerMove.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -33,7 +27,7 @@ struct MoveSpec {
 /// Returns true if this module handles the request.
 pub(crate) fn handles(info: &RequestInfo) -> bool {
     let resource = (info.resource.as_str(), info.subresource.as_str());
-    let is_handled = matches!(resource, ("regions", "jointoken") | ("servers", "move" | "keyrotation"));
+    let is_handled = matches!(resource, ("regions", "jointoken") | ("servers", "move"));
     is_handled && info.group == SERVERS.group && info.version == SERVERS.version && !info.name.is_empty()
 }
 
@@ -49,21 +43,13 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
 
-    let (kind, status) = match request.info.subresource.as_str() {
-        "keyrotation" => {
-            request.spec::<Empty>()?;
-            let count = rotate_keys(context, principal, name).await?;
-            ("ServerKeyRotation", json!({ "removedServers": count }))
-        }
-        "jointoken" => {
-            let token = create_join_token(context, request.identity, name, &request.spec()?).await?;
-            ("JoinToken", json!(token))
-        }
-        _ => {
-            let MoveSpec { raft } = request.spec()?;
-            update_peer_address(context, principal, name, &raft).await?;
-            ("ServerMove", json!({ "address": raft }))
-        }
+    let (kind, status) = if request.info.subresource == "jointoken" {
+        let token = create_join_token(context, request.identity, name, &request.spec()?).await?;
+        ("JoinToken", json!(token))
+    } else {
+        let MoveSpec { raft } = request.spec()?;
+        update_peer_address(context, principal, name, &raft).await?;
+        ("ServerMove", json!({ "address": raft }))
     };
     Ok(request.response(kind, json!({ "status": status })))
 }
@@ -88,38 +74,6 @@ async fn update_peer_address(context: &Context, principal: &Principal, name: &st
         tracing::info!(user = principal.user, name, address, "changed server peer address");
     }
     Ok(())
-}
-
-/// Marks every `RevokedKey` that is not marked yet, so that the `key_rotation` controller replaces the tenants' keys.
-async fn rotate_keys(context: &Context, principal: &Principal, name: &str) -> ApiResult<usize> {
-    if name != REMOVED_SERVERS {
-        let message = format!("a key rotation applies to all removed servers; use the name {REMOVED_SERVERS:?}");
-        return Err(Box::new(Status::new(Reason::NotFound, message)));
-    }
-
-    let objects = &context.backend.objects;
-    let mut ops = Vec::new();
-    for mut key in objects.api::<RevokedKey>().list().await? {
-        if !key.spec.rotates_tenant_keys {
-            key.spec.rotates_tenant_keys = true;
-            ops.push(key.update()?);
-        }
-    }
-
-    let count = ops.len();
-    if count > 0 && !objects.is_dry_run() {
-        // Changes of revoked keys have no audit events of their own.
-        objects.record_start().await?;
-        for chunk in ops.chunks(MAX_MARKS_PER_COMMIT) {
-            objects.commit(chunk.to_vec()).await?;
-        }
-        tracing::info!(
-            user = principal.user,
-            removed_servers = count,
-            "requested new tenant keys"
-        );
-    }
-    Ok(count)
 }
 
 /// Converts a membership error into an API error.

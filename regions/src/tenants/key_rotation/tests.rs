@@ -1,13 +1,16 @@
-use super::*;
 use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::tenant_ref;
-use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::fleet::agent_key;
+use hanse_api::kinds::{AGENT_KEYS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::encryption::EncryptionKeys;
+use hanse_api::tenants::rotation::RotationPhase;
 use hanse_base::rng::SystemRng;
 use hanse_controller::secret_cipher::{KEY_COPY_PREFIX, SecretCipher};
 use hanse_controller::tenant_pki;
+use hanse_state::objects::{ObjectKey, Op};
 use hanse_state::sealed::replacement;
 use hanse_state::{Access, pb};
+use std::time::Duration;
 
 const SECRETS: usize = 20;
 const MINUTE: Duration = Duration::from_secs(60);
@@ -40,7 +43,7 @@ async fn remove_keys(sim: &Simulation) {
     pki.encryption = EncryptionKeys::default();
     let rng = SystemRng::shared();
     store.sealed_pki = tenant_pki::seal(sim.sealer(), rng.as_ref(), &store.tenant, &pki).unwrap();
-    store.encryption = None;
+    store.keys.encryption = None;
 
     let replace = |object: &mut serde_json::Value| object["spec"] = serde_json::json!(store);
     sim.edit(tenant_ref("demo").key(TENANT_STORES), replace).await;
@@ -51,10 +54,7 @@ async fn only_key(sim: &Simulation) -> String {
     let tenant = sim.vci("demo").await.unwrap();
     let uid = tenant.metadata.uid;
     let status = tenant.status.encryption.unwrap();
-    assert_eq!(
-        (status.phase, keys(sim).await.iter().count()),
-        (EncryptionPhase::Encrypted, 1)
-    );
+    assert_eq!((tenant.status.key_rotation, keys(sim).await.iter().count()), (None, 1));
     let all = pb::RangeRequest {
         key: "\0".into(),
         range_end: "\0".into(),
@@ -114,7 +114,7 @@ async fn expiry_of_a_ca_is_exported() {
     sim.create_vci("demo", None).await;
     sim.run_until_quiet().await;
     let store = sim.store("demo").await.unwrap();
-    let expires = store.spec.ca_expires.unwrap();
+    let expires = store.spec.keys.newest.status.ca_expires_at;
     assert!((3649..=3650).contains(&(expires.since(crate::testing::START).as_secs() / 86_400)));
     let mut fixture = crate::testing::Fixture::new();
     fixture.tenant(&sim.vci("demo").await.unwrap());
@@ -125,14 +125,67 @@ async fn expiry_of_a_ca_is_exported() {
     assert!(text.contains(&line), "{text}");
 }
 
-#[test]
-fn every_tenant_of_a_full_host_has_a_turn_and_few_share_one() {
+/// Revokes the agent of `cluster`, as the management API does.
+async fn revoke(sim: &Simulation, cluster: &str) {
     let now = crate::testing::START;
-    let mut starting = 0;
-    for tenant in (0..2000).map(|n| format!("uid-{n}")) {
-        let wait = time_until_turn(&tenant, 2000, now).unwrap_or_default();
-        assert!(wait < 60 * MINUTE && time_until_turn(&tenant, 2000, now.plus(wait)).is_none());
-        starting += usize::from(wait.is_zero());
-    }
-    assert!(starting < 50, "{starting}");
+    let enrolled = agent_key(None, 0, cluster, Some("stolen".into()), now);
+    let revoked = agent_key(Some(enrolled), 1, cluster, None, now);
+    let key = ObjectKey::new(&AGENT_KEYS, "", cluster);
+    sim.objects
+        .commit(vec![Op::put(key, &revoked, None).unwrap()])
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn revoking_a_former_host_replaces_all_keys_and_another_host_none() {
+    let mut sim = Simulation::three_regions().await;
+    sim.run_until_quiet().await;
+    sim.create_vci("demo", Some("eu")).await;
+    sim.run_until_quiet().await;
+    let first = sim.agents["eu"].last_intent().unwrap().tenants[0].pki.clone().unwrap();
+
+    sim.cluster_offline("eu");
+    sim.advance(MINUTE).await;
+    sim.run_until_quiet().await;
+    let host = sim.store("demo").await.unwrap().spec.cluster;
+    let delivered = |sim: &Simulation| {
+        sim.agents[host.as_str()].last_intent().unwrap().tenants[0]
+            .pki
+            .clone()
+            .unwrap()
+    };
+
+    revoke(&sim, if host == "us" { "ap" } else { "us" }).await;
+    sim.run_until_quiet().await;
+    assert_eq!(delivered(&sim), first);
+
+    revoke(&sim, "eu").await;
+    sim.run_until_quiet().await;
+    let pki = delivered(&sim);
+    assert!(pki.serial == 1 && pki.standby.is_none() && pki.ca != first.ca);
+    assert!(pki.encryption.active != first.encryption.active && pki.encryption.iter().count() == 1);
+    let status = sim.vci("demo").await.unwrap().status;
+    assert!(status.key_rotation.is_none() && status.credentials.unwrap().compromise.is_empty());
+}
+
+#[tokio::test]
+async fn compromise_during_a_rotation_replaces_its_new_keys_too() {
+    let sim = Simulation::three_regions().await;
+    let request = async |requests: serde_json::Value| {
+        let edit = |tenant: &mut serde_json::Value| tenant["status"]["requestedCredentials"] = requests;
+        sim.edit(tenant_ref("demo").key(VIRTUAL_CLUSTER_INSTANCES), edit).await;
+        sim.run_until_quiet().await;
+    };
+    sim.run_until_quiet().await;
+    sim.create_vci("demo", Some("eu")).await;
+    sim.run_until_quiet().await;
+
+    request(serde_json::json!({ "number": 1, "gracePeriodSeconds": 86_400 })).await;
+    let keys = sim.store("demo").await.unwrap().spec.keys;
+    assert_eq!((keys.phase(), keys.compromise()), (Some(RotationPhase::Renewing), None));
+
+    request(serde_json::json!({ "number": 2, "compromised": 2 })).await;
+    let keys = sim.store("demo").await.unwrap().spec.keys;
+    assert_eq!((keys.newest.serial, keys.phase(), keys.compromise()), (2, None, None));
 }
