@@ -125,7 +125,7 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// Key hashes of removed servers, whose certificates are rejected.
     REVOKED_KEYS: server_written(fleet::internal::RevokedKey) = internal("RevokedKey", "revokedkeys",
         Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
-    /// The installation's keys after a rotation, encrypted for each server.
+    /// The installation's keys after a rotation, encrypted for each server, and the progress of resealing.
     KEYRINGS: untyped() = internal("Keyring", "keyrings",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
     /// The outcome of scheduled backups. Served only as part of `/diagnostics`.

@@ -62,6 +62,20 @@ groups:
         annotations:
           summary: "Tenant clusters have trusted compromised credentials for an hour."
           runbook_url: docs/reference/alerts.md#hansetenantcredentialscompromised
+      - alert: HanseKeyServiceFailing
+        expr: min by (instance) (hanse_key_service_healthy) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The key service of {{ $labels.instance }} is failing, so that server may be unable to restart."
+          runbook_url: docs/reference/alerts.md#hansekeyservicefailing
+      - alert: HanseKeyRotationStuck
+        expr: max(hanse_encryption_keys_unretired) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The store still needs a previous encryption key, an hour after its rotation."
+          runbook_url: docs/reference/alerts.md#hansekeyrotationstuck
   - name: hanse-store
     rules:
       - alert: HanseNoLeader

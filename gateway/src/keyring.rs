@@ -29,7 +29,7 @@ pub trait KeyringService: Send + Sync + 'static {
     /// Returns an error if there is no quorum.
     async fn status(&self) -> Result<KeyringStatus, KeyringError>;
     /// Commits `step` through `objects` if the keyring is still at `generation`, so that a repeated request does not
-    /// repeat the step. With `force`, it does not wait for agents and nodes.
+    /// repeat the step. With `force`, it does not wait for agents and nodes, and deletes a key that files need.
     ///
     /// # Errors
     ///

@@ -186,11 +186,11 @@ pub struct EtcdCredentials {
 /// # Errors
 ///
 /// Returns an error if the endpoint is not configured, or the CA cannot be loaded or cannot sign.
-pub fn issue_credentials(
+pub async fn issue_credentials(
     config: &ServerConfig,
     project: &str,
     tenant: &str,
-    now: Timestamp,
+    clock: &SharedClock,
 ) -> Result<EtcdCredentials, ServerError> {
     let Some(store) = &config.store else {
         let cause = "it is not enabled on this server: add `[store]` and `listen = \"127.0.0.1:8446\"` to its \
@@ -202,13 +202,13 @@ pub fn issue_credentials(
         project: project.to_owned(),
         tenant: tenant.to_owned(),
     };
-    let keyring = Keyring::load(&config.tls)?;
+    let keyring = Keyring::load(&config.tls, clock).await?;
     let ca = keyring.ca()?;
     let ca_pem = keyring.ca_pem();
 
     let cause = |error| ServerError::component("issuing the certificate", error);
     let server_key = files::read_secret("the server's key", &config.tls.key)?;
-    let pair = issue_endorsed(&ca, &server_key, &identity, now).map_err(cause)?;
+    let pair = issue_endorsed(&ca, &server_key, &identity, clock.wall()).map_err(cause)?;
 
     let url = format!("https://{}", advertised_address(config, store.listen));
     Ok(EtcdCredentials { url, ca_pem, pair })

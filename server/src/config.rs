@@ -129,6 +129,10 @@ pub struct TlsConfig {
     /// `.keyring`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyring: Option<PathBuf>,
+    /// Unix socket of a Kubernetes KMS v2 plugin, whose [key service](docs/guides/encryption-keys.md#use-a-key-service)
+    /// encrypts the keyring. The server then deletes `ca_key` and `seal_key`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kms_socket: Option<PathBuf>,
     /// [Public certificate chain](docs/guides/certificates.md#serve-a-public-certificate) in PEM that the gateway
     /// serves for the DNS names in it. It and its key are reloaded when they change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -139,7 +143,7 @@ pub struct TlsConfig {
 }
 
 impl TlsConfig {
-    /// Returns the path of the keyring file, which exists only after a rotation.
+    /// Returns the path of the keyring file, which exists only after a rotation or with a key service.
     pub fn keyring_path(&self) -> PathBuf {
         self.keyring
             .clone()
@@ -464,6 +468,12 @@ impl Validate for ServerConfig {
 
         let is_pair = self.tls.public_cert.is_some() == self.tls.public_key.is_some();
         errors.require(is_pair, "tls.public_key", "must be set together with tls.public_cert");
+        let is_absolute = self.tls.kms_socket.as_deref().is_none_or(Path::is_absolute);
+        errors.require(
+            is_absolute,
+            "tls.kms_socket",
+            "must be an absolute path, without unix://",
+        );
         self.isolation.validate(&self.private_paths(), errors);
 
         errors.require(self.id > 0, "id", "must be 1 or more");

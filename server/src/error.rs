@@ -60,6 +60,14 @@ pub enum ServerError {
         #[source]
         source: hanse_state::backup::BackupError,
     },
+    /// The key service cannot encrypt or decrypt the keyring.
+    #[error("cannot use the KMS plugin at {}: {reason}", socket.display())]
+    KeyService {
+        /// Socket of the plugin.
+        socket: PathBuf,
+        /// The call that failed, and its error.
+        reason: String,
+    },
     /// A restore or a recovery was rejected.
     #[error("{0}")]
     Restore(String),
@@ -73,7 +81,11 @@ impl ServerError {
     pub const fn retryable(&self) -> bool {
         match self {
             Self::Config(_) | Self::File { .. } | Self::Backup { .. } | Self::Restore(_) => false,
-            Self::Listen { .. } | Self::Component { .. } | Self::DataLost { .. } | Self::Task(_) => true,
+            Self::Listen { .. }
+            | Self::Component { .. }
+            | Self::DataLost { .. }
+            | Self::KeyService { .. }
+            | Self::Task(_) => true,
         }
     }
 

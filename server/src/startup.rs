@@ -16,8 +16,9 @@ use crate::error::ServerError;
 use crate::files;
 use crate::gateway_settings::{audit_sinks, identity_providers, limits};
 use crate::keys::certificates;
+use crate::keys::resealing::Resealer;
 use crate::keys::rotation::KeyRotation;
-use crate::keys::secrets::{Secrets, agent_authority, fingerprint, read_secrets, tls_pem, tunnel_credentials};
+use crate::keys::secrets::{Secrets, agent_authority, fingerprint, tls_pem, tunnel_credentials, wait_for_secrets};
 use crate::membership::groups::StoreGroups;
 use crate::membership::join::JoinHandler;
 use crate::membership::recovery::{self, RejoinRecord, server_config};
@@ -119,7 +120,10 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
 
     let mut config = server_config::effective_config(file_config.clone())?;
     founding::check_can_start(&config)?;
-    let secrets = read_secrets(&config, &context.clock)?;
+    let shutdown = context.supervisor.shutdown_token();
+    let Some(secrets) = Box::pin(wait_for_secrets(&config, &context.clock, &shutdown)).await? else {
+        return Ok(());
+    };
 
     let (gateway_listener, node, engine) = match bind_and_start(&config, &context, &secrets).await {
         Err(error) if recovery::is_data_loss(&error) => {
@@ -420,14 +424,24 @@ impl<'a> Startup<'a> {
     /// Reports this server's agents and shared settings to its peers, and exports the expiry of certificates.
     /// Returns the service that rotates keys, which depends on these reports.
     fn report_status(&self, hub: &Arc<Hub>, storage: &ServerStorage) -> Result<Arc<KeyRotation>, ServerError> {
-        let rotation = Arc::new(KeyRotation::new(
-            &self.config.tls,
-            self.secrets,
-            self.node,
-            self.clock,
-            self.rng,
-        ));
+        let resealer = Resealer {
+            // It has no author, because the progress is not audited.
+            objects: Objects::new(Arc::clone(self.objects.store())),
+            key_spaces: Arc::clone(&self.key_spaces),
+            sealer: self.secrets.sealer.clone(),
+            clock: Arc::clone(self.clock),
+            rng: Arc::clone(self.rng),
+        };
+        let rotation = Arc::new(KeyRotation::new(self.secrets, self.node, resealer));
         spawn_until_shutdown(self.context, "key rotation", Arc::clone(&rotation).run());
+        let resealing = Arc::clone(&rotation).retire_keys(self.metrics.clone());
+        spawn_until_shutdown(self.context, "resealing", resealing);
+        let checks = self
+            .secrets
+            .keyring
+            .clone()
+            .watch_key_service(self.metrics.clone(), Arc::clone(self.clock));
+        spawn_until_shutdown(self.context, "key service", checks);
 
         let mut digests = shared_settings::digests(&shared_settings::extract(self.config)?);
         if let Some(id) = &storage.directory_id {

@@ -8,10 +8,19 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// Tells systemd that the server is ready, if systemd has started it.
 pub(crate) fn notify_ready() {
+    notify("READY=1");
+}
+
+/// Sets the line that `systemctl status` shows about the server. An empty one is not shown.
+pub(crate) fn notify_status(status: &str) {
+    notify(&format!("STATUS={}", status.replace('\n', " ")));
+}
+
+fn notify(message: &str) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET")
-        && let Err(error) = send(&socket, b"READY=1")
+        && let Err(error) = send(&socket, message.as_bytes())
     {
-        tracing::warn!(%error, "cannot notify systemd that the server is ready");
+        tracing::warn!(%error, notification = message, "cannot notify systemd");
     }
 }
 

@@ -39,7 +39,7 @@ pub trait KeySpaces: Send + Sync + 'static {
     async fn export(&self, tenant: &str, request: ExportRequest) -> Result<ExportPage, StoreError>;
     /// Lists the key spaces that `group` imports or has sealed. The list may be stale.
     async fn closed_copies(&self, group: GroupId) -> Result<Vec<ClosedCopy>, StoreError>;
-    /// Returns a view that sends every call to `group`.
+    /// Returns a view that sends every call to `group`. Its ranges and transactions can also address that registry.
     fn in_group(&self, group: GroupId) -> Arc<dyn KeySpaces>;
 
     /// Creates a key space if it is absent, raises its fence and sets its limits. Fails if it was moved or dropped.

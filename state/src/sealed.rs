@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-/// Start of a sealed value. No JSON document has it.
-const MAGIC: &[u8] = b"\0sealed";
+/// The bytes before the sealed value of an object. No JSON document has them.
+pub const MAGIC: &[u8] = b"\0sealed";
 
 /// Returns the transaction that stores `row`, unless its key has changed since `row.mod_revision`.
 pub fn replacement(row: pb::KeyValue) -> pb::TxnRequest {

@@ -1,10 +1,10 @@
-//! Messages of the gateway's `/keyring` endpoint, which rotates the CA and adds encryption keys. None has a secret.
+//! Messages of the gateway's `/keyring` endpoint, which rotates the CA and the encryption key. None has a secret.
 
 use crate::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// Path of the endpoint. `GET` returns a [`KeyringStatus`]. `POST` with `?step=NAME&generation=N` takes a
-/// [`KeyringStep`], and `&force=true` lets it leave agents and nodes behind.
+/// [`KeyringStep`], and `&force=true` lets it leave agents and nodes behind, or delete a key that is still needed.
 pub const KEYRING_PATH: &str = "/keyring";
 
 /// A change of the keyring that an administrator requests.
@@ -16,8 +16,10 @@ pub enum KeyringStep {
     Reissue,
     /// Stops trusting the previous CA.
     RetireCa,
-    /// Creates an encryption key, which becomes active once every server has it.
-    AddEncryptionKey,
+    /// Creates an encryption key. The servers then activate it, reseal the store, and retire the earlier keys.
+    RotateEncryptionKey,
+    /// Deletes the oldest encryption key, which must be retired.
+    DeleteEncryptionKey,
 }
 
 impl KeyringStep {
@@ -27,13 +29,20 @@ impl KeyringStep {
             Self::AddCa => "add",
             Self::Reissue => "reissue",
             Self::RetireCa => "retire",
-            Self::AddEncryptionKey => "add-encryption-key",
+            Self::RotateEncryptionKey => "rotate-encryption-key",
+            Self::DeleteEncryptionKey => "delete-encryption-key",
         }
     }
 
     /// Returns the step with this name.
     pub fn parse(name: &str) -> Option<Self> {
-        let all = [Self::AddCa, Self::Reissue, Self::RetireCa, Self::AddEncryptionKey];
+        let all = [
+            Self::AddCa,
+            Self::Reissue,
+            Self::RetireCa,
+            Self::RotateEncryptionKey,
+            Self::DeleteEncryptionKey,
+        ];
         all.into_iter().find(|step| step.name() == name)
     }
 }
@@ -47,6 +56,55 @@ pub enum KeyRole {
     Active,
     /// It was active, and still verifies or decrypts.
     Previous,
+    /// The store no longer needs this encryption key. It decrypts older snapshots, backups and tokens.
+    Retired,
+}
+
+/// The type of a [`KeyDependent`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DependentKind {
+    /// An object with a value that a rotation cannot reseal, such as a token that a user has pasted into it.
+    Object,
+    /// A scheduled backup.
+    Backup,
+    /// A snapshot of a tenant cluster.
+    Snapshot,
+}
+
+/// Something that becomes unreadable when a retired encryption key is deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyDependent {
+    /// Its type.
+    pub kind: DependentKind,
+    /// Its name, after that of its project or store group if it has one. For an object, its key in the store.
+    pub name: String,
+}
+
+/// The end of an encryption key's use in the store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Retirement {
+    /// Time after which no new snapshot or backup needs the key.
+    pub time: Timestamp,
+    /// Number of dependents. A file that needs several keys counts only for the oldest.
+    pub dependent_count: usize,
+    /// The first [`Self::MAX_DEPENDENTS`] of them.
+    pub dependents: Vec<KeyDependent>,
+}
+
+impl Retirement {
+    /// Maximum number of dependents that are listed.
+    pub const MAX_DEPENDENTS: usize = 1000;
+}
+
+/// The progress of resealing the store with the active encryption key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ResealingStatus {
+    /// Number of objects and keys of tenant clusters that have been resealed.
+    pub resealed: u64,
+    /// The first few places that could not be resealed at the last attempt, each with the reason.
+    pub waiting_for: Vec<String>,
 }
 
 /// A CA or an encryption key.
@@ -59,6 +117,9 @@ pub struct KeyInfo {
     /// Expiry of the CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
+    /// Present if its role is [`KeyRole::Retired`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retirement: Option<Retirement>,
 }
 
 /// How far a server has followed the latest change.
@@ -95,6 +156,9 @@ pub struct KeyringStatus {
     pub ca_bundle: String,
     /// The encryption keys, newest first.
     pub encryption_keys: Vec<KeyInfo>,
+    /// Present while an encryption key has the role [`KeyRole::Previous`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resealing: Option<ResealingStatus>,
     /// All members.
     pub servers: Vec<ServerKeyStatus>,
     /// Clusters whose agents are offline or have not confirmed the latest step of a CA rotation.

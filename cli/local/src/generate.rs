@@ -32,21 +32,25 @@ fn pki_error(error: PkiError) -> Error {
     Error::failed(format!("cannot generate certificates: {error}"))
 }
 
-/// Writes a new CA, seal key and administrator's access key to `dir`, for `hanse up` and `hanse server init`. Returns
-/// the CA and the SHA-256 of the access key's secret.
+/// Generates the CA of a new installation.
 ///
 /// # Errors
 ///
-/// Returns an error if a key cannot be created, or a file cannot be written.
-pub fn write_installation_keys(dir: &Path, deps: &GenerateDeps<'_>) -> Result<(Ca, String)> {
-    let ca = Ca::generate("Hanse", CERT_VALIDITY_DAYS, deps.now).map_err(pki_error)?;
-    files::write(&dir.join("ca.pem"), ca.cert_pem().as_bytes(), PUBLIC)?;
-    files::write(&dir.join("ca-key.pem"), ca.key_pair().key.as_bytes(), PRIVATE)?;
-    files::write(&dir.join("seal.key"), Sealer::generate(deps.rng).as_slice(), PRIVATE)?;
+/// Returns an error if its key cannot be created.
+pub fn generate_ca(deps: &GenerateDeps<'_>) -> Result<Ca> {
+    Ca::generate("Hanse", CERT_VALIDITY_DAYS, deps.now).map_err(pki_error)
+}
+
+/// Writes the access key of a new installation's administrator to `dir`. Returns the SHA-256 of its secret.
+///
+/// # Errors
+///
+/// Returns an error if the file cannot be written.
+pub fn write_admin_key(dir: &Path, deps: &GenerateDeps<'_>) -> Result<String> {
     let secret = deps.rng.token();
     let key = format!("{ACCESS_KEY_PREFIX}.{ADMIN_KEY_ID}.{secret}\n");
     files::write(&dir.join("admin.key"), key.as_bytes(), PRIVATE)?;
-    Ok((ca, sha256_hex(secret.as_bytes())))
+    Ok(sha256_hex(secret.as_bytes()))
 }
 
 /// Generates all files that `plan` needs.
@@ -61,7 +65,12 @@ pub fn generate(layout: &Layout, plan: &Plan, deps: &GenerateDeps<'_>) -> Result
     files::remove_dir(&layout.pki(""))?;
     files::create_private_dir(&layout.pki(""))?;
 
-    let (ca, admin_sha256) = write_installation_keys(&layout.pki(""), deps)?;
+    let ca = generate_ca(deps)?;
+    files::write(&layout.pki("ca.pem"), ca.cert_pem().as_bytes(), PUBLIC)?;
+    files::write(&layout.pki("ca-key.pem"), ca.key_pair().key.as_bytes(), PRIVATE)?;
+    files::write(&layout.pki("seal.key"), Sealer::generate(deps.rng).as_slice(), PRIVATE)?;
+
+    let admin_sha256 = write_admin_key(&layout.pki(""), deps)?;
     files::write(&layout.pki("admin.sha256"), admin_sha256.as_bytes(), PUBLIC)?;
 
     for region in plan.regions() {
@@ -120,7 +129,13 @@ fn reject_data_without_plan(layout: &Layout, plan: &Plan) -> Result<()> {
 /// Returns an error if a file cannot be written.
 pub fn write_missing_configs(installation: &Installation) -> Result<()> {
     let Installation { layout, plan } = installation;
-    for file in ["ca.pem", "ca-key.pem", "seal.key", "admin.key", "admin.sha256"] {
+    let mut required = vec!["ca.pem", "admin.key", "admin.sha256"];
+    // A server that has a keyring file no longer reads these two, and may have deleted them.
+    let has_keyring = |region: Region| layout.pki(&format!("{}-key.keyring", region.server())).is_file();
+    if !plan.regions().into_iter().all(has_keyring) {
+        required.extend(["ca-key.pem", "seal.key"]);
+    }
+    for file in required {
         if !layout.pki(file).is_file() {
             return Err(
                 Error::failed(format!("{} is missing", layout.pki(file).display())).with_hint(

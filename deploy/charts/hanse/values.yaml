@@ -40,6 +40,13 @@ storage:
 
 # Values of this region.
 
+# A key service that encrypts the keyring of each server (docs/guides/encryption-keys.md).
+kms:
+  # Path of the Unix socket of a Kubernetes KMS v2 plugin. Its directory must contain nothing else.
+  socket: ""
+  # The container of the plugin, without a name. It shares that directory with the server, and can mount extraVolumes.
+  plugin: {}
+
 # Path of the readiness probe. A region with a store group can stay ready while cut off (docs/guides/partitions.md).
 readinessPath: /readyz
 # Required. Name of the region. It cannot be changed.

@@ -35,8 +35,8 @@ pub(crate) async fn serve(
     match request.method {
         Method::GET => {}
         Method::POST => {
-            let message = "step must be add, reissue, retire or add-encryption-key, and generation a number; \
-                           dryRun is not supported";
+            let message = "step must be add, reissue, retire, rotate-encryption-key or delete-encryption-key, and \
+                           generation a number; dryRun is not supported";
             let parsed = parse_step(request.uri.query().unwrap_or_default());
             let (step, generation, force) = parsed.ok_or_else(|| Box::new(Status::new(Reason::BadRequest, message)))?;
             let objects = state.audited_context(Arc::clone(&caller.audit), None).backend.objects;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_api::tenants::encryption::{EncryptionKeys, KEY_NAME_PREFIX};
 use hanse_base::rng::Rng;
-use hanse_crypto::seal::{self, SealError, Sealer};
+use hanse_crypto::seal::{Cipher, SealError, Sealer};
 use hanse_state::pb::KeyValue;
 use std::collections::BTreeMap;
 
@@ -67,7 +67,7 @@ pub fn key_copies(
 #[derive(Debug, Default)]
 pub struct SecretCipher {
     active: Option<String>,
-    keys: BTreeMap<String, Sealer>,
+    keys: BTreeMap<String, Cipher>,
 }
 
 impl SecretCipher {
@@ -77,9 +77,7 @@ impl SecretCipher {
     ///
     /// Returns an error if a key is invalid.
     pub fn new(keys: &EncryptionKeys) -> Result<Self, SealError> {
-        let ciphers = keys
-            .iter()
-            .map(|(name, key)| Ok((name.to_owned(), Sealer::from_key(&key)?)));
+        let ciphers = keys.iter().map(|(name, key)| Ok((name.to_owned(), Cipher::new(&key)?)));
         Ok(Self {
             active: keys.active.clone(),
             keys: ciphers.collect::<Result<_, SealError>>()?,
@@ -109,7 +107,7 @@ impl SecretCipher {
             return self.decrypt(row).map(Some);
         };
         let secret = sealer.open(&row.value, &copy_context(tenant, &row.key)).ok();
-        if let Some(key) = secret.and_then(|secret| Sealer::from_key(secret.as_slice().try_into().ok()?).ok()) {
+        if let Some(key) = secret.and_then(|secret| Cipher::new(secret.as_slice().try_into().ok()?).ok()) {
             self.keys.insert(String::from_utf8_lossy(name).into_owned(), key);
         }
         Ok(None)
@@ -130,8 +128,7 @@ impl SecretCipher {
     pub fn decrypt(&self, mut row: KeyValue) -> Result<KeyValue, Undecryptable> {
         let secret = row.key.strip_prefix(SECRETS_PREFIX.as_bytes());
         if let Some((secret, (name, body))) = secret.zip(split(&row.value)) {
-            let sealed = [&[seal::VERSION][..], body].concat();
-            let plain = self.keys.get(name).and_then(|key| key.open(&sealed, &row.key).ok());
+            let plain = self.keys.get(name).and_then(|key| key.decrypt(body, &row.key).ok());
             let plain = plain.ok_or_else(|| Undecryptable(secret.escape_ascii().to_string()))?;
             row.value = Bytes::copy_from_slice(&plain);
         }
@@ -146,13 +143,9 @@ impl SecretCipher {
     pub fn encrypt(&self, rng: &dyn Rng, mut row: KeyValue) -> Result<KeyValue, SealError> {
         let is_clear = row.key.starts_with(SECRETS_PREFIX.as_bytes()) && !row.value.starts_with(ENCRYPTED);
         if let Some(name) = self.active.as_ref().filter(|_| is_clear) {
-            let sealed = self
-                .keys
-                .get(name)
-                .ok_or(SealError::Seal)?
-                .seal(rng, &row.value, &row.key)?;
-            // Apart from its version byte, a sealed value has the provider's layout.
-            row.value = [AES_GCM, name.as_bytes(), b":", &sealed[1..]].concat().into();
+            let cipher = self.keys.get(name).ok_or(SealError::Seal)?;
+            let body = cipher.encrypt(rng, &row.value, &row.key)?;
+            row.value = [AES_GCM, name.as_bytes(), b":", &body].concat().into();
         }
         Ok(row)
     }

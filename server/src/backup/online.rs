@@ -4,6 +4,7 @@
 use super::{forward, ownership};
 use crate::VERSION;
 use crate::keys::keyring::SharedKeyring;
+use crate::keys::resealing::Record;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -145,15 +146,7 @@ impl LiveBackups {
     async fn group_of(&self, tenant: &str) -> Result<GroupId, StoreError> {
         let objects = Objects::new(self.node.management());
         let is_own = |store: &TenantStore| store.spec.tenant == tenant;
-        let found = objects
-            .api()
-            .local()
-            .select(is_own)
-            .await
-            .map_err(|error| match error {
-                ObjectError::Store(error) => error,
-                other => StoreError::Corrupt(other.to_string()),
-            })?;
+        let found = objects.api().local().select(is_own).await.map_err(object_error)?;
         let group = found.first().map(|store| GroupId(store.spec.group_id()));
         group.ok_or_else(|| StoreError::NotOwner(tenant.to_owned()))
     }
@@ -194,6 +187,10 @@ impl LiveBackups {
         requested: &BackupScope,
         permit: Permit,
     ) -> Result<StartedBackup, StoreError> {
+        // A key that is retired by now is in none of the data that is read below.
+        let record = Record::read_local(&Objects::new(self.node.management())).await;
+        let record = record.map_err(object_error)?;
+
         let store = self.caught_up(group).await?;
         let scope = match requested {
             BackupScope::Everything => {
@@ -209,10 +206,12 @@ impl LiveBackups {
             }
         };
 
+        let keyring = self.keyring.current();
         let header = Header {
             program: VERSION.to_owned(),
             taken_at_millis: self.clock.wall().as_millis(),
-            seal_key_id: Bytes::copy_from_slice(&self.keyring.current().newest_key_id()),
+            seal_key_id: Bytes::copy_from_slice(&keyring.newest_key_id()),
+            oldest_seal_key_id: Bytes::copy_from_slice(&record.oldest_key_in_use(&keyring)),
             ..Header::default()
         };
 
@@ -259,6 +258,13 @@ type Permit = Arc<OwnedSemaphorePermit>;
 fn acquire(permits: &Arc<Semaphore>) -> Result<Permit, StoreError> {
     let permit = Arc::clone(permits).try_acquire_owned();
     permit.map(Arc::new).map_err(|_| StoreError::Overloaded)
+}
+
+fn object_error(error: ObjectError) -> StoreError {
+    match error {
+        ObjectError::Store(error) => error,
+        other => StoreError::Corrupt(other.to_string()),
+    }
 }
 
 fn store_error(error: BackupError) -> StoreError {

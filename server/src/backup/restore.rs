@@ -6,7 +6,8 @@
 use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::files::{self, LOCK_FILE};
-use crate::keys::keyring::Keyring;
+use crate::keys::keyring::{Keyring, key_name};
+use hanse_base::clock::SharedClock;
 use hanse_base::format::MARKER_FILE;
 use hanse_consensus::recovery::restore::initial_records;
 use hanse_state::backup::{self, BackupError, Passphrase, Summary};
@@ -62,10 +63,15 @@ pub fn verify(path: &Path, passphrase: Option<&Passphrase>) -> Result<Summary, S
 ///
 /// Returns an error if the configuration or the backup is invalid, the seal key does not match, or the data directory
 /// is not empty, in use or not writable.
-pub fn restore(config: &Path, path: &Path, passphrase: Option<&Passphrase>) -> Result<RestoreSummary, ServerError> {
+pub async fn restore(
+    config: &Path,
+    path: &Path,
+    passphrase: Option<&Passphrase>,
+    clock: &SharedClock,
+) -> Result<RestoreSummary, ServerError> {
     let config: ServerConfig = hanse_base::config::load(config)?;
     let summary = verify(path, passphrase)?;
-    check_seal_key(&config, &summary)?;
+    check_seal_keys(&config, &Keyring::load(&config.tls, clock).await?, &summary)?;
 
     check_empty(&config.data_dir)?;
     let _lock = files::lock_data_dir(&config.data_dir)?;
@@ -88,17 +94,21 @@ pub fn restore(config: &Path, path: &Path, passphrase: Option<&Passphrase>) -> R
 }
 
 /// Verifies that the server has the keys that sealed the backup's secrets.
-fn check_seal_key(config: &ServerConfig, summary: &Summary) -> Result<(), ServerError> {
-    let keyring = Keyring::load(&config.tls)?;
-    let expected = &summary.header.seal_key_id;
-    if expected.is_empty() || keyring.has_key(expected) {
+fn check_seal_keys(config: &ServerConfig, keyring: &Keyring, summary: &Summary) -> Result<(), ServerError> {
+    let is_missing = |id: &[u8]| !id.is_empty() && !keyring.has_key(id);
+    let header = &summary.header;
+    let needed = [&header.oldest_seal_key_id, &header.seal_key_id];
+    let Some(missing) = needed.into_iter().find(|id| is_missing(id)) else {
         return Ok(());
-    }
+    };
+
     let text = format!(
-        "the secrets in the backup were sealed with another key than {}: copy the seal key of the lost \
-         installation there or, if keys were added, save its latest `hanse server keyring export` as {}",
+        "the secrets in the backup were sealed with another key ({}) than this server has: save a `hanse server \
+         keyring export` with that key as {}. If the key was deleted, that is an export from before the deletion. \
+         If the lost installation never had a keyring file, copy its seal key to {}",
+        key_name(missing),
+        config.tls.keyring_path().display(),
         config.tls.seal_key.display(),
-        config.tls.keyring_path().display()
     );
     Err(ServerError::Restore(text))
 }

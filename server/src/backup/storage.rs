@@ -57,7 +57,7 @@ pub(crate) async fn start(
 /// # Errors
 ///
 /// Returns an error if the configuration has no storage, or if it or one of its files is invalid.
-pub fn open_offline(path: &Path, store_group: Option<&str>, clock: &SharedClock) -> Result<Storage, ServerError> {
+pub async fn open_offline(path: &Path, store_group: Option<&str>, clock: &SharedClock) -> Result<Storage, ServerError> {
     let config: ServerConfig = hanse_base::config::load(path)?;
 
     let (name, section) = match store_group {
@@ -73,7 +73,7 @@ pub fn open_offline(path: &Path, store_group: Option<&str>, clock: &SharedClock)
     let section = section.as_ref().ok_or_else(missing)?;
 
     let deps = StorageDeps {
-        sealer: Keyring::load(&config.tls)?.sealer()?,
+        sealer: Keyring::load(&config.tls, clock).await?.sealer()?,
         clock: Arc::clone(clock),
         rng: SystemRng::shared(),
         supervisor: Supervisor::default(),

@@ -78,9 +78,13 @@ pub(crate) fn sampler(
             let oldest = (history.len() >= WINDOW).then(|| history.pop_front()).flatten();
             let fsync = p99_ms(&buckets, &oldest.unwrap_or_default());
             history.push_back(buckets);
+            let key_service_healthy = key_service_healthy(&families);
             let certificates = certificates(families);
             sender.send_modify(|health| {
-                (health.disk, health.fsync_p99_ms, health.certificates) = (disk, fsync, certificates)
+                health.disk = disk;
+                health.fsync_p99_ms = fsync;
+                health.certificates = certificates;
+                health.key_service_healthy = key_service_healthy;
             });
             clock.sleep(INTERVAL.delay(sample)).await;
         }
@@ -122,6 +126,13 @@ fn p99_ms(now: &Buckets, earlier: &Buckets) -> Option<f64> {
         .filter(|total| *total > 1)?;
     let (bound, _) = recent.find(|(_, count)| *count >= total - total.div_ceil(100))?;
     Some(bound * 1000.0)
+}
+
+fn key_service_healthy(families: &[MetricFamily]) -> Option<bool> {
+    let family = families
+        .iter()
+        .find(|family| family.name() == "hanse_key_service_healthy")?;
+    Some(family.get_metric().first()?.get_gauge().get_value() > 0.0)
 }
 
 fn certificates(mut families: Vec<MetricFamily>) -> BTreeMap<String, Certificate> {

@@ -27,13 +27,15 @@ const TEST_SYNCS: usize = 100;
 /// Time after which that measurement ends early.
 const SYNC_TEST_TIMEOUT: Duration = Duration::from_secs(2);
 const FIX_FILE: &str = "Correct the file, and run this command as the user that runs the server.";
+const FIX_KEY_SERVICE: &str = "Start the KMS plugin, and check its log and its permissions. Until it works, a running \
+                               server continues, but a stopped one cannot start.";
 
 /// Returns a prober with the server's credentials, and the members that the server last knew.
 pub(crate) fn peer_access(
     config: &ServerConfig,
+    keyring: &Keyring,
     clock: &SharedClock,
 ) -> Result<(Prober, BTreeMap<NodeId, Member>), ServerError> {
-    let keyring = Keyring::load(&config.tls)?;
     let members = MemberKeySync::open(config)?;
     let own = keyring.server_pair(&config.tls, clock.wall())?;
 
@@ -78,23 +80,33 @@ pub async fn collect(path: &Path, clock: &SharedClock) -> InstallationFacts {
             .push(Problem::new(Check::Configuration, &error, "Then start the server.")),
     }
 
-    if let Err(error) = probe_members(&config, clock, &mut facts).await {
+    let keyring = match Keyring::load(&config.tls, clock).await {
+        Ok(keyring) => keyring,
+        Err(error) => {
+            let is_key_service = matches!(error, ServerError::KeyService { .. });
+            let remedy = if is_key_service { FIX_KEY_SERVICE } else { FIX_FILE };
+            facts.problems.push(Problem::new(Check::Certificates, &error, remedy));
+            return facts;
+        }
+    };
+    if let Err(error) = probe_members(&config, &keyring, clock, &mut facts).await {
         facts.problems.push(Problem::new(Check::Certificates, &error, FIX_FILE));
     }
 
     let own = facts.servers.iter_mut().find(|server| server.name == config.name);
     if let Some(own) = own.filter(|own| own.raft.error.is_some()) {
-        own.health = Some(inspect_host(&config, clock, &mut facts.problems));
+        own.health = Some(inspect_host(&config, &keyring, clock, &mut facts.problems));
     }
     facts
 }
 
 async fn probe_members(
     config: &ServerConfig,
+    keyring: &Keyring,
     clock: &SharedClock,
     facts: &mut InstallationFacts,
 ) -> Result<(), ServerError> {
-    let (prober, mut members) = peer_access(config, clock)?;
+    let (prober, mut members) = peer_access(config, keyring, clock)?;
     let mut probes = prober.probe(&members).await;
     let is_removed = probes
         .values()
@@ -123,7 +135,7 @@ async fn probe_members(
 }
 
 /// Measures what a running server would report, and looks for reasons why it does not start.
-fn inspect_host(config: &ServerConfig, clock: &SharedClock, problems: &mut Vec<Problem>) -> Health {
+fn inspect_host(config: &ServerConfig, keyring: &Keyring, clock: &SharedClock, problems: &mut Vec<Problem>) -> Health {
     let mut health = health::from_config(config);
 
     let mut check_port = |key: &str, address: SocketAddr, error: Option<io::Error>| {
@@ -154,14 +166,14 @@ fn inspect_host(config: &ServerConfig, clock: &SharedClock, problems: &mut Vec<P
         }),
     }
 
-    if let Err(error) = read_expiries(config, &mut health) {
+    if let Err(error) = read_expiries(config, keyring, &mut health) {
         problems.push(Problem::new(Check::Certificates, error.as_ref(), FIX_FILE));
     }
     health
 }
 
 /// Reads when the CA and the public certificate expire. The server renews its own certificate when it starts.
-fn read_expiries(config: &ServerConfig, health: &mut Health) -> Result<(), BoxError> {
+fn read_expiries(config: &ServerConfig, keyring: &Keyring, health: &mut Health) -> Result<(), BoxError> {
     let mut add = |role: &str, name: &str, expires| {
         health.certificates.insert(
             role.to_owned(),
@@ -171,7 +183,7 @@ fn read_expiries(config: &ServerConfig, health: &mut Health) -> Result<(), BoxEr
             },
         );
     };
-    if let Some(ca) = load_certs(&Keyring::load(&config.tls)?.ca_pem())?.first() {
+    if let Some(ca) = load_certs(&keyring.ca_pem())?.first() {
         add("ca", "installation", cert_expiry(ca)?);
     }
     if let (Some(cert), Some(key)) = (&config.tls.public_cert, &config.tls.public_key) {

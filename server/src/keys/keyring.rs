@@ -1,7 +1,10 @@
 //! The keys that all servers share: the CA and the encryption keys (`docs/design/keys.md`).
 //!
-//! They are in the files `tls.ca`, `tls.ca_key` and `tls.seal_key` until the first change. From then on they are in
-//! one file, so that each change is atomic.
+//! This module has the keyring as a value, and `file` stores it.
+
+mod file;
+
+pub use file::{KeyringFile, SharedKeyring};
 
 use crate::config::TlsConfig;
 use crate::error::ServerError;
@@ -11,27 +14,22 @@ use hanse_api::Timestamp;
 use hanse_api::fleet::intent::KeyPair;
 use hanse_api::fleet::keyring::{KeyInfo, KeyRole, KeyringStep};
 use hanse_base::BoxError;
+use hanse_base::clock::SharedClock;
 use hanse_base::rng::Rng;
 use hanse_crypto::pki::{Ca, PkiError, cert_expiry, load_certs, sha256_hex};
 use hanse_crypto::renewal::DEFAULT_LIFETIME_SECONDS;
-use hanse_crypto::seal::{ID_LEN, KEY_LEN, SealError, Sealer, key_id};
+use hanse_crypto::seal::{KEY_LEN, KeyId, SealError, Sealer, key_id};
 use hanse_gateway::KeyringError;
-use hanse_os::fs::{FileMode, write_atomic};
-use hanse_tunnel::{Credentials, ca_bundle};
-use parking_lot::Mutex;
+use hanse_tunnel::ca_bundle;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
-/// Maximum number of encryption keys. Opening a value may try each of them.
+/// Maximum number of encryption keys.
 const MAX_ENCRYPTION_KEYS: usize = 64;
 /// Lifetime of a new CA.
 const CA_DAYS: u32 = 3650;
-const PRIVATE: FileMode = FileMode::Exact(0o600);
-const PUBLIC: FileMode = FileMode::Exact(0o644);
 
 type Key = [u8; KEY_LEN];
 
@@ -71,17 +69,9 @@ fn seal_error(error: SealError) -> ServerError {
     ServerError::component("loading the encryption keys", error)
 }
 
-fn write(description: &'static str, path: &Path, content: &[u8], mode: FileMode) -> Result<(), ServerError> {
-    write_atomic(path, content, mode)
-        .map_err(|error| files::file_error(description, path, format!("cannot be written: {error}")))
-}
-
-fn read_seal_key(path: &Path) -> Result<Key, ServerError> {
-    let invalid = |reason| files::file_error("the seal key", path, reason);
-    files::check_secret("the seal key", path)?;
-    let bytes = Zeroizing::new(std::fs::read(path).map_err(|error| invalid(format!("cannot be read: {error}")))?);
-    Key::try_from(bytes.as_slice())
-        .map_err(|_| invalid(format!("must be {KEY_LEN} bytes long, but has {}", bytes.len())))
+/// Returns the ID of an encryption key as users see it.
+pub(crate) fn key_name(id: &[u8]) -> String {
+    HEXLOWER.encode(id)
 }
 
 impl Keyring {
@@ -98,78 +88,16 @@ impl Keyring {
         }
     }
 
-    /// Reads a server's keyring. It writes nothing.
+    /// Reads a server's keyring, through its key service if the file is encrypted. It writes nothing.
     ///
     /// # Errors
     ///
-    /// Returns an error if a file is unreadable, invalid or readable by others.
-    pub fn load(tls: &TlsConfig) -> Result<Self, ServerError> {
-        let path = tls.keyring_path();
-        if !matches!(path.try_exists(), Ok(false)) {
-            let text = Zeroizing::new(files::read_secret("the keyring", &path)?);
-            let reason = "is damaged: replace it with the output of `hanse server keyring export` on another server";
-            // The parser's message could quote a key.
-            return serde_json::from_str(&text).map_err(|_| files::file_error("the keyring", &path, reason.into()));
-        }
-
-        let ca = KeyPair {
-            cert: files::read_public("the CA certificate", &tls.ca)?,
-            key: files::read_secret("the CA key", &tls.ca_key)?,
-        };
-        let seal_key = read_seal_key(&tls.seal_key)?;
-
-        let certs = ca
-            .cert
-            .find("-----BEGIN")
-            .and_then(|start| ca.cert.get(start..))
-            .unwrap_or_default();
-        let pair = Credentials::from_pem(certs, &ca.key, certs);
-        let pair = pair.map_err(|error| ServerError::component("loading the CA", error))?;
-        if !pair.key_matches() {
-            let reason = format!(
-                "does not match tls.ca: if the CA was rotated, save the output of `hanse server keyring export` as {}",
-                path.display()
-            );
-            return Err(files::file_error("the CA key", &tls.ca_key, reason));
-        }
-
-        Ok(Self::new(
-            KeyPair {
-                cert: certs.to_owned(),
-                key: ca.key,
-            },
-            seal_key,
-        ))
+    /// Returns an error if a file is unreadable, invalid or readable by others, or if the key service fails.
+    pub async fn load(tls: &TlsConfig, clock: &SharedClock) -> Result<Self, ServerError> {
+        Ok(file::read(tls, clock).await?.0)
     }
 
-    /// Writes the key files of a new server.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if a file cannot be written.
-    pub fn install(&self, tls: &TlsConfig) -> Result<(), ServerError> {
-        if self.generation > 0 || tls.keyring_path().exists() {
-            self.save(tls)?;
-        }
-        write("the CA key", &tls.ca_key, self.ca.key.as_bytes(), PRIVATE)?;
-        write("the seal key", &tls.seal_key, &self.active_key, PRIVATE)?;
-        self.save_bundle(tls)
-    }
-
-    fn save(&self, tls: &TlsConfig) -> Result<(), ServerError> {
-        write(
-            "the keyring (tls.keyring)",
-            &tls.keyring_path(),
-            self.export()?.as_bytes(),
-            PRIVATE,
-        )
-    }
-
-    fn save_bundle(&self, tls: &TlsConfig) -> Result<(), ServerError> {
-        write("the CA certificate", &tls.ca, self.ca_pem().as_bytes(), PUBLIC)
-    }
-
-    /// Returns the content of the keyring file.
+    /// Returns the content of a keyring file that is not encrypted.
     ///
     /// # Errors
     ///
@@ -259,10 +187,18 @@ impl Keyring {
         sealer.set_keys(&self.active_key, others).map_err(seal_error)
     }
 
-    /// Returns the ID of the newest key, which another server may already use. Keys are never removed, so a keyring
-    /// with this key opens everything in the store.
-    pub(crate) fn newest_key_id(&self) -> [u8; ID_LEN] {
+    /// Returns the ID of the newest key, which another server may already use.
+    pub(crate) fn newest_key_id(&self) -> KeyId {
         key_id(self.next_key.as_ref().unwrap_or(&self.active_key))
+    }
+
+    pub(crate) fn active_key_id(&self) -> KeyId {
+        key_id(&self.active_key)
+    }
+
+    /// Returns the IDs of the keys that were active earlier, oldest first.
+    pub(crate) fn previous_key_ids(&self) -> Vec<KeyId> {
+        self.previous_keys.iter().rev().map(key_id).collect()
     }
 
     pub(crate) fn has_key(&self, id: &[u8]) -> bool {
@@ -276,6 +212,7 @@ impl Keyring {
                 id: sha256_hex(&cert),
                 role,
                 expires: Some(cert_expiry(&cert)?),
+                retirement: None,
             })
         };
         self.certificates()
@@ -286,9 +223,10 @@ impl Keyring {
 
     pub(crate) fn encryption_keys(&self) -> Vec<KeyInfo> {
         let describe = |(role, key)| KeyInfo {
-            id: HEXLOWER.encode(&key_id(key)),
+            id: key_name(&key_id(key)),
             role,
             expires: None,
+            retirement: None,
         };
         self.keys().map(describe).collect()
     }
@@ -307,16 +245,25 @@ impl Keyring {
         let reject = |reason| Err(KeyringError::Rejected(reason));
         let expected = |step: &str| reject(format!("the next step is `hanse server keyring rotate-ca {step}`"));
         next.second_ca = match (step, &self.second_ca) {
-            (KeyringStep::AddEncryptionKey, _) => {
+            (KeyringStep::RotateEncryptionKey, _) => {
                 if self.next_key.is_some() {
                     return reject(
                         "the key that was added last is not active yet; see `hanse server keyring get`".into(),
                     );
                 }
                 if self.keys().count() >= MAX_ENCRYPTION_KEYS {
-                    return reject(format!("the limit of {MAX_ENCRYPTION_KEYS} encryption keys is reached"));
+                    return reject(format!(
+                        "the limit of {MAX_ENCRYPTION_KEYS} encryption keys is reached; delete the oldest with \
+                         `hanse server keyring delete-encryption-key`"
+                    ));
                 }
                 next.next_key = Some(*Sealer::generate(rng));
+                return Ok(next);
+            }
+            (KeyringStep::DeleteEncryptionKey, _) => {
+                if next.previous_keys.pop().is_none() {
+                    return reject("there is no retired encryption key".into());
+                }
                 return Ok(next);
             }
             (KeyringStep::AddCa, None) => {
@@ -348,59 +295,10 @@ impl Keyring {
     }
 }
 
-/// The latest keyring that this server has stored. Clones share it.
-#[derive(Clone, Debug)]
-pub struct SharedKeyring {
-    current: Arc<Mutex<Keyring>>,
-    sealer: Sealer,
-}
-
-impl SharedKeyring {
-    pub(crate) fn new(keyring: Keyring) -> Result<Self, ServerError> {
-        Ok(Self {
-            sealer: keyring.sealer()?,
-            current: Arc::new(Mutex::new(keyring)),
-        })
-    }
-
-    /// Returns a copy of the keyring.
-    pub fn current(&self) -> Keyring {
-        self.current.lock().clone()
-    }
-
-    /// Returns a sealer that follows the keyring.
-    pub(crate) fn sealer(&self) -> Sealer {
-        self.sealer.clone()
-    }
-
-    /// Stores `next` and uses its encryption keys, unless it is not newer. Its CAs are used after a restart.
-    pub(crate) fn adopt(&self, next: Keyring, tls: &TlsConfig) -> Result<(), ServerError> {
-        let mut current = self.current.lock();
-        if next.generation <= current.generation {
-            return Ok(());
-        }
-        if !next.has_key(&current.newest_key_id()) {
-            let reason = "it lacks an encryption key of this server; give all servers the same keyring file";
-            return Err(ServerError::component("accepting a new keyring", reason));
-        }
-
-        next.save(tls)?;
-        next.update_sealer(&self.sealer)?;
-        let restart_required = next.ca_generation != current.ca_generation;
-        if restart_required && let Err(error) = next.save_bundle(tls) {
-            tracing::warn!(%error, "tls.ca is out of date; the server no longer reads it, but clients may");
-        }
-
-        tracing::info!(generation = next.generation, restart_required, "stored a new keyring");
-        *current = next;
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use KeyringStep::{AddCa, AddEncryptionKey, Reissue, RetireCa};
+    use KeyringStep::{AddCa, DeleteEncryptionKey, Reissue, RetireCa, RotateEncryptionKey};
     use hanse_base::rng::SeededRng;
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
@@ -432,8 +330,8 @@ mod tests {
     fn servers_one_generation_apart_open_what_the_other_seals() {
         let rng = SeededRng::new(1);
         let first = first();
-        let added = first.after(AddEncryptionKey, &rng, NOW).unwrap();
-        assert!(added.after(AddEncryptionKey, &rng, NOW).is_err());
+        let added = first.after(RotateEncryptionKey, &rng, NOW).unwrap();
+        assert!(added.after(RotateEncryptionKey, &rng, NOW).is_err());
         let active = added.with_next_key_active().unwrap();
         let sealers = [first, added, active].map(|keyring| keyring.sealer().unwrap());
         for (writer, sealer) in sealers.iter().enumerate() {
@@ -445,26 +343,15 @@ mod tests {
     }
 
     #[test]
-    fn keyring_is_adopted_only_if_it_is_newer_loses_no_key_and_was_stored() {
-        let dir = tempfile::tempdir().unwrap();
+    fn only_the_oldest_key_is_deleted_and_never_the_active_one() {
         let rng = SeededRng::new(1);
-        let first = first();
-        let paths =
-            ["ca", "ca_key", "cert", "key", "seal_key"].map(|name| format!("{name} = {:?}\n", dir.path().join(name)));
-        let tls: TlsConfig = toml::from_str(&paths.concat()).unwrap();
-        first.install(&tls).unwrap();
-        let shared = SharedKeyring::new(Keyring::load(&tls).unwrap()).unwrap();
-        let added = first.after(AddEncryptionKey, &rng, NOW).unwrap();
-        let unwritable = TlsConfig {
-            keyring: Some(dir.path().join("missing/keyring")),
-            ..tls.clone()
+        let rotate = |keyring: &Keyring| {
+            let added = keyring.after(RotateEncryptionKey, &rng, NOW).unwrap();
+            added.with_next_key_active().unwrap()
         };
-        assert!(shared.adopt(added.clone(), &unwritable).is_err());
-        assert_eq!(shared.current(), first);
-        shared.adopt(added.clone(), &tls).unwrap();
-        shared.adopt(first.clone(), &tls).unwrap();
-        let fork = first.after(AddEncryptionKey, &rng, NOW).unwrap();
-        assert!(shared.adopt(fork.with_next_key_active().unwrap(), &tls).is_err());
-        assert_eq!(Keyring::load(&tls).unwrap(), added);
+        let second = rotate(&first());
+        let deleted = rotate(&second).after(DeleteEncryptionKey, &rng, NOW).unwrap();
+        assert_eq!(deleted.previous_key_ids(), [second.active_key_id()]);
+        assert!(first().after(DeleteEncryptionKey, &rng, NOW).is_err());
     }
 }

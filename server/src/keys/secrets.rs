@@ -1,11 +1,14 @@
 //! The certificates and keys that a server loads when it starts.
 
-use super::keyring::{Keyring, SharedKeyring};
+use super::keyring::SharedKeyring;
 use super::member_keys::MemberKeySync;
 use super::public_certificate::{GatewayCertificates, PublicCertificate};
 use crate::config::ServerConfig;
 use crate::error::ServerError;
+use crate::{signals, systemd};
+use hanse_base::backoff::Backoff;
 use hanse_base::clock::SharedClock;
+use hanse_base::shutdown::Shutdown;
 use hanse_consensus::TlsPem;
 use hanse_crypto::pki::{Ca, load_certs, sha256_hex};
 use hanse_crypto::renewal::RenewingCertificate;
@@ -15,6 +18,9 @@ use hanse_tunnel::AgentAuthority;
 use hanse_tunnel::identity::Credentials;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Delay between the attempts of a starting server to reach its key service.
+const KEY_SERVICE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 /// The CAs and certificates are those of the keyring at startup. The sealer follows later changes.
 pub(crate) struct Secrets {
@@ -45,14 +51,42 @@ impl Secrets {
     }
 }
 
-pub(crate) fn read_secrets(config: &ServerConfig, clock: &SharedClock) -> Result<Secrets, ServerError> {
+/// Reads the secrets, and waits for as long as the key service fails. Returns `None` after SIGTERM or SIGINT.
+pub(crate) async fn wait_for_secrets(
+    config: &ServerConfig,
+    clock: &SharedClock,
+    shutdown: &Shutdown,
+) -> Result<Option<Secrets>, ServerError> {
+    let mut signal = Box::pin(signals::wait_for_shutdown(shutdown));
+    let mut failures = 0;
+    loop {
+        let error = match read_secrets(config, clock).await {
+            Err(error @ ServerError::KeyService { .. }) => error,
+            outcome => {
+                if failures > 0 {
+                    systemd::notify_status("");
+                }
+                return outcome.map(Some);
+            }
+        };
+        tracing::warn!(%error, "waiting for the key service");
+        systemd::notify_status(&format!("Waiting for the key service: {error}"));
+
+        tokio::select! {
+            stopped = &mut signal => return stopped.map(|()| None),
+            () = clock.sleep(KEY_SERVICE_BACKOFF.delay(failures)) => failures = failures.saturating_add(1),
+        }
+    }
+}
+
+pub(crate) async fn read_secrets(config: &ServerConfig, clock: &SharedClock) -> Result<Secrets, ServerError> {
     let tls = &config.tls;
-    let keyring = Keyring::load(tls)?;
+    let shared = SharedKeyring::open(tls, clock).await?;
+    let keyring = shared.current();
     let own = keyring.server_pair(tls, clock.wall())?;
     let lifetime = Duration::from_secs(config.certificates.lifetime_seconds);
     let ca = Arc::new(keyring.ca()?.with_max_leaf_lifetime(lifetime));
     let ca_pem = keyring.ca_pem();
-    let keyring = SharedKeyring::new(keyring)?;
 
     let public = tls.public_cert.as_ref().zip(tls.public_key.as_ref());
     let public = public.map(|(cert, key)| PublicCertificate::open(cert, key).map(Arc::new));
@@ -64,8 +98,8 @@ pub(crate) fn read_secrets(config: &ServerConfig, clock: &SharedClock) -> Result
         key_pem: own.key,
         ca,
         member_keys: MemberKeySync::open(config)?,
-        sealer: keyring.sealer(),
-        keyring,
+        sealer: shared.sealer(),
+        keyring: shared,
         public: public.transpose()?,
         ca_pem,
     })

@@ -9,6 +9,7 @@ use crate::config::ServerConfig;
 use crate::diagnostics::local::peer_access;
 use crate::error::ServerError;
 use crate::files::{self, DataDirLock, RECOVERY_MARKER};
+use crate::keys::keyring::Keyring;
 use hanse_api::fleet::Server;
 use hanse_api::kinds::SERVERS;
 use hanse_base::BoxError;
@@ -195,7 +196,8 @@ impl Survivor {
     ///
     /// Returns an error if a quorum is reachable, this server was removed or has no data, or another one is ahead.
     pub async fn check(&self, clock: &SharedClock) -> Result<BTreeMap<String, String>, ServerError> {
-        let (prober, mut members) = peer_access(&self.config, clock)?;
+        let keyring = Keyring::load(&self.config.tls, clock).await?;
+        let (prober, mut members) = peer_access(&self.config, &keyring, clock)?;
         for (id, info) in self.logs.values().flat_map(|log| &log.membership.members) {
             members.entry(*id).or_insert_with(|| info.member.clone());
         }

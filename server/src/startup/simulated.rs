@@ -87,7 +87,7 @@ pub async fn run(
         providers: machine.providers,
         wrap_registry: machine.wrap_registry,
     };
-    let secrets = read_secrets(config, &context.clock)?;
+    let secrets = read_secrets(config, &context.clock).await?;
 
     let mut node_config = node_config(config, &secrets);
     node_config.settings.trust = Trust::Open;

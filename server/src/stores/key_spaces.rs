@@ -13,7 +13,7 @@ use hanse_state::pb::command::{
 };
 use hanse_state::pb::{self, watch_create_request::FilterType};
 use hanse_state::watch::{Watch, WatchItem, WatchRequest, WatchSource};
-use hanse_state::{Access, GroupId, KeySpaces, LocalKeySpaces, Store, StoreError};
+use hanse_state::{Access, GroupId, KeySpace, KeySpaces, LocalKeySpaces, Store, StoreError};
 use http::Response;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
@@ -68,6 +68,7 @@ fn write(method: &str, access: &Access) -> Head {
         tenant: access.space.tenant().to_owned(),
         epoch: access.epoch,
         method: method.to_owned(),
+        is_registry: access.space == KeySpace::Registry,
         ..Head::default()
     }
 }

@@ -36,10 +36,16 @@ pub(super) struct Head {
     /// etcd's `hasleader` metadata.
     #[prost(bool, tag = "6")]
     pub(super) has_leader: bool,
+    /// True if the call is for the group's registry, and not for a tenant.
+    #[prost(bool, tag = "7")]
+    pub(super) is_registry: bool,
 }
 
 impl Head {
     pub(super) fn access(&self) -> Access {
+        if self.is_registry {
+            return Access::registry();
+        }
         Access {
             space: KeySpace::Tenant(self.tenant.clone()),
             epoch: self.epoch,

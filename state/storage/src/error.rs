@@ -48,7 +48,8 @@ pub enum StorageError {
     UnsupportedFormat(OtherFormat),
     /// None of the installation's keys opens the file's key.
     #[error(
-        "cannot decrypt the file's key: it needs a newer keyring, belongs to another installation, or was modified"
+        "cannot decrypt the file's key: it needs a newer keyring or a deleted encryption key, belongs to another \
+         installation, or was modified"
     )]
     WrongKey,
     /// The data could not be produced or processed on this server.

@@ -49,5 +49,6 @@ pub(crate) fn ensure_test_tools() -> Result<()> {
     programs::etcdutl()?;
     programs::gotemplate()?;
     programs::kubevirt_crds()?;
+    programs::kms_plugin()?;
     Ok(())
 }

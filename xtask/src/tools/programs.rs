@@ -146,6 +146,12 @@ pub(super) fn kubevirt_crds() -> Result<PathBuf> {
     from_go("kubevirt-crds", &version, "kube", "./kubevirt-crds", "")
 }
 
+/// Installs a KMS v2 plugin for tests, which is built on Kubernetes' library for plugins.
+pub(super) fn kms_plugin() -> Result<PathBuf> {
+    let version = Versions::read()?.go.kubernetes;
+    from_go("kms-plugin", &version, "kube", "./kms-plugin", "")
+}
+
 pub(crate) fn vcluster() -> Result<PathBuf> {
     let version = Versions::read()?.go.vcluster;
     // Without this flag the CLI reports version 0.0.1 and asks for an upgrade on every run.

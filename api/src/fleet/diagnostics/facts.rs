@@ -206,6 +206,8 @@ pub struct Health {
     pub disk: Option<DiskSpace>,
     /// For each role (`ca`, `server`, `public`, `agent`), the certificate that expires first.
     pub certificates: BTreeMap<String, Certificate>,
+    /// Whether its key service passed the latest check. Absent if it has none.
+    pub key_service_healthy: Option<bool>,
 }
 
 /// The size of a file system.

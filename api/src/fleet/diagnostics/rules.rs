@@ -154,6 +154,7 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
         findings.extend(clock(server, &facts.observer));
         if let Some(health) = &server.health {
             findings.extend(certificates(&server.name, health, now));
+            findings.extend(key_service(&server.name, health));
             findings.extend(fsync(&server.name, health));
             findings.push(disk(&server.name, health));
             findings.extend(round_trip(server, health, &facts.servers));
@@ -395,6 +396,19 @@ fn certificates(server: &str, health: &Health, now: Timestamp) -> Vec<Finding> {
     let (mut passed, others): (Vec<_>, Vec<_>) = findings.partition(|finding| finding.status == Severity::Passed);
     passed.truncate(1);
     if others.is_empty() { passed } else { others }
+}
+
+fn key_service(server: &str, health: &Health) -> Option<Finding> {
+    if health.key_service_healthy? {
+        return Some(Finding::new(
+            Check::Certificates,
+            server,
+            "the key service decrypts its keyring",
+        ));
+    }
+    let remedy =
+        "Do not restart this server, because it may be unable to start. Its log names the error of the KMS plugin.";
+    Some(Finding::new(Check::Certificates, server, "the key service is failing").fail(remedy))
 }
 
 fn clock(server: &ServerFacts, observer: &str) -> Option<Finding> {

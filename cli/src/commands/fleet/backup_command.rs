@@ -117,7 +117,9 @@ async fn list_from_server(app: &App, store_group: Option<&str>, format: Format) 
 }
 
 async fn list_from_storage(app: &App, config: &Path, store_group: Option<&str>, format: Format) -> Result<()> {
-    let storage = open_offline(config, store_group, &app.clock).map_err(backup_error)?;
+    let storage = open_offline(config, store_group, &app.clock)
+        .await
+        .map_err(backup_error)?;
     let backups = read_catalog(&storage).await?;
     if app.output.print_document(format, &json!({ "backups": backups }))? {
         return Ok(());
@@ -171,7 +173,9 @@ async fn download(
 ) -> Result<()> {
     check_new_file(file)?;
     let passphrase = encryption.passphrase()?;
-    let storage = open_offline(config, store_group, &app.clock).map_err(backup_error)?;
+    let storage = open_offline(config, store_group, &app.clock)
+        .await
+        .map_err(backup_error)?;
     let download = Download {
         app,
         storage: &storage,

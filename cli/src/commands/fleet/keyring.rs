@@ -1,23 +1,27 @@
-//! `hanse server keyring`: rotates the installation's CA and adds encryption keys (docs/guides/certificates.md).
+//! `hanse server keyring`: rotates the installation's CA and encryption key (docs/guides/certificates.md and
+//! docs/guides/encryption-keys.md).
 
 use crate::app::App;
+use crate::confirm::ConfirmArgs;
 use crate::flags::{OutputArgs, TimeoutArgs};
 use crate::logins::Logins;
 use crate::output::progress::Step;
-use crate::output::table::Table;
+use crate::output::table::{Table, sanitize};
 use crate::wait::{Progress, Wait};
 use clap::{Subcommand, ValueEnum};
-use hanse_api::fleet::keyring::{KEYRING_PATH, KeyRole, KeyringStatus, KeyringStep, ServerKeyState};
+use hanse_api::fleet::keyring::{KEYRING_PATH, KeyInfo, KeyRole, KeyringStatus, KeyringStep, ServerKeyState};
 use hanse_crypto::pki::load_certs;
 use hanse_local::error::{Error, Result};
 use std::time::Duration;
 
 /// Number of hex digits of an ID that the table shows.
 const SHORT_ID: usize = 16;
+/// Number of dependents of a key that the table shows.
+const SHOWN_DEPENDENTS: usize = 20;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyringCommand {
-    /// Show the CAs and encryption keys, and what a rotation is waiting for
+    /// Show the CAs and encryption keys, what a rotation is waiting for, and what still needs a retired key
     Get(OutputArgs),
     /// Take one step of a CA rotation (restart the servers one at a time after each step)
     RotateCa {
@@ -29,11 +33,23 @@ pub(crate) enum KeyringCommand {
         #[command(flatten)]
         timeout: TimeoutArgs,
     },
-    /// Encrypt new secrets with a new key (earlier keys remain for decryption)
-    AddEncryptionKey(TimeoutArgs),
+    /// Encrypt all secrets with a new key, and retire the current one (it still decrypts older backups)
+    RotateEncryptionKey(TimeoutArgs),
+    /// Delete the oldest retired encryption key from all servers
+    DeleteEncryptionKey {
+        /// ID of the key, from `hanse server keyring get`
+        id: String,
+        /// Delete it even if snapshots, scheduled backups or objects still need it (they become unreadable)
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+        #[command(flatten)]
+        timeout: TimeoutArgs,
+    },
     /// Print the current CA certificates for clients, and update this login with them
     Trust,
-    /// Print the secret keys that a restore from a backup needs (run on a server's host)
+    /// Print, in clear text, the secret keys that a restore from a backup needs (run on a server's host)
     #[cfg(feature = "server")]
     Export {
         /// Configuration file of the server
@@ -68,10 +84,28 @@ pub(crate) async fn keyring(app: &App, command: &KeyringCommand) -> Result<()> {
                 CaStep::Reissue => KeyringStep::Reissue,
                 CaStep::Retire => KeyringStep::RetireCa,
             };
-            take_step(app, step, *force, timeout.timeout).await
+            take_step(app, step, fetch(app).await?.generation, *force, timeout.timeout).await
         }
-        KeyringCommand::AddEncryptionKey(args) => {
-            take_step(app, KeyringStep::AddEncryptionKey, false, args.timeout).await
+        KeyringCommand::RotateEncryptionKey(args) => {
+            let generation = fetch(app).await?.generation;
+            take_step(app, KeyringStep::RotateEncryptionKey, generation, false, args.timeout).await
+        }
+        KeyringCommand::DeleteEncryptionKey {
+            id,
+            force,
+            confirm,
+            timeout,
+        } => {
+            let status = fetch(app).await?;
+            confirm.show_and_ask(app, &deletion_warning(&status, id, *force)?, "key", id)?;
+            take_step(
+                app,
+                KeyringStep::DeleteEncryptionKey,
+                status.generation,
+                *force,
+                timeout.timeout,
+            )
+            .await
         }
         KeyringCommand::Trust => {
             let status = fetch(app).await?;
@@ -79,7 +113,7 @@ pub(crate) async fn keyring(app: &App, command: &KeyringCommand) -> Result<()> {
             app.output.print(&status.ca_bundle)
         }
         #[cfg(feature = "server")]
-        KeyringCommand::Export { config } => export(app, config),
+        KeyringCommand::Export { config } => export(app, config).await,
     }
 }
 
@@ -87,10 +121,50 @@ async fn fetch(app: &App) -> Result<KeyringStatus> {
     app.management()?.fetch(KEYRING_PATH).await
 }
 
-/// Takes a step, and waits until every server has stored its result.
-async fn take_step(app: &App, step: KeyringStep, force: bool, timeout: Duration) -> Result<()> {
+/// Returns what is lost with the key `id`. Fails unless it is the one that the servers would delete.
+fn deletion_warning(status: &KeyringStatus, id: &str, force: bool) -> Result<String> {
+    let usage = |message: String| Error::usage(message).with_hint("see `hanse server keyring get`");
+    let key = status.encryption_keys.iter().find(|key| key.id == id);
+    let key = key.ok_or_else(|| usage(format!("the keyring has no encryption key {id:?}")))?;
+    let Some(retirement) = &key.retirement else {
+        return Err(usage(format!("the key {id} is not retired")));
+    };
+    if let Some(oldest) = status.encryption_keys.last().filter(|oldest| oldest.id != id) {
+        return Err(usage(format!("delete the older key {} first", oldest.id)));
+    }
+
+    let mut warning = format!(
+        "without the key {id}, backups from before {} can be restored only with a keyring that you have exported \
+         before now, and scoped tokens and logins to applications from before then stop working",
+        retirement.time
+    );
+    if force && retirement.dependent_count > 0 {
+        warning.push_str(&format!(
+            "\nthe servers can no longer read these:\n{}",
+            dependents(key).join("\n")
+        ));
+    }
+    Ok(warning)
+}
+
+/// Returns a line for each of the first dependents of `key`.
+fn dependents(key: &KeyInfo) -> Vec<String> {
+    let Some(retirement) = &key.retirement else {
+        return Vec::new();
+    };
+    let shown = retirement.dependents.iter().take(SHOWN_DEPENDENTS);
+    let mut lines = Vec::from_iter(shown.map(|it| format!("  {:?} {}", it.kind, sanitize(it.name.clone()))));
+
+    let hidden = retirement.dependent_count.saturating_sub(lines.len());
+    if hidden > 0 {
+        lines.push(format!("  and {hidden} more (see `hanse server keyring get -o yaml`)"));
+    }
+    lines
+}
+
+/// Takes a step from the keyring with `generation`, and waits until the servers have completed it.
+async fn take_step(app: &App, step: KeyringStep, generation: u64, force: bool, timeout: Duration) -> Result<()> {
     let management = app.management()?;
-    let generation = fetch(app).await?.generation;
     let path = format!(
         "{KEYRING_PATH}?step={}&generation={generation}&force={force}",
         step.name()
@@ -109,17 +183,25 @@ async fn take_step(app: &App, step: KeyringStep, force: bool, timeout: Duration)
             } else {
                 current
             };
-            Ok(match waiting_for(&current) {
+            let resealing = resealing(&current).filter(|_| step == KeyringStep::RotateEncryptionKey);
+            Ok(match waiting_for(&current).or(resealing) {
                 Some(reason) => Progress::Polling(reason),
                 None => Progress::Done(current),
             })
         })
         .await?;
-    progress.done("every server has stored the keyring");
+    progress.done(match step {
+        KeyringStep::RotateEncryptionKey => "the store is encrypted with the new key",
+        _ => "every server has stored the keyring",
+    });
 
     print_status(app, &status)?;
-    app.output
-        .note("save `hanse server keyring export` from a server in a safe place: later backups need it for a restore");
+    app.output.note(match step {
+        KeyringStep::DeleteEncryptionKey => {
+            "keep your previous export of the keyring for as long as you keep older backups"
+        }
+        _ => "save `hanse server keyring export` from a server in a safe place: later backups need it for a restore",
+    });
     Ok(())
 }
 
@@ -135,6 +217,19 @@ fn waiting_for(status: &KeyringStatus) -> Option<String> {
     }
     let is_pending = status.encryption_keys.iter().any(|key| key.role == KeyRole::Next);
     is_pending.then(|| "waiting for the new encryption key to become active".to_owned())
+}
+
+/// Describes the progress of resealing, unless it has finished.
+fn resealing(status: &KeyringStatus) -> Option<String> {
+    let progress = status.resealing.as_ref()?;
+    let count = format!(
+        "encrypting the store with the new key ({} values so far)",
+        progress.resealed
+    );
+    Some(match progress.waiting_for.first() {
+        Some(place) => format!("{count}; waiting for {}", sanitize(place.clone())),
+        None => count,
+    })
 }
 
 /// Stores the CA bundle in the login, if the login relies on the installation's CA.
@@ -197,7 +292,23 @@ fn print_status(app: &App, status: &KeyringStatus) -> Result<()> {
 
     let keys = keys.render(app.output.out);
     let holders = holders.render(app.output.out);
-    app.output.line(&format!("{keys}\n{holders}\n{}", advice(status)))
+    app.output.line(&format!("{keys}\n{holders}"))?;
+
+    for key in &status.encryption_keys {
+        if let Some(retirement) = &key.retirement {
+            let mut lines = dependents(key);
+            lines.push(format!(
+                "  any backup file of your own from before {}\n",
+                retirement.time
+            ));
+            app.output.line(&format!(
+                "The retired key {} is needed by:\n{}",
+                key.id,
+                lines.join("\n")
+            ))?;
+        }
+    }
+    app.output.line(&advice(status))
 }
 
 /// Returns what the administrator should do next.
@@ -210,7 +321,11 @@ fn advice(status: &KeyringStatus) -> String {
         return format!("next: restart {}, one at a time", restarts.join(", "));
     }
     let has_pending = !status.pending_agents.is_empty() || !status.pending_nodes.is_empty();
-    match status.next_ca_step() {
+    let next_step = status.next_ca_step();
+    if let Some(progress) = resealing(status).filter(|_| next_step == KeyringStep::AddCa) {
+        return progress;
+    }
+    match next_step {
         _ if has_pending => {
             "next: start or upgrade the pending agents and nodes; if they are lost, add --force to the next step"
         }
@@ -219,13 +334,15 @@ fn advice(status: &KeyringStatus) -> String {
              `hanse server keyring rotate-ca reissue`"
         }
         KeyringStep::RetireCa => "next: run `hanse server keyring rotate-ca retire`",
-        KeyringStep::AddCa | KeyringStep::AddEncryptionKey => "no rotation is in progress",
+        KeyringStep::AddCa | KeyringStep::RotateEncryptionKey | KeyringStep::DeleteEncryptionKey => {
+            "no rotation is in progress"
+        }
     }
     .to_owned()
 }
 
 #[cfg(feature = "server")]
-fn export(app: &App, config: &std::path::Path) -> Result<()> {
+async fn export(app: &App, config: &std::path::Path) -> Result<()> {
     use hanse_base::supervisor::error_chain;
     use hanse_server::keys::keyring::Keyring;
     use hanse_server::{ServerConfig, ServerError};
@@ -235,10 +352,10 @@ fn export(app: &App, config: &std::path::Path) -> Result<()> {
         return Err(Error::usage("the keyring is secret, and is not printed to a terminal")
             .with_hint("redirect the output to a file that only you can read"));
     }
-    let config = hanse_base::config::load::<ServerConfig>(config).map_err(ServerError::from);
-    let text = config.and_then(|config| Keyring::load(&config.tls)?.export());
-    app.output
-        .line(&text.map_err(|error| Error::failed(error_chain(&error)))?)
+    let failed = |error: ServerError| Error::failed(error_chain(&error));
+    let config = hanse_base::config::load::<ServerConfig>(config).map_err(|error| failed(error.into()))?;
+    let keyring = Keyring::load(&config.tls, &app.clock).await.map_err(failed)?;
+    app.output.line(&keyring.export().map_err(failed)?)
 }
 
 #[cfg(test)]

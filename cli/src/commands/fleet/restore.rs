@@ -99,7 +99,8 @@ pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
     };
 
     let step = Step::start(app.output, &app.clock, "restore");
-    let restored = offline::restore(config, &args.file, passphrase.as_deref()).map_err(backup_error)?;
+    let restored = offline::restore(config, &args.file, passphrase.as_deref(), &app.clock).await;
+    let restored = restored.map_err(backup_error)?;
     step.done(&format!("hash {:016x} matches the backup", restored.summary.hash()));
 
     for warning in &restored.warnings {

@@ -1,8 +1,8 @@
 //! `hanse tenant`: the commands for tenant clusters. The everyday ones also work without the noun.
 
 use super::{
-    connect, create, credentials, delete, list, logs, move_tenant, revoke_credentials, share, sleep, unblock, undelete, update,
-    upgrade,
+    connect, create, credentials, delete, list, logs, move_tenant, revoke_credentials, share, sleep, unblock, undelete,
+    update, upgrade,
 };
 use crate::app::App;
 use crate::commands::access::token;

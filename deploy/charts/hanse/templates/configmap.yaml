@@ -17,6 +17,9 @@
 {{- $_ := set $release "joinURL" (.Values.join.url | default .Values.externalURL) }}
 {{- $_ := set $release "tokenSecret" .Values.join.tokenSecret }}
 {{- $_ := set $release "publicCertificate" (not (empty .Values.tls.existingSecret)) }}
+{{- with (.Values.kms).socket }}
+{{- $_ := set $release "kmsSocket" . }}
+{{- end }}
 {{- if .Values.agent.enabled }}
 {{- $_ := set $release "localCluster" (.Values.agent.cluster | default (print "local-" .Values.region)) }}
 {{- end }}

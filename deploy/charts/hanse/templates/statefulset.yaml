@@ -2,6 +2,11 @@
 {{- /* Running servers need no restart when a server is added, or when the way to join changes. */}}
 {{- $settings := list .Values.externalURL .Values.config .Values.storage .Values.agent.enabled .Values.agent.cluster }}
 {{- $settings = append $settings .Values.regionalStorage }}
+{{- $settings = append $settings (.Values.kms).socket }}
+{{- $kmsMount := dict }}
+{{- if (.Values.kms).plugin }}
+{{- $kmsMount = dict "name" "kms" "mountPath" (required "kms.plugin needs kms.socket" .Values.kms.socket | dir) }}
+{{- end }}
 {{- $checksum := dict "hanse.dev/settings-checksum" (toJson $settings | sha256sum) }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -89,9 +94,18 @@ spec:
             {{- if (.Values.regionalStorage).existingSecret }}
             - {name: regional-storage-credentials, mountPath: /etc/hanse/regional-storage, readOnly: true}
             {{- end }}
+            {{- with $kmsMount }}
+            - {{ toJson . }}
+            {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
+        {{- with (.Values.kms).plugin }}
+        {{- $security := dict "allowPrivilegeEscalation" false "capabilities" (dict "drop" (list "ALL")) }}
+        {{- $mounts := append (.volumeMounts | default list) $kmsMount }}
+        {{- $own := dict "name" "kms-plugin" "volumeMounts" $mounts }}
+        - {{ merge $own (deepCopy .) (dict "securityContext" $security) | toJson }}
+        {{- end }}
       volumes:
         - name: tmp
           emptyDir: {}
@@ -114,6 +128,10 @@ spec:
         {{- with (.Values.regionalStorage).existingSecret }}
         - name: regional-storage-credentials
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
+        {{- if $kmsMount }}
+        - name: kms
+          emptyDir: {}
         {{- end }}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}

@@ -62,6 +62,8 @@ fn values_add_and_remove_what_they_describe() {
             false,
         ),
         (SERVER, "regionalStorage.url=s3://b", "regional_storage", false),
+        (SERVER, "kms.socket=/run/kms/s", "\"kmsSocket\": \"/run/kms/s\"", false),
+        (SERVER, "kms.socket=/run/kms/s,kms.plugin.image=i", "kms-plugin", false),
         (SERVER, "maintenance=true", "livenessProbe", true),
         (SERVER, "addresses={a,b,c}", "replicas: 3", false),
         (SERVER, "externalURL=https://example.com:9443", "port: 9443", false),
@@ -106,7 +108,7 @@ fn values_add_and_remove_what_they_describe() {
 fn values_of_an_earlier_chart_suffice() {
     let missing = "networkPolicy=null,initialNamespaceUID=null,agent.pod=null,agent.vcluster=null,\
                    agent.limits=null,agent.config=null,agent.admissionPolicy=null,agent.replicas=null,\
-                   agent.persistence.size=1Gi";
+                   agent.persistence.size=1Gi,kms=null";
     let manifests = helm(&format!("template {SERVER} --set {WORKLOADS},{missing}")).unwrap();
     assert!(manifests.contains("\"admission_policy\": true"));
     // The agent does not get the servers' settings.
@@ -123,6 +125,7 @@ fn invalid_values_are_rejected_by_name() {
         (SERVER, "storage.existingSecret=s", "storage.url"),
         (SERVER, "agent.rbac.workloads=true", "agent.rbac.clusterAccess"),
         (SERVER, "initialNamespaceUID=hanse-eu", "initialNamespaceUID"),
+        (SERVER, "kms.plugin.image=i", "kms.socket"),
         (SERVER, "replicas=3", "replicas"),
         (SERVER, "config.raft.initial_cluster_state=new", "initial_cluster_state"),
         (AGENT, "metrics.podMonitor.enabled=true", "metrics.enabled"),

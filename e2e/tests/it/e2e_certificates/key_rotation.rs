@@ -16,13 +16,13 @@ use std::path::PathBuf;
 const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
 
 /// Servers and agents, each with a directory of its name.
-struct Site {
+pub(super) struct Site {
     children: BTreeMap<String, Background>,
-    installation: Installation,
+    pub(super) installation: Installation,
 }
 
 impl Site {
-    fn new() -> Result<Self> {
+    pub(super) fn new() -> Result<Self> {
         let installation = Installation::new()?;
         Ok(Self {
             installation,
@@ -30,11 +30,11 @@ impl Site {
         })
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.installation.scratch_path(name)
     }
 
-    fn write(&self, name: &str, content: &str) -> Result<()> {
+    pub(super) fn write(&self, name: &str, content: &str) -> Result<()> {
         Ok(write_atomic(
             &self.path(name),
             content.as_bytes(),
@@ -43,14 +43,14 @@ impl Site {
     }
 
     /// Runs `hanse`. In `line`, `~` is the site's directory, and `URL` the first server.
-    fn hanse(&self, line: &str) -> Result<String> {
+    pub(super) fn hanse(&self, line: &str) -> Result<String> {
         let home = self.path(".");
         let url = format!("https://127.{}.1.1:8443", self.installation.block());
         let line = line.replace("URL", &url).replace('~', &home.to_string_lossy());
         self.installation.hanse(&line)
     }
 
-    fn wait_for(&self, line: &str) -> Result<()> {
+    pub(super) fn wait_for(&self, line: &str) -> Result<()> {
         eventually(line, || self.hanse(line).map(drop))
     }
 
@@ -60,7 +60,7 @@ impl Site {
     }
 
     /// Checks that a command keeps failing until it gives `reason`. On a busy machine, other errors may come first.
-    fn rejects(&self, line: &str, reason: &str) -> Result<()> {
+    pub(super) fn rejects(&self, line: &str, reason: &str) -> Result<()> {
         eventually(reason, || {
             let outcome = format!("{:?}", self.hanse(line));
             assert!(outcome.starts_with("Err"), "{line}: {outcome}");
@@ -74,7 +74,7 @@ impl Site {
     }
 
     /// Takes a step, and repeats it only while the keyring has not changed.
-    fn step(&self, line: &str) -> Result<()> {
+    pub(super) fn step(&self, line: &str) -> Result<()> {
         let mut first = None;
         eventually(line, || {
             let generation = self.status()?["generation"].take();
@@ -85,11 +85,11 @@ impl Site {
         })
     }
 
-    fn wait_for_log(&self, name: &str, text: &str) -> Result<()> {
+    pub(super) fn wait_for_log(&self, name: &str, text: &str) -> Result<()> {
         wait_for_text(text, || Ok(fs::read_to_string(self.path(&format!("{name}.log")))?))
     }
 
-    fn start(&mut self, name: &str) -> Result<()> {
+    pub(super) fn start(&mut self, name: &str) -> Result<()> {
         let role = if SERVERS.contains(&name) { "server" } else { "agent" };
         let log = File::create(self.path(&format!("{name}.log")))?;
         let mut command = self.installation.hanse_command();
@@ -101,30 +101,30 @@ impl Site {
         Ok(())
     }
 
-    fn kill(&mut self, name: &str) -> Result<()> {
+    pub(super) fn kill(&mut self, name: &str) -> Result<()> {
         self.children.remove(name).map(drop).context("not running")
     }
 
-    fn finish(self) -> Result<()> {
+    pub(super) fn finish(self) -> Result<()> {
         drop(self.children);
         self.installation.finish()
     }
 
-    fn init(&mut self) -> Result<()> {
+    pub(super) fn init(&mut self, flags: &str) -> Result<()> {
         let ip = self.installation.ip(1, 1);
         self.hanse(&format!(
-            "server init --name s1 --region eu --address {ip} --listen {ip} --dir ~/s1"
+            "server init --name s1 --region eu --address {ip} --listen {ip} --dir ~/s1 {flags}"
         ))?;
         self.start("s1")?;
         self.wait_for("login URL --ca-file ~/s1/ca.pem --access-key-file ~/s1/admin.key")
     }
 
-    fn join_server(&mut self, n: usize) -> Result<()> {
+    pub(super) fn join_server(&mut self, n: usize, flags: &str) -> Result<()> {
         let name = SERVERS[n - 1];
         let ip = format!("127.{}.{n}.1", self.installation.block());
         self.save("token", "server token create --region eu")?;
         self.wait_for(&format!(
-            "server join URL --token-file ~/token --name {name} --address {ip} --listen {ip} --dir ~/{name}"
+            "server join URL --token-file ~/token --name {name} --address {ip} --listen {ip} --dir ~/{name} {flags}"
         ))?;
         self.start(name)?;
         wait_for_voters(&self.installation, &SERVERS[..n])
@@ -146,7 +146,7 @@ impl Site {
     }
 
     /// Restarts servers one at a time. Each must be able to talk to all others before the next one stops.
-    fn restart(&mut self, names: &[&str]) -> Result<()> {
+    pub(super) fn restart(&mut self, names: &[&str]) -> Result<()> {
         for name in names {
             self.kill(name)?;
             self.start(name)?;
@@ -181,7 +181,7 @@ impl Site {
         self.installation.kubectl(MANAGEMENT, &line)
     }
 
-    fn create_secret(&self, n: usize, name: &str) -> Result<()> {
+    pub(super) fn create_secret(&self, n: usize, name: &str) -> Result<()> {
         let secret = json!({
             "apiVersion": "management.loft.sh/v1",
             "kind": "ProjectSecret",
@@ -194,7 +194,7 @@ impl Site {
         })
     }
 
-    fn check_secrets(&self, n: usize) -> Result<()> {
+    pub(super) fn check_secrets(&self, n: usize) -> Result<()> {
         eventually("the secrets", || {
             let values = self.kubectl(
                 n,
@@ -209,8 +209,8 @@ impl Site {
 #[test]
 fn ca_rotates_in_three_guarded_steps_and_agents_follow_or_enrol_again() -> Result<()> {
     let mut site = Site::new()?;
-    site.init()?;
-    site.join_server(2)?;
+    site.init("")?;
+    site.join_server(2, "")?;
     fs::copy(site.path("s1/ca.pem"), site.path("old-ca.pem"))?;
     // `eu` stays connected, `late` misses the reissue, and `off` misses everything.
     for agent in ["eu", "late", "off"] {
@@ -222,7 +222,7 @@ fn ca_rotates_in_three_guarded_steps_and_agents_follow_or_enrol_again() -> Resul
     site.rejects("server keyring rotate-ca retire", "rotate-ca add")?;
     site.step("server keyring rotate-ca add")?;
     site.rejects("server keyring rotate-ca reissue --force", "restart these servers")?;
-    site.join_server(3)?;
+    site.join_server(3, "")?;
     site.restart(&SERVERS[..2])?;
     site.wait_for_pending_agents(&["off"])?;
     site.rejects("server keyring rotate-ca reissue", "have not confirmed")?;
@@ -268,18 +268,18 @@ fn ca_rotates_in_three_guarded_steps_and_agents_follow_or_enrol_again() -> Resul
 #[test]
 fn new_encryption_key_reaches_members_and_restores_but_not_a_removed_server() -> Result<()> {
     let mut site = Site::new()?;
-    site.init()?;
+    site.init("")?;
     site.hanse("connect --management")?;
     site.create_secret(1, "old")?;
     site.hanse("backup create ~/old.backup --no-encrypt")?;
-    site.join_server(2)?;
-    site.join_server(3)?;
+    site.join_server(2, "")?;
+    site.join_server(3, "")?;
     site.kill("s3")?;
-    site.rejects("server keyring add-encryption-key", "every server must take part")?;
+    site.rejects("server keyring rotate-encryption-key", "every server must take part")?;
     // Its promotion in the tenant group may be incomplete, and the removal waits for that.
     site.start("s3")?;
     site.hanse("server remove s3")?;
-    site.step("server keyring add-encryption-key")?;
+    site.step("server keyring rotate-encryption-key")?;
     site.create_secret(2, "new")?;
     site.check_secrets(1)?;
     site.check_secrets(2)?;
@@ -304,7 +304,7 @@ fn new_encryption_key_reaches_members_and_restores_but_not_a_removed_server() ->
     }
     site.start("s1")?;
     site.check_secrets(1)?;
-    site.step("server keyring add-encryption-key")?;
+    site.step("server keyring rotate-encryption-key")?;
     site.check_secrets(1)?;
     site.finish()
 }

@@ -117,7 +117,7 @@ fn lost_installation_is_restored_from_its_storage_after_a_key_rotation() -> Resu
     assert_eq!(paused["backups"], first["backups"]);
 
     // An empty storage needs a backup, whatever the status says.
-    machines.run("server keyring add-encryption-key")?;
+    machines.run("server keyring rotate-encryption-key")?;
     machines.run("backup download first.backup --no-encrypt --config s1/server.toml")?;
     shell(&machines, "mv storage/backups earlier")?;
     machines.run("backup schedule --retention-days 8")?;

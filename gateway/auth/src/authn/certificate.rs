@@ -33,11 +33,7 @@ pub struct TenantCertificate {
 impl TenantCertificate {
     /// Verifies that one of the `trusted` CAs has signed `der` for a client, and that it is valid at `now`. Kubernetes
     /// signs no intermediate CAs, so there is no chain.
-    pub(super) fn verify(
-        der: &CertificateDer<'_>,
-        trusted: &[Authority],
-        now: Timestamp,
-    ) -> ApiResult<Self> {
+    pub(super) fn verify(der: &CertificateDer<'_>, trusted: &[Authority], now: Timestamp) -> ApiResult<Self> {
         if der.len() > MAX_BYTES {
             return Err(rejected(&format!("is larger than {MAX_BYTES} bytes")));
         }

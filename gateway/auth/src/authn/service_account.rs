@@ -225,7 +225,14 @@ fn verify_token(token: &str, keys: &TenantKeys, now: Timestamp) -> Option<(Princ
     let node = binding.node.map(|node| node.name);
     let issued = iat.map(|seconds| Timestamp::from_millis(seconds.saturating_mul(1000)));
     let authority = signer.serial;
-    Some((principal, TenantToken { issued, node, authority }))
+    Some((
+        principal,
+        TenantToken {
+            issued,
+            node,
+            authority,
+        },
+    ))
 }
 
 fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {

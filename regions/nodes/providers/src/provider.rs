@@ -204,7 +204,7 @@ pub trait OperationLog: Send + Sync {
 pub struct Record {
     /// The value.
     pub value: Vec<u8>,
-    /// Revision of its last write.
+    /// Identifies its last write. Revisions have no order.
     pub revision: i64,
 }
 

@@ -21,6 +21,8 @@ const MAX_KEY_LEN: usize = 100;
 const MAX_VALUE_BYTES: usize = 1 << 20;
 /// Number of records per list page.
 const PAGE_SIZE: i64 = 100;
+/// Number of attempts to replace a record that is resealed between the read and the write.
+const MAX_ATTEMPTS: usize = 3;
 
 type ProviderRecord = Object<RecordSpec, ()>;
 
@@ -28,6 +30,15 @@ type ProviderRecord = Object<RecordSpec, ()>;
 struct RecordSpec {
     /// The sealed value, in base64. It is bound to the name of the record.
     sealed: String,
+    /// The revision that providers see: a random number that changes with each of their writes. A provider can hold it
+    /// for a whole run, during which a key rotation may reseal the record and so change its revision in the store.
+    revision: i64,
+}
+
+/// Returns the spec of a record. That of a damaged record is empty, and fails to open.
+fn spec_of(stored: &StoredObject) -> RecordSpec {
+    let record = json::from_slice::<ProviderRecord>(&stored.value);
+    record.map(|record| record.spec).unwrap_or_default()
 }
 
 /// Converts an error of the store. Project members see the message, so the details go to the server's log.
@@ -71,14 +82,30 @@ impl StoredRecords {
     }
 
     fn open(&self, stored: &StoredObject) -> Result<Record, ProviderError> {
-        let record = json::from_slice::<ProviderRecord>(&stored.value).ok();
-        // A damaged record fails to open, like one that was sealed with another key.
-        let sealed = record.and_then(|record| STANDARD.decode(record.spec.sealed).ok());
-        let plain = (self.ctx.sealer).open(&sealed.unwrap_or_default(), &associated_data(&stored.name));
+        let spec = spec_of(stored);
+        let sealed = STANDARD.decode(spec.sealed).unwrap_or_default();
+        let plain = (self.ctx.sealer).open(&sealed, &associated_data(&stored.name));
         Ok(Record {
             value: plain.map_err(|error| store_error(error.into()))?.to_vec(),
-            revision: stored.revision,
+            revision: spec.revision,
         })
+    }
+
+    /// Stores `record` in place of the one that providers know by the revision `expected`.
+    async fn replace(&self, key: &ObjectKey, record: &ProviderRecord, expected: i64) -> Result<StepOutcome, StepError> {
+        for _ in 0..MAX_ATTEMPTS {
+            let stored = self.ctx.objects.get(key).await?;
+            let Some(stored) = stored.filter(|stored| spec_of(stored).revision == expected) else {
+                break;
+            };
+
+            let write = Op::put(key.clone(), record, Some(stored.revision))?;
+            match self.ctx.commit(vec![write]).await {
+                Err(StepError::Conflict(_)) => {}
+                outcome => return outcome,
+            }
+        }
+        Err(StepError::Conflict(format!("{} {}", key.kind.kind, key.name)))
     }
 }
 
@@ -100,13 +127,24 @@ impl Records for StoredRecords {
         let mut record = ProviderRecord::new(&PROVIDER_RECORDS, "", &name, Default::default());
         record.spec.sealed = STANDARD.encode(sealed.map_err(|error| store_error(error.into()))?);
 
-        let write = Op::put(self.key(key)?, &record, expected).map_err(read_error)?;
-        match self.ctx.commit(vec![write]).await.map_err(store_error)? {
+        let mut random = [0; 8];
+        self.ctx.rng.fill(&mut random);
+        record.spec.revision = i64::from_be_bytes(random);
+
+        let object_key = self.key(key)?;
+        let outcome = match expected {
+            Some(expected) => self.replace(&object_key, &record, expected).await,
+            None => {
+                let write = Op::put(object_key, &record, None).map_err(read_error)?;
+                self.ctx.commit(vec![write]).await
+            }
+        };
+        match outcome.map_err(store_error)? {
             StepOutcome::Committed(commit) => {
                 if expected.is_none() {
                     journal(format_args!("record-created {name} {}", commit.revision));
                 }
-                Ok(commit.revision)
+                Ok(record.spec.revision)
             }
             StepOutcome::Done | StepOutcome::Converged => Err(ProviderError::Failed(format!("{key} was not stored"))),
         }
@@ -149,5 +187,27 @@ impl Records for StoredRecords {
             next = list.next_page(page);
         }
         Ok(records)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::allocation_guard::tests::Fleet;
+
+    #[tokio::test]
+    async fn revision_changes_with_the_writes_of_a_provider_and_not_with_resealing() {
+        let ctx = Fleet::new().await.ctx;
+        let records = StoredRecords::new(ctx.clone(), "dc");
+        let first = records.put("a", vec![1], None).await.unwrap();
+
+        let key = records.key("a").unwrap();
+        let value = ctx.objects.get(&key).await.unwrap().unwrap().value;
+        ctx.objects.commit(vec![Op::Overwrite { key, value }]).await.unwrap();
+
+        let second = records.put("a", vec![2], Some(first)).await.unwrap();
+        assert!(records.put("a", vec![3], Some(first)).await.is_err());
+        let record = records.get("a").await.unwrap().unwrap();
+        assert_eq!((record.value, record.revision), (vec![2], second));
     }
 }

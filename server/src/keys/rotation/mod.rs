@@ -2,16 +2,18 @@
 //!
 //! - `rules` decides when a step may be taken, from the reports that servers exchange over the Raft port.
 //! - `delivery` encrypts a keyring for the current members.
+//! - `retirement` has the store resealed after a new encryption key is active, and finds what still needs an old one.
 
 mod delivery;
+mod retirement;
 mod rules;
 
 pub(crate) use rules::KeyReport;
 
 use super::keyring::{Keyring, SharedKeyring};
+use super::resealing::Resealer;
 use super::secrets::Secrets;
 use crate::changes::Changes;
-use crate::config::TlsConfig;
 use age::pq::Identity;
 use async_trait::async_trait;
 use delivery::Delivery;
@@ -34,7 +36,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Name of the only object of its kind.
+/// Name of the object with the delivery.
 const OBJECT_NAME: &str = "installation";
 /// Interval at which a server asks whether a peer has missed the keyring.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
@@ -58,7 +60,7 @@ fn concurrent_change() -> KeyringError {
 /// This server's part in changes of the keyring.
 pub(crate) struct KeyRotation {
     keyring: SharedKeyring,
-    tls: TlsConfig,
+    resealer: Resealer,
     identity: Identity,
     loaded_ca_generation: u64,
     node: Node,
@@ -68,16 +70,16 @@ pub(crate) struct KeyRotation {
 }
 
 impl KeyRotation {
-    pub(crate) fn new(tls: &TlsConfig, secrets: &Secrets, node: &Node, clock: &SharedClock, rng: &SharedRng) -> Self {
+    pub(crate) fn new(secrets: &Secrets, node: &Node, resealer: Resealer) -> Self {
         Self {
             keyring: secrets.keyring.clone(),
-            tls: tls.clone(),
             identity: Identity::generate(),
             loaded_ca_generation: secrets.keyring.current().ca_generation(),
             node: node.clone(),
-            objects: Objects::new(node.management()),
-            clock: Arc::clone(clock),
-            rng: Arc::clone(rng),
+            objects: resealer.objects.clone(),
+            clock: Arc::clone(&resealer.clock),
+            rng: Arc::clone(&resealer.rng),
+            resealer,
         }
     }
 
@@ -144,7 +146,7 @@ impl KeyRotation {
             && delivery.spec.generation > self.keyring.current().generation()
             && let Some(keyring) = delivery.spec.open(&self.identity)?
         {
-            self.keyring.adopt(keyring, &self.tls)?;
+            self.keyring.adopt(keyring)?;
         }
         Ok(())
     }
@@ -183,7 +185,7 @@ impl KeyRotation {
             ObjectError::PreconditionFailed { .. } => concurrent_change(),
             error => error.into(),
         })?;
-        Ok(self.keyring.adopt(keyring.clone(), &self.tls).map_err(BoxError::from)?)
+        Ok(self.keyring.adopt(keyring.clone()).map_err(BoxError::from)?)
     }
 
     async fn describe(&self, survey: &Survey) -> Result<KeyringStatus, KeyringError> {
@@ -199,6 +201,7 @@ impl KeyRotation {
             servers: survey.members.iter().map(server).collect(),
             ..KeyringStatus::default()
         };
+        self.describe_retirement(&survey.keyring, &mut status).await?;
         if !survey.keyring.is_rotating_ca() {
             return Ok(status);
         }
@@ -240,6 +243,9 @@ impl KeyringService for KeyRotation {
         }
         let next = survey.keyring.after(step, &*self.rng, self.clock.wall())?;
         rules::check(&self.describe(&survey).await?, step, force)?;
+        if step == KeyringStep::DeleteEncryptionKey {
+            self.prepare_deletion(&survey.keyring, force).await?;
+        }
         self.deliver(objects, &survey, &next).await
     }
 }

@@ -72,10 +72,13 @@ impl Survey {
             return Some(self.keyring.clone());
         }
 
+        self.keyring.with_next_key_active().filter(|_| self.all_have_keyring())
+    }
+
+    /// Returns true if every member has stored this server's keyring, and so uses its encryption keys.
+    pub(super) fn all_have_keyring(&self) -> bool {
         let mut states = self.members.iter().map(|(_, report)| self.state(report.as_ref()));
-        let all_have_it =
-            states.all(|state| matches!(state, ServerKeyState::Current | ServerKeyState::RestartRequired));
-        self.keyring.with_next_key_active().filter(|_| all_have_it)
+        states.all(|state| matches!(state, ServerKeyState::Current | ServerKeyState::RestartRequired))
     }
 }
 
@@ -98,7 +101,10 @@ pub(super) fn check(status: &KeyringStatus, step: KeyringStep, force: bool) -> R
         "these servers have another keyring; retry, or check their logs",
     )?;
 
-    if step == KeyringStep::AddEncryptionKey {
+    if matches!(
+        step,
+        KeyringStep::RotateEncryptionKey | KeyringStep::DeleteEncryptionKey
+    ) {
         return Ok(());
     }
     require_none(
@@ -126,15 +132,15 @@ mod tests {
 
     #[test]
     fn force_skips_agents_and_nodes_but_never_servers() {
-        use KeyringStep::{AddEncryptionKey, Reissue};
+        use KeyringStep::{Reissue, RotateEncryptionKey};
         use ServerKeyState::{Current, OutOfSync, RestartRequired, Unknown};
         for (state, step, force, allowed) in [
             (Current, Reissue, false, false),
             (Current, Reissue, true, true),
             (RestartRequired, Reissue, true, false),
-            (RestartRequired, AddEncryptionKey, false, true),
-            (OutOfSync, AddEncryptionKey, true, false),
-            (Unknown, AddEncryptionKey, true, false),
+            (RestartRequired, RotateEncryptionKey, false, true),
+            (OutOfSync, RotateEncryptionKey, true, false),
+            (Unknown, RotateEncryptionKey, true, false),
         ] {
             let status = KeyringStatus {
                 servers: vec![ServerKeyStatus {
@@ -152,7 +158,11 @@ mod tests {
     fn key_is_activated_only_when_every_member_has_it_and_is_redelivered_after_a_restart() {
         let first = Keyring::new(Default::default(), [7; 32]);
         let added = first
-            .after(KeyringStep::AddEncryptionKey, &SeededRng::new(1), Timestamp::default())
+            .after(
+                KeyringStep::RotateEncryptionKey,
+                &SeededRng::new(1),
+                Timestamp::default(),
+            )
             .unwrap();
         let report = |keyring: &Keyring, recipient: &str| {
             Some(KeyReport {

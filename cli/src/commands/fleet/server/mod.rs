@@ -344,6 +344,10 @@ async fn remove(app: &App, args: &RemoveArgs) -> Result<()> {
 
     step.done("no longer a member; its process exits by itself");
     app.output.note(
+        "it had the installation's keyring: unless its disk is destroyed, run `hanse server keyring \
+         rotate-encryption-key` and `hanse server keyring rotate-ca add`",
+    );
+    app.output.note(
         "it knew the keys of all tenant clusters, so those are now replaced, and their earlier service account tokens \
          and client certificates are rejected; `hanse tenant credentials NAME` shows the progress",
     );

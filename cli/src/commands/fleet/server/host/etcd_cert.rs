@@ -32,13 +32,13 @@ pub(crate) struct EtcdCertArgs {
 }
 
 /// Writes the certificate files, and prints the shell exports for etcdctl.
-pub(crate) fn issue_etcd_cert(app: &App, args: &EtcdCertArgs) -> Result<()> {
+pub(crate) async fn issue_etcd_cert(app: &App, args: &EtcdCertArgs) -> Result<()> {
     for (noun, name) in [("tenant cluster", &args.name), ("project", &args.project)] {
         check_label(name).map_err(|reason| Error::usage(format!("{noun} {name:?}: {reason}")))?;
     }
 
     let config: ServerConfig = load(&args.config).map_err(|error| Error::usage(error.to_string()))?;
-    let credentials = admin_etcd::issue_credentials(&config, &args.project, &args.name, app.clock.wall());
+    let credentials = admin_etcd::issue_credentials(&config, &args.project, &args.name, &app.clock).await;
     let credentials = credentials.map_err(|error| Error::failed(error_chain(&error)))?;
 
     files::create_private_dir(&args.dir)?;

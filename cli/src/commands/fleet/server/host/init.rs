@@ -9,11 +9,13 @@ use crate::output::progress::Step;
 use clap::{Args, value_parser};
 use hanse_api::name::check_label;
 use hanse_base::clock::timeout;
+use hanse_crypto::seal::Sealer;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
-use hanse_local::generate::{ADMIN_KEY_ID, GenerateDeps, write_installation_keys};
+use hanse_local::generate::{ADMIN_KEY_ID, GenerateDeps, generate_ca, write_admin_key};
 use hanse_net::http_client::Trust;
 use hanse_server::ServerConfig;
+use hanse_server::keys::keyring::{Keyring, KeyringFile};
 use hanse_server::membership::founding::{self, Founder};
 use serde_json::Value;
 use std::path::PathBuf;
@@ -61,7 +63,8 @@ pub(crate) async fn init(app: &App, args: &InitArgs) -> Result<PathBuf> {
         Some(existing) => check_is_repetition(&dir, &existing, config)?,
         None => {
             // The permit is written first, so keys without one are not those of an interrupted `init`.
-            let has_keys = config.tls.ca_key.exists() || config.tls.seal_key.exists();
+            let has_keys =
+                config.tls.ca_key.exists() || config.tls.seal_key.exists() || config.tls.keyring_path().exists();
             if founding::has_data(&dir.data()) || (has_keys && !founding::has_permit(&dir.data())) {
                 return Err(dir.leftovers_error());
             }
@@ -71,7 +74,7 @@ pub(crate) async fn init(app: &App, args: &InitArgs) -> Result<PathBuf> {
                 step.set_status(&format!("checking that {url} is unused"));
                 reject_running_installation(app, &url).await?;
             }
-            create_files(app, &dir, &founder, config)?;
+            create_files(app, &dir, &founder, config).await?;
             step.done(&format!("CA, keys and configuration are in {}", dir.path().display()));
         }
     }
@@ -123,7 +126,11 @@ async fn reject_running_installation(app: &App, url: &BaseUrl) -> Result<()> {
 }
 
 /// Writes all files. Keys from an interrupted attempt are replaced, because nothing has used them.
-fn create_files(app: &App, dir: &ServerDir, founder: &Founder, mut config: ServerConfig) -> Result<()> {
+async fn create_files(app: &App, dir: &ServerDir, founder: &Founder, mut config: ServerConfig) -> Result<()> {
+    let keyring_file = KeyringFile::prepare(&config.tls, &app.clock)
+        .await
+        .map_err(server_error)?;
+
     files::create_private_dir(&dir.data())?;
     founding::grant_permit(&dir.data()).map_err(server_error)?;
 
@@ -131,7 +138,11 @@ fn create_files(app: &App, dir: &ServerDir, founder: &Founder, mut config: Serve
         rng: app.rng.as_ref(),
         now: app.clock.wall(),
     };
-    let (ca, admin_sha256) = write_installation_keys(dir.path(), &deps)?;
+    let ca = generate_ca(&deps)?;
+    let keyring = Keyring::new(ca.key_pair(), *Sealer::generate(deps.rng));
+    keyring_file.install(&keyring).map_err(server_error)?;
+
+    let admin_sha256 = write_admin_key(dir.path(), &deps)?;
     config.bootstrap.kubernetes_versions = true;
     config.bootstrap.admin_key_id = Some(ADMIN_KEY_ID.to_owned());
     config.bootstrap.admin_key_sha256 = Some(admin_sha256);

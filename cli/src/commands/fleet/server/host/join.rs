@@ -11,6 +11,7 @@ use hanse_crypto::pki::sha256_hex;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
 use hanse_server::ServerError;
+use hanse_server::keys::keyring::KeyringFile;
 use hanse_server::membership::founding;
 use hanse_server::membership::join::{is_transient, request_join};
 use std::path::PathBuf;
@@ -57,6 +58,11 @@ pub(crate) async fn join(app: &App, args: &JoinArgs) -> Result<PathBuf> {
             return Err(dir.leftovers_error());
         }
 
+        // A failure of the key service must be reported before the token is spent.
+        let keyring_file = KeyringFile::prepare(&dir.tls(setup)?, &app.clock)
+            .await
+            .map_err(server_error)?;
+
         let key = dir.load_or_generate_key()?;
         let mut step = Step::start(app.output, &app.clock, &format!("join as {}", setup.name));
         step.set_status(&format!("contacting {url}"));
@@ -64,7 +70,7 @@ pub(crate) async fn join(app: &App, args: &JoinArgs) -> Result<PathBuf> {
         let joined = joined.map_err(request_error)?;
 
         let config = dir.build_config(setup, &joined.assignment)?;
-        joined.keyring.install(&config.tls).map_err(server_error)?;
+        keyring_file.install(&joined.keyring).map_err(server_error)?;
         files::write(&hash_file, token_hash.as_bytes(), files::PUBLIC)?;
         dir.complete(&config, &joined.cert_pem)?;
         step.done(&format!(

@@ -61,7 +61,7 @@ pub(super) fn run_process(args: &ProcessArgs) -> Result<()> {
 async fn run_subcommand(app: &App, command: &HostCommand) -> Result<Option<PathBuf>> {
     match command {
         HostCommand::AdminKey { config } => admin_key::create_admin_key(app, config).map(|()| None),
-        HostCommand::EtcdCert(args) => etcd_cert::issue_etcd_cert(app, args).map(|()| None),
+        HostCommand::EtcdCert(args) => etcd_cert::issue_etcd_cert(app, args).await.map(|()| None),
         HostCommand::Init(args) => Ok(args.setup.start.then_some(init::init(app, args).await?)),
         HostCommand::Join(args) => Ok(args.setup.start.then_some(join::join(app, args).await?)),
         HostCommand::Pod(args) => pod::prepare(app, args).await,

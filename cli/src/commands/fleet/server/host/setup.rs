@@ -48,6 +48,9 @@ pub(crate) struct SetupArgs {
     /// File with the private key of --public-cert
     #[arg(long, value_name = "FILE", requires = "public_cert")]
     pub(crate) public_key: Option<PathBuf>,
+    /// Unix socket of a Kubernetes KMS v2 plugin, whose key service encrypts this server's keyring
+    #[arg(long, value_name = "PATH")]
+    pub(crate) kms_socket: Option<PathBuf>,
     /// Run the server in the foreground afterwards, and skip the setup if it has been done
     #[arg(long)]
     pub(crate) start: bool,
@@ -176,9 +179,9 @@ impl ServerDir {
         Ok(pair.key)
     }
 
-    /// Builds the configuration of a server in this directory.
-    pub(super) fn build_config(&self, args: &SetupArgs, assignment: &ServerAssignment) -> Result<ServerConfig> {
-        let tls = TlsConfig {
+    /// Returns the paths of the keys and certificates of a server in this directory.
+    pub(super) fn tls(&self, args: &SetupArgs) -> Result<TlsConfig> {
+        Ok(TlsConfig {
             ca: self.ca(),
             ca_key: self.0.join("ca-key.pem"),
             cert: self.0.join("server.pem"),
@@ -187,10 +190,15 @@ impl ServerDir {
             public_cert: args.public_cert.as_deref().map(files::absolute).transpose()?,
             public_key: args.public_key.as_deref().map(files::absolute).transpose()?,
             keyring: None,
-        };
+            kms_socket: args.kms_socket.as_deref().map(files::absolute).transpose()?,
+        })
+    }
+
+    /// Builds the configuration of a server in this directory.
+    pub(super) fn build_config(&self, args: &SetupArgs, assignment: &ServerAssignment) -> Result<ServerConfig> {
         let listen = args.listen.or_else(|| args.address.parse().ok());
         let listen = listen.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-        build_config(assignment, tls, &self.data(), listen).map_err(server_error)
+        build_config(assignment, self.tls(args)?, &self.data(), listen).map_err(server_error)
     }
 
     /// Writes the server's certificate, and then its configuration.

@@ -92,7 +92,7 @@ async fn set_up(app: &App, release: &Release, index: usize, records: &Records<'_
     let name = release.server_name(index);
     let address = release.address(index)?;
     let token = format!("{TOKEN_DIR}/{name}");
-    let shared = [
+    let mut shared = vec![
         "--name",
         &name,
         "--address",
@@ -102,6 +102,9 @@ async fn set_up(app: &App, release: &Release, index: usize, records: &Records<'_
         DIR,
         "--start",
     ];
+    if let Some(socket) = &release.kms_socket {
+        shared.extend(["--kms-socket", socket]);
+    }
 
     let uid = &release.initial_namespace_uid;
     let namespace = if records.has_installation().await? {

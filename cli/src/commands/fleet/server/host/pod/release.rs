@@ -30,6 +30,7 @@ pub(super) struct Release {
     pub(super) join_url: String,
     token_secret: String,
     public_certificate: bool,
+    pub(super) kms_socket: Option<String>,
     pub(super) local_cluster: Option<String>,
     #[serde(default)]
     config: Map<String, Value>,
@@ -166,6 +167,7 @@ impl Release {
         let public = |file: &str| self.public_certificate.then(|| Path::new(TLS_DIR).join(file));
         config.tls.public_cert = public("tls.crt");
         config.tls.public_key = public("tls.key");
+        config.tls.kms_socket = self.kms_socket.as_ref().map(Into::into);
         Ok(config)
     }
 }
@@ -195,6 +197,7 @@ mod tests {
         let values = json!({
             "name": "hanse", "region": region, "initialRegion": "eu", "addresses": ["a", "b"], "config": config,
             "externalURL": "https://new", "joinURL": "https://new", "tokenSecret": "join", "publicCertificate": true,
+            "kmsSocket": "/run/kms/plugin.sock",
         });
         serde_json::from_value(values).unwrap()
     }
@@ -228,6 +231,7 @@ mod tests {
         assert_eq!(config.gateway.external_url, "https://new");
         assert!(config.gateway.password_logins, "a removed value returns to its default");
         assert!(config.tls.public_key.is_some());
+        assert_eq!(config.tls.kms_socket, Some("/run/kms/plugin.sock".into()));
     }
 
     #[test]
