@@ -101,6 +101,10 @@ pub fn find(group: &str, plural: &str) -> Option<&'static KindName> {
 /// name.
 pub const PLATFORM_NAMESPACE: &str = "vcluster-platform";
 
+/// The `warn-agent` (RFC 7234, section 5.5) of the warnings that say what a revocation has not reached. The CLI and the
+/// web UI show these for every request.
+pub const REVOCATION_WARNING_AGENT: &str = "hanse-revocation";
+
 /// Annotation of the placeholder that lists and watches show for a stored object that cannot be decoded.
 pub const ANNOTATION_UNDECODABLE: &str = "hanse.dev/undecodable";
 /// Prefix of the finalizers that Hanse's controllers remove once they have released an object's resources.

@@ -139,6 +139,11 @@ impl Gateway {
         Arc::clone(&self.state.context.authorizer)
     }
 
+    /// Returns the tracker of the replica's age, through which other servers end the region's autonomy.
+    pub fn freshness(&self) -> Freshness {
+        self.state.context.authenticator.freshness().clone()
+    }
+
     /// Returns the inspector that admission uses, for controllers that must not lose anything.
     pub fn inspector(&self) -> Inspector {
         self.state.context.inspector.clone()
@@ -214,14 +219,12 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
     supervisor.spawn(TaskKind::Controller, "subject index", index_task);
 
     let freshness = Freshness::new(clock.clone(), deps.limits.staleness, &deps.metrics);
+    let freshness = freshness.with_file(deps.confirmation_file.clone());
     let freshness_task = freshness.clone().run(objects.clone(), stop.clone());
     supervisor.spawn(TaskKind::Controller, "replica freshness", freshness_task);
 
     let region = deps.region.clone();
-    let file = deps.confirmation_file.clone();
-    let autonomy_task = freshness
-        .clone()
-        .follow_region(objects.clone(), region, file, stop.clone());
+    let autonomy_task = freshness.clone().follow_region(objects.clone(), region, stop.clone());
     supervisor.spawn(TaskKind::Controller, "regional autonomy", autonomy_task);
 
     let activity = ActivityTracker::new(objects.clone());

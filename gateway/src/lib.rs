@@ -11,6 +11,7 @@
 //! - `handlers`: probes, version, metrics, the management API, backups and restores.
 //! - `keyring`: the interface through which administrators rotate keys.
 //! - `partition`: marks stale responses and rejects writes while the server has no quorum.
+//! - `revocations`: tells the caller what a write that reduces access has not reached.
 //! - `proxy`: requests to other API servers. The upstream request is rebuilt from allowed parts only.
 //! - `sleep`: the sleep state and the activity of tenant clusters, and waking them for a request.
 //! - `secret_sync`: streams project secrets to tenant clusters; `gzip`: response compression.
@@ -41,6 +42,7 @@ mod metrics;
 mod middleware;
 mod partition;
 mod proxy;
+mod revocations;
 mod route;
 mod router;
 mod secret_sync;
@@ -58,7 +60,7 @@ pub use hanse_audit::settings::{AuditRetention, AuditSettings, AuditSink, FileSi
 pub use hanse_audit::sinks::{AuditSinkFiles, AuditSinks, SinkConfigError};
 pub use hanse_auth::authn::{ACCESS_KEY_PREFIX, ENROLMENT_TOKEN_PREFIX, access_key, enrolment_token};
 pub use hanse_auth::authz::Authorizer;
-pub use hanse_auth::freshness::{ConfirmationFile, DEFAULT_MAX_STALENESS};
+pub use hanse_auth::freshness::{ConfirmationFile, DEFAULT_MAX_STALENESS, Freshness};
 pub use hanse_auth::throttle::{LoginLimits, Rate};
 pub use hanse_oidc::config::{Oidc, OidcFiles};
 pub use hanse_oidc::error::ProviderConfigError;

@@ -22,6 +22,7 @@ pub(crate) struct GatewayMetrics {
     pub(crate) rejected: IntCounter,
     pub(crate) stale_responses: IntCounter,
     pub(crate) writes_without_quorum: IntCounter,
+    pub(crate) unconfirmed_revocations: IntCounter,
     pub(crate) sessions: IntCounterVec,
     pub(crate) app_operations: IntCounterVec,
     pub(crate) ignored_cookies: IntCounterVec,
@@ -86,6 +87,10 @@ impl GatewayMetrics {
             writes_without_quorum: counter(
                 "hanse_gateway_writes_without_quorum_total",
                 "Number of writes that were rejected without an attempt because the server had no quorum.",
+            ),
+            unconfirmed_revocations: counter(
+                "hanse_gateway_unconfirmed_revocations_total",
+                "Number of writes that may have reduced access, and that some server did not confirm in time.",
             ),
             panics: counter(
                 "hanse_gateway_panics_total",

@@ -28,7 +28,7 @@ pub(crate) enum Route {
     SessionLink,
     /// A request of the script that joins a machine. The handler checks its token.
     NodeJoin,
-    /// The stream and the report that tell whether this server's data is current.
+    /// The endpoints that tell whether this server's data is current, and the one that ends its region's autonomy.
     Heartbeat,
     /// Metrics, for members of the admin group.
     Metrics,

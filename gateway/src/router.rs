@@ -14,6 +14,7 @@ use crate::state::GatewayState;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodRouter, any, get};
+use hanse_api::fleet::region::END_AUTONOMY_PATH;
 use hanse_apiserver::errors::{method_not_allowed, unknown_path};
 use hanse_oidc::issuer::IssuerEndpoint;
 use hanse_oidc::route::LoginRoute;
@@ -72,6 +73,7 @@ fn endpoints() -> Vec<Endpoint> {
         authenticated("/auth/session/link", Fixed(Route::SessionLink), any(session::link)),
         authenticated("/heartbeat", Fixed(Route::Heartbeat), any(heartbeat::serve)),
         authenticated("/region", Fixed(Route::Heartbeat), any(region::serve)),
+        authenticated(END_AUTONOMY_PATH, Fixed(Route::Heartbeat), any(region::end_autonomy)),
         authenticated("/metrics", Fixed(Route::Metrics), any(ops::metrics)),
         authenticated("/diagnostics", Fixed(Route::Diagnostics), any(diagnostics::serve)),
         authenticated("/backup", Fixed(Route::Backup), any(backup::serve)),

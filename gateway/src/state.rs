@@ -23,6 +23,7 @@ use hanse_base::shutdown::{Phase, Shutdown};
 use hanse_base::supervisor::TaskKind;
 use hanse_resources::context::Context;
 use hanse_shares::{Eviction, OverShare, Share};
+use hanse_state::objects::CommitHook;
 use hanse_telemetry::metrics::GaugeGuard;
 use http::request::Parts;
 use parking_lot::Mutex;
@@ -183,17 +184,26 @@ impl GatewayState {
 
     /// Returns a context whose writes are audited as part of this request, and are subject to `quota`.
     pub(crate) fn audited_context(&self, audit_context: Arc<AuditContext>, quota: Option<QuotaHook>) -> Context {
+        self.context_with_hook(audit_context, self.quota_hooks(quota))
+    }
+
+    /// Returns the hook that enforces `quota` and the quotas of projects.
+    pub(crate) fn quota_hooks(&self, quota: Option<QuotaHook>) -> Arc<dyn CommitHook> {
+        Arc::new(RequestHooks {
+            limits: quota,
+            projects: Arc::clone(&self.project_quotas) as _,
+        })
+    }
+
+    /// Returns a context whose writes are audited as part of this request, and are committed by `hook`.
+    pub(crate) fn context_with_hook(&self, audit_context: Arc<AuditContext>, hook: Arc<dyn CommitHook>) -> Context {
         let writer = AuditWriter::new(
             audit_context,
             self.context.backend.clone(),
             self.deps.audit_policy.clone(),
         );
         let mut context = self.context.with_author(writer);
-        let hooks = RequestHooks {
-            limits: quota,
-            projects: Arc::clone(&self.project_quotas) as _,
-        };
-        context.backend.objects = context.backend.objects.with_hook(Arc::new(hooks));
+        context.backend.objects = context.backend.objects.with_hook(hook);
         context
     }
 

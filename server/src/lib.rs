@@ -8,6 +8,7 @@
 //! - [`relay`] serves the calls of agents and nodes, and relays them between servers.
 //! - `stores` takes each call for a tenant's data to the store group that has it.
 //! - `regional` runs the registries of regional store groups.
+//! - `revocations` asks other servers whether a revocation has reached them, or to end their region's autonomy.
 //! - [`backup`] takes and restores backups. `compaction` removes old revisions of every group.
 //! - [`readiness`] decides when a started server may receive traffic. `systemd` reports that it is ready.
 //! - [`status`], [`diagnostics`] and `metrics` report to `hanse status`, `hanse doctor` and Prometheus.
@@ -39,6 +40,7 @@ mod outbound;
 pub mod readiness;
 mod regional;
 pub mod relay;
+mod revocations;
 mod signals;
 mod snapshots;
 pub mod standalone;

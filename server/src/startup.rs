@@ -388,7 +388,7 @@ impl<'a> Startup<'a> {
     }
 
     fn start_gateway(&self, parts: GatewayParts) -> Result<Gateway, ServerError> {
-        Ok(Gateway::new(GatewayDeps {
+        let gateway = Gateway::new(GatewayDeps {
             server: self.config.name.clone(),
             region: self.config.region.clone(),
             objects: self.objects.clone(),
@@ -418,7 +418,10 @@ impl<'a> Startup<'a> {
             registries: self.registries.clone(),
             confirmation_file: Some(ConfirmationFile::new(&self.config.data_dir, parts.engine)),
             limits: limits(self.config),
-        }))
+        });
+
+        crate::revocations::serve(self.node, Arc::clone(self.clock), gateway.freshness());
+        Ok(gateway)
     }
 
     /// Reports this server's agents and shared settings to its peers, and exports the expiry of certificates.
@@ -798,6 +801,7 @@ fn seed(config: &ServerConfig, cert_pem: &str) -> Seed {
             raft: own.map(|m| m.raft.clone()).unwrap_or_default(),
             tunnel: own.map(|m| m.tunnel.clone()).unwrap_or_default(),
             key_sha256: key_sha256.unwrap_or_default(),
+            max_staleness_seconds: config.gateway.max_staleness_seconds,
             ..ServerSpec::default()
         },
         kubernetes_versions: config.bootstrap.kubernetes_versions,

@@ -4,6 +4,7 @@ use crate::diagnostics;
 use crate::keys::rotation::KeyReport;
 use crate::membership::objects;
 use crate::membership::shared_settings::{SettingDigests, differing};
+use crate::revocations;
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
@@ -117,6 +118,14 @@ impl ClusterStatus for LiveStatus {
         let mut report = serde_json::json!(facts);
         report["findings"] = serde_json::json!(rules::evaluate(&facts, self.clock.wall()));
         Some(report)
+    }
+
+    async fn confirm_revision(&self, name: &str, revision: i64) -> bool {
+        revocations::confirm_revision(&self.node, &self.clock, name, revision).await
+    }
+
+    async fn end_autonomy(&self, name: &str) -> bool {
+        revocations::end_autonomy(&self.node, &self.clock, name).await
     }
 
     async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), MembershipError> {

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum of [`RegionSpec::autonomy_seconds`]: seven days.
 pub const MAX_AUTONOMY_SECONDS: u32 = 7 * 24 * 3600;
+/// Path at which a `POST` ends the autonomy of the server's own region. The parameter `region` must name it.
+pub const END_AUTONOMY_PATH: &str = "/region/end-autonomy";
 
 /// A region.
 pub type Region = Object<RegionSpec, RegionStatus>;
@@ -56,6 +58,9 @@ pub struct RegionStatus {
     /// Time of the last contact between its regional store groups and the management group, if it is cut off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cut_off_since: Option<crate::time::Timestamp>,
+    /// Time until which a server that has missed a reduction of `spec.autonomySeconds` can apply the earlier value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub earlier_autonomy_until: Option<crate::time::Timestamp>,
     /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
@@ -112,6 +117,14 @@ pub struct RegionReport {
     pub credentials_expire: Option<crate::time::Timestamp>,
     /// The tenant clusters that it serves without the quorum, and that the caller may get.
     pub tenants: Vec<RegionalTenant>,
+}
+
+/// The response of [`END_AUTONOMY_PATH`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AutonomyEnd {
+    /// Servers of the region that have not confirmed the end, and may keep accepting credentials.
+    pub unconfirmed: Vec<String>,
 }
 
 /// The status of a tenant cluster in its own region.

@@ -29,6 +29,9 @@ pub struct ServerSpec {
     /// Version of Hanse with which the server last started. Absent until its first start.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     pub version: Option<String>,
+    /// The setting `gateway.max_staleness_seconds` with which the server last started.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub max_staleness_seconds: u64,
 }
 
 /// A server's role in the Raft membership.

@@ -1,8 +1,10 @@
 //! HTTP client for one gateway. It adds the access key, timeouts and user-facing errors to
 //! [`hanse_net::http_client`].
 
-use ::http::{Method, Request, Response, StatusCode, header};
+use crate::output::Output;
+use ::http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
+use hanse_api::kinds::REVOCATION_WARNING_AGENT;
 use hanse_base::clock::{self, SharedClock};
 use hanse_base::rate_limiter::RateLimiter;
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -39,7 +41,7 @@ pub(crate) type ChunkSink<'a> = dyn FnMut(&[u8]) -> Result<()> + 'a;
 pub(crate) struct HttpResponse {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
-    /// Texts of the `Warning` headers.
+    /// Texts of the `Warning` headers, apart from those about a revocation, which the client has shown.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -54,14 +56,19 @@ fn unescape(quoted: &str) -> String {
     .collect()
 }
 
+/// Returns the texts of the `Warning` headers whose `warn-agent` is `agent`.
+fn warnings_from(headers: &HeaderMap, agent: &str) -> Vec<String> {
+    let prefix = format!("299 {agent} \"");
+    let values = headers.get_all(header::WARNING).iter();
+    let texts = values.filter_map(|value| value.to_str().ok()?.strip_prefix(&prefix)?.strip_suffix('"'));
+    texts.map(unescape).collect()
+}
+
 impl From<Response<Vec<u8>>> for HttpResponse {
     fn from(response: Response<Vec<u8>>) -> Self {
-        let headers = response.headers().get_all("warning").iter();
-        let texts = headers.filter_map(|value| value.to_str().ok()?.strip_prefix("299 - \"")?.strip_suffix('"'));
-        let warnings = texts.map(unescape).collect();
         Self {
             status: response.status(),
-            warnings,
+            warnings: warnings_from(response.headers(), "-"),
             body: response.into_body().into(),
         }
     }
@@ -167,6 +174,13 @@ impl HttpClient {
         }
         if is_unavailable {
             self.contact.unavailable.notify_one();
+        }
+
+        // These are shown here and at once, so that no command can omit them, and no interrupted wait can lose them.
+        if is_management {
+            for warning in warnings_from(response.headers(), REVOCATION_WARNING_AGENT) {
+                Output::detect().warn(&warning);
+            }
         }
 
         Ok(response.into())

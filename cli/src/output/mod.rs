@@ -87,6 +87,12 @@ impl Output {
         eprintln!("{text}");
     }
 
+    /// Writes a warning to standard error, even while the line of a step is being redrawn.
+    pub(crate) fn warn(&self, text: &str) {
+        let start = if self.interactive { "\r" } else { "" };
+        eprintln!("{start}{} {text}", self.err.yellow("warning:"));
+    }
+
     /// Shows `warning`, and fails unless the user types the `name` of the affected object on a terminal.
     pub(crate) fn confirm(&self, warning: &str, noun: &str, name: &str) -> Result<()> {
         if !std::io::stdin().is_terminal() {

@@ -164,3 +164,40 @@ fn promotion_is_withdrawn_only_while_it_waits() {
     let second = user.run(&abort);
     assert!(second.code != 0 && second.err.contains("not waiting"), "{second:?}");
 }
+
+#[test]
+fn updates_deletions_and_subresources_show_what_a_revocation_has_not_reached() {
+    let header = "warning: 299 hanse-revocation \"region eu has not confirmed this change\"\r\n";
+    let server = Server::with_headers(header, |_, _, _| {
+        let object = json!({"metadata": {"name": "ann"}, "status": {"cutOffSince": SINCE}, "items": []});
+        (200, object.to_string())
+    });
+    let user = User::new();
+    user.log_in(&server);
+
+    for line in ["user lock ann", "team delete ops --yes", "region write-off eu --yes"] {
+        let run = user.run(&Vec::from_iter(line.split(' ')));
+        let count = run.err.matches("warning: region eu has not confirmed").count();
+        assert_eq!((run.code, count), (0, 1), "{line}: {run:?}");
+    }
+}
+
+#[test]
+fn end_of_autonomy_fails_unless_every_server_confirms_it() {
+    for (unconfirmed, code, expected) in [(json!([]), 0, "eu ended"), (json!(["eu-2"]), 1, "continue on eu-2")] {
+        let server = Server::start(move |_, _, _| (200, json!({"unconfirmed": unconfirmed}).to_string()));
+        let user = User::new();
+        user.log_in(&server);
+
+        let is_sent = || {
+            server
+                .requests()
+                .contains(&"POST /region/end-autonomy?region=eu".to_owned())
+        };
+        assert!(user.run(&["region", "end-autonomy", "eu"]).code == 2 && !is_sent());
+
+        let run = user.run(&["region", "end-autonomy", "eu", "--yes"]);
+        assert!(run.code == code && is_sent(), "{run:?}");
+        assert!((run.out + &run.err).contains(expected), "{expected}");
+    }
+}

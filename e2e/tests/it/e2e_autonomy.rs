@@ -89,7 +89,10 @@ fn node_port(site: &Installation, name: &str) -> Result<String> {
 
 /// Makes changes on the other side, which have no effect in eu yet.
 fn change_elsewhere(site: &Installation, ann: &Installation) -> Result<()> {
-    step(site, "member remove --user ann")?;
+    let removal = site.run("hanse member remove --user ann 2>&1")?;
+    let is_reported = removal.contains("region eu has not confirmed") && removal.contains("end-autonomy eu");
+    ensure!(is_reported && !removal.contains("region us"), "{removal}");
+
     step(site, "quota set pods=1")?;
     step(site, "delete old --yes --no-wait")?;
     ann.kubectl(TRAIN, "create serviceaccount written-by-ann")?;
@@ -173,6 +176,22 @@ fn fencing_token(dir: &Path) -> Option<i64> {
     regional.filter_map(|line| line["fencing_token"].as_i64()).max()
 }
 
+/// Ends the autonomy through the first of `gateways`, and checks that none of them serves the tenant cluster.
+fn check_end_of_autonomy(site: &Installation, gateways: &[&String]) -> Result<()> {
+    let request = "create --raw /region/end-autonomy?region=eu -f /dev/null";
+    let result = site.management(&format!("--server=https://{} {request}", gateways[0]))?;
+    ensure!(!result.contains("eu-"), "a server has not confirmed the end: {result}");
+
+    for gateway in gateways {
+        let url = format!("https://{gateway}/kubernetes/project/default/virtualcluster/bank");
+        let read = format!("--server={url} get --raw /version");
+        eventually("the end of the autonomy", || {
+            ensure_fails(site.kubectl(BANK, &read), "cannot verify credentials")
+        })?;
+    }
+    Ok(())
+}
+
 /// Starts a migration in the seconds between the start of a drill and the isolation.
 fn check_interrupted_migration(site: &Installation) -> Result<()> {
     let drill = start_drill(site, "20s")?;
@@ -203,7 +222,7 @@ fn tenant_survives_its_coordinator_and_its_host_in_a_region_that_is_cut_off() ->
     site.wait_for("hanse get bank -o json | grep autonomous")?;
 
     let [eu, ..] = site.gateways();
-    let drill = start_drill(&site, "2m")?;
+    let drill = start_drill(&site, "150s")?;
     eventually("the partition", || check_cut_off(&site, &eu))?;
     let mut voters = vec![(site.region_dir("eu"), eu)];
     voters.extend(
@@ -230,6 +249,8 @@ fn tenant_survives_its_coordinator_and_its_host_in_a_region_that_is_cut_off() ->
     eventually("the end of the former control plane", || {
         tenant_processes(&site.scratch_path("lab")).is_ok_and(|processes| processes.is_empty())
     })?;
+    eventually("the restart", || check_cut_off(&site, &voters[2].1))?;
+    check_end_of_autonomy(&site, &Vec::from_iter(voters.iter().map(|(_, gateway)| gateway)))?;
     finish_drill(&site, drill)?;
     wait_for_output("eu", || {
         site.management("get vci bank -o jsonpath={.status.placement.cluster}")

@@ -16,7 +16,7 @@ use hanse_state::objects::Objects;
 use hanse_telemetry::metrics::{IntGauge, Registry, gauge, register};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Default of the maximum age.
@@ -41,6 +41,8 @@ struct Probes {
     initial_age: Option<Duration>,
     /// Maximum age for regional tenant clusters, which the server's region sets.
     autonomy: Duration,
+    /// Monotonic time at which an administrator has ended the autonomy. A later confirmation starts it again.
+    autonomy_ended: Option<Duration>,
 }
 
 /// Tracker of the age of the local replica. Cheap to clone.
@@ -52,6 +54,8 @@ pub struct Freshness {
     /// Monotonic time at which the tracker was created.
     created: Duration,
     age_seconds: IntGauge,
+    /// Keeps the last confirmation across restarts. The lock orders its writes.
+    file: Arc<Mutex<Option<ConfirmationFile>>>,
 }
 
 impl Freshness {
@@ -64,6 +68,7 @@ impl Freshness {
             clock,
             max_age,
             age_seconds: register(metrics, gauge("hanse_gateway_replica_age_seconds", help)),
+            file: Arc::default(),
         }
     }
 

@@ -113,11 +113,11 @@ pub fn watch_permissions(
     let affected = Arc::new(AffectedTenants::default());
 
     for &kind in kinds::ALL {
-        let is_cached = CACHED_KINDS.contains(&kind);
-        if !is_cached && !kind.traits.access.has_rules() && !READ_KINDS.contains(&kind) {
+        if !decides_permissions(&kind) {
             continue;
         }
 
+        let is_cached = CACHED_KINDS.contains(&kind);
         let watcher = KindWatcher {
             kind,
             sender: Arc::clone(&sender),
@@ -185,7 +185,7 @@ impl KindWatcher {
     }
 
     fn on_put(&self, new: &StoredObject, old: Option<&StoredObject>) {
-        let affects_permissions = self.affects_permissions(new, old);
+        let affects_permissions = affects_permissions(&self.kind, old.map(|old| &*old.value), &new.value);
         if affects_permissions {
             self.bump();
         }
@@ -221,34 +221,39 @@ impl KindWatcher {
         }
         self.sender.send_modify(|n| *n += 1);
     }
+}
 
-    /// Returns true if an update can affect permissions.
-    ///
-    /// Every signal makes all long-running requests reauthorize, so irrelevant updates are filtered out. Clusters
-    /// change with every agent report, and projects get new names and descriptions.
-    fn affects_permissions(&self, new: &StoredObject, old: Option<&StoredObject>) -> bool {
-        let changes: fn(&Value, &Value) -> bool = match self.kind {
-            // More than the access rules of these decides about permissions.
-            USERS | TEAMS | PROJECT_SECRETS | SHARED_SECRETS => return true,
-            VIRTUAL_CLUSTER_INSTANCES => |old, new| {
-                old["status"]["issuedCredentials"] != new["status"]["issuedCredentials"]
-                    || ObjectAccess::from_object(old) != ObjectAccess::from_object(new)
-            },
-            PROJECTS => |old, new| {
-                old["spec"]["onLostAccess"] != new["spec"]["onLostAccess"] || changes_roles(&old["spec"], &new["spec"])
-            },
-            kind if kind.traits.access.has_rules() => {
-                |old, new| ObjectAccess::from_object(old) != ObjectAccess::from_object(new)
-            }
-            _ => return true,
-        };
-        let parse = |stored: &StoredObject| hanse_api::json::from_slice::<Value>(&stored.value);
-        match (old.map(parse), parse(new)) {
-            // A new object cannot revoke a permission.
-            (None, _) => false,
-            (Some(Ok(old)), Ok(new)) => changes(&old, &new),
-            (Some(_), _) => true,
+/// Returns true if authentication or authorization reads the objects of `kind`.
+pub fn decides_permissions(kind: &KindName) -> bool {
+    kind.traits.access.has_rules() || CACHED_KINDS.contains(kind) || READ_KINDS.contains(kind)
+}
+
+/// Returns true if storing `new` in place of `old` can affect permissions, for a kind that [`decides_permissions`].
+///
+/// Every signal makes all long-running requests reauthorize, so irrelevant updates are filtered out. Clusters
+/// change with every agent report, and projects get new names and descriptions.
+pub fn affects_permissions(kind: &KindName, old: Option<&[u8]>, new: &[u8]) -> bool {
+    let changes: fn(&Value, &Value) -> bool = match *kind {
+        // More than the access rules of these decides about permissions.
+        USERS | TEAMS | PROJECT_SECRETS | SHARED_SECRETS => return true,
+        VIRTUAL_CLUSTER_INSTANCES => |old, new| {
+            old["status"]["issuedCredentials"] != new["status"]["issuedCredentials"]
+                || ObjectAccess::from_object(old) != ObjectAccess::from_object(new)
+        },
+        PROJECTS => |old, new| {
+            old["spec"]["onLostAccess"] != new["spec"]["onLostAccess"] || changes_roles(&old["spec"], &new["spec"])
+        },
+        kind if kind.traits.access.has_rules() => {
+            |old, new| ObjectAccess::from_object(old) != ObjectAccess::from_object(new)
         }
+        _ => return true,
+    };
+    let parse = |bytes: &[u8]| hanse_api::json::from_slice::<Value>(bytes);
+    match (old.map(parse), parse(new)) {
+        // A new object cannot revoke a permission.
+        (None, _) => false,
+        (Some(Ok(old)), Ok(new)) => changes(&old, &new),
+        (Some(_), _) => true,
     }
 }
 

@@ -34,6 +34,15 @@ pub trait ClusterStatus: Send + Sync + 'static {
     async fn diagnostics(&self) -> Option<serde_json::Value> {
         None
     }
+    /// Returns true if the server `name` confirms within a few seconds that it has applied `revision` of the management
+    /// group.
+    async fn confirm_revision(&self, _name: &str, _revision: i64) -> bool {
+        false
+    }
+    /// Asks the server `name` to end its region's autonomy. Returns true if it confirms that within a few seconds.
+    async fn end_autonomy(&self, _name: &str) -> bool {
+        false
+    }
     /// Permanently removes the server with this name and ID, and deletes its object through `objects`. Idempotent.
     ///
     /// # Errors

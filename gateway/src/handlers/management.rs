@@ -6,6 +6,7 @@ use crate::limits::{Account, QuotaHook};
 use crate::middleware::{ApiError, Authenticated, request_body};
 use crate::partition;
 use crate::proxy::{self, Upstream};
+use crate::revocations::Revocations;
 use crate::route::Route;
 use crate::state::GatewayState;
 use axum::extract::State;
@@ -100,7 +101,10 @@ async fn serve_api(
         _ => QuotaHook::for_account(&state.limiter, &account),
     };
     let is_read = matches!(head.method, Method::GET | Method::HEAD) && !issues_credentials(&info);
-    let audited = (!is_read).then(|| state.audited_context(Arc::clone(&audit), quota));
+    let revocations = (!is_read).then(|| Arc::new(Revocations::new(state.quota_hooks(quota))));
+    let audited = revocations
+        .clone()
+        .map(|hook| state.context_with_hook(Arc::clone(&audit), hook));
 
     let is_sensitive = is_sensitive(&info);
     let head = Arc::new(head);
@@ -119,7 +123,11 @@ async fn serve_api(
     let work = call.receive_and_serve(&account, body);
     let limit = state.deps.limits.request;
     let result = timeout(state.deps.clock.as_ref(), limit, work).await;
-    let response = result.map_err(|_| timed_out(limit))??;
+    let mut response = result.map_err(|_| timed_out(limit))??;
+
+    if let Some(revocations) = revocations {
+        Box::pin(revocations.add_warnings(&state, response.headers_mut())).await;
+    }
 
     if is_sensitive {
         // The request is authorized, and no part of the response has been sent yet.

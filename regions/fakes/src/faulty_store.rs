@@ -31,6 +31,8 @@ pub enum LinkState {
     Open,
     /// Reads and writes fail and watches stall, as on a server without a quorum.
     Partitioned,
+    /// Writes and linearizable reads fail, but the local replica can be read.
+    LocalOnly,
     /// Reads and writes block until the link opens and watches stall, as on a paused server.
     Paused,
     /// Transactions block until the link opens, and then commit as they were planned.
@@ -123,7 +125,7 @@ impl FaultyStore {
         let link = link.wait_for(|link| *link != LinkState::Paused).await.map(|link| *link);
         let link = link.map_err(|_| StoreError::Stopped)?;
         let is_dead = self.writes.load(Ordering::Relaxed) >= self.write_limit.load(Ordering::Relaxed);
-        if link == LinkState::Partitioned || is_dead {
+        if matches!(link, LinkState::Partitioned | LinkState::LocalOnly) || is_dead {
             return Err(StoreError::NoLeader);
         }
         self.in_flight.fetch_add(1, Ordering::Relaxed);
@@ -228,6 +230,10 @@ fn changes_objects(txn: &pb::TxnRequest) -> bool {
 #[async_trait]
 impl Store for FaultyStore {
     async fn range(&self, access: &Access, req: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
+        if req.serializable && *self.link.borrow() == LinkState::LocalOnly {
+            return self.inner.range(access, req).await;
+        }
+
         let _in_flight = self.enter().await?;
         self.inner.range(access, req).await
     }

@@ -122,11 +122,11 @@ export async function send(path: string, options: RequestOptions = {}): Promise<
   throw ApiError.fromStatus(response.status, status);
 }
 
-/** Returns the texts of a `Warning` header, which joins several with commas. */
-export function parseWarnings(header: string | null): string[] {
-  return [...(header ?? '').matchAll(/299 - "((?:[^"\\]|\\.)*)"/g)].map(([, text = '']) =>
-    text.replace(/\\(.)/g, '$1'),
-  );
+/** Returns the texts from one `warn-agent` in a `Warning` header, which joins several with commas. */
+export function parseWarnings(header: string | null, agent = '-'): string[] {
+  return [...(header ?? '').matchAll(/299 (\S+) "((?:[^"\\]|\\.)*)"/g)]
+    .filter(([, from]) => from === agent)
+    .map(([, , text = '']) => text.replace(/\\(.)/g, '$1'));
 }
 
 /** Sends a request and returns its JSON response. */

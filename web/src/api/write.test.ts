@@ -1,6 +1,9 @@
 import { expect, test, vi } from 'vitest';
+import { notifyWarning } from '@/components/notify';
 import { TENANTS, toManifest, type Tenant } from './resources';
-import { saveEdit } from './write';
+import { remove, saveEdit } from './write';
+
+vi.mock('@/components/notify');
 
 const tenant = (annotations?: Record<string, string>): Tenant => ({
   metadata: { name: 'dev', namespace: 'p-shop', uid: '1', resourceVersion: '7', annotations },
@@ -38,4 +41,13 @@ test('unknown fields are reported by path, without the object that the server qu
     message: 'Unknown fields: spec.a, spec.b.',
     causes: [{ field: 'spec.a' }, { field: 'spec.b' }],
   });
+});
+
+test('a deletion shows what it has not reached, and leaves other warnings to its dialog', async () => {
+  const Warning = '299 - "it can be restored", 299 hanse-revocation "region eu has not confirmed this change"';
+  serve(tenant(), Response.json({}, { headers: { Warning } }));
+  await remove(TENANTS, tenant());
+  expect(vi.mocked(notifyWarning).mock.calls.map(([text]) => text)).toEqual([
+    'region eu has not confirmed this change',
+  ]);
 });

@@ -6,6 +6,8 @@ import { apiPath, objectPath, toManifest, type KubeObject, type Resource } from 
 
 /** Most attempts to save an object whose other fields keep changing. */
 const MAX_SAVE_ATTEMPTS = 5;
+/** The `warn-agent` of the warnings that say what a revocation has not reached. */
+const REVOCATION_WARNING_AGENT = 'hanse-revocation';
 
 export interface WriteOptions {
   /** If true, the server validates the change and returns the result, but stores nothing. */
@@ -25,9 +27,11 @@ export async function write<T>(path: string, options: RequestOptions & WriteOpti
     const response = await send(path, { ...options, body, query, headers });
     const text = await readText(response);
     if (!options.dryRun) refresh();
-    // The dialogs that create and delete objects show these warnings themselves.
-    if (!options.dryRun && options.method === 'PATCH' && path.startsWith(MANAGEMENT)) {
-      parseWarnings(response.headers.get('Warning')).forEach(notifyWarning);
+    if (!options.dryRun && path.startsWith(MANAGEMENT)) {
+      const header = response.headers.get('Warning');
+      parseWarnings(header, REVOCATION_WARNING_AGENT).forEach(notifyWarning);
+      // The dialogs that create and delete objects show the other warnings themselves.
+      if (options.method === 'PATCH') parseWarnings(header).forEach(notifyWarning);
     }
     return (text ? JSON.parse(text) : undefined) as T;
   } catch (error) {

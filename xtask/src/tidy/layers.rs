@@ -114,6 +114,7 @@ const DEV_EDGES: &[(&str, &str)] = &[
     ("tenant-nodes", "agent-testing"),
     ("tenant-nodes", "autoscaler"),
     ("gateway", "controller"),
+    ("gateway", "fakes"),
     ("gateway", "regions"),
     ("regions", "k8s"),
     ("regions", "fakes"),

@@ -47,6 +47,16 @@ pub(crate) enum RegionCommand {
         #[arg(long, value_name = "TIME", value_parser = parse_autonomy)]
         autonomy: u32,
     },
+    /// Make a region that is cut off stop accepting credentials, so that revoked ones stop working there
+    ///
+    /// Run it with --server and one of the region's own servers. Its regional tenant clusters keep running, but reject
+    /// all requests through the gateway until the partition ends.
+    EndAutonomy {
+        /// Name of the region
+        region: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
     /// Move Raft leaders, coordinators and tenant clusters out of a region, and place nothing new there
     ///
     /// The region's servers keep voting and serving requests. The drain is refused if the other regions would have no
@@ -112,6 +122,7 @@ pub(crate) async fn region(app: &App, command: &RegionCommand) -> Result<()> {
             }
             app.output.line(&format!("{region} updated"))
         }
+        RegionCommand::EndAutonomy { region, confirm } => super::autonomy::end(app, region, *confirm).await,
         RegionCommand::WriteOff { region, confirm } => super::write_off::write_off(app, region, *confirm).await,
         RegionCommand::Get { name, output } => objects::get::<Region>(app, name, output.output).await,
         RegionCommand::Drain(args) => drain(app, &management, args).await,

@@ -5,6 +5,7 @@ pub(crate) mod agent;
 pub(crate) mod agent_join;
 #[cfg(feature = "server")]
 pub(crate) mod agent_process;
+mod autonomy;
 #[cfg(feature = "server")]
 pub(crate) mod backup;
 #[cfg(feature = "server")]

@@ -115,6 +115,14 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn start(handler: impl Fn(&str, &str, &str) -> (u16, String) + Send + Sync + 'static) -> Self {
+        Self::with_headers("", handler)
+    }
+
+    /// Like [`Self::start`], but adds the lines `headers` to every response to a write.
+    pub(crate) fn with_headers(
+        headers: &'static str,
+        handler: impl Fn(&str, &str, &str) -> (u16, String) + Send + Sync + 'static,
+    ) -> Self {
         let now = SystemClock::new().wall();
         let ca = Ca::generate("test", 1, now).unwrap();
         let config = Arc::new(tls(&ca, now));
@@ -128,7 +136,7 @@ impl Server {
                 let config = config.clone();
                 let log = log.clone();
                 let handler = handler.clone();
-                thread::spawn(move || serve(stream, config, &log, &*handler));
+                thread::spawn(move || serve(stream, config, &log, &*handler, headers));
             }
         });
         Self {
@@ -159,7 +167,7 @@ fn tls(ca: &Ca, now: Timestamp) -> ServerConfig {
         .unwrap()
 }
 
-fn serve(stream: TcpStream, config: Arc<ServerConfig>, log: &Mutex<Vec<String>>, handler: &Handler) {
+fn serve(stream: TcpStream, config: Arc<ServerConfig>, log: &Mutex<Vec<String>>, handler: &Handler, headers: &str) {
     let mut tls = StreamOwned::new(ServerConnection::new(config).unwrap(), stream);
     let mut request = Vec::new();
     let mut buffer = [0; 4096];
@@ -195,8 +203,10 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, log: &Mutex<Vec<String>>,
     } else {
         (401, status_body(401, "Unauthorized", "who are you"))
     };
+    let headers = if method == "GET" { "" } else { headers };
     let reply = format!(
-        "HTTP/1.1 {status} X\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{text}",
+        "HTTP/1.1 {status} X\r\n{headers}content-type: application/json\r\ncontent-length: {}\r\n\
+         connection: close\r\n\r\n{text}",
         text.len()
     );
     let _sent = tls.write_all(reply.as_bytes()).and_then(|()| tls.flush()).is_ok();

@@ -1,15 +1,18 @@
 //! The longer bound for regional tenant clusters. It outlasts a restart, so the last confirmation is kept in a file.
 
-use super::{Freshness, PROBE_INTERVAL};
+use super::{Freshness, PROBE_INTERVAL, Probes};
 use hanse_api::Timestamp;
 use hanse_api::fleet::Region;
 use hanse_base::BoxError;
+use hanse_base::simulation::run_blocking;
 use hanse_os::fs::{FileMode, write_atomic};
 use hanse_state::engine::SharedEngine;
 use hanse_state::objects::Objects;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 /// Interval at which the confirmation is saved while there is a quorum.
@@ -43,8 +46,15 @@ impl ConfirmationFile {
         Self { path, engine }
     }
 
-    fn load(&self) -> Result<Confirmation, BoxError> {
+    fn load(&self) -> Result<Option<Confirmation>, BoxError> {
+        if !self.path.exists() {
+            return Ok(None);
+        }
         Ok(serde_json::from_slice(&std::fs::read(&self.path)?)?)
+    }
+
+    fn clear(&self) -> std::io::Result<()> {
+        write_atomic(&self.path, b"null", FileMode::Umask)
     }
 
     fn save(&self, confirmation: Confirmation) -> Result<(), BoxError> {
@@ -57,7 +67,39 @@ impl ConfirmationFile {
     }
 }
 
+impl Probes {
+    /// Returns the region's bound, or zero if it was ended after the last confirmation.
+    fn effective_autonomy(&self) -> Duration {
+        let has_ended = self.autonomy_ended.is_some() && self.autonomy_ended >= self.confirmed;
+        if has_ended { Duration::ZERO } else { self.autonomy }
+    }
+}
+
 impl Freshness {
+    /// Returns a tracker that keeps its last confirmation in `file`. Call it before the tracker is cloned.
+    #[must_use]
+    pub fn with_file(self, file: Option<ConfirmationFile>) -> Self {
+        let file = Arc::new(Mutex::new(file));
+        Self { file, ..self }
+    }
+
+    /// Stops applying the region's bound until a quorum confirms the replica again, even after a restart.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file cannot be written. The autonomy has then ended only until a restart.
+    pub async fn end_autonomy(&self) -> Result<(), BoxError> {
+        let now = self.clock.mono();
+        self.configure(|probes| probes.autonomy_ended = Some(now));
+        tracing::warn!("the autonomy has ended until this server has contact with a quorum again");
+
+        let locked = self.file.lock().await;
+        if let Some(file) = locked.clone() {
+            run_blocking(move || file.clear()).await??;
+        }
+        Ok(())
+    }
+
     /// Returns the age of the replica, even if it was last confirmed before a restart.
     pub(super) fn known_age(&self) -> Option<Duration> {
         let initial_age = self.probes.borrow().initial_age;
@@ -67,24 +109,24 @@ impl Freshness {
 
     /// Returns the age up to which the replica authenticates requests to regional tenant clusters.
     pub fn regional_max_age(&self) -> Duration {
-        self.max_age.max(self.probes.borrow().autonomy)
+        self.max_age.max(self.probes.borrow().effective_autonomy())
     }
 
     /// Returns true if the replica may authenticate requests to regional tenant clusters.
     pub fn serves_region(&self) -> bool {
-        let autonomy = self.probes.borrow().autonomy;
+        let autonomy = self.probes.borrow().effective_autonomy();
         !self.is_expired() || self.known_age().is_some_and(|age| age < autonomy)
     }
 
     /// Changes the state without waking the requests that wait for the result of a read.
-    fn configure(&self, change: impl FnOnce(&mut super::Probes)) {
+    fn configure(&self, change: impl FnOnce(&mut Probes)) {
         self.probes.send_if_modified(|probes| {
             change(probes);
             false
         });
     }
 
-    /// Follows the bound that `region` sets, and keeps `file` current while there is one, until `stop` is cancelled.
+    /// Follows the bound that `region` sets, and keeps the file current while there is one, until `stop` is cancelled.
     ///
     /// # Errors
     ///
@@ -93,23 +135,11 @@ impl Freshness {
         self,
         objects: Objects,
         region: String,
-        file: Option<ConfirmationFile>,
         stop: CancellationToken,
     ) -> Result<(), BoxError> {
-        if let Some(file) = &file
-            && file.path.exists()
-        {
-            match file.load() {
-                Ok(saved) => {
-                    let age = saved.age(objects.store().revision(), self.clock.wall());
-                    tracing::info!(?age, saved.revision, "loaded the last contact with a quorum");
-                    self.configure(|probes| probes.initial_age = age);
-                }
-                Err(error) => tracing::warn!(%error, "cannot read the time of the last contact with a quorum"),
-            }
-        }
+        self.load_confirmation(objects.store().revision()).await;
 
-        let mut saved: Option<Duration> = None;
+        let mut saved = None;
         while !stop.is_cancelled() {
             match objects.api::<Region>().local().get_readable(&region).await {
                 Ok(own) => {
@@ -119,25 +149,53 @@ impl Freshness {
                 Err(error) => tracing::debug!(%error, "cannot read this server's region"),
             }
 
-            let probes = *self.probes.borrow();
-            let interval = if probes.is_failing {
-                Duration::ZERO
-            } else {
-                SAVE_INTERVAL
-            };
-            let is_due = !probes.autonomy.is_zero() && probes.confirmed > saved.map(|time| time + interval);
-            if is_due && let Some((file, age)) = file.clone().zip(self.age()) {
-                let confirmation = Confirmation {
-                    time: self.time_before(age),
-                    revision: objects.store().revision(),
-                };
-                hanse_base::simulation::run_blocking(move || file.save(confirmation)).await??;
-                saved = probes.confirmed;
-            }
-
+            saved = self.save_confirmation(saved, || objects.store().revision()).await?;
             stop.run_until_cancelled(self.clock.sleep(PROBE_INTERVAL)).await;
         }
         Ok(())
+    }
+
+    /// Takes the initial age of a replica with `revision` from the file.
+    async fn load_confirmation(&self, revision: i64) {
+        let locked = self.file.lock().await;
+        match locked.as_ref().map_or(Ok(None), ConfirmationFile::load) {
+            Ok(Some(saved)) => {
+                let age = saved.age(revision, self.clock.wall());
+                tracing::info!(?age, saved.revision, "loaded the last contact with a quorum");
+                self.configure(|probes| probes.initial_age = age);
+            }
+            Ok(None) => {}
+            Err(error) => tracing::warn!(%error, "cannot read the time of the last contact with a quorum"),
+        }
+    }
+
+    /// Saves the last confirmation if that is due. `saved` and the result are the monotonic time of the one in the
+    /// file. `revision` returns that of the replica.
+    async fn save_confirmation(
+        &self,
+        saved: Option<Duration>,
+        revision: impl FnOnce() -> i64,
+    ) -> Result<Option<Duration>, BoxError> {
+        // Without the lock, a save could undo an end of the autonomy.
+        let locked = self.file.lock().await;
+
+        let probes = *self.probes.borrow();
+        let interval = if probes.is_failing {
+            Duration::ZERO
+        } else {
+            SAVE_INTERVAL
+        };
+        let is_due = !probes.effective_autonomy().is_zero() && probes.confirmed > saved.map(|time| time + interval);
+        let Some((file, age)) = locked.clone().zip(self.age()).filter(|_| is_due) else {
+            return Ok(saved);
+        };
+
+        let confirmation = Confirmation {
+            time: self.time_before(age),
+            revision: revision(),
+        };
+        run_blocking(move || file.save(confirmation)).await??;
+        Ok(probes.confirmed)
     }
 
     /// Returns the time of the last contact with the quorum, if the server has lost contact.
@@ -155,8 +213,39 @@ impl Freshness {
 mod tests {
     use super::*;
     use hanse_base::clock::testing::ManualClock;
+    use hanse_state::engine::MemoryEngine;
     use hanse_telemetry::metrics::Registry;
-    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn ended_autonomy_outlasts_a_restart_but_not_a_confirmation() {
+        let minute = Duration::from_secs(60);
+        let dir = tempfile::tempdir().unwrap();
+        let clock = ManualClock::default();
+        let start = async || {
+            let file = ConfirmationFile::new(dir.path(), Arc::new(MemoryEngine::new()));
+            let freshness = Freshness::new(Arc::new(clock.clone()), minute, &Registry::new()).with_file(Some(file));
+            freshness.configure(|probes| probes.autonomy = 60 * minute);
+            freshness.load_confirmation(7).await;
+            freshness
+        };
+
+        let freshness = start().await;
+        freshness.probe(async { true }).await;
+        freshness.save_confirmation(None, || 7).await.unwrap();
+        clock.advance(2 * minute);
+        assert!(freshness.serves_region() && start().await.serves_region());
+
+        freshness.end_autonomy().await.unwrap();
+        freshness.save_confirmation(None, || 7).await.unwrap();
+        assert!(!freshness.serves_region() && !start().await.serves_region());
+        assert_eq!(freshness.regional_max_age(), minute);
+
+        clock.advance(minute);
+        freshness.probe(async { true }).await;
+        freshness.save_confirmation(None, || 7).await.unwrap();
+        clock.advance(2 * minute);
+        assert!(freshness.serves_region() && start().await.serves_region());
+    }
 
     #[test]
     fn restart_neither_ends_nor_extends_the_regional_bound() {

@@ -8,7 +8,7 @@ use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
 /// Registers the key of a cluster's agent, as enrolment does.
-async fn enrol(fixture: &Fixture, cluster: &str, hash: &str) {
+pub(crate) async fn enrol(fixture: &Fixture, cluster: &str, hash: &str) {
     let key = ObjectKey::new(&AGENT_KEYS, "", cluster);
     let record = agent_key(None, 0, cluster, Some(hash.to_owned()), Timestamp::from_millis(0));
     let value = serde_json::to_vec(&record).unwrap().into();

@@ -5,6 +5,7 @@ pub(crate) mod autonomy;
 pub(crate) mod backup;
 pub(crate) mod drills;
 pub(crate) mod placement;
+pub(crate) mod revocations;
 pub(crate) mod server_watches;
 pub(crate) mod store_groups;
 pub(crate) mod tcp_tunnel;

@@ -11,6 +11,10 @@ use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::{KindInfo, Listing, Subresource};
 use hanse_apiserver::object;
 use serde_json::{Value, json};
+use std::time::Duration;
+
+/// Longest time from the admission of a change to its commit, which is the timeout of a request.
+const MAX_COMMIT_DELAY: Duration = Duration::from_secs(60);
 
 pub(crate) struct Regions;
 
@@ -48,6 +52,16 @@ impl TypedKind for Regions {
 
     fn validate(_old: Option<&Region>, new: &Region) -> Vec<Cause> {
         region::validate(new)
+    }
+
+    /// Records how long the previous autonomy can last, because a server that is cut off misses its reduction too.
+    async fn mutate(authz: AuthzContext<'_>, old: Option<&Region>, new: &mut Region) -> ApiResult<()> {
+        if let Some(old) = old.filter(|old| old.spec.autonomy_seconds > new.spec.autonomy_seconds) {
+            let autonomy = Duration::from_secs(old.spec.autonomy_seconds.into());
+            let until = authz.context.backend.clock.wall().plus(MAX_COMMIT_DELAY + autonomy);
+            new.status.earlier_autonomy_until = old.status.earlier_autonomy_until.max(Some(until));
+        }
+        Ok(())
     }
 
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Region>) -> ApiResult<()> {
