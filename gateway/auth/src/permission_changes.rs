@@ -37,14 +37,33 @@ impl PermissionChanges {
 
 /// A set of tenant clusters.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Tenants {
+pub enum Tenants {
+    /// All of them.
     All,
     /// Those in a namespace.
     Within(String),
+    /// One of them.
     One {
+        /// Its namespace.
         namespace: String,
+        /// Its name.
         name: String,
     },
+}
+
+impl Tenants {
+    /// Returns the tenant clusters whose users depend on an object of `kind`, if any can.
+    pub fn depending_on(kind: &KindName, namespace: &str, name: &str) -> Option<Self> {
+        match *kind {
+            USERS | TEAMS | CLUSTER_ROLE_TEMPLATES => Some(Self::All),
+            PROJECTS => Some(Self::Within(project_namespace(name))),
+            VIRTUAL_CLUSTER_INSTANCES => Some(Self::One {
+                namespace: namespace.to_owned(),
+                name: name.to_owned(),
+            }),
+            _ => None,
+        }
+    }
 }
 
 /// Maximum number of entries in [`AffectedTenants`]. Beyond it, all tenant clusters count as affected.
@@ -203,16 +222,9 @@ impl KindWatcher {
 
     /// Queues the tenant clusters whose users depend on `object`. The caches must already reflect its change.
     fn queue_tenants(&self, object: &StoredObject) {
-        let tenants = match self.kind {
-            USERS | TEAMS | CLUSTER_ROLE_TEMPLATES => Tenants::All,
-            PROJECTS => Tenants::Within(project_namespace(&object.name)),
-            VIRTUAL_CLUSTER_INSTANCES => Tenants::One {
-                namespace: object.namespace.clone(),
-                name: object.name.clone(),
-            },
-            _ => return,
-        };
-        self.affected.add(tenants);
+        if let Some(tenants) = Tenants::depending_on(&self.kind, &object.namespace, &object.name) {
+            self.affected.add(tenants);
+        }
     }
 
     fn bump(&self) {

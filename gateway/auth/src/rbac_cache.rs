@@ -226,7 +226,7 @@ impl RbacCache {
     }
 
     /// Makes the next lookup read the replica. The cache otherwise learns of a change a moment after the replica.
-    pub(crate) fn invalidate(&self) {
+    pub fn invalidate(&self) {
         self.generation.advance();
     }
 

@@ -113,6 +113,7 @@ async fn serve_api(
         audit: Arc::clone(&audit),
         head: Arc::clone(&head),
         audited,
+        revocations,
         info,
         query,
         identity,
@@ -123,11 +124,7 @@ async fn serve_api(
     let work = call.receive_and_serve(&account, body);
     let limit = state.deps.limits.request;
     let result = timeout(state.deps.clock.as_ref(), limit, work).await;
-    let mut response = result.map_err(|_| timed_out(limit))??;
-
-    if let Some(revocations) = revocations {
-        Box::pin(revocations.add_warnings(&state, response.headers_mut())).await;
-    }
+    let response = result.map_err(|_| timed_out(limit))??;
 
     if is_sensitive {
         // The request is authorized, and no part of the response has been sent yet.
@@ -222,6 +219,8 @@ struct Call {
     head: Arc<http::request::Parts>,
     /// The context of a request whose commits are audited.
     audited: Option<Context>,
+    /// The commit hook of that context.
+    revocations: Option<Arc<Revocations>>,
     info: RequestInfo,
     query: Query,
     identity: Identity,
@@ -287,7 +286,12 @@ impl Call {
             identity: &self.identity,
             source: self.audit.source,
         };
-        dispatch(state, self.audited.as_ref().unwrap_or(&state.context), request).await
+        let mut response = dispatch(state, self.audited.as_ref().unwrap_or(&state.context), request).await?;
+
+        if let Some(revocations) = &self.revocations {
+            Box::pin(revocations.add_warnings(state, &self.principal, response.headers_mut())).await;
+        }
+        Ok(response)
     }
 }
 

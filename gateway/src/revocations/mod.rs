@@ -3,36 +3,44 @@
 //! Every write of the management API passes one commit hook, so no kind and no subresource has to do anything for this.
 //!
 //! - `regions`: the regions whose servers have not confirmed the write.
+//! - `tenants`: what remains in the tenant clusters to which someone has lost access.
 
 mod regions;
+mod tenants;
 
 use crate::state::GatewayState;
 use async_trait::async_trait;
+use hanse_api::access::Principal;
 use hanse_api::json;
 use hanse_api::kinds::{
-    AGENT_KEYS, IDENTITY_PROVIDERS, KindName, REGIONS, REVOCATION_WARNING_AGENT, REVOKED_KEYS, SIGN_OUTS,
+    AGENT_KEYS, CLUSTER_ROLE_TEMPLATES, IDENTITY_PROVIDERS, KindName, REGIONS, REVOCATION_WARNING_AGENT, REVOKED_KEYS,
+    SIGN_OUTS, TEAMS,
 };
-use hanse_auth::permission_changes::{affects_permissions, decides_permissions};
-use hanse_state::objects::{CommitHook, ObjectError, Objects, Op};
+use hanse_auth::permission_changes::{Tenants, affects_permissions, decides_permissions};
+use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op};
 use http::HeaderMap;
 use http::header::{HeaderValue, WARNING};
 use parking_lot::Mutex;
 use regions::Revoked;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What the commits of a request have revoked so far.
-#[derive(Default)]
+/// The commits of a request that may have reduced access.
 struct Record {
-    revoked: Option<Revoked>,
-    /// Revision of the last commit that has revoked anything.
-    revision: i64,
+    revoked: Revoked,
+    /// Revision before the first of them.
+    before: i64,
+    /// Revision of the last.
+    last: i64,
+    /// The objects that they have changed or deleted.
+    keys: Vec<ObjectKey>,
 }
 
 /// The commit hook of one request, which records the commits that may reduce access.
 pub(crate) struct Revocations {
     inner: Arc<dyn CommitHook>,
-    record: Mutex<Record>,
+    record: Mutex<Option<Record>>,
 }
 
 impl Revocations {
@@ -44,17 +52,32 @@ impl Revocations {
         }
     }
 
-    /// Adds the warnings about the recorded commits to the headers of a response. It waits for the other servers.
-    pub(crate) async fn add_warnings(&self, state: &GatewayState, headers: &mut HeaderMap) {
-        let record = std::mem::take(&mut *self.record.lock());
-        let Some(revoked) = record.revoked else {
+    /// Adds the warnings about the recorded commits to the response for `caller`. It waits for the other servers.
+    pub(crate) async fn add_warnings(&self, state: &GatewayState, caller: &Principal, headers: &mut HeaderMap) {
+        let Some(record) = self.record.lock().take() else {
             return;
         };
 
-        for warning in regions::warnings(state, revoked, record.revision).await {
+        // This also waits until the local replica has the commits, which the next step reads.
+        let mut warnings = regions::warnings(state, record.revoked, record.last).await;
+
+        let keys = record.keys.iter();
+        if keys
+            .clone()
+            .any(|key| [TEAMS, CLUSTER_ROLE_TEMPLATES].contains(&key.kind))
+        {
+            state.context.authorizer.rbac().invalidate();
+        }
+        let affected = keys.filter_map(|key| Tenants::depending_on(&key.kind, &key.namespace, &key.name));
+        let affected = BTreeSet::from_iter(affected);
+        warnings.extend(tenants::warnings(state, caller, affected, record.before).await);
+
+        for warning in warnings {
             let text = warning.replace('\\', "\\\\").replace('"', "\\\"");
             match HeaderValue::from_str(&format!("299 {REVOCATION_WARNING_AGENT} \"{text}\"")) {
-                Ok(value) => _ = headers.append(WARNING, value),
+                Ok(value) => {
+                    headers.append(WARNING, value);
+                }
                 Err(error) => tracing::error!(%error, warning, "cannot send a warning"),
             }
         }
@@ -69,15 +92,26 @@ impl CommitHook for Revocations {
         }
 
         let mut revoked = None;
+        let mut keys = Vec::new();
         for op in &ops {
-            revoked = revoked.max(revoked_by(&objects, op).await?);
+            if let Some(by_op) = revoked_by(&objects, op).await? {
+                revoked = revoked.max(Some(by_op));
+                keys.push(op.key().clone());
+            }
         }
 
         let revision = self.inner.commit(objects, ops).await?;
-        if revoked.is_some() {
-            let mut record = self.record.lock();
+        if let Some(revoked) = revoked {
+            let mut locked = self.record.lock();
+            let record = locked.get_or_insert(Record {
+                revoked,
+                before: revision - 1,
+                last: revision,
+                keys: Vec::new(),
+            });
             record.revoked = record.revoked.max(revoked);
-            record.revision = record.revision.max(revision);
+            record.last = record.last.max(revision);
+            record.keys.extend(keys);
         }
         Ok(revision)
     }

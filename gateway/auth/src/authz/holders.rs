@@ -240,12 +240,14 @@ impl Authorizer {
         .await
     }
 
-    /// Returns the change that `tenant` needs because holders have lost access.
-    pub(super) async fn due_change(&self, tenant: &VirtualClusterInstance) -> ApiResult<Option<CredentialsChange>> {
-        let credentials = &tenant.status.issued_credentials;
-
+    /// Returns those of `holders` that have lost their access to `tenant`, or some of their roles in it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error from the store.
+    pub async fn losses(&self, holders: &[Holder], tenant: &VirtualClusterInstance) -> ApiResult<Vec<LostAccess>> {
         let mut lost = Vec::new();
-        for holder in &credentials.holders {
+        for holder in holders {
             let principal = Box::pin(self.grantor_principal(&holder.subject)).await?;
             let remaining = match &principal {
                 Some(principal) => self.access_of(principal, tenant).await,
@@ -256,6 +258,13 @@ impl Authorizer {
                 lost.push(LostAccess { subject, remaining });
             }
         }
+        Ok(lost)
+    }
+
+    /// Returns the change that `tenant` needs because holders have lost access.
+    pub(super) async fn due_change(&self, tenant: &VirtualClusterInstance) -> ApiResult<Option<CredentialsChange>> {
+        let credentials = &tenant.status.issued_credentials;
+        let lost = self.losses(&credentials.holders, tenant).await?;
         if lost.is_empty() && credentials.former_holders.is_empty() {
             return Ok(None);
         }

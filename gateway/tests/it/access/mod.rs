@@ -11,6 +11,7 @@ pub(crate) mod credentials;
 pub(crate) mod decisions;
 pub(crate) mod expiry;
 pub(crate) mod filtered_lists;
+pub(crate) mod former_administrators;
 pub(crate) mod grantors;
 pub(crate) mod key_lifetime;
 pub(crate) mod limits;
