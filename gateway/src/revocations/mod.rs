@@ -143,7 +143,14 @@ fn update_may_reduce_access(kind: &KindName, old: &[u8], new: &[u8]) -> bool {
     let (Ok(before), Ok(after)) = (json::from_slice::<Value>(old), json::from_slice::<Value>(new)) else {
         return true;
     };
-    if before["metadata"]["deletionTimestamp"] != after["metadata"]["deletionTimestamp"] {
+
+    // A planned rotation is not among these, because the previous keys stay valid until a controller retires them.
+    let mut revoking_fields = [
+        "/metadata/deletionTimestamp",
+        "/status/requestedCredentials/compromised",
+    ]
+    .into_iter();
+    if revoking_fields.any(|field| before.pointer(field) != after.pointer(field)) {
         return true;
     }
 

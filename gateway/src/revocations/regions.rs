@@ -22,7 +22,7 @@ const MARGIN: Duration = Duration::from_secs(2);
 pub(super) enum Revoked {
     /// Access through the gateway, which ends when the replica is too old.
     Access,
-    /// The key of an agent or a server. Those stay connected however old the replica is.
+    /// That, and the key of an agent or a server. Those stay connected however old the replica is.
     Peer,
 }
 
@@ -97,33 +97,34 @@ async fn unconfirmed_regions(state: &GatewayState, revision: i64) -> Result<Vec<
 }
 
 fn describe(revoked: Revoked, regions: &[(String, Deadlines)]) -> Vec<String> {
-    let consequence = |until: Timestamp| match revoked {
-        Revoked::Access => format!("any access that the change removes can last there until {until}"),
-        Revoked::Peer => "the revoked agent or server can stay connected there until the partition ends".to_owned(),
-    };
+    let consequence = "any access that the change removes can last there until";
 
     let mut warnings = Vec::new();
-    for (name, deadlines) in regions.iter().take(MAX_NAMED_REGIONS) {
-        let autonomy = match (revoked, deadlines.regional) {
-            (Revoked::Access, Some(until)) => format!(
+    for (name, Deadlines { general, regional }) in regions.iter().take(MAX_NAMED_REGIONS) {
+        let autonomy = match regional {
+            Some(until) => format!(
                 ", and in regional tenant clusters until {until}, unless an administrator runs \
                  `hanse region end-autonomy {name}` there"
             ),
-            (Revoked::Access, None) | (Revoked::Peer, _) => String::new(),
+            None => String::new(),
         };
         warnings.push(format!(
-            "region {name} has not confirmed this change and may be cut off; {}{autonomy}",
-            consequence(deadlines.general)
+            "region {name} has not confirmed this change and may be cut off; {consequence} {general}{autonomy}"
         ));
     }
 
-    let others = regions.iter().skip(MAX_NAMED_REGIONS);
-    if let Some(until) = others.clone().map(|(_, deadlines)| deadlines.latest()).max() {
+    let others = regions.get(MAX_NAMED_REGIONS..).unwrap_or_default();
+    if let Some(until) = others.iter().map(|(_, deadlines)| deadlines.latest()).max() {
+        let count = others.len();
         warnings.push(format!(
-            "{} more of the regions did not confirm this change; {}",
-            others.len(),
-            consequence(until)
+            "{count} more of the regions did not confirm this change; {consequence} {until}"
         ));
+    }
+
+    if revoked == Revoked::Peer && !regions.is_empty() {
+        let text = "that applies only to requests through the gateway; the revoked agent or server can stay connected \
+                    there until the partition ends";
+        warnings.push(text.to_owned());
     }
     warnings
 }

@@ -119,6 +119,8 @@ async fn every_write_that_may_reduce_access_names_the_region_that_lacks_it() {
     fixture.put(&CLUSTER_ROLE_TEMPLATES, "", "reader", json!({})).await;
 
     let demo = "namespaces/p-default/virtualclusterinstances/demo";
+    let rotation = format!("{demo}/rotatecredentials");
+    let revocation = format!("{demo}/revokecredentials");
     let spec = |spec: Value| json!({ "spec": spec });
     let share = json!({ "access": [{ "verbs": ["get"], "users": ["bob"] }] });
     let team = json!({ "metadata": { "name": "new" }, "spec": {} });
@@ -129,6 +131,9 @@ async fn every_write_that_may_reduce_access_names_the_region_that_lacks_it() {
         ("DELETE", "users/bob?dryRun=All", json!({}), false),
         ("PATCH", demo, spec(share), true),
         ("PATCH", demo, spec(json!({ "access": null })), true),
+        ("POST", rotation.as_str(), spec(json!({})), false),
+        ("POST", rotation.as_str(), spec(json!({ "compromised": true })), true),
+        ("POST", revocation.as_str(), spec(json!({})), true),
         ("PATCH", "teams/ops", spec(json!({ "users": null })), true),
         ("PATCH", "projects/default", spec(json!({ "members": [] })), true),
         ("DELETE", "clusterroletemplates/reader", json!({}), true),
@@ -186,14 +191,17 @@ async fn time_covers_every_setting_that_the_server_may_still_apply() {
 }
 
 #[tokio::test]
-async fn revocation_of_an_agent_promises_no_time() {
+async fn revocation_of_an_agent_promises_no_time_for_its_connection() {
     let (fixture, peers) = start(|_| {}).await;
     enrol(&fixture, "eu", "abc").await;
     peers.cut_off(&fixture, "us-1");
 
     let path = format!("{API}/clusters/eu/agentrevocation");
-    let warning = unconfirmed(&fixture.admin().post(&path, &json!({})).await).unwrap();
-    assert!(warning.ends_with("until the partition ends\""), "{warning}");
+    let response = fixture.admin().post(&path, &json!({})).await;
+    assert!(unconfirmed(&response).is_some());
+
+    let warnings = format!("{:?}", response.headers);
+    assert!(warnings.contains("until the partition ends"), "{warnings}");
 }
 
 #[tokio::test]
