@@ -77,8 +77,8 @@ pub struct IdentityCheckSpec {
     pub client_id: String,
     /// The refresh token, if there is one.
     pub token: Option<RefreshToken>,
-    /// True if the provider may have replaced the token with one that was not stored. Its refusal then says nothing
-    /// about the account.
+    /// True if the provider may have replaced the token with one that was not stored. Its refusal may then say
+    /// nothing about the account.
     pub may_be_stale: bool,
     /// ID of the check that a server has started and not finished, or empty.
     pub attempt: String,
@@ -123,6 +123,10 @@ pub struct IdentityStatus {
     /// Time after which the groups are removed, unless the provider confirms them again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub groups_expire: Option<Timestamp>,
+    /// Time after which the user is suspended, unless they log in through the provider again. It is set if the provider
+    /// has refused a token that may merely have ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub login_deadline: Option<Timestamp>,
 }
 
 /// The outcome of the last check of an account.
@@ -135,7 +139,7 @@ pub enum IdentityState {
     /// There is no refresh token, or no provider to send it to.
     #[default]
     Unchecked,
-    /// The provider has refused the account.
+    /// The provider has refused the account or its token.
     Refused,
 }
 

@@ -38,7 +38,7 @@ pub struct IdentityProviderSpec {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
     /// Scopes to request in addition to `openid`. If empty: `profile` and `email`, and `groups` and `offline_access` if
-    /// the provider lists them. If this names `offline_access`, a login without a refresh token is rejected.
+    /// the provider lists them. With `offline_access`, a login without a refresh token is rejected.
     pub scopes: Vec<String>,
     /// Claim from which the name of a new user is derived. Defaults to `preferred_username`.
     pub username_claim: String,

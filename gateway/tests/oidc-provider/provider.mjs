@@ -62,6 +62,8 @@ const make = (issuer) =>
         id_token_signed_response_alg: 'ES256',
       },
     ],
+    // By default, it lists `offline_access`, but grants it only with `prompt=consent`.
+    scopes: ['openid'],
     claims: {
       openid: ['sub'],
       profile: ['preferred_username', 'name'],

@@ -15,6 +15,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(600);
 const MIN_RENEWAL_DELAY: Duration = Duration::from_secs(60);
 /// Time before its stated expiry from which the refusal of a token counts as that expiry.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(10);
+/// Time that a user gets to log in again if the refused token may merely have ended. A suspension stops automation and
+/// cuts off the tokens of tenant clusters, and after a restore it would hit all users at once.
+const LOGIN_GRACE: Duration = Duration::from_secs(24 * 3600);
 /// Fraction by which a delay is shortened at most, so that the checks of simultaneous logins drift apart.
 const JITTER: f64 = 0.2;
 
@@ -80,8 +83,8 @@ pub(crate) enum Effect {
     SyncGroups,
     /// The user has lost groups that were not confirmed.
     ExpireGroups,
-    /// The refresh token has ended without a statement about the account.
-    StopRevalidation,
+    /// The user must log in again before a deadline, or is suspended.
+    RequireLogin,
 }
 
 impl Effect {
@@ -91,7 +94,7 @@ impl Effect {
             Self::Suspend => "suspend",
             Self::SyncGroups => "sync-groups",
             Self::ExpireGroups => "expire-groups",
-            Self::StopRevalidation => "stop-revalidation",
+            Self::RequireLogin => "require-login",
         }
     }
 }
@@ -125,6 +128,7 @@ fn report(check: &mut IdentityCheckSpec, state: IdentityState, message: &str) {
 
 fn suspend(check: &mut IdentityCheckSpec, user: &mut UserSpec, reason: &str) -> Option<Effect> {
     check.token = None;
+    check.report.login_deadline = None;
     report(check, IdentityState::Refused, reason);
     set_groups(check, user, &[]);
     if user.suspended_by.is_empty() {
@@ -137,14 +141,14 @@ fn suspend(check: &mut IdentityCheckSpec, user: &mut UserSpec, reason: &str) -> 
 fn innocent_cause(check: &IdentityCheckSpec, now: Timestamp) -> Option<&'static str> {
     let expires = check.token.as_ref().and_then(|token| token.expires);
     if expires.is_some_and(|end| end <= now.plus(EXPIRY_TOLERANCE)) {
-        return Some("the refresh token has expired");
+        return Some("the provider refused a refresh token that had expired");
     }
     check
         .may_be_stale
         .then_some("the provider refused a refresh token whose successor may have been lost")
 }
 
-/// Applies an answer, apart from the age of the groups.
+/// Applies an answer, apart from the deadlines.
 fn apply_answer(check: &mut IdentityCheckSpec, user: &mut UserSpec, answer: &Answer, now: Timestamp) -> Option<Effect> {
     match answer {
         Answer::Confirmed(groups) => {
@@ -161,10 +165,14 @@ fn apply_answer(check: &mut IdentityCheckSpec, user: &mut UserSpec, answer: &Ans
             let Some(cause) = innocent_cause(check, now) else {
                 return suspend(check, user, reason);
             };
+
+            let deadline = now.plus(LOGIN_GRACE);
             check.token = None;
-            let message = format!("{cause}; log in again to resume the revalidation");
-            report(check, IdentityState::Unchecked, &message);
-            return Some(Effect::StopRevalidation);
+            check.report.login_deadline = Some(deadline);
+
+            let message = format!("{cause} ({reason}); log in again before {deadline}, or the user is suspended");
+            report(check, IdentityState::Refused, &message);
+            return Some(Effect::RequireLogin);
         }
         Answer::Failed(reason) => report(check, IdentityState::Failing, reason),
         Answer::NoProvider => {
@@ -206,8 +214,8 @@ impl Revalidation {
             ..IdentityCheckSpec::default()
         };
         if check.token.is_none() {
-            let message =
-                "the provider issued no refresh token for offline_access, so only a login confirms the account";
+            let message = "there is no refresh token without the scope offline_access, so only a login confirms the \
+                           account";
             report(&mut check, IdentityState::Unchecked, message);
         }
 
@@ -236,14 +244,26 @@ impl Revalidation {
             }
         }
 
-        let mut effect = apply_answer(check, user, &reply.answer, now);
-        let are_groups_old = now.since(check.report.confirmed) >= self.max_group_age;
-        if are_groups_old && set_groups(check, user, &[]) {
-            effect = Some(Effect::ExpireGroups);
-        }
+        let of_answer = apply_answer(check, user, &reply.answer, now);
+        let of_deadline = self.apply_deadline(check, user, now);
 
         self.schedule(check, now, jitter);
-        effect
+        of_deadline.or(of_answer)
+    }
+
+    /// Suspends a user who has not logged in again in time, or removes groups that are too old.
+    fn apply_deadline(&self, check: &mut IdentityCheckSpec, user: &mut UserSpec, now: Timestamp) -> Option<Effect> {
+        match check.report.login_deadline {
+            Some(deadline) if deadline <= now => {
+                let reason = "the provider refused the refresh token, and the user did not log in again in time";
+                suspend(check, user, reason)
+            }
+            Some(_) => None,
+            None => {
+                let are_groups_old = now.since(check.report.confirmed) >= self.max_group_age;
+                (are_groups_old && set_groups(check, user, &[])).then_some(Effect::ExpireGroups)
+            }
+        }
     }
 
     /// Sets the time of the next check, and the expiry of the groups.
@@ -260,8 +280,8 @@ impl Revalidation {
         }
         check.next = now.plus(delay.mul_f64(1.0 - JITTER * jitter));
 
-        let has_groups = !check.groups.is_empty();
-        check.report.groups_expire = has_groups.then(|| check.report.confirmed.plus(self.max_group_age));
+        let can_expire = !check.groups.is_empty() && check.report.login_deadline.is_none();
+        check.report.groups_expire = can_expire.then(|| check.report.confirmed.plus(self.max_group_age));
     }
 }
 
@@ -327,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn refusal_suspends_only_if_the_token_was_certainly_valid() {
+    fn refusal_suspends_at_once_if_the_token_was_certainly_valid_and_otherwise_after_a_day() {
         type History = fn(&mut Account);
         let cases: [(&str, History, bool); 8] = [
             ("no history", |_| {}, true),
@@ -358,21 +378,28 @@ mod tests {
             ),
         ];
 
-        for (what, history, is_suspended) in cases {
+        for (what, history, is_immediate) in cases {
             let mut account = Account::new();
             history(&mut account);
-            let effect = account.run(Answer::InvalidGrant("invalid_grant".into()), TokenUse::Unused);
-
+            let mut effect = account.run(Answer::InvalidGrant("invalid_grant".into()), TokenUse::Unused);
             assert_eq!(account.check.token, None, "{what}");
-            if is_suspended {
-                assert_eq!(effect, Some(Effect::Suspend), "{what}");
-                assert_eq!(account.user.suspended_by, ISSUER, "{what}");
-                assert_eq!(account.user.sso_groups, ["other:ops"], "{what}");
-            } else {
-                assert_eq!(effect, Some(Effect::StopRevalidation), "{what}");
+
+            if !is_immediate {
+                let deadline = account.now.plus(LOGIN_GRACE);
+                assert_eq!(effect, Some(Effect::RequireLogin), "{what}");
+                assert_eq!(account.run(Answer::NoToken, TokenUse::Unused), None, "{what}");
                 assert_eq!(account.user, Account::new().user, "{what}");
-                assert!(account.check.report.message.contains("log in again"), "{what}");
+
+                account.now = deadline;
+                effect = account.run(Answer::NoToken, TokenUse::Unused);
             }
+            assert_eq!(effect, Some(Effect::Suspend), "{what}");
+            assert_eq!(account.user.suspended_by, ISSUER, "{what}");
+            assert_eq!(account.user.sso_groups, ["other:ops"], "{what}");
+
+            // A suspension that an administrator has lifted must not return.
+            account.user.suspended_by.clear();
+            assert_eq!(account.run(Answer::NoToken, TokenUse::Unused), None, "{what}");
         }
     }
 

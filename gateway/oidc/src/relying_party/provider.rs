@@ -240,8 +240,8 @@ impl Provider {
         Ok((user, self.offline_token(&discovered.metadata, &response)?))
     }
 
-    /// Returns the refresh token of a login, unless it ends with the user's session at the provider. The end of such a
-    /// token would look like the removal of the account.
+    /// Returns the refresh token of a login that requests offline access, and rejects such a login if it has none. Any
+    /// other token ends with the user's session at the provider, which would look like the removal of the account.
     fn offline_token(
         &self,
         metadata: &CoreProviderMetadata,
@@ -258,10 +258,11 @@ impl Provider {
         let token = token.filter(|token| is_granted || token.expires.is_none());
 
         // The request passes through the browser, so a user can remove the scope to avoid the revalidation.
-        if token.is_none() && self.settings.scopes.is_some() {
+        if token.is_none() {
             return Err(self.rejection(
-                "did not grant offline_access, which this installation requires: log in again and allow it, or ask an \
-                 administrator to allow refresh tokens at the provider",
+                "did not grant offline_access, which this installation requires: log in again and allow it. If that \
+                 fails, an administrator must allow refresh tokens there, or list the other scopes in the setting \
+                 `scopes`",
             ));
         }
         Ok(token)
@@ -524,10 +525,11 @@ impl Provider {
     ) -> ProviderError {
         match error {
             // Keycloak responds like this if the user lacks the role for offline tokens.
-            RequestTokenError::ServerResponse(response) if response.error().as_ref() == "not_allowed" => self.rejection(
-                "does not allow you the scope offline_access: an administrator must allow it there, or leave it out of \
-                 the setting `scopes`",
-            ),
+            RequestTokenError::ServerResponse(response) if response.error().as_ref() == "not_allowed" => self
+                .rejection(
+                    "does not allow you the scope offline_access: an administrator must allow it there, or list the \
+                 other scopes in the setting `scopes`",
+                ),
             RequestTokenError::ServerResponse(response) => {
                 tracing::warn!(provider = self.settings.id, code = %response.error(), "the identity provider rejected an authorization code");
                 self.rejection(

@@ -46,7 +46,7 @@ impl Provider {
     /// Returns the client if the provider responds now.
     ///
     /// A token request without a response leaves it unknown whether the token was replaced, and a later refusal then
-    /// suspends no user. So no token is sent during an outage.
+    /// suspends the user only after a delay. So no token is sent during an outage.
     async fn reachable_client(&self) -> Result<OidcClient, String> {
         let url = self.discovery_url();
         let status = self.http.get(&url).await?.status();

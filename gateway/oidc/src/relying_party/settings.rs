@@ -30,7 +30,7 @@ pub struct OidcIssuer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
     /// Scopes to request in addition to `openid`. Defaults to `profile` and `email`, and `groups` and `offline_access`
-    /// if the provider lists them. If this names `offline_access`, a login without a refresh token is rejected.
+    /// if the provider lists them. With `offline_access`, a login without a refresh token is rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<String>>,
     /// Claim from which the name of a new user is derived.

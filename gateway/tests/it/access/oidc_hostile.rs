@@ -139,6 +139,11 @@ impl Issuer {
     }
 }
 
+/// Returns the response of the token endpoint to a login.
+pub fn token_response(id_token: &str) -> Value {
+    json!({ "access_token": "x", "token_type": "Bearer", "id_token": id_token, "refresh_token": "x" })
+}
+
 pub fn valid_header() -> Value {
     json!({ "alg": "ES256", "kid": "1", "typ": "JWT" })
 }
@@ -269,7 +274,7 @@ async fn invalid_id_tokens_are_rejected() {
     ] {
         let (state, nonce) = begin_login(&mut browser, &url).await;
         let token = issuer.sign(header, &claims(&issuer, &nonce, &more));
-        *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });
+        *issuer.token.lock() = token_response(&token);
         let page = browser
             .get(&format!("{url}/auth/evil/callback?code=c&state={state}"))
             .await;
@@ -289,7 +294,7 @@ async fn invalid_id_tokens_are_rejected() {
                 format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature))
             }
         };
-        *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });
+        *issuer.token.lock() = token_response(&token);
         let page = browser
             .get(&format!("{url}/auth/evil/callback?code=c&state={state}"))
             .await;
@@ -303,7 +308,7 @@ async fn login_is_single_use_and_bound_to_browser_and_state() {
     let (fixture, issuer, mut browser, url) = start_with_hostile_issuer().await;
     let (state, nonce) = begin_login(&mut browser, &url).await;
     let token = issuer.sign(&valid_header(), &claims(&issuer, &nonce, &json!({})));
-    *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });
+    *issuer.token.lock() = token_response(&token);
     let cookies = browser.cookies(&url);
     let callback = format!("{url}/auth/evil/callback?code=c&state={state}");
     let mut other = Browser::default().trust(&url, &fixture.ca_pem);
@@ -346,7 +351,7 @@ async fn invalid_bearer_tokens_are_rejected_and_key_refresh_is_rate_limited() {
     let (fixture, issuer, mut browser, url) = start_with_hostile_issuer().await;
     let (state, nonce) = begin_login(&mut browser, &url).await;
     let token = issuer.sign(&valid_header(), &claims(&issuer, &nonce, &json!({})));
-    *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });
+    *issuer.token.lock() = token_response(&token);
     browser
         .get(&format!("{url}/auth/evil/callback?code=c&state={state}"))
         .await;
@@ -434,7 +439,7 @@ async fn client_gets_an_error_if_the_provider_does_not_honour_its_request() {
         let nonce = parameter(to, "nonce").unwrap();
         let all = claims(&issuer, &nonce, &json!({ "auth_time": auth_time }));
         let token = issuer.sign(&valid_header(), &all);
-        *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });
+        *issuer.token.lock() = token_response(&token);
         let page = browser
             .get(&format!("{url}/auth/evil/callback?{callback_query}&state={state}"))
             .await;

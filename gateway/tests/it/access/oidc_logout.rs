@@ -2,7 +2,7 @@
 
 use super::oidc::{assert_login_failed, id_token, login_key, start_with_provider, verifier, whoami};
 use super::oidc_fixture::Browser;
-use super::oidc_hostile::{Issuer, begin_login, claims, start_with_hostile_issuer, valid_header};
+use super::oidc_hostile::{Issuer, begin_login, claims, start_with_hostile_issuer, token_response, valid_header};
 use crate::fixture::{API, Client, Fixture, TestResponse, soon};
 use hanse_api::kinds::{ACCESS_KEYS, LOGIN_SESSIONS};
 use hanse_base::clock::SystemClock;
@@ -121,7 +121,7 @@ async fn logout_without_session_id_ends_all_logins_of_the_user() {
 pub async fn log_in_mallory(browser: &mut Browser, (issuer, url): (&Issuer, &str), sid: &Value) -> String {
     let (state, nonce) = begin_login(browser, url).await;
     let token = issuer.sign(&valid_header(), &claims(issuer, &nonce, &json!({ "sid": sid })));
-    *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });
+    *issuer.token.lock() = token_response(&token);
     let page = browser
         .get(&format!("{url}/auth/evil/callback?code=c&state={state}"))
         .await;
@@ -242,7 +242,7 @@ async fn session_id_comes_from_the_id_token_and_ended_sessions_stay_ended() {
     );
     let (state, nonce) = begin_login(&mut browser, &url).await;
     let token = issuer.sign(&valid_header(), &claims(&issuer, &nonce, &json!({ "sid": "s1" })));
-    *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });
+    *issuer.token.lock() = token_response(&token);
     let page = browser
         .get(&format!("{url}/auth/evil/callback?code=c&state={state}"))
         .await;

@@ -215,7 +215,7 @@ async fn refusal_suspends_the_user_until_the_next_login_and_an_outage_does_not()
     setup.wait_for_action("suspend").await;
 
     // A client that does not know the field must not lift the suspension.
-    let mut stripped = user;
+    let mut stripped = setup.fixture.admin().get(USER).await.ok();
     stripped["spec"].as_object_mut().unwrap().remove("suspendedBy");
     setup.fixture.admin().put(USER, &stripped).await.ok();
     key.get(USER).await.fails(401);
@@ -246,13 +246,37 @@ async fn user_who_leaves_the_allowed_groups_during_an_outage_is_suspended_after_
 }
 
 #[tokio::test]
-async fn lost_token_suspends_no_user_and_its_groups_expire() {
+async fn refusal_of_a_lost_token_suspends_the_user_after_a_day() {
     let setup = Setup::start(&json!({})).await;
     let key = setup.log_in(&json!({})).await;
     setup.account.lock().loses_response = true;
-    let user = setup.wait_for_state("Unchecked", "log in again").await;
+    setup.wait_for_state("Refused", "log in again before").await;
+    setup.wait_for_action("require-login").await;
+    assert_eq!(key.get(USER).await.ok()["spec"]["ssoGroups"], json!(["corp:eng"]));
+
+    setup.clock.advance(Duration::from_secs(24 * 3600));
+    setup.wait_for_state("Refused", "did not log in again").await;
+    key.get(USER).await.fails(401);
+}
+
+#[tokio::test]
+async fn login_that_requests_offline_access_needs_a_token_that_outlasts_the_session() {
+    let setup = Setup::start(&json!({})).await;
+    let session_bound = json!({ "scope": "openid profile", "refresh_expires_in": 1800 });
+    for more in [session_bound, json!({ "refresh_token": null })] {
+        let page = setup.try_login("cli=true", &more).await;
+        assert_login_failed(&page, 403, "did not grant offline_access");
+    }
+    // Entra ID does not repeat the scope.
+    setup.log_in(&json!({ "scope": "openid profile" })).await;
+}
+
+#[tokio::test]
+async fn without_offline_access_the_token_is_not_used_and_the_groups_expire() {
+    let setup = Setup::start(&json!({ "scopes": ["profile"] })).await;
+    let key = setup.log_in(&json!({})).await;
+    let user = setup.wait_for_state("Unchecked", "no refresh token").await;
     assert_eq!(user["spec"]["ssoGroups"], json!(["corp:eng"]));
-    setup.wait_for_action("stop-revalidation").await;
 
     setup.clock.advance(SCHEDULE.max_group_age);
     setup.wait_for_action("expire-groups").await;
@@ -260,24 +284,10 @@ async fn lost_token_suspends_no_user_and_its_groups_expire() {
 }
 
 #[tokio::test]
-async fn token_that_ends_with_the_session_is_not_used_and_fails_a_login_that_requires_offline_access() {
-    let session_bound = json!({ "scope": "openid profile", "refresh_expires_in": 1800 });
-    let by_default = Setup::start(&json!({})).await;
-    by_default.log_in(&session_bound).await;
-    by_default.wait_for_state("Unchecked", "no refresh token").await;
-
-    let required = Setup::start(&json!({ "scopes": ["profile", "offline_access"] })).await;
-    for more in [session_bound, json!({ "refresh_token": null })] {
-        let page = required.try_login("cli=true", &more).await;
-        assert_login_failed(&page, 403, "did not grant offline_access");
-    }
-    // Entra ID does not repeat the scope.
-    required.log_in(&json!({ "scope": "openid profile" })).await;
-}
-
-#[tokio::test]
 async fn second_factor_and_complete_groups_are_required_on_every_way_in() {
-    let more = json!({ "required_acr": ["gold"], "required_amr": ["mfa"], "api_audiences": ["kubectl"] });
+    let more = json!({
+        "required_acr": ["gold"], "required_amr": ["mfa"], "api_audiences": ["kubectl"], "scopes": ["profile"],
+    });
     let setup = Setup::start(&more).await;
     let mut browser = Browser::default().trust(&setup.url, &setup.fixture.ca_pem);
     let (_, headers, _) = browser.step("GET", &format!("{}/auth/corp/login", setup.url), "").await;
@@ -287,7 +297,7 @@ async fn second_factor_and_complete_groups_are_required_on_every_way_in() {
     );
 
     setup.account.lock().claims = json!({ "acr": "gold", "amr": ["pwd", "mfa"] });
-    setup.log_in(&json!({ "refresh_token": null })).await;
+    setup.log_in(&json!({})).await;
     setup.bearer().get(USER).await.ok();
 
     let code = format!("challenge={}", "A".repeat(43));

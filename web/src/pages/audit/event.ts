@@ -174,7 +174,7 @@ const VERBS = new Map<string, Phrase>([
   ['suspend', ['suspended', 'suspend']],
   ['sync-groups', ['updated the groups of', 'update the groups of']],
   ['expire-groups', ['removed the unconfirmed groups of', 'remove the unconfirmed groups of']],
-  ['stop-revalidation', ['stopped revalidating', 'stop revalidating']],
+  ['require-login', ['required a new login of', 'require a new login of']],
   ['emergency-login', ['used the emergency login of', 'use the emergency login of']],
 ]);
 
