@@ -35,9 +35,26 @@ pub(crate) fn check_login(state: &GatewayState) -> ApiResult<()> {
     check_quorum(state, "logins")
 }
 
-fn check_quorum(state: &GatewayState, action: &str) -> ApiResult<()> {
+/// Like [`check_writable`], for a request whose caller must first be stored as a holder of a tenant cluster.
+pub(crate) fn check_new_holder(state: &GatewayState) -> ApiResult<()> {
+    check_quorum(
+        state,
+        "first request of a user for the Secrets, pods or Services of a tenant cluster",
+    )
+}
+
+/// Returns true if [`check_writable`] would fail.
+pub(crate) fn lacks_quorum(state: &GatewayState) -> bool {
+    time_without_quorum(state).is_some()
+}
+
+fn time_without_quorum(state: &GatewayState) -> Option<Duration> {
     let stale_age = state.context.authenticator.freshness().stale_age();
-    let Some(age) = stale_age.filter(|age| rejects_writes(*age, state.deps.objects.store().has_leader())) else {
+    stale_age.filter(|age| rejects_writes(*age, state.deps.objects.store().has_leader()))
+}
+
+fn check_quorum(state: &GatewayState, action: &str) -> ApiResult<()> {
+    let Some(age) = time_without_quorum(state) else {
         return Ok(());
     };
     state.metrics.writes_without_quorum.inc();

@@ -2,9 +2,11 @@
 //! (docs/design/access.md#credentials-that-a-tenant-cluster-issues).
 
 use super::{AdmittedRequest, Credential, Upstream};
+use crate::partition;
 use crate::state::GatewayState;
 use futures::FutureExt as _;
 use hanse_api::Timestamp;
+use hanse_api::access::GROUP_ADMINS;
 use hanse_api::access::holders::CUT_OFF_MARGIN;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::request_info::RequestInfo;
@@ -15,6 +17,9 @@ use std::time::{Duration, UNIX_EPOCH};
 /// Maximum time by which the clock that dates a token may be ahead of this server's. The rest of [`CUT_OFF_MARGIN`] is
 /// for the differences between servers.
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(3);
+/// Maximum number of times that a request for a token waits for a cut-off time. A region moves that time when it
+/// receives the cut-off.
+const MAX_WAITS: usize = 2;
 
 /// Returns true if a request can give its caller a credential. Any write can, through a workload.
 fn can_obtain_credentials(info: &RequestInfo) -> bool {
@@ -36,7 +41,25 @@ pub(super) async fn record_caller(state: &GatewayState, admitted: &AdmittedReque
         return Ok(());
     }
 
-    let record = state.context.authorizer.record_caller(project, name, grant);
+    let authorizer = &state.context.authorizer;
+    let holders = authorizer.unrecorded_holders(project, name, grant).boxed().await?;
+    if holders.is_empty() {
+        return Ok(());
+    }
+
+    // A delegated tenant cluster has its record in its region.
+    if admitted.audit.group.get().is_none() {
+        // Operators need shells and Secrets most during an outage.
+        let caller = &grant.identity().principal;
+        if caller.is_in(GROUP_ADMINS) && partition::lacks_quorum(state) {
+            let user = &caller.user;
+            tracing::warn!(project, name, user, "cannot record a holder without a quorum");
+            return Ok(());
+        }
+        partition::check_new_holder(state)?;
+    }
+
+    let record = authorizer.record_holders(project, name, &holders);
     state.with_timeout(record.boxed()).await
 }
 
@@ -65,11 +88,14 @@ impl TokenRequest {
     /// Waits until the latest cut-off time has passed, so that the token works.
     pub(super) async fn wait_for_cut_off(&self, state: &GatewayState) -> ApiResult<()> {
         let authorizer = &state.context.authorizer;
-        let not_before = authorizer.cut_off_time(&self.project, &self.name).await?;
-
         let clock = &state.deps.clock;
-        let remaining = not_before.unwrap_or_default().since(clock.wall());
-        if !remaining.is_zero() {
+
+        for _ in 0..MAX_WAITS {
+            let not_before = authorizer.cut_off_time(&self.project, &self.name).await?;
+            let remaining = not_before.unwrap_or_default().since(clock.wall());
+            if remaining.is_zero() {
+                break;
+            }
             clock.sleep(remaining.min(2 * CUT_OFF_MARGIN)).await;
         }
         Ok(())

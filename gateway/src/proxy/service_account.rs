@@ -55,9 +55,14 @@ pub(crate) async fn intercept(
         _ => None,
     };
     let request = Request::from_parts(head, body);
-    match caller {
-        Some(caller) => Ok(serve(state, caller, request).boxed().await?.into_response()),
-        None => Ok(next.run(request).await),
+    let Some(caller) = caller else {
+        return Ok(next.run(request).await);
+    };
+
+    let is_discovery = request.uri().path().ends_with("/api");
+    match serve(state, caller, request).boxed().await {
+        Err(ApiError(status)) if is_discovery && status.code == 401 => Ok(super::failure_with_warning(status)),
+        result => Ok(result?.into_response()),
     }
 }
 

@@ -2,6 +2,7 @@
 //! loses access (docs/design/access.md#credentials-that-a-tenant-cluster-issues).
 
 use super::Authorizer;
+use super::cluster_access::is_cluster_admin;
 use super::long_running::Grant;
 use super::roles::{RoleCache, get_local};
 use crate::permission_changes::{AffectedTenants, Tenants};
@@ -59,17 +60,26 @@ impl From<AttemptError> for Box<Status> {
 }
 
 impl Authorizer {
-    /// Records everyone behind a proxied request as a holder of the tenant cluster `name`: the caller, the creator of
-    /// the key, and the impersonated user. It writes only if the record lacks one of them.
+    /// Returns those behind a proxied request whom the tenant cluster `name` does not list as holders yet: the caller,
+    /// the creator of the key, and an impersonated user whose access the caller borrows.
     ///
     /// # Errors
     ///
-    /// Returns 403 if the record is full or could not show their loss of access, or an error from the store.
-    pub async fn record_caller(&self, project: &str, name: &str, grant: &Grant) -> ApiResult<()> {
+    /// Returns 403 if the record could not show their loss of access, or an error from the store.
+    pub async fn unrecorded_holders(&self, project: &str, name: &str, grant: &Grant) -> ApiResult<Vec<Holder>> {
         let tenant = self.read_tenant(&project_namespace(project), name).await?;
-        let principals = [&grant.identity().principal, grant.principal()];
-        let holders = self.holders(&tenant, &principals, grant.identity().creator()).await?;
+        if tenant.spec.external {
+            return Ok(Vec::new());
+        }
 
+        // An administrator of the tenant cluster can impersonate any name, and must not learn whether it is a user's.
+        let caller = &grant.identity().principal;
+        let mut principals = vec![caller];
+        if grant.principal() != caller && !is_cluster_admin(self, caller, &Target::Tenant { project, name }).await {
+            principals.push(grant.principal());
+        }
+
+        let mut holders = self.holders(&tenant, &principals, grant.identity().creator()).await?;
         if holders.iter().all(|holder| holder.roles.is_none()) {
             let message = format!(
                 "only the groups in this request's credentials give access to tenant cluster {name:?}, which is not \
@@ -77,7 +87,9 @@ impl Authorizer {
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
-        self.record(&tenant, &holders).await
+
+        holders.retain(|holder| !tenant.status.issued_credentials.has(holder));
+        Ok(holders)
     }
 
     /// Records `caller` as a holder of the tenant cluster `name`, if that exists, for adding a machine or an app to it.
@@ -93,7 +105,13 @@ impl Authorizer {
 
         let creator = caller.team_key_creator.as_deref();
         let holders = self.holders(&tenant, &[caller], creator).await?;
-        self.record(&tenant, &holders).await
+        let recorded = &tenant.status.issued_credentials;
+        if holders.iter().all(|holder| recorded.has(holder)) {
+            return Ok(());
+        }
+
+        let project = project_of_namespace(namespace).unwrap_or_default();
+        self.record_holders(project, name, &holders).await
     }
 
     /// Adds `caller` to the holders in `new`, for writing its definition. `old` is the stored version.
@@ -318,21 +336,17 @@ impl Authorizer {
         may_use.then(|| BTreeSet::from_iter(tenant_roles(principal, &target, &roles)))
     }
 
-    /// Adds `holders` to the stored version of `tenant`. A region does that without the management group.
-    async fn record(&self, tenant: &VirtualClusterInstance, holders: &[Holder]) -> ApiResult<()> {
-        if holders
-            .iter()
-            .all(|holder| tenant.status.issued_credentials.has(holder))
-        {
-            return Ok(());
-        }
-
-        let namespace = tenant.namespace();
-        let project = project_of_namespace(namespace).unwrap_or_default();
-        let home = self.authenticator.delegations().home(project, tenant.name()).await;
+    /// Adds `holders` to the tenant cluster `name`. A region does that without the management group.
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 if the record is full, or an error from the store.
+    pub async fn record_holders(&self, project: &str, name: &str, holders: &[Holder]) -> ApiResult<()> {
+        let namespace = project_namespace(project);
+        let home = self.authenticator.delegations().home(project, name).await;
         let group = home.map(|home| home.group);
 
-        let attempts = retry_on_conflict(|| self.try_record(namespace, tenant.name(), group, holders));
+        let attempts = retry_on_conflict(|| self.try_record(&namespace, name, group, holders));
         Ok(Box::pin(attempts).await?)
     }
 

@@ -60,6 +60,10 @@ pub struct Named {
 
 impl Named {
     pub async fn start() -> Self {
+        Self::with(|_| {}).await
+    }
+
+    pub async fn with(adapt: impl FnOnce(&mut GatewayDeps)) -> Self {
         let skipped_seconds = Arc::new(AtomicU64::new(0));
         let mut saved = None;
         let fixture = Fixture::with(|deps| {
@@ -70,6 +74,7 @@ impl Named {
             // Tests expect the response to a revoked key, however often they send it.
             deps.limits.logins.by_address.burst = 1000;
             deps.limits.logins.by_account.burst = 1000;
+            adapt(deps);
             saved = Some(deps.clone());
         })
         .await;

@@ -4,15 +4,19 @@ use super::host_names::{Named, at_host_name, client_certificate};
 use super::tenant_authority::{ACCOUNT, token};
 use super::upgrades::{EXEC, WEBSOCKET, granted};
 use crate::access::grantors::{TENANT, set_members};
+use crate::access::oidc_fixture::{SECRET, settings};
+use crate::access::oidc_hostile::{self, Issuer};
 use crate::fixture::{API, Client, DEMO, Fixture, WatchStream, soon};
 use bytes::Bytes;
 use hanse_api::Timestamp;
 use hanse_api::access::GROUP_ADMINS;
 use hanse_api::access::holders::IssuedCredentials;
 use hanse_api::fleet::intent::TenantPki;
-use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, TEAMS, USERS};
+use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, IDENTITIES, KindName, TEAMS, USERS};
 use hanse_api::tenants::{NodeKind, VirtualClusterInstance};
+use hanse_auth::authn::id_token::identity_name;
 use hanse_base::clock::{Clock as _, SystemClock};
+use hanse_gateway::{Oidc, OidcFiles};
 use hanse_testkit::eventually;
 use hanse_tunnel::{TunnelError, TunnelIo, UpgradeOutcome, full_body};
 use http::Response;
@@ -22,6 +26,8 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const PROJECT: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects/default";
@@ -80,7 +86,10 @@ fn losses() -> Vec<Loss> {
             json!({ "members": [{ "kind": kind, "name": name, "clusterRole": role }] }),
         )
     };
-    let as_member = || vec![Patch(BOB, json!({ "disabled": false })), member("User", "bob", "admin")];
+    let as_member = || {
+        let enabled = json!({ "disabled": false, "suspendedBy": "" });
+        vec![Patch(BOB, enabled), member("User", "bob", "admin")]
+    };
     let in_team = |spec| vec![Store(TEAMS, "ops", spec), member("Team", "ops", "admin")];
     let bob_with = |field: &str, value: Value| Store(USERS, "bob", json!({ "username": "bob", field: value }));
     let shared = |role: &str| {
@@ -108,6 +117,11 @@ fn losses() -> Vec<Loss> {
     vec![
         loss("user deleted", as_member(), Delete(BOB)),
         loss("user locked", as_member(), Patch(BOB, json!({ "disabled": true }))),
+        loss(
+            "suspended by the identity provider",
+            as_member(),
+            bob_with("suspendedBy", json!("https://idp.example")),
+        ),
         loss(
             "removed from the project",
             as_member(),
@@ -175,11 +189,31 @@ fn losses() -> Vec<Loss> {
 struct Scene {
     fixture: Fixture,
     pki: TenantPki,
+    identity_provider: Arc<Issuer>,
 }
 
 impl Scene {
     async fn start() -> Self {
-        let Named { fixture, pki, .. } = Named::start().await;
+        let identity_provider = Issuer::start().await;
+        let provider = settings("corp", &identity_provider.url, &json!({ "api_audiences": ["kubectl"] }));
+        let files = OidcFiles {
+            client_secret: Some(SECRET.to_owned()),
+            ca: Some(identity_provider.ca.clone()),
+        };
+        let named = Named::with(|deps| {
+            let providers = vec![(provider, files)];
+            let session = Duration::from_secs(3600);
+            let oidc = Oidc::new(
+                providers,
+                deps.sealer.clone(),
+                "https://gateway.example",
+                session,
+                &deps.clock,
+            );
+            deps.oidc = Some(Arc::new(oidc.unwrap()));
+        });
+        let Named { fixture, pki, .. } = named.await;
+
         let tenants = fixture.objects.api::<VirtualClusterInstance>().within("p-default");
         let mut tenant = tenants.get("demo").await.unwrap();
         tenant.status.nodes = Some(NodeKind::Shared);
@@ -204,7 +238,11 @@ impl Scene {
                 io: TunnelIo::new(ours),
             }
         });
-        Self { fixture, pki }
+        Self {
+            fixture,
+            pki,
+            identity_provider,
+        }
     }
 
     fn client_with(&self, claims: &Value) -> Client {
@@ -233,7 +271,18 @@ impl Scene {
         both
     }
 
-    /// Returns each kind of credential that Hanse issues to Bob.
+    /// Links Bob to an account at the identity provider, and returns an ID token for it.
+    async fn id_token(&self) -> String {
+        let issuer = &self.identity_provider;
+        let name = identity_name(&issuer.url, "bob-1");
+        let link = json!({ "issuer": issuer.url, "subject": "bob-1", "user": "bob" });
+        self.fixture.put(&IDENTITIES, "", &name, link).await;
+
+        let claims = oidc_hostile::claims(issuer, "", &json!({ "sub": "bob-1", "aud": "kubectl", "nonce": null }));
+        issuer.sign(&oidc_hostile::valid_header(), &claims)
+    }
+
+    /// Returns each kind of credential that authenticates Bob.
     async fn own_credentials(&self) -> Vec<(&'static str, Client)> {
         let scope = json!({ "virtualClusters": [{ "project": "default", "virtualCluster": "demo" }] });
         let path = "/kubernetes/management/apis/hanse.dev/v1/scopedtokens";
@@ -254,6 +303,7 @@ impl Scene {
             .ok();
         vec![
             ("access key", self.fixture.bob()),
+            ("ID token", self.fixture.client(Some(self.id_token().await))),
             ("scoped access key", client(&derived["spec"]["key"])),
             ("scoped token", client(&scoped["status"]["token"])),
         ]
@@ -432,6 +482,24 @@ async fn only_users_who_could_have_obtained_a_credential_cause_a_cut_off() {
 }
 
 #[tokio::test]
+async fn impersonation_by_an_administrator_of_the_tenant_cluster_reveals_no_user() {
+    let scene = Scene::start().await;
+    scene.fixture.user("stranger", &[]).await;
+    set_members(&scene.fixture, &[("bob", "admin")]).await;
+
+    let bob = scene.fixture.bob();
+    let headers = [("impersonate-user", "stranger")];
+    let request = bob.request("GET", &format!("{DEMO}/api/v1/secrets"), &headers, "");
+    bob.send(request).await.ok();
+
+    let holders = scene.status().await.holders;
+    assert_eq!(
+        Vec::from_iter(holders.iter().map(|holder| holder.subject.name())),
+        ["bob"]
+    );
+}
+
+#[tokio::test]
 async fn loss_is_stored_although_no_token_is_used() {
     let scene = Scene::start().await;
     let fixture = &scene.fixture;
@@ -552,6 +620,10 @@ async fn token_is_rejected_after_its_maximum_lifetime() {
     let scene = Scene::start().await;
     let two_days_old = scene.token_of(Timestamp::from_millis(now().as_millis() - 48 * 3_600_000));
     two_days_old.get(&format!("{DEMO}{PODS}")).await.fails(401);
+
+    // kubectl shows only the warnings of a failed discovery request.
+    let discovery = two_days_old.get(&format!("{DEMO}/api")).await;
+    assert!(discovery.headers["warning"].to_str().unwrap().contains("is older than"));
 
     let values =
         "controlPlane: {distro: {k8s: {apiServer: {extraArgs: [--service-account-max-token-expiration=72h]}}}}";

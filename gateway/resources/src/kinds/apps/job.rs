@@ -102,6 +102,14 @@ async fn identity(context: &Context, instance: &AppInstance, target: &Target<'_>
     }
 
     let owner = authorize(context, instance, target).await?;
+
+    // Admission has recorded no holder if the instance is older than its tenant cluster.
+    if let Target::Tenant { name, .. } = target {
+        let authorizer = &context.authorizer;
+        let record = authorizer.record_contributor(instance.namespace(), name, &owner);
+        Box::pin(record).await.map_err(failure("DeployFailed"))?;
+    }
+
     let identity = context
         .authorizer
         .identity_in(&owner, target)
