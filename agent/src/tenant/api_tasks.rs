@@ -140,10 +140,11 @@ impl ApiTasks {
         });
     }
 
-    /// Returns true if the tasks use `address`, and the keys of `intent` or those of the preceding step of a rotation.
+    /// Returns true if the tasks use `address`, and the keys of `intent` or those of a neighbouring step of a rotation.
     pub(crate) fn is_for(&self, intent: &TenantIntent, address: SocketAddr) -> bool {
-        let standby = self.pki.standby.as_ref().map(|standby| &standby.ca);
-        let has_keys = |pki: &TenantPki| pki.admin == self.pki.admin || standby == Some(&pki.ca);
+        // The tasks of a new pod start with the keys of the active configuration, which is one step behind the pod.
+        let knows = |one: &TenantPki, other: &TenantPki| one.standby.as_ref().is_some_and(|it| it.ca == other.ca);
+        let has_keys = |pki: &TenantPki| pki.admin == self.pki.admin || knows(&self.pki, pki) || knows(pki, &self.pki);
         self.address == address && intent.pki.as_ref().is_some_and(has_keys)
     }
 

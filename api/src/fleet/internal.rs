@@ -4,7 +4,7 @@ use super::host_epochs::HostEpochs;
 use super::intent::{AppTask, RegionalScope, SpaceIntent, TenantIntent, TenantRole};
 use crate::kinds::AGENT_KEYS;
 use crate::meta::{Object, ObjectMeta, is_zero};
-use crate::tenants::rotation::{KeyHolder, KeyState};
+use crate::tenants::rotation::{KeyHolder, KeyState, RevocationCount};
 use crate::tenants::version_catalog::CatalogEntry;
 use crate::time::Timestamp;
 use hanse_meta::StoreLimits;
@@ -284,12 +284,29 @@ pub struct AgentKeySpec {
     /// Number of times that an agent of the cluster was revoked.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     pub revocations: u64,
+    /// Value of `revocations` when an administrator last revoked the agent itself. The deletion of its cluster revokes
+    /// it too, but is no compromise.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub compromised: u64,
 }
 
 /// Maximum number of revoked keys recorded per cluster.
 const MAX_REVOKED_KEYS: usize = 100;
 
 impl AgentKeySpec {
+    /// Returns the number of times that an agent of the cluster was revoked.
+    pub const fn revocation_count(&self) -> RevocationCount {
+        RevocationCount {
+            total: self.revocations,
+            compromised: self.compromised,
+        }
+    }
+
+    /// Records that what the revoked agents of the cluster know is compromised.
+    pub const fn report_compromise(&mut self) {
+        self.compromised = self.revocations;
+    }
+
     /// Returns true if no agent may connect for the cluster.
     pub const fn is_revoked(&self) -> bool {
         self.key_sha256.is_empty()
@@ -383,6 +400,23 @@ pub struct RevokedKeySpec {
     pub server: String,
     /// ID of the server.
     pub id: u64,
+    /// True if an administrator has reported a compromise since. A report marks all removed servers.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub compromised: bool,
+}
+
+impl RevokedKeySpec {
+    /// Counts the removed servers, given all revoked `keys`.
+    pub fn count<'a>(keys: impl Iterator<Item = &'a Self>) -> RevocationCount {
+        let mut count = RevocationCount::default();
+        for key in keys {
+            count.total += 1;
+            if key.compromised {
+                count.compromised += 1;
+            }
+        }
+        count
+    }
 }
 
 /// The lease under which one server runs the controllers of the region with the same name.

@@ -1,7 +1,8 @@
 //! Rotation of a tenant cluster's CA, signing key and encryption key (docs/design/keys.md#the-keys-of-tenants).
 //!
-//! The CA and the key that signs service account tokens are its *credentials*. Whether they are compromised follows
-//! from the agents and servers that had them, and from the revocations since. No request is stored that could be lost.
+//! The CA and the key that signs service account tokens are its *credentials*. Whether they must be replaced, and
+//! whether they are compromised, follows from the agents and servers that had them, and from the revocations since. No
+//! request is stored that could be lost.
 
 use super::encryption::EncryptionStatus;
 use crate::meta::is_default;
@@ -97,7 +98,7 @@ pub struct Credentials {
     pub first_holder: KeyHolder,
     /// Number of servers that had been removed by then.
     #[serde(skip_serializing_if = "is_default")]
-    pub removed_servers: usize,
+    pub removed_servers: u64,
     /// Time for which its predecessor stays valid after `signs_since`, in seconds.
     #[serde(skip_serializing_if = "is_default")]
     pub grace_period_seconds: u64,
@@ -106,15 +107,31 @@ pub struct Credentials {
     pub signs_since: Option<Timestamp>,
 }
 
-/// The facts from which a compromise follows.
+/// The number of revocations of all servers, or of the agents of one connected cluster.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RevocationCount {
+    /// All of them.
+    pub total: u64,
+    /// Value of `total` when an administrator last reported a compromise.
+    pub compromised: u64,
+}
+
+/// The facts from which the need for a rotation follows.
 #[derive(Clone, Debug, Default)]
 pub struct Revocations {
-    /// Number of times that the agent of each connected cluster was revoked. It needs only the tenant's hosts.
-    pub agents: BTreeMap<String, u64>,
-    /// Number of servers that were removed.
-    pub removed_servers: usize,
+    /// Those of the agents, by connected cluster. It needs only the tenant's hosts.
+    pub agents: BTreeMap<String, RevocationCount>,
+    /// Those of removed servers.
+    pub servers: RevocationCount,
     /// [`CredentialRequests::compromised`] of the tenant cluster.
     pub reported: u64,
+}
+
+impl Revocations {
+    /// Returns those of the agents of `cluster`.
+    pub fn of_agent(&self, cluster: &str) -> RevocationCount {
+        self.agents.get(cluster).copied().unwrap_or_default()
+    }
 }
 
 impl Credentials {
@@ -124,22 +141,25 @@ impl Credentials {
         std::iter::once(&self.first_holder).chain(later)
     }
 
+    /// Returns true if an agent or a server that had these credentials has left the installation.
+    pub fn has_former_holder(&self, arrivals: &[KeyHolder], revocations: &Revocations) -> bool {
+        let has_left = |holder: &KeyHolder| revocations.of_agent(&holder.cluster).total > holder.revocations;
+        revocations.servers.total > self.removed_servers || self.holders(arrivals).any(has_left)
+    }
+
     /// Returns the reason why these credentials must no longer be trusted, if there is one.
     pub fn compromise(&self, arrivals: &[KeyHolder], revocations: &Revocations) -> Option<String> {
         if !self.status.compromise.is_empty() {
             return Some(self.status.compromise.clone());
         }
 
-        let is_revoked = |holder: &&KeyHolder| {
-            let count = revocations.agents.get(&holder.cluster);
-            count.is_some_and(|count| *count > holder.revocations)
-        };
+        let is_revoked = |holder: &&KeyHolder| revocations.of_agent(&holder.cluster).compromised > holder.revocations;
         if let Some(holder) = self.holders(arrivals).find(is_revoked) {
             return Some(format!("the agent of {}, which had them, was revoked", holder.cluster));
         }
 
-        if revocations.removed_servers > self.removed_servers {
-            return Some("a server that had them was removed".to_owned());
+        if revocations.servers.compromised > self.removed_servers {
+            return Some("a removed server that had them was reported as compromised".to_owned());
         }
         (revocations.reported > self.status.request).then(|| "they were reported as compromised".to_owned())
     }
@@ -248,13 +268,27 @@ mod tests {
             ("eu", 1, 3, 3, true),
             ("eu", 1, 2, 4, true),
         ] {
-            let revocations = Revocations {
-                agents: [(cluster.to_owned(), count)].into(),
-                removed_servers,
-                reported,
+            let revocations = |is_compromise: bool| {
+                let count_of = |total: u64| RevocationCount {
+                    total,
+                    compromised: if is_compromise { total } else { 0 },
+                };
+                Revocations {
+                    agents: [(cluster.to_owned(), count_of(count))].into(),
+                    servers: count_of(removed_servers),
+                    reported,
+                }
             };
-            let actual = credentials.compromise(&arrivals, &revocations);
-            assert_eq!(actual.is_some(), expected, "{revocations:?}");
+            let hostile = revocations(true);
+            let actual = credentials.compromise(&arrivals, &hostile);
+            assert_eq!(actual.is_some(), expected, "{hostile:?}");
+
+            // A routine removal calls for a rotation in the same cases, but is no compromise.
+            let routine = revocations(false);
+            let is_reported = reported > 3;
+            assert_eq!(credentials.compromise(&arrivals, &routine).is_some(), is_reported);
+            let actual = credentials.has_former_holder(&arrivals, &routine);
+            assert_eq!(actual, expected && !is_reported, "{routine:?}");
         }
     }
 }

@@ -336,7 +336,11 @@ async fn delete_server(objects: &Objects, name: &str, id: u64, revocation_uid: O
             && !is_revoked(objects, hash).await?
         {
             let server = name.to_owned();
-            let spec = RevokedKeySpec { server, id };
+            let spec = RevokedKeySpec {
+                server,
+                id,
+                compromised: false,
+            };
             let mut revoked = RevokedKey::new(&REVOKED_KEYS, "", hash, spec);
             // Logins rely on the UID as a value that the removed server cannot know.
             uid.clone_into(&mut revoked.metadata.uid);

@@ -106,6 +106,10 @@ pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
     for warning in &restored.warnings {
         app.output.note(&format!("warning: {warning}"));
     }
+    app.output.note(
+        "all tenant clusters get new keys, because theirs may have been retired after the backup. Tell their owners to \
+         create their service account tokens and client certificates again, and to restart the pods of vClusters",
+    );
     app.output
         .note("next, run `hanse server recover` here, start this server, and let the others join it");
     if restored.servers.len() > 1 {

@@ -71,6 +71,14 @@ pub(crate) async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
     let vci = instance.require().await?;
     tenant::require_not_terminating(&vci)?;
 
+    let phase = vci.status.key_rotation.as_ref().map(|rotation| rotation.phase);
+    if phase == Some(RotationPhase::Renewing) && !args.compromised {
+        let warning = format!(
+            "{name} still accepts the certificates and tokens from before its last rotation. Another rotation ends \
+             that, whatever its own grace period is"
+        );
+        args.confirm.show_and_ask(app, &warning, "tenant cluster", name)?;
+    }
     if vci.status.helm.is_some() {
         let warning = format!(
             "{name} is a vCluster, which cannot give running pods new tokens. Restart its pods when the rotation asks \

@@ -109,8 +109,9 @@ async fn planned_rotation_fails_no_request_and_no_restore_undoes_it() -> Result<
         wait_for_output("200", || call_directly(&installation, credential))?;
     }
 
-    // Another request ends the grace period.
-    installation.hanse("tenant rotate-credentials shop --timeout 10m")?;
+    // Another request ends the grace period. With a compromise, it need not wait for the verifiers of tokens again.
+    ensure_fails(installation.hanse("tenant rotate-credentials shop"), "still accepts")?;
+    installation.hanse("tenant rotate-credentials shop --compromised --timeout 10m")?;
     load.wait_for_acks(10).await?;
     ensure!(load.failures().is_empty(), "requests failed: {:#?}", load.failures());
     check_no_lost_writes("tenant", &load.stop().await?, &config_map_names(&client).await?)?;

@@ -2,7 +2,7 @@
 //!
 //! Under tenant writes, an installation grows from one server to three and then shrinks to one of the new servers. The
 //! agent and the load balancer must reconnect after a restart, although none of their configured servers is left.
-//! A removal must invalidate the earlier service account tokens.
+//! A service account token must survive the removals, and become invalid after `hanse server report-compromise`.
 
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::joining_server::{JoiningServer, join_under_load, path_arg, servers, wait_for_voters};
@@ -58,8 +58,9 @@ fn wait_for_unauthorized(installation: &Installation, context: &str, token: &str
     })
 }
 
-/// Checks that only new tokens work after a removal.
+/// Checks that only new tokens work after the removed servers are reported as compromised.
 fn check_key_rotation(installation: &Installation, context: &str, old_token: &str) -> Result<()> {
+    installation.hanse("server report-compromise --yes")?;
     wait_for_unauthorized(installation, context, old_token)?;
     working_token(installation, context)?;
     // The old token must stay invalid once the API server has the new key.
@@ -82,7 +83,9 @@ async fn agent_and_load_balancer_follow_membership_changes_across_a_restart() ->
         installation.hanse(&["server", "remove", removed])?;
         wait_for_voters(&installation, remaining)?;
         load.wait_for_acks(ACKS_PER_PHASE).await?;
-        wait_for_unauthorized(&installation, &context, &token)?;
+        eventually("the acceptance of the old token", || {
+            installation.kubectl(&context, &["--token", token.as_str(), "get", "--raw", "/api"])
+        })?;
     }
     wait_for_agent_sessions(&installation, &["ap-1"])?;
     println!("tries that failed meanwhile: {:?}", load.failures());

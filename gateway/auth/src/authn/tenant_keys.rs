@@ -1,13 +1,13 @@
 //! The CAs and signing keys of a tenant cluster that the gateway trusts (docs/design/keys.md#compromised-keys).
 //!
 //! The gateway derives a compromise from the revocations in its own replica. It therefore drops the keys with the
-//! commit that revokes an agent or removes a server, and does not depend on the controller that replaces them.
+//! commit that reports it, and does not depend on the controller that replaces them.
 
 use crate::delegations::own_store;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::fleet::intent::{Authority, KeyPair, TenantPki};
-use hanse_api::fleet::{AgentKey, RevokedKey, TenantStoreSpec};
+use hanse_api::fleet::{AgentKey, RevokedKey, RevokedKeySpec, TenantStoreSpec};
 use hanse_api::name::project_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::rotation::Revocations;
@@ -68,7 +68,7 @@ async fn read_revocations(
     let mut agents = BTreeMap::new();
     for cluster in clusters {
         let key = objects.api::<AgentKey>().local().get_opt(&cluster).await?;
-        agents.insert(cluster, key.map_or(0, |key| key.spec.revocations));
+        agents.insert(cluster, key.map(|key| key.spec.revocation_count()).unwrap_or_default());
     }
 
     let removed = objects.api::<RevokedKey>().local().select(|_| true).await?;
@@ -76,7 +76,7 @@ async fn read_revocations(
     let tenant = tenants.get_opt(name).await?;
     Ok(Revocations {
         agents,
-        removed_servers: removed.len(),
+        servers: RevokedKeySpec::count(removed.iter().map(|key| &key.spec)),
         reported: tenant.map_or(0, |tenant| tenant.status.requested_credentials.compromised),
     })
 }

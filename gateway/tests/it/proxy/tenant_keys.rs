@@ -61,11 +61,39 @@ async fn revocation_drops_the_keys_that_the_agent_had_and_ends_their_watches() {
 }
 
 #[tokio::test]
-async fn removal_of_a_server_drops_all_keys() {
+async fn deletion_of_a_former_host_drops_no_key() {
+    let (fixture, clients) = in_rotation().await;
+    let admin = fixture.admin();
+    let cluster = json!({ "metadata": { "name": "former" }, "spec": {} });
+    admin.post(&format!("{API}/clusters"), &cluster).await.ok();
+    let enrolled = json!({ "keySha256": "retired" });
+    fixture.put(&AGENT_KEYS, "", "former", enrolled).await;
+
+    admin.delete(&format!("{API}/clusters/former")).await.ok();
+    assert_eq!(codes(&clients).await, [200, 200]);
+}
+
+#[tokio::test]
+async fn keys_that_a_removed_server_knows_are_dropped_only_by_an_administrators_report() {
     let (fixture, clients) = in_rotation().await;
     let revoked = json!({ "server": "us-1", "id": 2 });
     fixture.put(&REVOKED_KEYS, "", "us-1", revoked).await;
-    assert_eq!(codes(&clients).await, [401, 401]);
+
+    let path = "/kubernetes/management/apis/hanse.dev/v1/servers/removed/compromise";
+    let body = json!({ "spec": {} });
+    fixture.bob().post(path, &body).await.fails(403);
+    let named = path.replace("removed", "us-1");
+    fixture.admin().post(&named, &body).await.fails(404);
+
+    for (query, servers, code) in [
+        ("?dryRun=All", json!(["us-1"]), 200),
+        ("", json!(["us-1"]), 401),
+        ("", json!([]), 401),
+    ] {
+        let response = fixture.admin().post(&format!("{path}{query}"), &body).await.ok();
+        assert_eq!(response["status"]["servers"], servers, "{query}");
+        assert_eq!(codes(&clients).await, [code, code], "{query}");
+    }
 }
 
 #[tokio::test]

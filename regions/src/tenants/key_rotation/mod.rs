@@ -29,11 +29,11 @@ use self::planner::{Action, Decision, Subject};
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::TenantReport;
-use hanse_api::fleet::{TenantStore, TenantStoreSpec};
+use hanse_api::fleet::{RevokedKeySpec, TenantStore, TenantStoreSpec};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::encryption::PROVIDER_CONFIG_FLAG;
 use hanse_api::tenants::external::is_external;
-use hanse_api::tenants::rotation::Revocations;
+use hanse_api::tenants::rotation::{RevocationCount, Revocations};
 use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 
@@ -66,7 +66,7 @@ impl Reconciler for KeyRotation {
             Change::Tenant(key) | Change::Store(key, _) => vec![key.clone()],
             Change::StoreGroups => self.keys(cache),
             Change::Server(hash) if cache.revoked_keys.get_by_name(hash).is_some() => self.keys(cache),
-            Change::Cluster(cluster) if agent_revocations(cache, cluster) > 0 => {
+            Change::Cluster(cluster) if agent_revocations(cache, cluster).total > 0 => {
                 let stores = cache.stores.iter();
                 let held = stores.filter(|(_, store)| store.object.spec.key_holders().any(|it| it.cluster == *cluster));
                 let affected = held.chain(cache.hosted_by(cluster));
@@ -143,9 +143,9 @@ fn one(cache: &ManagementCache, key: &ObjectRef, reason: &'static str, action: A
 }
 
 /// Returns the number of times that the agent of `cluster` was revoked.
-pub(crate) fn agent_revocations(cache: &ManagementCache, cluster: &str) -> u64 {
+fn agent_revocations(cache: &ManagementCache, cluster: &str) -> RevocationCount {
     let key = cache.agent_keys.get_by_name(cluster);
-    key.map_or(0, |key| key.object.spec.revocations)
+    key.map(|key| key.object.spec.revocation_count()).unwrap_or_default()
 }
 
 fn revocations(cache: &ManagementCache, tenant: &VirtualClusterInstance, store: &TenantStoreSpec) -> Revocations {
@@ -153,7 +153,7 @@ fn revocations(cache: &ManagementCache, tenant: &VirtualClusterInstance, store: 
     let agents = hosts.map(|cluster| (cluster.clone(), agent_revocations(cache, cluster)));
     Revocations {
         agents: agents.collect(),
-        removed_servers: cache.revoked_keys.iter().count(),
+        servers: RevokedKeySpec::count(cache.revoked_keys.iter().map(|(_, key)| &key.object.spec)),
         reported: tenant.status.requested_credentials.compromised,
     }
 }

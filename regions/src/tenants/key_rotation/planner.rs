@@ -13,8 +13,8 @@ const TURN_MILLIS: u64 = 10_000;
 const MAX_TURNS: usize = 360;
 /// Time before its expiry at which a CA is replaced, in milliseconds: a year.
 const RENEW_BEFORE_MILLIS: i64 = 365 * 86_400_000;
-/// Grace period of that rotation, in seconds. No user has requested it, so clients outside need time to follow.
-const EXPIRY_GRACE_SECONDS: u64 = 30 * 86_400;
+/// Grace period of a rotation that no user has requested, in seconds. Clients outside need time to follow.
+const AUTOMATIC_GRACE_SECONDS: u64 = 30 * 86_400;
 /// Time for which the public issuer lets verifiers cache its keys.
 const PUBLICATION_DELAY: Duration = Duration::from_secs(300);
 /// Maximum time for which compromised credentials stay trusted inside a tenant cluster, once new ones sign.
@@ -212,10 +212,10 @@ fn start(subject: &Subject<'_>, revocations: &Revocations, now: Timestamp) -> De
         let mut credentials = Credentials {
             first_holder: KeyHolder {
                 cluster: store.cluster.clone(),
-                revocations: revocations.agents.get(&store.cluster).copied().unwrap_or_default(),
+                revocations: revocations.of_agent(&store.cluster).total,
                 epoch: store.epochs.current(),
             },
-            removed_servers: revocations.removed_servers,
+            removed_servers: revocations.servers.total,
             grace_period_seconds,
             ..Credentials::default()
         };
@@ -235,14 +235,15 @@ fn start(subject: &Subject<'_>, revocations: &Revocations, now: Timestamp) -> De
 
     let expiry = keys.newest.status.ca_expires_at.as_millis();
     let renew_at = Timestamp::from_millis(expiry.saturating_sub(RENEW_BEFORE_MILLIS));
+    let is_due = now >= renew_at || keys.newest.has_former_holder(&store.arrivals, revocations);
     let lacks_key = keys.encryption.is_none() && subject.can_encrypt;
-    if now < renew_at && !lacks_key {
+    if !is_due && !lacks_key {
         return Decision::WaitUntil(renew_at);
     }
 
     match time_until_turn(&store.tenant, subject.tenants_on_host, now) {
         Some(wait) => Decision::WaitUntil(now.plus(wait)),
-        None if now >= renew_at => replace_all(EXPIRY_GRACE_SECONDS),
+        None if is_due => replace_all(AUTOMATIC_GRACE_SECONDS),
         None => start_with(subject, key_request, None),
     }
 }
@@ -273,7 +274,7 @@ mod tests {
     use crate::testing::START;
     use hanse_api::fleet::intent::{ApplyResult, Renewal};
     use hanse_api::tenants::encryption::EncryptionStatus;
-    use hanse_api::tenants::rotation::Rotation;
+    use hanse_api::tenants::rotation::{RevocationCount, Rotation};
 
     const DAY: Duration = Duration::from_secs(86_400);
 
@@ -322,7 +323,10 @@ mod tests {
             ..TenantReport::default()
         };
         let revocations = Revocations {
-            removed_servers: usize::from(has("removal")),
+            servers: RevocationCount {
+                total: number("removal"),
+                compromised: number("theft"),
+            },
             ..Revocations::default()
         };
         let subject = Subject {
@@ -362,8 +366,9 @@ mod tests {
             (None, "key-request clear in-cluster", "wait 840 h"),
             (None, "clear", "start Some(0) None"),
             (None, "expiring", "start Some(0) Some(30)"),
-            (None, "removal down", "mark"),
-            (None, "removal compromised", "start Some(0) Some(0)"),
+            (None, "removal", "start Some(0) Some(30)"),
+            (None, "removal theft down", "mark"),
+            (None, "removal theft compromised", "start Some(0) Some(0)"),
             (None, "compromised down", "idle"),
             (Some(Distributing), "", "idle"),
             (Some(Distributing), "has-keys", "Confirm"),
@@ -374,7 +379,7 @@ mod tests {
             (Some(Distributing), "confirmed public", "wait 1 h"),
             (Some(Distributing), "confirmed public late", "Advance"),
             (Some(Distributing), "confirmed public compromised", "Advance"),
-            (Some(Activating), "removal", "mark"),
+            (Some(Activating), "removal theft", "mark"),
             (Some(Activating), "compromised request", "idle"),
             (Some(Rewriting), "", "Rewrite"),
             (Some(Renewing), "late", "idle"),
@@ -382,6 +387,7 @@ mod tests {
             (Some(Renewing), "has-renewed", "ConfirmRenewal"),
             (Some(Renewing), "renewed", "Advance"),
             (Some(Renewing), "renewed grace", "wait 24 h"),
+            (Some(Renewing), "renewed grace removal", "wait 24 h"),
             (Some(Renewing), "renewed grace late", "Advance"),
             (Some(Renewing), "renewed grace request", "Advance"),
             (Some(Renewing), "renewed grace compromised", "Advance"),

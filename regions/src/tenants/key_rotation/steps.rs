@@ -39,7 +39,7 @@ pub(crate) async fn first_credentials(ctx: &StepCtx, store: &mut TenantStoreSpec
             revocations: read_revocations(ctx, &store.cluster).await?,
             epoch: store.epochs.current(),
         },
-        removed_servers: removed.len(),
+        removed_servers: removed.len() as u64,
         ..Credentials::default()
     };
 

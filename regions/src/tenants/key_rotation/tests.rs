@@ -129,7 +129,8 @@ async fn expiry_of_a_ca_is_exported() {
 async fn revoke(sim: &Simulation, cluster: &str) {
     let now = crate::testing::START;
     let enrolled = agent_key(None, 0, cluster, Some("stolen".into()), now);
-    let revoked = agent_key(Some(enrolled), 1, cluster, None, now);
+    let mut revoked = agent_key(Some(enrolled), 1, cluster, None, now);
+    revoked.spec.report_compromise();
     let key = ObjectKey::new(&AGENT_KEYS, "", cluster);
     sim.objects
         .commit(vec![Op::put(key, &revoked, None).unwrap()])

@@ -54,6 +54,7 @@ export function ServerDrawer({ server: health, onClose }: { server: ServerHealth
         <Card title="Remove this server">
           <Text c="dimmed" mb="xs">
             Removal is permanent. Take the server out of external load balancers first, and destroy its disk afterwards.
+            All tenant clusters get new keys, and their earlier tokens and certificates work for another 30 days.
           </Text>
           <CodeBlock label="removal command" code={command('hanse', 'server', 'remove', health.name)} />
         </Card>

@@ -354,9 +354,13 @@ impl Worker {
             files::write_if_changed(path, content.as_bytes())?;
         }
 
-        // It may sign with another CA than the active configuration.
+        // With the same CA, it shares the certificates of the active configuration, which must stay as they are.
+        let pki = keys(intent)?;
+        if self.rollout().is_some_and(|rollout| rollout.active().keys.ca == pki.ca) {
+            return Ok(());
+        }
         let now = self.host.clock.wall();
-        certificates::ensure(intent, &self.dir, keys(intent)?, self.host.info.address, now)
+        certificates::ensure(intent, &self.dir, pki, self.host.info.address, now)
     }
 
     /// Starts a process in the free slot. Returns `None` if its port or the sandbox must be set up first.

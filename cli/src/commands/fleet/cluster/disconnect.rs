@@ -20,6 +20,10 @@ use hanse_base::clock::timeout;
 use hanse_local::error::{Error, ErrorClass, Result};
 use std::time::Duration;
 
+/// The effect of a removal on the cluster's former tenants.
+const ROTATION_NOTE: &str = "tenant clusters that ran there now get new keys. Tell their owners to renew the service \
+    account tokens and client certificates that they use outside within 30 days";
+
 /// Options of `cluster remove`.
 #[derive(Debug, Args)]
 pub(crate) struct DisconnectArgs {
@@ -44,6 +48,7 @@ pub(super) async fn disconnect(app: &App, args: &DisconnectArgs) -> Result<()> {
     if args.keep_agent {
         management.api::<Cluster>().require_exists(name).await?;
         management.api::<Cluster>().delete(name).await?;
+        app.output.note(ROTATION_NOTE);
         return app.output.line(&format!(
             "cluster {name} is disconnected\nIts agent is revoked, but stays with its data and its permissions.\n\
              To remove it from a Kubernetes cluster, {resume}."
@@ -64,6 +69,7 @@ pub(super) async fn disconnect(app: &App, args: &DisconnectArgs) -> Result<()> {
     let step = Step::start(app.output, &app.clock, "remove the cluster from Hanse");
     management.api::<Cluster>().delete(name).await?;
     step.done("its agent is revoked");
+    app.output.note(ROTATION_NOTE);
 
     if let Some((release, helm)) = installed {
         let uninstall = uninstall(app, &kubernetes, release, &helm, args.timeout.timeout);

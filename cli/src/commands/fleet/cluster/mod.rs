@@ -24,7 +24,8 @@ pub(crate) enum ClusterCommand {
     Add(Box<connect::ConnectArgs>),
     /// Revoke and uninstall the agent of a cluster that hosts nothing, and list what stays
     ///
-    /// Tenant clusters that ran there get new keys, as with `hanse agent revoke`.
+    /// Tenant clusters that ran there get new keys. Their earlier service account tokens and client certificates work
+    /// for another 30 days. If the host was compromised, run `hanse agent revoke` first.
     Remove(disconnect::DisconnectArgs),
     /// List connected clusters
     #[command(visible_alias = "ls")]

@@ -9,6 +9,7 @@ use crate::app::App;
 use crate::client::management::path as api_path;
 use crate::client::{ManagementClient, Reply, Served};
 use crate::commands::block_on;
+use crate::confirm::ConfirmArgs;
 use crate::duration::parse_ttl;
 use crate::flags::{OutputArgs, TimeoutArgs};
 use crate::objects;
@@ -24,6 +25,7 @@ use hanse_api::kinds::{REGIONS, SERVERS};
 use hanse_api::name::check_label;
 use hanse_api::requests::TokenStatus;
 use hanse_local::error::{Error, ErrorClass, Result};
+use serde::Deserialize;
 use serde_json::json;
 #[cfg(feature = "server")]
 use std::path::PathBuf;
@@ -87,9 +89,11 @@ pub(crate) enum ServerCommand {
     LeaderPreference(LeaderPreferenceArgs),
     /// Permanently remove a server (rejected if too few servers would remain)
     ///
-    /// The server knows the keys of all tenant clusters, so those are replaced. The service account tokens and client
-    /// certificates that they have issued stop working at the gateway at once.
+    /// The server knows the keys of all tenant clusters, so those are replaced while the workloads keep running. The
+    /// service account tokens and client certificates that they have issued work for another 30 days.
     Remove(RemoveArgs),
+    /// Reject at once all keys of tenant clusters that removed servers know, such as after the theft of a disk
+    ReportCompromise(ConfirmArgs),
 }
 
 #[derive(Debug, Subcommand)]
@@ -160,6 +164,7 @@ fn run_subcommand(app: &App, command: &ServerCommand) -> Result<()> {
         } => block_on(update_peer_address(app, name_or_id, peer_address)),
         ServerCommand::LeaderPreference(args) => block_on(set_leader_preference(app, args)),
         ServerCommand::Remove(args) => block_on(remove(app, args)),
+        ServerCommand::ReportCompromise(confirm) => block_on(report_compromise(app, *confirm)),
     }
 }
 
@@ -348,10 +353,42 @@ async fn remove(app: &App, args: &RemoveArgs) -> Result<()> {
          rotate-encryption-key` and `hanse server keyring rotate-ca add`",
     );
     app.output.note(
-        "it knew the keys of all tenant clusters, so those are now replaced, and their earlier service account tokens \
-         and client certificates are rejected; `hanse tenant credentials NAME` shows the progress",
+        "it knew the keys of all tenant clusters, so those are now replaced. Tell their owners to renew the service \
+         account tokens and client certificates that they use outside within 30 days, and to restart the pods of \
+         vClusters. If the server was compromised, run `hanse server report-compromise` to reject the old keys at once",
     );
     app.output.line(&format!("{name} removed"))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Compromise {
+    /// The removed servers that no earlier report covers.
+    servers: Vec<String>,
+}
+
+async fn report_compromise(app: &App, confirm: ConfirmArgs) -> Result<()> {
+    let management = app.management()?;
+    let path = format!("{}/compromise", api_path(&SERVERS, None, Some("removed")));
+    let request = json!({ "spec": {} });
+
+    let plan: Reply<Compromise> = management.call(format!("{path}?dryRun=All"), &request).await?;
+    let Some(name) = plan.status.servers.first() else {
+        let error = Error::not_found("no server was removed since the last report");
+        return Err(error.with_hint("remove the server first, and wait until `hanse server list` no longer shows it"));
+    };
+    let warning = format!(
+        "the gateway rejects at once all service account tokens and client certificates of tenant clusters whose keys \
+         a removed server knows ({}). Pods of vClusters that are not restarted within 15 minutes lose their API access",
+        plan.status.servers.join(", ")
+    );
+    confirm.show_and_ask(app, &warning, "server", name)?;
+
+    let report: Reply<Compromise> = management.call(path, &request).await?;
+    app.output
+        .note("`hanse tenant credentials NAME` shows the progress of each rotation");
+    let names = report.status.servers.join(", ");
+    app.output.line(&format!("reported as compromised: {names}"))
 }
 
 #[cfg(test)]

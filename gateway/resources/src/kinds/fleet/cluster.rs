@@ -115,8 +115,9 @@ impl TypedKind for Clusters {
         backend.ensure_unused(&SPACE_INSTANCES, &prefix, hosted).await?;
 
         // Revoke the agent, because a new cluster may reuse the name.
+        let revocation = agent_revocation::revocation_op(backend, name, agent_revocation::Cause::Deletion).await?;
         Ok(DeletePlan {
-            guards: vec![agent_revocation::revocation_op(backend, name).await?],
+            guards: vec![revocation],
             ..DeletePlan::default()
         })
     }

@@ -27,17 +27,27 @@ impl TypedKind for Servers {
 
     const INFO: KindInfo = KindInfo {
         description: "A Hanse server. Servers are added with `hanse server join`, and deleting one removes it \
-            permanently and replaces the keys of all tenant clusters. Its status is queried on each read.",
+            permanently. All tenant clusters then get new keys, with a grace period of 30 days. Its status is queried \
+            on each read.",
         // Servers are created by `hanse server join`, and deletion is permanent.
         verbs: &["delete", "get", "list", "watch"],
         status_interval: Some(STATUS_INTERVAL),
-        subresources: &[Subresource {
-            name: "move",
-            kind: "ServerMove",
-            verbs: &["create"],
-            description: "Changes the peer address (`spec.raft`) at which other members reach the server. For \
+        subresources: &[
+            Subresource {
+                name: "move",
+                kind: "ServerMove",
+                verbs: &["create"],
+                description: "Changes the peer address (`spec.raft`) at which other members reach the server. For \
                     administrators.",
-        }],
+            },
+            Subresource {
+                name: "compromise",
+                kind: "ServerCompromise",
+                verbs: &["create"],
+                description: "Reports that what the removed servers know is compromised. The gateway rejects those \
+                    keys of tenant clusters at once. The name must be `removed`. For administrators.",
+            },
+        ],
         ..KindInfo::of::<Self::Object>(&SERVERS)
     };
     const COLUMNS: &[Column<Self::Object>] = &[

@@ -15,15 +15,28 @@ use hanse_apiserver::backend::Backend;
 use hanse_state::objects::{Op, retry_on_conflict};
 use serde_json::{Value, json};
 
+/// The reason for a revocation, which decides how the keys of tenant clusters are replaced.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The cluster is deleted. The keys that its agent had stay valid for a grace period.
+    Deletion,
+    /// The host is lost or compromised. The gateway rejects those keys at once.
+    Compromise,
+}
+
 /// Returns the operation that invalidates the current agent key of `cluster` and all enrolment tokens issued so far.
-pub(crate) async fn revocation_op(backend: &Backend, cluster: &str) -> ApiResult<Op> {
+pub(crate) async fn revocation_op(backend: &Backend, cluster: &str, cause: Cause) -> ApiResult<Op> {
     let keys = backend.objects.api::<AgentKey>();
     let (current, expected) = keys
         .get_opt(cluster)
         .await?
         .map(|key| (key.object, key.revision))
         .unzip();
-    let revoked = agent_key(current, expected.unwrap_or(0), cluster, None, backend.clock.wall());
+
+    let mut revoked = agent_key(current, expected.unwrap_or(0), cluster, None, backend.clock.wall());
+    if cause == Cause::Compromise {
+        revoked.spec.report_compromise();
+    }
     Ok(Op::put(keys.key(cluster), &revoked, expected)?)
 }
 
@@ -35,7 +48,7 @@ pub(crate) async fn revoke(context: &Context, request: &SpecialRequest<'_>) -> A
 
     let tenants = tenants_with_keys_on(backend, cluster).await?;
     retry_on_conflict(|| async {
-        let op = revocation_op(backend, cluster).await?;
+        let op = revocation_op(backend, cluster, Cause::Compromise).await?;
         backend.objects.commit(vec![op]).await
     })
     .await?;
