@@ -430,6 +430,8 @@ pub struct Client {
     /// The name that the handshake asks for, instead of the address.
     pub server_name: Option<String>,
     pub certificate: Option<KeyPair>,
+    /// The cookie of a browser session, as `NAME=VALUE`. It is sent as the web UI does.
+    pub cookie: Option<String>,
 }
 
 #[derive(Debug)]
@@ -478,6 +480,7 @@ impl Client {
             token,
             server_name: None,
             certificate: None,
+            cookie: None,
         }
     }
 
@@ -529,6 +532,11 @@ impl Client {
             request
                 .headers_mut()
                 .insert("authorization", format!("Bearer {token}").parse().unwrap());
+        }
+        if let Some(cookie) = &self.cookie {
+            let all = request.headers_mut();
+            all.insert("cookie", cookie.parse().unwrap());
+            all.insert("x-hanse-ui", HeaderValue::from_static("1"));
         }
         for (name, value) in headers {
             request

@@ -26,6 +26,8 @@ use tokio::io::AsyncReadExt as _;
 
 const UID: &str = "0b9f6c1e-52d7-4a83-9e40-7c1d2f3a4b5c";
 const OTHER_UID: &str = "1b9f6c1e-52d7-4a83-9e40-7c1d2f3a4b5c";
+/// A connected cluster whose agent had the keys of the tenant cluster.
+pub const FORMER_HOST: &str = "former";
 const PODS: &str = "/api/v1/pods";
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -121,7 +123,8 @@ impl Named {
 
         let mut serials = Vec::from_iter(self.pki.authorities().map(|authority| authority.serial));
         serials.sort_unstable();
-        let mut records = serials.into_iter().rev().map(|serial| json!({ "serial": serial }));
+        let record = |serial: u64| json!({ "serial": serial, "firstHolder": { "cluster": FORMER_HOST, "epoch": 1 } });
+        let mut records = serials.into_iter().rev().map(record);
         let keys = json!({ "newest": records.next(), "previous": records.next() });
 
         let spec = json!({ "tenant": UID, "cluster": CLUSTER, "epoch": 1, "sealedPki": sealed, "keys": keys });

@@ -1,37 +1,45 @@
 //! Tests that access to a tenant cluster ends when it is revoked, whatever the credential and the path.
 
-use super::host_names::{Named, at_host_name, client_certificate};
+use super::host_names::{FORMER_HOST, Named, at_host_name, client_certificate};
 use super::tenant_authority::{ACCOUNT, token};
 use super::upgrades::{EXEC, WEBSOCKET, granted};
 use crate::access::grantors::{TENANT, set_members};
 use crate::access::oidc_fixture::{SECRET, settings};
 use crate::access::oidc_hostile::{self, Issuer};
-use crate::fixture::{API, Client, DEMO, Fixture, WatchStream, soon};
+use crate::fixture::{API, Client, DEMO, Fixture, soon};
 use bytes::Bytes;
+use futures::future::join_all;
 use hanse_api::Timestamp;
 use hanse_api::access::GROUP_ADMINS;
 use hanse_api::access::holders::IssuedCredentials;
 use hanse_api::fleet::intent::TenantPki;
-use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, IDENTITIES, KindName, TEAMS, USERS};
+use hanse_api::kinds::{
+    AGENT_KEYS, CLUSTER_ROLE_TEMPLATES, CLUSTERS, IDENTITIES, KindName, REVOKED_KEYS, TEAMS, USERS,
+};
 use hanse_api::tenants::{NodeKind, VirtualClusterInstance};
 use hanse_auth::authn::id_token::identity_name;
 use hanse_base::clock::{Clock as _, SystemClock};
 use hanse_gateway::{Oidc, OidcFiles};
+use hanse_state::objects::Page;
 use hanse_testkit::eventually;
 use hanse_tunnel::{TunnelError, TunnelIo, UpgradeOutcome, full_body};
 use http::Response;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const PROJECT: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects/default";
 const BOB: &str = "/kubernetes/management/apis/management.loft.sh/v1/users/bob";
+const BOBS_KEY: &str = "/kubernetes/management/apis/storage.loft.sh/v1/accesskeys/bob";
+const REMOVED_SERVERS: &str = "/kubernetes/management/apis/hanse.dev/v1/servers/removed";
 const TEAM: &str = "/kubernetes/management/apis/management.loft.sh/v1/teams/ops";
 const PODS: &str = "/api/v1/namespaces/a/pods";
 const NEW_TOKEN: &str = "/api/v1/namespaces/a/serviceaccounts/ci/token";
@@ -43,7 +51,10 @@ enum Step {
     /// Merges this into the `spec` of the object at the path.
     Patch(&'static str, Value),
     Delete(&'static str),
-    RevokeCredentials,
+    /// Sends this `spec` to the subresource at the path.
+    Post(String, Value),
+    /// Deletes the links to the accounts at the identity provider.
+    Unlink,
 }
 
 impl Step {
@@ -53,7 +64,14 @@ impl Step {
             Self::Store(kind, name, spec) => return fixture.put(kind, "", name, spec.clone()).await,
             Self::Patch(path, spec) => admin.merge(path, &json!({ "spec": spec })).await,
             Self::Delete(path) => admin.delete(path).await,
-            Self::RevokeCredentials => admin.post(&format!("{TENANT}/revokecredentials"), &json!({})).await,
+            Self::Post(path, spec) => admin.post(path, &json!({ "spec": spec })).await,
+            Self::Unlink => {
+                let links = fixture.objects.list(&IDENTITIES, None, Page::default()).await.unwrap();
+                for link in links.items {
+                    fixture.remove(&IDENTITIES, "", &link.name).await;
+                }
+                return;
+            }
         };
         response.ok();
     }
@@ -65,6 +83,27 @@ enum OwnCredentials {
     Rejected,
     /// They work with a weaker role, so only the open streams end.
     Weakened,
+    /// Only these kinds are rejected.
+    Only(&'static [&'static str]),
+    Unaffected,
+}
+
+impl OwnCredentials {
+    fn rejects(self, credential: &str) -> bool {
+        match self {
+            Self::Rejected => true,
+            Self::Only(kinds) => kinds.iter().any(|kind| credential.starts_with(*kind)),
+            Self::Weakened | Self::Unaffected => false,
+        }
+    }
+}
+
+/// What a loss does to the credentials that the tenant cluster has issued.
+#[derive(Clone, Copy, PartialEq)]
+enum TenantCredentials {
+    CutOff,
+    /// The gateway no longer trusts the keys that have signed them.
+    Distrusted,
     Unaffected,
 }
 
@@ -74,22 +113,26 @@ struct Loss {
     grant: Vec<Step>,
     revoke: Step,
     own: OwnCredentials,
+    issued: TenantCredentials,
 }
 
-fn losses() -> Vec<Loss> {
-    use Step::{Delete, Patch, RevokeCredentials, Store};
+fn member(kind: &str, name: &str, role: &str) -> Step {
+    let role = format!("loft-management-project-{role}");
+    Step::Patch(
+        PROJECT,
+        json!({ "members": [{ "kind": kind, "name": name, "clusterRole": role }] }),
+    )
+}
 
-    let member = |kind: &str, name: &str, role: &str| {
-        let role = format!("loft-management-project-{role}");
-        Patch(
-            PROJECT,
-            json!({ "members": [{ "kind": kind, "name": name, "clusterRole": role }] }),
-        )
-    };
-    let as_member = || {
-        let enabled = json!({ "disabled": false, "suspendedBy": "" });
-        vec![Patch(BOB, enabled), member("User", "bob", "admin")]
-    };
+fn as_member() -> Vec<Step> {
+    let enabled = json!({ "disabled": false, "suspendedBy": "" });
+    vec![Step::Patch(BOB, enabled), member("User", "bob", "admin")]
+}
+
+/// Returns the ways in which Bob loses rights.
+fn losses_of_rights() -> Vec<Loss> {
+    use Step::{Delete, Patch, Store};
+
     let in_team = |spec| vec![Store(TEAMS, "ops", spec), member("Team", "ops", "admin")];
     let bob_with = |field: &str, value: Value| Store(USERS, "bob", json!({ "username": "bob", field: value }));
     let shared = |role: &str| {
@@ -112,6 +155,7 @@ fn losses() -> Vec<Loss> {
         grant,
         revoke,
         own: OwnCredentials::Rejected,
+        issued: TenantCredentials::CutOff,
     };
 
     vec![
@@ -134,6 +178,16 @@ fn losses() -> Vec<Loss> {
             Patch(TEAM, json!({ "users": [] })),
         ),
         loss("team deleted", in_team(json!({ "users": ["bob"] })), Delete(TEAM)),
+        loss(
+            "team removed from the project",
+            in_team(json!({ "users": ["bob"] })),
+            Patch(PROJECT, json!({ "members": [] })),
+        ),
+        loss(
+            "member of a team locked",
+            in_team(json!({ "users": ["bob"] })),
+            Patch(BOB, json!({ "disabled": true })),
+        ),
         loss(
             "removed from the group",
             in_team(json!({ "groups": ["devs"] })),
@@ -178,10 +232,63 @@ fn losses() -> Vec<Loss> {
                 shared("view"),
             )
         },
+    ]
+}
+
+/// Returns the ways in which credentials end without a loss of rights.
+fn losses_of_credentials() -> Vec<Loss> {
+    use Step::{Delete, Patch, Post, Store, Unlink};
+
+    let own = |name, revoke, kinds: &'static [&'static str]| Loss {
+        name,
+        grant: as_member(),
+        revoke,
+        own: OwnCredentials::Only(kinds),
+        issued: TenantCredentials::Unaffected,
+    };
+    let compromise = |name, grant: Vec<Step>, revoke| Loss {
+        name,
+        grant: as_member().into_iter().chain(grant).collect(),
+        revoke,
+        own: OwnCredentials::Unaffected,
+        issued: TenantCredentials::Distrusted,
+    };
+    let from_key = &["access key", "scoped access key", "scoped token", "browser session"];
+
+    vec![
+        own("key deleted", Delete(BOBS_KEY), from_key),
+        own("key disabled", Patch(BOBS_KEY, json!({ "disabled": true })), from_key),
+        own(
+            "signed out",
+            Post(format!("{BOB}/signout"), json!({})),
+            &["browser session"],
+        ),
+        own("account unlinked", Unlink, &["ID token"]),
         Loss {
+            name: "revoked on request",
+            grant: as_member(),
+            revoke: Post(format!("{TENANT}/revokecredentials"), json!({})),
             own: OwnCredentials::Unaffected,
-            ..loss("revoked on request", as_member(), RevokeCredentials)
+            issued: TenantCredentials::CutOff,
         },
+        compromise(
+            "keys reported as compromised",
+            Vec::new(),
+            Post(format!("{TENANT}/rotatecredentials"), json!({ "compromised": true })),
+        ),
+        compromise(
+            "agent of a former host revoked",
+            vec![
+                Store(CLUSTERS, FORMER_HOST, json!({})),
+                Store(AGENT_KEYS, FORMER_HOST, json!({ "keySha256": "stolen" })),
+            ],
+            Post(format!("{API}/clusters/{FORMER_HOST}/agentrevocation"), json!({})),
+        ),
+        compromise(
+            "removed server reported as compromised",
+            vec![Store(REVOKED_KEYS, "us-1", json!({ "server": "us-1", "id": 2 }))],
+            Post(format!("{REMOVED_SERVERS}/compromise"), json!({})),
+        ),
     ]
 }
 
@@ -223,18 +330,19 @@ impl Scene {
         owner.run(&fixture).await;
 
         fixture.agent.respond(|head, _| {
-            if head.path_and_query.query() != Some("watch=1") {
+            if !matches!(head.path_and_query.query(), Some("watch=1" | "follow=true")) {
                 return Response::new(full_body("{}"));
             }
             let silence = futures::stream::pending::<Result<Frame<Bytes>, TunnelError>>();
             Response::new(BodyExt::boxed_unsync(StreamBody::new(silence)))
         });
         let shells = Mutex::new(Vec::new());
-        fixture.agent.on_upgrade(move |_| {
+        fixture.agent.on_upgrade(move |head| {
+            let is_websocket = head.headers["upgrade"] == "websocket";
             let (ours, theirs) = tokio::io::duplex(1024);
             shells.lock().push(theirs);
             UpgradeOutcome::Switched {
-                response: granted("websocket"),
+                response: granted(if is_websocket { "websocket" } else { "SPDY/3.1" }),
                 io: TunnelIo::new(ours),
             }
         });
@@ -282,7 +390,19 @@ impl Scene {
         issuer.sign(&oidc_hostile::valid_header(), &claims)
     }
 
-    /// Returns each kind of credential that authenticates Bob.
+    /// Returns a browser that is signed in with the key of Bob. Its cookie does not count at the host name.
+    async fn browser(&self) -> Client {
+        let anonymous = self.fixture.client(None);
+        let request = json!({ "accessKey": self.fixture.bob().token });
+        let response = anonymous.post("/auth/session", &request).await;
+        response.ok();
+
+        let header = response.headers["set-cookie"].to_str().unwrap();
+        let cookie = header.split(';').next().map(str::to_owned);
+        Client { cookie, ..anonymous }
+    }
+
+    /// Returns each kind of token that Bob can have.
     async fn own_credentials(&self) -> Vec<(&'static str, Client)> {
         let scope = json!({ "virtualClusters": [{ "project": "default", "virtualCluster": "demo" }] });
         let path = "/kubernetes/management/apis/hanse.dev/v1/scopedtokens";
@@ -301,12 +421,20 @@ impl Scene {
             .post(&format!("{API}/ownedaccesskeys"), &request)
             .await
             .ok();
-        vec![
+        let mut credentials = vec![
             ("access key", self.fixture.bob()),
             ("ID token", self.fixture.client(Some(self.id_token().await))),
             ("scoped access key", client(&derived["spec"]["key"])),
             ("scoped token", client(&scoped["status"]["token"])),
-        ]
+        ];
+
+        if self.fixture.admin().get(TEAM).await.code == 200 {
+            let request = json!({ "metadata": { "name": "of-ops" }, "spec": { "team": "ops" } });
+            let bob = self.fixture.bob();
+            let key = bob.post(&format!("{API}/ownedaccesskeys"), &request).await.ok();
+            credentials.push(("team key", client(&key["spec"]["key"])));
+        }
+        credentials
     }
 
     /// Returns each kind of credential that the tenant cluster issues.
@@ -343,54 +471,151 @@ fn root(client: &Client) -> &'static str {
     if client.server_name.is_some() { "" } else { DEMO }
 }
 
-/// The streams that one credential has open.
-struct Streams {
-    watch: WatchStream,
-    shell: TokioIo<Upgraded>,
+/// A kind of request to a tenant cluster.
+struct Path {
+    name: &'static str,
+    method: &'static str,
+    uri: &'static str,
+    headers: &'static [(&'static str, &'static str)],
+    is_stream: bool,
 }
 
-impl Streams {
-    async fn open(client: &Client) -> Self {
-        let root = root(client);
-        let watch = client.watch(&format!("{root}{PODS}?watch=1")).await;
-        let response = client
-            .open(client.request("GET", &format!("{root}{EXEC}"), &WEBSOCKET, ""))
-            .await;
-        assert_eq!(response.status(), 101);
-        let shell = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
-        Self { watch, shell }
-    }
+const PATHS: [Path; 6] = [
+    Path {
+        name: "read",
+        method: "GET",
+        uri: PODS,
+        headers: &[],
+        is_stream: false,
+    },
+    Path {
+        name: "request for a token",
+        method: "POST",
+        uri: NEW_TOKEN,
+        headers: &[],
+        is_stream: false,
+    },
+    Path {
+        name: "watch",
+        method: "GET",
+        uri: "/api/v1/namespaces/a/pods?watch=1",
+        headers: &[],
+        is_stream: true,
+    },
+    Path {
+        name: "log",
+        method: "GET",
+        uri: "/api/v1/namespaces/a/pods/p/log?follow=true",
+        headers: &[],
+        is_stream: true,
+    },
+    Path {
+        name: "exec by WebSocket",
+        method: "GET",
+        uri: EXEC,
+        headers: &WEBSOCKET,
+        is_stream: true,
+    },
+    Path {
+        name: "port-forward by SPDY",
+        method: "POST",
+        uri: "/api/v1/namespaces/a/pods/p/portforward",
+        headers: &[("connection", "Upgrade"), ("upgrade", "SPDY/3.1")],
+        is_stream: true,
+    },
+];
+/// The status codes of [`PATHS`] for a valid credential.
+const ACCEPTED: [u16; 6] = [200, 200, 200, 200, 101, 101];
 
-    async fn wait_for_end(mut self) {
-        assert_eq!(self.watch.next().await, None);
-        assert!(!matches!(soon(self.shell.read(&mut [0])).await, Ok(1)));
+impl Path {
+    async fn open(&self, client: &Client) -> Response<Incoming> {
+        let uri = format!("{}{}", root(client), self.uri);
+        client.open(client.request(self.method, &uri, self.headers, "")).await
     }
 }
 
-/// Returns the status codes of a read, a request for another token, a watch and a shell.
+/// An open stream, on which the tenant cluster sends nothing.
+enum Stream {
+    Body(Incoming),
+    Upgraded(TokioIo<Upgraded>),
+}
+
+impl Stream {
+    /// Opens each kind of stream, and returns them with the names of their paths.
+    async fn open_all(client: &Client) -> Vec<(String, Self)> {
+        let address = if client.server_name.is_some() {
+            "host name"
+        } else {
+            "gateway's path"
+        };
+
+        let mut streams = Vec::new();
+        for path in PATHS.iter().filter(|path| path.is_stream) {
+            let response = path.open(client).await;
+            let stream = if response.status() == 101 {
+                Self::Upgraded(TokioIo::new(hyper::upgrade::on(response).await.unwrap()))
+            } else {
+                assert_eq!(response.status(), 200, "{}", path.name);
+                Self::Body(response.into_body())
+            };
+            streams.push((format!("open {} at the {address} ends", path.name), stream));
+        }
+        streams
+    }
+
+    async fn wait_for_end(self) {
+        match self {
+            Self::Body(mut body) => assert!(!matches!(soon(body.frame()).await, Some(Ok(_)))),
+            Self::Upgraded(mut io) => assert!(!matches!(soon(io.read(&mut [0])).await, Ok(1))),
+        }
+    }
+}
+
+/// Returns the status codes of [`PATHS`].
 async fn try_every_path(client: &Client) -> Vec<u16> {
-    let root = root(client);
     let mut codes = Vec::new();
-    for (method, path, headers) in [
-        ("GET", format!("{root}{PODS}"), &[][..]),
-        ("POST", format!("{root}{NEW_TOKEN}"), &[][..]),
-        ("GET", format!("{root}{PODS}?watch=1"), &[][..]),
-        ("GET", format!("{root}{EXEC}"), &WEBSOCKET[..]),
-    ] {
-        codes.push(
-            client
-                .open(client.request(method, &path, headers, ""))
-                .await
-                .status()
-                .as_u16(),
-        );
+    for path in &PATHS {
+        codes.push(path.open(client).await.status().as_u16());
     }
     codes
 }
 
+/// The longest time from the sending of a revocation to each of its effects, and the loss that took it.
+#[derive(Default)]
+struct Delays(BTreeMap<String, (Duration, &'static str)>);
+
+impl Delays {
+    /// Carries out `loss`, and waits for the end of `streams`.
+    async fn measure(&mut self, fixture: &Fixture, loss: &Loss, streams: Vec<(String, Stream)>) {
+        let sent = Instant::now();
+        loss.revoke.run(fixture).await;
+        let mut effects = vec![("the revocation is acknowledged".to_owned(), sent.elapsed())];
+
+        let ends = streams.into_iter().map(|(effect, stream)| async move {
+            stream.wait_for_end().await;
+            (effect, sent.elapsed())
+        });
+        effects.extend(join_all(ends).await);
+        // The test sends the next requests now, and requires their rejection without a retry.
+        effects.push(("new requests are rejected on every path".to_owned(), sent.elapsed()));
+
+        for (effect, delay) in effects {
+            let longest = self.0.entry(effect).or_default();
+            *longest = (delay, loss.name).max(*longest);
+        }
+    }
+
+    fn print(&self) {
+        for (effect, (delay, way)) in &self.0 {
+            println!("{effect} after at most {} ms ({way})", delay.as_millis());
+        }
+    }
+}
+
 #[tokio::test]
 async fn every_credential_ends_on_every_path_with_every_loss_of_access() {
-    for loss in losses() {
+    let mut delays = Delays::default();
+    for loss in losses_of_rights().into_iter().chain(losses_of_credentials()) {
         let way = loss.name;
         println!("{way}");
         let scene = Scene::start().await;
@@ -400,27 +625,33 @@ async fn every_credential_ends_on_every_path_with_every_loss_of_access() {
         }
         fixture.bob().wait_for_code(&format!("{DEMO}{PODS}"), 200).await;
 
-        let own = scene.at_both_addresses(scene.own_credentials().await);
+        let mut own = scene.at_both_addresses(scene.own_credentials().await);
+        own.push(("browser session".to_owned(), scene.browser().await));
         let mut issued = scene.at_both_addresses(scene.issued_credentials());
         issued.push(("client certificate".to_owned(), scene.certificate_of(now())));
 
         let mut ending = Vec::new();
-        for (index, (kind, client)) in issued.iter().chain(&own).enumerate() {
-            assert_eq!(try_every_path(client).await, [200, 200, 200, 101], "{way}: {kind}");
-            if index < issued.len() || loss.own != OwnCredentials::Unaffected {
-                ending.push(Streams::open(client).await);
+        for (kind, client) in &issued {
+            assert_eq!(try_every_path(client).await, ACCEPTED, "{way}: {kind}");
+            if loss.issued != TenantCredentials::Unaffected {
+                ending.extend(Stream::open_all(client).await);
+            }
+        }
+        for (kind, client) in &own {
+            assert_eq!(try_every_path(client).await, ACCEPTED, "{way}: {kind}");
+            if loss.own.rejects(kind) || loss.own == OwnCredentials::Weakened {
+                ending.extend(Stream::open_all(client).await);
             }
         }
 
-        loss.revoke.run(fixture).await;
-        for streams in ending {
-            streams.wait_for_end().await;
-        }
+        delays.measure(fixture, &loss, ending).await;
         for (kind, client) in &issued {
-            assert_eq!(try_every_path(client).await, [401; 4], "{way}: {kind}");
+            let is_valid = loss.issued == TenantCredentials::Unaffected;
+            let expected = if is_valid { ACCEPTED } else { [401; 6] };
+            assert_eq!(try_every_path(client).await, expected, "{way}: {kind}");
         }
         for (kind, client) in &own {
-            if loss.own == OwnCredentials::Rejected {
+            if loss.own.rejects(kind) {
                 let codes = try_every_path(client).await;
                 assert!(
                     codes.iter().all(|code| matches!(code, 401 | 403)),
@@ -430,6 +661,9 @@ async fn every_credential_ends_on_every_path_with_every_loss_of_access() {
                 let response = client.get(&format!("{}{PODS}", root(client))).await;
                 assert_eq!(response.code, 200, "{way}: {kind}");
             }
+        }
+        if loss.issued != TenantCredentials::CutOff {
+            continue;
         }
 
         // Access that returns revives nothing.
@@ -451,6 +685,7 @@ async fn every_credential_ends_on_every_path_with_every_loss_of_access() {
             assert_eq!(client.get(&format!("{}{PODS}", root(&client))).await.code, 200, "{way}");
         }
     }
+    delays.print();
 }
 
 #[tokio::test]
