@@ -2,10 +2,11 @@
 
 use crate::tenants::{control_plane, status, uid};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::load::check_no_lost_writes;
+use hanse_chaos_tests::load::{WriteLoad, check_no_lost_writes};
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
 use hanse_e2e::{Installation, ensure_fails, wait_for_output};
 use hanse_testkit::blocking::eventually;
+use std::time::Instant;
 
 /// Creates a Secret, and saves the CA, a token, a token from a Secret and a client certificate in files.
 const ISSUE_CREDENTIALS: &str = r#"
@@ -92,6 +93,14 @@ fn check_replaced(installation: &Installation) -> Result<()> {
     })
 }
 
+/// Prints the number of requests that `load` has sent so far, and its longest pause since `started`.
+fn print_requests(what: &str, load: &WriteLoad, started: Instant) {
+    let failed = load.failures().len();
+    let sent = load.acknowledged().len() + failed;
+    let pause = load.outage(started);
+    println!("{what}: {sent} requests sent, {failed} failed, longest time between two successes {pause:.2?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn planned_rotation_fails_no_request_and_no_restore_undoes_it() -> Result<()> {
     let installation = Installation::up_with_regions(&["eu"])?;
@@ -102,7 +111,11 @@ async fn planned_rotation_fails_no_request_and_no_restore_undoes_it() -> Result<
 
     let client = installation.client(&context).await?;
     let mut load = tenant_writes(&client, "w");
+    load.wait_for_acks(1).await?;
+    let started = Instant::now();
     installation.hanse("tenant rotate-credentials shop --grace-period 1h --timeout 10m")?;
+    load.wait_for_acks(10).await?;
+    print_requests("planned rotation, up to its grace period", &load, started);
     call_gateway(&installation, "old.token")?;
     ensure!(published_keys(&installation)?.len() == 2);
     for credential in OLD_CREDENTIALS {
@@ -113,6 +126,7 @@ async fn planned_rotation_fails_no_request_and_no_restore_undoes_it() -> Result<
     ensure_fails(installation.hanse("tenant rotate-credentials shop"), "still accepts")?;
     installation.hanse("tenant rotate-credentials shop --compromised --timeout 10m")?;
     load.wait_for_acks(10).await?;
+    print_requests("that and a rotation after a compromise", &load, started);
     ensure!(load.failures().is_empty(), "requests failed: {:#?}", load.failures());
     check_no_lost_writes("tenant", &load.stop().await?, &config_map_names(&client).await?)?;
 
