@@ -127,6 +127,7 @@ pub(crate) async fn create_project(client: &Client, name: String) -> Result<()> 
         "spec": {
             "placementPolicy": POLICY,
             "allowedClusters": [{ "name": "*" }],
+            "allowedNodeTypes": [{ "name": "*" }],
             "allowedTemplates": [{ "kind": "VirtualClusterTemplate", "name": "*" }],
             "requireTemplate": { "disabled": true },
         },

@@ -113,6 +113,7 @@ start_cloud() {
   setsid --fork "$dir/control-plane/busybox" httpd -f -p 198.18.0.1:443 -h cloud &>cloud.log
   hanse connect --management
   management apply -f "$repo/e2e/pod/provider.yaml"
+  hanse project update default --allow-node-types 'local.*'
   sed s/PROVIDER/local/ "$repo/deploy/examples/production.yaml" | management apply -f -
 }
 

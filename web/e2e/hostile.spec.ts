@@ -1,7 +1,7 @@
 import type { Page } from '@playwright/test';
 import { signedInUser, test, UI_HEADER } from './accounts';
 import { hostilePage, leaveCanary, planAttacks, removeForgedTeams, TENANT, type Plan } from './attacks';
-import { expect, LOFT, uniqueName } from './fixtures';
+import { expect, hanse, LOFT, uniqueName } from './fixtures';
 
 /** A page behind the Service proxy, on the gateway's own origin. */
 const APP = `${TENANT}/api/v1/namespaces/default/services/web:80/proxy/`;
@@ -121,6 +121,7 @@ test('HTML in node providers, profiles and claims is shown as text', async ({ pa
   const nodeTypes = [{ name: 'small', displayName: markup('type-name'), resources: { cpu: '1', memory: '1Gi' } }];
   try {
     await create('nodeproviders', { displayName: markup('provider-name'), simulated: { nodeTypes } });
+    await hanse('project', 'update', 'default', '--allow-node-types', `${name}.*`);
     await create('nodeprofiles', texts('profile'));
     // No type is this large, so the claim gets no machine.
     await create(claims, { displayName: markup('claim-name'), providerRef: name, desiredCapacity: { cpu: '2' } });

@@ -143,7 +143,8 @@ async function sleepWithLoss(page: Page) {
 test('an administrator offers GPUs, and a member uses them within a quota', async ({ page, context, api }) => {
   await api('POST', `${LOFT}/users`, { metadata: { name }, spec: {} });
   const members = [{ kind: 'User', name, clusterRole: 'loft-management-project-user' }];
-  await api('POST', `${LOFT}/projects`, { metadata: { name }, spec: { allowedClusters: [{ name: '*' }], members } });
+  const spec = { allowedClusters: [{ name: '*' }], allowedNodeTypes: [{ name: '*' }], members };
+  await api('POST', `${LOFT}/projects`, { metadata: { name }, spec });
   await createProvider(page);
   await createProfile(page);
   await reserve(page, api);

@@ -22,6 +22,9 @@ use std::collections::BTreeMap;
 /// Maximum number of pending invitations of a project.
 const MAX_INVITATIONS: usize = 100;
 
+/// Node types of a project without `allowedNodeTypes`. They are those of the built-in provider, which has no machines.
+const DEFAULT_NODE_TYPES: &str = "simulated.*";
+
 /// A kind that vCluster Platform lists in `allowedTemplates` by default. Hanse has no such templates.
 pub(crate) const WORKSPACE_TEMPLATE: &str = "DevPodWorkspaceTemplate";
 
@@ -77,21 +80,32 @@ impl AllowedTemplate {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct AllowedName {
-    /// An exact name, or a prefix that ends in `.*`, as in `aws.*`.
+    /// An exact name, a prefix that ends in `.*`, as in `aws.*`, or `*` for all.
     pub name: String,
 }
 
-impl AllowedName {
-    fn matches(&self, name: &str) -> bool {
-        match self.name.strip_suffix(".*") {
-            Some(prefix) => name.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('.')),
-            None => self.name == name,
-        }
+fn matches_pattern(pattern: &str, name: &str) -> bool {
+    match pattern.strip_suffix(".*") {
+        Some(prefix) => name.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('.')),
+        None => pattern == "*" || pattern == name,
     }
 }
 
-fn is_allowed(entries: Option<&[AllowedName]>, name: &str) -> bool {
-    entries.is_none_or(|entries| entries.iter().any(|entry| entry.matches(name)))
+/// Returns true if `entries` allow `name`. An absent list stands for the pattern `default`.
+fn is_allowed(entries: Option<&[AllowedName]>, default: &str, name: &str) -> bool {
+    match entries {
+        Some(entries) => entries.iter().any(|entry| matches_pattern(&entry.name, name)),
+        None => matches_pattern(default, name),
+    }
+}
+
+/// Returns the end of a message that says how `project` gets the node types that `pattern` matches.
+pub fn node_type_remedy(project: &str, pattern: &str) -> String {
+    format!(
+        "an administrator can extend its spec.allowedNodeTypes with `hanse project update {project} \
+         --allow-node-types '{pattern}'`, and limit its machines with `hanse quota set --project {project} \
+         nodeclaims=COUNT`"
+    )
 }
 
 /// Whether members must use templates.
@@ -131,7 +145,7 @@ pub struct ProjectSpec {
     /// Templates that the project's tenant clusters may be created from. An empty list allows none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_templates: Vec<AllowedTemplate>,
-    /// Node types that the project may use. If the list is absent, it may use all. An empty list allows none.
+    /// Node types that the project may use. An absent list allows only `simulated.*`, and an empty one none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allowed_node_types: Option<Vec<AllowedName>>,
     /// Node profiles that the project may use. If the list is absent, it may use all. An empty list allows none.
@@ -210,12 +224,24 @@ impl ProjectSpec {
 
     /// Returns true if the project may use the NodeType `name`, which is `<provider>.<type>`.
     pub fn allows_node_type(&self, name: &str) -> bool {
-        is_allowed(self.allowed_node_types.as_deref(), name)
+        is_allowed(self.allowed_node_types.as_deref(), DEFAULT_NODE_TYPES, name)
+    }
+
+    /// Allows the node types that `pattern` matches, in addition to those that the project may already use.
+    pub fn allow_node_types(&mut self, pattern: &str) {
+        let entry = |name: &str| AllowedName { name: name.to_owned() };
+        let entries = self
+            .allowed_node_types
+            .get_or_insert_with(|| vec![entry(DEFAULT_NODE_TYPES)]);
+
+        if !entries.contains(&entry(pattern)) {
+            entries.push(entry(pattern));
+        }
     }
 
     /// Returns true if the project may use the NodeProfile `name`.
     pub fn allows_node_profile(&self, name: &str) -> bool {
-        is_allowed(self.allowed_node_profiles.as_deref(), name)
+        is_allowed(self.allowed_node_profiles.as_deref(), "*", name)
     }
 
     /// Returns the profile of a pool or claim that asks for `requested`: that one, or else the project's default.
@@ -299,10 +325,8 @@ fn validate_node_restrictions(spec: &ProjectSpec) -> Vec<Cause> {
         ("allowedNodeProfiles", &spec.allowed_node_profiles),
     ] {
         for (i, AllowedName { name }) in entries.iter().flatten().enumerate() {
-            if name::check_subdomain(name.strip_suffix(".*").unwrap_or(name)).is_err() {
-                let message = format!(
-                    "Invalid value: {name:?}: must be a name, or a prefix such as aws.*; to allow all, remove the list"
-                );
+            if name != "*" && name::check_subdomain(name.strip_suffix(".*").unwrap_or(name)).is_err() {
+                let message = format!("Invalid value: {name:?}: must be a name, a prefix such as aws.*, or * for all");
                 errors.push(Cause::invalid(format!("spec.{field}[{i}].name"), message));
             }
         }
@@ -351,9 +375,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn absent_list_allows_all_node_types_and_empty_list_none() {
+    fn only_simulated_node_types_are_allowed_by_default() {
         for (list, name, expected) in [
-            (json!(null), "aws.large", true),
+            (json!(null), "aws.large", false),
+            (json!(null), "simulated.h100", true),
+            (json!(null), "simulated-2.h100", false),
+            (json!([]), "simulated.h100", false),
+            (json!([{ "name": "*" }]), "aws.large", true),
+            (json!([{ "name": "aws.*" }]), "simulated.h100", false),
             (json!([]), "aws.large", false),
             (json!([{ "name": "aws.large" }]), "aws.large", true),
             (json!([{ "name": "aws.large" }]), "aws.larger", false),
@@ -363,6 +392,42 @@ mod tests {
         ] {
             let spec: ProjectSpec = crate::json::decode(&json!({ "allowedNodeTypes": list })).unwrap();
             assert_eq!(spec.allows_node_type(name), expected, "{list} {name}");
+        }
+    }
+
+    #[test]
+    fn allowing_node_types_keeps_those_that_were_allowed() {
+        for (list, expected) in [
+            (json!(null), vec!["simulated.*", "aws.*"]),
+            (json!([]), vec!["aws.*"]),
+            (json!([{ "name": "dc.l4" }]), vec!["dc.l4", "aws.*"]),
+            (json!([{ "name": "aws.*" }]), vec!["aws.*"]),
+        ] {
+            let mut spec: ProjectSpec = crate::json::decode(&json!({ "allowedNodeTypes": list })).unwrap();
+            spec.allow_node_types("aws.*");
+
+            let entries = spec.allowed_node_types.iter().flatten();
+            assert_eq!(
+                Vec::from_iter(entries.map(|entry| entry.name.as_str())),
+                expected,
+                "{list}"
+            );
+        }
+    }
+
+    #[test]
+    fn allowed_name_is_a_name_a_prefix_or_a_wildcard() {
+        for (name, is_valid) in [
+            ("*", true),
+            ("aws.*", true),
+            ("aws.large", true),
+            ("aws*", false),
+            ("*.*", false),
+            ("", false),
+        ] {
+            let mut spec = ProjectSpec::default();
+            spec.allow_node_types(name);
+            assert_eq!(validate_node_restrictions(&spec).is_empty(), is_valid, "{name}");
         }
     }
 

@@ -40,6 +40,8 @@ pub(super) async fn prepare(access: &Access, management: &Endpoint) -> Result<St
     });
     let call = Call::with_body(Method::POST, collection(&NODE_PROVIDERS, PROJECT), provider);
     management.fetch(call).await?;
+    let allow = format!("--allow-node-types={PROVIDER}.*");
+    access.hanse(&["project", "update", PROJECT, &allow]).await?;
 
     let values = access.home().join("node-pool.yaml").display().to_string();
     std::fs::write(&values, VALUES).with_context(|| format!("write {values}"))?;

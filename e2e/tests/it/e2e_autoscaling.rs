@@ -41,6 +41,7 @@ fn create_slow_pool(installation: &Installation, provisioning: u32, gpu_startup:
         } },
     });
     apply(installation, MANAGEMENT, &provider)?;
+    installation.hanse("project update default --allow-node-types=slow.*")?;
     let values = installation.write("vcluster.yaml", SLOW_POOL)?;
     installation.hanse(&["create", "train", "--region", "eu", "--values", &values])?;
     installation.hanse("connect train").map(drop)
@@ -210,6 +211,7 @@ fn deployment(name: &str, node: &str, mut spec: Value) -> Value {
 fn nodes_follow_a_new_image_a_cheaper_type_and_an_upgrade() -> Result<()> {
     let installation = Installation::up()?;
     installation.disable_failover()?;
+    installation.hanse("project update default --allow-node-types=lab.*")?;
     let offer = |image: &str, cpus: &[u32], seconds: u32| {
         let types = cpus
             .iter()
@@ -415,6 +417,7 @@ fn resource_claims_scale_from_zero_within_quotas_and_are_billed() -> Result<()> 
         "spec": { "simulated": { "gpuStartupSeconds": 5, "nodeTypes": types } },
     });
     apply(&installation, MANAGEMENT, &provider)?;
+    hanse("project update default --allow-node-types=slow.*")?;
     hanse("quota set gpu.hanse.dev/b200=4 requests.nvidia.com/gpu=6")?;
     let values = installation.write("vcluster.yaml", SLOW_POOL)?;
     installation.hanse(&["create", "train", "--values", &values])?;

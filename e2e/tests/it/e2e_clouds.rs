@@ -20,6 +20,7 @@ fn start() -> Result<Installation> {
     let mut up = installation.up_command("--regions=eu");
     up.env("TF_CLI_CONFIG_FILE", mirror.join("tofurc")).run()?;
     installation.apply(MANAGEMENT, include_str!("e2e_clouds.yaml"))?;
+    installation.hanse("project update default --allow-node-types=*")?;
     Ok(installation)
 }
 

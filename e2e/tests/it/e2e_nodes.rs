@@ -85,6 +85,7 @@ impl Journey {
         std::fs::write(&config, std::fs::read_to_string(&config)? + section)?;
         installation.up_command(flags).env("PATH", search_path()?).run()?;
         installation.hanse("connect --management --no-switch")?;
+        installation.hanse("project update default --allow-node-types=local.*")?;
         Ok(Self(installation))
     }
 

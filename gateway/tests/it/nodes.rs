@@ -405,6 +405,61 @@ async fn provider_profile_and_project_outlive_their_claims() {
 }
 
 #[tokio::test]
+async fn project_gets_real_machines_only_once_an_administrator_allows_them() {
+    let fixture = start().await;
+    let node_type = json!({ "name": "l4", "resources": { "cpu": "8" } });
+    let provider = json!({ "terraform": { "nodeTypes": [node_type], "nodeTemplate": { "inline": "# Nothing" } } });
+    fixture.put(&NODE_PROVIDERS, "", "dc", provider).await;
+
+    let dry_run = format!("{CLAIMS}?dryRun=All");
+    let of_type = |name: &str| json!({ "typeRef": name });
+    for (list, changes, missing) in [
+        (json!(null), of_type("simulated.h100"), None),
+        (json!(null), of_type("dc.l4"), Some("dc.l4")),
+        (json!(null), json!({ "typeRef": "", "providerRef": "dc" }), Some("dc.*")),
+        (json!([]), of_type("simulated.h100"), Some("simulated.h100")),
+        (json!([{ "name": "dc.*" }]), of_type("dc.l4"), None),
+        (json!([{ "name": "*" }]), of_type("dc.l4"), None),
+    ] {
+        let patch = json!({ "spec": { "allowedNodeTypes": list } });
+        fixture.admin().merge(PROJECT, &patch).await.ok();
+
+        let response = fixture.bob().post(&dry_run, &claim("a", &changes)).await;
+        if let Some(pattern) = missing {
+            response.fails(403);
+            let remedy = format!("hanse project update lab --allow-node-types '{pattern}'");
+            assert!(response.text.contains(&remedy), "{}", response.text);
+        } else {
+            response.ok();
+        }
+    }
+}
+
+#[tokio::test]
+async fn customer_cannot_allow_node_types() {
+    let fixture = start().await;
+    let all = json!({ "allowedNodeTypes": [{ "name": "*" }] });
+    let pat = user(&fixture, "pat").await;
+    pat.merge(PROJECT, &json!({ "spec": all })).await.fails(403);
+
+    let rules = json!([{ "verbs": ["create"], "apiGroups": ["*"], "resources": ["projects"] }]);
+    let role = json!({ "management": true, "clusterRoleTemplate": { "rules": rules } });
+    fixture.put(&CLUSTER_ROLE_TEMPLATES, "", "founder", role).await;
+    let max = user(&fixture, "max").await;
+    let spec = json!({ "username": "max", "clusterRoles": [{ "name": "founder" }] });
+    fixture.put(&USERS, "", "max", spec).await;
+
+    let projects = format!("{API}/projects");
+    let plain = named("plain", &json!({}));
+    let may_create = async || max.post(&projects, &plain).await.code.is_success();
+    eventually("the role", may_create).await.unwrap();
+
+    let response = max.post(&projects, &named("greedy", &all)).await;
+    response.fails(403);
+    assert!(response.text.contains("projects/allowedNodeTypes"), "{}", response.text);
+}
+
+#[tokio::test]
 async fn concurrent_reservations_never_exceed_the_capacity() {
     let fixture = start().await;
     let admin = fixture.admin();
@@ -450,6 +505,8 @@ async fn reservation_is_stored_with_machines_that_its_project_may_claim() {
     let admin = fixture.admin();
     let only_eu = json!({ "spec": { "allowedNodeTypes": [{ "name": "dc.eu" }] } });
     admin.merge(PROJECT, &only_eu).await.ok();
+    let both = json!({ "spec": { "allowedNodeTypes": [{ "name": "dc.*" }] } });
+    admin.merge(&format!("{API}/projects/default"), &both).await.ok();
 
     let path = format!("{HANSE}/gpureservations");
     let reservation = |project: &str, gpus: u32| {

@@ -123,6 +123,7 @@ impl World {
             world.sim.start(region).await;
             world.sim.cluster_online(region);
         }
+        world.allow_node_types("default").await;
         let dc = ObjectRef::cluster_scoped("dc");
         world
             .edit(NODE_PROVIDERS, &dc, |object| object["spec"] = provider)
@@ -136,6 +137,12 @@ impl World {
         world.sim.run_until_quiet().await;
         world.advance(2).await;
         world
+    }
+
+    /// Lets a project use all node types, and creates it if necessary.
+    async fn allow_node_types(&self, project: &str) {
+        let allow = |object: &mut Value| object["spec"]["allowedNodeTypes"] = json!([{ "name": "*" }]);
+        self.edit(PROJECTS, &ObjectRef::cluster_scoped(project), allow).await;
     }
 
     /// Changes an object, or creates it.
@@ -399,7 +406,7 @@ async fn tenant_with_an_invalid_definition_cannot_keep_reserved_gpus() {
     let start = world.sim.clock.wall().plus(Duration::from_secs(5));
     let end = start.plus(Duration::from_secs(3600));
     let spec = json!({ "project": "other", "model": "l4", "gpus": 1, "start": start, "end": end });
-    world.edit(PROJECTS, &ObjectRef::cluster_scoped("other"), |_| {}).await;
+    world.allow_node_types("other").await;
     let launch = ObjectRef::cluster_scoped("launch");
     world
         .edit(GPU_RESERVATIONS, &launch, |object| object["spec"] = spec)
@@ -428,7 +435,7 @@ async fn large_claims_cannot_keep_reserved_gpus() {
     let start = world.sim.clock.wall();
     let end = start.plus(Duration::from_secs(3600));
     let spec = json!({ "project": "other", "model": "l4", "gpus": 8, "start": start, "end": end });
-    world.edit(PROJECTS, &ObjectRef::cluster_scoped("other"), |_| {}).await;
+    world.allow_node_types("other").await;
     let launch = ObjectRef::cluster_scoped("launch");
     world
         .edit(GPU_RESERVATIONS, &launch, |object| object["spec"] = spec)

@@ -76,7 +76,7 @@ async fn create_customers() -> Result<()> {
 
     let projects = PROJECTS.map(|project| {
         let spec = json!({
-            "members": members(project, 2), "quotas": quotas(0),
+            "members": members(project, 2), "quotas": quotas(0), "allowedNodeTypes": [{ "name": "cloud.*" }],
             "allowedClusters": [{ "name": "*" }], "requireTemplate": { "disabled": true },
         });
         create(format!("{LOFT}/projects"), named(project.name, &spec))

@@ -69,8 +69,10 @@ pub(crate) enum ProjectCommand {
         templates: TemplatePolicyArgs,
         #[command(flatten)]
         placement: PlacementArgs,
+        #[command(flatten)]
+        nodes: NodeTypeArgs,
     },
-    /// Change the templates, the placement policy or the residency of a project (administrators only)
+    /// Change the templates, node types, placement policy or residency of a project (administrators only)
     Update {
         /// Name of the project
         name: String,
@@ -78,6 +80,8 @@ pub(crate) enum ProjectCommand {
         templates: TemplatePolicyArgs,
         #[command(flatten)]
         placement: PlacementArgs,
+        #[command(flatten)]
+        nodes: NodeTypeArgs,
     },
     /// Delete a project and everything in it, including its tenant clusters
     Delete(ProjectDeleteArgs),
@@ -100,6 +104,22 @@ impl PlacementArgs {
         self.policy.apply(&mut project.spec.placement_policy);
         if let Some(regions) = &self.residency {
             project.spec.residency.regions = regions.iter().filter(|name| !name.is_empty()).cloned().collect();
+        }
+    }
+}
+
+/// The flag that allows a project to claim machines.
+#[derive(Debug, Args)]
+pub(crate) struct NodeTypeArgs {
+    /// Comma-separated node types to allow in addition, such as 'aws.*' or '*'; limit them with `hanse quota set`
+    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
+    allow_node_types: Vec<String>,
+}
+
+impl NodeTypeArgs {
+    fn apply(&self, spec: &mut ProjectSpec) {
+        for pattern in &self.allow_node_types {
+            spec.allow_node_types(pattern);
         }
     }
 }
@@ -142,6 +162,7 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             display_name,
             templates,
             placement,
+            nodes,
         } => {
             check_label(&name)
                 .map_err(|reason| Error::usage(format!("{name:?} is not a valid project name: {reason}")))?;
@@ -152,6 +173,7 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             project.spec.require_template.disabled = true;
             templates.apply(&mut project.spec);
             placement.apply(&mut project);
+            nodes.apply(&mut project.spec);
             objects::create(management.api(), &project).await?;
 
             app.output.line(&format!("{name} created"))?;
@@ -164,8 +186,9 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             name,
             templates,
             placement,
+            nodes,
         } => {
-            update(&management, &name, &templates, &placement).await?;
+            update(&management, &name, &templates, &placement, &nodes).await?;
             app.output.line(&format!("{name} updated"))
         }
         ProjectCommand::Delete(args) => delete(app, &management, &args).await,
@@ -229,10 +252,13 @@ async fn update(
     name: &str,
     templates: &TemplatePolicyArgs,
     placement: &PlacementArgs,
+    nodes: &NodeTypeArgs,
 ) -> Result<()> {
-    if !templates.is_set() && !placement.policy.is_set() && placement.residency.is_none() {
+    let changes_placement = placement.policy.is_set() || placement.residency.is_some();
+    if !templates.is_set() && !changes_placement && nodes.allow_node_types.is_empty() {
         return Err(Error::usage("nothing to change").with_hint(
-            "pass --allowed-templates, --default-template, --require-template, --placement-policy or --residency",
+            "pass --allowed-templates, --default-template, --require-template, --allow-node-types, \
+             --placement-policy or --residency",
         ));
     }
     templates.check_names(management).await?;
@@ -240,6 +266,7 @@ async fn update(
     let edit = |project: &mut Project| {
         placement.apply(project);
         templates.apply(&mut project.spec);
+        nodes.apply(&mut project.spec);
     };
     management.api().update_with(name, edit).await
 }

@@ -33,3 +33,4 @@ module=$(sed '2,$s/^/        /' "$here/main.tf")
 export KUBECONFIG=$nodes/kubeconfig
 hanse connect --management --no-key
 kubectl apply -f - -f "$here/template.yaml" <<<"${provider/'$MODULE'/"$module"}"
+hanse project update default --allow-node-types 'local.*'

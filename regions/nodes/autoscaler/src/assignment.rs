@@ -7,6 +7,7 @@ use crate::reservation::{Supply, Window};
 use choices::Choices;
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
+use hanse_api::access::project::node_type_remedy;
 use hanse_api::nodes::GpuReservation;
 use hanse_api::nodes::gpu_reservation::Machines;
 use std::collections::BTreeMap;
@@ -196,10 +197,8 @@ fn explain(inventory: &Inventory<'_>, project: &Project, reservation: &GpuReserv
              maxCapacity in the NodeProvider"
         )
     } else if !types.iter().any(|node_type| project.spec.allows_node_type(node_type)) {
-        format!(
-            "project {name} may use no on-demand node type that has a maxCapacity and {model} GPUs; add one to its \
-             spec.allowedNodeTypes"
-        )
+        let remedy = node_type_remedy(project.name(), types[0]);
+        format!("project {name} may use no on-demand node type that has a maxCapacity and {model} GPUs; {remedy}")
     } else if unreserved < u64::from(gpus) {
         format!(
             "only {unreserved} {model} GPUs are left throughout the window, in whole machines of the node types that \

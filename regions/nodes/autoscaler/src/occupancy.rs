@@ -10,6 +10,7 @@ use crate::machine::{allocation, project_of, whole_units};
 use crate::reservation::{Reservable, Window};
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
+use hanse_api::access::project::node_type_remedy;
 use hanse_api::access::quota::node_amounts;
 use hanse_api::nodes::claim::{Allocation, Release};
 use hanse_api::nodes::gpu_reservation::GpuReservationSpec;
@@ -337,10 +338,8 @@ impl Occupancy {
 
         let mut limits = Vec::new();
         if !project.spec.allows_node_type(name) {
-            let message = format!(
-                "project {project_name} may not use node type {name}; ask an administrator to add it to \
-                 spec.allowedNodeTypes"
-            );
+            let remedy = node_type_remedy(project_name, name);
+            let message = format!("project {project_name} may not use node type {name}; {remedy}");
             let blocker = Blocker::new("NodeTypeNotAllowed", message);
             limits.push(Limit {
                 total: 0,

@@ -58,7 +58,7 @@ impl Scenario {
             // Midnight, UTC.
             now: Timestamp::from_millis(1_767_225_600_000),
             state: TenantState::Awake,
-            project: named(PROJECT),
+            project: project(PROJECT),
             pools: vec![pool("auto")],
             settings: Labels::new(),
             claims: Vec::new(),
@@ -217,6 +217,13 @@ pub fn named<Spec: Default, Status: Default>(name: &str) -> Object<Spec, Status>
         },
         ..Object::default()
     }
+}
+
+/// Returns a project that may use all node types.
+pub fn project(name: &str) -> Project {
+    let mut project: Project = named(name);
+    project.spec.allow_node_types("*");
+    project
 }
 
 /// Returns labels or resources.

@@ -734,7 +734,9 @@ mod tests {
             assert_eq!(occupancy.reclaims().len(), reclaims);
 
             let reservation = all(&cache.reservations)[0];
-            let result = occupancy.check_reservation(reservation, &Project::default(), &all(&cache.types));
+            let mut project = Project::default();
+            project.spec.allow_node_types("dc.*");
+            let result = occupancy.check_reservation(reservation, &project, &all(&cache.types));
             assert_eq!(result.unwrap_err().reason, "GpusNotFree");
         }
     }

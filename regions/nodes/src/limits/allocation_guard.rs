@@ -173,8 +173,14 @@ pub(crate) mod tests {
         json!({ "metadata": { "name": "dc" }, "spec": { "simulated": { "nodeTypes": types } } })
     }
 
+    fn without_quota() -> Value {
+        json!({ "spec": { "allowedNodeTypes": [{ "name": "*" }] } })
+    }
+
     fn with_quota() -> Value {
-        json!({ "spec": { "quotas": { "project": { "gpu.hanse.dev/l4": "1" } } } })
+        let mut project = without_quota();
+        project["spec"]["quotas"] = json!({ "project": { "gpu.hanse.dev/l4": "1" } });
+        project
     }
 
     impl Fleet {
@@ -197,7 +203,7 @@ pub(crate) mod tests {
             };
             let cache = NodesCache::default();
             let mut fleet = Self { ctx, cache };
-            fleet.put(PROJECTS, "free", json!({})).await;
+            fleet.put(PROJECTS, "free", without_quota()).await;
             fleet.put(PROJECTS, "quota", with_quota()).await;
             for node_type in node_types(&serde_json::from_value(provider(None)).unwrap()) {
                 fleet.put(NODE_TYPES, &node_type.metadata.name, json!(node_type)).await;
@@ -260,7 +266,7 @@ pub(crate) mod tests {
         for (kind, name, object, expected) in [
             (NODE_PROVIDERS, "dc", provider(None), true),
             (NODE_PROVIDERS, "dc", provider(Some(0)), false),
-            (PROJECTS, "quota", json!({}), true),
+            (PROJECTS, "quota", without_quota(), true),
             (PROJECTS, "free", with_quota(), false),
             (QUOTA_GUARDS, "fleet.catalog/guard", json!({}), false),
         ] {
@@ -294,7 +300,8 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn largest_allocation_fits_into_one_transaction() {
         let mut fleet = Fleet::new().await;
-        let quota = json!({ "spec": { "quotas": { "project": { "nodeclaims": "999" } } } });
+        let mut quota = without_quota();
+        quota["spec"]["quotas"] = json!({ "project": { "nodeclaims": "999" } });
         fleet.put(PROJECTS, "quota", quota).await;
         fleet.scale("p-quota/dev", "l4", 0).await;
 

@@ -2305,12 +2305,12 @@ export interface components {
                 }[];
                 /** @description Node profiles that the project may use. If the list is absent, it may use all. An empty list allows none. */
                 allowedNodeProfiles?: {
-                    /** @description An exact name, or a prefix that ends in `.*`, as in `aws.*`. */
+                    /** @description An exact name, a prefix that ends in `.*`, as in `aws.*`, or `*` for all. */
                     name?: string;
                 }[];
-                /** @description Node types that the project may use. If the list is absent, it may use all. An empty list allows none. */
+                /** @description Node types that the project may use. An absent list allows only `simulated.*`, and an empty one none. */
                 allowedNodeTypes?: {
-                    /** @description An exact name, or a prefix that ends in `.*`, as in `aws.*`. */
+                    /** @description An exact name, a prefix that ends in `.*`, as in `aws.*`, or `*` for all. */
                     name?: string;
                 }[];
                 /** @description A field of vCluster Platform that is not needed: there are no runners. */

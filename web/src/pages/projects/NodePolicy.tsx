@@ -10,7 +10,7 @@ import { DataTable, type Column } from '@/components/table/DataTable';
 import { PROFILE_COLUMNS, TYPE_COLUMNS } from '../nodes/columns';
 import { NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES, type NodeProfile } from '../nodes/kinds';
 import { allowedQuery } from './allowedQuery';
-import { ALL, fromNodeList, toNodeList } from './policy';
+import { ALL, nodeList, toNodeList, type NodeListField } from './policy';
 import { AllowList, useNames } from './PolicyFields';
 
 /** Height of a table, in pixels. It ends in the middle of a row, to show that more follow. */
@@ -23,7 +23,7 @@ function describe(names: string[]): string {
 /** The node types and profiles that a project may use. */
 export function AllowedNodes({ project }: { project: Project }) {
   const { data, isPending: loading, error } = useQuery(allowedQuery(project, 'nodetypes'));
-  const { allowedNodeTypes, allowedNodeProfiles, defaultNodeProfile } = project.spec ?? {};
+  const { defaultNodeProfile } = project.spec ?? {};
 
   const isDefault: Column<NodeProfile> = {
     id: 'default',
@@ -34,7 +34,7 @@ export function AllowedNodes({ project }: { project: Project }) {
 
   return (
     <>
-      <Card title="Allowed node types" description={describe(fromNodeList(allowedNodeTypes))} flush>
+      <Card title="Allowed node types" description={describe(nodeList(project, 'allowedNodeTypes'))} flush>
         <DataTable
           bare
           label="Allowed node types"
@@ -51,7 +51,7 @@ export function AllowedNodes({ project }: { project: Project }) {
           }
         />
       </Card>
-      <Card title="Allowed node profiles" description={describe(fromNodeList(allowedNodeProfiles))} flush>
+      <Card title="Allowed node profiles" description={describe(nodeList(project, 'allowedNodeProfiles'))} flush>
         <DataTable
           bare
           label="Allowed node profiles"
@@ -74,8 +74,8 @@ export function NodePolicyFields({ editor }: { editor: Editor<Project> }) {
   const types = useNames(NODE_TYPES);
   const profiles = useNames(NODE_PROFILES);
 
-  const bind = (field: 'allowedNodeTypes' | 'allowedNodeProfiles') => ({
-    value: fromNodeList(editor.draft.spec?.[field]),
+  const bind = (field: NodeListField) => ({
+    value: nodeList(editor.draft, field),
     error: editor.errorAt(['spec', field]),
     onChange: (names: string[]) => editor.set(['spec', field], toNodeList(names)),
   });

@@ -66,13 +66,19 @@ export function allowedClusters(project: Project): string[] {
   return [...new Set((project.spec?.allowedClusters ?? []).map(({ name }) => name))];
 }
 
-/** Returns the names in `allowedNodeTypes` or `allowedNodeProfiles`. There, an absent list allows all. */
-export function fromNodeList(entries: { name?: string }[] | undefined): string[] {
-  return entries ? [...new Set(entries.flatMap(({ name }) => name || []))] : [ALL];
+/** What each list allows if it is absent. */
+const NODE_DEFAULTS = { allowedNodeTypes: 'simulated.*', allowedNodeProfiles: ALL };
+
+export type NodeListField = keyof typeof NODE_DEFAULTS;
+
+/** Returns the names of the node types or profiles that a project allows. */
+export function nodeList(project: Project, field: NodeListField): string[] {
+  const entries = project.spec?.[field];
+  return entries ? [...new Set(entries.flatMap(({ name }) => name || []))] : [NODE_DEFAULTS[field]];
 }
 
-export function toNodeList(names: string[]): { name: string }[] | undefined {
-  return names.includes(ALL) ? undefined : names.map((name) => ({ name }));
+export function toNodeList(names: string[]): { name: string }[] {
+  return names.map((name) => ({ name }));
 }
 
 /** Describes a list of allowed names in a few words. */

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import type { Tenant } from '@/api/resources';
 import { DEFAULT_ROLE, memberCommand, withRole } from './members';
-import { fromNodeList, toAllowedTemplates, toNodeList, withSpaceTemplates } from './policy';
+import { nodeList, toAllowedTemplates, toNodeList, withSpaceTemplates } from './policy';
 import {
   formatAmount,
   parseQuantity,
@@ -119,12 +119,19 @@ test('a redacted secret shows which values changed, and none of them', () => {
 });
 
 test.each([
-  { entries: undefined, names: ['*'] },
+  { entries: [{ name: '*' }], names: ['*'] },
   { entries: [], names: [] },
   { entries: [{ name: 'aws.*' }], names: ['aws.*'] },
 ])('the list of node types $entries allows $names', ({ entries, names }) => {
-  expect(fromNodeList(entries)).toEqual(names);
+  const project = { metadata: { name: 'shop' }, spec: { allowedNodeTypes: entries } };
+  expect(nodeList(project, 'allowedNodeTypes')).toEqual(names);
   expect(toNodeList(names)).toEqual(entries);
+});
+
+test('a project without lists may use simulated node types and all profiles', () => {
+  const project = { metadata: { name: 'shop' }, spec: {} };
+  expect(nodeList(project, 'allowedNodeTypes')).toEqual(['simulated.*']);
+  expect(nodeList(project, 'allowedNodeProfiles')).toEqual(['*']);
 });
 
 test.each([

@@ -88,7 +88,8 @@ pub(super) async fn types(app: &App, args: &ScopeArgs) -> Result<()> {
     types.sort_by(|a, b| (&a.spec.provider_ref, a.spec.cost).cmp(&(&b.spec.provider_ref, b.spec.cost)));
 
     let table = type_table(&types, app.clock.wall(), format == Format::Wide);
-    let if_empty = "no node types found; an administrator can add a NodeProvider, or allow its types in the project";
+    let if_empty = "no node types found; an administrator can add a NodeProvider, and allow its types with `hanse \
+                    project update PROJECT --allow-node-types 'PROVIDER.*'`";
     app.output.list(format, &types, &table.or_note(if_empty))
 }
 

@@ -164,7 +164,9 @@ impl Checker<'_> {
             "SpaceTemplate" => typed(kind, object, |own| self.template(&own, InstanceKind::Space)),
             "Project" => typed(kind, object, |own: Project| {
                 let argo_cd = own.spec.argo_cd.if_enabled().map(|spec| spec.validate());
-                rejected([project::validate(&own), argo_cd.unwrap_or_default()].concat())
+                let mut findings = rejected([project::validate(&own), argo_cd.unwrap_or_default()].concat());
+                findings.extend(self.unlisted_node_types(&own));
+                findings
             }),
             "App" => typed(kind, object, |own: App| {
                 let mut errors = validate_app(&own.spec);
@@ -197,6 +199,18 @@ impl Checker<'_> {
 
         findings.extend(check_namespace(kind, object));
         findings
+    }
+
+    /// Reports a project that relies on vCluster Platform to allow all node types if it lists none.
+    fn unlisted_node_types(&self, project: &Project) -> Option<Finding> {
+        let mut objects = self.documents.iter().flat_map(|document| &document.content);
+        let has_provider = objects.any(|object| object["kind"] == kinds::NODE_PROVIDERS.kind);
+
+        (has_provider && project.spec.allowed_node_types.is_none()).then(|| Finding {
+            field: "spec.allowedNodeTypes".to_owned(),
+            impact: Impact::Lost,
+            message: "is absent, so the project gets no real machines; list its node types, or * for all".to_owned(),
+        })
     }
 
     /// Returns the objects of `kind` that can be decoded.
@@ -379,5 +393,20 @@ controlPlane: {statefulset: {replicas: 3}}
             "{checked:?}"
         );
         assert_eq!(check(&documents, Runtime::Helm)[0].findings, []);
+    }
+
+    #[test]
+    fn project_without_node_types_is_reported_if_there_is_a_provider() {
+        for (spec, other_kind, expected) in [
+            ("{}", "NodeProvider", Some(Lost)),
+            ("{}", "User", None),
+            ("{allowedNodeTypes: []}", "NodeProvider", None),
+            ("{allowedNodeTypes: [{name: '*'}]}", "NodeProvider", None),
+        ] {
+            let head = "apiVersion: management.loft.sh/v1\nmetadata: {name: a}";
+            let text = format!("{head}\nkind: Project\nspec: {spec}\n---\n{head}\nkind: {other_kind}\n");
+            let documents = Document::parse("all.yaml", &text, text.len());
+            assert_eq!(check(&documents, Runtime::Process)[0].impact, expected, "{text}");
+        }
     }
 }

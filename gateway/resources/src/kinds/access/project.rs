@@ -139,6 +139,12 @@ impl TypedKind for Projects {
             if !new.spec.access.is_empty() {
                 authz.require("create", &PROJECTS, Some("access"), "", None).await?;
             }
+            // Otherwise a user who may create projects could allow themselves every machine.
+            if new.spec.allowed_node_types.is_some() {
+                authz
+                    .require("create", &PROJECTS, Some("allowedNodeTypes"), "", None)
+                    .await?;
+            }
             return Ok(());
         }
 

@@ -8,6 +8,7 @@ use crate::kinds::access::grants::take_over;
 use crate::kinds::access::project::require_active_project;
 use crate::kinds::tenants::template_admission::RESTRICTED;
 use async_trait::async_trait;
+use hanse_api::access::project::node_type_remedy;
 use hanse_api::access::{Principal, Project};
 use hanse_api::commands::TakeOverGrants;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, PROJECT_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
@@ -280,11 +281,12 @@ async fn admit_provider(backend: &Backend, claim: &NodeClaim, project: &Project)
         .iter()
         .any(|node_type| project.spec.allows_node_type(&node_type.metadata.name));
     if !is_allowed {
-        let what = match wanted.as_str() {
-            "" => format!("any node type of provider {name:?}"),
-            wanted => format!("node type {wanted:?}"),
+        let (what, pattern) = match wanted.as_str() {
+            "" => (format!("any node type of provider {name:?}"), format!("{name}.*")),
+            wanted => (format!("node type {wanted:?}"), wanted.to_owned()),
         };
-        let reason = format!("the project may not use {what}; ask an administrator to change spec.allowedNodeTypes");
+        let remedy = node_type_remedy(project.name(), &pattern);
+        let reason = format!("the project may not use {what}; {remedy}");
         return Err(forbidden(claim, &reason));
     }
 

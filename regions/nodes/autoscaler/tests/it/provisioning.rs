@@ -134,6 +134,12 @@ fn pod_without_a_node_gets_a_reason_and_a_remedy() {
         "allowedNodeTypes",
     );
     check(
+        gpu(),
+        |s, _| s.project.spec.allowed_node_types = None,
+        "NodeTypeNotAllowed",
+        "hanse project update research --allow-node-types 'sim.",
+    );
+    check(
         cpu(),
         |s, _| s.pools[0].profile = "fast".into(),
         "NodeProfileNotFound",

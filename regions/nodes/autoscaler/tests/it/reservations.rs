@@ -8,7 +8,7 @@ use hanse_api::nodes::health::QuarantinedMachine;
 use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_MODEL, REGION, SPOT};
 use hanse_api::nodes::provider::{ProviderNodeType, SimulatedProvider};
 use hanse_api::nodes::{GpuReservation, NodeClaim, NodeProvider, NodeType};
-use hanse_autoscaler::scenario::{map, named};
+use hanse_autoscaler::scenario::{self, map, named};
 use hanse_autoscaler::{Assignment, Inventory, Occupancy, Supply, Usage, allocation, assign};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -57,7 +57,7 @@ impl Fleet {
         Self {
             minutes: 0,
             provider,
-            projects: PROJECTS.map(named).into(),
+            projects: PROJECTS.map(scenario::project).into(),
             claims: Vec::new(),
             reservations: Vec::new(),
             created: 0,
