@@ -17,8 +17,15 @@ const KEYS_ANNOTATION: &str = "hanse.dev/encryption-keys";
 /// Name and mount path of the volume with the credentials for the store.
 const VOLUME: &str = "hanse-store";
 const MOUNT_PATH: &str = "/run/hanse-store";
-/// Gives pods all trusted CAs, where vCluster would give them only the one that signs.
-const PUBLISH_ALL_CAS: &str = "--root-ca-file=/data/pki/ca.crt";
+/// Arguments of the controller manager while the tenant trusts two CAs.
+const ROTATION_ARGS: [&str; 3] = [
+    // vCluster would give pods only the CA that signs.
+    "--root-ca-file=/data/pki/ca.crt",
+    // vCluster takes a cross certificate in `server-ca.crt` for a separate CA, and would then sign with
+    // `client-ca.crt`. The controller manager exits if the file of a signer has two certificates.
+    "--cluster-signing-cert-file=/data/pki/server-ca.crt",
+    "--cluster-signing-key-file=/data/pki/server-ca.key",
+];
 /// Port of the kube-apiserver behind the proxy of a vCluster.
 pub(crate) const KUBE_API_SERVER_PORT: u16 = 6443;
 
@@ -77,7 +84,9 @@ impl StateValues {
         *entry(plane, &["statefulSet", "pods", "annotations", CREDENTIALS_ANNOTATION]) = json!(self.credentials_digest);
         if self.is_rotating {
             let args = entry(plane, &["distro", "k8s", "controllerManager", "extraArgs"]);
-            append(args, json!(PUBLISH_ALL_CAS));
+            for arg in ROTATION_ARGS {
+                append(args, json!(arg));
+            }
         }
 
         let Some((address, secret)) = &self.store else {
@@ -183,6 +192,24 @@ mod tests {
         let args = |own| control_plane(&own)["distro"]["k8s"]["controllerManager"]["extraArgs"].clone();
         assert_eq!(args(json!({})), json!(["--leader-elect=false"]));
         assert!(args(json!({ "statefulSet": { "highAvailability": { "replicas": 3 } } })).is_null());
+    }
+
+    #[test]
+    fn controller_manager_signs_with_a_single_certificate_during_a_rotation() {
+        let state = StateValues {
+            credentials_digest: "digest".into(),
+            is_rotating: true,
+            store: None,
+            encryption: None,
+        };
+        let mut values = json!({});
+        state.add_to(&mut values);
+
+        let args = values["controlPlane"]["distro"]["k8s"]["controllerManager"]["extraArgs"].to_string();
+        assert!(
+            args.contains("--cluster-signing-cert-file=/data/pki/server-ca.crt"),
+            "{args}"
+        );
     }
 
     #[test]
