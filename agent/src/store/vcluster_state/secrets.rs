@@ -45,7 +45,10 @@ pub(super) fn pki_files(
     let mut files = if current.get("ca.key") == Some(&pki.ca.key) {
         current
     } else {
-        issue_all(pki, namespace, release, now)?
+        // An etcd that the chart has deployed keeps running, and reads its trusted CA only when it starts.
+        let mut issued = issue_all(pki, namespace, release, now)?;
+        issued.extend(current.into_iter().filter(|(name, _)| name.contains("etcd")));
+        issued
     };
 
     // vCluster's own front-proxy CA comes first. The agent's are only trusted: vCluster could not renew a certificate
@@ -195,6 +198,9 @@ mod tests {
         let replaced = update(&rotated, &pki);
         assert_eq!(replaced["client-ca.crt"], pki.ca.cert);
         assert_ne!(replaced["apiserver.crt"], first["apiserver.crt"]);
+        for name in ["etcd-ca.crt", "etcd-server.key", "apiserver-etcd-client.crt"] {
+            assert_eq!(replaced[name], first[name], "{name}");
+        }
 
         let count = |files: &Files, name: &str| files[name].matches(END_OF_CERTIFICATE).count();
         let counts =
