@@ -99,8 +99,8 @@ impl Reissuer {
         let trust = secrets::forget_retired_cas(&self.api, pki).await;
         let workloads = if intent.private_nodes {
             self.kubelets.renew(&self.host, &self.api, intent, pki).await?
-        } else if intent.helm.is_some() && pki.trusts_previous() {
-            synced_pods::pending(&self.api, &key_id).await?
+        } else if intent.helm.is_some() {
+            synced_pods::renew(&self.api, pki, &key_id).await?
         } else {
             None
         };

@@ -3,6 +3,7 @@
 //! The agent replaces only the pods of CoreDNS. It reports the others, whose owners know when they can be restarted.
 
 use hanse_api::Timestamp;
+use hanse_api::fleet::intent::TenantPki;
 use hanse_k8s::{ApiClient, ApiError, Selection, optional};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -77,9 +78,13 @@ impl Pod {
     }
 }
 
-/// Returns a description of the pods whose tokens the key `key_id` has not signed, if there are any.
-pub(super) async fn pending(api: &ApiClient, key_id: &str) -> Result<Option<String>, ApiError> {
+/// Gives CoreDNS a token of the key `key_id`. Returns a description of the pods that need the previous key, if any do.
+pub(super) async fn renew(api: &ApiClient, pki: &TenantPki, key_id: &str) -> Result<Option<String>, ApiError> {
+    // After a compromise, the previous key can be retired before the first pass has succeeded.
     let since = signs_since(api, key_id).await?;
+    if !pki.trusts_previous() {
+        return Ok(None);
+    }
 
     let mut count = 0_usize;
     let mut example = None;
