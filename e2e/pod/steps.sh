@@ -6,10 +6,10 @@
 #   steps.sh DIRECTORY stop             Removes the clusters and nodes.
 set -euo pipefail
 shopt -s inherit_errexit nullglob
-steps=(start_home install_hanse delegate start_cloud run_gpu_job share_traffic delete_agents kill_agents delete_replicas
-  kill_replica add_machine_host compare_startup fail_over_to_process move_back drain_host miss_image upgrade
-  reject_arguments deny_egress enforce_policy use_host_name sleep_and_wake restore restore_backup clone undelete
-  change_owner enforce_quota run_out_of_memory start_lab move_to_lab lose_cluster delete_tenant)
+steps=(start_home install_hanse delegate start_cloud run_gpu_job rotate_credentials share_traffic delete_agents
+  kill_agents delete_replicas kill_replica add_machine_host compare_startup fail_over_to_process move_back drain_host
+  miss_image upgrade reject_arguments deny_egress enforce_policy use_host_name sleep_and_wake restore restore_backup
+  clone undelete change_owner enforce_quota run_out_of_memory start_lab move_to_lab lose_cluster delete_tenant)
 
 fail() { echo "error: $*" >&2 && return 1; }
 
@@ -173,6 +173,23 @@ without_failures() {
 with_few_failures() {
   under_load "$@"
   (($(wc -l <failed) < 80)) || fail 'more requests have failed than are sent in two seconds'
+}
+
+# check_credentials accepted|rejected
+check_credentials() {
+  eventually "$repo/e2e/credentials/check.sh" "$1" kubectl --kubeconfig "$(on home printenv KUBECONFIG)" \
+    --namespace "$(namespace_of train)" port-forward deployment/control-plane :8443
+}
+
+# With a compromise, the rotation does not wait five minutes for the verifiers of tokens.
+rotate_credentials() {
+  hanse connect train
+  "$repo/e2e/credentials/issue.sh"
+  check_credentials accepted
+  without_failures hanse tenant rotate-credentials train --compromised --timeout 15m
+  check_credentials rejected
+  eventually train exec web -- ls /first-container
+  wait_for_replicas
 }
 
 agent_metrics() {

@@ -9,6 +9,7 @@ mod external;
 mod helm_tenants;
 mod repair;
 mod restore;
+mod rotation;
 mod spaces;
 mod storage_limits;
 mod templates;

@@ -9,30 +9,7 @@ use hanse_testkit::blocking::eventually;
 use std::time::Instant;
 
 /// Creates a Secret, and saves the CA, a token, a token from a Secret and a client certificate in files.
-const ISSUE_CREDENTIALS: &str = r#"
-kubectl create secret generic kept --from-literal=value=marker
-kubectl create serviceaccount robot
-kubectl create clusterrolebinding robot --clusterrole cluster-admin --user robot --serviceaccount default:robot
-kubectl create token robot > old.token
-openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=robot -keyout old.key -out old.csr
-kubectl apply -f - <<YAML
-apiVersion: certificates.k8s.io/v1
-kind: CertificateSigningRequest
-metadata: {name: robot}
-spec: {request: $(base64 < old.csr | tr -d '\n'), signerName: kubernetes.io/kube-apiserver-client, usages: [client auth]}
----
-apiVersion: v1
-kind: Secret
-metadata: {name: legacy, annotations: {kubernetes.io/service-account.name: robot}}
-type: kubernetes.io/service-account-token
-YAML
-kubectl certificate approve robot
-kubectl wait csr/robot --for 'jsonpath={.status.certificate}' --timeout 2m
-kubectl get csr robot -o 'jsonpath={.status.certificate}' | base64 -d > old.crt
-kubectl wait secret/legacy --for 'jsonpath={.data.token}' --timeout 2m
-kubectl get secret legacy -o 'jsonpath={.data.token}' | base64 -d > legacy.token
-kubectl get secret legacy -o 'jsonpath={.data.ca\.crt}' | base64 -d > old-ca.crt
-"#;
+const ISSUE_CREDENTIALS: &str = include_str!("../../../credentials/issue.sh");
 /// The arguments of curl for each of those credentials.
 const OLD_CREDENTIALS: [&str; 3] = [
     "--oauth2-bearer $(cat old.token)",
