@@ -1,8 +1,9 @@
 //! The fake agents. Each follows the real merge of its intents, runs fake control planes, and reports on them.
 
 use super::control_plane;
+use super::enrolment::keep_enrolled;
 use super::network::{self, servers_of};
-use super::state::{Agent, CLUSTERS, ControlPlane, REGIONS, Session, agent, fleet, wall};
+use super::state::{Agent, CLUSTERS, ControlPlane, Enrolment, REGIONS, Session, agent, fleet, key_ids, wall};
 use super::store_calls::Host;
 use crate::world::{machine, step_start};
 use anyhow::Result;
@@ -12,7 +13,7 @@ use hanse_agent::intent_store::{AcceptOutcome, IntentStore};
 use hanse_api::fleet::intent::{AgentReport, ApplyResult, TenantIntent, TenantReport, TenantState};
 use hanse_server::simulated::Endpoints;
 use hanse_tunnel::{AgentEvents, AgentHub as _, Body, RequestHead, Settings, Target, UpgradeOutcome, empty_body};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,10 +38,13 @@ pub(super) fn start_all() -> Result<()> {
             control_planes: BTreeMap::new(),
             sessions: Default::default(),
             is_down: false,
+            enrolment: Enrolment::Enrolled,
+            received_keys: BTreeSet::new(),
         };
         fleet(|fleet| fleet.agents.push(agent));
 
         spawn_local(keep_running(index));
+        spawn_local(keep_enrolled(index));
         spawn_local(keep_reporting(index, false));
         spawn_local(keep_reporting(index, true));
     }
@@ -98,7 +102,7 @@ fn maintain_session(index: usize, server: usize) {
         agent(index, |agent| agent.sessions[server] = Session::default());
     }
 
-    if !network::is_reachable(region, server) || agent(index, |agent| agent.is_down) {
+    if !network::is_reachable(region, server) || agent(index, |agent| agent.is_stopped()) {
         hub.silence(cluster);
         let since = agent(index, |agent| {
             *agent.sessions[server].silent_since.get_or_insert(step_start())
@@ -127,7 +131,7 @@ fn receive_intents(index: usize, server: usize) {
         let arrived = Vec::from_iter(in_flight.extract_if(.., |_, (sent_at, _)| *sent_at <= sent_before));
         for (_registry, (_sent_at, intent)) in arrived {
             match fleet.agents[index].intents.accept(&intent) {
-                Ok(AcceptOutcome::Stored) => fleet.agents[index].accepted += 1,
+                Ok(AcceptOutcome::Stored) => record_intent(&mut fleet.agents[index]),
                 Ok(AcceptOutcome::Stale) => {}
                 Err(error) => fleet.violate("intents", format_args!("{cluster} rejects one: {error}")),
             }
@@ -135,11 +139,20 @@ fn receive_intents(index: usize, server: usize) {
     });
 }
 
+/// Counts the intent that `agent` has just stored, and remembers the keys in it.
+fn record_intent(agent: &mut Agent) {
+    agent.accepted += 1;
+
+    let tenants = agent.intents.last().into_iter().flat_map(|intent| &intent.tenants);
+    let keys = tenants.filter_map(|tenant| tenant.pki.as_ref()).flat_map(key_ids);
+    agent.received_keys.extend(keys);
+}
+
 /// Starts and stops control planes.
 fn follow_intent(index: usize) {
     let cluster = CLUSTERS[index].name;
     agent(index, |agent| {
-        let intent = agent.intents.last().filter(|_| !agent.is_down);
+        let intent = agent.intents.last().filter(|_| !agent.is_stopped());
         let desired = intent.map_or(&[][..], |intent| &intent.tenants);
 
         agent.control_planes.retain(|uid, running| {
@@ -263,7 +276,7 @@ async fn keep_reporting(index: usize, is_regional: bool) {
         sleep(2 * POLL_INTERVAL).await;
         let current = agent(index, |agent| {
             let states = Vec::from_iter(agent.control_planes.values().map(state_of));
-            (!agent.is_down).then_some((agent.accepted, states))
+            (!agent.is_stopped()).then_some((agent.accepted, states))
         });
         if current.is_none() || current == reported && step_start() < reported_at + REPORT_INTERVAL {
             continue;

@@ -1,7 +1,7 @@
 //! What must become true once the faults have healed and the operations have ended.
 
 use super::client::{Client, HANSE, LOFT, pods, text};
-use super::state::{CLUSTERS, OWNER_PODS, PROJECT_PODS, PROJECTS, REGIONS, fleet};
+use super::state::{CLUSTERS, Enrolment, OWNER_PODS, PROJECT_PODS, PROJECTS, REGIONS, fleet, key_ids};
 use crate::world::{HOSTS, machine, step_start};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use hanse_state::pb::command::Ownership;
@@ -43,9 +43,12 @@ pub(super) async fn check() -> Result<()> {
         eventually("unavailable", undrain).await?;
     }
 
+    eventually("stuck", async || all_enrolled()).await?;
     eventually("stuck", async || place_pending().await.and(settled_tenants().await)).await?;
     eventually("stuck", finished_snapshots).await?;
     eventually("unavailable", all_serve).await?;
+    // All tenant clusters are awake now, so their control planes show what each has.
+    eventually("leaked key", async || no_leaked_keys()).await?;
     eventually("leak", machines_match_claims).await?;
     eventually("two groups", async || one_group_each()).await?;
 
@@ -63,6 +66,14 @@ fn path_of(tenant: &Value) -> String {
     let namespace = text(tenant, "/metadata/namespace");
     let name = text(tenant, "/metadata/name");
     format!("{LOFT}/namespaces/{namespace}/virtualclusterinstances/{name}")
+}
+
+fn all_enrolled() -> Result<()> {
+    for (index, cluster) in CLUSTERS.map(|cluster| cluster.name).into_iter().enumerate() {
+        let enrolment = fleet(|fleet| fleet.agents[index].enrolment);
+        ensure!(enrolment == Enrolment::Enrolled, "{cluster} has not enrolled again");
+    }
+    Ok(())
 }
 
 /// Moves each tenant cluster whose store group has left the region that it asks for, as its status advises.
@@ -198,6 +209,29 @@ fn check_rotated(tenant: &Value) -> Result<()> {
                 is_only_key,
                 "its control plane has the keys {keys:?} instead of {expected}"
             );
+        }
+        Ok(())
+    })
+}
+
+/// Fails if a control plane trusts a key that a revoked agent had.
+fn no_leaked_keys() -> Result<()> {
+    fleet(|fleet| {
+        let running = fleet.agents.iter().flat_map(|agent| agent.control_planes.values());
+        for intent in running.map(|running| &running.intent) {
+            // The record of a move is lost with the region that made it (docs/design/keys.md#limits).
+            if fleet.may_have_lost_region(&intent.tenant) {
+                continue;
+            }
+
+            let mut trusted = intent.pki.iter().flat_map(key_ids);
+            if let Some(cluster) = trusted.find_map(|id| fleet.leaked_keys.get(&id)) {
+                bail!(
+                    "{}/{} trusts a key that the revoked agent of {cluster} had",
+                    intent.project,
+                    intent.name
+                );
+            }
         }
         Ok(())
     })

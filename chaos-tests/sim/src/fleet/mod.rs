@@ -3,7 +3,7 @@
 //! - `history` has the steps, `generator` chooses them for one of the `workloads`, and `operations` carries them out,
 //!   after `setup`.
 //! - `server` is the real server. `client`, `agent` and `control_plane` are the fakes around it, which reach it through
-//!   `network` and `store_calls`. `state` has what they have seen.
+//!   `network`, `enrolment` and `store_calls`. `state` has what they have seen.
 //! - `checks` must hold at all times, and `convergence` at the end. `coverage` tells what the runs did not reach.
 //! - `budgets` counts the work of common operations.
 
@@ -14,6 +14,7 @@ mod client;
 mod control_plane;
 mod convergence;
 mod coverage;
+mod enrolment;
 mod generator;
 mod history;
 mod network;

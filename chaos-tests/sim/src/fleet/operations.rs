@@ -7,8 +7,8 @@ use super::checks;
 use super::client::{Client, HANSE, LOFT, Response, collection, instance, pods, text};
 use super::network::latency;
 use super::state::{
-    CLUSTERS, MachineChange, OWNER_PODS, Owner, PROJECT_MACHINES, PROJECT_PODS, Project, REGIONAL_GROUPS, REGIONS,
-    SLOTS, Slot, agent, fleet, unique_name, wall,
+    CLUSTERS, Enrolment, MachineChange, OWNER_PODS, Owner, PROJECT_MACHINES, PROJECT_PODS, Project, REGIONAL_GROUPS,
+    REGIONS, SLOTS, Slot, agent, fleet, unique_name, wall,
 };
 use crate::cluster::Fault;
 use crate::world::{HOSTS, machine, random_millis, step_start};
@@ -167,6 +167,7 @@ pub(super) const OPERATIONS: &[Action] = &actions! {
     rotate_key: 2,
     revoke_credentials: 1,
     rotate_credentials: 2,
+    revoke_agent: 2,
 };
 
 /// The faults. Each lasts until [`HEAL`]. Most mixed seeds have the first three.
@@ -383,6 +384,40 @@ async fn rotate_credentials(step: Step) -> Result<()> {
     let path = format!("{}/{}", instance(step.tenant), RotateCredentials::NAME);
     let request = json!({ "spec": { "compromised": step.choose(&[false, true]) } });
     step.customer().post(&path, &request).await.ok().map(drop)
+}
+
+/// Revokes the agent of the tenant cluster's host, or of any host. That host is lost until the next [`HEAL`].
+async fn revoke_agent(step: Step) -> Result<()> {
+    let index = if step.flag() {
+        step.choice % CLUSTERS.len()
+    } else {
+        let tenant = step.operator().get(&instance(step.tenant)).await?;
+        let host = text(&tenant, "/status/placement/cluster");
+        let found = CLUSTERS.iter().position(|cluster| cluster.name == host);
+        found.context("it has no host")?
+    };
+    let cluster = CLUSTERS[index].name;
+
+    fleet(|fleet| {
+        let enrolment = &mut fleet.agents[index].enrolment;
+        ensure!(*enrolment == Enrolment::Enrolled, "{cluster} has not enrolled again");
+        *enrolment = Enrolment::Revoking;
+        fleet.healed_at = None;
+        Ok(())
+    })?;
+
+    let path = format!("{LOFT}/clusters/{cluster}/agentrevocation");
+    let response = step.operator().post(&path, &json!({})).await;
+    fleet(|fleet| {
+        let agent = &mut fleet.agents[index];
+        agent.enrolment = Enrolment::Revoked;
+        if response.is_success() {
+            // This includes what arrived after the commit, because no server may send new keys to a revoked agent.
+            let leaked = agent.received_keys.iter().map(|id| (id.clone(), cluster));
+            fleet.leaked_keys.extend(leaked);
+        }
+    });
+    response.ok().map(drop)
 }
 
 fn sleep_patch() -> Value {

@@ -2,6 +2,7 @@
 
 use super::client::{Client, HANSE, LOFT, text};
 use super::convergence::eventually;
+use super::enrolment::enrol;
 use super::operations::{members, quotas};
 use super::state::{CLOUD_MACHINES, CLUSTERS, PROJECTS, REGIONAL_GROUPS, REGIONS, fleet};
 use crate::world::HOSTS;
@@ -61,6 +62,9 @@ async fn create_infrastructure() -> Result<()> {
     } });
     objects.push((format!("{LOFT}/nodeproviders"), named("cloud", &provider)));
     try_join_all(objects.into_iter().map(|(path, object)| create(path, object))).await?;
+
+    let enrolments = (0..CLUSTERS.len()).map(|index| eventually("setup", async move || enrol(index).await));
+    try_join_all(enrolments).await?;
 
     let autonomy = json!({ "spec": { "autonomySeconds": 3600 } });
     for group in REGIONAL_GROUPS {

@@ -5,7 +5,7 @@ use crate::world::step_start;
 use bytes::Bytes;
 use hanse_agent::intent_store::IntentStore;
 use hanse_api::Timestamp;
-use hanse_api::fleet::intent::TenantIntent;
+use hanse_api::fleet::intent::{TenantIntent, TenantPki};
 use hanse_fakes::Cloud;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -205,6 +205,16 @@ pub(super) struct Session {
     pub(super) silent_since: Option<Duration>,
 }
 
+/// What the operator has done about the key of an agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Enrolment {
+    Enrolled,
+    /// A request to revoke it is in flight.
+    Revoking,
+    /// That request has ended. Whatever its outcome, the agent stays away until it has enrolled again.
+    Revoked,
+}
+
 /// A fake agent.
 pub(super) struct Agent {
     /// The real agent's store, which orders and merges intents.
@@ -214,6 +224,23 @@ pub(super) struct Agent {
     pub(super) control_planes: BTreeMap<String, ControlPlane>,
     pub(super) sessions: [Session; REGIONS],
     pub(super) is_down: bool,
+    pub(super) enrolment: Enrolment,
+    /// The [`key_ids`] of all tenant clusters that it has ever been given.
+    pub(super) received_keys: BTreeSet<String>,
+}
+
+impl Agent {
+    /// Returns true if it neither talks to a server nor runs a control plane.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_down || self.enrolment == Enrolment::Revoked
+    }
+}
+
+/// Returns a text that identifies each CA, signing key and encryption key that `pki` trusts.
+pub(super) fn key_ids(pki: &TenantPki) -> Vec<String> {
+    let public_keys = pki.authorities().flat_map(|it| [it.ca.cert, it.service_account.cert]);
+    let encryption_keys = pki.encryption.iter().map(|(name, _key)| name.to_owned());
+    public_keys.chain(encryption_keys).collect()
 }
 
 /// A change of the machines, which only the scenario's loop can make.
@@ -253,6 +280,8 @@ pub(super) struct Fleet {
     pub(super) regional_names: BTreeSet<(&'static str, &'static str)>,
     /// True once a reservation may take machines from other projects.
     pub(super) has_reservation: bool,
+    /// The [`key_ids`] that an agent had when its revocation was acknowledged, each with its connected cluster.
+    pub(super) leaked_keys: BTreeMap<String, &'static str>,
     /// Makes names unique.
     pub(super) last_number: u64,
     pub(super) machine_changes: Vec<MachineChange>,
@@ -277,10 +306,15 @@ impl Fleet {
 
     /// Returns true if a restore or the loss of its region may have taken acknowledged writes from a tenant cluster.
     pub(super) fn may_have_lost_data(&self, uid: &str) -> bool {
+        self.tenants.get(uid).is_some_and(|tenant| tenant.may_lose_data) || self.may_have_lost_region(uid)
+    }
+
+    /// Returns true if a tenant cluster may have been run by a region that was given up.
+    pub(super) fn may_have_lost_region(&self, uid: &str) -> bool {
         self.tenants.get(uid).is_some_and(|tenant| {
             let mut names = self.regional_names.iter();
             let was_regional = names.any(|(project, name)| *project == tenant.project && *name == tenant.name);
-            tenant.may_lose_data || self.has_lost_region && was_regional
+            self.has_lost_region && was_regional
         })
     }
 
