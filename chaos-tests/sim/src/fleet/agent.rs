@@ -3,7 +3,7 @@
 use super::control_plane;
 use super::enrolment::keep_enrolled;
 use super::network::{self, servers_of};
-use super::state::{Agent, CLUSTERS, ControlPlane, Enrolment, REGIONS, Session, agent, fleet, key_ids, wall};
+use super::state::{Agent, CLUSTERS, ControlPlane, Enrolment, REGIONS, RELEASES, Session, agent, fleet, key_ids, wall};
 use super::store_calls::Host;
 use crate::world::{machine, step_start};
 use anyhow::Result;
@@ -26,7 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Time without an acknowledged write after which a control plane is unhealthy.
 const UNHEALTHY_AFTER: Duration = Duration::from_secs(10);
-const KUBERNETES_VERSION: &str = "1.36.3";
 
 /// Starts the agents of all connected clusters.
 pub(super) fn start_all() -> Result<()> {
@@ -222,7 +221,7 @@ fn tenant_report(control_plane: &ControlPlane) -> TenantReport {
         tenant: intent.tenant.clone(),
         epoch: intent.epoch,
         state,
-        kubernetes_version: format!("v{KUBERNETES_VERSION}"),
+        kubernetes_version: format!("v{}", control_plane.release()),
         config_digest: if has_started {
             intent.config_digest()
         } else {
@@ -242,8 +241,8 @@ fn reports(index: usize, is_regional: bool) -> Vec<(Option<u32>, AgentReport)> {
         let report = AgentReport {
             cluster: CLUSTERS[index].name.to_owned(),
             version: hanse_base::version().to_owned(),
-            kubernetes_versions: vec![KUBERNETES_VERSION.to_owned()],
-            default_kubernetes_version: KUBERNETES_VERSION.to_owned(),
+            kubernetes_versions: RELEASES.map(str::to_owned).into(),
+            default_kubernetes_version: RELEASES[0].to_owned(),
             intent_epoch: intent.map_or(0, |intent| intent.epoch),
             intent_revision: intent.map_or(0, |intent| intent.revision),
             observed_at: wall(),

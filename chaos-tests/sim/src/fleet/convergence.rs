@@ -49,6 +49,7 @@ pub(super) async fn check() -> Result<()> {
     eventually("unavailable", all_serve).await?;
     // All tenant clusters are awake now, so their control planes show what each has.
     eventually("leaked key", async || no_leaked_keys()).await?;
+    eventually("withdrawn release", async || no_withdrawn_releases()).await?;
     eventually("leak", machines_match_claims).await?;
     eventually("two groups", async || one_group_each()).await?;
 
@@ -232,6 +233,22 @@ fn no_leaked_keys() -> Result<()> {
                     intent.name
                 );
             }
+        }
+        Ok(())
+    })
+}
+
+/// Fails if a control plane runs a withdrawn release. Each has a patch release, and a deadline well within [`LIMIT`].
+fn no_withdrawn_releases() -> Result<()> {
+    fleet(|fleet| {
+        for running in fleet.agents.iter().flat_map(|agent| agent.control_planes.values()) {
+            let release = running.release();
+            ensure!(
+                !fleet.withdrawn.contains(release),
+                "{}/{} still runs Kubernetes {release}",
+                running.intent.project,
+                running.intent.name
+            );
         }
         Ok(())
     })

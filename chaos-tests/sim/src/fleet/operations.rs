@@ -8,7 +8,7 @@ use super::client::{Client, HANSE, LOFT, Response, collection, instance, pods, t
 use super::network::latency;
 use super::state::{
     CLUSTERS, Enrolment, MachineChange, OWNER_PODS, Owner, PROJECT_MACHINES, PROJECT_PODS, Project, REGIONAL_GROUPS,
-    REGIONS, SLOTS, Slot, agent, fleet, unique_name, wall,
+    REGIONS, RELEASES, SLOTS, Slot, agent, fleet, unique_name, wall,
 };
 use crate::cluster::Fault;
 use crate::world::{HOSTS, machine, random_millis, step_start};
@@ -168,6 +168,7 @@ pub(super) const OPERATIONS: &[Action] = &actions! {
     revoke_credentials: 1,
     rotate_credentials: 2,
     revoke_agent: 2,
+    withdraw_release: 1,
 };
 
 /// The faults. Each lasts until [`HEAL`]. Most mixed seeds have the first three.
@@ -418,6 +419,32 @@ async fn revoke_agent(step: Step) -> Result<()> {
         }
     });
     response.ok().map(drop)
+}
+
+/// Withdraws the release that the tenant cluster runs, once the next patch release is in the catalog.
+async fn withdraw_release(step: Step) -> Result<()> {
+    let tenant = step.operator().get(&instance(step.tenant)).await?;
+    let running = text(&tenant, "/status/kubernetesVersion").trim_start_matches('v');
+    let releases = RELEASES.windows(2).find(|pair| pair[0] == running);
+    let releases = releases.context("it runs no release that has a successor")?;
+
+    let catalog = format!("{HANSE}/kubernetesversions");
+    for name in releases {
+        let entry = json!({ "metadata": { "name": name }, "spec": {} });
+        let response = step.operator().post(&catalog, &entry).await;
+        if response.body["reason"] != "AlreadyExists" {
+            response.ok()?;
+        }
+    }
+
+    // Without a maintenance window, the batches begin halfway to the deadline.
+    let deadline = wall().plus(Duration::from_secs(step.choose(&[0, 20, 60])));
+    let patch = json!({ "spec": { "withdrawal": { "reason": "vulnerable", "deadline": deadline } } });
+    let path = format!("{catalog}/{running}");
+    step.operator().patch(&path, &patch).await.ok()?;
+
+    fleet(|fleet| fleet.withdrawn.insert(releases[0]));
+    Ok(())
 }
 
 fn sleep_patch() -> Value {

@@ -49,6 +49,9 @@ pub(super) const REGIONAL_GROUPS: [RegionalGroup; 2] = [
         learner: 2,
     },
 ];
+/// The patch releases of Kubernetes that every agent offers, oldest first. The first is its default, and the last is
+/// never withdrawn. The catalog of a new installation has none of them.
+pub(super) const RELEASES: [&str; 3] = ["1.36.3", "1.36.4", "1.36.5"];
 /// The operator of the installation.
 pub(super) const OPERATOR: &str = "admin";
 /// The wall clock at the start.
@@ -197,6 +200,16 @@ pub(super) struct ControlPlane {
     pub(super) task: AbortHandle,
 }
 
+impl ControlPlane {
+    /// Returns its release of Kubernetes. An upgrade takes no time, and never fails.
+    pub(super) fn release(&self) -> &str {
+        match self.intent.kubernetes_version.as_str() {
+            "" => RELEASES[0],
+            requested => requested,
+        }
+    }
+}
+
 /// The connection of an agent to one server.
 #[derive(Default)]
 pub(super) struct Session {
@@ -282,6 +295,8 @@ pub(super) struct Fleet {
     pub(super) has_reservation: bool,
     /// The [`key_ids`] that an agent had when its revocation was acknowledged, each with its connected cluster.
     pub(super) leaked_keys: BTreeMap<String, &'static str>,
+    /// The [`RELEASES`] whose withdrawal was acknowledged.
+    pub(super) withdrawn: BTreeSet<&'static str>,
     /// Makes names unique.
     pub(super) last_number: u64,
     pub(super) machine_changes: Vec<MachineChange>,
