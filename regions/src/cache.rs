@@ -330,6 +330,12 @@ impl ManagementCache {
             .is_some_and(|key| key.object.spec.is_revoked())
     }
 
+    /// Returns the number of agents of `cluster` that were revoked.
+    pub fn revocations(&self, cluster: &str) -> u64 {
+        let key = self.agent_keys.get_by_name(cluster);
+        key.map_or(0, |key| key.object.spec.revocations)
+    }
+
     /// Updates the set of agents that have a session, and returns the changes.
     pub fn set_sessions(&mut self, connected: &BTreeSet<String>, now: Timestamp) -> Vec<Change> {
         // After an outage, agents return one by one. The last must get the same time as after a failure of its own.

@@ -383,9 +383,8 @@ fn revoked_message(cluster: &str) -> String {
 /// Plans the deletion of an observation that a revoked agent may have written.
 fn plan_revoked_observation(cache: &ManagementCache, cluster: &str) -> Option<Plan<Step>> {
     let observation = cache.observations.get_by_name(cluster)?;
-    let key = cache.agent_keys.get_by_name(cluster)?;
-    // A new agent may already have enrolled.
-    let is_revoked = key.object.spec.is_revoked() || observation.revision < key.object.spec.revoked_at;
+    // A new agent may already have enrolled. Revisions cannot tell, because a regional registry has its own.
+    let is_revoked = cache.is_revoked(cluster) || observation.object.spec.revocations < cache.revocations(cluster);
     let step = Step::DeleteObservation(cluster.to_owned(), observation.revision);
     is_revoked.then(|| Plan::one("its agent was revoked", step))
 }
@@ -568,10 +567,16 @@ mod tests {
         let revoked = agent_key(Some(first), revision, "eu", None, START);
         let revision = fixture.put(AGENT_KEYS, &name, &revoked);
         assert!(clears(&fixture));
-        let second = agent_key(Some(revoked), revision, "eu", Some("b".into()), START);
+        // In a regional registry, the key is a copy, and has a revision of the management group.
+        let second = agent_key(Some(revoked), revision + 1000, "eu", Some("b".into()), START);
         fixture.put(AGENT_KEYS, &name, &second);
         assert!(clears(&fixture), "the observation is from before the revocation");
-        assert!(!clears(fixture.observed("eu", 1, &[])));
+
+        let mut observation = crate::agents::observation::Observation::default();
+        observation.metadata.name = "eu".into();
+        observation.spec.revocations = 1;
+        fixture.put(OBSERVATIONS, &name, &observation);
+        assert!(!clears(&fixture));
     }
 
     #[test]

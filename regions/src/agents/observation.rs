@@ -64,6 +64,9 @@ pub struct ObservationSpec {
     /// Generation of the regional registry that issued that intent, or 0 for the management group.
     #[serde(skip_serializing_if = "hanse_api::meta::is_default")]
     pub intent_generation: u64,
+    /// Number of agents of the cluster that were revoked before this one reported. The server sets it.
+    #[serde(skip_serializing_if = "hanse_api::meta::is_default")]
+    pub revocations: u64,
     /// Time of the observation, by the agent's clock. A new time alone does not count as a change.
     pub observed_at: Timestamp,
     /// One entry per tenant on the host, sorted by tenant ID.
@@ -115,6 +118,7 @@ impl ObservationSpec {
             kubernetes_downloads: downloads.collect(),
             intent_epoch: report.intent_epoch,
             intent_revision: report.intent_revision,
+            revocations: 0,
             observed_at: report.observed_at,
             spaces: report.spaces.clone(),
             registrations: report.registrations.clone(),

@@ -176,11 +176,13 @@ impl Reports {
 
         self.cache
             .read(|cache| crate::tenants::external::retain_awaited(cache, &mut report.registrations));
+        let revocations = self.cache.read(|cache| cache.revocations(cluster));
         let Some(assignment) = self.assignment(cluster, &report).await? else {
             tracing::debug!(cluster, "not storing a report of an unknown cluster or a revoked agent");
             return Ok(());
         };
         let mut spec = report_limits::admit(report, &assignment).map_err(invalid)?;
+        spec.revocations = revocations;
         self.cache.read(|cache| {
             let stored = cache.observations.get_by_name(cluster);
             if let Some((stored, intent)) = stored.zip(cache.intents.get_by_name(cluster)) {
