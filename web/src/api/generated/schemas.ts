@@ -539,15 +539,6 @@ export interface components {
                     };
                     /** @description Name of the grant. */
                     grant: string;
-                    /** @description For tokens: the earliest and the latest `iat` claim. */
-                    issued?: number[];
-                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
-                    via?: {
-                        /** @description Name of their grant. */
-                        grant: string;
-                        /** @description The earliest and the latest `iat` claim. */
-                        issued?: number[];
-                    };
                 }[];
                 /** @description Digest of the current inputs. */
                 inputDigest?: string;
@@ -1120,15 +1111,6 @@ export interface components {
                     };
                     /** @description Name of the grant. */
                     grant: string;
-                    /** @description For tokens: the earliest and the latest `iat` claim. */
-                    issued?: number[];
-                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
-                    via?: {
-                        /** @description Name of their grant. */
-                        grant: string;
-                        /** @description The earliest and the latest `iat` claim. */
-                        issued?: number[];
-                    };
                 }[];
                 /** @description Version that its kubelet last reported. */
                 kubeletVersion?: string;
@@ -2181,6 +2163,11 @@ export interface components {
                     scopeUids?: {
                         [key: string]: string;
                     };
+                    /**
+                     * @description True if `gateway.max_key_lifetime_seconds` does not apply: for the key from a server's configuration, and for
+                     *     keys whose secrets Hanse itself replaces.
+                     */
+                    uncapped?: boolean;
                 };
                 /** @description Human-readable description. */
                 description?: string;
@@ -2260,6 +2247,10 @@ export interface components {
             };
             /** @description Observed state of an access key. It is computed on request. */
             status?: {
+                /**
+                 * Format: date-time
+                 * @description Time at which the key reaches the installation's maximum lifetime, if it does not expire by then.
+                 */
                 cappedExpires?: string;
                 /** @description Reason why the key is rejected. Absent for a valid key. */
                 invalidReason?: string;
@@ -2362,6 +2353,15 @@ export interface components {
                 limits?: {
                     [key: string]: string;
                 };
+                /** @description When the tenant clusters without a window of their own take patch releases of Kubernetes. */
+                maintenanceWindow?: {
+                    /** @description Time for which it stays open, from `1h` to `24h`. */
+                    duration?: string;
+                    /** @description Cron expression with five fields for the times at which the window opens, such as `0 2 * * SUN`. */
+                    schedule?: string;
+                    /** @description IANA name of the time zone of the schedule, such as `Europe/Berlin`. The default is UTC. */
+                    timeZone?: string;
+                };
                 /** @description Users and teams that are members of the project. */
                 members?: {
                     /** @description Role in the project. */
@@ -2377,6 +2377,12 @@ export interface components {
                 namespacePattern?: Record<string, unknown>;
                 /** @description A field of vCluster Platform that is not needed: a project's namespace exists only in the management API. */
                 namespaceTemplate?: Record<string, unknown>;
+                /**
+                 * @description What happens to the service account tokens and client certificates of a tenant cluster when a user who could
+                 *     have obtained one loses access. The project's administrators cannot change it.
+                 * @enum {string}
+                 */
+                onLostAccess?: "Revoke" | "Warn";
                 /** @description User or team that owns the object. */
                 owner?: {
                     /** @description Name of a team. */
@@ -2386,7 +2392,6 @@ export interface components {
                 };
                 /** @description Name of the PlacementPolicy of the project's tenant clusters. The project's administrators cannot change it. */
                 placementPolicy?: string;
-                maintenanceWindow?: { duration?: string; schedule?: string; timeZone?: string };
                 /** @description Limits on the number of tenant clusters and on what runs in them. */
                 quotas?: {
                     /**
@@ -2472,15 +2477,6 @@ export interface components {
                     };
                     /** @description Name of the grant. */
                     grant: string;
-                    /** @description For tokens: the earliest and the latest `iat` claim. */
-                    issued?: number[];
-                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
-                    via?: {
-                        /** @description Name of their grant. */
-                        grant: string;
-                        /** @description The earliest and the latest `iat` claim. */
-                        issued?: number[];
-                    };
                 }[];
                 /** @description Limits and usage of the quotas. Computed on get and list. */
                 quotas?: {
@@ -2625,15 +2621,6 @@ export interface components {
                     };
                     /** @description Name of the grant. */
                     grant: string;
-                    /** @description For tokens: the earliest and the latest `iat` claim. */
-                    issued?: number[];
-                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
-                    via?: {
-                        /** @description Name of their grant. */
-                        grant: string;
-                        /** @description The earliest and the latest `iat` claim. */
-                        issued?: number[];
-                    };
                 }[];
             };
         };
@@ -2926,7 +2913,7 @@ export interface components {
                     /** @description Digest of the selected version of the template. */
                     template?: string;
                 };
-                /** @description The user or team that made each share, and those that may hold its credentials. */
+                /** @description The user or team that made each share. */
                 grantors?: {
                     /** @description User or team that made it. */
                     by: {
@@ -2939,15 +2926,6 @@ export interface components {
                     };
                     /** @description Name of the grant. */
                     grant: string;
-                    /** @description For tokens: the earliest and the latest `iat` claim. */
-                    issued?: number[];
-                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
-                    via?: {
-                        /** @description Name of their grant. */
-                        grant: string;
-                        /** @description The earliest and the latest `iat` claim. */
-                        issued?: number[];
-                    };
                 }[];
                 /** @description The limits of its namespace (`allotment.limits`), and the most that it uses (`held`). */
                 hostQuota?: Record<string, unknown>;
@@ -3746,10 +3724,14 @@ export interface components {
                 };
                 /** @description A field of vCluster Platform that has no effect: passwords are not imported; set a new one. */
                 passwordRef?: Record<string, unknown>;
-                /** @description Groups assigned by identity providers. Each login replaces the groups from that provider. */
+                /** @description Groups assigned by identity providers. Each login and revalidation replaces the groups from that provider. */
                 ssoGroups?: string[];
                 /** @description Subject of the user at an identity provider. */
                 subject?: string;
+                /**
+                 * @description Issuer URL of the identity provider that has refused the user's account. While it is set, the user's credentials
+                 *     are rejected. A login through that provider clears it.
+                 */
                 suspendedBy?: string;
                 /** @description A field of vCluster Platform that has no effect: it revokes nothing; use `hanse user sign-out`. */
                 tokenGeneration?: number;
@@ -3758,11 +3740,29 @@ export interface components {
             };
             /** @description Observed state of a user. It is computed on request. */
             status?: {
+                /** @description The identity provider accounts with which the user has logged in. */
                 identities?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which the provider last confirmed the account and its groups.
+                     */
                     confirmed?: string;
+                    /**
+                     * Format: date-time
+                     * @description Time after which the groups are removed, unless the provider confirms them again.
+                     */
                     groupsExpire?: string;
+                    /** @description Issuer URL of the provider. */
                     issuer?: string;
+                    /**
+                     * Format: date-time
+                     * @description Time after which the user is suspended, unless they log in through the provider again. It is set if the provider
+                     *     has refused a token that may merely have ended.
+                     */
+                    loginDeadline?: string;
+                    /** @description Reason for a state other than `Confirmed`. */
                     message?: string;
+                    /** @description `Confirmed`, `Failing` (the last check had no result), `Unchecked` (the provider cannot be asked) or `Refused`. */
                     state?: string;
                 }[];
                 /** @description Names of the teams that the user belongs to. */
@@ -3822,6 +3822,15 @@ export interface components {
                 ignoreWatchersSeconds?: number;
                 /** @description Kubernetes version, such as `1.34` or `1.34.3`. It must agree with a version in `vcluster.yaml`. */
                 kubernetesVersion?: string;
+                /** @description When it takes patch releases of Kubernetes. The default is the window of its project. */
+                maintenanceWindow?: {
+                    /** @description Time for which it stays open, from `1h` to `24h`. */
+                    duration?: string;
+                    /** @description Cron expression with five fields for the times at which the window opens, such as `0 2 * * SUN`. */
+                    schedule?: string;
+                    /** @description IANA name of the time zone of the schedule, such as `Europe/Berlin`. The default is UTC. */
+                    timeZone?: string;
+                };
                 /** @description Set together with `external`. Hanse always connects through the host's agent. */
                 networkPeer?: boolean;
                 /** @description User or team that owns the object. */
@@ -3835,7 +3844,6 @@ export interface components {
                 parameters?: string;
                 /** @description Name of a PlacementPolicy. It can only narrow the regions that the project's policy allows. */
                 placementPolicy?: string;
-                maintenanceWindow?: { duration?: string; schedule?: string; timeZone?: string };
                 /** @description If true, the charts and apps that leave the definition are uninstalled. By default, their releases stay. */
                 pruneApps?: boolean;
                 /** @description Region to start in, and to return to after a failover. Only a placement policy keeps the tenant cluster there. */
@@ -4126,6 +4134,23 @@ export interface components {
                 confirmedLoss?: string;
                 /** @description Settings with which the control plane last ran successfully. It starts with them when it wakes. */
                 controlPlane?: Record<string, unknown>;
+                /** @description Its CA and its key for service account tokens. Absent if Hanse does not issue them. */
+                credentials?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which the CA expires. It is replaced a year before.
+                     */
+                    caExpiresAt?: string;
+                    /** @description The reason why the gateway rejects these or the previous credentials, until they are replaced. */
+                    compromise?: string;
+                    /**
+                     * Format: date-time
+                     * @description Time at which they were generated.
+                     */
+                    createdAt?: string;
+                    /** @description Value of `status.requestedCredentials.number` when they were generated. */
+                    request?: number;
+                };
                 /**
                  * @description Its project's `default-simulated-nodes` when it was created. It applies under the `process` runtime, unless the
                  *     tenant cluster has private nodes or `spec.simulatedNodes`.
@@ -4155,11 +4180,11 @@ export interface components {
                 };
                 /** @description Hash of the deployed configuration. */
                 deployHash?: string;
-                /** @description URL at which its API server itself authenticates clients. Empty unless `controlPlane.hostName` is enabled. */
+                /** @description URL of its host name, which also accepts client certificates. Empty unless `controlPlane.hostName` is enabled. */
                 directURL?: string;
                 /** @description Encryption of its Secrets. Absent if Hanse does not encrypt them. */
                 encryption?: {
-                    /** @description Name of that key. */
+                    /** @description Name of the key. Until `status.keyRotation` has passed the phase `Rewriting`, Secrets may have the previous one. */
                     key?: string;
                     /**
                      * Format: date-time
@@ -4168,13 +4193,6 @@ export interface components {
                     keyCreatedAt?: string;
                     /** @description Value of `status.requestedKeyRotation` at that time. */
                     request?: number;
-                };
-                credentials?: { caExpiresAt?: string; compromise?: string; createdAt?: string; request?: number };
-                requestedCredentials?: { compromised?: number; gracePeriodSeconds?: number; number?: number };
-                keyRotation?: {
-                    error?: string;
-                    message?: string;
-                    phase?: "Distributing" | "Activating" | "Rewriting" | "Renewing" | "Retiring";
                 };
                 /** @description Inputs for which the template could not be rendered. The condition `TemplateResolved` gives the reason. */
                 failedRender?: {
@@ -4187,7 +4205,7 @@ export interface components {
                 };
                 /** @description Its owner before the first change of ownership, as `user:NAME` or `team:NAME`. Absent until then. */
                 firstOwner?: string;
-                /** @description The user or team that made each share, and those that may hold its credentials. */
+                /** @description The user or team that made each share. */
                 grantors?: {
                     /** @description User or team that made it. */
                     by: {
@@ -4200,15 +4218,6 @@ export interface components {
                     };
                     /** @description Name of the grant. */
                     grant: string;
-                    /** @description For tokens: the earliest and the latest `iat` claim. */
-                    issued?: number[];
-                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
-                    via?: {
-                        /** @description Name of their grant. */
-                        grant: string;
-                        /** @description The earliest and the latest `iat` claim. */
-                        issued?: number[];
-                    };
                 }[];
                 /** @description The earlier definition whose node pools it keeps, while it has the condition `NodePoolsHeld`. */
                 heldDefinition?: Record<string, unknown>;
@@ -4236,8 +4245,93 @@ export interface components {
                 };
                 /** @description True if reconciliation is suspended. */
                 ignoreReconciliation?: boolean;
+                /** @description The cut-off time of its service account tokens and client certificates, and the users who could have one. */
+                issuedCredentials?: {
+                    /**
+                     * @description Names of up to 20 users and teams that have lost access since the latest cut-off, while the project's
+                     *     `spec.onLostAccess` was `Warn`. Their tokens and certificates still work.
+                     */
+                    formerHolders?: string[];
+                    /** @description The users and teams that could have obtained one. The cut-off time advances when one of them loses access. */
+                    holders?: {
+                        /**
+                         * @description The roles that it had in the tenant cluster. Absent if it could not use the tenant cluster itself, but acted as
+                         *     another user or wrote its definition. Only its deletion or lock then counts as a loss of access.
+                         */
+                        roles?: string[];
+                        /** @description The user or team. */
+                        subject?: {
+                            /** @description Name of the team, if the request used a team's key. */
+                            team?: string;
+                            /** @description UID of the user or team. */
+                            uid?: string;
+                            /** @description Name of the user. */
+                            user?: string;
+                        };
+                    }[];
+                    /**
+                     * Format: date-time
+                     * @description The cut-off time. The gateway rejects those that were issued earlier, or have no date. It never moves back.
+                     */
+                    notBefore?: string;
+                    /** @description Cause of the latest cut-off. */
+                    reason?: string;
+                };
+                /** @description The rotation of those or of its encryption key that is in progress. */
+                keyRotation?: {
+                    /** @description The failure that holds it up. */
+                    error?: string;
+                    /** @description What it is doing or waiting for. */
+                    message?: string;
+                    /**
+                     * @description Its progress.
+                     * @enum {string}
+                     */
+                    phase?: "Distributing" | "Activating" | "Rewriting" | "Renewing" | "Retiring";
+                };
                 /** @description Version that the tenant's API server reports. */
                 kubernetesVersion?: string;
+                /** @description The patch release of Kubernetes that it takes next, and when. Absent if none is planned. */
+                maintenance?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which the upgrade was announced. The period of notice counts from it.
+                     */
+                    announcedAt?: string;
+                    /**
+                     * Format: date-time
+                     * @description Time at which the upgrade begins in any case, because the running release is withdrawn.
+                     */
+                    deadline?: string;
+                    /** @description Human-readable description of what happens next. */
+                    message?: string;
+                    /**
+                     * @description Phase of the upgrade.
+                     * @enum {string}
+                     */
+                    phase?: "Scheduled" | "WaitingForWake" | "Due" | "Started" | "Failed";
+                    /**
+                     * Format: date-time
+                     * @description Earliest time at which the upgrade begins.
+                     */
+                    plannedAt?: string;
+                    /** @description The patch release. */
+                    version?: string;
+                    /** @description The window that applies: that of the tenant cluster, or else that of its project. */
+                    window?: {
+                        /** @description Time for which it stays open, from `1h` to `24h`. */
+                        duration?: string;
+                        /** @description Cron expression with five fields for the times at which the window opens, such as `0 2 * * SUN`. */
+                        schedule?: string;
+                        /** @description IANA name of the time zone of the schedule, such as `Europe/Berlin`. The default is UTC. */
+                        timeZone?: string;
+                    };
+                    /**
+                     * Format: date-time
+                     * @description Time at which the window closes, and the next one is planned. Absent if the upgrade may begin at any later time.
+                     */
+                    windowEndsAt?: string;
+                };
                 /** @description Message of the first failing condition. */
                 message?: string;
                 /**
@@ -4331,10 +4425,14 @@ export interface components {
                 registrationHash?: string;
                 /** @description Requested number of replicas of the control plane, while it is awake under the `pod` runtime. */
                 replicas?: number;
-                issuedCredentials?: {
-                    formerHolders?: string[];
-                    notBefore?: string;
-                    reason?: string;
+                /** @description The requests to the subresource `rotatecredentials`. */
+                requestedCredentials?: {
+                    /** @description Number of the latest request that had `spec.compromised`. */
+                    compromised?: number;
+                    /** @description Its `spec.gracePeriodSeconds`. */
+                    gracePeriodSeconds?: number;
+                    /** @description Number of the latest request. */
+                    number?: number;
                 };
                 /** @description Number of the latest request to the subresource `rotateencryptionkey`. */
                 requestedKeyRotation?: number;
@@ -4676,7 +4774,6 @@ export interface components {
                 };
                 /** @description Version to which the tenant cluster is being upgraded. Empty if it runs the requested one. */
                 targetKubernetesVersion?: string;
-                maintenance?: { message?: string; phase?: "Scheduled" | "WaitingForWake" | "Due" | "Started" | "Failed" };
                 /** @description Definition that was rendered from the template. */
                 virtualCluster?: {
                     /** @description Roles inside the tenant cluster. */
@@ -5444,7 +5541,7 @@ export interface components {
                     renderErrors?: number;
                     /** @description UIDs of the tenant clusters that the previous rollout left failed or unfinished. They form the first batch. */
                     retry?: string[];
-                    /** @description Digest of the template's content that is rolled out. */
+                    /** @description What is rolled out: the digest of a template's content, or a Kubernetes version. */
                     revision?: string;
                     /** @description UIDs of the failed tenant clusters that were most recently skipped by resuming the rollout. */
                     skipped?: string[];
@@ -5734,9 +5831,6 @@ export interface components {
             spec?: {
                 /** @description If set, only users with a verified email address in one of these domains may log in. */
                 allowedDomains?: string[];
-                requiredAcr?: string[];
-                requiredAmr?: string[];
-                trustEmail?: boolean;
                 /** @description Patterns of the provider's groups whose members may log in. `*` matches any text and is the default. */
                 allowedGroups?: string[];
                 /** @description Audiences whose ID tokens the API accepts as credentials. Defaults to none. */
@@ -5764,8 +5858,20 @@ export interface components {
                 groupsPrefix?: string;
                 /** @description Issuer URL (`https://...`), exactly as it appears in the provider's tokens. */
                 issuerUrl?: string;
-                /** @description Scopes to request in addition to `openid`. If empty: `profile`, `email`, and `groups` if the provider lists it. */
+                /** @description If set, the `acr` claim of an ID token must be one of these values. Logins request them in this order. */
+                requiredAcr?: string[];
+                /** @description If set, the `amr` claim of an ID token must contain one of these methods, such as `mfa`. */
+                requiredAmr?: string[];
+                /**
+                 * @description Scopes to request in addition to `openid`. If empty: `profile` and `email`, and `groups` and `offline_access` if
+                 *     the provider lists them. With `offline_access`, a login without a refresh token is rejected.
+                 */
                 scopes?: string[];
+                /**
+                 * @description If true, an email address counts as verified unless the provider states that it is not. Set it only if users
+                 *     cannot choose their address.
+                 */
+                trustEmail?: boolean;
                 /** @description Claim from which the name of a new user is derived. Defaults to `preferred_username`. */
                 usernameClaim?: string;
                 /** @description Prefix for the names of new users. */
@@ -5774,7 +5880,7 @@ export interface components {
             /** @description Observed state. */
             status?: Record<string, unknown>;
         };
-        /** @description A release of Kubernetes that agents and nodes download when a tenant cluster needs it. Its name is the version. Every user can read it. It cannot be deleted while a tenant cluster has the version. */
+        /** @description A release of Kubernetes that agents and nodes download when a tenant cluster needs it. Its name is the version. Every user can read it. It cannot be deleted while a tenant cluster needs it, but it can be withdrawn. */
         "dev.hanse.v1.KubernetesVersion": {
             /** @description Group and version of this object. */
             apiVersion?: string;
@@ -5793,17 +5899,26 @@ export interface components {
                  *     An agent with locally installed programs keeps those as its default.
                  */
                 default?: boolean;
-                /** @description Date such as 2027-06-28 from which tenant clusters with this version get a warning. They keep running. */
+                /** @description Date such as 2027-06-28 on which support ends. Tenant clusters get a warning 30 days earlier, and keep running. */
                 endOfLife?: string;
                 /**
                  * @description URL of a mirror, below which each file has the host name and the path of its upstream URL. Every user can read
                  *     it. By default, the files come from dl.k8s.io and github.com.
                  */
                 mirror?: string;
+                /** @description The batches in which tenant clusters with an older patch release take this one. */
+                rollout?: {
+                    /** @description Number of running tenant clusters that are updated at the same time, from 1 to 100. The default is 10. */
+                    batchSize?: number;
+                    /** @description Seconds within which a batch must become healthy, from 10 to 86400. The default is 600. */
+                    deadlineSeconds?: number;
+                    /** @description Number of tenant clusters that may fail without pausing the rollout, up to 100. The default is 0. */
+                    maxFailures?: number;
+                    /** @description While this is true, no batch starts. */
+                    paused?: boolean;
+                };
                 /** @description Version of runc for new nodes. */
                 runc?: string;
-                rollout?: { paused?: boolean };
-                withdrawal?: { deadline?: string; reason?: string };
                 /**
                  * @description Pinned checksums by architecture (amd64, arm64) and file (kube-apiserver, kube-controller-manager,
                  *     kube-scheduler, kubelet, containerd, runc, cni-plugins). Any other file is verified with the checksum that is
@@ -5814,11 +5929,112 @@ export interface components {
                         [key: string]: string;
                     };
                 };
+                /**
+                 * @description Set if the release must no longer be used. No tenant cluster gets it, and those that have it move to the newest
+                 *     patch release of its minor version.
+                 */
+                withdrawal?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which the remaining tenant clusters are upgraded, whatever their windows and the rollout say.
+                     */
+                    deadline?: string;
+                    /** @description Reason for the withdrawal, such as the ID of a vulnerability. Every user can read it. */
+                    reason?: string;
+                };
             };
-            /** @description Observed state. */
+            /**
+             * @description The progress with which tenant clusters take a release as a patch. It identifies them and their projects only by
+             *     UID, because every user can read it.
+             */
             status?: {
-                conditions?: { message?: string; reason?: string; type?: string }[];
-                rollout?: { failures?: { uid?: string }[]; phase?: "Progressing" | "Paused" | "Complete" };
+                /** @description Conditions that describe the current state. */
+                conditions?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which `status` last changed.
+                     */
+                    lastTransitionTime?: string;
+                    /** @description Human-readable explanation. */
+                    message?: string;
+                    /**
+                     * Format: int64
+                     * @description Generation of `spec` that the condition was computed for.
+                     */
+                    observedGeneration?: number;
+                    /** @description Machine-readable reason, in CamelCase. */
+                    reason?: string;
+                    /** @description `True`, `False` or `Unknown`. */
+                    status?: string;
+                    /** @description Type of the condition, in CamelCase. */
+                    type: string;
+                }[];
+                /** @description The projects in which an upgrade to this release has failed or was interrupted. They come last. */
+                delayedProjects?: {
+                    /**
+                     * Format: date-time
+                     * @description Time before which none of its tenant clusters joins a batch. Absent unless an upgrade has failed. Once it is
+                     *     set, further failures in this project do not stop the rollout.
+                     */
+                    heldUntil?: string;
+                    /** @description UID of the project. */
+                    uid?: string;
+                }[];
+                /** @description Number of the latest request to the subresource `resumerollout`. */
+                requestedResume?: number;
+                /** @description The rollout. Absent until the release is planned for a tenant cluster. */
+                rollout?: {
+                    /** @description Tenant clusters that are being updated. */
+                    batch?: {
+                        /**
+                         * Format: date-time
+                         * @description Time since which its objects cannot be applied.
+                         */
+                        failingSince?: string;
+                        /** @description UID of the tenant cluster. */
+                        uid?: string;
+                    }[];
+                    /** @description Tenant clusters whose update failed. */
+                    failures?: {
+                        /** @description `RenderFailed`, `InvalidVersion`, `RolledBack`, `ObjectsFailed` or `DeadlineExceeded`. */
+                        reason?: string;
+                        /** @description UID of the tenant cluster. */
+                        uid?: string;
+                    }[];
+                    /** @description Last value of `status.requestedResume` that was acted on. */
+                    observedResume?: number;
+                    /** @description Number of tenant clusters that wait for their turn. */
+                    pending?: number;
+                    /**
+                     * @description Phase of the rollout.
+                     * @enum {string}
+                     */
+                    phase?: "Progressing" | "Paused" | "Complete";
+                    /**
+                     * Format: date-time
+                     * @description Time at which the rollout last advanced. The deadline counts from it.
+                     */
+                    progressedAt?: string;
+                    /** @description True once the batches are over, so that the remaining tenant clusters are updated without a health check. */
+                    released?: boolean;
+                    /** @description Number of tenant clusters that keep their definition, because the template cannot be rendered for them. */
+                    renderErrors?: number;
+                    /** @description UIDs of the tenant clusters that the previous rollout left failed or unfinished. They form the first batch. */
+                    retry?: string[];
+                    /** @description What is rolled out: the digest of a template's content, or a Kubernetes version. */
+                    revision?: string;
+                    /** @description UIDs of the failed tenant clusters that were most recently skipped by resuming the rollout. */
+                    skipped?: string[];
+                    /**
+                     * Format: date-time
+                     * @description Time at which the rollout started.
+                     */
+                    startedAt?: string;
+                    /** @description Number of tenant clusters that the change affects. */
+                    total?: number;
+                    /** @description Number of tenant clusters that were healthy after their update. */
+                    verified?: number;
+                };
             };
         };
         /** @description The state of the node pools of the tenant cluster of the same name, and what its pending pods wait for. The pools are declared in `privateNodes.autoNodes` of its `vcluster.yaml`. */
@@ -6140,9 +6356,14 @@ export interface components {
                  * @description Time of the last contact between its regional store groups and the management group, if it is cut off.
                  */
                 cutOffSince?: string;
+                /**
+                 * Format: date-time
+                 * @description Time until which a server that has missed a reduction of `spec.autonomySeconds` can apply the earlier value.
+                 */
+                earlierAutonomyUntil?: string;
             };
         };
-        /** @description A Hanse server. Servers are added with `hanse server join`, and deleting one removes it permanently. Its status is queried on each read. */
+        /** @description A Hanse server. Servers are added with `hanse server join`, and deleting one removes it permanently. All tenant clusters then get new keys, with a grace period of 30 days. Its status is queried on each read. */
         "dev.hanse.v1.Server": {
             /** @description Group and version of this object. */
             apiVersion?: string;
@@ -6161,6 +6382,8 @@ export interface components {
                  *     name. The key is revoked when the server is removed.
                  */
                 keySha256?: string;
+                /** @description The setting `gateway.max_staleness_seconds` with which the server last started. */
+                maxStalenessSeconds?: number;
                 /** @description `host:port` of the server's Raft service. */
                 raft?: string;
                 /** @description Region that the server runs in. */
@@ -6512,15 +6735,6 @@ export interface components {
                     };
                     /** @description Name of the grant. */
                     grant: string;
-                    /** @description For tokens: the earliest and the latest `iat` claim. */
-                    issued?: number[];
-                    /** @description The tokens that were presented to obtain these. Such a record has no grantor. */
-                    via?: {
-                        /** @description Name of their grant. */
-                        grant: string;
-                        /** @description The earliest and the latest `iat` claim. */
-                        issued?: number[];
-                    };
                 }[];
                 /** @description The last request, other than a test. */
                 lastAttempt?: {
@@ -6799,6 +7013,11 @@ export interface components {
                     scopeUids?: {
                         [key: string]: string;
                     };
+                    /**
+                     * @description True if `gateway.max_key_lifetime_seconds` does not apply: for the key from a server's configuration, and for
+                     *     keys whose secrets Hanse itself replaces.
+                     */
+                    uncapped?: boolean;
                 };
                 /** @description Human-readable description. */
                 description?: string;
@@ -6878,6 +7097,10 @@ export interface components {
             };
             /** @description Observed state of an access key. It is computed on request. */
             status?: {
+                /**
+                 * Format: date-time
+                 * @description Time at which the key reaches the installation's maximum lifetime, if it does not expire by then.
+                 */
                 cappedExpires?: string;
                 /** @description Reason why the key is rejected. Absent for a valid key. */
                 invalidReason?: string;
