@@ -238,6 +238,9 @@ async fn failed_coordinator_is_replaced_and_later_reclaims_its_region() {
         before,
         "no server may take over before the lease expires"
     );
+    // The other servers are quiet until then, too.
+    sim.until("a new coordinator", |sim| !sim.coordinators(&region("eu")).is_empty())
+        .await;
     sim.run_until_quiet().await;
     let taken = sim.lease(&region("eu")).await;
     assert_eq!(taken.0, "ap-1", "the first server in name order takes over");

@@ -27,7 +27,8 @@ pub(super) async fn with_keys() -> (Fixture, KeyPair) {
     let deps = saved.unwrap();
     let pki = tenant_pki::generate(TENANT, deps.clock.wall()).unwrap();
     let sealed = tenant_pki::seal(&deps.sealer, deps.rng.as_ref(), TENANT, &pki).unwrap();
-    let spec = json!({ "tenant": TENANT, "cluster": CLUSTER, "epoch": 1, "sealedPki": sealed });
+    let keys = json!({ "newest": { "firstHolder": { "cluster": CLUSTER, "epoch": 1 } } });
+    let spec = json!({ "tenant": TENANT, "cluster": CLUSTER, "epoch": 1, "sealedPki": sealed, "keys": keys });
     fixture.put(&TENANT_STORES, "p-default", "demo", spec).await;
     (fixture, pki.service_account)
 }

@@ -183,6 +183,9 @@ async fn compromise_during_a_rotation_replaces_its_new_keys_too() {
     sim.run_until_quiet().await;
 
     request(serde_json::json!({ "number": 1, "gracePeriodSeconds": 86_400 })).await;
+    // The new signing key is only published at first.
+    sim.advance(6 * MINUTE).await;
+    sim.run_until_quiet().await;
     let keys = sim.store("demo").await.unwrap().spec.keys;
     assert_eq!((keys.phase(), keys.compromise()), (Some(RotationPhase::Renewing), None));
 

@@ -124,9 +124,11 @@ fn newest_nodes_are_reclaimed_once_by_the_start_of_the_window() {
 
     let check = |s: &Scenario| {
         let types = Vec::from_iter(&s.types);
-        let result = s
-            .occupancy()
-            .check_reservation(&s.reservations[0], &hanse_autoscaler::scenario::project("other"), &types);
+        let result = s.occupancy().check_reservation(
+            &s.reservations[0],
+            &hanse_autoscaler::scenario::project("other"),
+            &types,
+        );
         result.map_err(|blocker| blocker.reason)
     };
     s.now = start;
