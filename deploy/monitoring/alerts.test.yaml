@@ -87,32 +87,6 @@ tests:
               runbook_url: docs/reference/alerts.md#hansecaexpiring
   - interval: 1m
     input_series:
-      - series: 'hanse_key_service_healthy{instance="a"}'
-        values: 1+0x4 0+0x10
-    alert_rule_test:
-      - {alertname: HanseKeyServiceFailing, eval_time: 9m, exp_alerts: []}
-      - alertname: HanseKeyServiceFailing
-        eval_time: 10m
-        exp_alerts:
-          - exp_labels: {severity: warning, instance: a}
-            exp_annotations:
-              summary: The key service of a is failing, so that server may be unable to restart.
-              runbook_url: docs/reference/alerts.md#hansekeyservicefailing
-  - interval: 1m
-    input_series:
-      - series: 'hanse_encryption_keys_unretired{instance="a"}'
-        values: 0+0x4 1+0x70
-    alert_rule_test:
-      - {alertname: HanseKeyRotationStuck, eval_time: 64m, exp_alerts: []}
-      - alertname: HanseKeyRotationStuck
-        eval_time: 65m
-        exp_alerts:
-          - exp_labels: {severity: warning}
-            exp_annotations:
-              summary: The store still needs a previous encryption key, an hour after its rotation.
-              runbook_url: docs/reference/alerts.md#hansekeyrotationstuck
-  - interval: 1m
-    input_series:
       - series: 'hanse_tenant_ca_expiry_timestamp_seconds{instance="a",project="shop",tenant="dev"}'
         values: 15638400+0x25 15465600+0x16
     alert_rule_test:
@@ -137,6 +111,32 @@ tests:
             exp_annotations:
               summary: Tenant clusters have trusted compromised credentials for an hour.
               runbook_url: docs/reference/alerts.md#hansetenantcredentialscompromised
+  - interval: 1m
+    input_series:
+      - series: 'hanse_key_service_healthy{instance="a"}'
+        values: 1+0x4 0+0x10
+    alert_rule_test:
+      - {alertname: HanseKeyServiceFailing, eval_time: 9m, exp_alerts: []}
+      - alertname: HanseKeyServiceFailing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: The key service of a is failing, so that server may be unable to restart.
+              runbook_url: docs/reference/alerts.md#hansekeyservicefailing
+  - interval: 1m
+    input_series:
+      - series: 'hanse_encryption_keys_unretired{instance="a"}'
+        values: 0+0x4 1+0x70
+    alert_rule_test:
+      - {alertname: HanseKeyRotationStuck, eval_time: 64m, exp_alerts: []}
+      - alertname: HanseKeyRotationStuck
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The store still needs a previous encryption key, an hour after its rotation.
+              runbook_url: docs/reference/alerts.md#hansekeyrotationstuck
   - interval: 1m
     input_series:
       - series: 'etcd_server_has_leader{instance="a",job="hanse-server",group="tenants"}'

@@ -1,6 +1,6 @@
 //! Rotates the CA, the signing key and the encryption key of a tenant cluster with a real API server.
 
-use crate::tenants::{control_plane, status, uid};
+use crate::tenants::{status, uid};
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::load::{WriteLoad, check_no_lost_writes};
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
@@ -21,13 +21,14 @@ const SECRET_TOKEN: &str = "--oauth2-bearer $(kubectl get secret legacy -o 'json
 /// Returns the status code of the API server itself, for a client that has never learned of another CA, like a pod.
 fn call_directly(installation: &Installation, credential: &str) -> Result<String> {
     let host = status(installation, "shop")?["placement"]["cluster"].take();
-    let dir = format!("regions/{}/agent", host.as_str().context("no host")?);
-    let processes = control_plane(&uid(installation, "shop")?);
-    let mut lines = processes.iter().map(|(_, line)| line);
-    let line = lines.find(|line| line.contains("--etcd-servers") && line.contains(&dir));
+    let mut processes = installation.tenant_processes(host.as_str().context("no host")?)?;
+    processes.retain(|name, _| name.contains("kube-apiserver"));
+    let api_server = processes.values().next().context("no API server")?;
+
+    let line = std::fs::read_to_string(format!("/proc/{}/cmdline", api_server.pid))?;
     let flag = |name: &str| {
-        let mut args = line.into_iter().flat_map(|line| line.split_whitespace());
-        args.find_map(|arg| arg.strip_prefix(name)).context("no API server")
+        let mut args = line.split('\0');
+        args.find_map(|arg| arg.strip_prefix(name)).context("no address")
     };
 
     let url = format!("https://{}:{}", flag("--bind-address=")?, flag("--secure-port=")?);
@@ -55,7 +56,9 @@ fn published_keys(installation: &Installation) -> Result<Vec<String>> {
 /// Checks that the credentials in the files are rejected, and that the Secrets are readable and have new tokens.
 fn check_replaced(installation: &Installation) -> Result<()> {
     for credential in OLD_CREDENTIALS {
-        ensure!(call_directly(installation, credential)? == "401", "{credential}");
+        // The previous API server may still be draining, and then refuses the connection.
+        let code = eventually("a response", || call_directly(installation, credential))?;
+        ensure!(code == "401", "{credential}: {code}");
     }
     ensure_fails(call_gateway(installation, "old.token"), "You must be logged in")?;
 

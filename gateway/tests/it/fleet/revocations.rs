@@ -207,7 +207,7 @@ async fn revocation_of_an_agent_promises_no_time_for_its_connection() {
 #[tokio::test]
 async fn kubectl_shows_a_member_the_region_but_not_its_servers() {
     let (fixture, peers) = start(|_| {}).await;
-    fixture.key("spare", "admin").await;
+    fixture.key("spare", "bob").await;
     peers.cut_off(&fixture, "us-1");
 
     let kubectl = Kubectl::new(&fixture, &access_key("bob", "bob-secret"));

@@ -147,7 +147,7 @@ fn losses_of_rights() -> Vec<Loss> {
         Store(
             CLUSTER_ROLE_TEMPLATES,
             "operator",
-            json!({ "management": true, "rules": [rule] }),
+            json!({ "management": true, "clusterRoleTemplate": { "rules": [rule] } }),
         )
     };
     let loss = |name, grant, revoke| Loss {
