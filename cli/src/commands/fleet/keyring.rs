@@ -135,7 +135,8 @@ fn deletion_warning(status: &KeyringStatus, id: &str, force: bool) -> Result<Str
 
     let mut warning = format!(
         "without the key {id}, backups from before {} can be restored only with a keyring that you have exported \
-         before now, and scoped tokens and logins to applications from before then stop working",
+         before now; kubeconfigs, scoped tokens and logins to applications from before then stop working, until their \
+         users run `hanse connect` or log in again",
         retirement.time
     );
     if force && retirement.dependent_count > 0 {

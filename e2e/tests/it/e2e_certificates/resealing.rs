@@ -69,6 +69,9 @@ fn rotation_disturbs_no_tenant_and_the_old_key_is_deleted_once_nothing_needs_it(
     wait_for_text("c2VjcmV0", || {
         site.management("get secret marker -n p-default -o jsonpath={.data.key}")
     })?;
+    // The deleted key had sealed the token in the kubeconfig.
+    ensure_fails(site.kubectl(BANK, "get --raw /api"), "You must be logged in")?;
+    step(&site, "connect bank")?;
     check_tenant_secret(&site)?;
     site.kubectl(BANK, "delete secret marker")?;
     step(&site, "snapshot restore bank after --yes")?;
