@@ -102,7 +102,7 @@ fn withdrawal_warning(cache: &ManagementCache, tenant: &VirtualClusterInstance, 
         _ if tenant.spec.external => "upgrade it with the tool that installed it".to_owned(),
         _ if !target.is_empty() => format!("the upgrade to {target} is not complete"),
         Some(maintenance) => format!(
-            "the upgrade to {} begins by {}, or at once with `hanse upgrade --kubernetes`",
+            "the upgrade to {0} begins by {1}, or at once with `hanse upgrade NAME --kubernetes {0}`",
             maintenance.version, withdrawal.deadline
         ),
         None => "no patch release of the catalog is offered by its host; ask an administrator for one, or choose a \

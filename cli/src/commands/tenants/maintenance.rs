@@ -16,7 +16,7 @@ use hanse_api::tenants::maintenance::{MaintenanceStatus, MaintenanceWindow};
 use hanse_api::tenants::maintenance_window::{open_period, pinned_patch_warning};
 use hanse_api::tenants::rollout::ROLLED_OUT;
 use hanse_api::tenants::version_catalog::{Catalog, KubernetesVersion, VERSION_SUPPORTED, WITHDRAWN, Withdrawal};
-use hanse_local::error::Result;
+use hanse_local::error::{Error, Result};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -133,6 +133,11 @@ pub(crate) async fn run(app: &App, command: &MaintenanceCommand) -> Result<()> {
 async fn withdraw(app: &App, args: &WithdrawArgs) -> Result<()> {
     let entries = app.management()?.api::<KubernetesVersion>();
     let version = args.release.version;
+    if entries.get(&version.to_string()).await?.is_none() {
+        let hint = format!("create a KubernetesVersion named {version} first, and one for its patch release");
+        return Err(Error::usage(format!("Kubernetes {version} is not in the catalog")).with_hint(hint));
+    }
+
     let deadline = app.clock.wall().plus(args.within);
     let edit = |entry: &mut KubernetesVersion| {
         let reason = args.reason.clone();
