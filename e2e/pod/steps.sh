@@ -186,7 +186,7 @@ rotate_credentials() {
   hanse connect train
   "$repo/e2e/credentials/issue.sh"
   check_credentials accepted
-  without_failures hanse tenant rotate-credentials train --compromised --timeout 15m
+  without_failures hanse tenant rotate-credentials train --compromised --yes --timeout 15m
   check_credentials rejected
   eventually train exec web -- ls /first-container
   wait_for_replicas

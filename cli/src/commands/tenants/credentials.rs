@@ -72,7 +72,10 @@ pub(crate) async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
     tenant::require_not_terminating(&vci)?;
 
     let phase = vci.status.key_rotation.as_ref().map(|rotation| rotation.phase);
-    if phase == Some(RotationPhase::Renewing) && !args.compromised {
+    if args.compromised {
+        let warning = format!("the gateway rejects all tokens and client certificates of {name} at once");
+        args.confirm.show_and_ask(app, &warning, "tenant cluster", name)?;
+    } else if phase == Some(RotationPhase::Renewing) {
         let warning = format!(
             "{name} still accepts the certificates and tokens from before its last rotation. Another rotation ends \
              that, whatever its own grace period is"

@@ -104,7 +104,7 @@ async fn planned_rotation_fails_no_request_and_no_restore_undoes_it() -> Result<
 
     // Another request ends the grace period. With a compromise, it need not wait for the verifiers of tokens again.
     ensure_fails(installation.hanse("tenant rotate-credentials shop"), "still accepts")?;
-    installation.hanse("tenant rotate-credentials shop --compromised --timeout 10m")?;
+    installation.hanse("tenant rotate-credentials shop --compromised --yes --timeout 10m")?;
     load.wait_for_acks(10).await?;
     print_requests("that and a rotation after a compromise", &load, started);
     ensure!(load.failures().is_empty(), "requests failed: {:#?}", load.failures());

@@ -38,6 +38,7 @@ use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 
 use crate::cache::{Change, ManagementCache};
+use std::time::Duration;
 
 /// Reconciler of the keys of all tenants.
 #[derive(Debug)]
@@ -60,6 +61,8 @@ impl Reconciler for KeyRotation {
     type Step = Step;
 
     const NAME: &'static str = "key_rotation";
+    // A rotation makes progress in many runs in a row, and a compromise must not wait behind their backoff.
+    const MAX_HOT_LOOP_DELAY: Duration = Duration::from_millis(500);
 
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
         match change {

@@ -46,10 +46,12 @@ fn describe(store: &TenantStoreSpec, rotation: &Rotation, report: Option<&Tenant
             let total = rotation.rewritten + rotation.remaining;
             return format!("{} of {total} Secrets are rewritten", rotation.rewritten);
         }
+        RotationPhase::Renewing if is_renewed(store) && store.keys.compromise().is_some() => "ending the previous keys",
         RotationPhase::Renewing if is_renewed(store) => {
             let end = end_of_grace(&store.keys.newest);
             return format!("the previous certificates and tokens work until {end}");
         }
+        _ if status.sleep.is_stopped() => "replacing its keys while it sleeps",
         _ if !status.online => "waiting for its API server to run; if its host is lost, continue with `hanse move`",
         RotationPhase::Renewing => return describe_renewal(store, report),
         RotationPhase::Distributing => "giving the new keys to its API server",
