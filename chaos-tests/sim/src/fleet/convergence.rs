@@ -44,6 +44,8 @@ pub(super) async fn check() -> Result<()> {
     }
 
     eventually("stuck", async || all_enrolled()).await?;
+    // A new signing key is published for five minutes, and a request waits for the rotation that is in progress.
+    eventually("stuck", async || place_pending().await.and(rotations_begun().await)).await?;
     eventually("stuck", async || place_pending().await.and(settled_tenants().await)).await?;
     eventually("stuck", finished_snapshots).await?;
     eventually("unavailable", all_serve).await?;
@@ -176,6 +178,16 @@ fn check_cut_off(tenant: &Value) -> Result<()> {
         stored >= acknowledged.as_str(),
         "its cut-off time moved from {acknowledged} back to {stored:?}"
     );
+    Ok(())
+}
+
+/// Fails if a request for new credentials has not begun its rotation.
+async fn rotations_begun() -> Result<()> {
+    for tenant in tenants().await? {
+        let requested = tenant["status"]["requestedCredentials"]["number"].as_u64();
+        let begun = tenant["status"]["credentials"]["request"].as_u64();
+        ensure!(begun >= requested, "{}: its rotation has not begun", describe(&tenant));
+    }
     Ok(())
 }
 
