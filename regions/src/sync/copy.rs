@@ -7,7 +7,7 @@ use bytes::Bytes;
 use hanse_api::event::Event;
 use hanse_api::fleet::{IntentObject, TenantStore};
 use hanse_api::json;
-use hanse_api::kinds::{NODE_CLAIMS, PROVIDER_RECORDS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{NODE_CLAIMS, NODE_CREDENTIALS, PROVIDER_RECORDS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::Object;
 use hanse_api::nodes::{NodeClaim, NodeProvider};
 use hanse_api::tenants::VirtualClusterInstance;
@@ -405,13 +405,13 @@ fn update<T: Serialize + DeserializeOwned>(stored: &mut Stored<T>, next: T) -> R
 
 /// Gives a recalled tenant cluster back to the management group, which has its changes up to `copied`.
 async fn end_delegation(link: &Link<'_>, key: &ObjectRef, copied: i64) -> Result<(), SyncError> {
-    // The recall does not fence provider records, because a cancelled call must still save its state.
+    // The recall does not fence what a running call writes: the provider's state, and the token that its machine gets.
     if (link.has_calls)(key) {
         let reason = "a call to a node provider is still running";
         return Err(skip(&key.key(VIRTUAL_CLUSTER_INSTANCES), reason));
     }
-    let unchanged = Op::none_modified_since(&PROVIDER_RECORDS, "", copied);
-    link.bounded(link.stores.region.commit(vec![unchanged])).await?;
+    let unchanged = [&PROVIDER_RECORDS, &NODE_CREDENTIALS].map(|kind| Op::none_modified_since(kind, "", copied));
+    link.bounded(link.stores.region.commit(unchanged.into())).await?;
 
     let management = &link.stores.management;
     let stores = management.api::<TenantStore>().within(&key.namespace).local();
