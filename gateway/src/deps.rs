@@ -17,6 +17,7 @@ use hanse_base::BoxError;
 use hanse_base::clock::SharedClock;
 use hanse_base::rng::SharedRng;
 use hanse_base::supervisor::Supervisor;
+use hanse_crypto::pki::Ca;
 use hanse_crypto::seal::Sealer;
 use hanse_net::http_client::Guard;
 use hanse_oidc::config::Oidc;
@@ -157,8 +158,8 @@ pub struct GatewayDeps {
     pub supervisor: Supervisor,
     /// SHA-256 (hex) of the installation's CA certificate. Enrolment tokens pin it.
     pub ca_sha256: String,
-    /// The installation's CA certificates in PEM, for kubeconfigs.
-    pub ca_pem: String,
+    /// The installation's CA, which signs the certificates of host names. Its `cert_pem` has all trusted CAs.
+    pub ca: Arc<Ca>,
     /// The host names for which the listener serves a public certificate.
     pub public_names: PublicNames,
     /// Decides which destinations URLs from project members may reach.

@@ -40,7 +40,7 @@ use hanse_k8s::TunnelClusterApi;
 use hanse_oidc::config::watch_providers;
 use hanse_oidc::revalidation::revalidate_identities;
 use hanse_resources::cleanup;
-use hanse_resources::context::{Context, Inspector, LatestSamples};
+use hanse_resources::context::{Context, Inspector, LatestSamples, PublicNames};
 use hanse_resources::kinds::SERVED_KINDS;
 use hanse_resources::template_metrics::TemplateMetrics;
 use hanse_shares::Meter;
@@ -269,9 +269,19 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
         cluster_status: Arc::clone(&deps.cluster_status),
         ca_sha256: deps.ca_sha256.as_str().into(),
         outbound: deps.outbound.clone(),
-        public_names: Arc::clone(&deps.public_names),
-        ca_pem: deps.ca_pem.as_str().into(),
+        public_names: public_names(deps),
+        ca_pem: deps.ca.cert_pem().into(),
     }
+}
+
+/// Returns the names for which clients get the public certificate. A wildcard in it does not apply to host names.
+fn public_names(deps: &GatewayDeps) -> PublicNames {
+    let is_covered = Arc::clone(&deps.public_names);
+    let domain = deps.tenant_domain.clone();
+    Arc::new(move |name: &str| {
+        let is_host_name = domain.as_ref().is_some_and(|domain| domain.tenant(name).is_some());
+        is_covered(name) && !is_host_name
+    })
 }
 
 fn inspector(deps: &GatewayDeps) -> Inspector {

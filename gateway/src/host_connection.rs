@@ -18,7 +18,7 @@ pub(crate) enum Refusal {
     Unknown,
     /// The client's address is not in `allowedSources`.
     Denied,
-    /// This server cannot read the tenant cluster or its keys.
+    /// This server cannot read the tenant cluster, or issue the certificate.
     Unavailable,
 }
 

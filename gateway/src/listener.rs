@@ -1,6 +1,6 @@
 //! TLS listener. Serves HTTP/1.1 (with upgrades) and HTTP/2 on one port, selected by ALPN, with limits and graceful
 //! shutdown. Connections of the tunnel arrive on the same port, and are passed to the hub. Those for the host name
-//! of a tenant cluster get a certificate of that cluster's CA, and reach only its API server.
+//! of a tenant cluster get a certificate for that name, and reach only its API server.
 
 mod host_names;
 

@@ -36,6 +36,8 @@ pub(crate) enum Route {
     Diagnostics,
     /// Default values for the agent chart.
     AgentValues,
+    /// The certificates of the installation's CAs.
+    CaBundle,
     /// A backup, for administrators.
     Backup,
     /// Key rotation, for administrators.
@@ -150,6 +152,7 @@ impl Route {
             | Self::NodeJoin
             | Self::Keyring
             | Self::Diagnostics
+            | Self::CaBundle
             | Self::AgentValues => Destination::Server,
             Self::Health
             | Self::Version
@@ -177,7 +180,7 @@ impl Route {
             Self::Backup => "backup",
             Self::Keyring => "keyring",
             Self::Restore => "restore",
-            Self::Management { .. } | Self::AgentValues => "management",
+            Self::Management { .. } | Self::AgentValues | Self::CaBundle => "management",
             Self::Tenant { .. } => "tenant",
             Self::Space { .. } => "space",
             Self::Cluster { .. } => "cluster",

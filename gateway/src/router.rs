@@ -4,8 +4,8 @@
 //! credentials too, so an anonymous client cannot tell which ones exist.
 
 use crate::handlers::{
-    agent_values, backup, diagnostics, heartbeat, issuer, keyring, management, node_join, ops, region, restore,
-    session, ui,
+    agent_values, backup, ca_bundle, diagnostics, heartbeat, issuer, keyring, management, node_join, ops, region,
+    restore, session, ui,
 };
 use crate::middleware::{self, ApiError};
 use crate::proxy;
@@ -79,6 +79,7 @@ fn endpoints() -> Vec<Endpoint> {
         authenticated("/backup", Fixed(Route::Backup), any(backup::serve)),
         authenticated("/restore", Fixed(Route::Restore), any(restore::serve)),
         authenticated("/keyring", Fixed(Route::Keyring), any(keyring::serve)),
+        authenticated("/ca-bundle", Fixed(Route::CaBundle), any(ca_bundle::serve)),
         authenticated(
             "/clusters/agent-values/{cluster}",
             Fixed(Route::AgentValues),
@@ -285,6 +286,7 @@ mod tests {
             ("/version", Route::Version),
             ("/metrics", Route::Metrics),
             ("/heartbeat", Route::Heartbeat),
+            ("/ca-bundle", Route::CaBundle),
             ("/auth/session", Route::Session),
             ("/auth/session/link", Route::SessionLink),
             ("/auth/session/login", Route::Login(LoginRoute::Start("session".into()))),

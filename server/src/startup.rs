@@ -403,7 +403,7 @@ impl<'a> Startup<'a> {
             metrics: self.metrics.clone(),
             supervisor: self.supervisor.clone(),
             ca_sha256: fingerprint(&self.secrets.ca_pem)?,
-            ca_pem: self.secrets.ca_pem.clone(),
+            ca: Arc::clone(&self.secrets.ca),
             keyring: parts.keyring,
             agent_values: self.config.gateway.agent_values.clone(),
             node_binaries: self.config.gateway.node_binaries.clone(),

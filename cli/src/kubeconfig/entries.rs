@@ -154,7 +154,7 @@ pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextT
     changes
 }
 
-/// Returns a cluster, a user without credentials and a context, all called `name`, for an API server with its own CA.
+/// Returns a cluster, a user without credentials and a context, all called `name`, for `server` and its `ca`.
 pub(crate) fn direct(name: &str, server: &str, ca: &str) -> Changes {
     let cluster = json!({ "server": server, "certificate-authority-data": STANDARD.encode(ca) });
     Changes {

@@ -4,6 +4,7 @@
 //! - `management`: the mount point of the management API.
 //! - `backup`, `restore`: store backups and tenant restores, for administrators.
 //! - `agent_values`: default values for the agent chart.
+//! - `ca_bundle`: the certificates of the installation's CAs.
 //! - `node_join`: the `hanse` binary for machines that join, and their reports of failures.
 //! - `diagnostics`: the facts for `hanse doctor`.
 //! - `keyring`: rotation of the CA and the encryption key, for administrators.
@@ -14,6 +15,7 @@
 
 pub(crate) mod agent_values;
 pub(crate) mod backup;
+pub(crate) mod ca_bundle;
 pub(crate) mod diagnostics;
 pub(crate) mod heartbeat;
 pub(crate) mod issuer;

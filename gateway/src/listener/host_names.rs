@@ -1,7 +1,8 @@
 //! The TLS handshake for the host name of a tenant cluster.
 //!
 //! Anyone can start one, so it reads only this server's replica, and wakes nothing. The gateway presents a certificate
-//! that it signs with the tenant's CA, and keeps in memory.
+//! that it signs with the installation's CA, and keeps in memory. The tenant's own CA would not do, because the
+//! tenant's administrators can make it sign any name, and clients send their access keys here.
 
 use super::offer_http;
 use crate::host_connection::{HostConnection, Refusal};
@@ -9,10 +10,9 @@ use crate::state::GatewayState;
 use hanse_api::Timestamp;
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::InstanceKind;
-use hanse_auth::authn::tenant_keys::TenantKeys;
 use hanse_base::BoxError;
 use hanse_base::cache::GenerationalCache;
-use hanse_crypto::pki::{Ca, LeafSpec, load_certs, load_key};
+use hanse_crypto::pki::{Ca, LeafSpec, cert_expiry, load_certs, load_key};
 use hanse_tunnel::TcpHandshake;
 use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -23,26 +23,23 @@ use rustls::{AlertDescription, DigitallySignedStruct, DistinguishedName, ServerC
 use rustls_pki_types::{CertificateDer, UnixTime};
 use std::io;
 use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 /// Number of host names per generation of the cache. A miss costs about as much as the handshake itself.
 const CACHE_CAPACITY: usize = 2048;
-/// Lifetime of the certificate of a host name, in days.
+/// Lifetime of the certificate of a host name in days, unless the installation's CA allows less.
 const CERTIFICATE_DAYS: u32 = 7;
-/// Age at which that certificate is replaced.
-const RENEWAL_AGE: Duration = Duration::from_secs(86_400);
 
 /// The TLS configuration of one host name.
 #[derive(Clone)]
 struct Issued {
     config: Arc<ServerConfig>,
-    /// Certificate of the CA that has signed it, in PEM.
-    ca: Arc<str>,
-    at: Timestamp,
+    /// The first half of its certificate's lifetime, after which it is replaced.
+    in_use: Range<Timestamp>,
 }
 
 /// Accepts the connections for host names.
@@ -115,9 +112,7 @@ impl HostNames {
         };
         connection.check(&connection.tenant.state())?;
 
-        let keys = state.service_accounts.keys(project, &name).await;
-        let keys = keys.filter(|keys| keys.tenant == uid).ok_or(Refusal::Unavailable)?;
-        let config = self.config(host_name, &keys, state.deps.clock.wall());
+        let config = self.config(host_name, &state.deps.ca, state.deps.clock.wall());
         let config = config.map_err(|error| {
             tracing::error!(%error, host_name, "failed to issue the certificate of a host name");
             Refusal::Unavailable
@@ -125,31 +120,23 @@ impl HostNames {
         Ok((connection, config))
     }
 
-    /// Returns the configuration for `host_name`, with a recent certificate from the CA that signs.
-    fn config(&self, host_name: &str, keys: &TenantKeys, now: Timestamp) -> Result<Arc<ServerConfig>, BoxError> {
-        let ca = &keys.signing_ca;
-
+    /// Returns the configuration for `host_name`, with a recent certificate from `ca`.
+    fn config(&self, host_name: &str, ca: &Ca, now: Timestamp) -> Result<Arc<ServerConfig>, BoxError> {
         // The lock is held while signing, so that concurrent handshakes share one certificate.
         let mut cache = self.issued.lock();
         if let Some(issued) = cache.get(host_name.as_bytes())
-            && *issued.ca == ca.cert
-            && (issued.at..issued.at.plus(RENEWAL_AGE)).contains(&now)
+            && issued.in_use.contains(&now)
         {
             return Ok(issued.config);
         }
 
-        let config = Arc::new(issue(host_name, keys, now)?);
-        let issued = Issued {
-            config: Arc::clone(&config),
-            ca: ca.cert.as_str().into(),
-            at: now,
-        };
-        cache.put(host_name.into(), issued);
-        Ok(config)
+        let issued = issue(host_name, ca, now)?;
+        cache.put(host_name.into(), issued.clone());
+        Ok(issued.config)
     }
 }
 
-fn issue(host_name: &str, keys: &TenantKeys, now: Timestamp) -> Result<ServerConfig, BoxError> {
+fn issue(host_name: &str, ca: &Ca, now: Timestamp) -> Result<Issued, BoxError> {
     let spec = LeafSpec {
         common_name: "hanse gateway".to_owned(),
         dns: vec![host_name.to_owned()],
@@ -157,9 +144,9 @@ fn issue(host_name: &str, keys: &TenantKeys, now: Timestamp) -> Result<ServerCon
         days: CERTIFICATE_DAYS,
         ..LeafSpec::default()
     };
-    let ca = &keys.signing_ca;
-    let leaf = Ca::load(&ca.cert, &ca.key)?.issue(&spec, now)?;
-    let chain = load_certs(&format!("{}{}", leaf.cert, keys.cross_certificates))?;
+    let leaf = ca.issue(&spec, now)?;
+    let chain = load_certs(&leaf.cert)?;
+    let lifetime = cert_expiry(&chain[0])?.since(now);
 
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let verifier = ProofOfPossession(provider.signature_verification_algorithms);
@@ -172,7 +159,10 @@ fn issue(host_name: &str, keys: &TenantKeys, now: Timestamp) -> Result<ServerCon
     // Without resumption, every connection proves that its client holds the key of the certificate.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(config)
+    Ok(Issued {
+        config: Arc::new(config),
+        in_use: now..now.plus(lifetime / 2),
+    })
 }
 
 /// Asks for an optional client certificate, and checks only that the client holds its key.

@@ -12,7 +12,7 @@ use hanse_base::clock::SharedClock;
 use hanse_base::clock::testing::PauseFreeClock;
 use hanse_base::rng::SystemRng;
 use hanse_base::supervisor::{Supervisor, TaskKind};
-use hanse_crypto::pki::{LeafSpec, load_certs, load_key, sha256_hex};
+use hanse_crypto::pki::{Ca, LeafSpec, load_certs, load_key, sha256_hex};
 use hanse_crypto::seal::Sealer;
 use hanse_gateway::{
     AuditPolicy, AuditSinks, BackupScope, BackupStream, Backups, ClusterStatus, Gateway, GatewayDeps, Limits,
@@ -266,7 +266,7 @@ impl Fixture {
         });
         let hub = Arc::new(LoopbackHub::new());
         hub.connect(CLUSTER, agent.clone());
-        let ca_pem = pki.authority().cert_pem().to_owned();
+        let ca = pki.authority().key_pair();
         let seal_key = Sealer::generate(rng.as_ref());
         let mut deps = GatewayDeps {
             server: "eu-1".into(),
@@ -288,7 +288,7 @@ impl Fixture {
             node_binaries: std::collections::BTreeMap::new(),
             keyring: None,
             ca_sha256: "c".repeat(64),
-            ca_pem: ca_pem.clone(),
+            ca: Arc::new(Ca::load(&ca.cert, &ca.key).unwrap()),
             trusted_proxies: hanse_gateway::TrustedProxies::default(),
             tenant_domain: Some(DOMAIN.to_owned().try_into().unwrap()),
             oidc: None,
@@ -312,7 +312,7 @@ impl Fixture {
         });
         let fixture = Self {
             addr,
-            ca_pem,
+            ca_pem: ca.cert,
             objects,
             hub,
             agent,

@@ -13,7 +13,7 @@ use crate::tenant::{self, Instance};
 use clap::Args;
 use hanse_api::fleet::Cluster;
 use hanse_local::error::{Error, ErrorClass, Result};
-use k8s_openapi::api::core::v1::ConfigMap;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -76,7 +76,7 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
         }
 
         if args.direct {
-            let kubeconfig = direct_kubeconfig(&management, target, name, &vci.status.direct_url).await?;
+            let kubeconfig = direct_kubeconfig(&management, name, &vci.status.direct_url).await?;
             return app.output.print(&kubeconfig);
         }
         if let Some(warning) = tenant::nodes_warning(&vci) {
@@ -99,13 +99,14 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
     add_context(app, &management, target, &options).await
 }
 
-/// Returns a kubeconfig with the `url` of a tenant cluster's host name and its CA, but no credentials.
-async fn direct_kubeconfig(
-    management: &ManagementClient,
-    target: &ContextTarget,
-    name: &str,
-    url: &str,
-) -> Result<String> {
+/// The response of `/ca-bundle`.
+#[derive(Deserialize)]
+struct CaBundle {
+    certificates: String,
+}
+
+/// Returns a kubeconfig with the `url` of a tenant cluster's host name and the installation's CAs, but no credentials.
+async fn direct_kubeconfig(management: &ManagementClient, name: &str, url: &str) -> Result<String> {
     if url.is_empty() {
         return Err(
             Error::failed(format!("tenant cluster {name} has no host name")).with_hint(
@@ -114,14 +115,9 @@ async fn direct_kubeconfig(
         );
     }
 
-    let path = format!(
-        "{}/api/v1/namespaces/default/configmaps/kube-root-ca.crt",
-        target.path()
-    );
-    let published: ConfigMap = management.fetch(&path).await?;
-    let ca = published.data.unwrap_or_default().remove("ca.crt");
-    let ca = ca.ok_or_else(|| Error::failed(format!("tenant cluster {name} has not published its CA; try again")))?;
-    edit::apply("", &entries::direct(name, url, &ca))
+    // The login may trust a public or a corporate CA instead.
+    let bundle: CaBundle = management.fetch("/ca-bundle").await?;
+    edit::apply("", &entries::direct(name, url, &bundle.certificates))
 }
 
 /// The ways to write a context. [`ConnectArgs`] describes the fields.

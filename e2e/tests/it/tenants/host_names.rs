@@ -24,6 +24,12 @@ fn client_certificate_works_at_the_host_name_only_while_it_is_allowed() -> Resul
         owner.hanse("update ci -f vcluster.yaml")
     };
     owner.wait_for(&list)?;
+
+    // The tenant cluster's administrators can make its own CA sign any name.
+    owner.wait_for(r"kubectl get configmap kube-root-ca.crt -o 'jsonpath={.data.ca\.crt}' > tenant-ca.crt")?;
+    let with_tenant_ca = format!("{list} --certificate-authority tenant-ca.crt");
+    ensure_fails(owner.run(&with_tenant_ca), "unknown authority")?;
+
     ensure_fails(owner.run(&format!("{kubectl} get secrets")), r#"User "robot" cannot"#)?;
     owner.run(&format!("{kubectl} auth whoami | grep 'Username *robot'"))?;
     ensure_fails(

@@ -18,7 +18,7 @@ mod regional;
 mod scoped;
 pub mod service_account;
 pub mod sessions;
-pub mod tenant_keys;
+mod tenant_keys;
 
 pub use bearer::{ENROLMENT_TOKEN_PREFIX, SCOPED_TOKEN_PREFIX, enrolment_token};
 pub(crate) use bearer::{PresentedKey, parse_access_key};

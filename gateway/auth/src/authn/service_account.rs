@@ -171,7 +171,7 @@ impl ServiceAccountVerifier {
     }
 
     /// Returns the keys of a tenant cluster, or `None` if it has none or they cannot be read.
-    pub async fn keys(&self, project: &str, name: &str) -> Option<Arc<TenantKeys>> {
+    async fn keys(&self, project: &str, name: &str) -> Option<Arc<TenantKeys>> {
         let cache_key = format!("{project}/{name}").into_bytes();
         let version = self.rbac.version();
         if let Some(keys) = self.keys.get(&cache_key, version) {

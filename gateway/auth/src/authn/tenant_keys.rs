@@ -6,7 +6,7 @@
 use crate::delegations::own_store;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hanse_api::fleet::intent::{Authority, KeyPair, TenantPki};
+use hanse_api::fleet::intent::{Authority, TenantPki};
 use hanse_api::fleet::{AgentKey, RevokedKey, RevokedKeySpec, TenantStoreSpec};
 use hanse_api::name::project_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
@@ -16,19 +16,15 @@ use hanse_state::objects::{ObjectError, Objects};
 use std::collections::BTreeMap;
 
 /// The keys of a tenant cluster, and its location.
-pub struct TenantKeys {
+pub(super) struct TenantKeys {
     /// The authorities that are neither retired nor compromised. There may be none.
-    pub trusted: Vec<Authority>,
-    /// The CA that signs the certificate of its host name. It may be compromised, until its clients can know another.
-    pub signing_ca: KeyPair,
-    /// [`TenantPki::cross_certificates`], by which the clients of earlier CAs accept that certificate.
-    pub cross_certificates: String,
+    pub(super) trusted: Vec<Authority>,
     /// Its public issuer. Empty if it has none.
-    pub issuer: String,
+    pub(super) issuer: String,
     /// ID of its key space.
-    pub tenant: String,
+    pub(super) tenant: String,
     /// Connected cluster that hosts it.
-    pub cluster: String,
+    pub(super) cluster: String,
 }
 
 impl TenantKeys {
@@ -49,8 +45,6 @@ impl TenantKeys {
         };
         Some(Self {
             trusted: pki.authorities().filter(is_intact).collect(),
-            cross_certificates: pki.cross_certificates.concat(),
-            signing_ca: pki.ca,
             issuer: store.issuer,
             tenant: store.tenant,
             cluster: store.cluster,

@@ -5,6 +5,8 @@ use super::streams::streaming_response;
 use super::tenant_authority::token;
 use super::upgrades::{EXEC, WEBSOCKET, granted, switching};
 use crate::fixture::{API, CLUSTER, Client, DEMO, DOMAIN, Fixture, plain, soon};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::{KeyPair, TenantPki};
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
@@ -161,7 +163,7 @@ impl Named {
     fn client(&self, certificate: Option<KeyPair>, token: Option<String>) -> Client {
         Client {
             certificate,
-            ..at_host_name(&self.pki, &self.fixture.client(token))
+            ..at_host_name(&self.fixture.client(token))
         }
     }
 
@@ -174,11 +176,10 @@ impl Named {
     }
 }
 
-/// Returns a client of the host name with the credentials of `client`. It trusts only the CA that signs in `pki`.
-pub fn at_host_name(pki: &TenantPki, client: &Client) -> Client {
+/// Returns a client of the host name with the credentials of `client`.
+pub fn at_host_name(client: &Client) -> Client {
     Client {
         server_name: Some(format!("{UID}.{DOMAIN}")),
-        ca_pem: pki.ca.cert.clone(),
         ..client.clone()
     }
 }
@@ -206,6 +207,61 @@ async fn assert_refused(client: &Client, alert: &str) {
         result.is_err_and(|error| error.to_string().contains(alert))
     };
     eventually(alert, is_refused).await.unwrap();
+}
+
+#[tokio::test]
+async fn host_name_is_verified_with_the_bundle_of_the_installation_and_not_with_the_tenants_ca() {
+    // In a rotation, the new CA signs while the previous one is still trusted.
+    let named = Named::with(|deps| {
+        let new = Ca::generate("new", 1, deps.clock.wall()).unwrap().key_pair();
+        let bundle = format!("{}{}", new.cert, deps.ca.cert_pem());
+        deps.ca = Arc::new(Ca::load(&bundle, &new.key).unwrap());
+        deps.public_names = Arc::new(|_| true);
+    })
+    .await;
+    let fixture = &named.fixture;
+    let trusting = |ca_pem: &str| Client {
+        ca_pem: ca_pem.to_owned(),
+        ..at_host_name(&fixture.admin())
+    };
+
+    fixture.client(None).get("/ca-bundle").await.fails(401);
+    let response = fixture.bob().get("/ca-bundle").await.ok();
+    let bundle = response["certificates"].as_str().unwrap();
+    assert_eq!(load_certs(bundle).unwrap().len(), 2);
+
+    trusting(bundle).wait_for_code(PODS, 200).await;
+    assert_refused(&trusting(&named.pki.ca.cert), "UnknownIssuer").await;
+
+    // The public certificate covers the name, but is not served for it.
+    let path = format!("{API}/namespaces/p-default/virtualclusterinstances/demo/kubeconfig");
+    let request = json!({ "spec": { "server": format!("https://{UID}.{DOMAIN}") } });
+    let response = fixture.admin().post(&path, &request).await.ok();
+    let kubeconfig: Value = serde_json::from_str(response["status"]["kubeConfig"].as_str().unwrap()).unwrap();
+    let cluster = &kubeconfig["clusters"][0]["cluster"];
+    assert_eq!(cluster["certificate-authority-data"], STANDARD.encode(bundle));
+}
+
+#[tokio::test]
+async fn certificate_of_the_host_name_is_replaced_within_the_lifetime_that_the_installation_allows() {
+    let named = Named::with(|deps| {
+        let ca = deps.ca.key_pair();
+        let ca = Ca::load(&ca.cert, &ca.key).unwrap();
+        deps.ca = Arc::new(ca.with_max_leaf_lifetime(Duration::from_secs(240)));
+    })
+    .await;
+    let served = async || {
+        let stream = named.client(None, None).tls(b"h2").await;
+        let (_, session) = stream.get_ref();
+        session.peer_certificates().unwrap()[0].clone()
+    };
+
+    let first = served().await;
+    assert_eq!(served().await, first);
+
+    // The client's clock does not move, so this must be less than the five minutes by which a certificate is backdated.
+    named.skipped_seconds.store(121, Ordering::SeqCst);
+    assert_ne!(served().await, first);
 }
 
 #[tokio::test]
@@ -304,7 +360,7 @@ async fn certificate_without_its_key_fails_the_handshake() {
 
     for &version in rustls::ALL_VERSIONS {
         let mut roots = rustls::RootCertStore::empty();
-        roots.add_parsable_certificates(load_certs(&named.pki.ca.cert).unwrap());
+        roots.add_parsable_certificates(load_certs(&named.fixture.ca_pem).unwrap());
         let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[version])
             .unwrap()
@@ -402,7 +458,6 @@ async fn planned_rotation_fails_no_client_until_its_certificate_is_retired() {
     let with_key = named.client(None, named.fixture.admin().token);
     assert_eq!(old.get(PODS).await.code, 200);
 
-    // Only `new` knows the new CA. The others accept the gateway through the cross certificate.
     named.activate_new_ca().await;
     let new = named.robot();
     for client in [&old, &new, &with_key] {

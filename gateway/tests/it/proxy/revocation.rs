@@ -365,7 +365,7 @@ impl Scene {
     fn certificate_of(&self, time: Timestamp) -> Client {
         Client {
             certificate: Some(client_certificate(&self.pki, "robot", &[], time)),
-            ..at_host_name(&self.pki, &self.fixture.client(None))
+            ..at_host_name(&self.fixture.client(None))
         }
     }
 
@@ -373,7 +373,7 @@ impl Scene {
     fn at_both_addresses(&self, credentials: Vec<(&str, Client)>) -> Vec<(String, Client)> {
         let mut both = Vec::new();
         for (kind, client) in credentials {
-            both.push((format!("{kind} at the host name"), at_host_name(&self.pki, &client)));
+            both.push((format!("{kind} at the host name"), at_host_name(&client)));
             both.push((kind.to_owned(), client));
         }
         both
