@@ -37,6 +37,9 @@ pub const GIVE_UP_AFTER: u32 = 8;
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Maximum backoff after a failure.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// Total backoff after which a key whose runs keep making changes is reported as not converging. A procedure with many
+/// steps, such as a rotation of keys, is slowed down like a hot loop too, but ends long before.
+const NOT_CONVERGING_AFTER: Duration = Duration::from_secs(60);
 /// Time that a run waits for its own commit to appear in the cache.
 ///
 /// A longer delay means that the watch is broken. Plans made from the stale cache then fail their preconditions and are
@@ -80,6 +83,8 @@ pub struct ControllerStats {
     pub steps: u64,
     /// Total number of failed runs, without conflicts.
     pub errors: u64,
+    /// Total number of warnings that a key is not converging.
+    pub not_converging: u64,
     /// Message of the most recent failure.
     pub last_error: Option<String>,
 }
@@ -97,6 +102,22 @@ enum RunOutcome {
 
 type Run<K> = BoxFuture<'static, (K, RunOutcome)>;
 
+/// The delays of a key since it last converged.
+struct Delays {
+    backoff: Backoff,
+    /// Sum of those that followed runs with changes.
+    after_changes: Duration,
+}
+
+impl Default for Delays {
+    fn default() -> Self {
+        Self {
+            backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
+            after_changes: Duration::ZERO,
+        }
+    }
+}
+
 /// Controller that runs one reconciler, whose keys are of type `K`.
 pub struct Controller<K> {
     reconciler: Arc<dyn ErasedReconciler<K>>,
@@ -106,7 +127,7 @@ pub struct Controller<K> {
     ctx: StepCtx,
     stats: SharedStats,
     queue: FairQueue<K>,
-    backoffs: BTreeMap<K, Backoff>,
+    delays: BTreeMap<K, Delays>,
     resync_at: Duration,
     count_due_at: Duration,
 }
@@ -127,7 +148,7 @@ impl<K: QueueKey + Display + Send + Sync + 'static> Controller<K> {
             ctx,
             stats,
             queue: FairQueue::new(R::CONCURRENCY),
-            backoffs: BTreeMap::new(),
+            delays: BTreeMap::new(),
             resync_at: Duration::ZERO,
             count_due_at: Duration::ZERO,
         }
@@ -237,18 +258,13 @@ impl<K: QueueKey + Display + Send + Sync + 'static> Controller<K> {
         self.stats.lock().plans += 1;
         match outcome {
             RunOutcome::Converged(wake_at) => {
-                self.backoffs.remove(key);
+                self.delays.remove(key);
                 let next = wake_at.map(|at| now + at.since(self.ctx.clock.wall()));
                 self.queue.finish_unchanged(key, next, now);
             }
             RunOutcome::Stepped => {
                 self.stats.lock().steps += 1;
-                let is_hot_loop = self.queue.consecutive_changes(key) + 1 >= HOT_LOOP_THRESHOLD;
-                let mut next = now;
-                if is_hot_loop {
-                    next += self.backoff(key).min(self.max_hot_loop_delay);
-                    tracing::warn!(controller = self.name, %key, "reconciliation is not converging; backing off");
-                }
+                let next = now + self.delay_after_change(key);
                 self.queue.finish_changed(key, next, now);
             }
             RunOutcome::Failed(StepError::Fenced(scope)) => {
@@ -262,7 +278,8 @@ impl<K: QueueKey + Display + Send + Sync + 'static> Controller<K> {
     }
 
     fn fail(&mut self, key: &K, error: StepError, now: Duration, runs: &mut FuturesUnordered<Run<K>>) {
-        let next = now + self.backoff(key);
+        let delays = self.delays.entry(key.clone()).or_default();
+        let next = now + delays.backoff.next(self.ctx.rng.as_ref());
         self.queue.finish_failed(key, next, now);
         let failures = self.queue.failures(key);
 
@@ -304,12 +321,21 @@ impl<K: QueueKey + Display + Send + Sync + 'static> Controller<K> {
         })
     }
 
-    fn backoff(&mut self, key: &K) -> Duration {
-        let backoff = self
-            .backoffs
-            .entry(key.clone())
-            .or_insert(Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
-        backoff.next(self.ctx.rng.as_ref())
+    /// Returns the delay of a key whose run has just made changes, and warns if it seems to be in an endless loop.
+    fn delay_after_change(&mut self, key: &K) -> Duration {
+        if self.queue.consecutive_changes(key) + 1 < HOT_LOOP_THRESHOLD {
+            return Duration::ZERO;
+        }
+
+        let delays = self.delays.entry(key.clone()).or_default();
+        let delay = delays.backoff.next(self.ctx.rng.as_ref()).min(self.max_hot_loop_delay);
+        delays.after_changes += delay;
+
+        if delays.after_changes >= NOT_CONVERGING_AFTER {
+            self.stats.lock().not_converging += 1;
+            tracing::warn!(controller = self.name, %key, "reconciliation is not converging; backing off");
+        }
+        delay
     }
 
     fn publish(&mut self) {
@@ -408,6 +434,9 @@ mod tests {
     use hanse_state::objects::Objects;
     use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
 
+    /// More than the steps of two rotations of a sleeping tenant cluster's credentials.
+    const LONG_STEPS: usize = 30;
+
     /// Test cache without contents. Its changes are the affected keys.
     #[derive(Default)]
     struct Keys;
@@ -436,7 +465,7 @@ mod tests {
     }
 
     /// Test reconciler. Keys that start with `bad` always fail, `check` always has a step that finds
-    /// nothing to do, `busy` never converges, and the others converge after one step.
+    /// nothing to do, `busy` never converges, `long` converges after [`LONG_STEPS`] steps, and the others after one.
     struct Scripted {
         keys: Vec<String>,
         log: Arc<Mutex<Log>>,
@@ -489,6 +518,7 @@ mod tests {
                 "panic in step" => panic!("{step}"),
                 "check" => return Ok(StepOutcome::Converged),
                 "busy" => return Ok(StepOutcome::Done),
+                "long" if log.steps.len() < LONG_STEPS => return Ok(StepOutcome::Done),
                 "fenced" => return Err(StepError::Fenced(ctx.fence.scope.clone())),
                 bad if bad.starts_with("bad") => return Err(StepError::Timeout("trying")),
                 _ => {}
@@ -694,6 +724,31 @@ mod tests {
         };
         let (_, ()) = tokio::join!(harness.drive(run), watch);
         assert!((1..5).contains(&harness.clock.mono().as_secs()));
+    }
+
+    #[tokio::test]
+    async fn procedure_with_many_steps_is_not_reported_as_not_converging() {
+        let (harness, run) = start(&["long"]);
+        let watch = async {
+            harness.until(|log| log.done.contains("long")).await;
+            harness.cancel.cancel();
+        };
+        tokio::join!(harness.drive(run), watch);
+
+        assert_eq!(harness.log.lock().steps.len(), LONG_STEPS);
+        assert_eq!(harness.stats.lock().not_converging, 0);
+    }
+
+    #[tokio::test]
+    async fn key_that_never_stops_changing_is_reported_as_not_converging() {
+        let (harness, run) = start(&["busy"]);
+        let watch = async {
+            harness.until(|_| harness.stats.lock().not_converging > 0).await;
+            harness.cancel.cancel();
+        };
+        tokio::join!(harness.drive(run), watch);
+
+        assert!(harness.clock.mono() > NOT_CONVERGING_AFTER / 2);
     }
 
     #[tokio::test]
