@@ -161,8 +161,12 @@ pub(crate) async fn serve(
 /// Returns a failure whose message is repeated in a warning. kubectl discards the message of a failed discovery
 /// request, so its user would not learn, for example, that the tenant cluster is asleep.
 fn failure_with_warning(status: Box<Status>) -> axum::response::Response {
-    let text = status.message.replace('\\', "\\\\").replace('"', "\\\"");
-    let mut response = ApiError(status).into_response();
+    let message = status.message.clone();
+    with_warning(ApiError(status).into_response(), &message)
+}
+
+fn with_warning(mut response: axum::response::Response, message: &str) -> axum::response::Response {
+    let text = message.replace('\\', "\\\\").replace('"', "\\\"");
     if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{text}\"")) {
         response.headers_mut().append(WARNING, value);
     }

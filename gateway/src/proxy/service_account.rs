@@ -2,8 +2,8 @@
 //!
 //! The API server authenticates and authorizes a service account token, including any impersonation. Neither the
 //! gateway nor the agent adds an identity or credentials. A client certificate cannot be forwarded, so the agent
-//! impersonates its subject. Every other request goes on to the usual authentication, so a token that the tenant has
-//! not signed gets the same 401 as on any other path.
+//! impersonates its subject. Every other request goes on to the usual authentication. The 401 for a token that the
+//! tenant has not signed depends only on the token, so it does not reveal whether the tenant exists.
 
 use super::{AdmittedRequest, Credential, Upstream, dispatch, impersonation, parse_request, upgrade, wake};
 use crate::host_connection::HostConnection;
@@ -13,14 +13,14 @@ use crate::route::Route;
 use crate::state::{AnonymousPermit, GatewayState};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse, Response};
 use futures::FutureExt as _;
 use hanse_api::access::Principal;
-use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::status::ApiResult;
 use hanse_apiserver::body;
 use hanse_apiserver::errors::unknown_path;
 use hanse_auth::authn::impersonation_headers::{ImpersonationRequest, parse_headers};
-use hanse_auth::authn::service_account::ServiceAccountCaller;
+use hanse_auth::authn::service_account::{ServiceAccountCaller, claims_service_account, untrusted_token};
 use hanse_auth::authz::{check_certificate_subject, record_original_user};
 use hanse_tunnel::Target;
 use http::header::AUTHORIZATION;
@@ -36,6 +36,9 @@ pub(crate) async fn intercept(
     next: Next,
 ) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
+    let is_discovery = head.uri.path().ends_with("/api");
+
+    let mut has_untrusted_token = false;
     let caller = match head.extensions.get::<Observed>().map(|seen| (&seen.route, &seen.audit)) {
         Some((Route::Tenant { project, name, .. }, audit)) => {
             if let Some(home) = state.delegations().home(project, name).await {
@@ -45,25 +48,45 @@ pub(crate) async fn intercept(
                 audit.set_has_certificate();
                 match verify_certificate(&state, der, project, name).boxed().await {
                     Ok(caller) => Some(caller),
+                    Err(status) if status.code == 401 && is_discovery => {
+                        let message = status.message.clone();
+                        return Ok(super::with_warning(ended_credential(&state, audit, status), &message));
+                    }
                     Err(status) if status.code == 401 => return Ok(ended_credential(&state, audit, status)),
                     Err(status) => return Err(status.into()),
                 }
             } else {
-                verify(&state, &head.headers, project, name).await
+                let caller = verify(&state, &head.headers, project, name).await;
+                has_untrusted_token = caller.is_none() && claims_service_account(&head.headers);
+                caller
             }
         }
         _ => None,
     };
-    let request = Request::from_parts(head, body);
-    let Some(caller) = caller else {
-        return Ok(next.run(request).await);
-    };
 
-    let is_discovery = request.uri().path().ends_with("/api");
-    match serve(state, caller, request).boxed().await {
+    let request = Request::from_parts(head, body);
+    let result = match caller {
+        Some(caller) => serve(state, caller, request)
+            .boxed()
+            .await
+            .map(IntoResponse::into_response),
+        // An identity provider can be a Kubernetes cluster too, so the token may still be a user's.
+        None if has_untrusted_token => explain_rejection(next.run(request).await),
+        None => return Ok(next.run(request).await),
+    };
+    match result {
         Err(ApiError(status)) if is_discovery && status.code == 401 => Ok(super::failure_with_warning(status)),
-        result => Ok(result?.into_response()),
+        result => result,
     }
+}
+
+/// Replaces the bare 401 with which authentication rejects an unknown token.
+fn explain_rejection(response: Response) -> Result<Response, ApiError> {
+    let error = response.extensions().get::<ApiError>();
+    if error.is_some_and(|ApiError(status)| status.code == 401 && status.message == "Unauthorized") {
+        return Err(untrusted_token().into());
+    }
+    Ok(response)
 }
 
 /// Returns the caller and the current host, if the request has a token of the tenant cluster.
@@ -220,7 +243,7 @@ async fn verify_again(
         Some(der) => Some(verify_certificate(state, der, project, name).await?),
         None => verify(state, headers, project, name).await,
     };
-    let caller = caller.ok_or_else(|| Box::new(Status::new(Reason::Unauthorized, "Unauthorized")))?;
+    let caller = caller.ok_or_else(untrusted_token)?;
     state
         .context
         .authorizer

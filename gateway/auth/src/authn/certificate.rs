@@ -103,7 +103,10 @@ fn principal(subject: &X509Name<'_>) -> Option<Principal> {
 
 /// Returns the 401 for a certificate that no current CA of the tenant cluster has signed.
 pub(super) fn untrusted() -> Box<Status> {
-    rejected("was not issued to a client by a current CA of this tenant cluster")
+    rejected(
+        "was not issued to a client by a current CA of this tenant cluster, as after a compromise or another rotation \
+         of its credentials (`hanse tenant credentials NAME` shows the latest)",
+    )
 }
 
 fn rejected(reason: &str) -> Box<Status> {

@@ -15,7 +15,7 @@ use hanse_api::Timestamp;
 use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
 use hanse_api::fleet::intent::Authority;
 use hanse_api::name::{check_label, check_subdomain};
-use hanse_api::status::ApiResult;
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use http::HeaderMap;
 use rustls_pki_types::CertificateDer;
@@ -29,6 +29,9 @@ use std::time::Duration;
 const LEEWAY_SECONDS: i64 = 60;
 /// Interval at which a long-running request checks that the key behind its credential is still trusted.
 const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The remedy for a credential that has ended.
+pub(crate) const REMEDY: &str = "get a new token with `kubectl create token`, or use an access key from `hanse key \
+    create --only-tenant`, which suits CI";
 
 /// What decides whether a credential that a tenant cluster has issued is revoked.
 #[derive(Clone, Debug)]
@@ -182,6 +185,26 @@ impl ServiceAccountVerifier {
         self.keys.put(cache_key, version, Arc::clone(&keys));
         Some(keys)
     }
+}
+
+/// Returns true if the request's token says that it is of a service account. Nothing is verified.
+pub fn claims_service_account(headers: &HeaderMap) -> bool {
+    let part = bearer::id_token(headers).and_then(|token| token.split('.').nth(1));
+    let claims = part.and_then(decode::<Claims>);
+    claims.is_some_and(|claims| split_user_name(&claims.sub).is_some())
+}
+
+/// Returns the 401 for a service account token that [`ServiceAccountVerifier::verify`] does not accept.
+///
+/// Anyone can forge such a token, so the message is the same for every cause, and for a tenant cluster that does not
+/// exist.
+pub fn untrusted_token() -> Box<Status> {
+    let message = format!(
+        "this service account token has expired, or is not signed with a current key of this tenant cluster, as after \
+         a compromise or another rotation of its credentials (`hanse tenant credentials NAME` shows the latest); \
+         {REMEDY}"
+    );
+    Box::new(Status::new(Reason::Unauthorized, message))
 }
 
 fn json_web_key(authority: &Authority) -> Option<Value> {

@@ -2,7 +2,7 @@
 //! (docs/design/access.md#credentials-that-a-tenant-cluster-issues).
 
 use super::Authorizer;
-use crate::authn::service_account::TenantToken;
+use crate::authn::service_account::{REMEDY, TenantToken};
 use hanse_api::Timestamp;
 use hanse_api::name::{check_subdomain, project_namespace};
 use hanse_api::nodes::NodeClaim;
@@ -14,9 +14,6 @@ use std::time::Duration;
 
 /// Time for which a rejected request tries to store the cut-off that is due. An open stream ends after it.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The remedy for a credential that has ended.
-const REMEDY: &str = "get a new token with `kubectl create token`, or use an access key from `hanse key create \
-    --only-tenant`, which suits CI";
 
 /// What decides on the credentials of one tenant cluster.
 #[derive(Clone, Copy)]

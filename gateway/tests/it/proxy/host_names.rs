@@ -472,6 +472,32 @@ async fn planned_rotation_fails_no_client_until_its_certificate_is_retired() {
 }
 
 #[tokio::test]
+async fn credential_that_a_compromise_has_ended_is_told_so_during_and_after_the_rotation() {
+    let mut named = Named::start().await;
+    let key = &named.pki.service_account;
+    let own = token(key, key, &json!({ "sub": "system:serviceaccount:default:ci" }));
+    let clients = [named.robot(), named.client(None, Some(own))];
+    let assert_explained = async || {
+        for client in &clients {
+            let response = client.get("/api").await;
+            let status = response.fails(401);
+            let message = status["message"].as_str().unwrap();
+            assert!(message.contains("compromise") && !message.contains("demo"), "{message}");
+
+            // kubectl shows only the warnings of a failed discovery request.
+            assert!(response.headers["warning"].to_str().unwrap().contains(message));
+        }
+    };
+
+    named.report_compromise().await;
+    assert_explained().await;
+
+    named.activate_new_ca().await;
+    named.retire_previous_ca().await;
+    assert_explained().await;
+}
+
+#[tokio::test]
 async fn certificate_wakes_its_tenant_and_a_handshake_does_not() {
     let named = Named::start().await;
     let admin = named.fixture.admin();

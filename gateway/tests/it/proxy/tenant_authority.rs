@@ -67,29 +67,35 @@ async fn own_token_is_forwarded_without_an_identity_and_audited() {
 }
 
 #[tokio::test]
-async fn other_tokens_get_one_401_and_never_reach_a_cluster() {
+async fn other_tokens_get_a_401_that_reveals_no_tenant_and_never_reach_a_cluster() {
     let (fixture, key) = with_keys().await;
     let other = generate_key_pair().unwrap();
     let claims = json!({ "sub": ACCOUNT });
+    let valid = fixture.client(Some(token(&key, &key, &claims)));
+
     let missing = "/kubernetes/project/default/virtualcluster/none";
-    let expected = fixture.client(None).get(&format!("{missing}/api")).await.fails(401);
-    for token in [
-        None,
-        Some("garbage".to_owned()),
-        Some(token(&other, &other, &claims)),
-        Some(token(&key, &other, &claims)),
-        Some(token(&key, &key, &json!({ "sub": ACCOUNT, "exp": 1 }))),
-        Some(token(&key, &key, &json!({ "sub": "admin" }))),
+    let bare = fixture.client(None).get(&format!("{missing}/api")).await.fails(401);
+    let explained = valid.get(&format!("{missing}/api")).await.fails(401);
+    assert_ne!(explained, bare);
+
+    let expired = json!({ "sub": ACCOUNT, "exp": 1 });
+    for (token, expected) in [
+        (None, &bare),
+        (Some("garbage".to_owned()), &bare),
+        (Some(token(&key, &key, &json!({ "sub": "admin" }))), &bare),
+        (Some(token(&other, &other, &claims)), &explained),
+        (Some(token(&key, &other, &claims)), &explained),
+        (Some(token(&key, &key, &expired)), &explained),
     ] {
         for cluster in [DEMO, missing] {
             let response = fixture.client(token.clone()).get(&format!("{cluster}/api")).await;
-            assert_eq!(response.fails(401), expected);
+            assert_eq!(response.fails(401), *expected);
         }
     }
-    let valid = fixture.client(Some(token(&key, &key, &claims)));
+
     let logs = format!("{API}/namespaces/p-default/virtualclusterinstances/demo/log");
-    for path in ["/kubernetes/cluster/eu/api", &format!("{missing}/api"), &logs] {
-        assert_eq!(valid.get(path).await.fails(401), expected);
+    for path in ["/kubernetes/cluster/eu/api", &logs] {
+        assert_eq!(valid.get(path).await.fails(401), bare);
     }
     assert_eq!(fixture.agent.count(), 0);
 }
