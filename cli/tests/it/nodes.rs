@@ -93,3 +93,19 @@ fn join_command_is_all_of_the_standard_output() {
     assert_eq!((run.code, run.out.as_str()), (0, "join secret\n"), "{run:?}");
     assert!(run.err.contains("hanse node delete mine") && !run.err.contains("join secret"));
 }
+
+#[test]
+fn allowing_a_node_type_that_does_not_exist_succeeds_with_a_warning() {
+    let server = Server::start(|_method, path, _body| {
+        if path.contains("/nodetypes") {
+            return (200, r#"{"items":[{"metadata":{"name":"aws.large"}}]}"#.into());
+        }
+        (200, r#"{"metadata":{"name":"shop"}}"#.into())
+    });
+    let user = User::new();
+    user.log_in(&server);
+
+    let run = user.run(&["project", "update", "shop", "--allow-node-types", "aws.*,aws.lagre"]);
+    assert!(run.code == 0 && run.err.contains("did you mean aws.large?"), "{run:?}");
+    assert_eq!(run.err.matches("matches no node type").count(), 1, "{run:?}");
+}

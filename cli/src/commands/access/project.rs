@@ -1,6 +1,7 @@
 //! `hanse project`: manages projects.
 
 mod deleted;
+mod node_types;
 mod template_policy;
 
 use crate::app::App;
@@ -25,6 +26,7 @@ use hanse_api::kinds::{PROJECTS, SPACE_INSTANCES};
 use hanse_api::name::check_label;
 use hanse_api::tenants::{DeletedProject, VirtualClusterInstance};
 use hanse_local::error::{Error, ErrorClass, Result};
+use node_types::NodeTypeArgs;
 use std::time::Duration;
 use template_policy::TemplatePolicyArgs;
 
@@ -108,22 +110,6 @@ impl PlacementArgs {
     }
 }
 
-/// The flag that allows a project to claim machines.
-#[derive(Debug, Args)]
-pub(crate) struct NodeTypeArgs {
-    /// Comma-separated node types to allow in addition, such as 'aws.*' or '*'; limit them with `hanse quota set`
-    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
-    allow_node_types: Vec<String>,
-}
-
-impl NodeTypeArgs {
-    fn apply(&self, spec: &mut ProjectSpec) {
-        for pattern in &self.allow_node_types {
-            spec.allow_node_types(pattern);
-        }
-    }
-}
-
 /// Options of `project delete`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ProjectDeleteArgs {
@@ -175,6 +161,7 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             placement.apply(&mut project);
             nodes.apply(&mut project.spec);
             objects::create(management.api(), &project).await?;
+            nodes.warn_about_unknown(app, &management).await;
 
             app.output.line(&format!("{name} created"))?;
             app.output.note(&format!(
@@ -189,6 +176,7 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             nodes,
         } => {
             update(&management, &name, &templates, &placement, &nodes).await?;
+            nodes.warn_about_unknown(app, &management).await;
             app.output.line(&format!("{name} updated"))
         }
         ProjectCommand::Delete(args) => delete(app, &management, &args).await,
@@ -255,7 +243,7 @@ async fn update(
     nodes: &NodeTypeArgs,
 ) -> Result<()> {
     let changes_placement = placement.policy.is_set() || placement.residency.is_some();
-    if !templates.is_set() && !changes_placement && nodes.allow_node_types.is_empty() {
+    if !templates.is_set() && !changes_placement && !nodes.is_set() {
         return Err(Error::usage("nothing to change").with_hint(
             "pass --allowed-templates, --default-template, --require-template, --allow-node-types, \
              --placement-policy or --residency",
