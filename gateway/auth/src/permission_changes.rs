@@ -210,7 +210,7 @@ impl KindWatcher {
         }
 
         let affects_holders = match self.kind {
-            USERS => old.is_some_and(|old| changes_rights(old, new)),
+            USERS => old.is_some_and(|old| changes_rights(&old.value, &new.value)),
             // Its holders may have lost access while it was deleted.
             VIRTUAL_CLUSTER_INSTANCES => affects_permissions || old.is_none(),
             _ => affects_permissions,
@@ -269,11 +269,45 @@ pub fn affects_permissions(kind: &KindName, old: Option<&[u8]>, new: &[u8]) -> b
     }
 }
 
-/// Returns true if an update of a user may take rights away.
-fn changes_rights(old: &StoredObject, new: &StoredObject) -> bool {
-    let decode = |stored: &StoredObject| hanse_api::json::from_slice::<User>(&stored.value);
-    match (decode(old), decode(new)) {
-        (Ok(old), Ok(new)) => old.spec != new.spec || old.is_enabled() != new.is_enabled(),
-        _ => true,
+/// Returns true if an update of a user may take access to a tenant cluster away.
+///
+/// More rights can do that too: an access rule that begins to apply replaces the default role, which may be higher.
+pub fn changes_rights(old: &[u8], new: &[u8]) -> bool {
+    let Ok(old) = hanse_api::json::from_slice::<User>(old) else {
+        return true;
+    };
+    let Ok(new) = hanse_api::json::from_slice::<User>(new) else {
+        return true;
+    };
+
+    old.is_enabled() != new.is_enabled()
+        || old.spec.own_groups() != new.spec.own_groups()
+        || old.spec.cluster_roles != new.spec.cluster_roles
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_the_state_groups_and_roles_of_a_user_change_their_rights() {
+        let user = |spec: &Value| json!({ "metadata": { "name": "ann" }, "spec": spec }).to_string();
+        let plain = user(&json!({}));
+
+        for (spec, expected) in [
+            (json!({ "displayName": "Ann", "email": "ann@example.com" }), false),
+            (json!({ "limits": { "accesskeys": "5" } }), false),
+            (json!({ "disabled": true }), true),
+            (json!({ "suspendedBy": "https://sso.example.com" }), true),
+            (json!({ "groups": ["ops"] }), true),
+            (json!({ "ssoGroups": ["corp:ops"] }), true),
+            (json!({ "clusterRoles": [{ "name": "reader" }] }), true),
+            (json!({ "groups": 1 }), true),
+        ] {
+            let edited = user(&spec);
+            assert_eq!(changes_rights(plain.as_bytes(), edited.as_bytes()), expected, "{spec}");
+            assert_eq!(changes_rights(edited.as_bytes(), plain.as_bytes()), expected, "{spec}");
+        }
     }
 }

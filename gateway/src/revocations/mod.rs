@@ -14,9 +14,9 @@ use hanse_api::access::Principal;
 use hanse_api::json;
 use hanse_api::kinds::{
     AGENT_KEYS, CLUSTER_ROLE_TEMPLATES, IDENTITY_PROVIDERS, KindName, REGIONS, REVOCATION_WARNING_AGENT, REVOKED_KEYS,
-    SIGN_OUTS, TEAMS,
+    SIGN_OUTS, TEAMS, USERS,
 };
-use hanse_auth::permission_changes::{Tenants, affects_permissions, decides_permissions};
+use hanse_auth::permission_changes::{Tenants, affects_permissions, changes_rights, decides_permissions};
 use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op};
 use http::HeaderMap;
 use http::header::{HeaderValue, WARNING};
@@ -33,7 +33,7 @@ struct Record {
     before: i64,
     /// Revision of the last.
     last: i64,
-    /// The objects that they have changed or deleted.
+    /// The objects whose change or deletion may have ended access to tenant clusters.
     keys: Vec<ObjectKey>,
 }
 
@@ -96,7 +96,9 @@ impl CommitHook for Revocations {
         for op in &ops {
             if let Some(by_op) = revoked_by(&objects, op).await? {
                 revoked = revoked.max(Some(by_op));
-                keys.push(op.key().clone());
+                if !is_edit_of_profile(&objects, op).await? {
+                    keys.push(op.key().clone());
+                }
             }
         }
 
@@ -137,6 +139,19 @@ async fn revoked_by(objects: &Objects, op: &Op) -> Result<Option<Revoked>, Objec
         }
     };
     Ok(may_reduce_access.then_some(Revoked::Access))
+}
+
+/// Returns true if `op` updates a user without changing their rights. It must not be committed yet.
+async fn is_edit_of_profile(objects: &Objects, op: &Op) -> Result<bool, ObjectError> {
+    let Op::Update { key, value, expected } = op else {
+        return Ok(false);
+    };
+    if key.kind != USERS {
+        return Ok(false);
+    }
+
+    let old = objects.get_local(key).await?.filter(|old| old.revision == *expected);
+    Ok(old.is_some_and(|old| !changes_rights(&old.value, value)))
 }
 
 fn update_may_reduce_access(kind: &KindName, old: &[u8], new: &[u8]) -> bool {
