@@ -7,7 +7,7 @@
 use crate::state::GatewayState;
 use hanse_api::access::holders::{LostAccess, LostAccessPolicy};
 use hanse_api::access::{Action, Principal, Project, Target};
-use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::{VirtualClusterInstance, cut_off};
@@ -36,8 +36,8 @@ struct Losses {
     kept: BTreeSet<String>,
 }
 
-/// Returns the warnings about the tenant clusters among `affected` that `caller` may get, and whose holders at revision
-/// `before` have lost access since.
+/// Returns the warnings about the tenant clusters among `affected` that `caller` could get at revision `before`, and
+/// whose holders at that revision have lost access since.
 pub(super) async fn warnings(
     state: &GatewayState,
     caller: &Principal,
@@ -93,7 +93,7 @@ impl Search<'_> {
     /// Checks all projects, or only the caller's own, so that a member cannot cause a scan of the installation.
     async fn check_visible_projects(&mut self) -> ApiResult<()> {
         let authorizer = &self.state.context.authorizer;
-        if self.may_get(None, None).await {
+        if self.may_get_all().await {
             return self.check_namespace(None).await;
         }
 
@@ -142,9 +142,7 @@ impl Search<'_> {
         };
         let holders = &old.status.issued_credentials.holders;
         let former_holders = &old.status.issued_credentials.former_holders;
-        if (holders.is_empty() && former_holders.is_empty())
-            || !self.may_get(Some(old.namespace()), Some(old.name())).await
-        {
+        if (holders.is_empty() && former_holders.is_empty()) || !self.could_get(&old).await? {
             return Ok(());
         }
 
@@ -183,14 +181,28 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Returns true if the caller may get one tenant cluster, or all of them.
-    async fn may_get(&self, namespace: Option<&str>, name: Option<&str>) -> bool {
+    /// Returns true if the caller could get `tenant` before the write, which may have ended the caller's own access.
+    async fn could_get(&self, tenant: &VirtualClusterInstance) -> ApiResult<bool> {
+        let name = project_of_namespace(tenant.namespace()).unwrap_or_default();
+        let key = ObjectKey::new(&PROJECTS, "", name);
+        let stored = self.state.deps.objects.get_at(&key, self.before).await?;
+
+        // An undecodable project has no members.
+        let project = stored.and_then(|stored| Stored::<Project>::decode(&PROJECTS, stored).ok());
+        let spec = Box::new(project.map(|project| project.object.spec).unwrap_or_default());
+
+        let authorizer = &self.state.context.authorizer;
+        Ok(Box::pin(authorizer.could_get(self.caller, &spec, tenant)).await)
+    }
+
+    /// Returns true if the caller may get all tenant clusters.
+    async fn may_get_all(&self) -> bool {
         let target = Target::Resource {
             group: VIRTUAL_CLUSTER_INSTANCES.group,
             resource: VIRTUAL_CLUSTER_INSTANCES.plural,
             subresource: None,
-            namespace,
-            name,
+            namespace: None,
+            name: None,
         };
         let authorizer = &self.state.context.authorizer;
         let decision = Box::pin(authorizer.decision(self.caller, &Action { verb: "get" }, &target)).await;

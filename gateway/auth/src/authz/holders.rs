@@ -8,7 +8,8 @@ use super::roles::{RoleCache, get_local};
 use crate::permission_changes::{AffectedTenants, Tenants};
 use futures::StreamExt as _;
 use hanse_api::access::holders::{CredentialsChange, Holder, LostAccess, TenantAccess};
-use hanse_api::access::{Action, Grantor, Owner, Principal, Project, Target, decide, tenant_roles};
+use hanse_api::access::{Action, Grantor, Owner, Principal, Project, ProjectSpec, Target, decide, tenant_roles};
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_api::tenants::{VirtualClusterInstance, cut_off, virtual_cluster_instance};
@@ -277,6 +278,26 @@ impl Authorizer {
             }
         }
         Ok(lost)
+    }
+
+    /// Returns true if `principal` could get an earlier version of `tenant`, while its project had `spec`.
+    pub async fn could_get(&self, principal: &Principal, spec: &ProjectSpec, tenant: &VirtualClusterInstance) -> bool {
+        let project = project_of_namespace(tenant.namespace()).unwrap_or_default();
+        let mut cache = RoleCache::new(self, principal);
+        Box::pin(cache.assume_project(project, spec)).await;
+
+        let mut roles = Box::pin(cache.for_object(Some(project), None)).await;
+        let access = virtual_cluster_instance::access(tenant);
+        roles.object = Box::pin(cache.effective_grants(Some(project), access)).await;
+
+        let target = Target::Resource {
+            group: VIRTUAL_CLUSTER_INSTANCES.group,
+            resource: VIRTUAL_CLUSTER_INSTANCES.plural,
+            subresource: None,
+            namespace: Some(tenant.namespace()),
+            name: Some(tenant.name()),
+        };
+        decide(principal, &Action { verb: "get" }, &target, &roles).allowed
     }
 
     /// Returns the change that `tenant` needs because holders have lost access.

@@ -140,6 +140,12 @@ impl<'a> RoleCache<'a> {
         roles
     }
 
+    /// Uses `spec` for `project`, instead of the stored version.
+    pub(super) async fn assume_project(&mut self, project: &str, spec: &ProjectSpec) {
+        let membership = self.authorizer.membership(self.principal, project, spec).await;
+        self.projects.insert(project.to_owned(), membership);
+    }
+
     /// Returns the principal's roles in `project`.
     pub async fn membership(&mut self, project: &str) -> Membership {
         if let Some(cached) = self.projects.get(project) {

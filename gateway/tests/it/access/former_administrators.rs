@@ -112,3 +112,19 @@ async fn warning_names_only_tenant_clusters_that_the_caller_may_get() {
         assert_eq!(text.is_empty(), !is_member, "{text}");
     }
 }
+
+#[tokio::test]
+async fn caller_who_removes_their_own_access_is_told_what_ends() {
+    // Only bob is a holder, so ann must be told of the loss of another user.
+    for caller in ["ann", "bob"] {
+        let fixture = start(json!({ "members": [member("User", "ann"), member("User", "bob")] })).await;
+        let client = fixture.client(Some(hanse_gateway::access_key(caller, &format!("{caller}-secret"))));
+
+        let removal = json!({ "spec": { "members": [] } });
+        let text = warnings(&client.merge(&format!("{API}/projects/default"), &removal).await);
+        assert!(
+            text.contains("certificates that default/demo issued"),
+            "{caller}: {text}"
+        );
+    }
+}
