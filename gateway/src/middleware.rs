@@ -75,11 +75,18 @@ impl From<OverShare> for ApiError {
     }
 }
 
-impl IntoResponse for ApiError {
-    fn into_response(self) -> Response {
-        let mut response = response::failure(&self.0).into_response();
+impl ApiError {
+    /// Returns the response in the type that handlers use.
+    pub(crate) fn into_plain_response(self) -> body::Response {
+        let mut response = response::failure(&self.0);
         response.extensions_mut().insert(self);
         response
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        self.into_plain_response().into_response()
     }
 }
 

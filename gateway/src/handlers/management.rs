@@ -286,11 +286,21 @@ impl Call {
             identity: &self.identity,
             source: self.audit.source,
         };
-        let mut response = dispatch(state, self.audited.as_ref().unwrap_or(&state.context), request).await?;
+        let result = dispatch(state, self.audited.as_ref().unwrap_or(&state.context), request).await;
+        let Some(revocations) = &self.revocations else {
+            return result;
+        };
 
-        if let Some(revocations) = &self.revocations {
-            Box::pin(revocations.add_warnings(state, &self.principal, response.headers_mut())).await;
-        }
+        let mut response = match result {
+            // This may be a repeated deletion, whose response needs the warnings too.
+            Err(status) if status.reason == Reason::NotFound && self.info.verb == "delete" => {
+                ApiError(status).into_plain_response()
+            }
+            result => result?,
+        };
+        let headers = response.headers_mut();
+        Box::pin(revocations.add_warnings(state, &self.principal, headers)).await;
+        Box::pin(revocations.add_earlier_warnings(state, &self.info, &self.query, headers)).await;
         Ok(response)
     }
 }

@@ -1,6 +1,7 @@
 //! Tells the caller what a write that reduces access has not reached (docs/design/access.md#what-a-revocation-reports).
 //!
 //! Every write of the management API passes one commit hook, so no kind and no subresource has to do anything for this.
+//! A repeated revocation commits nothing, and is recognized by its request instead.
 //!
 //! - `regions`: the regions whose servers have not confirmed the write.
 //! - `tenants`: what remains in the tenant clusters to which someone has lost access.
@@ -14,8 +15,10 @@ use hanse_api::access::Principal;
 use hanse_api::json;
 use hanse_api::kinds::{
     AGENT_KEYS, CLUSTER_ROLE_TEMPLATES, IDENTITY_PROVIDERS, KindName, REGIONS, REVOCATION_WARNING_AGENT, REVOKED_KEYS,
-    SIGN_OUTS, TEAMS, USERS,
+    SERVERS, SIGN_OUTS, TEAMS, USERS,
 };
+use hanse_apiserver::query::Query;
+use hanse_apiserver::request_info::RequestInfo;
 use hanse_auth::permission_changes::{Tenants, affects_permissions, changes_rights, decides_permissions};
 use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op};
 use http::HeaderMap;
@@ -25,6 +28,7 @@ use regions::Revoked;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The commits of a request that may have reduced access.
 struct Record {
@@ -40,6 +44,8 @@ struct Record {
 /// The commit hook of one request, which records the commits that may reduce access.
 pub(crate) struct Revocations {
     inner: Arc<dyn CommitHook>,
+    /// True once the request has tried any commit, even as a dry run.
+    has_commits: AtomicBool,
     record: Mutex<Option<Record>>,
 }
 
@@ -48,6 +54,7 @@ impl Revocations {
     pub(crate) fn new(inner: Arc<dyn CommitHook>) -> Self {
         Self {
             inner,
+            has_commits: AtomicBool::new(false),
             record: Mutex::default(),
         }
     }
@@ -71,15 +78,22 @@ impl Revocations {
         let affected = keys.filter_map(|key| Tenants::depending_on(&key.kind, &key.namespace, &key.name));
         let affected = BTreeSet::from_iter(affected);
         warnings.extend(tenants::warnings(state, caller, affected, record.before).await);
+        append_warnings(headers, warnings);
+    }
 
-        for warning in warnings {
-            let text = warning.replace('\\', "\\\\").replace('"', "\\\"");
-            match HeaderValue::from_str(&format!("299 {REVOCATION_WARNING_AGENT} \"{text}\"")) {
-                Ok(value) => {
-                    headers.append(WARNING, value);
-                }
-                Err(error) => tracing::error!(%error, warning, "cannot send a warning"),
-            }
+    /// Adds the warnings about regions if the request has changed nothing, because it may repeat a revocation.
+    pub(crate) async fn add_earlier_warnings(
+        &self,
+        state: &GatewayState,
+        info: &RequestInfo,
+        query: &Query,
+        headers: &mut HeaderMap,
+    ) {
+        if self.has_commits.load(Ordering::Relaxed) || query.non_empty("dryRun").is_some() {
+            return;
+        }
+        if let Some((revoked, revision)) = earlier_revocation(state, info).await {
+            append_warnings(headers, regions::warnings(state, revoked, revision).await);
         }
     }
 }
@@ -87,6 +101,7 @@ impl Revocations {
 #[async_trait]
 impl CommitHook for Revocations {
     async fn commit(&self, objects: Objects, ops: Vec<Op>) -> Result<i64, ObjectError> {
+        self.has_commits.store(true, Ordering::Relaxed);
         if objects.is_dry_run() {
             return self.inner.commit(objects, ops).await;
         }
@@ -119,13 +134,54 @@ impl CommitHook for Revocations {
     }
 }
 
+fn append_warnings(headers: &mut HeaderMap, warnings: Vec<String>) {
+    for warning in warnings {
+        let text = warning.replace('\\', "\\\\").replace('"', "\\\"");
+        match HeaderValue::from_str(&format!("299 {REVOCATION_WARNING_AGENT} \"{text}\"")) {
+            Ok(value) => {
+                headers.append(WARNING, value);
+            }
+            Err(error) => tracing::error!(%error, warning, "cannot send a warning"),
+        }
+    }
+}
+
+/// Returns true if a write to an object of `kind` can reduce access through the gateway.
+fn can_reduce_access(kind: &KindName) -> bool {
+    decides_permissions(kind) || [IDENTITY_PROVIDERS, REGIONS].contains(kind)
+}
+
+/// Returns what an earlier request like `info` may have revoked, and a revision that includes it.
+async fn earlier_revocation(state: &GatewayState, info: &RequestInfo) -> Option<(Revoked, i64)> {
+    let objects = &state.deps.objects;
+    let kinds = state.context.backend.served_kinds;
+    let kind = kinds.find(&info.group, &info.version, &info.resource)?.stored_as();
+    if *kind == SERVERS && info.subresource == "compromise" {
+        return Some((Revoked::Peer, objects.store().revision()));
+    }
+
+    let is_change = matches!(info.verb.as_str(), "update" | "patch" | "delete") && info.subresource.is_empty();
+    if !is_change || info.name.is_empty() || !can_reduce_access(kind) {
+        return None;
+    }
+
+    // The request has read the object, so the local replica has its last change or its deletion.
+    let key = ObjectKey::new(kind, &info.namespace, &info.name);
+    let revision = match objects.get_local(&key).await {
+        Ok(Some(stored)) => stored.revision,
+        // This revision is an upper bound in any case.
+        Ok(None) | Err(_) => objects.store().revision(),
+    };
+    Some((Revoked::Access, revision))
+}
+
 /// Returns what `op` may revoke. It must not be committed yet.
 async fn revoked_by(objects: &Objects, op: &Op) -> Result<Option<Revoked>, ObjectError> {
     let kind = &op.key().kind;
     if [AGENT_KEYS, REVOKED_KEYS].contains(kind) {
         return Ok(op.is_write().then_some(Revoked::Peer));
     }
-    if !decides_permissions(kind) && ![IDENTITY_PROVIDERS, REGIONS].contains(kind) {
+    if !can_reduce_access(kind) {
         return Ok(None);
     }
 

@@ -5,7 +5,7 @@ use crate::fixture::{API, Fixture, TestResponse};
 use crate::fleet::agents::enrol;
 use hanse_api::Timestamp;
 use hanse_api::fleet::Server;
-use hanse_api::kinds::{AUDIT_EVENTS, CLUSTER_ROLE_TEMPLATES, REGIONS, SERVERS, TEAMS};
+use hanse_api::kinds::{AUDIT_EVENTS, CLUSTER_ROLE_TEMPLATES, REGIONS, REVOKED_KEYS, SERVERS, TEAMS};
 use hanse_base::clock::{Clock as _, SystemClock};
 use hanse_fakes::{FaultyStore, LinkState};
 use hanse_gateway::{ClusterStatus, GatewayDeps, MembershipError, access_key};
@@ -159,6 +159,40 @@ async fn every_write_that_may_reduce_access_names_the_region_that_lacks_it() {
 
     peers.cut_off.lock().clear();
     assert_eq!(unconfirmed(&admin.delete(&format!("{API}/teams/ops")).await), None);
+}
+
+#[tokio::test]
+async fn repeated_revocation_names_the_region_until_it_has_arrived() {
+    let (fixture, peers) = start(|_| {}).await;
+    let admin = fixture.admin();
+    fixture.key("spare", "admin").await;
+    fixture
+        .put(&REVOKED_KEYS, "", "old", json!({ "server": "old", "id": 9 }))
+        .await;
+    peers.cut_off(&fixture, "us-2");
+
+    let bob = format!("{API}/users/bob");
+    let lock = json!({ "spec": { "disabled": true } });
+    let report = "/kubernetes/management/apis/hanse.dev/v1/servers/removed/compromise";
+    for _ in 0..2 {
+        assert!(unconfirmed(&admin.merge(&bob, &lock).await).is_some());
+        assert!(unconfirmed(&admin.post(report, &json!({ "spec": {} })).await).is_some());
+    }
+    assert_eq!(
+        unconfirmed(&admin.merge(&format!("{bob}?dryRun=All"), &lock).await),
+        None
+    );
+
+    let key = format!("{API}/ownedaccesskeys/spare");
+    admin.delete(&key).await.ok();
+    let repeated = admin.delete(&key).await;
+    repeated.fails(404);
+    assert!(repeated.headers["warning"].to_str().unwrap().contains("region us"));
+
+    // The region has received the lock, and lacks only a later write.
+    peers.cut_off(&fixture, "us-2");
+    fixture.key("later", "admin").await;
+    assert_eq!(unconfirmed(&admin.merge(&bob, &lock).await), None);
 }
 
 #[tokio::test]
