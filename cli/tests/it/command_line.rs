@@ -545,3 +545,22 @@ fn deleting_a_project_with_tenant_clusters_needs_confirmation() {
     );
     assert_eq!(user.run(&["project", "delete", "none", "--yes"]).code, 3);
 }
+
+#[test]
+fn reinstating_a_release_says_whether_it_was_withdrawn() {
+    let server = Server::start(|_method, path, _body| {
+        let entry = if path.contains("/1.36.8") {
+            r#"{"metadata":{"name":"1.36.8"},"spec":{"withdrawal":{"reason":"CVE","deadline":"2040-01-01T00:00:00Z"}}}"#
+        } else {
+            r#"{"metadata":{"name":"1.36.9"}}"#
+        };
+        (200, entry.into())
+    });
+    let user = User::new();
+    user.log_in(&server);
+
+    for (version, expected) in [("1.36.8", "is no longer withdrawn"), ("1.36.9", "is not withdrawn")] {
+        let run = user.run(&["maintenance", "reinstate", version]);
+        assert!(run.code == 0 && run.out.contains(expected), "{run:?}");
+    }
+}

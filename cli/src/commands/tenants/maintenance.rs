@@ -8,6 +8,7 @@ use crate::output::table::Table;
 use crate::tenant::Instance;
 use clap::{Args, Subcommand};
 use hanse_api::Conditions as _;
+use hanse_api::Timestamp;
 use hanse_api::access::Project;
 use hanse_api::commands::ResumeRollout;
 use hanse_api::tenants::VirtualClusterInstance;
@@ -123,9 +124,13 @@ pub(crate) async fn run(app: &App, command: &MaintenanceCommand) -> Result<()> {
         }
         MaintenanceCommand::Withdraw(args) => withdraw(app, args).await,
         MaintenanceCommand::Reinstate(VersionArg { version }) => {
-            let reinstate = |entry: &mut KubernetesVersion| entry.spec.withdrawal = None;
-            entries.update_with(&version.to_string(), reinstate).await?;
-            app.output.line(&format!("Kubernetes {version} is offered again"))
+            let reinstate = |entry: &mut KubernetesVersion| Ok(entry.spec.withdrawal.take().is_some());
+            let outcome = if entries.try_update_with(&version.to_string(), reinstate).await? {
+                "is no longer withdrawn; tenant clusters that have moved to a patch release keep it"
+            } else {
+                "is not withdrawn; nothing was changed"
+            };
+            app.output.line(&format!("Kubernetes {version} {outcome}"))
         }
     }
 }
@@ -184,41 +189,80 @@ async fn window(app: &App, args: &WindowArgs) -> Result<()> {
         }
     }
 
-    let mut owner = format!("project {project}");
-    let mut window = None;
+    let mut own = None;
     let mut warning = None;
     if let Some(instance) = instance {
         let tenant = instance.require().await?;
         warning = pinned_patch_warning(&tenant);
-        window.clone_from(&tenant.spec.maintenance_window);
-        if window.is_some() {
-            owner = format!("tenant cluster {}", tenant.name());
-        }
+        own.clone_from(&tenant.spec.maintenance_window);
     }
-    if window.is_none() {
-        window.clone_from(&projects.require(project).await?.spec.maintenance_window);
-    }
+
+    let source = match &args.name {
+        None => WindowSource::Project,
+        Some(name) if own.is_some() => WindowSource::Tenant(name),
+        Some(name) => WindowSource::InheritedBy(name),
+    };
+    let window = match own {
+        Some(window) => Some(window),
+        None => projects.require(project).await?.spec.maintenance_window.clone(),
+    };
 
     if let Some(warning) = warning.filter(|_| window.is_some()) {
         app.output.note(&format!("warning: {warning}"));
     }
-    let text = describe_window(&owner, window.as_deref(), app.clock.wall());
+    let text = describe_window(project, source, window.as_deref(), app.clock.wall());
     app.output.show(args.output.output, &window, &text)
 }
 
-fn describe_window(owner: &str, window: Option<&MaintenanceWindow>, now: hanse_api::Timestamp) -> String {
+/// The object whose window is shown.
+#[derive(Clone, Copy)]
+enum WindowSource<'a> {
+    /// The project, which the user has asked about.
+    Project,
+    /// The tenant cluster with this name.
+    Tenant(&'a str),
+    /// The project, because the tenant cluster with this name has no window of its own.
+    InheritedBy(&'a str),
+}
+
+fn describe_window(
+    project: &str,
+    source: WindowSource<'_>,
+    window: Option<&MaintenanceWindow>,
+    now: Timestamp,
+) -> String {
     let Some(window) = window else {
-        return format!("{owner} has no maintenance window, so only a withdrawn release is replaced automatically");
+        return match source {
+            WindowSource::Project => format!(
+                "project {project} has no maintenance window; its tenant clusters without one of their own are \
+                 upgraded automatically only if their release is withdrawn"
+            ),
+            WindowSource::Tenant(name) | WindowSource::InheritedBy(name) => format!(
+                "neither tenant cluster {name} nor project {project} has a maintenance window, so {name} is upgraded \
+                 automatically only if its release is withdrawn"
+            ),
+        };
+    };
+
+    let subject = match source {
+        WindowSource::Project => format!("project {project} has a maintenance window"),
+        WindowSource::Tenant(name) => format!("tenant cluster {name} has a maintenance window"),
+        WindowSource::InheritedBy(name) => {
+            format!("tenant cluster {name} uses the maintenance window of project {project}")
+        }
+    };
+    let period = match open_period(window, now) {
+        Some(period) if period.contains(&now) => format!("; it is open now, until {}", period.end),
+        Some(period) => format!("; it is next open from {} to {}", period.start, period.end),
+        None => String::new(),
     };
 
     let zone = Some(window.time_zone.as_str()).filter(|zone| !zone.is_empty());
-    let period = open_period(window, now).map(|period| format!("; it is open from {} to {}", period.start, period.end));
     format!(
-        "the maintenance window of {owner} opens on {:?} in {} for {}{}",
-        window.schedule,
-        zone.unwrap_or("UTC"),
+        "{subject}, which opens for {} on the schedule {:?} in {}{period}",
         window.duration,
-        period.unwrap_or_default()
+        window.schedule,
+        zone.unwrap_or("UTC")
     )
 }
 
@@ -303,6 +347,33 @@ mod tests {
     use super::*;
     use crate::client::decoded;
     use serde_json::json;
+
+    #[test]
+    fn window_says_whose_it_is_and_whether_it_is_open() {
+        use WindowSource::{InheritedBy, Project, Tenant};
+
+        let nightly = MaintenanceWindow {
+            schedule: "0 2 * * *".into(),
+            duration: "4h".into(),
+            time_zone: String::new(),
+        };
+        for (source, window, hour, expected) in [
+            (Tenant("dev"), Some(&nightly), 3, "open now, until 1971-01-01T06:00:00Z"),
+            (Tenant("dev"), Some(&nightly), 7, "next open from 1971-01-02T02:00:00Z"),
+            (
+                InheritedBy("dev"),
+                Some(&nightly),
+                3,
+                "dev uses the maintenance window of",
+            ),
+            (InheritedBy("dev"), None, 3, "neither tenant cluster dev nor project"),
+            (Project, None, 3, "without one of their own"),
+        ] {
+            let now = Timestamp::from_millis((365 * 24 + hour) * 3_600_000);
+            let text = describe_window("shop", source, window, now);
+            assert!(text.contains(expected), "{text}");
+        }
+    }
 
     #[test]
     fn status_shows_the_most_specific_message() {
