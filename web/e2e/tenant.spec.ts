@@ -149,6 +149,20 @@ test('the preview warns of the Kubernetes upgrade in a new template version', as
   await api('DELETE', `${LOFT}/virtualclustertemplates/${project}`);
 });
 
+test('a tenant cluster shows the maintenance window of its project', async ({ context, page, api }) => {
+  const setWindow = (maintenanceWindow: object | null) =>
+    api('PATCH', `${LOFT}/projects/${project}`, { spec: { maintenanceWindow } });
+  await createTenant(api, 'patched', { template: {} });
+  await openAs(context, page, owner, 'patched/upgrade');
+  const card = page.getByRole('region', { name: 'Maintenance window' });
+  await expect(card).toContainText(`Neither it nor project ${project} has a window`);
+
+  await setWindow({ schedule: '0 2 * * SUN', duration: '4h', timeZone: 'Europe/Berlin' });
+  await page.reload();
+  await expect(card).toContainText('for 4h from "0 2 * * SUN" in Europe/Berlin');
+  await setWindow(null);
+});
+
 test('a viewer sees why actions are disabled', async ({ context, page, api }) => {
   // The role viewer does not include other members' tenant clusters.
   await createTenant(api, 'seen', { ...TEMPLATE, access: [{ verbs: ['get'], users: [viewer] }] });
@@ -242,7 +256,10 @@ test('the owner revokes the tokens and certificates of a tenant cluster', async 
   await openAs(context, page, owner, 'tokens');
   await page.getByRole('button', { name: 'Revoke all' }).click();
   await page.getByRole('dialog').getByRole('button', { name: 'Revoke', exact: true }).click();
-  await expect(page.getByText('All from before')).toBeVisible();
+  const card = page.getByRole('region', { name: 'Tokens and certificates' });
+  // The time ends with its zone, such as UTC, EST or GMT+1.
+  await expect(card.getByText('All from before')).toHaveText(/ (UTC|[A-Z]+T)([+-][\d:]+)?$/);
+  await expect(card.getByText(`${owner} revoked them`, { exact: true })).toBeVisible();
   expect((await read()).status.issuedCredentials.reason).toBe(`${owner} revoked them`);
 });
 

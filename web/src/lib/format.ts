@@ -12,6 +12,11 @@ export function formatDuration(seconds: number): string {
   return `${Math.floor(whole / size)}${suffix}`;
 }
 
+/** Formats an RFC 3339 timestamp in the browser's time zone, which it names. */
+export function formatTime(time: string): string {
+  return new Date(time).toLocaleString(undefined, { timeZoneName: 'short' });
+}
+
 /** Formats a count with its noun: `1 server`, `1,200 servers`. */
 export function plural(count: number, noun: string, pluralNoun = `${noun}s`): string {
   return `${count.toLocaleString('en')} ${count === 1 ? noun : pluralNoun}`;

@@ -5,7 +5,7 @@ import { ActionButton } from '@/components/actions';
 import { confirm } from '@/components/ConfirmDialog';
 import { Card, Facts, type Fact } from '@/components/Page';
 import { Notice } from '@/components/states';
-import { sentence } from '@/lib/format';
+import { formatTime } from '@/lib/format';
 import { tenantAction, tenantCommand, terminatingReason } from './tenant';
 
 /** The cut-off time of the service account tokens and client certificates that a tenant cluster issues. */
@@ -13,8 +13,9 @@ export function IssuedCredentialsCard({ tenant }: { tenant: Tenant }) {
   if (tenant.spec?.external) return null;
 
   const { notBefore, reason, formerHolders = [] } = tenant.status?.issuedCredentials ?? {};
-  const facts: Fact[] = [['Revoked', notBefore ? `All from before ${new Date(notBefore).toLocaleString()}` : 'None']];
-  if (reason) facts.push(['Cause', sentence(reason)]);
+  const facts: Fact[] = [['Revoked', notBefore ? `All from before ${formatTime(notBefore)}` : 'None']];
+  // The reason begins with the name of a user or a team, which must keep its case.
+  if (reason) facts.push(['Cause', reason]);
 
   const ask = () =>
     confirm({

@@ -2,6 +2,7 @@ import { Button, Checkbox, Group, Select, Stack, Title } from '@mantine/core';
 import { useQuery } from '@tanstack/react-query';
 import { CircleDashed } from 'lucide-react';
 import { request } from '@/api/client';
+import { useObject } from '@/api/live';
 import { apiPath, PROJECTS, TENANTS, type Cluster, type Template, type Tenant } from '@/api/resources';
 import { ObjectForm } from '@/components/editor/ObjectForm';
 import { useEditor, type Editor } from '@/components/editor/useEditor';
@@ -15,7 +16,7 @@ import { parametersOf, resolveVersion, versionChoices, versionsOf } from '../cre
 import { NodeRollout } from '../nodes/NodeRollout';
 import { lacksPrivateNodes } from '../nodes/privateNodes';
 import { useEndOfLife, useWithdrawn } from '../versions/catalog';
-import { MaintenanceWindow } from '../versions/MaintenanceWindow';
+import { describeWindow, MaintenanceWindow } from '../versions/MaintenanceWindow';
 import { ChartChange, ChartVersion } from './ChartVersion';
 import { DefinitionPreview, useDraftDefinition } from './DefinitionPreview';
 import { ValuesField } from './fields';
@@ -70,6 +71,7 @@ export function UpgradeProgress({ tenant }: { tenant: Tenant }) {
 
 export function UpgradeTab({ tenant }: { tenant: Tenant }) {
   const editor = useEditor(TENANTS, tenant);
+  const inheritedWindow = useInheritedWindow(tenant);
 
   const props = { tenant, editor };
   const { name } = tenant.metadata;
@@ -111,13 +113,21 @@ export function UpgradeTab({ tenant }: { tenant: Tenant }) {
           )}
         </ObjectForm>
       </Card>
-      <MaintenanceWindow
-        resource={TENANTS}
-        object={tenant}
-        without="It has no window of its own. That of its project applies, if there is one."
-      />
+      <MaintenanceWindow resource={TENANTS} object={tenant} without={inheritedWindow} />
     </>
   );
+}
+
+/** Says which maintenance window applies to a tenant cluster that has none of its own. */
+function useInheritedWindow(tenant: Tenant): string {
+  const name = projectOf(tenant);
+  const { data: project } = useObject(PROJECTS, name);
+  // Someone with whom the tenant cluster is shared may not read its project.
+  if (!project) return 'It has no window of its own. That of its project applies, if there is one.';
+
+  const inherited = describeWindow(project);
+  if (inherited) return `It uses the window of project ${name}. ${inherited}`;
+  return `Neither it nor project ${name} has a window, so only a withdrawn release is replaced automatically.`;
 }
 
 /** Returns the Kubernetes versions of the tenant cluster's host, and the requested one before and after the edit. */

@@ -14,11 +14,17 @@ interface Props<T extends Tenant | Project> {
   object: T;
 }
 
+/** Describes the maintenance window of a tenant cluster or a project, if it has one. */
+export function describeWindow(object: Tenant | Project | undefined): string | undefined {
+  const { schedule, duration, timeZone } = object?.spec?.maintenanceWindow ?? {};
+  if (!schedule) return undefined;
+  return `Patch releases may be installed for ${duration} from "${schedule}" in ${timeZone || 'UTC'}.`;
+}
+
 /** The maintenance window of a tenant cluster or a project. `without` says what applies if it has none. */
 export function MaintenanceWindow<T extends Tenant | Project>({ without, ...props }: Props<T> & { without: string }) {
   const [params, update] = useSearchParams();
   const { name, namespace } = props.object.metadata;
-  const { schedule, duration, timeZone } = props.object.spec?.maintenanceWindow ?? {};
 
   const edit = (
     <ActionButton
@@ -34,11 +40,7 @@ export function MaintenanceWindow<T extends Tenant | Project>({ without, ...prop
   return (
     <>
       <Card title="Maintenance window" actions={edit}>
-        <Text c="dimmed">
-          {schedule
-            ? `Patch releases may be installed for ${duration} from "${schedule}" in ${timeZone || 'UTC'}.`
-            : without}
-        </Text>
+        <Text c="dimmed">{describeWindow(props.object) ?? without}</Text>
       </Card>
       {params.window && <EditWindow {...props} onClose={() => update({ window: undefined })} />}
     </>
