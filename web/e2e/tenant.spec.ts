@@ -271,6 +271,14 @@ test('the owner replaces the credentials of a sleeping tenant cluster', async ({
   await button(page, 'Replace').click();
   await expect.poll(async () => (await read()).status.credentials.request).toBe(1);
   await expect(page.getByText('None in progress')).toBeVisible();
+
+  await button(page, 'Report a compromise').click();
+  await expect(button(page, 'Replace')).toBeDisabled();
+  await page.getByRole('dialog').getByLabel('Type credentials to confirm').fill('credentials');
+  await button(page, 'Replace').click();
+  await expect.poll(async () => (await read()).status.credentials.request).toBe(2);
+  expect((await read()).status.requestedCredentials.compromised).toBe(2);
+  await expect(page.getByText('None in progress')).toBeVisible();
 });
 
 test('the owner rotates the encryption key of a sleeping tenant cluster', async ({ api, context, page }) => {
