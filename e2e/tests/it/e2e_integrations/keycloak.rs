@@ -220,3 +220,30 @@ fn logout_ends_the_login_and_an_unknown_scope_fails_the_test_login() -> Result<(
     drop(keycloak);
     installation.finish()
 }
+
+#[test]
+fn login_needs_the_required_acr() -> Result<()> {
+    let installation = Installation::up_with_regions(&["eu"])?;
+    let (keycloak, _issuer) = start_keycloak(&installation)?;
+    let require = |acr: &str| {
+        let patch = json!({ "spec": { "requiredAcr": [acr] } });
+        installation.management(&format!("patch identityprovider corp --type=merge -p {patch}"))
+    };
+    // Keycloak states the level 1 for a login by password, and 0 for one by its cookie.
+    let log_in_by_password = || {
+        installation.run("rm -f cookies")?;
+        log_in(&installation)
+    };
+
+    require("2")?;
+    eventually("the refusal", || {
+        ensure_fails(log_in_by_password(), "requires a second factor")
+    })?;
+
+    require("1")?;
+    eventually("the login", log_in_by_password)?;
+    installation.run("HANSE_CONFIG=ann.toml hanse key list")?;
+
+    drop(keycloak);
+    installation.finish()
+}
