@@ -243,6 +243,7 @@ mod tests {
         let der = |pem: &str| pki::load_certs(pem).unwrap().remove(0);
         let identity = Identity::parse("hanse://operator/p/t").unwrap();
         let real = issue_endorsed(&ca, &server_key, &identity, NOW).unwrap();
+
         let copied = LeafSpec {
             days: 1,
             ..pki::cert_spec(&der(&real.cert)).unwrap()
@@ -256,6 +257,7 @@ mod tests {
             ca.sign_csr(&pki::csr_for_key("x", &real.key).unwrap(), &renamed, NOW)
                 .unwrap(),
         ];
+
         let deps = LocalStoreDeps {
             writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
             clock: SystemClock::shared(),
@@ -269,10 +271,12 @@ mod tests {
             server_key,
             stores,
         };
+
         for cert in forged {
             let error = authorizer.authorize(&der(&cert)).await.unwrap_err();
             assert!(error.to_string().contains("not issued for this server"), "{error}");
         }
+
         let error = authorizer.authorize(&der(&real.cert)).await.unwrap_err();
         assert!(error.to_string().contains("has no store"), "{error}");
     }

@@ -297,24 +297,30 @@ mod tests {
         let inner: Arc<dyn Store> = LocalStore::open(keys::GroupId::MANAGEMENT, deps).unwrap();
         let sealer = Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap();
         let store = Arc::new(SealedStore::new(Arc::clone(&inner), &[KIND], sealer, rng));
+
         let raw = Objects::new(inner);
         let objects = Objects::new(store.clone());
         let key = |name: &str| ObjectKey::new(&KIND, "", name);
         let create = |name: &str, value: bytes::Bytes| vec![Op::Create { key: key(name), value }];
+
         objects.commit(create("old", "marker".into())).await.unwrap();
         let mut watch = objects.watch(&KIND, None, 0).await.unwrap();
         objects.commit(create("new", "marker".into())).await.unwrap();
+
         let mut event = watch.next().await;
         while matches!(event, Some(Ok(ObjectEvent::Progress { .. }))) {
             event = watch.next().await;
         }
         assert!(matches!(event, Some(Ok(ObjectEvent::Put { new, .. })) if new.value == "marker"));
+
         for name in ["old", "new"] {
             let stored = raw.get(&key(name)).await.unwrap().unwrap().value;
             assert!(!String::from_utf8_lossy(&stored).contains("marker"));
             assert_eq!(objects.get(&key(name)).await.unwrap().unwrap().value, "marker");
+
             let error = objects.commit(create(name, "x".into())).await.unwrap_err();
             assert!(matches!(error, ObjectError::PreconditionFailed { found: Some(o), .. } if o.value == "marker"));
+
             let moved = format!("{name}-moved");
             raw.commit(create(&moved, stored)).await.unwrap();
             assert!(objects.get(&key(&moved)).await.is_err());

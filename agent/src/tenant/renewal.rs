@@ -109,6 +109,7 @@ mod tests {
             kubelet_client: leaf(),
             ..TenantPki::default()
         };
+
         let mut now = NOW;
         let mut first_keys = None;
         // The steps of the last rounds are those of an agent that was down.
@@ -122,8 +123,10 @@ mod tests {
                 now,
             )
             .unwrap();
+
             let renewed = renew("t", &dir, &pki, DAY * 2, now).unwrap();
             now = now.plus(renewed.next);
+
             let paths = std::fs::read_dir(dir.pki()).unwrap().map(|entry| entry.unwrap().path());
             let paths = paths.filter(|path| path.extension().is_some_and(|extension| extension == "crt"));
             let mut keys = std::collections::BTreeSet::new();
@@ -135,6 +138,7 @@ mod tests {
                 assert!(cert_expiry(&cert).unwrap() >= now.plus(DAY));
                 keys.insert(cert_key_sha256(&cert).unwrap());
             }
+
             assert_eq!(*first_keys.get_or_insert_with(|| keys.clone()), keys);
         }
     }

@@ -33,8 +33,10 @@ fn can_obtain_credentials(info: &RequestInfo) -> bool {
 
 /// Records the user of a request that can obtain a credential. It precedes the request, whose response may be lost.
 pub(super) async fn record_caller(state: &GatewayState, admitted: &AdmittedRequest) -> ApiResult<()> {
-    let (Upstream::Tenant { project, name }, Credential::User(grant)) = (&admitted.upstream, &admitted.credential)
-    else {
+    let Upstream::Tenant { project, name } = &admitted.upstream else {
+        return Ok(());
+    };
+    let Credential::User(grant) = &admitted.credential else {
         return Ok(());
     };
     if !can_obtain_credentials(&admitted.info) {

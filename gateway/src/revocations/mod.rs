@@ -211,7 +211,10 @@ async fn is_edit_of_profile(objects: &Objects, op: &Op) -> Result<bool, ObjectEr
 }
 
 fn update_may_reduce_access(kind: &KindName, old: &[u8], new: &[u8]) -> bool {
-    let (Ok(before), Ok(after)) = (json::from_slice::<Value>(old), json::from_slice::<Value>(new)) else {
+    let Ok(before) = json::from_slice::<Value>(old) else {
+        return true;
+    };
+    let Ok(after) = json::from_slice::<Value>(new) else {
         return true;
     };
 

@@ -385,19 +385,23 @@ mod tests {
     async fn intent_is_sent_once_per_session_and_unreadable_keys_fail_alone() {
         let rng = SeededRng::new(4);
         let sealer = Sealer::from_key(&Sealer::generate(&rng)).unwrap();
+
         let mut fixture = Fixture::new();
         for name in ["a", "b"] {
             fixture.tenant(&vci(name)).store(name, "eu");
         }
+
         let mut new = vci("c");
         new.status.placement.epoch = 1;
         fixture.tenant(&new).store("c", "eu").intent("eu", &["a", "b", "c"]);
         let next = serde_json::to_vec(&*fixture.cache.intents.get_by_name("eu").unwrap().object).unwrap();
         let revision = fixture.intent("eu", &["a", "b"]);
+
         let hub = Arc::new(LoopbackHub::new());
         let agent = Agent::new("eu");
         let connect = || hub.connect("eu", Arc::clone(&agent) as Arc<dyn AgentEvents>);
         connect();
+
         let sender = IntentSender {
             cache: Arc::new(SharedCache::new(fixture.cache)),
             hub: Arc::clone(&hub) as Arc<dyn AgentHub>,
@@ -407,6 +411,7 @@ mod tests {
             clock: Arc::new(ManualClock::new(START)),
         };
         let mut sent = Recipients::default();
+
         let seal = |name: &str| {
             let pki = tenant_pki::generate(&format!("uid-{name}"), START).unwrap();
             let sealed = tenant_pki::seal(&sealer, &rng, &format!("uid-{name}"), &pki).unwrap();
@@ -418,6 +423,7 @@ mod tests {
             let delta = Delta::put(TENANT_STORES, tenant_ref(name), stored, 900);
             sender.cache.update(|cache| cache.apply(&delta));
         };
+
         seal("a");
         assert!(!sender.deliver(&mut sent) && sender.audit.commit().await);
         assert!(!sender.deliver(&mut sent), "the keys of b cannot be opened");
@@ -425,9 +431,11 @@ mod tests {
         assert!(tenants[0].pki.is_some() && tenants[1].pki.is_none());
         assert!(!sender.deliver(&mut sent));
         assert_eq!(agent.last_intent(), None);
+
         seal("b");
         assert!(!sender.deliver(&mut sent), "the delivery is not audited yet");
         assert_eq!(agent.last_intent(), None);
+
         assert!(sender.audit.commit().await);
         assert!(sender.deliver(&mut sent));
         let intent = agent.take_intent().unwrap();
@@ -435,6 +443,7 @@ mod tests {
         assert!(intent.tenants.iter().all(|tenant| tenant.pki.is_some()));
         assert!(sender.deliver(&mut sent));
         assert_eq!(agent.last_intent(), None, "the intent must be sent only once");
+
         hub.disconnect("eu");
         assert!(sender.deliver(&mut sent));
         connect();
@@ -459,18 +468,21 @@ mod tests {
         let key = tenant_ref("a");
         let rng = SeededRng::new(4);
         let sealer = Sealer::from_key(&Sealer::generate(&rng)).unwrap();
+
         fixture.tenant(&vci("a")).store("a", "eu").intent("eu", &["a"]);
         let mut store = fixture.cache.stores.object(&key).unwrap().clone();
         let pki = tenant_pki::generate("uid-a", START).unwrap();
         store.spec.sealed_pki = tenant_pki::seal(&sealer, &rng, "uid-a", &pki).unwrap();
         store.spec.delegation.get_or_insert_default().group = 2;
         fixture.put(TENANT_STORES, &key, &store);
+
         let hub = Arc::new(LoopbackHub::new());
         let link = FaultyStore::new(Arc::clone(objects().store()), Arc::default());
         let agent = Agent::new("eu");
         hub.connect("eu", Arc::clone(&agent) as Arc<dyn AgentEvents>);
         link.set(LinkState::Partitioned);
         let management = hanse_state::objects::Objects::new(link);
+
         let sender = IntentSender {
             cache: Arc::new(SharedCache::new(fixture.cache)),
             hub,
@@ -479,6 +491,7 @@ mod tests {
             registries: Registries::default(),
             clock: SystemClock::shared(),
         };
+
         let mut sent = Recipients::default();
         for group in [3, 2] {
             sender.registries.insert(group, objects());

@@ -318,6 +318,7 @@ mod tests {
             let rng = &rng;
             async move { bootstrap(objects, clock, rng, &seed).await.unwrap() }
         };
+
         run(seed()).await;
         let user: User = read(&objects, USERS, "admin").await;
         assert_eq!(user.spec.groups, [GROUP_ADMINS]);
@@ -326,10 +327,12 @@ mod tests {
             (key.spec.user.as_str(), key.spec.secret_sha256.as_str()),
             ("admin", "aa")
         );
+
         let project: Project = read(&objects, PROJECTS, DEFAULT_PROJECT).await;
         assert!(project.spec.allows_cluster("anything"));
         let cluster: Cluster = read(&objects, CLUSTERS, "eu").await;
         assert_eq!(cluster.spec.region, "eu");
+
         let revision = objects.store().revision();
         run(seed()).await;
         assert_eq!(objects.store().revision(), revision);

@@ -666,10 +666,12 @@ mod tests {
             list.items.into_iter().map(|stored| stored.name).collect::<Vec<_>>()
         };
         let members = initial_members();
+
         let token = issue(&objects, "a", "us").await;
         join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
         withdraw(&objects, "us-1", 5).await.unwrap();
         assert_eq!(revoked().await, Vec::<String>::new());
+
         let spec = join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
         retire(&objects, &SeededRng::new(2), "us-1", 4).await.unwrap();
         assert_eq!(
@@ -677,14 +679,17 @@ mod tests {
             Vec::<String>::new(),
             "retiring another ID must not revoke the key"
         );
+
         retire(&objects, &SeededRng::new(2), "us-1", 5).await.unwrap();
         assert_eq!(revoked().await, [spec.key_sha256]);
         let list = objects.list(&REVOKED_KEYS, None, Page::default()).await.unwrap();
         let record: RevokedKey = serde_json::from_slice(&list.items[0].value).unwrap();
         assert_eq!(record.metadata.uid, SeededRng::new(2).uuid());
+
         let fresh = issue(&objects, "b", "us").await;
         let rejected = join(&objects, (&fresh, &csr, "us-2"), &members, START).await;
         assert!(matches!(rejected, Err(JoinError::KeyRevoked)), "{rejected:?}");
+
         let (_, other) = generate_csr("x").unwrap();
         join(&objects, (&fresh, &other, "us-2"), &members, START).await.unwrap();
     }

@@ -69,15 +69,18 @@ pub(crate) fn sampler(
 ) -> (watch::Receiver<Health>, impl Future<Output = ()> + Send + use<>) {
     let (sender, receiver) = watch::channel(from_config(config));
     let data_dir = config.data_dir.clone();
+
     let task = async move {
         let mut history = VecDeque::new();
         for sample in 0.. {
             let families = registry.gather();
             let disk = disk_space(&data_dir);
+
             let buckets = sync_buckets(&families);
             let oldest = (history.len() >= WINDOW).then(|| history.pop_front()).flatten();
             let fsync = p99_ms(&buckets, &oldest.unwrap_or_default());
             history.push_back(buckets);
+
             let key_service_healthy = key_service_healthy(&families);
             let certificates = certificates(families);
             sender.send_modify(|health| {
@@ -86,6 +89,7 @@ pub(crate) fn sampler(
                 health.certificates = certificates;
                 health.key_service_healthy = key_service_healthy;
             });
+
             clock.sleep(INTERVAL.delay(sample)).await;
         }
     };

@@ -166,12 +166,14 @@ pub(super) fn check(root: &Path) -> Result<Vec<Finding>> {
         .context("cargo metadata lists no packages")?;
     let features = packages.iter().find(|package| short_name(&package["name"]) == FEATURES);
     let unified = features.map(dependencies).unwrap_or_default();
+
     let mut findings = Vec::new();
     for package in packages {
         let manifest = Path::new(package["manifest_path"].as_str().unwrap_or_default());
         let text = fs::read_to_string(manifest).with_context(|| format!("read {}", manifest.display()))?;
         let file = manifest.strip_prefix(root).unwrap_or(manifest);
         let name = short_name(&package["name"]);
+
         if !LAYERS.iter().any(|(layer, _)| *layer == name) {
             findings.push(Finding::new(
                 file,
@@ -181,11 +183,13 @@ pub(super) fn check(root: &Path) -> Result<Vec<Finding>> {
             ));
             continue;
         }
+
         for dependency in dependencies(package) {
             let line = line_of(&text, dependency["name"].as_str().unwrap_or_default());
             let is_dev = dependency["kind"] == "dev";
             let problem = check_edge(name, short_name(&dependency["name"]), is_dev);
             findings.extend(problem.map(|message| Finding::new(file, line, "layers", message)));
+
             let is_listed =
                 |other: &Value| other["name"] == dependency["name"] && other["features"] == dependency["features"];
             if dependency["path"].is_null() && dependency["optional"] == false && !unified.iter().any(is_listed) {
@@ -194,6 +198,7 @@ pub(super) fn check(root: &Path) -> Result<Vec<Finding>> {
             }
         }
     }
+
     Ok(findings)
 }
 

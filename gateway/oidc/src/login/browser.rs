@@ -323,18 +323,21 @@ impl LoginHandler<'_> {
             PostLoginAction::ShowConfirmation | PostLoginAction::Client(_) | PostLoginAction::TestLogin => {
                 Ok(pages::login_complete_page(Some(&logged_in.user)))
             }
+
             PostLoginAction::Ui { path } => {
                 let key = key.ok_or_else(sealing_failed)?;
                 let mut response = pages::redirect(&path);
                 set_cookie(response.headers_mut(), &key, self.oidc.session_ttl);
                 Ok(response)
             }
+
             // The `vcluster` CLI expects the key in the URL, which only goes to the user's own machine.
             PostLoginAction::VclusterCli => {
                 let key = key.ok_or_else(sealing_failed)?;
                 let url = url_with_params(VCLUSTER_CLI_CALLBACK, &[("key", &key)])?;
                 Ok(pages::redirect(&url))
             }
+
             PostLoginAction::Code { challenge, port, state } => {
                 let grant = CliLoginCode {
                     id: rng.uuid(),
@@ -346,6 +349,7 @@ impl LoginHandler<'_> {
                     expires: now.plus(CliLoginCode::TTL),
                 };
                 let code = seal(sealer, rng, &grant).ok_or_else(sealing_failed)?;
+
                 let Some(port) = port else {
                     return Ok(pages::paste_code_page(&logged_in.user, &code));
                 };
@@ -353,6 +357,7 @@ impl LoginHandler<'_> {
                 let url = url_with_params(&base, &[("code", &code), ("state", &state)])?;
                 Ok(pages::redirect(&url))
             }
+
             PostLoginAction::Device { code } => {
                 let confirmation = DeviceConfirmation {
                     id: rng.uuid(),

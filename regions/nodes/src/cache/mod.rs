@@ -651,6 +651,7 @@ mod tests {
             pending,
             unreadable,
         ];
+
         let mut deltas = Vec::new();
         for (namespace, name) in [("p-a", "1"), ("p-a", "2"), ("p-b", "1")] {
             let key = ObjectRef::new(namespace, name);
@@ -660,13 +661,16 @@ mod tests {
             }
             deltas.push(Delta::delete(NODE_CLAIMS, key, "{}", 1));
         }
+
         let mut cache = NodesCache::default();
         let n = deltas.len();
         for index in (0..n.pow(3)).flat_map(|triple| [triple % n, triple / n % n, triple / n / n]) {
             cache.apply_claim(&deltas[index]);
+
             let mut recount = Usage::default();
             cache.claims.objects().for_each(|claim| recount.add(claim));
             assert_eq!(*cache.usage, recount);
+
             let machines = cache.claims.objects().filter_map(occupancy_entry);
             let expected = machines.filter(|(machine, ..)| machine.node_type == "gpu").count();
             assert_eq!(cache.occupancy(Timestamp::default()).claimed("gpu") as usize, expected);
@@ -695,6 +699,7 @@ mod tests {
     fn reservation_takes_no_machine_to_make_up_for_quarantined_ones() {
         let mut cache = NodesCache::default();
         let now = Timestamp::from_millis(1000);
+
         let gpu = json!({
             "name": "gpu", "maxCapacity": 2,
             "properties": { "hanse.dev/gpu-model": "l4" }, "resources": { "nvidia.com/gpu": "1" },
@@ -703,15 +708,18 @@ mod tests {
             "metadata": { "name": "dc" }, "spec": { "simulated": { "nodeTypes": [gpu] } },
             "status": { "quarantined": [{ "nodeType": "dc.gpu" }] },
         });
+
         let types = hanse_api::nodes::catalog::node_types(&serde_json::from_value(provider.clone()).unwrap());
         let claim = json!({
             "metadata": { "namespace": "p-a", "name": "node" },
             "status": { "allocation": hanse_autoscaler::allocation(&types[0], "") },
         });
+
         for (gpus, reclaims) in [(1, 0), (2, 1)] {
             let end = Timestamp::from_millis(9000);
             let spec = json!({ "project": "b", "model": "l4", "gpus": gpus, "start": now, "end": end });
             let status = json!({ "machines": { "dc.gpu": gpus } });
+
             for (kind, namespace, name, object) in [
                 (NODE_PROVIDERS, "", "dc", provider.clone()),
                 (NODE_TYPES, "", "dc.gpu", json!(types[0])),
@@ -730,6 +738,7 @@ mod tests {
                     gpus,
                 ));
             }
+
             let occupancy = cache.occupancy(now);
             assert_eq!(occupancy.reclaims().len(), reclaims);
 

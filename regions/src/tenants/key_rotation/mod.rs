@@ -133,9 +133,13 @@ const fn writes_keys(cache: &ManagementCache) -> bool {
 }
 
 fn one(cache: &ManagementCache, key: &ObjectRef, reason: &'static str, action: Action) -> Plan<Step> {
-    let (Some(store), Some(tenant)) = (cache.stores.get(key), cache.tenants.get(key)) else {
+    let Some(store) = cache.stores.get(key) else {
         return Plan::converged();
     };
+    let Some(tenant) = cache.tenants.get(key) else {
+        return Plan::converged();
+    };
+
     let step = Step {
         key: key.clone(),
         store: store.clone(),
