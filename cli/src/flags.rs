@@ -36,6 +36,16 @@ pub(crate) struct ProjectArgs {
     pub(crate) project: String,
 }
 
+/// The name of a tenant cluster, and its project.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct TenantArgs {
+    /// Name of the tenant cluster
+    #[arg(value_name = TENANT, value_parser = parse_name)]
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) project: ProjectArgs,
+}
+
 /// The flags of a list that covers all projects until the user chooses one.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ProjectFilterArgs {

@@ -3,7 +3,7 @@
 use crate::app::App;
 use crate::confirm::ConfirmArgs;
 use crate::duration::parse_grace_period;
-use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::flags::{OutputArgs, TenantArgs, TimeoutArgs};
 use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
@@ -18,11 +18,8 @@ use std::time::Duration;
 /// Options of `tenant rotate-credentials`.
 #[derive(Debug, Args)]
 pub(crate) struct RotateArgs {
-    /// Name of the tenant cluster
-    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
-    name: String,
     #[command(flatten)]
-    project: ProjectArgs,
+    tenant: TenantArgs,
     /// Keep the current certificates and tokens valid for this long after new ones can be issued, such as 2h or 7d
     #[arg(long, value_name = "DURATION", value_parser = parse_grace_period)]
     grace_period: Option<Duration>,
@@ -38,35 +35,32 @@ pub(crate) struct RotateArgs {
     timeout: TimeoutArgs,
 }
 
-/// Options of `tenant credentials`.
+/// Options of `tenant credentials` and `encryption get`.
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// Name of the tenant cluster
-    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
-    name: String,
     #[command(flatten)]
-    project: ProjectArgs,
+    pub(super) tenant: TenantArgs,
     #[command(flatten)]
-    output: OutputArgs,
+    pub(super) output: OutputArgs,
 }
 
 /// Runs `tenant credentials`.
 pub(crate) async fn show(app: &App, args: &ShowArgs) -> Result<()> {
     let management = app.management()?;
-    let instance = Instance::tenant(&management, &args.project.project, &args.name);
+    let instance = Instance::tenant(&management, &args.tenant.project.project, &args.tenant.name);
     let vci = instance.require().await?;
 
     let status = &vci.status;
     let fields = json!({ "credentials": status.credentials, "keyRotation": status.key_rotation });
-    let text = format!("{}: {}", args.name, describe(status));
+    let text = format!("{}: {}", args.tenant.name, describe(status));
     app.output.show(args.output.output, &fields, &text)
 }
 
 /// Runs `tenant rotate-credentials`.
 pub(crate) async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
     let management = app.management()?;
-    let name = &args.name;
-    let project = &args.project.project;
+    let name = &args.tenant.name;
+    let project = &args.tenant.project.project;
     let instance = Instance::tenant(&management, project, name);
     let vci = instance.require().await?;
     tenant::require_not_terminating(&vci)?;

@@ -1,8 +1,8 @@
 //! `hanse encryption`: shows and rotates the key with which a tenant cluster encrypts its Secrets.
 
-use super::credentials::describe_rotation;
+use super::credentials::{ShowArgs, describe_rotation};
 use crate::app::App;
-use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::flags::{TenantArgs, TimeoutArgs};
 use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
@@ -19,15 +19,7 @@ const NOT_ENCRYPTED: &str = "Hanse does not encrypt its Secrets: either its stat
 #[derive(Debug, Subcommand)]
 pub(crate) enum EncryptionCommand {
     /// Show the key of a tenant cluster and the progress of its rotation
-    Get {
-        /// Name of the tenant cluster
-        #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
-        name: String,
-        #[command(flatten)]
-        project: ProjectArgs,
-        #[command(flatten)]
-        output: OutputArgs,
-    },
+    Get(ShowArgs),
     /// Encrypt all Secrets of a tenant cluster with a new key, and delete the previous one
     ///
     /// The API server is replaced three times, so watches have to reconnect. A sleeping tenant cluster stays asleep.
@@ -38,11 +30,8 @@ pub(crate) enum EncryptionCommand {
 /// Options of `encryption rotate`.
 #[derive(Debug, Args)]
 pub(crate) struct RotateArgs {
-    /// Name of the tenant cluster
-    #[arg(value_name = flags::TENANT, value_parser = flags::parse_name)]
-    name: String,
     #[command(flatten)]
-    project: ProjectArgs,
+    tenant: TenantArgs,
     /// Do not wait until the Secrets are rewritten
     #[arg(long)]
     no_wait: bool,
@@ -54,20 +43,24 @@ pub(crate) struct RotateArgs {
 pub(crate) async fn run(app: &App, command: &EncryptionCommand) -> Result<()> {
     match command {
         EncryptionCommand::Rotate(args) => rotate(app, args).await,
-        EncryptionCommand::Get { name, project, output } => {
-            let vci = Instance::tenant(&app.management()?, &project.project, name)
-                .require()
-                .await?;
-            let text = format!("{name}: {}", describe(&vci));
-            app.output.show(output.output, &vci.status.encryption, &text)
-        }
+        EncryptionCommand::Get(args) => show(app, args).await,
     }
+}
+
+async fn show(app: &App, args: &ShowArgs) -> Result<()> {
+    let management = app.management()?;
+    let name = &args.tenant.name;
+    let instance = Instance::tenant(&management, &args.tenant.project.project, name);
+    let vci = instance.require().await?;
+
+    let text = format!("{name}: {}", describe(&vci));
+    app.output.show(args.output.output, &vci.status.encryption, &text)
 }
 
 async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
     let management = app.management()?;
-    let name = &args.name;
-    let project = &args.project.project;
+    let name = &args.tenant.name;
+    let project = &args.tenant.project.project;
     let instance = Instance::tenant(&management, project, name);
     let vci = instance.require().await?;
     tenant::require_not_terminating(&vci)?;
