@@ -60,6 +60,8 @@ pub enum Bug {
     UncommittedPlacement,
     /// A migration cannot be aborted while its target is down.
     AbortNeedsTarget,
+    /// A tenant cluster takes a patch release without a period of notice.
+    NoNotice,
     /// A machine outlives the object that claimed it.
     LeakedMachine,
     /// An audit event does not link to its predecessor.
@@ -84,6 +86,7 @@ impl Bug {
             Self::UncheckedSleep => "UncheckedSleep",
             Self::UncommittedPlacement => "UncommittedPlacement",
             Self::AbortNeedsTarget => "AbortNeedsTarget",
+            Self::NoNotice => "NoNotice",
             Self::LeakedMachine => "LeakedMachine",
             Self::BrokenAuditChain => "BrokenAuditChain",
             Self::NoConvergence => "NoConvergence",

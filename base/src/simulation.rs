@@ -9,10 +9,14 @@ use futures::future::{Either, LocalBoxFuture};
 use std::pin::pin;
 use std::sync::OnceLock;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 use std::{fmt, io, thread};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::task::JoinError;
+
+/// Factor by which a period is [`shortened`]. It makes a day last 20 seconds.
+const SHORTENING_FACTOR: u32 = 4320;
 
 static SIMULATOR: OnceLock<&'static dyn Simulator> = OnceLock::new();
 
@@ -62,6 +66,14 @@ pub fn simulator() -> Option<&'static dyn Simulator> {
 /// Returns true if this process is a simulation that is meant to catch `bug`.
 pub fn is_planted(bug: Bug) -> bool {
     simulator().is_some_and(|simulator| simulator.is_planted(bug))
+}
+
+/// Returns `period`, or a small part of it in a simulation, whose runs last only minutes.
+pub fn shortened(period: Duration) -> Duration {
+    match simulator() {
+        Some(_) => period / SHORTENING_FACTOR,
+        None => period,
+    }
 }
 
 /// Runs the future that `task` returns on a new thread, where it may block. A simulation has no thread to return.

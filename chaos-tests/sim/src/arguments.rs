@@ -7,7 +7,15 @@ use std::path::PathBuf;
 pub(crate) const DEFAULT_SEEDS: u64 = 20;
 
 /// The names of the workloads.
-const WORKLOAD_NAMES: [&str; 6] = ["mixed", "sleep", "placement", "migration", "allowances", "owners"];
+const WORKLOAD_NAMES: [&str; 7] = [
+    "mixed",
+    "sleep",
+    "placement",
+    "migration",
+    "allowances",
+    "owners",
+    "maintenance",
+];
 
 #[derive(Clone, clap::Parser)]
 pub(crate) struct Arguments {

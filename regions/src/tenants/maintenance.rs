@@ -15,6 +15,8 @@ use hanse_api::tenants::maintenance::{MaintenanceChange, MaintenancePhase, Maint
 use hanse_api::tenants::maintenance_window::open_period;
 use hanse_api::tenants::virtual_cluster_instance::version_in_use;
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::{is_planted, shortened};
 use hanse_controller::ObjectRef;
 
 use super::upgrades::{offered_versions, requested_version};
@@ -177,7 +179,11 @@ fn next_period(
     let halfway = pending
         .deadline
         .map(|deadline| announced_at.plus(deadline.since(announced_at) / 2));
-    let after_notice = announced_at.plus(NOTICE);
+    let after_notice = if is_planted(Bug::NoNotice) {
+        announced_at
+    } else {
+        announced_at.plus(shortened(NOTICE))
+    };
     let earliest = halfway
         .map_or(after_notice, |halfway| halfway.min(after_notice))
         .max(now);

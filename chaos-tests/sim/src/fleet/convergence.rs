@@ -1,6 +1,7 @@
 //! What must become true once the faults have healed and the operations have ended.
 
 use super::client::{Client, HANSE, LOFT, pods, text};
+use super::maintenance;
 use super::state::{CLUSTERS, Enrolment, OWNER_PODS, PROJECT_PODS, PROJECTS, REGIONS, fleet, key_ids};
 use crate::world::{HOSTS, machine, step_start};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
@@ -52,6 +53,10 @@ pub(super) async fn check() -> Result<()> {
     // All tenant clusters are awake now, so their control planes show what each has.
     eventually("leaked key", async || no_leaked_keys()).await?;
     eventually("withdrawn release", async || no_withdrawn_releases()).await?;
+    if fleet(|fleet| !fleet.maintenance.windows.is_empty()) {
+        let upgraded = async || maintenance::finish_rollouts(&tenants().await?).await;
+        eventually("missed window", upgraded).await?;
+    }
     eventually("leak", machines_match_claims).await?;
     eventually("two groups", async || one_group_each()).await?;
 

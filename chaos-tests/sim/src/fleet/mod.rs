@@ -5,6 +5,7 @@
 //! - `server` is the real server. `client`, `agent` and `control_plane` are the fakes around it, which reach it through
 //!   `network`, `enrolment` and `store_calls`. `state` has what they have seen.
 //! - `checks` must hold at all times, and `convergence` at the end. `coverage` tells what the runs did not reach.
+//! - `maintenance` has the requests and the checks of patch releases.
 //! - `budgets` counts the work of common operations.
 
 mod agent;
@@ -17,6 +18,7 @@ mod coverage;
 mod enrolment;
 mod generator;
 mod history;
+mod maintenance;
 mod network;
 mod operations;
 mod server;
@@ -41,8 +43,8 @@ use tokio::time::sleep;
 
 /// Maximum time for which a step waits for commits.
 const MAX_COMMIT_WAIT: Duration = Duration::from_secs(3);
-/// Interval at which the cloud is checked.
-const CLOUD_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval at which the cloud and the releases of the control planes are checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a history, and returns its summary.
 pub(crate) fn run(history: &History) -> Result<String> {
@@ -88,7 +90,7 @@ fn drive(latency: Duration, scenario: impl Future<Output = Result<String>> + 'st
     cluster.add_clients(async move {
         let run = async {
             agent::start_all()?;
-            spawn_local(watch_cloud());
+            spawn_local(keep_checking());
             setup::prepare().await?;
             scenario.await
         };
@@ -129,10 +131,11 @@ fn step(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-async fn watch_cloud() {
+async fn keep_checking() {
     loop {
-        sleep(CLOUD_INTERVAL).await;
-        fleet(|fleet| checks::machines(fleet, CLOUD_INTERVAL));
+        sleep(CHECK_INTERVAL).await;
+        fleet(|fleet| checks::machines(fleet, CHECK_INTERVAL));
+        fleet(maintenance::check_upgrades);
     }
 }
 

@@ -5,6 +5,7 @@
 
 use super::checks;
 use super::client::{Client, HANSE, LOFT, Response, collection, instance, pods, text};
+use super::maintenance::{self, catalog};
 use super::network::latency;
 use super::state::{
     CLUSTERS, Enrolment, MachineChange, OWNER_PODS, Owner, PROJECT_MACHINES, PROJECT_PODS, Project, REGIONAL_GROUPS,
@@ -93,6 +94,11 @@ impl Step {
         }
     }
 
+    /// Records that a request may put the tenant cluster to sleep.
+    fn may_sleep(&self) {
+        fleet(|fleet| fleet.maintenance.projects_with_sleep.insert(self.tenant.project.name));
+    }
+
     /// Returns the UID of the tenant cluster that has the name now.
     async fn uid(&self) -> Result<String> {
         let tenant = self.customer().get(&instance(self.tenant)).await?;
@@ -169,6 +175,8 @@ pub(super) const OPERATIONS: &[Action] = &actions! {
     rotate_credentials: 2,
     revoke_agent: 2,
     withdraw_release: 1,
+    set_window: 3,
+    add_release: 2,
 };
 
 /// The faults. Each lasts until [`HEAL`]. Most mixed seeds have the first three.
@@ -421,15 +429,44 @@ async fn revoke_agent(step: Step) -> Result<()> {
     response.ok().map(drop)
 }
 
-/// Withdraws the release that the tenant cluster runs, once the next patch release is in the catalog.
-async fn withdraw_release(step: Step) -> Result<()> {
+/// Returns the release that the tenant cluster runs, and the next one.
+async fn release_and_successor(step: Step) -> Result<(&'static str, &'static str)> {
     let tenant = step.operator().get(&instance(step.tenant)).await?;
     let running = text(&tenant, "/status/kubernetesVersion").trim_start_matches('v');
     let releases = RELEASES.windows(2).find(|pair| pair[0] == running);
     let releases = releases.context("it runs no release that has a successor")?;
+    Ok((releases[0], releases[1]))
+}
 
-    let catalog = format!("{HANSE}/kubernetesversions");
-    for name in releases {
+/// Gives the tenant cluster or its project a maintenance window.
+async fn set_window(step: Step) -> Result<()> {
+    // It is open, opens within a minute, closes within a minute, or stays closed.
+    let start = step.choose(&[-30, -30, 0, -60, 120]);
+    if step.flag() {
+        let window = maintenance::new_window(step.tenant.project.name, start)?;
+        return patch_project(step, json!({ "maintenanceWindow": window })).await;
+    }
+
+    let uid = step.uid().await?;
+    let window = maintenance::new_window(&uid, start)?;
+    let patch = json!({ "metadata": { "uid": uid }, "spec": { "maintenanceWindow": window } });
+    patch_tenant(step, patch).await
+}
+
+/// Adds the tenant cluster's next patch release to the catalog. Some rollouts are paused until after the notice.
+async fn add_release(step: Step) -> Result<()> {
+    let (_running, successor) = release_and_successor(step).await?;
+    let pause = Duration::from_secs(step.choose(&[0, 0, 0, 30, 60]));
+    maintenance::add_release(step.operator(), successor, pause).await
+}
+
+/// Withdraws the release that the tenant cluster runs, once the next patch release is in the catalog.
+async fn withdraw_release(step: Step) -> Result<()> {
+    let (running, successor) = release_and_successor(step).await?;
+    fleet(|fleet| fleet.maintenance.has_withdrawal = true);
+
+    let catalog = catalog();
+    for name in [running, successor] {
         let entry = json!({ "metadata": { "name": name }, "spec": {} });
         let response = step.operator().post(&catalog, &entry).await;
         if response.body["reason"] != "AlreadyExists" {
@@ -443,7 +480,7 @@ async fn withdraw_release(step: Step) -> Result<()> {
     let path = format!("{catalog}/{running}");
     step.operator().patch(&path, &patch).await.ok()?;
 
-    fleet(|fleet| fleet.withdrawn.insert(releases[0]));
+    fleet(|fleet| fleet.withdrawn.insert(running));
     Ok(())
 }
 
@@ -452,10 +489,12 @@ fn sleep_patch() -> Value {
 }
 
 async fn sleep(step: Step) -> Result<()> {
+    step.may_sleep();
     patch_tenant(step, sleep_patch()).await
 }
 
 async fn force_sleep(step: Step) -> Result<()> {
+    step.may_sleep();
     patch_and_confirm(step, sleep_patch()).await
 }
 
@@ -746,6 +785,8 @@ async fn hang(step: Step) -> Result<()> {
 }
 
 fn set_clock_skew(host: usize, millis: i64) {
+    let skew = Duration::from_millis(millis.unsigned_abs());
+    fleet(|fleet| fleet.max_clock_skew = fleet.max_clock_skew.max(skew));
     machine(host, |machine| machine.clock_skew.store(millis, Ordering::Relaxed));
 }
 

@@ -10,6 +10,7 @@ use hanse_fakes::Cloud;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -256,6 +257,39 @@ pub(super) fn key_ids(pki: &TenantPki) -> Vec<String> {
     public_keys.chain(encryption_keys).collect()
 }
 
+/// A maintenance window that a request may have set.
+#[derive(Debug)]
+pub(super) struct Window {
+    /// The name of its project, or the UID of its tenant cluster.
+    pub(super) holder: String,
+    pub(super) schedule: String,
+    /// The only time within a run at which it is open.
+    pub(super) period: Range<Timestamp>,
+    pub(super) requested_at: Timestamp,
+}
+
+/// A patch release that a request may have added to the catalog.
+#[derive(Debug)]
+pub(super) struct AddedRelease {
+    /// The time of the first such request.
+    pub(super) added_at: Timestamp,
+    /// The time of the first request after which its rollout may not be paused.
+    pub(super) unpaused_at: Option<Timestamp>,
+}
+
+/// The requests that decide when a tenant cluster may take a patch release.
+#[derive(Debug, Default)]
+pub(super) struct Maintenance {
+    /// True once a release may be withdrawn, after which upgrades need neither a window nor the whole notice.
+    pub(super) has_withdrawal: bool,
+    /// Oldest first.
+    pub(super) windows: Vec<Window>,
+    /// By name.
+    pub(super) added_releases: BTreeMap<String, AddedRelease>,
+    /// The projects in which a tenant cluster may have slept.
+    pub(super) projects_with_sleep: BTreeSet<&'static str>,
+}
+
 /// A change of the machines, which only the scenario's loop can make.
 #[derive(Debug)]
 pub(super) enum MachineChange {
@@ -297,6 +331,9 @@ pub(super) struct Fleet {
     pub(super) leaked_keys: BTreeMap<String, &'static str>,
     /// The [`RELEASES`] whose withdrawal was acknowledged.
     pub(super) withdrawn: BTreeSet<&'static str>,
+    pub(super) maintenance: Maintenance,
+    /// The largest error that the wall clock of any server has had.
+    pub(super) max_clock_skew: Duration,
     /// Makes names unique.
     pub(super) last_number: u64,
     pub(super) machine_changes: Vec<MachineChange>,

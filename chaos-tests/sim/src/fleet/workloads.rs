@@ -87,6 +87,23 @@ pub(super) const WORKLOADS: &[Workload] = &[
             "lag_caches",
         ],
     },
+    Workload {
+        name: "maintenance",
+        weight: 1,
+        target: Target::Home,
+        opening: &[],
+        preparations: &[],
+        actions: &[
+            "set_window",
+            "add_release",
+            "sleep",
+            "wake",
+            "migrate",
+            "isolate",
+            "hang",
+            "lag_caches",
+        ],
+    },
 ];
 
 impl Workload {

@@ -93,6 +93,11 @@ fn change_of_owner_without_the_region_is_caught() {
     history_catches(Bug::OwnerChangeInRegion, "quota:");
 }
 
+#[test]
+fn upgrade_without_notice_is_caught() {
+    history_catches(Bug::NoNotice, "unplanned upgrade:");
+}
+
 fn history_catches(bug: Bug, violation: &str) {
     let history = format!(
         "--history={}/planted/{}.txt",
