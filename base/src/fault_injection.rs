@@ -62,6 +62,8 @@ pub enum Bug {
     AbortNeedsTarget,
     /// A tenant cluster takes a patch release without a period of notice.
     NoNotice,
+    /// Resealing misses the copies of keys in the key spaces of tenant clusters.
+    SkippedKeyCopies,
     /// A machine outlives the object that claimed it.
     LeakedMachine,
     /// An audit event does not link to its predecessor.
@@ -87,6 +89,7 @@ impl Bug {
             Self::UncommittedPlacement => "UncommittedPlacement",
             Self::AbortNeedsTarget => "AbortNeedsTarget",
             Self::NoNotice => "NoNotice",
+            Self::SkippedKeyCopies => "SkippedKeyCopies",
             Self::LeakedMachine => "LeakedMachine",
             Self::BrokenAuditChain => "BrokenAuditChain",
             Self::NoConvergence => "NoConvergence",

@@ -43,7 +43,7 @@ use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, flow_control
 use hanse_controller::Manager;
 use hanse_crypto::pki::{cert_expiry, cert_key_sha256, load_certs, load_key};
 use hanse_etcd::ListenerTls;
-use hanse_gateway::{ConfirmationFile, Gateway, GatewayDeps, KeyringService, WebFiles};
+use hanse_gateway::{ConfirmationFile, Gateway, GatewayDeps, WebFiles};
 use hanse_net::http_client::Guard;
 use hanse_nodes::BuildProvider;
 use hanse_regions::Regions;
@@ -320,7 +320,7 @@ struct GatewayParts {
     hub: Arc<dyn AgentHub>,
     signer: Arc<Signer>,
     backups: Arc<LiveBackups>,
-    keyring: Option<Arc<dyn KeyringService>>,
+    keyring: Arc<KeyRotation>,
     engine: SharedEngine,
 }
 
@@ -365,7 +365,7 @@ impl<'a> Startup<'a> {
             hub: Arc::clone(&hub) as _,
             signer: Arc::clone(&signer),
             backups: Arc::clone(&backups),
-            keyring: Some(self.report_status(&hub, &storage)?),
+            keyring: self.report_status(&hub, &storage)?,
             engine,
         })?;
 
@@ -404,7 +404,7 @@ impl<'a> Startup<'a> {
             supervisor: self.supervisor.clone(),
             ca_sha256: fingerprint(&self.secrets.ca_pem)?,
             ca: Arc::clone(&self.secrets.ca),
-            keyring: parts.keyring,
+            keyring: Some(parts.keyring),
             agent_values: self.config.gateway.agent_values.clone(),
             node_binaries: self.config.gateway.node_binaries.clone(),
             outbound: self.context.outbound.clone(),
@@ -424,9 +424,8 @@ impl<'a> Startup<'a> {
         Ok(gateway)
     }
 
-    /// Reports this server's agents and shared settings to its peers, and exports the expiry of certificates.
-    /// Returns the service that rotates keys, which depends on these reports.
-    fn report_status(&self, hub: &Arc<Hub>, storage: &ServerStorage) -> Result<Arc<KeyRotation>, ServerError> {
+    /// Starts this server's part in changes of the keyring, and in the resealing that follows them.
+    fn start_key_rotation(&self) -> Arc<KeyRotation> {
         let resealer = Resealer {
             // It has no author, because the progress is not audited.
             objects: Objects::new(Arc::clone(self.objects.store())),
@@ -439,6 +438,13 @@ impl<'a> Startup<'a> {
         spawn_until_shutdown(self.context, "key rotation", Arc::clone(&rotation).run());
         let resealing = Arc::clone(&rotation).retire_keys(self.metrics.clone());
         spawn_until_shutdown(self.context, "resealing", resealing);
+        rotation
+    }
+
+    /// Reports this server's agents and shared settings to its peers, and exports the expiry of certificates.
+    /// Returns the service that rotates keys, which depends on these reports.
+    fn report_status(&self, hub: &Arc<Hub>, storage: &ServerStorage) -> Result<Arc<KeyRotation>, ServerError> {
+        let rotation = self.start_key_rotation();
         let checks = self
             .secrets
             .keyring
@@ -458,7 +464,7 @@ impl<'a> Startup<'a> {
             digests,
             health,
             Arc::clone(self.clock),
-            rotation.reporter(Arc::clone(hub)),
+            rotation.reporter(Some(Arc::clone(hub))),
         );
 
         let check = status::watch_settings(self.node.clone(), self.metrics.clone(), Arc::clone(self.clock));

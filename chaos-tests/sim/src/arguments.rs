@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub(crate) const DEFAULT_SEEDS: u64 = 20;
 
 /// The names of the workloads.
-const WORKLOAD_NAMES: [&str; 7] = [
+const WORKLOAD_NAMES: [&str; 8] = [
     "mixed",
     "sleep",
     "placement",
@@ -15,6 +15,7 @@ const WORKLOAD_NAMES: [&str; 7] = [
     "allowances",
     "owners",
     "maintenance",
+    "keyring",
 ];
 
 #[derive(Clone, clap::Parser)]

@@ -30,13 +30,14 @@ const MEMORY_DIRECTORY: &str = "/dev/shm";
 /// Start of the name of a run's directory. The ID of its process follows.
 const DIRECTORY_PREFIX: &str = "hanse-sim-";
 /// The bugs that a simulation can plant.
-const PLANTED_BUGS: [Bug; 9] = [
+const PLANTED_BUGS: [Bug; 10] = [
     Bug::AbortNeedsTarget,
     Bug::EarlyReclaim,
     Bug::LateAllotment,
     Bug::NoNotice,
     Bug::NoSeal,
     Bug::OwnerChangeInRegion,
+    Bug::SkippedKeyCopies,
     Bug::StaleRead,
     Bug::UncheckedSleep,
     Bug::UncommittedPlacement,

@@ -1,7 +1,7 @@
 //! Starts a server for the deterministic simulation (`cargo xtask sim`).
 //!
 //! It has everything but the listeners, the QUIC tunnel, and what needs those: joins, drills, the rotation of the
-//! installation's keys, and the relay for nodes.
+//! installation's CA, the key service, and the relay for nodes.
 
 use super::{
     GatewayParts, ProcessContext, Startup, WrapStore, credentials_and_signer, install, node_config, open_registry,
@@ -9,7 +9,8 @@ use super::{
 };
 use crate::config::ServerConfig;
 use crate::error::ServerError;
-use crate::keys::rotation::KeyReport;
+use crate::keys::keyring::SharedKeyring;
+use crate::keys::rotation::KeyRotation;
 use crate::keys::secrets::read_secrets;
 use crate::membership::shared_settings::SettingDigests;
 use crate::status;
@@ -62,6 +63,8 @@ pub struct Endpoints {
     pub gateway: Gateway,
     /// Serves agents.
     pub tunnel: Arc<dyn ServerEvents>,
+    /// The keys that the server has.
+    pub keyring: SharedKeyring,
     /// The metrics.
     pub metrics: Registry,
 }
@@ -94,11 +97,12 @@ pub async fn run(
     node_config.settings.peer_keys = None;
     node_config.settings.renewing = None;
     let node = start_consensus(node_config, &context, &engine, None).await?;
-    report_status(&node, &hub, &context.clock);
 
     let mut manager = Manager::default();
     let objects = open_registry(node.management(), &config.name, &secrets, &context);
     let startup = Startup::new(config, &context, &secrets, &node, &objects, &mut manager);
+    let rotation = startup.start_key_rotation();
+    report_status(&node, &hub, &context.clock, &rotation);
 
     let (_, signer) = credentials_and_signer(&secrets)?;
     let (backups, storage) = startup.start_backups(Arc::clone(&engine)).await?;
@@ -107,7 +111,7 @@ pub async fn run(
         hub: Arc::clone(&hub),
         signer: Arc::clone(&signer),
         backups: Arc::clone(&backups),
-        keyring: None,
+        keyring: rotation,
         engine,
     })?;
 
@@ -121,6 +125,7 @@ pub async fn run(
         node: node.clone(),
         gateway,
         tunnel: Arc::clone(&handlers) as _,
+        keyring: secrets.keyring.clone(),
         metrics: context.metrics.clone(),
     });
 
@@ -129,7 +134,7 @@ pub async fn run(
 }
 
 /// Reports a constant health to the other servers, because that of the real machine would differ between runs.
-fn report_status(node: &Node, hub: &Arc<dyn AgentHub>, clock: &SharedClock) {
+fn report_status(node: &Node, hub: &Arc<dyn AgentHub>, clock: &SharedClock, rotation: &KeyRotation) {
     let (_, health) = watch::channel(Health {
         disk: Some(DISK),
         ..Health::default()
@@ -141,6 +146,6 @@ fn report_status(node: &Node, hub: &Arc<dyn AgentHub>, clock: &SharedClock) {
         settings,
         health,
         Arc::clone(clock),
-        KeyReport::default,
+        rotation.reporter(None),
     );
 }

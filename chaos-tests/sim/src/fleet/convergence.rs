@@ -1,8 +1,8 @@
 //! What must become true once the faults have healed and the operations have ended.
 
 use super::client::{Client, HANSE, LOFT, pods, text};
-use super::maintenance;
 use super::state::{CLUSTERS, Enrolment, OWNER_PODS, PROJECT_PODS, PROJECTS, REGIONS, fleet, key_ids};
+use super::{keyring, maintenance};
 use crate::world::{HOSTS, machine, step_start};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use hanse_state::pb::command::Ownership;
@@ -49,6 +49,8 @@ pub(super) async fn check() -> Result<()> {
     eventually("stuck", async || place_pending().await.and(rotations_begun().await)).await?;
     eventually("stuck", async || place_pending().await.and(settled_tenants().await)).await?;
     eventually("stuck", finished_snapshots).await?;
+    // The later checks show that everything works without the old keys.
+    eventually("stuck", keyring::finish_rotations).await?;
     eventually("unavailable", all_serve).await?;
     // All tenant clusters are awake now, so their control planes show what each has.
     eventually("leaked key", async || no_leaked_keys()).await?;

@@ -5,7 +5,7 @@
 //! - `server` is the real server. `client`, `agent` and `control_plane` are the fakes around it, which reach it through
 //!   `network`, `enrolment` and `store_calls`. `state` has what they have seen.
 //! - `checks` must hold at all times, and `convergence` at the end. `coverage` tells what the runs did not reach.
-//! - `maintenance` has the requests and the checks of patch releases.
+//! - `maintenance` has the requests and the checks of patch releases, and `keyring` those of the seal key.
 //! - `budgets` counts the work of common operations.
 
 mod agent;
@@ -18,6 +18,7 @@ mod coverage;
 mod enrolment;
 mod generator;
 mod history;
+mod keyring;
 mod maintenance;
 mod network;
 mod operations;

@@ -5,6 +5,7 @@
 
 use super::checks;
 use super::client::{Client, HANSE, LOFT, Response, collection, instance, pods, text};
+use super::keyring;
 use super::maintenance::{self, catalog};
 use super::network::latency;
 use super::state::{
@@ -177,6 +178,8 @@ pub(super) const OPERATIONS: &[Action] = &actions! {
     withdraw_release: 1,
     set_window: 3,
     add_release: 2,
+    rotate_seal_key: 3,
+    delete_seal_key: 2,
 };
 
 /// The faults. Each lasts until [`HEAL`]. Most mixed seeds have the first three.
@@ -393,6 +396,14 @@ async fn rotate_credentials(step: Step) -> Result<()> {
     let path = format!("{}/{}", instance(step.tenant), RotateCredentials::NAME);
     let request = json!({ "spec": { "compromised": step.choose(&[false, true]) } });
     step.customer().post(&path, &request).await.ok().map(drop)
+}
+
+async fn rotate_seal_key(step: Step) -> Result<()> {
+    keyring::rotate(step.operator()).await
+}
+
+async fn delete_seal_key(step: Step) -> Result<()> {
+    keyring::delete_after_healing(step.operator(), step.flag()).await
 }
 
 /// Revokes the agent of the tenant cluster's host, or of any host. That host is lost until the next [`HEAL`].

@@ -51,9 +51,10 @@ impl Clock for SkewedClock {
 pub(super) fn install() -> Result<()> {
     let write = |path: &str, content: &[u8]| write_atomic(Path::new(path), content, FileMode::Exact(0o600));
     let ca = Ca::generate("hanse", 3650, START)?;
-    write("ca.pem", format!("{:CA_BYTES$}", ca.cert_pem()).as_bytes())?;
+    // A delivery has the certificate in JSON, in which a line break takes two bytes.
+    let width = CA_BYTES - ca.cert_pem().lines().count();
+    write("ca.pem", format!("{:width$}", ca.cert_pem()).as_bytes())?;
     write("ca.key", ca.key_pair().key.as_bytes())?;
-    write("seal.key", &[7; 32])?;
 
     for name in &HOSTS[..REGIONS] {
         let identity = Identity::Server((*name).to_owned());
@@ -69,6 +70,8 @@ pub(super) fn install() -> Result<()> {
         std::fs::create_dir(name)?;
         write(&format!("{name}.pem"), pair.cert.as_bytes())?;
         write(&format!("{name}.key"), pair.key.as_bytes())?;
+        // A server deletes this file with its first key.
+        write(&format!("{name}.seal"), &[7; 32])?;
     }
 
     fleet(|fleet| fleet.keys.insert(OPERATOR, access_key(OPERATOR, OPERATOR_SECRET)));
@@ -97,7 +100,7 @@ fn config(host: usize) -> Result<ServerConfig> {
     Ok(serde_json::from_value(json!({
         "name": name, "id": host + 1, "region": name, "data_dir": name,
         "tls": {
-            "ca": "ca.pem", "ca_key": "ca.key", "seal_key": "seal.key",
+            "ca": "ca.pem", "ca_key": "ca.key", "seal_key": format!("{name}.seal"),
             "cert": format!("{name}.pem"), "key": format!("{name}.key"),
         },
         "gateway": { "listen": "0.0.0.0:8443", "external_url": "https://hanse.example" },

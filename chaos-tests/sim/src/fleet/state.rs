@@ -329,6 +329,8 @@ pub(super) struct Fleet {
     pub(super) has_reservation: bool,
     /// The [`key_ids`] that an agent had when its revocation was acknowledged, each with its connected cluster.
     pub(super) leaked_keys: BTreeMap<String, &'static str>,
+    /// The IDs of the seal keys whose rotation was acknowledged.
+    pub(super) replaced_seal_keys: BTreeSet<String>,
     /// The [`RELEASES`] whose withdrawal was acknowledged.
     pub(super) withdrawn: BTreeSet<&'static str>,
     pub(super) maintenance: Maintenance,

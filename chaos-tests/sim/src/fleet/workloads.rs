@@ -104,6 +104,26 @@ pub(super) const WORKLOADS: &[Workload] = &[
             "lag_caches",
         ],
     },
+    Workload {
+        name: "keyring",
+        weight: 1,
+        target: Target::Writer,
+        opening: &[],
+        preparations: &["delete_seal_key"],
+        actions: &[
+            "rotate_seal_key",
+            "create",
+            "migrate",
+            "rotate_key",
+            "restore_backup",
+            "delete",
+            "undelete",
+            "isolate",
+            "power_loss",
+            "hide_commits",
+            "hold_resource",
+        ],
+    },
 ];
 
 impl Workload {

@@ -98,6 +98,11 @@ fn upgrade_without_notice_is_caught() {
     history_catches(Bug::NoNotice, "unplanned upgrade:");
 }
 
+#[test]
+fn value_that_is_not_resealed_is_caught() {
+    history_catches(Bug::SkippedKeyCopies, "lost key:");
+}
+
 fn history_catches(bug: Bug, violation: &str) {
     let history = format!(
         "--history={}/planted/{}.txt",

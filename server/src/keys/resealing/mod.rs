@@ -19,7 +19,9 @@ use hanse_api::fleet::{TenantStore, TenantStoreSpec};
 use hanse_api::kinds::{AUDIT_EVENTS, RETAINED_STORES, TENANT_STORES};
 use hanse_api::name::project_of_namespace;
 use hanse_base::clock::SharedClock;
+use hanse_base::fault_injection::Bug;
 use hanse_base::rng::SharedRng;
+use hanse_base::simulation::is_planted;
 use hanse_controller::secret_cipher::KEY_COPY_PREFIX;
 use hanse_crypto::seal::{KeyId, Sealer};
 use hanse_state::keys::{kind_prefix, prefix_end};
@@ -181,7 +183,7 @@ impl<'a> Resealing<'a> {
     }
 
     async fn reseal_key_copies(&self, store: &TenantStoreSpec) -> Result<(), Obstacle> {
-        if store.keys.encryption.is_none() {
+        if store.keys.encryption.is_none() || is_planted(Bug::SkippedKeyCopies) {
             return Ok(());
         }
         // The restore may have sealed its copies before the rotation.

@@ -83,8 +83,9 @@ impl KeyRotation {
         }
     }
 
-    /// Returns the source of this server's reports. The hub's session limits bound their size.
-    pub(crate) fn reporter(&self, hub: Arc<Hub>) -> impl Fn() -> KeyReport + Send + Sync + use<> {
+    /// Returns the source of this server's reports. The hub's session limits bound their size. A simulated server has
+    /// no hub, and reports no agents or nodes.
+    pub(crate) fn reporter(&self, hub: Option<Arc<Hub>>) -> impl Fn() -> KeyReport + Send + Sync + use<> {
         let shared = self.keyring.clone();
         let fixed = KeyReport {
             loaded_ca_generation: self.loaded_ca_generation,
@@ -98,7 +99,9 @@ impl KeyRotation {
                 digest: keyring.digest(),
                 ..fixed.clone()
             };
-            if keyring.is_rotating_ca() {
+            if let Some(hub) = &hub
+                && keyring.is_rotating_ca()
+            {
                 report.agents = hub.agents_with_ca_generation(keyring.ca_generation());
                 report.nodes = hub.nodes_with_ca_generation(keyring.ca_generation());
             }
