@@ -92,14 +92,13 @@ impl Reissuer {
 
     /// Renews what it can. Returns a description of what still needs the previous keys.
     async fn pass(&mut self, intent: &TenantIntent, pki: &TenantPki) -> Result<Option<String>, ApiError> {
-        let key_id = pki.signer().token_key_id().unwrap_or_default();
-
         // The tenant can make one step fail, and the others must still be taken.
-        let tokens = secrets::renew_tokens(&self.api, &key_id).await;
+        let tokens = secrets::renew_tokens(&self.api, pki).await;
         let trust = secrets::forget_retired_cas(&self.api, pki).await;
         let workloads = if intent.private_nodes {
             self.kubelets.renew(&self.host, &self.api, intent, pki).await?
         } else if intent.helm.is_some() {
+            let key_id = pki.signer().token_key_id().unwrap_or_default();
             synced_pods::renew(&self.api, pki, &key_id).await?
         } else {
             None

@@ -42,12 +42,17 @@ fn key_id_of(encoded: &str) -> Option<String> {
     Some(header.kid)
 }
 
-/// Removes the tokens that the key `key_id` has not signed from their Secrets, so that the controller manager issues
-/// new ones. Returns a description of what remains.
-pub(super) async fn renew_tokens(api: &ApiClient, key_id: &str) -> Result<Option<String>, ApiError> {
+/// Removes the tokens that no key of `pki` has signed from their Secrets, so that the controller manager issues new
+/// ones. Returns a description of what remains.
+///
+/// Kubernetes rejects such a token as soon as its Secret has another. It therefore stays while its key is trusted, or
+/// its copies outside the cluster would get no grace period.
+pub(super) async fn renew_tokens(api: &ApiClient, pki: &TenantPki) -> Result<Option<String>, ApiError> {
+    let trusted = Vec::from_iter(pki.authorities().filter_map(|authority| authority.token_key_id()));
+
     let mut outdated = Vec::new();
     let collect = |secret: Holder| {
-        if key_id_of(&secret.data.token).is_some_and(|id| id != key_id) {
+        if key_id_of(&secret.data.token).is_some_and(|id| !trusted.contains(&id)) {
             outdated.push(secret.metadata);
         }
         if outdated.len() < MAX_SECRETS {

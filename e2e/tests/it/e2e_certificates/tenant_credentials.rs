@@ -96,6 +96,9 @@ async fn planned_rotation_fails_no_request_and_no_restore_undoes_it() -> Result<
     installation.hanse("tenant rotate-credentials shop --grace-period 1h --timeout 10m")?;
     load.wait_for_acks(10).await?;
     print_requests("planned rotation, up to its grace period", &load, started);
+
+    // By now the agent has renewed all that it renews in the grace period.
+    installation.wait_for("hanse tenant credentials shop | grep 'tokens work until'")?;
     call_gateway(&installation, "old.token")?;
     ensure!(published_keys(&installation)?.len() == 2);
     for credential in OLD_CREDENTIALS {
