@@ -61,6 +61,9 @@ pub struct RotateCredentials {
     pub compromised: bool,
     /// Time for which the current certificates and tokens keep working after new ones can be issued, in seconds.
     pub grace_period_seconds: u64,
+    /// The code that confirms the early end of the grace period of the last rotation.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub confirm_loss: String,
 }
 
 impl Command for RotateCredentials {

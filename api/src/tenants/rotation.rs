@@ -38,6 +38,9 @@ pub struct RotationStatus {
     pub phase: RotationPhase,
     /// What it is doing or waiting for.
     pub message: String,
+    /// End of the grace period of the previous certificates and tokens, once it has begun.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grace_period_end: Option<Timestamp>,
     /// The failure that holds it up.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
@@ -51,7 +54,7 @@ pub struct CredentialsStatus {
     pub created_at: Timestamp,
     /// Time at which the CA expires. It is replaced a year before.
     pub ca_expires_at: Timestamp,
-    /// Value of `status.requestedCredentials.number` when they were generated.
+    /// Number of the latest request in `status.requestedCredentials` that they answer.
     #[serde(skip_serializing_if = "is_default")]
     pub request: u64,
     /// The reason why the gateway rejects these or the previous credentials, until they are replaced.
@@ -65,12 +68,15 @@ pub struct CredentialsStatus {
 pub struct CredentialRequests {
     /// Number of the latest request.
     pub number: u64,
-    /// Its `spec.gracePeriodSeconds`.
+    /// The longest `spec.gracePeriodSeconds` of those that have not been answered.
     #[serde(skip_serializing_if = "is_default")]
     pub grace_period_seconds: u64,
     /// Number of the latest request that had `spec.compromised`.
     #[serde(skip_serializing_if = "is_default")]
     pub compromised: u64,
+    /// Number of the latest request whose caller has confirmed that it ends a grace period.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ends_grace_period: u64,
 }
 
 /// An agent that has received the keys of a tenant.

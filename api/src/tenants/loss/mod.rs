@@ -383,19 +383,11 @@ impl Loss {
             meta.name
         );
 
-        let cause = |reason: &str, message| Cause {
-            reason: reason.to_owned(),
-            message,
-            field: String::new(),
+        let refusal = Refusal {
+            losses: self.lines(),
+            code: expected,
         };
-        let losses = self.lines().into_iter().map(|line| cause(WOULD_BE_LOST, line));
-        let details = Details {
-            name: meta.name.clone(),
-            causes: losses.chain([cause(CONFIRMATION_REQUIRED, expected)]).collect(),
-            ..Details::default()
-        };
-        // Clients would retry a conflict.
-        Err(Box::new(Status::new(Reason::BadRequest, message).with_details(details)))
+        Err(Box::new(refusal.into_status(&meta.name, message)))
     }
 }
 
@@ -415,6 +407,23 @@ pub struct Refusal {
 }
 
 impl Refusal {
+    /// Returns the response to a request for the object `name`.
+    pub fn into_status(self, name: &str, message: String) -> Status {
+        let cause = |reason: &str, message| Cause {
+            reason: reason.to_owned(),
+            message,
+            field: String::new(),
+        };
+        let losses = self.losses.into_iter().map(|line| cause(WOULD_BE_LOST, line));
+        let details = Details {
+            name: name.to_owned(),
+            causes: losses.chain([cause(CONFIRMATION_REQUIRED, self.code)]).collect(),
+            ..Details::default()
+        };
+        // Clients would retry a conflict.
+        Status::new(Reason::BadRequest, message).with_details(details)
+    }
+
     /// Returns the refusal in `status`, or `None` if it is another error.
     pub fn from_status(status: &Status) -> Option<Self> {
         let causes = &status.details.as_ref()?.causes;

@@ -9,8 +9,8 @@ use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
 use clap::Args;
 use hanse_api::commands::RotateCredentials;
-use hanse_api::tenants::VciStatus;
 use hanse_api::tenants::rotation::RotationPhase;
+use hanse_api::tenants::{InstanceKind, VciStatus};
 use hanse_local::error::{Error, Result};
 use serde_json::json;
 use std::time::Duration;
@@ -65,15 +65,8 @@ pub(crate) async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
     let vci = instance.require().await?;
     tenant::require_not_terminating(&vci)?;
 
-    let phase = vci.status.key_rotation.as_ref().map(|rotation| rotation.phase);
     if args.compromised {
         let warning = format!("the gateway rejects all tokens and client certificates of {name} at once");
-        args.confirm.show_and_ask(app, &warning, "tenant cluster", name)?;
-    } else if phase == Some(RotationPhase::Renewing) {
-        let warning = format!(
-            "{name} still accepts the certificates and tokens from before its last rotation. Another rotation ends \
-             that, whatever its own grace period is"
-        );
         args.confirm.show_and_ask(app, &warning, "tenant cluster", name)?;
     }
     if vci.status.helm.is_some() {
@@ -84,12 +77,16 @@ pub(crate) async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
         args.confirm.show_and_ask(app, &warning, "tenant cluster", name)?;
     }
 
-    let command = RotateCredentials {
-        compromised: args.compromised,
-        grace_period_seconds: args.grace_period.unwrap_or_default().as_secs(),
+    let api = instance.api();
+    let request = |confirm_loss| {
+        let command = RotateCredentials {
+            compromised: args.compromised,
+            grace_period_seconds: args.grace_period.unwrap_or_default().as_secs(),
+            confirm_loss,
+        };
+        api.command(&vci, command)
     };
-    let has_grace = command.grace_period_seconds > 0;
-    let requested = instance.api().command(&vci, command).await?;
+    let requested = args.confirm.send(app, InstanceKind::Tenant, name, request).await?;
     let number = requested.status.requested_credentials.number;
 
     let follow = format!("`hanse tenant credentials {name} --project {project}` shows the progress");
@@ -105,13 +102,13 @@ pub(crate) async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
     let wait = wait.hint(format!("it continues; {follow}"));
     let rotated = instance.wait_for(wait, async |vci| {
         let text = describe(&vci.status);
-        Ok::<_, Error>(if is_answered(&vci.status, number, has_grace) {
-            Progress::Done(text)
+        Ok::<_, Error>(if is_answered(&vci.status, number) {
+            Progress::Done((text, vci.status.key_rotation.is_some()))
         } else {
             Progress::Waiting(text)
         })
     });
-    let text = rotated.await?;
+    let (text, has_grace) = rotated.await?;
 
     step.done(if has_grace { "new ones are issued" } else { "rotated" });
     app.output
@@ -120,10 +117,10 @@ pub(crate) async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
 }
 
 /// Returns true once the request `number` is carried out, or with a grace period, once that has begun.
-fn is_answered(status: &VciStatus, number: u64, has_grace: bool) -> bool {
+fn is_answered(status: &VciStatus, number: u64) -> bool {
     let has_new = status.credentials.as_ref().is_some_and(|it| it.request >= number);
     let rotation = status.key_rotation.as_ref();
-    has_new && rotation.is_none_or(|rotation| has_grace && rotation.phase == RotationPhase::Renewing)
+    has_new && rotation.is_none_or(|it| it.grace_period_end.is_some() && it.phase == RotationPhase::Renewing)
 }
 
 /// Describes the progress of the rotation of any key, if there is one.

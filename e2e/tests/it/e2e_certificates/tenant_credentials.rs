@@ -93,6 +93,8 @@ async fn planned_rotation_fails_no_request_and_no_restore_undoes_it() -> Result<
     let mut load = tenant_writes(&client, "w");
     load.wait_for_acks(1).await?;
     let started = Instant::now();
+    installation.hanse("tenant rotate-credentials shop --grace-period 1h --no-wait")?;
+    // A repeated request joins the rotation.
     installation.hanse("tenant rotate-credentials shop --grace-period 1h --timeout 10m")?;
     load.wait_for_acks(10).await?;
     print_requests("planned rotation, up to its grace period", &load, started);

@@ -4,7 +4,7 @@ use hanse_api::Timestamp;
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_api::fleet::intent::TenantReport;
 use hanse_api::tenants::VciStatus;
-use hanse_api::tenants::rotation::{Credentials, KeyHolder, Revocations, RotationPhase};
+use hanse_api::tenants::rotation::{CredentialRequests, Credentials, KeyHolder, KeyState, Revocations, RotationPhase};
 use std::time::Duration;
 
 /// Average time between two rotations on one host that nothing makes urgent, in milliseconds.
@@ -50,6 +50,8 @@ pub(super) enum Action {
     MarkCompromised(Revocations),
     /// Adds keys that are only trusted.
     Start(NewKeys),
+    /// Answers requests with the credentials that do not sign yet. The longer grace period applies.
+    Join(CredentialRequests),
     /// Records that the agent has confirmed the keys.
     Confirm,
     /// Confirms the keys of a tenant cluster that is asleep.
@@ -97,6 +99,12 @@ pub(super) fn decide(subject: &Subject<'_>, now: Timestamp) -> Decision {
         return Decision::Idle;
     };
 
+    let can_join = awaits_signing(&store.keys) && store.keys.newest.status.compromise.is_empty();
+    if can_join && has_new_request(subject) {
+        let requests = subject.status.requested_credentials;
+        return Decision::Act("its new keys answer a request", Action::Join(requests));
+    }
+
     match store.keys.phase() {
         None => start(subject, revocations, now),
         Some(RotationPhase::Rewriting) => Decision::Act("Secrets remain to be rewritten", Action::Rewrite),
@@ -109,12 +117,16 @@ pub(super) fn decide(subject: &Subject<'_>, now: Timestamp) -> Decision {
     }
 }
 
+/// Returns true if there are new credentials, and the control plane is not known to sign with them yet.
+pub(super) const fn awaits_signing(keys: &KeyState) -> bool {
+    keys.previous.is_some() && keys.newest.signs_since.is_none()
+}
+
 /// Returns the time until which a new signing key must only be published, because verifiers outside may lack it.
 pub(super) fn end_of_publication(store: &TenantStoreSpec, status: &VciStatus) -> Option<Timestamp> {
     let keys = &store.keys;
-    let is_new = keys.previous.is_some() && keys.newest.signs_since.is_none();
     let is_public = !store.issuer.is_empty() && status.service_account_issuer == store.issuer;
-    let must_wait = is_new && is_public && keys.compromise().is_none();
+    let must_wait = awaits_signing(keys) && is_public && keys.compromise().is_none();
 
     let end = keys.newest.status.created_at.plus(PUBLICATION_DELAY);
     (must_wait && keys.phase() == Some(RotationPhase::Distributing)).then_some(end)
@@ -174,7 +186,7 @@ fn retirement(subject: &Subject<'_>, now: Timestamp) -> Decision {
     let due = if keys.compromise().is_some() {
         let deadline = keys.newest.signs_since.unwrap_or_default().plus(RENEWAL_DEADLINE);
         Some(if is_renewed { now } else { deadline })
-    } else if has_new_request(subject) {
+    } else if subject.status.requested_credentials.ends_grace_period > keys.newest.status.request {
         is_renewed.then_some(now)
     } else {
         is_renewed.then(|| end_of_grace(&keys.newest))
@@ -309,6 +321,7 @@ mod tests {
             ..VciStatus::default()
         };
         status.requested_credentials.number = number("request");
+        status.requested_credentials.ends_grace_period = number("ends-grace");
 
         let report = TenantReport {
             keys: Some(ApplyResult {
@@ -345,6 +358,7 @@ mod tests {
             Decision::Idle => "idle".to_owned(),
             Decision::WaitUntil(time) => format!("wait {} h", time.since(now).as_secs().div_ceil(3600)),
             Decision::Act(_, Action::MarkCompromised(_)) => "mark".to_owned(),
+            Decision::Act(_, Action::Join(_)) => "join".to_owned(),
             Decision::Act(_, Action::Start(keys)) => {
                 let grace = keys.credentials.map(|it| it.grace_period_seconds / DAY.as_secs());
                 format!("start {:?} {grace:?}", keys.encryption)
@@ -378,6 +392,7 @@ mod tests {
             (Some(Distributing), "confirmed in-region", "idle"),
             (Some(Distributing), "confirmed public", "wait 1 h"),
             (Some(Distributing), "confirmed public late", "Advance"),
+            (Some(Distributing), "confirmed public late request", "join"),
             (Some(Distributing), "confirmed public compromised", "Advance"),
             (Some(Activating), "removal theft", "mark"),
             (Some(Activating), "compromised request", "idle"),
@@ -389,7 +404,8 @@ mod tests {
             (Some(Renewing), "renewed grace", "wait 24 h"),
             (Some(Renewing), "renewed grace removal", "wait 24 h"),
             (Some(Renewing), "renewed grace late", "Advance"),
-            (Some(Renewing), "renewed grace request", "Advance"),
+            (Some(Renewing), "renewed grace request", "wait 24 h"),
+            (Some(Renewing), "renewed grace request ends-grace", "Advance"),
             (Some(Renewing), "renewed grace compromised", "Advance"),
             (Some(Renewing), "renewed grace key-request", "start Some(1) None"),
             (Some(Renewing), "compromised", "wait 1 h"),

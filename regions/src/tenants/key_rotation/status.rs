@@ -1,6 +1,6 @@
 //! What users see of a tenant's keys, and of their rotation.
 
-use super::planner::{RENEWAL_DEADLINE, end_of_grace, end_of_publication, is_confirmed, is_renewed};
+use super::planner::{RENEWAL_DEADLINE, awaits_signing, end_of_grace, end_of_publication, is_confirmed, is_renewed};
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_api::fleet::intent::TenantReport;
 use hanse_api::tenants::external::is_external;
@@ -26,10 +26,12 @@ pub(crate) fn observe(cache: &ManagementCache, store: &TenantStoreSpec, tenant: 
     let report = super::report(cache, store);
     let reported = report.and_then(|report| report.keys.as_ref());
     let failure = reported.map(|keys| &keys.error).filter(|error| !error.is_empty());
+    let has_grace = keys.previous.is_some() && keys.newest.grace_period_seconds > 0 && keys.compromise().is_none();
     status.key_rotation = keys.rotation.as_ref().map(|rotation| {
         Box::new(RotationStatus {
             phase: rotation.phase,
             message: describe(store, rotation, report, status),
+            grace_period_end: (has_grace && !awaits_signing(keys)).then(|| end_of_grace(&keys.newest)),
             error: failure.unwrap_or(&rotation.error).clone(),
         })
     });

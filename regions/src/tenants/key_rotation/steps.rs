@@ -68,6 +68,11 @@ pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, S
             store.keys.mark_compromised(|it| it.compromise(arrivals, revocations));
         }
         Action::Start(keys) => start(ctx, store, keys)?,
+        Action::Join(requests) => {
+            let newest = &mut store.keys.newest;
+            newest.status.request = requests.number;
+            newest.grace_period_seconds = newest.grace_period_seconds.max(requests.grace_period_seconds);
+        }
         Action::Confirm => store.confirmed_keys.clone_from(&store.keys.version),
         Action::ConfirmAsleep => {
             store.confirmed_keys.clone_from(&store.keys.version);
