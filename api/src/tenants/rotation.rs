@@ -213,6 +213,9 @@ pub struct KeyState {
     /// The rotation that is in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Rotation>,
+    /// Time since which the control plane has trusted compromised credentials without a break.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compromised_since: Option<Timestamp>,
 }
 
 impl KeyState {

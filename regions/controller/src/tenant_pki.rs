@@ -31,13 +31,17 @@ pub fn generate(tenant: &str, now: Timestamp) -> Result<TenantPki, StepError> {
     signed_by(authority(tenant, 0, now)?, now)
 }
 
-/// Adds a new authority that is only trusted, and returns it.
+/// Adds a new authority that is only trusted, and returns it. It replaces one that was added and has not signed.
 ///
 /// # Errors
 ///
 /// Returns an error if a key or certificate cannot be generated.
 pub fn add(pki: &mut TenantPki, tenant: &str, now: Timestamp) -> Result<Authority, StepError> {
-    let next = authority(tenant, pki.serial + 1, now)?;
+    // The gateway remembers by the serial which authority a credential has, so none is used twice. The agent names the
+    // files of consecutive signers by whether it is even.
+    let replaced = pki.standby.as_ref().filter(|other| other.serial > pki.serial);
+    let serial = replaced.map_or(pki.serial + 1, |other| other.serial + 2);
+    let next = authority(tenant, serial, now)?;
     pki.standby = Some(Box::new(next.clone()));
     pki.changes += 1;
     Ok(next)

@@ -46,7 +46,7 @@ pub struct TenantPki {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Authority {
-    /// Number of authorities that the tenant had before this one.
+    /// Number that exceeds those of all earlier authorities. It is odd for every other one that signs.
     pub serial: u64,
     /// The CA.
     pub ca: KeyPair,

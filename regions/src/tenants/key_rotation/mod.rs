@@ -10,8 +10,8 @@
 //!
 //! **Guarantees.** An encryption key is deleted only after a complete pass that began when no API server could write
 //! with it. A sleeping tenant stays asleep: a new host epoch takes the place of the confirmation. The keys do not
-//! change while a snapshot is being restored. If new keys are compromised too, another rotation follows the current
-//! one.
+//! change while a snapshot is being restored. New keys that are compromised before they sign never do. If they
+//! already sign, another rotation follows, and both share one deadline.
 //!
 //! **Assumptions.** An agent confirms keys only when every API server of the tenant has them. A `RevokedKey` is written
 //! after its server has stopped receiving the log, and is never deleted.

@@ -17,8 +17,10 @@ const RENEW_BEFORE_MILLIS: i64 = 365 * 86_400_000;
 const AUTOMATIC_GRACE_SECONDS: u64 = 30 * 86_400;
 /// Time for which the public issuer lets verifiers cache its keys.
 const PUBLICATION_DELAY: Duration = Duration::from_secs(300);
-/// Maximum time for which compromised credentials stay trusted inside a tenant cluster, once new ones sign.
-pub(super) const RENEWAL_DEADLINE: Duration = Duration::from_secs(900);
+/// Time after a compromise at which the wait for nodes and pods ends.
+const RENEWAL_DEADLINE: Duration = Duration::from_secs(900);
+/// The part of that time in which they can move to credentials that are compromised too.
+const INTERIM_DEADLINE: Duration = Duration::from_secs(300);
 
 /// What one registry knows about a tenant.
 pub(super) struct Subject<'a> {
@@ -107,6 +109,7 @@ pub(super) fn decide(subject: &Subject<'_>, now: Timestamp) -> Decision {
 
     match store.keys.phase() {
         None => start(subject, revocations, now),
+        Some(_) if can_restart(&store.keys) => start(subject, revocations, now),
         Some(RotationPhase::Rewriting) => Decision::Act("Secrets remain to be rewritten", Action::Rewrite),
         Some(RotationPhase::Renewing) => retirement(subject, now),
         Some(_) if is_confirmed(store) => match end_of_publication(store, subject.status) {
@@ -115,6 +118,17 @@ pub(super) fn decide(subject: &Subject<'_>, now: Timestamp) -> Decision {
         },
         Some(_) => Decision::Idle,
     }
+}
+
+/// Returns true if the newest credentials are compromised, and clean ones need not wait for the end of the rotation.
+/// Only two are trusted at once, so the other place must be free, or be taken by credentials that have never signed.
+fn can_restart(keys: &KeyState) -> bool {
+    let has_place = match keys.phase() {
+        Some(RotationPhase::Distributing) => keys.previous.is_none() || awaits_signing(keys),
+        Some(RotationPhase::Retiring) => true,
+        _ => false,
+    };
+    has_place && !keys.newest.status.compromise.is_empty()
 }
 
 /// Returns true if there are new credentials, and the control plane is not known to sign with them yet.
@@ -178,13 +192,20 @@ pub(super) fn end_of_grace(newest: &Credentials) -> Timestamp {
     since.plus(Duration::from_secs(newest.grace_period_seconds))
 }
 
+/// Returns the time at which the previous credentials end even if they are needed, if there is a compromise.
+pub(super) fn renewal_deadline(keys: &KeyState) -> Option<Timestamp> {
+    let since = keys.compromised_since.or(keys.newest.signs_since).unwrap_or_default();
+    let is_clean = keys.newest.status.compromise.is_empty();
+    let limit = if is_clean { RENEWAL_DEADLINE } else { INTERIM_DEADLINE };
+    keys.compromise().map(|_| since.plus(limit))
+}
+
 /// Decides when the previous credentials end. Only a compromise ends them while a node or a pod still needs them.
 fn retirement(subject: &Subject<'_>, now: Timestamp) -> Decision {
     let keys = &subject.store.keys;
     let is_renewed = is_renewed(subject.store);
 
-    let due = if keys.compromise().is_some() {
-        let deadline = keys.newest.signs_since.unwrap_or_default().plus(RENEWAL_DEADLINE);
+    let due = if let Some(deadline) = renewal_deadline(keys) {
         Some(if is_renewed { now } else { deadline })
     } else if subject.status.requested_credentials.ends_grace_period > keys.newest.status.request {
         is_renewed.then_some(now)
@@ -212,7 +233,7 @@ fn requested_encryption_key(subject: &Subject<'_>) -> Option<u64> {
     Some(subject.status.requested_key_rotation).filter(|request| *request > handled)
 }
 
-/// Decides whether a rotation begins, while there is none.
+/// Decides whether a rotation begins, while there is none or it can be restarted.
 fn start(subject: &Subject<'_>, revocations: &Revocations, now: Timestamp) -> Decision {
     let store = subject.store;
     let keys = &store.keys;
@@ -393,7 +414,12 @@ mod tests {
             (Some(Distributing), "confirmed public", "wait 1 h"),
             (Some(Distributing), "confirmed public late", "Advance"),
             (Some(Distributing), "confirmed public late request", "join"),
-            (Some(Distributing), "confirmed public compromised", "Advance"),
+            (
+                Some(Distributing),
+                "confirmed public compromised",
+                "start Some(0) Some(0)",
+            ),
+            (Some(Distributing), "compromised", "start Some(0) Some(0)"),
             (Some(Activating), "removal theft", "mark"),
             (Some(Activating), "compromised request", "idle"),
             (Some(Rewriting), "", "Rewrite"),
@@ -411,10 +437,28 @@ mod tests {
             (Some(Renewing), "compromised", "wait 1 h"),
             (Some(Renewing), "compromised late", "Advance"),
             (Some(Retiring), "request", "idle"),
+            (Some(Retiring), "compromised", "start Some(0) Some(0)"),
             (Some(Retiring), "confirmed", "Advance"),
         ] {
             assert_eq!(decide_for(phase, facts), expected, "{phase:?} {facts}");
         }
+    }
+
+    #[test]
+    fn both_renewals_after_a_compromise_share_one_deadline() {
+        let mut keys = KeyState {
+            previous: Some(Credentials::default()),
+            compromised_since: Some(START),
+            ..KeyState::default()
+        };
+        keys.mark_compromised(|_| Some("stolen".into()));
+        assert_eq!(renewal_deadline(&keys), Some(START.plus(INTERIM_DEADLINE)));
+
+        keys.newest = Credentials {
+            signs_since: Some(START.plus(2 * INTERIM_DEADLINE)),
+            ..Credentials::default()
+        };
+        assert_eq!(renewal_deadline(&keys), Some(START.plus(RENEWAL_DEADLINE)));
     }
 
     #[test]

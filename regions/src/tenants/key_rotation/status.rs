@@ -1,6 +1,6 @@
 //! What users see of a tenant's keys, and of their rotation.
 
-use super::planner::{RENEWAL_DEADLINE, awaits_signing, end_of_grace, end_of_publication, is_confirmed, is_renewed};
+use super::planner::{awaits_signing, end_of_grace, end_of_publication, is_confirmed, is_renewed, renewal_deadline};
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_api::fleet::intent::TenantReport;
 use hanse_api::tenants::external::is_external;
@@ -28,9 +28,14 @@ pub(crate) fn observe(cache: &ManagementCache, store: &TenantStoreSpec, tenant: 
     let failure = reported.map(|keys| &keys.error).filter(|error| !error.is_empty());
     let has_grace = keys.previous.is_some() && keys.newest.grace_period_seconds > 0 && keys.compromise().is_none();
     status.key_rotation = keys.rotation.as_ref().map(|rotation| {
+        let mut message = describe(store, rotation, report, status);
+        if !keys.newest.status.compromise.is_empty() {
+            message.push_str("; its newest keys are compromised, so even new tokens fail until the next rotation");
+        }
+
         Box::new(RotationStatus {
             phase: rotation.phase,
-            message: describe(store, rotation, report, status),
+            message,
             grace_period_end: (has_grace && !awaits_signing(keys)).then(|| end_of_grace(&keys.newest)),
             error: failure.unwrap_or(&rotation.error).clone(),
         })
@@ -68,9 +73,8 @@ fn describe_renewal(store: &TenantStoreSpec, report: Option<&TenantReport>) -> S
     let reported = renewal.map(|it| it.message.as_str()).filter(|text| !text.is_empty());
     let progress = reported.unwrap_or("renewing its certificates and tokens");
 
-    let keys = &store.keys;
-    match keys.newest.signs_since.filter(|_| keys.compromise().is_some()) {
-        Some(since) => format!("{progress}; this wait ends at {}", since.plus(RENEWAL_DEADLINE)),
+    match renewal_deadline(&store.keys) {
+        Some(deadline) => format!("{progress}; this wait ends at {deadline}"),
         None => progress.to_owned(),
     }
 }

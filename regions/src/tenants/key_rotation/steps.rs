@@ -93,17 +93,23 @@ pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, S
         },
     }
 
+    let since = store.keys.compromised_since.unwrap_or_else(|| ctx.clock.wall());
+    store.keys.compromised_since = store.keys.compromise().map(|_| since);
+
     let key = step.key.key(TENANT_STORES);
     ops.push(Op::put(key, &object, Some(step.store.revision))?);
     ctx.commit(ops).await
 }
 
-/// Adds the new keys, which are only trusted.
+/// Adds the new keys, which are only trusted. They replace those that are still being distributed.
 fn start(ctx: &StepCtx, store: &mut TenantStoreSpec, new: &NewKeys) -> Result<(), StepError> {
     let mut pki = tenant_pki::open(&ctx.sealer, &store.tenant, &store.sealed_pki)?;
     let keys = &mut store.keys;
+    if keys.phase() == Some(RotationPhase::Distributing) {
+        pki.encryption.remove_inactive();
+    }
     keys.rotation = Some(Rotation {
-        adds_first_key: new.encryption.is_some() && keys.encryption.is_none(),
+        adds_first_key: new.encryption.is_some() && pki.encryption.active.is_none(),
         ..Rotation::default()
     });
 
@@ -113,7 +119,8 @@ fn start(ctx: &StepCtx, store: &mut TenantStoreSpec, new: &NewKeys) -> Result<()
     if let Some(record) = new.credentials.as_deref() {
         let authority = tenant_pki::add(&mut pki, &store.tenant, ctx.clock.wall())?;
         let newest = describe(ctx, &authority, record.clone())?;
-        keys.previous = Some(std::mem::replace(&mut keys.newest, newest));
+        let replaced = std::mem::replace(&mut keys.newest, newest);
+        keys.previous.get_or_insert(replaced);
     }
     save_keys(ctx, store, &pki)
 }

@@ -193,3 +193,30 @@ async fn compromise_during_a_rotation_replaces_its_new_keys_too() {
     let keys = sim.store("demo").await.unwrap().spec.keys;
     assert_eq!((keys.newest.serial, keys.phase(), keys.compromise()), (2, None, None));
 }
+
+#[tokio::test]
+async fn keys_that_are_compromised_before_they_sign_never_do() {
+    let sim = Simulation::three_regions().await;
+    let request = async |requests: serde_json::Value| {
+        let edit = |tenant: &mut serde_json::Value| tenant["status"]["requestedCredentials"] = requests;
+        sim.edit(tenant_ref("demo").key(VIRTUAL_CLUSTER_INSTANCES), edit).await;
+        sim.run_until_quiet().await;
+        sim.store("demo").await.unwrap().spec
+    };
+    sim.run_until_quiet().await;
+    sim.create_vci("demo", Some("eu")).await;
+    sim.run_until_quiet().await;
+
+    request(serde_json::json!({ "number": 1, "gracePeriodSeconds": 60 })).await;
+    let joined = request(serde_json::json!({ "number": 2 })).await.keys;
+    assert_eq!(joined.phase(), Some(RotationPhase::Distributing));
+    assert_eq!(
+        (joined.newest.status.request, joined.newest.grace_period_seconds),
+        (2, 60)
+    );
+
+    let store = request(serde_json::json!({ "number": 3, "compromised": 3 })).await;
+    let pki = tenant_pki::open(sim.sealer(), &store.tenant, &store.sealed_pki).unwrap();
+    assert_eq!((pki.serial, pki.cross_certificates.len()), (3, 1));
+    assert_eq!((store.keys.phase(), store.keys.compromised_since), (None, None));
+}
