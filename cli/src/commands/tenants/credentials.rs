@@ -2,8 +2,8 @@
 
 use crate::app::App;
 use crate::confirm::ConfirmArgs;
-use crate::duration::parse_grace_period;
-use crate::flags::{OutputArgs, TenantArgs, TimeoutArgs};
+use crate::duration::{parse_grace_period, parse_timeout};
+use crate::flags::{OutputArgs, TenantArgs};
 use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
@@ -31,8 +31,9 @@ pub(crate) struct RotateArgs {
     no_wait: bool,
     #[command(flatten)]
     confirm: ConfirmArgs,
-    #[command(flatten)]
-    timeout: TimeoutArgs,
+    /// Maximum time to wait, such as 90s or 5m
+    #[arg(long, default_value = "30m", value_name = "TIME", value_parser = parse_timeout)]
+    timeout: Duration,
 }
 
 /// Options of `tenant credentials` and `encryption get`.
@@ -96,10 +97,10 @@ pub(crate) async fn rotate(app: &App, args: &RotateArgs) -> Result<()> {
     }
 
     let mut step = Step::start(app.output, &app.clock, &format!("credentials of {name}"));
-    let wait = Wait::new(&mut step, args.timeout.timeout, |waited, status| {
+    let wait = Wait::new(&mut step, args.timeout, |waited, status| {
         format!("the rotation is not complete after {waited}: {status}")
     });
-    let wait = wait.hint(format!("it continues; {follow}"));
+    let wait = wait.hint(format!("the rotation continues; {follow}"));
     let rotated = instance.wait_for(wait, async |vci| {
         let text = describe(&vci.status);
         Ok::<_, Error>(if is_answered(&vci.status, number) {
@@ -157,5 +158,18 @@ fn describe(status: &VciStatus) -> String {
         )
     } else {
         progress
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_timeout_outlasts_the_publication_of_a_key_and_the_renewal() {
+        let command = RotateArgs::augment_args(clap::Command::new("rotate"));
+        let flag = command.get_arguments().find(|arg| arg.get_id() == "timeout").unwrap();
+        let timeout = parse_timeout(flag.get_default_values()[0].to_str().unwrap()).unwrap();
+        assert!(timeout.as_secs() > (5 + 15) * 60, "{timeout:?}");
     }
 }

@@ -95,7 +95,7 @@ async fn planned_rotation_fails_no_request_and_no_restore_undoes_it() -> Result<
     let started = Instant::now();
     installation.hanse("tenant rotate-credentials shop --grace-period 1h --no-wait")?;
     // A repeated request joins the rotation.
-    installation.hanse("tenant rotate-credentials shop --grace-period 1h --timeout 10m")?;
+    installation.hanse("tenant rotate-credentials shop --grace-period 1h")?;
     load.wait_for_acks(10).await?;
     print_requests("planned rotation, up to its grace period", &load, started);
 
