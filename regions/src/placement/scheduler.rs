@@ -293,8 +293,16 @@ fn find_host<'a>(
     for candidate in &mut sound {
         candidate.unusable |= suspect.contains(&candidate.cluster.as_str());
     }
-    let chosen =
-        choose_host(cache, tenant, &request, &sound).or_else(|_| choose_host(cache, tenant, &request, &candidates))?;
+    let chosen = choose_host(cache, tenant, &request, &sound)
+        .or_else(|_| choose_host(cache, tenant, &request, &candidates))
+        .or_else(|error| {
+            // Like a failover, a restore leaves the requested region if nothing fits there.
+            let is_restored = !tenant.status.deletion.previous_cluster.is_empty();
+            if !is_restored || request.cluster.is_some() || rules.failover_after.is_none() {
+                return Err(error);
+            }
+            choose_host(cache, tenant, &PlacementRequest::default(), &candidates)
+        })?;
 
     let vanished = || Unschedulable {
         reason: "NoClusterFits",
@@ -436,6 +444,10 @@ fn plan_assignment(
     let restored = cache.stores.get(object_ref).map(|store| &store.object.spec);
     let restored = restored.filter(|store| store.tenant == hosted.metadata.uid);
     let epochs = restored.map_or(HostEpochs::FIRST, |store| store.epochs);
+    if restored.is_some() && before.cluster.is_empty() && hosted.status.helm.is_none() && choice.external.is_none() {
+        // A host in that region clears this again.
+        hosted.status.placement.displaced_from = hosted.spec.settings.region.clone().unwrap_or_default();
+    }
     status::set_host(cache, &mut hosted.status, cluster, epochs.current());
     if hosted.status.deletion.restores == 0 {
         let encrypts = crate::tenants::key_rotation::can_encrypt(cache, &hosted, cluster);
@@ -553,6 +565,23 @@ mod tests {
         let (reason, message) = reason_and_message(&plan(&fixture, "b"));
         assert_eq!(reason, "NoClusterFits");
         assert!(message.contains("us: not allowed by the project"), "{message}");
+    }
+
+    #[test]
+    fn only_a_restored_tenant_leaves_a_requested_region_in_which_nothing_fits() {
+        for (previous, is_us_online, expected) in [
+            ("", false, None),
+            ("eu", false, Some("eu")),
+            ("us", false, Some("eu")),
+            ("eu", true, Some("us")),
+        ] {
+            let mut tenant = vci("demo");
+            tenant.spec.settings.region = Some("us".into());
+            tenant.status.deletion.previous_cluster = previous.into();
+            let mut fixture = Fixture::new();
+            fixture.cluster("us", "us", is_us_online).tenant(&tenant);
+            assert_eq!(placed_on(&plan(&fixture, "demo")), expected, "{previous}");
+        }
     }
 
     #[test]
