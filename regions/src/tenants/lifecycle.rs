@@ -265,6 +265,11 @@ fn plan_live_tenant(
     now: Timestamp,
 ) -> Plan<Step> {
     let spec = &store.object.spec;
+    if spec.cluster.is_empty() && spec.keys.compromise().is_some() {
+        return plan_status_update(key, tenant, "its keys are compromised", |tenant| {
+            super::key_rotation::observe(cache, spec, tenant);
+        });
+    }
     if spec.cluster.is_empty() || awaits_first_report(cache, &spec.cluster) {
         // It was restored and waits for placement, or its region knows nothing about it yet.
         return Plan::converged();

@@ -3,7 +3,7 @@
 use crate::fixture::{API, Fixture};
 use hanse_api::Timestamp;
 use hanse_api::fleet::{AgentKey, agent_key};
-use hanse_api::kinds::AGENT_KEYS;
+use hanse_api::kinds::{AGENT_KEYS, DELETED_VIRTUAL_CLUSTERS, RETAINED_STORES};
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
@@ -56,6 +56,23 @@ async fn agent_revocation_is_authorized_and_audited() {
             .unwrap()
             .ends_with("/eu/agentrevocation")
     );
+}
+
+#[tokio::test]
+async fn agent_revocation_names_deleted_tenant_clusters_that_can_be_restored() {
+    let fixture = Fixture::start().await;
+    let store = json!({ "keys": { "newest": { "firstHolder": { "cluster": "eu" } } } });
+    for name in ["old-1", "purged-1"] {
+        fixture.put(&RETAINED_STORES, "p-default", name, store.clone()).await;
+    }
+    let record = json!({ "name": "old", "instance": {} });
+    fixture
+        .put(&DELETED_VIRTUAL_CLUSTERS, "p-default", "old-1", record)
+        .await;
+
+    let path = format!("{API}/clusters/eu/agentrevocation?dryRun=All");
+    let response = fixture.admin().post(&path, &json!({})).await.ok();
+    assert_eq!(response["status"]["tenants"], json!(["default/old (deleted)"]));
 }
 
 #[tokio::test]

@@ -220,3 +220,25 @@ async fn keys_that_are_compromised_before_they_sign_never_do() {
     assert_eq!((pki.serial, pki.cross_certificates.len()), (3, 1));
     assert_eq!((store.keys.phase(), store.keys.compromised_since), (None, None));
 }
+
+#[tokio::test]
+async fn compromise_shows_while_a_tenant_cluster_has_no_host() {
+    let mut sim = Simulation::three_regions().await;
+    sim.run_until_quiet().await;
+    sim.create_vci("demo", Some("eu")).await;
+    sim.run_until_quiet().await;
+    for cluster in ["eu", "us", "ap"] {
+        sim.cluster_offline(cluster);
+    }
+    sim.advance(MINUTE).await;
+    sim.run_until_quiet().await;
+
+    // This is how an undeletion leaves the store.
+    let unassign = |store: &mut serde_json::Value| store["spec"]["cluster"] = "".into();
+    sim.edit(tenant_ref("demo").key(TENANT_STORES), unassign).await;
+    revoke(&sim, "eu").await;
+    sim.run_until_quiet().await;
+
+    let credentials = sim.vci("demo").await.unwrap().status.credentials.unwrap();
+    assert!(credentials.compromise.contains("agent of eu"), "{credentials:?}");
+}

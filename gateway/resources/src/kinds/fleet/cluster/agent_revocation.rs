@@ -7,10 +7,11 @@
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::fleet::{AgentKey, Cluster, TenantStore, agent_key};
+use hanse_api::kinds::{DELETED_VIRTUAL_CLUSTERS, RETAINED_STORES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::ApiResult;
-use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::{DeletedVirtualCluster, VirtualClusterInstance};
 use hanse_apiserver::backend::Backend;
 use hanse_state::objects::{Op, retry_on_conflict};
 use serde_json::{Value, json};
@@ -61,6 +62,7 @@ pub(crate) async fn revoke(context: &Context, request: &SpecialRequest<'_>) -> A
 }
 
 /// Returns the tenant clusters, as `project/name`, that trust keys which an agent of `cluster` has received.
+/// They include the deleted ones that can be restored.
 async fn tenants_with_keys_on(backend: &Backend, cluster: &str) -> ApiResult<Vec<String>> {
     let objects = &backend.objects;
     let had_keys = |store: &TenantStore| store.spec.key_holders().any(|holder| holder.cluster == cluster);
@@ -73,6 +75,19 @@ async fn tenants_with_keys_on(backend: &Backend, cluster: &str) -> ApiResult<Vec
         if !tenant.is_some_and(|tenant| is_external(&tenant.object)) {
             let project = project_of_namespace(&key.namespace).unwrap_or_default();
             names.push(format!("{project}/{}", key.name));
+        }
+    }
+
+    for store in objects.api_of::<TenantStore>(&RETAINED_STORES).select(had_keys).await? {
+        let key = &store.key;
+        let records = objects.api_of::<DeletedVirtualCluster>(&DELETED_VIRTUAL_CLUSTERS);
+        let records = records.local().within(&key.namespace);
+        let Some(record) = records.get_readable(&key.name).await? else {
+            continue;
+        };
+        if !record.spec.instance().is_ok_and(|tenant| is_external(&tenant)) {
+            let project = project_of_namespace(&key.namespace).unwrap_or_default();
+            names.push(format!("{project}/{} (deleted)", record.spec.name));
         }
     }
     Ok(names)
