@@ -9,7 +9,7 @@ use bytes::Bytes;
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_api::tenants::encryption::{EncryptionKeys, KEY_NAME_PREFIX};
 use hanse_base::rng::Rng;
-use hanse_crypto::seal::{Cipher, SealError, Sealer};
+use hanse_crypto::seal::{Cipher, SealError, Sealer, sealed_with};
 use hanse_state::pb::KeyValue;
 use std::collections::BTreeMap;
 
@@ -22,10 +22,19 @@ const ENCRYPTED: &[u8] = b"k8s:enc:";
 /// Start of a value of the `aesgcm` provider. The key's name, a colon, the nonce and the ciphertext follow.
 const AES_GCM: &[u8] = b"k8s:enc:aesgcm:v1:";
 
-/// A stored Secret is damaged, or its key is missing.
+/// The reason why the stored Secret with this name cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[error("the Secret {0:.320} cannot be decrypted, because it is damaged or its key is missing")]
-pub struct Undecryptable(String);
+pub enum Undecryptable {
+    /// It is damaged, or its key is missing.
+    #[error("the Secret {0:.320} cannot be decrypted, because it is damaged or its key is missing")]
+    Damaged(String),
+    /// The file has a sealed copy of its key, which the installation cannot open.
+    #[error(
+        "the Secret {0:.320} cannot be decrypted, because it needs an encryption key of the installation that was \
+         deleted, or that of another installation; use a snapshot that was taken after that key was replaced"
+    )]
+    SealKeyMissing(String),
+}
 
 /// Splits a value that one of Hanse's keys has encrypted into the key's name and the rest.
 fn split(value: &[u8]) -> Option<(&str, &[u8])> {
@@ -68,6 +77,8 @@ pub fn key_copies(
 pub struct SecretCipher {
     active: Option<String>,
     keys: BTreeMap<String, Cipher>,
+    /// True if the file has a sealed copy of a key that could not be opened.
+    has_unopened_copy: bool,
 }
 
 impl SecretCipher {
@@ -81,6 +92,7 @@ impl SecretCipher {
         Ok(Self {
             active: keys.active.clone(),
             keys: ciphers.collect::<Result<_, SealError>>()?,
+            has_unopened_copy: false,
         })
     }
 
@@ -107,6 +119,7 @@ impl SecretCipher {
             return self.decrypt(row).map(Some);
         };
         let secret = sealer.open(&row.value, &copy_context(tenant, &row.key)).ok();
+        self.has_unopened_copy |= secret.is_none() && sealed_with(&row.value).is_some();
         if let Some(key) = secret.and_then(|secret| Cipher::new(secret.as_slice().try_into().ok()?).ok()) {
             self.keys.insert(String::from_utf8_lossy(name).into_owned(), key);
         }
@@ -129,7 +142,14 @@ impl SecretCipher {
         let secret = row.key.strip_prefix(SECRETS_PREFIX.as_bytes());
         if let Some((secret, (name, body))) = secret.zip(split(&row.value)) {
             let plain = self.keys.get(name).and_then(|key| key.decrypt(body, &row.key).ok());
-            let plain = plain.ok_or_else(|| Undecryptable(secret.escape_ascii().to_string()))?;
+            let plain = plain.ok_or_else(|| {
+                let secret = secret.escape_ascii().to_string();
+                if self.has_unopened_copy && !self.keys.contains_key(name) {
+                    Undecryptable::SealKeyMissing(secret)
+                } else {
+                    Undecryptable::Damaged(secret)
+                }
+            })?;
             row.value = Bytes::copy_from_slice(&plain);
         }
         Ok(row)
@@ -182,6 +202,15 @@ mod tests {
             assert_eq!(file.read(&sealer, tenant, copy.clone()).unwrap(), None);
             assert_eq!(file.read(&sealer, tenant, encrypted.clone()).ok(), expected);
         }
+
+        let rotated = Sealer::from_key(&Sealer::generate(&rng)).unwrap();
+        let mut file = SecretCipher::default();
+        let without_copy = file.read(&rotated, "t1", encrypted.clone());
+        assert!(matches!(without_copy, Err(Undecryptable::Damaged(_))));
+        file.read(&rotated, "t1", copy).unwrap();
+        let with_copy = file.read(&rotated, "t1", encrypted);
+        assert!(matches!(with_copy, Err(Undecryptable::SealKeyMissing(_))));
+
         for other in [
             row("/registry/pods/a/b", "x"),
             row("/registry/secrets/a/b", "k8s:enc:aesgcm:v1:own:x"),
