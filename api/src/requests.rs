@@ -63,7 +63,7 @@ pub struct ScopedTokenStatus {
     pub expiration_timestamp: Timestamp,
 }
 
-/// The `spec` of a request for an enrolment token or a join token.
+/// The `spec` of a request for an enrolment token.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TokenSpec {
@@ -71,7 +71,22 @@ pub struct TokenSpec {
     pub ttl_seconds: i64,
 }
 
-/// The `status` of the response to a [`TokenSpec`].
+/// The name that stands for the region in the path of a request for a join token, if each server states its own. No
+/// region can have this name.
+pub const ANY_REGION: &str = "-";
+
+/// The `spec` of a request for a join token.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JoinTokenRequest {
+    /// Lifetime in seconds, or 0 for one hour.
+    pub ttl_seconds: i64,
+    /// Number of servers that may join with the token, from 1 to 8. The default is 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uses: Option<usize>,
+}
+
+/// The `status` of the response to a [`TokenSpec`] or a [`JoinTokenRequest`].
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TokenStatus {

@@ -211,6 +211,28 @@ pub async fn join(
     })
 }
 
+/// Asks the server at `address` whether it would accept [`join`] with this `description`, and returns its response. The
+/// token is not used up.
+///
+/// # Errors
+///
+/// Returns an error if the server cannot be reached or authenticated, or would reject the request.
+pub async fn preview_join(
+    address: &str,
+    token: &EnrolmentToken,
+    key_pem: &str,
+    description: Bytes,
+    limit: Duration,
+    clock: &SharedClock,
+) -> Result<Bytes, TunnelError> {
+    let request = EnrolRequest {
+        is_preview: true,
+        ..build_request(token, "server", key_pem, description)?
+    };
+    let response = exchange(address, token, request, &Settings::default(), limit, clock).await?;
+    Ok(response.join_info)
+}
+
 fn build_request(
     token: &EnrolmentToken,
     common_name: &str,
@@ -224,6 +246,7 @@ fn build_request(
         csr_pem,
         newcomer,
         is_node: false,
+        is_preview: false,
         format: hanse_base::format::VERSION,
     })
 }
@@ -404,6 +427,13 @@ async fn decide(
     wire::check_format("the enrolling machine", request.format)?;
 
     let token = EnrolmentToken::parse(&request.token)?;
+    if request.is_preview {
+        let newcomer = request.newcomer.clone();
+        return Ok(EnrolResponse {
+            join_info: events.preview_join(token.text(), &request.csr_pem, newcomer).await?,
+            ..Default::default()
+        });
+    }
     if request.is_node {
         return Ok(decide_node(&token, &request.csr_pem, nodes).await);
     }

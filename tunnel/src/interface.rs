@@ -347,6 +347,14 @@ pub trait ServerEvents: Send + Sync + 'static {
     async fn admit(&self, _token: &str, _csr_pem: &str, _newcomer: Bytes) -> Result<EnrolledServer, BoxError> {
         Err("this server does not accept joining servers".into())
     }
+    /// Checks a request as [`Self::admit`] does, but changes nothing. The result is opaque to the tunnel.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message for the new server's operator if the enrolment would be rejected.
+    async fn preview_join(&self, _token: &str, _csr_pem: &str, _newcomer: Bytes) -> Result<Bytes, BoxError> {
+        Err("this server does not accept joining servers".into())
+    }
 }
 
 /// Callbacks that an agent's or a node's end of the tunnel invokes.

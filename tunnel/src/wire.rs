@@ -312,6 +312,9 @@ pub(crate) struct EnrolRequest {
     /// Format version of the sender's binary.
     #[prost(uint32, tag = "5")]
     pub(crate) format: u32,
+    /// True if a server only asks whether it could join.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_preview: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

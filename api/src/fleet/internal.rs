@@ -356,28 +356,30 @@ pub fn agent_key(
     object
 }
 
-/// A one-time token with which a new server joins. The object's name is the token's public ID.
+/// A token with which a limited number of new servers join. The object's name is the token's public ID.
 pub type JoinToken = Object<JoinTokenSpec, ()>;
 
 /// Target, hash and expiry of a join token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JoinTokenSpec {
-    /// Region of the server that may use it.
+    /// Region of the servers that may use it. If it is empty, each server states its own.
     pub region: String,
     /// SHA-256 of the secret, in lower-case hex.
     pub secret_sha256: String,
     /// Expiry time.
     pub expires: Timestamp,
-    /// Set once the token is used. Only the same key may use it again, for the same server.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub used: Option<JoinTokenUse>,
+    /// Number of servers that may use it.
+    pub max_uses: usize,
+    /// The servers that have used it. Each may repeat its request, with the same key, name and region.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub uses: Vec<JoinTokenUse>,
     /// The login or access key that created the token. The token is valid only while that is an administrator's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parent: Option<crate::access::KeyReference>,
 }
 
-/// The server that used a join token.
+/// A server that has used a join token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JoinTokenUse {
@@ -385,6 +387,8 @@ pub struct JoinTokenUse {
     pub key_sha256: String,
     /// Name of the server.
     pub name: String,
+    /// Region of the server.
+    pub region: String,
     /// ID that was assigned to the server.
     pub id: u64,
 }

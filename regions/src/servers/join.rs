@@ -1,11 +1,11 @@
-//! Server join: registers a new server in exchange for a one-time token.
+//! Server join: registers a new server in exchange for one use of a token.
 //!
 //! A join token has the form `<id>.<secret>`, like an enrolment token, but is a separate kind, so neither can be used
-//! as the other. It is stored with the region that it is for.
+//! as the other. It is stored with its number of uses, and may be limited to one region.
 //!
-//! Its first use binds it to one key, name and ID, in the same transaction that creates the `Server` object. Of two
-//! servers that race for one token or name, only one succeeds. The same key may repeat the request in case the response
-//! was lost.
+//! Each use is bound to one key, name, region and ID, in the same transaction that creates the `Server` object. Of two
+//! servers that race for the last use or for a name, only one succeeds. The same key may repeat the request in case the
+//! response was lost.
 //!
 //! This module does not change the Raft membership: a registered server is not a member yet.
 
@@ -14,7 +14,7 @@ use std::net::IpAddr;
 
 use hanse_api::Timestamp;
 use hanse_api::access::AccessKey;
-use hanse_api::fleet::{JoinToken, JoinTokenUse, RevokedKey, RevokedKeySpec, Server, ServerSpec, StoreGroup};
+use hanse_api::fleet::{Cluster, JoinToken, JoinTokenUse, RevokedKey, RevokedKeySpec, Server, ServerSpec, StoreGroup};
 use hanse_api::kinds::{ACCESS_KEYS, REVOKED_KEYS, SERVERS};
 use hanse_api::name::check_subdomain;
 use hanse_base::rng::Rng;
@@ -35,13 +35,8 @@ pub enum JoinError {
     #[error("the token is not valid, or not for a server; create a new one with `hanse server token create`")]
     InvalidToken,
     /// The token has expired.
-    #[error(
-        "the token for a server of region {region:?} expired at {expires}; create a new one with `hanse server \
-         token create`"
-    )]
+    #[error("the token expired at {expires}; create a new one with `hanse server token create`")]
     Expired {
-        /// Region of the token.
-        region: String,
         /// Expiry time of the token.
         expires: Timestamp,
     },
@@ -51,13 +46,19 @@ pub enum JoinError {
          create a new token with `hanse server token create`"
     )]
     ParentRevoked,
-    /// The token was already used with another key.
+    /// Other keys have taken all uses of the token.
     #[error(
-        "the token for a server of region {region:?} was used by another key; create a new one, and investigate \
-         who used it"
+        "each use of the token was used by another key; create a new one, and check `hanse server list` for servers \
+         that you do not know"
     )]
-    Used {
-        /// Region of the token.
+    Used,
+    /// Neither the token nor the server states a region.
+    #[error("the token is not for a certain region; name the region of this server with --region")]
+    NoRegion,
+    /// The token, or this server's earlier use of it, is for another region.
+    #[error("the token admits this server only to the region {region:?}; use that region, or create a new token")]
+    RegionMismatch {
+        /// That region.
         region: String,
     },
     /// The token was already used for a server with another name.
@@ -132,7 +133,8 @@ impl JoinError {
         match self {
             Self::Management(error) => error.retryable(),
             Self::Contended => true,
-            Self::InvalidToken | Self::Expired { .. } | Self::Used { .. } | Self::NameMismatch { .. } => false,
+            Self::InvalidToken | Self::Expired { .. } | Self::Used | Self::NameMismatch { .. } => false,
+            Self::NoRegion | Self::RegionMismatch { .. } => false,
             Self::Removed { .. } | Self::KeyRevoked | Self::ParentRevoked | Self::NameTaken { .. } => false,
             Self::VoterElsewhere(_) | Self::FormerLearner(_) | Self::InvalidCsr(_) | Self::Json(_) => false,
         }
@@ -153,6 +155,8 @@ pub struct JoinReservation<'a> {
     pub csr_pem: &'a str,
     /// Requested server name.
     pub name: &'a str,
+    /// Requested region, or empty for that of the token.
+    pub region: &'a str,
     /// Addresses of the server. Its ID and region are ignored.
     pub addresses: &'a ServerSpec,
 }
@@ -180,34 +184,14 @@ pub async fn reserve(
     rng: &dyn Rng,
     now: Timestamp,
 ) -> Result<ServerSpec, JoinError> {
-    if request.token.len() > MAX_INPUT_BYTES || request.csr_pem.len() > MAX_INPUT_BYTES {
-        return Err(JoinError::InvalidToken);
-    }
-    let (id, secret) = request.token.trim().split_once('.').ok_or(JoinError::InvalidToken)?;
-    check_subdomain(id).map_err(|_| JoinError::InvalidToken)?;
-
     retry_on_conflict(|| async {
-        let token = objects.api::<JoinToken>().get_opt(id).await?;
-        let mut token = token.ok_or(JoinError::InvalidToken)?;
-        let key_sha256 = validate_token(&token, secret, request, now)?;
-        if is_revoked(objects, &key_sha256).await? {
-            return Err(JoinError::KeyRevoked);
-        }
+        let Admission {
+            mut token,
+            servers,
+            spec,
+        } = admit(objects, request, members, now).await?;
 
         let name = request.name.to_owned();
-        let servers = objects.api::<Server>().list().await?;
-        let id = assign_id(&token, &name, members, &servers)?;
-        let is_repeated = servers
-            .iter()
-            .any(|server| server.key.name == name && server.spec.key_sha256 == key_sha256);
-        check_store_groups(objects, &name, &token.spec.region, is_repeated).await?;
-
-        let spec = ServerSpec {
-            id,
-            region: token.spec.region.clone(),
-            key_sha256: key_sha256.clone(),
-            ..request.addresses.clone()
-        };
         let mut ops = match servers.into_iter().find(|server| server.key.name == name) {
             Some(server) if server.spec == spec => Vec::new(),
             Some(mut server) => {
@@ -221,9 +205,15 @@ pub async fn reserve(
             }
         };
 
-        let used = Some(JoinTokenUse { key_sha256, name, id });
-        if token.spec.used != used {
-            token.spec.used = used;
+        let used = JoinTokenUse {
+            key_sha256: spec.key_sha256.clone(),
+            name,
+            region: spec.region.clone(),
+            id: spec.id,
+        };
+        if !token.spec.uses.contains(&used) {
+            token.spec.uses.retain(|earlier| earlier.key_sha256 != used.key_sha256);
+            token.spec.uses.push(used);
             ops.push(token.update()?);
         }
         if !ops.is_empty() {
@@ -232,6 +222,98 @@ pub async fn reserve(
         Ok(spec)
     })
     .await
+}
+
+/// A request that may succeed, with the objects that it was checked against.
+struct Admission {
+    token: Stored<JoinToken>,
+    servers: Vec<Stored<Server>>,
+    spec: ServerSpec,
+}
+
+/// Checks a request, and returns the spec that the server gets.
+async fn admit(
+    objects: &Objects,
+    request: &JoinReservation<'_>,
+    members: &MemberIds,
+    now: Timestamp,
+) -> Result<Admission, JoinError> {
+    let (token, key_sha256) = authenticate(objects, request, now).await?;
+    if is_revoked(objects, &key_sha256).await? {
+        return Err(JoinError::KeyRevoked);
+    }
+
+    let name = request.name;
+    let earlier = use_by(&token, &key_sha256);
+    if let Some(earlier) = earlier.filter(|earlier| earlier.name != name) {
+        let name = earlier.name.clone();
+        return Err(JoinError::NameMismatch { name });
+    }
+    let region = choose_region(&token, &key_sha256, request.region)?;
+
+    let servers = objects.api::<Server>().list().await?;
+    let id = assign_id(earlier.map(|earlier| earlier.id), name, members, &servers)?;
+    let is_repeated = servers
+        .iter()
+        .any(|server| server.key.name == name && server.spec.key_sha256 == key_sha256);
+    check_store_groups(objects, name, &region, is_repeated).await?;
+
+    let spec = ServerSpec {
+        id,
+        region,
+        key_sha256,
+        ..request.addresses.clone()
+    };
+    Ok(Admission { token, servers, spec })
+}
+
+/// Returns the name and the spec that [`reserve`] would give a server, and writes nothing. If the request has no name,
+/// it chooses one. The caller must have validated the token's [`parent_key`].
+///
+/// # Errors
+///
+/// Returns the errors of [`reserve`].
+pub async fn preview(
+    objects: &Objects,
+    request: &JoinReservation<'_>,
+    members: &MemberIds,
+    now: Timestamp,
+) -> Result<(String, ServerSpec), JoinError> {
+    let name = match request.name {
+        "" => default_name(objects, request, now).await?,
+        requested => requested.to_owned(),
+    };
+
+    let named = JoinReservation {
+        name: &name,
+        ..*request
+    };
+    let Admission { spec, .. } = admit(objects, &named, members, now).await?;
+    Ok((name, spec))
+}
+
+/// Returns the name that the server's key already has, or else the first `REGION-N` that no server has ever had. The
+/// names of connected clusters are left out too, because the host on the server's machine gets the same name.
+async fn default_name(objects: &Objects, request: &JoinReservation<'_>, now: Timestamp) -> Result<String, JoinError> {
+    let (token, key_sha256) = authenticate(objects, request, now).await?;
+    let region = choose_region(&token, &key_sha256, request.region)?;
+
+    let servers = objects.api::<Server>().list().await?;
+    if let Some(own) = servers.iter().find(|server| server.spec.key_sha256 == key_sha256) {
+        return Ok(own.key.name.clone());
+    }
+    if let Some(earlier) = use_by(&token, &key_sha256) {
+        return Ok(earlier.name.clone());
+    }
+
+    let removed = objects.api::<RevokedKey>().list().await?;
+    let clusters = objects.api::<Cluster>().select(|_| true).await?;
+    let mut taken = BTreeSet::from_iter(servers.iter().map(|server| &server.key.name));
+    taken.extend(removed.iter().map(|key| &key.spec.server));
+    taken.extend(clusters.iter().map(|cluster| &cluster.key.name));
+
+    let mut names = (1..=taken.len() + 1).map(|number| format!("{region}-{number}"));
+    Ok(names.find(|name| !taken.contains(name)).unwrap_or_default())
 }
 
 /// Returns the stored access key that created the token `id`, or `None` if the token does not record one.
@@ -379,40 +461,55 @@ pub fn certificate(ca: &Ca, csr_pem: &str, name: &str, hosts: &[String], now: Ti
     ca.sign_csr(csr_pem, &leaf, now)
 }
 
-/// Validates the token, its secret and the key. Returns the key's hash.
-fn validate_token(
-    token: &JoinToken,
-    secret: &str,
+/// Validates the token, its secret and the key. Returns the token and the key's hash.
+async fn authenticate(
+    objects: &Objects,
     request: &JoinReservation<'_>,
     now: Timestamp,
-) -> Result<String, JoinError> {
-    let spec = &token.spec;
-    let region = || spec.region.clone();
+) -> Result<(Stored<JoinToken>, String), JoinError> {
+    if request.token.len() > MAX_INPUT_BYTES || request.csr_pem.len() > MAX_INPUT_BYTES {
+        return Err(JoinError::InvalidToken);
+    }
+    let (id, secret) = request.token.trim().split_once('.').ok_or(JoinError::InvalidToken)?;
+    check_subdomain(id).map_err(|_| JoinError::InvalidToken)?;
+
+    let token = objects.api::<JoinToken>().get_opt(id).await?;
+    let token = token.ok_or(JoinError::InvalidToken)?;
     // Comparing hashes means that timing reveals nothing about the secret.
-    if sha256_hex(secret.as_bytes()) != spec.secret_sha256 {
+    if sha256_hex(secret.as_bytes()) != token.spec.secret_sha256 {
         return Err(JoinError::InvalidToken);
     }
 
-    if now >= spec.expires {
-        return Err(JoinError::Expired {
-            region: region(),
-            expires: spec.expires,
-        });
+    let expires = token.spec.expires;
+    if now >= expires {
+        return Err(JoinError::Expired { expires });
     }
 
-    let key = csr_key_sha256(request.csr_pem).map_err(JoinError::InvalidCsr)?;
-    match &spec.used {
-        Some(used) if used.key_sha256 != key => Err(JoinError::Used { region: region() }),
-        Some(used) if used.name != request.name => Err(JoinError::NameMismatch {
-            name: used.name.clone(),
-        }),
-        Some(_) | None => Ok(key),
+    let key_sha256 = csr_key_sha256(request.csr_pem).map_err(JoinError::InvalidCsr)?;
+    if use_by(&token, &key_sha256).is_none() && token.spec.uses.len() >= token.spec.max_uses {
+        return Err(JoinError::Used);
+    }
+    Ok((token, key_sha256))
+}
+
+/// Returns the use of `token` that is bound to a key.
+fn use_by<'a>(token: &'a JoinToken, key_sha256: &str) -> Option<&'a JoinTokenUse> {
+    token.spec.uses.iter().find(|used| used.key_sha256 == key_sha256)
+}
+
+/// Returns the region of the server with this key: that of its earlier use, of the token, or else the requested one.
+fn choose_region(token: &JoinToken, key_sha256: &str, requested: &str) -> Result<String, JoinError> {
+    let fixed = use_by(token, key_sha256).map_or(&token.spec.region, |earlier| &earlier.region);
+    match (fixed.as_str(), requested) {
+        ("", "") => Err(JoinError::NoRegion),
+        ("", region) | (region, "") => Ok(region.to_owned()),
+        (region, _) if region == requested => Ok(region.to_owned()),
+        _ => Err(JoinError::RegionMismatch { region: fixed.clone() }),
     }
 }
 
-/// Returns the ID for the joining server: the one assigned earlier, or else one that has never been used.
-fn assign_id(token: &JoinToken, name: &str, members: &MemberIds, servers: &[Stored<Server>]) -> Result<u64, JoinError> {
-    let used = token.spec.used.as_ref().map(|used| used.id);
+/// Returns the ID for the joining server: the one that it has `used` earlier, or else one that has never been used.
+fn assign_id(used: Option<u64>, name: &str, members: &MemberIds, servers: &[Stored<Server>]) -> Result<u64, JoinError> {
     if used.is_some_and(|id| members.removed.contains(&id)) {
         return Err(JoinError::Removed { name: name.to_owned() });
     }
@@ -452,8 +549,12 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// Stores a join token for `region` and returns it.
+    /// Stores a join token for one server of `region`, and returns it.
     async fn issue(objects: &Objects, id: &str, region: &str) -> String {
+        issue_for(objects, id, region, 1).await
+    }
+
+    async fn issue_for(objects: &Objects, id: &str, region: &str, max_uses: usize) -> String {
         let mut token = JoinToken {
             api_version: JOIN_TOKENS.api_version(),
             kind: JOIN_TOKENS.kind.to_owned(),
@@ -461,7 +562,8 @@ mod tests {
                 region: region.to_owned(),
                 secret_sha256: sha256_hex(b"secret"),
                 expires: START.plus(HOUR),
-                used: None,
+                max_uses,
+                uses: Vec::new(),
                 parent: None,
             },
             ..JoinToken::default()
@@ -496,9 +598,75 @@ mod tests {
             token,
             csr_pem,
             name,
+            region: "",
             addresses: &addresses,
         };
         reserve(objects, &request, members, &SeededRng::new(1), now).await
+    }
+
+    /// Joins as the installer does, under the name that a preview gives. Returns that name.
+    async fn join_in(objects: &Objects, token: &str, csr_pem: &str, region: &str) -> Result<String, JoinError> {
+        let addresses = ServerSpec::default();
+        let unnamed = JoinReservation {
+            token,
+            csr_pem,
+            name: "",
+            region,
+            addresses: &addresses,
+        };
+        let members = initial_members();
+
+        let revision = objects.store().revision();
+        let (name, previewed) = preview(objects, &unnamed, &members, START).await?;
+        assert_eq!(objects.store().revision(), revision);
+
+        let named = JoinReservation { name: &name, ..unnamed };
+        let reserved = reserve(objects, &named, &members, &SeededRng::new(1), START).await?;
+        assert_eq!(reserved, previewed);
+        Ok(name)
+    }
+
+    #[tokio::test]
+    async fn each_use_of_a_token_is_bound_to_one_key_and_region() {
+        let objects = objects();
+        let token = issue_for(&objects, "t1", "", 2).await;
+        let [us, ap, thief] = std::array::from_fn(|_| generate_csr("x").unwrap().1);
+
+        let rejected = join_in(&objects, &token, &us, "").await;
+        assert!(matches!(rejected, Err(JoinError::NoRegion)), "{rejected:?}");
+        assert_eq!(join_in(&objects, &token, &us, "us").await.unwrap(), "us-1");
+        assert_eq!(join_in(&objects, &token, &ap, "ap").await.unwrap(), "ap-1");
+
+        let rejected = join_in(&objects, &token, &thief, "us").await;
+        assert!(matches!(rejected, Err(JoinError::Used)), "{rejected:?}");
+        assert_eq!(join_in(&objects, &token, &us, "us").await.unwrap(), "us-1");
+        let rejected = join_in(&objects, &token, &us, "ap").await;
+        assert!(
+            matches!(rejected, Err(JoinError::RegionMismatch { .. })),
+            "{rejected:?}"
+        );
+
+        let for_us = issue(&objects, "t2", "us").await;
+        let rejected = join_in(&objects, &for_us, &thief, "ap").await;
+        assert!(
+            matches!(rejected, Err(JoinError::RegionMismatch { .. })),
+            "{rejected:?}"
+        );
+    }
+
+    #[tokio::test]
+    async fn default_name_is_not_that_of_a_server_a_removed_server_or_a_host() {
+        let objects = objects();
+        let token = issue_for(&objects, "t1", "us", 3).await;
+        let [first, second, third] = std::array::from_fn(|_| generate_csr("x").unwrap().1);
+        assert_eq!(join_in(&objects, &token, &first, "").await.unwrap(), "us-1");
+        assert_eq!(join_in(&objects, &token, &second, "").await.unwrap(), "us-2");
+
+        retire(&objects, &SeededRng::new(2), "us-1", 5).await.unwrap();
+        let host = serde_json::json!({ "metadata": { "name": "us-3" }, "spec": { "region": "us" } });
+        let key = ObjectRef::cluster_scoped("us-3").key(hanse_api::kinds::CLUSTERS);
+        objects.commit(vec![Op::put(key, &host, None).unwrap()]).await.unwrap();
+        assert_eq!(join_in(&objects, &token, &third, "").await.unwrap(), "us-4");
     }
 
     #[tokio::test]
@@ -517,7 +685,7 @@ mod tests {
         assert_eq!(again, spec);
         let (_, thief) = generate_csr("x").unwrap();
         let rejected = join(&objects, (&token, &thief, "us-1"), &members, START).await;
-        assert!(matches!(rejected, Err(JoinError::Used { .. })), "{rejected:?}");
+        assert!(matches!(rejected, Err(JoinError::Used)), "{rejected:?}");
         let rejected = join(&objects, (&token, &csr, "us-2"), &members, START).await;
         assert!(matches!(rejected, Err(JoinError::NameMismatch { .. })), "{rejected:?}");
         let mut removed = members;

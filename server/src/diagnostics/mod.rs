@@ -2,12 +2,12 @@
 //!
 //! - [`hanse_api::fleet::diagnostics`] defines them, and has the checks.
 //! - `health` is what each server reports about itself over the Raft port.
-//! - `servers` combines these reports, and `ports` tests the addresses in them.
+//! - `servers` combines these reports, and [`ports`] tests the addresses in them.
 //! - [`local`] does the same from a server's files, without its gateway.
 
 pub(crate) mod health;
 pub mod local;
-mod ports;
+pub mod ports;
 mod servers;
 
 use hanse_api::fleet::diagnostics::facts::{AgentFacts, Check, InstallationFacts, MoveFacts, Problem};

@@ -1,4 +1,4 @@
-//! Tests whether a server's gateway and tunnel endpoint can be reached.
+//! Tests whether a server's ports can be reached.
 
 use hanse_api::fleet::diagnostics::facts::Port;
 use hanse_base::clock::{Clock, timeout};
@@ -17,12 +17,12 @@ const QUIC_PROBE: &[u8] = b"\xc0\x1a\x2a\x3a\x4a\x08hanse-dr\x08hanse-dr";
 const MIN_DATAGRAM_BYTES: usize = 1200;
 
 /// Opens a TCP connection to `address`.
-pub(super) async fn tcp(address: &str, clock: &dyn Clock) -> Port {
+pub async fn tcp(address: &str, clock: &dyn Clock) -> Port {
     finish(address, clock, async { TcpStream::connect(address).await.map(drop) }).await
 }
 
 /// Waits for a response from a QUIC server at any IP address of `address`.
-pub(super) async fn quic(address: &str, clock: &dyn Clock) -> Port {
+pub async fn quic(address: &str, clock: &dyn Clock) -> Port {
     let exchange = |remote: std::net::SocketAddr| async move {
         let socket = UdpSocket::bind(if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
         socket.connect(remote).await?;

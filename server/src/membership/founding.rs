@@ -26,10 +26,8 @@ const SHUTDOWN_DELAY_SECONDS: u64 = 10;
 /// The first server, and the settings that later servers inherit from it.
 #[derive(Clone, Debug)]
 pub struct Founder {
-    /// Its name and addresses.
+    /// Its name, region and addresses.
     pub server: ServerDescription,
-    /// Its region.
-    pub region: String,
     /// HTTPS base URL that clients use.
     pub external_url: String,
     /// Raft election timeout in milliseconds.
@@ -41,11 +39,11 @@ impl Founder {
     pub fn assignment(&self) -> ServerAssignment {
         ServerAssignment {
             id: FIRST_ID,
-            region: self.region.clone(),
+            region: self.server.region.clone(),
             members: vec![MemberConfig {
                 id: FIRST_ID,
                 name: self.server.name.clone(),
-                region: self.region.clone(),
+                region: self.server.region.clone(),
                 gateway: self.server.gateway.clone(),
                 raft: self.server.raft.clone(),
                 tunnel: self.server.tunnel.clone(),

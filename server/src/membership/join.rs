@@ -38,15 +38,17 @@ const MAX_DESCRIPTION_BYTES: usize = 16 << 10;
 /// Timeout for adding the member. It allows for two attempts at the membership change.
 const ADD_MEMBER_TIMEOUT: Duration = Duration::from_secs(25);
 /// Time that a new server waits for the response.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of IDs to try when other servers join concurrently.
 const MAX_IDS: usize = 4;
 
 /// Description that a new server sends with its join request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerDescription {
-    /// Server name.
+    /// Server name. It may be empty in a preview, which then chooses one.
     pub name: String,
+    /// Its region, or empty for that of the token.
+    pub region: String,
     /// HTTPS base URL of its gateway.
     pub gateway: String,
     /// `host:port` of its Raft service.
@@ -62,7 +64,7 @@ pub struct ServerDescription {
 pub struct ServerAssignment {
     /// Its member ID.
     pub id: u64,
-    /// Its region, taken from the token.
+    /// Its region.
     pub region: String,
     /// All members, including the new one.
     pub members: Vec<MemberConfig>,
@@ -230,7 +232,17 @@ impl ServerDescription {
         Ok(certificate(ca, csr_pem, &self.name, &hosts, now)?)
     }
 
-    fn parse(bytes: &[u8]) -> Result<Self, String> {
+    /// Returns the part of a Server object that has its addresses.
+    pub(super) fn addresses(&self) -> ServerSpec {
+        ServerSpec {
+            gateway: self.gateway.clone(),
+            raft: self.raft.clone(),
+            tunnel: self.tunnel.clone(),
+            ..ServerSpec::default()
+        }
+    }
+
+    pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {
         if bytes.len() > MAX_DESCRIPTION_BYTES {
             return Err("the server description is too long".to_owned());
         }
@@ -238,8 +250,11 @@ impl ServerDescription {
         let description: Self = hanse_api::json::from_slice(bytes)
             .map_err(|error| format!("cannot decode the server description: {error}"))?;
 
-        check_label(&description.name)
-            .map_err(|reason| format!("invalid server name {:?}: {reason}", description.name))?;
+        for (field, label) in [("server name", &description.name), ("region", &description.region)] {
+            if !label.is_empty() {
+                check_label(label).map_err(|reason| format!("invalid {field} {label:?}: {reason}"))?;
+            }
+        }
         host_of(&description.gateway)?;
         host_and_port(&description.raft)?;
         host_and_port(&description.tunnel)?;
@@ -279,6 +294,10 @@ impl JoinHandler {
         description: &[u8],
     ) -> Result<EnrolledServer, BoxError> {
         let description = ServerDescription::parse(description)?;
+        if description.name.is_empty() {
+            return Err("the server has no name".into());
+        }
+
         let work = async {
             self.check_creator(gateway, token).await?;
             self.add_member(token, csr_pem, &description).await
@@ -310,7 +329,7 @@ impl JoinHandler {
     }
 
     /// Fails unless the login or access key that created `token` still authenticates an administrator.
-    async fn check_creator(&self, gateway: &Gateway, token: &EnrolmentToken) -> Result<(), BoxError> {
+    pub(super) async fn check_creator(&self, gateway: &Gateway, token: &EnrolmentToken) -> Result<(), BoxError> {
         let Some(key) = parent_key(&self.objects, token.id(), token.secret()).await? else {
             return Ok(());
         };
@@ -318,6 +337,15 @@ impl JoinHandler {
             return Ok(());
         }
         Err(JoinError::ParentRevoked.into())
+    }
+
+    /// Returns the current and the former members, as this server knows them.
+    pub(super) fn member_ids(&self) -> MemberIds {
+        let members = self.node.members().into_iter();
+        MemberIds {
+            current: members.map(|(id, member)| (id, member.name)).collect(),
+            removed: self.node.removed(),
+        }
     }
 
     /// Registers the new server and adds it to the Raft membership.
@@ -328,16 +356,12 @@ impl JoinHandler {
         description: &ServerDescription,
     ) -> Result<ServerSpec, BoxError> {
         let secret = format!("{}.{}", token.id(), token.secret());
-        let desired = ServerSpec {
-            gateway: description.gateway.clone(),
-            raft: description.raft.clone(),
-            tunnel: description.tunnel.clone(),
-            ..ServerSpec::default()
-        };
+        let desired = description.addresses();
         let request = JoinReservation {
             token: &secret,
             csr_pem,
             name: &description.name,
+            region: &description.region,
             addresses: &desired,
         };
 
@@ -349,14 +373,7 @@ impl JoinHandler {
         for _ in 0..MAX_IDS {
             self.node.catch_up().await?;
             let membership = self.node.membership();
-            let members = MemberIds {
-                current: membership
-                    .members
-                    .iter()
-                    .map(|(id, s)| (*id, s.member.name.clone()))
-                    .collect(),
-                removed: self.node.removed(),
-            };
+            let members = self.member_ids();
 
             let spec = reserve(&self.objects, &request, &members, self.rng.as_ref(), self.clock.wall()).await?;
             let change = match membership.members.get(&spec.id) {
@@ -469,6 +486,7 @@ mod tests {
     fn description() -> ServerDescription {
         ServerDescription {
             name: "us-1".into(),
+            region: "us".into(),
             gateway: "https://127.0.2.1:8443".into(),
             raft: "us.example.com:8444".into(),
             tunnel: "[::1]:8445".into(),
@@ -482,7 +500,8 @@ mod tests {
         assert_eq!(read(&description()), Ok(description()));
         assert_eq!(host_of("https://hanse.example.com/"), Ok("hanse.example.com"));
         assert_eq!(host_of("https://[::1]:8443"), Ok("::1"));
-        let bad: [fn(&mut ServerDescription); 6] = [
+        let bad: [fn(&mut ServerDescription); 7] = [
+            |a| a.region = "-".into(),
             |a| a.name = "US".into(),
             |a| a.name = "../x".into(),
             |a| a.gateway = "http://a:1".into(),

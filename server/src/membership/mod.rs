@@ -1,6 +1,7 @@
 //! The members of the Raft groups: founding, joining, recovery and the placement of leaders.
 //!
-//! - [`founding`] lets the first server bootstrap the cluster exactly once. [`join`] adds the others.
+//! - [`founding`] lets the first server bootstrap the cluster exactly once. [`join`] adds the others, and
+//!   [`join_preview`] checks them beforehand.
 //! - `voters` chooses the servers that vote. `groups` starts, stops and promotes the replicas of store groups.
 //! - `objects` keeps the Server objects in line with the Raft membership.
 //! - `shared_settings` defines the settings that all servers must share, and reports differences.
@@ -11,6 +12,7 @@
 pub mod founding;
 pub(crate) mod groups;
 pub mod join;
+pub mod join_preview;
 pub(crate) mod leader_placement;
 pub mod majority_loss;
 pub(crate) mod objects;

@@ -6,6 +6,7 @@ mod quota;
 use super::agent_budget::AgentBudgets;
 use super::node_calls;
 use crate::membership::join::JoinHandler;
+use crate::membership::join_preview;
 use crate::stores::TenantEtcd;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -370,5 +371,13 @@ impl ServerEvents for TunnelHandlers {
             tracing::warn!(token_id = token.id(), reason, "rejected a server's join request");
             reason.into()
         })
+    }
+
+    async fn preview_join(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<Bytes, BoxError> {
+        let token = EnrolmentToken::parse(token)?;
+        let gateway = self.gateway.get().ok_or("the server is starting; try again")?;
+
+        let response = join_preview::respond(&self.join_handler, gateway, &token, csr_pem, &newcomer).await;
+        response.map_err(|error| error_chain(&*error).into())
     }
 }

@@ -665,10 +665,16 @@ async fn join_tokens_are_for_administrators_shown_once_and_stored_hashed() {
     let stored = fixture.objects.get(&key).await.unwrap().unwrap();
     let text = String::from_utf8_lossy(&stored.value);
     assert!(text.contains("\"region\":\"mars\"") && !text.contains(secret), "{text}");
-    admin
-        .post(path, &json!({ "spec": { "ttlSeconds": 10_000_000 } }))
-        .await
-        .fails(422);
+    for spec in [
+        json!({ "ttlSeconds": 10_000_000 }),
+        json!({ "uses": 0 }),
+        json!({ "uses": 9 }),
+    ] {
+        admin.post(path, &json!({ "spec": spec })).await.fails(422);
+    }
+    let any_region = path.replace("mars", "-");
+    admin.post(&any_region, &json!({ "spec": { "uses": 2 } })).await.ok();
+    fixture.bob().post(&any_region, &body).await.fails(403);
     admin.get(path).await.fails(405);
     fixture.bob().post(path, &body).await.fails(403);
     // The token yields the installation's keys, so a limited key of an administrator is not enough.

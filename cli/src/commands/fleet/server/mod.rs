@@ -23,7 +23,7 @@ use hanse_api::fleet::store_group::BUILT_IN_ID;
 use hanse_api::fleet::{GroupProgress, RaftGroupName, Region, Server};
 use hanse_api::kinds::{REGIONS, SERVERS};
 use hanse_api::name::check_label;
-use hanse_api::requests::TokenStatus;
+use hanse_api::requests::{ANY_REGION, JoinTokenRequest, TokenStatus};
 use hanse_local::error::{Error, ErrorClass, Result};
 use serde::Deserialize;
 use serde_json::json;
@@ -98,17 +98,24 @@ pub(crate) enum ServerCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Create a one-time join token and print it (it cannot be shown again)
-    Create {
-        /// Region of the new server (an existing or a new region)
-        #[arg(long, value_name = "NAME")]
-        region: String,
-        /// Lifetime of the token, such as 30m or 2h [default: 1h]
-        #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
-        ttl: Option<Duration>,
-        #[command(flatten)]
-        output: OutputArgs,
-    },
+    /// Create a join token and print it (it cannot be shown again)
+    Create(TokenArgs),
+}
+
+/// Options of `server token create`.
+#[derive(Debug, Args)]
+pub(crate) struct TokenArgs {
+    /// Only admit servers to this region, which may be new [default: each server names its region]
+    #[arg(long, value_name = "NAME")]
+    region: Option<String>,
+    /// Number of servers that may join with the token, at most 8 [default: 1]
+    #[arg(long, value_name = "N")]
+    uses: Option<usize>,
+    /// Lifetime of the token, such as 30m or 2h [default: 1h]
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    ttl: Option<Duration>,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 /// Options of `server leader-preference`.
@@ -154,8 +161,8 @@ fn run_subcommand(app: &App, command: &ServerCommand) -> Result<()> {
         ServerCommand::Host(command) => host::run(app, command),
         ServerCommand::List(output) => block_on(list_servers(app, output.output)),
         ServerCommand::Token {
-            command: TokenCommand::Create { region, ttl, output },
-        } => block_on(token(app, region, *ttl, output.output)),
+            command: TokenCommand::Create(args),
+        } => block_on(token(app, args)),
         ServerCommand::Get { name, output } => block_on(objects::get::<Server>(app, name, output.output)),
         ServerCommand::Keyring { command } => block_on(keyring(app, command)),
         ServerCommand::Update {
@@ -169,8 +176,9 @@ fn run_subcommand(app: &App, command: &ServerCommand) -> Result<()> {
 }
 
 /// Returns the command that joins a server to the installation at `url`.
-fn join_command(url: &str) -> String {
-    format!("hanse server join {url} --token-file FILE --name NAME --address HOST")
+fn join_command(url: &str, region: Option<&str>) -> String {
+    let region = region.unwrap_or("REGION");
+    format!("hanse server join {url} --region {region} --address HOST")
 }
 
 async fn list_servers(app: &App, format: Format) -> Result<()> {
@@ -240,24 +248,40 @@ pub(crate) fn group_name(server: &Server, progress: &GroupProgress) -> String {
     }
 }
 
-/// Creates a join token. Only the token goes to standard output, so that it can be redirected to a file.
-async fn token(app: &App, region: &str, ttl: Option<Duration>, format: Format) -> Result<()> {
-    check_label(region).map_err(|reason| Error::usage(format!("region {region:?}: {reason}")))?;
+/// Creates a token with which servers join `region`, or the regions that they name.
+async fn create_join_token(
+    management: &ManagementClient,
+    region: Option<&str>,
+    request: &JoinTokenRequest,
+) -> Result<Served<Reply<TokenStatus>>> {
+    let region = api_path(&REGIONS, None, Some(region.unwrap_or(ANY_REGION)));
+    let body = json!({ "spec": request });
+    management.call(format!("{region}/jointoken"), &body).await
+}
+
+/// Prints a new join token. Only the token goes to standard output, so that it can be redirected to a file.
+async fn token(app: &App, args: &TokenArgs) -> Result<()> {
+    let region = args.region.as_deref();
+    if let Some(region) = region {
+        check_label(region).map_err(|reason| Error::usage(format!("region {region:?}: {reason}")))?;
+    }
     let management = app.management()?;
 
-    let body = objects::token_request(ttl);
-    let path = format!("{}/jointoken", api_path(&REGIONS, None, Some(region)));
-    let created: Served<Reply<TokenStatus>> = management.call(path, &body).await?;
-
-    if app.output.print_document(format, &created)? {
+    let request = JoinTokenRequest {
+        ttl_seconds: args.ttl.unwrap_or_default().as_secs().cast_signed(),
+        uses: args.uses,
+    };
+    let created = create_join_token(&management, region, &request).await?;
+    if app.output.print_document(args.output.output, &created)? {
         return Ok(());
     }
 
     app.output.note(&format!(
-        "join token for one server in region {region}, valid until {}. It is shown only once, and gives full \
-         control of the installation. Save it on the new machine with mode 0600, and run there:\n  {}",
+        "join token for {} server(s), valid until {}. It is shown only once, and gives full control of the \
+         installation. Run this on each new machine, which asks for the token:\n  {}",
+        args.uses.unwrap_or(1),
         created.status.expires,
-        join_command(&management.http().base().to_string())
+        join_command(&management.http().base().to_string(), region)
     ));
     app.output.line(&created.status.token)
 }

@@ -32,8 +32,8 @@ impl TypedKind for Regions {
                 name: "jointoken",
                 kind: "JoinToken",
                 verbs: &["create"],
-                description: "Creates a one-time token with which a server joins the region. It is shown once. For \
-                    administrators.",
+                description: "Creates a token with which `spec.uses` servers join the region, by default one. With the \
+                    name `-`, each states its own region. The token is shown once. For administrators.",
             },
             super::placement::drain::DRAIN_PLAN,
             super::write_off::WRITE_OFF,

@@ -7,7 +7,6 @@ use crate::client::{BaseUrl, HttpClient};
 use crate::commands::fleet::server::join_command;
 use crate::output::progress::Step;
 use clap::{Args, value_parser};
-use hanse_api::name::check_label;
 use hanse_base::clock::timeout;
 use hanse_crypto::seal::Sealer;
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -44,12 +43,13 @@ pub(crate) struct InitArgs {
 
 /// Creates the installation's files, and returns the path of the server's configuration.
 pub(crate) async fn init(app: &App, args: &InitArgs) -> Result<PathBuf> {
-    check_label(&args.region).map_err(|reason| Error::usage(format!("--region {:?}: {reason}", args.region)))?;
-    let server = args.setup.describe()?;
+    let mut server = args.setup.describe(Some(&args.region))?;
+    if server.name.is_empty() {
+        server.name = format!("{}-1", args.region);
+    }
     let url = BaseUrl::parse(args.external_url.as_ref().unwrap_or(&server.gateway))?;
     let founder = Founder {
         server,
-        region: args.region.clone(),
         external_url: url.to_string(),
         election_ms: args.election_timeout_ms,
     };
@@ -58,7 +58,7 @@ pub(crate) async fn init(app: &App, args: &InitArgs) -> Result<PathBuf> {
     let config = dir.build_config(&args.setup, &founder.assignment())?;
 
     let _lock = files::lock_dir(dir.path())?;
-    match dir.completed(&args.setup.name)? {
+    match dir.completed(args.setup.name.as_deref())? {
         Some(_) if args.setup.start => return Ok(dir.config()),
         Some(existing) => check_is_repetition(&dir, &existing, config)?,
         None => {
@@ -119,7 +119,7 @@ async fn reject_running_installation(app: &App, url: &BaseUrl) -> Result<()> {
     };
 
     if serde_json::from_slice::<Value>(&response.body).is_ok_and(|version| version["hanseVersion"].is_string()) {
-        let hint = format!("add this server to it with `{}`", join_command(&url.to_string()));
+        let hint = format!("add this server to it with `{}`", join_command(&url.to_string(), None));
         return Err(Error::new(ErrorClass::Conflict, format!("{url} already has an installation")).with_hint(hint));
     }
     Ok(())
@@ -147,7 +147,7 @@ async fn create_files(app: &App, dir: &ServerDir, founder: &Founder, mut config:
     config.bootstrap.admin_key_id = Some(ADMIN_KEY_ID.to_owned());
     config.bootstrap.admin_key_sha256 = Some(admin_sha256);
 
-    let cert = founder.certificate(&ca, &dir.load_or_generate_key()?, deps.now);
+    let cert = founder.certificate(&ca, &dir.store_key()?, deps.now);
     dir.complete(&config, &cert.map_err(server_error)?)
 }
 
@@ -162,9 +162,9 @@ fn print_next_steps(app: &App, args: &SetupArgs, dir: &ServerDir, url: &str) -> 
     };
     app.output.line(&format!(
         "\nLog in as the administrator:\n  hanse login {url}{trust} --access-key-file {}\n\n\
-         To add a server, create a token:\n  (umask 077; hanse server token create --region REGION > FILE)\n\n\
-         Then copy it to the new machine, and run there:\n  {}",
+         To add a server, create a token:\n  hanse server token create\n\n\
+         Then run this on the new machine, which asks for the token:\n  {}",
         dir.admin_key().display(),
-        join_command(url),
+        join_command(url, None),
     ))
 }

@@ -14,6 +14,7 @@ use hanse_server::ServerError;
 use hanse_server::keys::keyring::KeyringFile;
 use hanse_server::membership::founding;
 use hanse_server::membership::join::{is_transient, request_join};
+use hanse_server::membership::join_preview::request_preview;
 use std::path::PathBuf;
 
 /// File with the hash of the token that the server joined with. It identifies a repetition of the same command.
@@ -24,6 +25,9 @@ const TOKEN_HASH_FILE: &str = "join-token.sha256";
 pub(crate) struct JoinArgs {
     /// URL of a running server or of the load balancer, such as https://hanse.example.com:8443
     pub(crate) url: String,
+    /// Region of the server, such as us [default: that of the token, if it has one]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) region: Option<String>,
     /// File with the join token (mode 0600), or - for standard input [default: prompt]
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
@@ -33,23 +37,25 @@ pub(crate) struct JoinArgs {
 
 /// Joins the installation, and returns the path of the server's configuration.
 pub(crate) async fn join(app: &App, args: &JoinArgs) -> Result<PathBuf> {
-    let JoinArgs { url, token_file, setup } = args;
+    let JoinArgs {
+        url, token_file, setup, ..
+    } = args;
     let url = BaseUrl::parse(url)?.to_string();
-    let description = setup.describe()?;
+    let mut description = setup.describe(args.region.as_deref())?;
 
     let dir = ServerDir::new(&setup.dir)?;
     let _lock = files::lock_dir(dir.path())?;
-    let is_complete = dir.completed(&setup.name)?.is_some();
-    if is_complete && setup.start {
+    let existing = dir.completed(setup.name.as_deref())?;
+    if existing.is_some() && setup.start {
         return Ok(dir.config());
     }
 
     let token = secret::read("Join token", token_file.as_deref())?;
     let token_hash = sha256_hex(token.trim().as_bytes());
     let hash_file = dir.path().join(TOKEN_HASH_FILE);
-    if is_complete {
+    if let Some(existing) = existing {
         if files::read(&hash_file)? != Some(token_hash) {
-            return Err(already_member_error(&dir, &setup.name));
+            return Err(already_member_error(&dir, &existing.name));
         }
         app.output
             .note("this server has already joined with this token; its configuration is unchanged");
@@ -63,8 +69,13 @@ pub(crate) async fn join(app: &App, args: &JoinArgs) -> Result<PathBuf> {
             .await
             .map_err(server_error)?;
 
-        let key = dir.load_or_generate_key()?;
-        let mut step = Step::start(app.output, &app.clock, &format!("join as {}", setup.name));
+        let key = dir.store_key()?;
+        if description.name.is_empty() {
+            let preview = Box::pin(request_preview(&url, &token, &key, description.clone(), &app.clock)).await;
+            description.name = preview.map_err(request_error)?.name;
+        }
+
+        let mut step = Step::start(app.output, &app.clock, &format!("join as {}", description.name));
         step.set_status(&format!("contacting {url}"));
         let joined = Box::pin(request_join(&url, &token, &key, description, &app.clock)).await;
         let joined = joined.map_err(request_error)?;

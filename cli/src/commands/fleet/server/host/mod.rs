@@ -24,7 +24,7 @@ use std::path::PathBuf;
 pub(crate) enum HostCommand {
     /// Create an installation: its CA, keys, first server and first administrator (run once, on the first host)
     Init(InitArgs),
-    /// Join an installation as a new server, with a one-time token (run on the new host)
+    /// Join an installation as a new server, with a join token (run on the new host)
     Join(JoinArgs),
     /// Create the initial administrator's access key, or replace it to recover access (run on a server's host)
     AdminKey {

@@ -21,9 +21,9 @@ const DEFAULT_DIR: &str = "/var/lib/hanse";
 /// Options that describe a new server.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SetupArgs {
-    /// Unique name of the server, such as eu-1
+    /// Unique name of the server [default: the region and the first unused number, such as eu-1]
     #[arg(long, value_name = "NAME")]
-    pub(crate) name: String,
+    pub(crate) name: Option<String>,
     /// DNS name or IP address at which clients, servers and agents reach this server (not a load balancer)
     #[arg(long, value_name = "HOST")]
     pub(crate) address: String,
@@ -57,9 +57,14 @@ pub(crate) struct SetupArgs {
 }
 
 impl SetupArgs {
-    /// Validates the flags, and returns the name and addresses of the server.
-    pub(super) fn describe(&self) -> Result<ServerDescription> {
-        check_label(&self.name).map_err(|reason| Error::usage(format!("--name {:?}: {reason}", self.name)))?;
+    /// Validates the flags, and returns the description of the server. A name or region that is not given is empty.
+    pub(super) fn describe(&self, region: Option<&str>) -> Result<ServerDescription> {
+        for (flag, label) in [("--name", self.name.as_deref()), ("--region", region)] {
+            if let Some(label) = label {
+                check_label(label).map_err(|reason| Error::usage(format!("{flag} {label:?}: {reason}")))?;
+            }
+        }
+
         let host = url_host(&self.address).ok_or_else(|| {
             Error::usage(format!(
                 "--address {:?} is not a host that others can reach",
@@ -73,7 +78,8 @@ impl SetupArgs {
         // A bad certificate must be reported before a token is spent.
         self.has_public_certificate_for(&host)?;
         Ok(ServerDescription {
-            name: self.name.clone(),
+            name: self.name.clone().unwrap_or_default(),
+            region: region.unwrap_or_default().to_owned(),
             gateway: format!("https://{host}:{}", self.gateway_port),
             raft: format!("{host}:{}", self.raft_port),
             tunnel: format!("{host}:{}", self.tunnel_port),
@@ -147,12 +153,12 @@ impl ServerDir {
     }
 
     /// Returns the configuration if the setup is complete. Fails if it belongs to a server other than `name`.
-    pub(super) fn completed(&self, name: &str) -> Result<Option<ServerConfig>> {
+    pub(super) fn completed(&self, name: Option<&str>) -> Result<Option<ServerConfig>> {
         if !self.config().exists() {
             return Ok(None);
         }
         let config: ServerConfig = load(&self.config()).map_err(|error| Error::usage(error.to_string()))?;
-        if config.name != name {
+        if name.is_some_and(|name| name != config.name) {
             let message = format!("{} already belongs to the server {}", self.0.display(), config.name);
             return Err(Error::new(ErrorClass::Conflict, message).with_hint("check --name, or choose another --dir"));
         }
@@ -169,14 +175,20 @@ impl ServerDir {
             .with_hint("repeat the command that was interrupted, restore server.toml, or use an empty directory")
     }
 
-    /// Returns the server's private key. That of an earlier attempt is reused, because a token may be bound to it.
+    /// Returns the private key of an earlier attempt, to which a token may be bound, or else a new one.
     pub(super) fn load_or_generate_key(&self) -> Result<String> {
         if let Some(key) = files::read(&self.key())? {
             return Ok(key);
         }
         let pair = pki::generate_key_pair().map_err(|e| Error::failed(format!("cannot generate a key: {e}")))?;
-        files::write(&self.key(), pair.key.as_bytes(), files::PRIVATE)?;
         Ok(pair.key)
+    }
+
+    /// Like [`Self::load_or_generate_key`], and keeps the key for the server.
+    pub(super) fn store_key(&self) -> Result<String> {
+        let key = self.load_or_generate_key()?;
+        files::write(&self.key(), key.as_bytes(), files::PRIVATE)?;
+        Ok(key)
     }
 
     /// Returns the paths of the keys and certificates of a server in this directory.

@@ -13,7 +13,7 @@ use hanse_api::kinds::{
 };
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::check_label;
-use hanse_api::requests::{NewKeySpec, TokenSpec, TokenStatus};
+use hanse_api::requests::{ANY_REGION, JoinTokenRequest, NewKeySpec, TokenSpec, TokenStatus};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::{Resource, Timestamp};
 use hanse_apiserver::backend::{Backend, new_object};
@@ -32,6 +32,8 @@ use std::time::Duration;
 /// Default and maximum TTL of a one-time token.
 const TOKEN_TTL: Duration = Duration::from_secs(3600);
 const MAX_TOKEN_SECONDS: i64 = 7 * 24 * 3600;
+/// Maximum number of servers that join with one token.
+const MAX_JOIN_TOKEN_USES: usize = 8;
 /// Maximum TTL of an access key, in seconds.
 pub(crate) const MAX_KEY_TTL: i64 = 10 * 365 * 24 * 3600;
 
@@ -410,9 +412,9 @@ struct OneTimeToken {
 }
 
 impl OneTimeToken {
-    /// Generates a token with the TTL from `spec`. `kind` and `subject` identify it in errors.
-    fn new(context: &Context, kind: &str, subject: &str, spec: &TokenSpec) -> ApiResult<Self> {
-        let ttl = match spec.ttl_seconds {
+    /// Generates a token with the requested TTL. `kind` and `subject` identify it in errors.
+    fn new(context: &Context, kind: &str, subject: &str, ttl_seconds: i64) -> ApiResult<Self> {
+        let ttl = match ttl_seconds {
             0 => TOKEN_TTL,
             seconds @ 1..=MAX_TOKEN_SECONDS => Duration::from_secs(seconds.unsigned_abs()),
             seconds => {
@@ -462,7 +464,7 @@ pub(crate) async fn create_enrolment_token(
             format!("cluster {cluster:?} is being deleted; no agent can be enrolled"),
         )));
     }
-    let one_time = OneTimeToken::new(context, "EnrolmentToken", cluster, request)?;
+    let one_time = OneTimeToken::new(context, "EnrolmentToken", cluster, request.ttl_seconds)?;
     let spec = EnrolmentTokenSpec {
         cluster: cluster.to_owned(),
         secret_sha256: one_time.secret_sha256.clone(),
@@ -472,22 +474,29 @@ pub(crate) async fn create_enrolment_token(
     one_time.store(&context.backend, spec).await
 }
 
-/// Creates a one-time token with which a server joins `region`, which may be a new region. The request must already be
-/// authorized.
+/// Creates a token with which servers join `region`, which may be a new region or [`ANY_REGION`]. The request must
+/// already be authorized.
 ///
 /// The token yields the installation's keys, which outlast any credential. So a temporary key cannot create one.
 pub(crate) async fn create_join_token(
     context: &Context,
     caller: &Identity,
     region: &str,
-    request: &TokenSpec,
+    request: &JoinTokenRequest,
 ) -> ApiResult<TokenStatus> {
-    if let Err(reason) = check_label(region) {
+    let fixed_region = (region != ANY_REGION).then_some(region);
+    if let Some(Err(reason)) = fixed_region.map(check_label) {
         let message = format!("Invalid value: {region:?}: {reason}");
         return Err(invalid("JoinToken", region, "metadata.name", message));
     }
 
-    let one_time = OneTimeToken::new(context, "JoinToken", region, request)?;
+    let max_uses = request.uses.unwrap_or(1);
+    if !(1..=MAX_JOIN_TOKEN_USES).contains(&max_uses) {
+        let message = format!("Invalid value: {max_uses}: must be from 1 to {MAX_JOIN_TOKEN_USES}");
+        return Err(invalid("JoinToken", region, "spec.uses", message));
+    }
+
+    let one_time = OneTimeToken::new(context, "JoinToken", region, request.ttl_seconds)?;
     let now = context.backend.clock.wall();
     if caller.impersonation.is_some() || !(caller.is_recent_login(now) || caller.is_permanent(now)) {
         let message = "a joining server receives the installation's keys, so a join token needs a recent login or an \
@@ -496,16 +505,17 @@ pub(crate) async fn create_join_token(
     }
 
     let spec = JoinTokenSpec {
-        region: region.to_owned(),
+        region: fixed_region.unwrap_or_default().to_owned(),
         secret_sha256: one_time.secret_sha256.clone(),
         expires: one_time.expires,
-        used: None,
+        max_uses,
+        uses: Vec::new(),
         parent: caller.derive_key(Purpose::Session, None, now)?.parent,
     };
     let status = one_time.store(&context.backend, spec).await?;
 
     let user = &caller.principal.user;
-    tracing::info!(user, region, token_id = one_time.id, "created join token");
+    tracing::info!(user, region, max_uses, token_id = one_time.id, "created join token");
     Ok(status)
 }
 

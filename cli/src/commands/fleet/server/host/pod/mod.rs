@@ -95,6 +95,8 @@ async fn set_up(app: &App, release: &Release, index: usize, records: &Records<'_
     let mut shared = vec![
         "--name",
         &name,
+        "--region",
+        &release.region,
         "--address",
         address,
         "--listen=0.0.0.0",
@@ -121,10 +123,7 @@ async fn set_up(app: &App, release: &Release, index: usize, records: &Records<'_
             join(app, &args).await
         }
         Setup::Init => {
-            let args: InitArgs = parse(
-                &shared,
-                &["--region", &release.region, "--external-url", &release.external_url],
-            )?;
+            let args: InitArgs = parse(&shared, &["--external-url", &release.external_url])?;
             init(app, &args)
                 .await
                 .map_err(|error| release.explain_init_error(error))
