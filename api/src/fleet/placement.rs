@@ -507,9 +507,11 @@ mod tests {
         use crate::tenants::config::TenantConfig;
         use serde_json::json;
         let private = "privateNodes: {enabled: true}";
+        let shared = "{}";
         // The host with the helm runtime is absent, online or offline.
         for (default, nodes, values, expected) in [
-            (0, None, "", ["no nodes", "on helm", "not connected"]),
+            (0, None, "", ["on process", "on helm", "not connected"]),
+            (0, None, shared, ["no nodes", "on helm", "not connected"]),
             (3, None, "", ["on process", "on helm", "not connected"]),
             (0, Some(2), "", ["on process"; 3]),
             (0, Some(0), "", ["on process", "on helm", "on process"]),

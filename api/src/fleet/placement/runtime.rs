@@ -6,6 +6,7 @@ use crate::fleet::Cluster;
 use crate::fleet::intent::{BackingStore, Runtime};
 use crate::tenants::VirtualClusterInstance;
 use crate::tenants::config::{TenantConfig, helm};
+use crate::tenants::virtual_cluster_instance::{definition, template_name};
 
 const ENABLE_POD: &str = "set pod.enabled in the chart of its agent";
 
@@ -28,6 +29,13 @@ pub fn lacks_nodes(cluster: &Cluster, tenant: &VirtualClusterInstance, config: &
         && matches!(cluster.status.runtime, Some(Runtime::Process | Runtime::Pod))
         && config.private_nodes.is_none()
         && tenant.spec.settings.simulated_nodes.is_none()
+}
+
+/// Returns true if `tenant` stays pending rather than start without nodes. One without a template or values has not
+/// asked for the nodes of a Kubernetes cluster, so it starts where there is none, and can enable private nodes later.
+fn needs_nodes(tenant: &VirtualClusterInstance) -> bool {
+    let is_defined = template_name(tenant).is_some() || !definition(tenant).helm_release.values.is_empty();
+    is_defined && tenant.status.default_simulated_nodes == 0
 }
 
 /// Returns the reason why the runtime of `cluster` cannot take `tenant`, and the remedy.
@@ -66,9 +74,7 @@ pub fn runtime_problem(
             "its pod runtime cannot simulate nodes, which needs an agent on a machine",
             "use only providers of real machines, without spec.simulatedNodes",
         )),
-        (None, Runtime::Process | Runtime::Pod)
-            if lacks_nodes(cluster, tenant, config) && tenant.status.default_simulated_nodes == 0 =>
-        {
+        (None, Runtime::Process | Runtime::Pod) if lacks_nodes(cluster, tenant, config) && needs_nodes(tenant) => {
             Some(NO_NODES)
         }
         (None, Runtime::Helm) if matches!(tenant.spec.settings.simulated_nodes, Some(1..)) => Some((
