@@ -1,5 +1,6 @@
 //! Context shared by all commands: clock, random number generator, output and global flags.
 
+use crate::client::failover::Gateways;
 use crate::client::http::Contact;
 use crate::client::{BaseUrl, HttpClient, ManagementClient};
 use crate::duration::parse_timeout;
@@ -10,6 +11,8 @@ use hanse_base::rng::{SharedRng, SystemRng};
 use hanse_local::error::{Error, ErrorClass, Result};
 #[cfg(feature = "server")]
 use hanse_local::layout::Layout;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +26,8 @@ pub(crate) struct App {
     pub(crate) rng: SharedRng,
     pub(crate) output: Output,
     pub(crate) contact: Arc<Contact>,
+    /// The gateways of the logins that the command has used, by the login's URL.
+    gateways: Mutex<BTreeMap<String, Arc<Gateways>>>,
     /// Value of `--home`.
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "the client has no installer"))]
     pub(crate) home: Option<PathBuf>,
@@ -38,6 +43,7 @@ impl App {
             rng: SystemRng::shared(),
             output: Output::detect(),
             contact: Arc::default(),
+            gateways: Mutex::default(),
             home,
             server,
         }
@@ -95,7 +101,22 @@ impl App {
             self.clock.clone(),
         )?;
         http.contact = Arc::clone(&self.contact);
+
+        let new = Arc::new(Gateways::new(http.base().clone(), &login.gateways));
+        http.gateways = Arc::clone(self.gateways.lock().entry(login.server.clone()).or_insert(new));
         Ok(http)
+    }
+
+    /// Stores the gateways that servers have listed during this command, so that later commands can fail over to them.
+    pub(crate) fn save_gateways(&self) -> Result<()> {
+        for (server, gateways) in &*self.gateways.lock() {
+            let Some(listed) = gateways.listed() else { continue };
+            let mut logins = Logins::load()?;
+            if logins.set_gateways(server, listed) {
+                logins.save()?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns a management API client for the current login.

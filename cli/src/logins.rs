@@ -25,6 +25,9 @@ pub(crate) struct Login {
     /// CA certificate of the server, in PEM. If absent, the system trust store is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ca: Option<String>,
+    /// URLs of all gateways, as the last command has learned them. They are used while `server` cannot be reached.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) gateways: Vec<String>,
 }
 
 impl fmt::Debug for Login {
@@ -105,6 +108,17 @@ impl Logins {
         }
     }
 
+    /// Replaces the gateways of the login for `server`. Returns true if that changes anything.
+    pub(crate) fn set_gateways(&mut self, server: &str, gateways: Vec<String>) -> bool {
+        match self.content.logins.iter_mut().find(|l| l.server == server) {
+            Some(login) if login.gateways != gateways => {
+                login.gateways = gateways;
+                true
+            }
+            Some(_) | None => false,
+        }
+    }
+
     /// Returns the project that the user has chosen on `server`.
     pub(crate) fn project(&self, server: &str) -> Option<&str> {
         self.content.projects.get(server).map(String::as_str)
@@ -167,6 +181,7 @@ mod tests {
             access_key: "hak1.a.secret".into(),
             insecure: false,
             ca: Some("PEM".into()),
+            gateways: vec!["https://c".into()],
         }
     }
 

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 
 /// Maximum number of servers that a client uses.
 pub const MAX_SERVERS: usize = 32;
+/// Header with which a client of the management API asks for the URLs of all gateways. A successful response has them
+/// in the same header, separated by spaces.
+pub const GATEWAYS_HEADER: &str = "hanse-gateways";
 /// Maximum number of revoked server keys that are sent. A revoked key beyond this limit still does not belong to any
 /// listed server.
 pub const MAX_REVOKED_KEYS: usize = 10_000;

@@ -1,9 +1,11 @@
-//! HTTP client for one gateway. It adds the access key, timeouts and user-facing errors to
+//! HTTP client for the gateways of one login. It adds the access key, timeouts and user-facing errors to
 //! [`hanse_net::http_client`].
 
+use super::failover::Gateways;
 use crate::output::Output;
 use ::http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
+use hanse_api::fleet::server_list::GATEWAYS_HEADER;
 use hanse_api::kinds::REVOCATION_WARNING_AGENT;
 use hanse_base::clock::{self, SharedClock};
 use hanse_base::rate_limiter::RateLimiter;
@@ -21,6 +23,8 @@ use tokio::sync::{Notify, mpsc};
 
 pub(crate) use hanse_net::http_client::{FailureStage, TransportError};
 
+/// Beginning of the paths of the management API.
+const MANAGEMENT_PREFIX: &str = "/kubernetes/management/";
 /// Timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits of a request whose response is buffered.
@@ -106,10 +110,10 @@ pub(crate) struct Contact {
     pub(crate) unavailable: Notify,
 }
 
-/// HTTP client for one gateway. Clones share their connections.
+/// HTTP client for one gateway, and for those that can replace it. Clones share their connections.
 #[derive(Clone)]
 pub(crate) struct HttpClient {
-    base: BaseUrl,
+    pub(crate) gateways: Arc<Gateways>,
     client: Arc<Client>,
     trust: Arc<Trust>,
     bearer: Option<header::HeaderValue>,
@@ -133,7 +137,7 @@ impl HttpClient {
         };
         let client = Client::new(trust, CONNECT_TIMEOUT, clock.clone())?;
         Ok(Self {
-            base,
+            gateways: Arc::new(Gateways::new(base, &[])),
             client: Arc::new(client),
             trust: Arc::new(trust.clone()),
             bearer,
@@ -145,16 +149,21 @@ impl HttpClient {
     /// Returns a client for `base` with the same credentials, and with connections of its own.
     pub(crate) fn reconnect(&self, base: BaseUrl) -> Result<Self> {
         let client = Arc::new(Client::new(&self.trust, CONNECT_TIMEOUT, self.clock.clone())?);
+        let gateways = if base == *self.base() {
+            Arc::clone(&self.gateways)
+        } else {
+            Arc::new(Gateways::new(base, &[]))
+        };
         Ok(Self {
-            base,
+            gateways,
             client,
             ..self.clone()
         })
     }
 
-    /// Returns the URL of the gateway.
-    pub(crate) const fn base(&self) -> &BaseUrl {
-        &self.base
+    /// Returns the URL that the client was created for.
+    pub(crate) fn base(&self) -> &BaseUrl {
+        self.gateways.base()
     }
 
     /// Returns the client's clock.
@@ -164,16 +173,25 @@ impl HttpClient {
 
     /// Sends a request once, without retries.
     pub(crate) async fn send_once(&self, req: &HttpRequest) -> std::result::Result<HttpResponse, TransportError> {
-        let request = self.request(req, req.buffered_body())?;
-        let response = self.client.fetch(request, BUFFERED_LIMITS).await?;
+        let fetch = |gateway: BaseUrl| async move {
+            let request = self.request(&gateway, req, req.buffered_body())?;
+            self.client.fetch(request, BUFFERED_LIMITS).await
+        };
+        let response = Box::pin(self.gateways.send(fetch)).await?;
 
-        let is_management = req.path.starts_with("/kubernetes/management/") || req.path == "/diagnostics";
+        let is_management = req.path.starts_with(MANAGEMENT_PREFIX) || req.path == "/diagnostics";
         let is_unavailable = is_management && response.status() == StatusCode::SERVICE_UNAVAILABLE;
         if is_unavailable || response.headers().contains_key("hanse-stale-seconds") {
             self.contact.is_in_doubt.store(true, Ordering::Relaxed);
         }
         if is_unavailable {
             self.contact.unavailable.notify_one();
+        }
+
+        // A tenant cluster chooses the headers of its responses, and must not name the receivers of the access key.
+        let listed = response.headers().get(GATEWAYS_HEADER);
+        if is_management && let Some(Ok(urls)) = listed.map(header::HeaderValue::to_str) {
+            self.gateways.learn(urls);
         }
 
         // These are shown here and at once, so that no command can omit them, and no interrupted wait can lose them.
@@ -194,14 +212,22 @@ impl HttpClient {
         }
     }
 
-    fn request(&self, req: &HttpRequest, body: Body) -> std::result::Result<Request<Body>, TransportError> {
+    fn request(
+        &self,
+        gateway: &BaseUrl,
+        req: &HttpRequest,
+        body: Body,
+    ) -> std::result::Result<Request<Body>, TransportError> {
         let mut builder = Request::builder()
             .method(req.method.clone())
-            .uri(format!("{}{}", self.base, req.path))
+            .uri(format!("{gateway}{}", req.path))
             .header(header::ACCEPT, "application/json")
             .header(header::USER_AGENT, concat!("hanse/", env!("CARGO_PKG_VERSION")));
         if let Some(bearer) = &self.bearer {
             builder = builder.header(header::AUTHORIZATION, bearer);
+        }
+        if req.path.starts_with(MANAGEMENT_PREFIX) && self.gateways.listed().is_none() {
+            builder = builder.header(GATEWAYS_HEADER, "1");
         }
         if req.body.is_some() {
             builder = builder.header(header::CONTENT_TYPE, "application/json");
@@ -213,7 +239,9 @@ impl HttpClient {
 
     /// Sends a request once, and returns the response as soon as its headers have arrived.
     pub(crate) async fn open(&self, req: &HttpRequest) -> Result<StreamingResponse> {
-        self.start_stream(req, req.buffered_body(), || false).await
+        let start = |gateway| self.start_stream(gateway, req, req.buffered_body(), || false);
+        let response = Box::pin(self.gateways.send(start)).await;
+        response.map_err(|failure| self.stream_error(&failure))
     }
 
     /// Sends a request once and streams the response body to `sink`, no faster than `limiter` allows.
@@ -252,7 +280,9 @@ impl HttpClient {
         });
 
         let made_progress = || progress.swap(false, Ordering::Relaxed);
-        let response = self.start_stream(req, Body::wrap_stream(stream), made_progress).await?;
+        // The body can be read only once, so there is no failover.
+        let sending = self.start_stream(self.gateways.current(), req, Body::wrap_stream(stream), made_progress);
+        let response = sending.await.map_err(|failure| self.stream_error(&failure))?;
         let response = self.with_stall_timeout(response.collect(MAX_ERROR_BODY_BYTES)).await?;
         Ok(response.into())
     }
@@ -261,17 +291,18 @@ impl HttpClient {
     /// returns true if more of the body was sent since its last call.
     async fn start_stream(
         &self,
+        gateway: BaseUrl,
         req: &HttpRequest,
         body: Body,
         made_progress: impl Fn() -> bool,
-    ) -> Result<StreamingResponse> {
-        let request = self.request(req, body).map_err(|failure| self.stream_error(&failure))?;
+    ) -> std::result::Result<StreamingResponse, TransportError> {
+        let request = self.request(&gateway, req, body)?;
         let mut sending = std::pin::pin!(self.client.send(request));
         loop {
             match clock::timeout(&*self.clock, STALL_TIMEOUT, &mut sending).await {
-                Ok(response) => return response.map_err(|failure| self.stream_error(&failure)),
+                Ok(response) => return response,
                 Err(_) if made_progress() => {}
-                Err(elapsed) => return Err(self.stream_error(&elapsed.into())),
+                Err(elapsed) => return Err(elapsed.into()),
             }
         }
     }
@@ -316,14 +347,20 @@ impl HttpClient {
         if failure.stage.is_before_request() {
             return self.to_user_error(failure);
         }
-        let message = format!("the response from {} was interrupted: {failure}", self.base);
+        let message = format!(
+            "the response from {} was interrupted: {failure}",
+            self.gateways.current()
+        );
         Error::new(ErrorClass::Unreachable, message)
             .with_hint("try again, or ask an administrator to check `hanse status`")
     }
 
     /// Converts a transport error into a user-facing error with a hint.
     pub(crate) fn to_user_error(&self, failure: &TransportError) -> Error {
-        let url = &self.base;
+        let url = match failure.stage {
+            FailureStage::Exchange => self.gateways.current(),
+            _ => self.base().clone(),
+        };
         let reason = &failure.reason;
         let is_local = url.host() == "localhost" || url.host().parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
         let start_or = |remote: &'static str| {

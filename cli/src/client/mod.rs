@@ -5,8 +5,10 @@
 //! - [`management`]: JSON requests to any path, and their errors.
 //! - [`http`]: single requests, downloads and uploads.
 //! - [`retry`]: repeats a request when that is safe.
+//! - [`failover`]: uses another gateway if that of the login cannot be reached.
 
 mod api;
+pub(crate) mod failover;
 pub(crate) mod http;
 pub(crate) mod management;
 pub(crate) mod retry;

@@ -236,6 +236,11 @@ pub(crate) fn run() -> Result<()> {
     drop((tree, matches));
     let outcome = run_command(app, command);
 
+    if let Err(error) = app.save_gateways() {
+        app.output
+            .warn(&format!("cannot remember the installation's servers: {error}"));
+    }
+
     if app.contact.is_in_doubt.load(Ordering::Relaxed) {
         block_on(async {
             partition::warn_about_server(app).await;

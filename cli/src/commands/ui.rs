@@ -74,7 +74,11 @@ async fn create_link(app: &App, login: &Login) -> Result<Link> {
     let created: LinkResponse = management.parse(&reply)?;
     Ok(Link {
         // A browser sends the fragment to no server, so the code appears in no log.
-        url: format!("{}/ui/sign-in#code={}", management.http().base(), created.code),
+        url: format!(
+            "{}/ui/sign-in#code={}",
+            management.http().gateways.current(),
+            created.code
+        ),
         minutes: created.expires_in_seconds.div_ceil(60),
     })
 }

@@ -12,6 +12,8 @@ use crate::state::GatewayState;
 use axum::extract::State;
 use futures::FutureExt;
 use hanse_api::access::{Principal, Target};
+use hanse_api::fleet::Server;
+use hanse_api::fleet::server_list::{GATEWAYS_HEADER, MAX_SERVERS};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Reason, Status, bad_request};
@@ -32,7 +34,7 @@ use hanse_resources::api;
 use hanse_resources::context::Context;
 use hanse_resources::custom_handlers::{is_write, issues_credentials};
 use hanse_resources::request::ManagementRequest;
-use http::{Method, Request, StatusCode};
+use http::{HeaderValue, Method, Request, StatusCode};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,7 +50,12 @@ pub(crate) async fn serve(
     let request = request.map(request_body);
 
     let Some((project, name)) = logs_target(request.method(), &path) else {
-        return Ok(serve_api(state, caller, &path, request).await?);
+        let wants_gateways = request.headers().contains_key(GATEWAYS_HEADER);
+        let mut response = serve_api(Arc::clone(&state), caller, &path, request).await?;
+        if wants_gateways && let Some(gateways) = Box::pin(gateway_urls(&state)).await {
+            response.headers_mut().insert(GATEWAYS_HEADER, gateways);
+        }
+        return Ok(response);
     };
 
     // The agent does not decode the query either.
@@ -60,6 +67,21 @@ pub(crate) async fn serve(
         is_audit,
     };
     Ok(proxy::forward(state, caller, upstream, &path, request).await?)
+}
+
+/// Returns the value of [`GATEWAYS_HEADER`]. The request has already succeeded, so a failure only leaves it out.
+async fn gateway_urls(state: &GatewayState) -> Option<HeaderValue> {
+    let api = state.deps.objects.api::<Server>().local();
+    let servers = api.select(|server| !server.spec.gateway.is_empty()).await;
+    let servers = servers
+        .inspect_err(|error| tracing::debug!(%error, "cannot list the gateways"))
+        .ok()?;
+
+    let urls = servers
+        .iter()
+        .take(MAX_SERVERS)
+        .map(|server| server.spec.gateway.as_str());
+    HeaderValue::from_str(&Vec::from_iter(urls).join(" ")).ok()
 }
 
 async fn serve_api(

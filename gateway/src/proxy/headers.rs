@@ -4,6 +4,7 @@
 //! header that the gateway or the agent is supposed to set.
 
 use super::upgrade::Protocol;
+use hanse_api::fleet::server_list::GATEWAYS_HEADER;
 use hanse_audit::context::AUDIT_ID;
 use hanse_tunnel::retain_headers;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -219,6 +220,7 @@ pub(crate) fn response_headers(upstream: HeaderMap) -> HeaderMap {
         !HOP_BY_HOP.contains(&text)
             && !ORIGIN_BOUND.contains(&text)
             && !text.starts_with("access-control-")
+            && text != GATEWAYS_HEADER
             && !hop_by_hop.iter().any(|n| n == text)
     })
 }

@@ -40,8 +40,6 @@ fn up_resumes_after_an_interrupted_start() -> Result<()> {
     installation.process("load-balancer", "")?.kill()?;
     fs::remove_file(installation.region_dir("us").join("agent.toml"))?;
     fs::write(installation.home().join("regions/eu/.server.toml.1.tmp"), "half")?;
-    let error = installation.hanse("list").unwrap_err().to_string();
-    ensure!(error.contains("connection refused"), "{error}");
     println!("up over stale and broken pid files: {:.1?}", installation.ensure_up()?);
     for role in ["server", "agent"] {
         installation.process(role, "eu")?;

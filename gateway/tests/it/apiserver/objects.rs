@@ -650,6 +650,24 @@ async fn deleting_or_moving_a_server_is_a_membership_change() {
 }
 
 #[tokio::test]
+async fn client_that_asks_learns_all_gateways() {
+    let fixture = Fixture::start().await;
+    for name in ["eu-1", "eu-2"] {
+        let spec = json!({ "region": "eu", "gateway": format!("https://{name}:8443") });
+        fixture.put(&hanse_api::kinds::SERVERS, "", name, spec).await;
+    }
+
+    let bob = fixture.bob();
+    let asking = bob.request("GET", PROJECTS, &[("hanse-gateways", "1")], "");
+    let response = bob.send(asking).await;
+    assert_eq!(
+        response.headers["hanse-gateways"],
+        "https://eu-1:8443 https://eu-2:8443"
+    );
+    assert!(!bob.get(PROJECTS).await.headers.contains_key("hanse-gateways"));
+}
+
+#[tokio::test]
 async fn join_tokens_are_for_administrators_shown_once_and_stored_hashed() {
     let fixture = Fixture::start().await;
     let path = "/kubernetes/management/apis/hanse.dev/v1/regions/mars/jointoken";

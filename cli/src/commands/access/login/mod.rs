@@ -123,6 +123,7 @@ pub(crate) async fn login(app: &App, args: &LoginArgs) -> Result<()> {
         access_key,
         insecure: args.insecure,
         ca,
+        gateways: Vec::new(),
     };
     let management = ManagementClient::new(app.http(&login)?);
     verify_key(&management).await?;

@@ -159,6 +159,7 @@ fn log_in(installation: &Installation) -> Result<Login> {
         access_key: installation.admin_key()?,
         insecure: false,
         ca: Some(installation.ca()?),
+        gateways: Vec::new(),
     };
     logins.set(login.clone());
     logins.save().map(|()| login)
