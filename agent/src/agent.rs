@@ -37,6 +37,7 @@ use hanse_base::clock::{Clock, SharedClock};
 use hanse_base::rng::SharedRng;
 use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_os::process::rotate;
+use hanse_os::systemd;
 use hanse_telemetry::metrics::{Registry, export_process, register_callback};
 use hanse_telemetry::metrics_endpoint;
 use hanse_tunnel::assertion::Verifier;
@@ -62,6 +63,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between log rotation checks.
 const LOG_ROTATION_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The line that `systemctl status` shows while the agent is connected to a server. The installer waits for it.
+pub const CONNECTED_STATUS: &str = "Connected";
 
 /// Dependencies that the process injects into the agent.
 #[derive(Clone)]
@@ -410,6 +414,13 @@ impl Agent {
             }
             Ok(())
         });
+
+        let status = stop().run_until_cancelled_owned(show_connection_status(dialer.clone()));
+        deps.supervisor
+            .spawn(TaskKind::BestEffort, "systemd status", async move {
+                status.await;
+                Ok(())
+            });
 
         let servers = Arc::clone(&self.servers);
         let tunnel = dialer.clone();
@@ -797,6 +808,27 @@ pub async fn stop_all(data_dir: &Path, grace: Duration, clock: &dyn Clock) -> Re
     let stopped = outcomes.into_iter().sum::<Result<usize, AgentError>>()?;
     isolation::release_all(data_dir, clock).await?;
     Ok(stopped)
+}
+
+/// Tells systemd whenever the agent gets its first connection to a server, or loses its last one.
+async fn show_connection_status(dialer: Dialer) {
+    let mut changes = dialer.changes();
+    let mut was_connected = false;
+    loop {
+        let is_connected = !dialer.connections().is_empty();
+        if is_connected != was_connected {
+            systemd::notify_status(if is_connected {
+                CONNECTED_STATUS
+            } else {
+                "No server is connected"
+            });
+            was_connected = is_connected;
+        }
+
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Stops the processes whose records are in `run`, and returns how many were running.

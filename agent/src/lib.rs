@@ -44,6 +44,6 @@ pub mod store;
 pub mod tenant;
 pub mod tools;
 
-pub use agent::{Agent, Deps, stop_all};
+pub use agent::{Agent, CONNECTED_STATUS, Deps, stop_all};
 pub use config::{AgentConfig, IsolationConfig, PortRange, ServerEntry, SimulationConfig};
 pub use error::AgentError;

@@ -128,7 +128,7 @@ impl Machines {
         let log = File::create(self.path(&format!("{name}.log")))?;
         let mut command = self.command("", args);
         command
-            .env("NOTIFY_SOCKET", self.path("notify"))
+            .env("NOTIFY_SOCKET", self.path(&format!("{name}.notify")))
             .stdout(log.try_clone()?)
             .stderr(log);
         self.processes.insert(name.to_owned(), Background(command.spawn()?));
@@ -141,7 +141,8 @@ impl Machines {
     ///
     /// Returns an error with the server's log if it does not become ready.
     pub fn start_server(&mut self, name: &str, args: &str) -> Result<()> {
-        let socket = UnixDatagram::bind(self.path("notify"))?;
+        let socket_path = self.path(&format!("{name}.notify"));
+        let socket = UnixDatagram::bind(&socket_path)?;
         socket.set_nonblocking(true)?;
         self.spawn(name, &format!("{args} --start"))?;
 
@@ -157,7 +158,7 @@ impl Machines {
             "{name} is not ready:\n{}",
             fs::read_to_string(log)?
         );
-        Ok(fs::remove_file(self.path("notify"))?)
+        Ok(fs::remove_file(socket_path)?)
     }
 
     /// Kills the process `name`.

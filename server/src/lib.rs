@@ -10,7 +10,7 @@
 //! - `regional` runs the registries of regional store groups.
 //! - `revocations` asks other servers whether a revocation has reached them, or to end their region's autonomy.
 //! - [`backup`] takes and restores backups. `compaction` removes old revisions of every group.
-//! - [`readiness`] decides when a started server may receive traffic. `systemd` reports that it is ready.
+//! - [`readiness`] decides when a started server may receive traffic.
 //! - [`status`], [`diagnostics`] and `metrics` report to `hanse status`, `hanse doctor` and Prometheus.
 //! - `drill` isolates a region for a drill, and measures what the other regions serve meanwhile.
 //! - `api_server`, `argocd` and `snapshots` connect controllers to the gateway, the tunnel and the storage.
@@ -47,7 +47,6 @@ pub mod standalone;
 mod startup;
 pub mod status;
 mod stores;
-mod systemd;
 
 pub use config::ServerConfig;
 pub use error::ServerError;

@@ -3,6 +3,7 @@
 //! - [`fs`]: atomic file writes.
 //! - [`process`], [`sandbox`]: child processes, and restrictions for those that handle customers' input.
 //! - [`procfs`]: information about processes from `/proc`.
+//! - [`systemd`]: the readiness and status of a service.
 
 pub mod fs;
 pub mod process;
@@ -10,3 +11,5 @@ pub mod process;
 pub mod procfs;
 #[cfg(feature = "server")]
 pub mod sandbox;
+#[cfg(feature = "server")]
+pub mod systemd;

@@ -1,4 +1,4 @@
-//! Readiness notification for systemd units with `Type=notify` (`sd_notify(3)`).
+//! Notifications from a service to systemd (`sd_notify(3)`).
 
 use std::ffi::OsStr;
 use std::io;
@@ -6,13 +6,13 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Tells systemd that the server is ready, if systemd has started it.
-pub(crate) fn notify_ready() {
+/// Tells systemd that the service is ready, if systemd has started it.
+pub fn notify_ready() {
     notify("READY=1");
 }
 
-/// Sets the line that `systemctl status` shows about the server. An empty one is not shown.
-pub(crate) fn notify_status(status: &str) {
+/// Sets the line that `systemctl status` shows about the service. An empty one is not shown.
+pub fn notify_status(status: &str) {
     notify(&format!("STATUS={}", status.replace('\n', " ")));
 }
 
