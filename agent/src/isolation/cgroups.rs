@@ -34,11 +34,7 @@ pub(super) enum Cgroup {
 impl Cgroup {
     /// Returns the cgroup below which tenants get theirs. Checks that it works by creating the child `probe`.
     pub(super) fn open_parent(probe: &str, limits: &IsolationConfig) -> Result<Self, AgentError> {
-        let own = Self::find_own(
-            &read(Path::new("/proc/self/cgroup"))?,
-            &read(Path::new("/proc/self/mountinfo"))?,
-        );
-        let parent = match own.ok_or(AgentError::NoCgroups("no cgroup file system is mounted"))? {
+        let parent = match Self::of_process("self")? {
             Self::V2(own) => Self::V2(enable_controllers(&own, std::process::id())?),
             own @ Self::V1(_) => own,
         };
@@ -47,6 +43,21 @@ impl Cgroup {
         let created = probe.create(limits);
         created.and(probe.remove())?;
         Ok(parent)
+    }
+
+    /// Returns the cgroup of the process with the entry `name` in `/proc`.
+    pub(super) fn of_process(name: &str) -> Result<Self, AgentError> {
+        let cgroups = read(&Path::new("/proc").join(name).join("cgroup"))?;
+        let mounts = read(Path::new("/proc/self/mountinfo"))?;
+        Self::find_own(&cgroups, &mounts).ok_or(AgentError::NoCgroups("no cgroup file system is mounted"))
+    }
+
+    /// Checks that systemd has the controllers that it is to delegate to an agent.
+    pub(super) fn check_delegation() -> Result<(), AgentError> {
+        match Self::of_process("1")? {
+            Self::V1(_) => Ok(()),
+            Self::V2(own) => check_controllers(own.parent().filter(|_| own.ends_with("init.scope")).unwrap_or(&own)),
+        }
     }
 
     /// Returns the cgroup of a process, from the contents of its `cgroup` and `mountinfo` files (proc(5)).
@@ -226,13 +237,7 @@ fn load(record: &Path) -> Result<Option<Cgroup>, AgentError> {
 /// is `own`. Returns the root of that subtree.
 fn enable_controllers(own: &Path, pid: u32) -> Result<PathBuf, AgentError> {
     let parent = own.parent().filter(|_| own.ends_with(AGENT_CGROUP)).unwrap_or(own);
-    let available = read(&parent.join("cgroup.controllers"))?;
-    let is_available = |name: &str| available.split_whitespace().any(|found| found == name);
-    if !CONTROLLERS.into_iter().all(is_available) {
-        return Err(AgentError::NoCgroups(
-            "the memory, cpu and pids controllers are not all enabled",
-        ));
-    }
+    check_controllers(parent)?;
 
     // Only the root of the hierarchy, which has no `cgroup.type`, may have both processes and limited children.
     if parent.join("cgroup.type").exists() {
@@ -248,6 +253,18 @@ fn enable_controllers(own: &Path, pid: u32) -> Result<PathBuf, AgentError> {
     let enable = CONTROLLERS.map(|name| format!("+{name}")).join(" ");
     write(&parent.join("cgroup.subtree_control"), enable)?;
     Ok(parent.to_owned())
+}
+
+/// Checks that the cgroup v2 in `dir` has all of [`CONTROLLERS`].
+fn check_controllers(dir: &Path) -> Result<(), AgentError> {
+    let available = read(&dir.join("cgroup.controllers"))?;
+    let is_available = |name: &str| available.split_whitespace().any(|found| found == name);
+    if CONTROLLERS.into_iter().all(is_available) {
+        return Ok(());
+    }
+    Err(AgentError::NoCgroups(
+        "the memory, cpu and pids controllers are not all enabled",
+    ))
 }
 
 fn read(path: &Path) -> Result<String, AgentError> {

@@ -38,6 +38,11 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum time for killed processes to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Names of the parts of the isolation in messages.
+const OWN_USER: &str = "a user per tenant";
+const LIMITS: &str = "resource limits";
+const READ_ONLY: &str = "a read-only file system";
+
 /// The isolation that this host gives its tenants.
 #[derive(Debug)]
 pub struct Isolation {
@@ -67,13 +72,11 @@ impl Isolation {
         let settings = &config.isolation;
 
         let mut missing = Vec::new();
-        let mut note = |what: &str, error: &(dyn std::error::Error + 'static)| {
-            missing.push(format!("{what} ({})", error_chain(error)));
-        };
-        let own_user = users::check_available(settings).inspect_err(|error| note("a user per tenant", error));
+        let mut note = |part: &str, error: &(dyn std::error::Error + 'static)| missing.push(describe(part, error));
+        let own_user = users::check_available(settings).inspect_err(|error| note(OWN_USER, error));
         let cgroups = Cgroup::open_parent(&format!("{agent_id}-probe"), settings);
-        let cgroups = cgroups.inspect_err(|error| note("resource limits", error)).ok();
-        let read_only = check_read_only().inspect_err(|error| note("a read-only file system", error));
+        let cgroups = cgroups.inspect_err(|error| note(LIMITS, error)).ok();
+        let read_only = check_read_only().inspect_err(|error| note(READ_ONLY, error));
 
         // The tenants of the `helm` runtime are pods, which need none of these.
         if settings.required && config.helm.is_none() && !missing.is_empty() {
@@ -218,16 +221,61 @@ impl Isolation {
     }
 }
 
-/// Returns the sandbox for helm, and reports it if that cannot protect the agent's keys.
-fn detect_job_sandbox(data_dir: &Path, is_required: bool) -> Result<JobSandbox, AgentError> {
-    let jobs = JobSandbox::detect();
+/// The parent of an agent's process, which decides its cgroup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Starter {
+    /// systemd, with the unit in `deploy/systemd`.
+    Systemd,
+    /// This process.
+    Caller,
+}
+
+/// Returns the parts of the isolation that an agent in `data_dir` would lack, each with its cause. It assumes the
+/// default settings, and the privileges of this process.
+pub fn missing_parts(starter: Starter, data_dir: &Path) -> Vec<String> {
+    let settings = IsolationConfig::default();
+    let limits = match starter {
+        Starter::Systemd => Cgroup::check_delegation(),
+        Starter::Caller => Cgroup::open_parent(&format!("probe-{}", std::process::id()), &settings).map(drop),
+    };
+
+    let parts = [
+        users::check_available(&settings)
+            .err()
+            .map(|error| describe(OWN_USER, &error)),
+        limits.err().map(|error| describe(LIMITS, &error)),
+        check_read_only().err().map(|error| describe(READ_ONLY, &error)),
+        job_sandbox_gap(&JobSandbox::detect(), data_dir),
+    ];
+    parts.into_iter().flatten().collect()
+}
+
+/// Returns true if an agent that systemd starts limits its tenants with cgroup v2.
+pub fn systemd_has_cgroup_v2() -> bool {
+    matches!(Cgroup::of_process("1"), Ok(Cgroup::V2(_))) && Cgroup::check_delegation().is_ok()
+}
+
+fn describe(part: &str, error: &(dyn std::error::Error + 'static)) -> String {
+    format!("{part} ({})", error_chain(error))
+}
+
+/// Returns the reason why `jobs` cannot protect the keys in `data_dir` from helm, if there is one.
+fn job_sandbox_gap(jobs: &JobSandbox, data_dir: &Path) -> Option<String> {
     let reason = match (jobs.check(false), JobAccess::default().overlap(data_dir)) {
-        (Ok(()), None) => return Ok(jobs),
+        (Ok(()), None) => return None,
         (Err(error), _) => error.to_string(),
         (Ok(()), Some(open)) => format!("helm can read {}; move data_dir out of it", open.display()),
     };
+    Some(format!("a sandbox for helm ({reason})"))
+}
 
-    let missing = format!("a sandbox for helm ({reason})");
+/// Returns the sandbox for helm, and reports it if that cannot protect the agent's keys.
+fn detect_job_sandbox(data_dir: &Path, is_required: bool) -> Result<JobSandbox, AgentError> {
+    let jobs = JobSandbox::detect();
+    let Some(missing) = job_sandbox_gap(&jobs, data_dir) else {
+        return Ok(jobs);
+    };
+
     if is_required {
         return Err(AgentError::IsolationRequired { missing });
     }

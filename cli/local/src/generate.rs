@@ -6,6 +6,7 @@ use super::installation::Installation;
 use super::layout::{Layout, Plan, Region};
 use crate::error::{Error, Result};
 use crate::files::{self, PRIVATE, PUBLIC};
+use crate::required_isolation;
 use hanse_api::Timestamp;
 use hanse_base::rng::Rng;
 use hanse_crypto::pki::{Ca, LeafSpec, PkiError, sha256_hex};
@@ -280,6 +281,7 @@ fn agent_toml(layout: &Layout, plan: &Plan, region: &Region) -> String {
         region.ip,
         name = quote(&region.name),
     );
+    text.push_str(&format!("\n[isolation]\n{}", required_isolation::OPTIONAL));
     text.push_str(&format!("\n[metrics]\nlisten = \"{}\"\n", region.agent_metrics()));
     for server in plan.regions() {
         text.push_str(&format!(

@@ -7,7 +7,7 @@
 //! - [`service`]: starting, identifying and stopping one process.
 //! - [`cleanup`]: stopping tenant processes and removing files.
 //! - [`real_nodes`]: starting and stopping the nodes that run on this machine.
-//! - [`allow_outbound`], [`exec_on_host`]: options of `hanse up` that change the configuration files.
+//! - [`allow_outbound`], [`exec_on_host`], [`required_isolation`]: what `hanse up` changes in the configuration files.
 //! - [`load_balancer`]: the TCP load balancer in front of the gateways.
 //! - [`config_reference`]: the generated tables of the configuration reference.
 //! - [`error`], [`files`], [`url`]: errors with hints, and the helpers that return them. All commands use these.
@@ -36,6 +36,8 @@ pub mod ports;
 pub mod preflight;
 #[cfg(feature = "server")]
 pub mod real_nodes;
+#[cfg(feature = "server")]
+pub mod required_isolation;
 #[cfg(feature = "server")]
 pub mod service;
 pub mod url;

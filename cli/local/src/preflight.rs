@@ -11,8 +11,17 @@ use std::path::Path;
 /// tenant logs.
 pub(crate) const MIN_FREE_MB: u64 = 512;
 
+/// Returns true if this process runs as root.
+pub fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
 /// Checks that the file system of `path` has enough free space.
-pub(crate) fn check_disk_space(path: &Path) -> Result<()> {
+///
+/// # Errors
+///
+/// Returns an error if it has not, or cannot be inspected.
+pub fn check_disk_space(path: &Path) -> Result<()> {
     let existing = path.ancestors().find(|p| p.exists()).unwrap_or(Path::new("/"));
     let stat = rustix::fs::statvfs(existing).map_err(|e| Error::io("inspect", existing, &e.into()))?;
     require_free_space(path, stat.f_bavail.saturating_mul(stat.f_frsize) / 1024 / 1024)

@@ -15,7 +15,7 @@ use hanse_local::files;
 use hanse_local::generate::{self, GenerateDeps};
 use hanse_local::installation::{Installation, InstallationLock};
 use hanse_local::layout::{Layout, Plan};
-use hanse_local::{allow_outbound, cleanup, exec_on_host, preflight, real_nodes};
+use hanse_local::{allow_outbound, cleanup, exec_on_host, preflight, real_nodes, required_isolation};
 use hanse_net::address::Rule;
 use launcher::{DEMO_TENANT, Launcher};
 
@@ -67,6 +67,7 @@ pub(crate) async fn up(app: &App, args: &UpArgs) -> Result<()> {
     let note = |text: &str| app.output.note(text);
     allow_outbound::apply(&installation, &args.allow_outbound, &*app.clock, note).await?;
     exec_on_host::apply(&installation, args.exec_on_host, &*app.clock, note).await?;
+    required_isolation::apply(&installation, args.exec_on_host, &*app.clock, note).await?;
 
     let regions = installation.plan.regions();
     let launcher = Launcher::new(app, &installation, &lock)?;
