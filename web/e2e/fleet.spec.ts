@@ -22,7 +22,8 @@ async function codeIn(dialog: Locator, label: string): Promise<string> {
 function startAgent(cluster: string, joinCommand: string, token: string): () => Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'agent-'));
   const hanse = process.env.HANSE_BIN ?? 'hanse';
-  const [, ...args] = joinCommand.trim().split(/[\s\\]+/);
+  const [, ...words] = joinCommand.trim().split(/[\s\\]+/);
+  const args = words.filter((word) => word !== '--install');
   writeFileSync(join(directory, `${cluster}.token`), `${token}\n`, { mode: 0o600 });
   execFileSync(hanse, [...args, '--dir', directory], { cwd: directory });
   appendFileSync(join(directory, 'agent.toml'), '\n[isolation]\nseparate_users = false\n');

@@ -28,4 +28,5 @@ pub use join::{JoinOptions, join};
 pub use run::{RunOptions, run};
 pub use start::{finish, start};
 pub use state::DEFAULT_DATA_DIR;
+pub use supervise::run_command;
 pub use systemd::is_available as has_systemd;

@@ -31,7 +31,11 @@ const MAX_LOG_BYTES: u64 = 20 << 20;
 const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs a command to its end, and returns its output.
-pub(crate) async fn run_command(program: &str, args: &[&str], clock: &dyn Clock) -> Result<String, NodeError> {
+///
+/// # Errors
+///
+/// Returns an error if the program is missing, fails, or takes more than two minutes.
+pub async fn run_command(program: &str, args: &[&str], clock: &dyn Clock) -> Result<String, NodeError> {
     let mut command = Command::new(program);
     let ended = process::output(command.args(args), &[], Command::spawn);
     let reason = match timeout(clock, COMMAND_TIMEOUT, ended).await {

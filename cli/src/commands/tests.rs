@@ -51,7 +51,12 @@ fn every_command_follows_the_conventions() {
         let has_verb = |verb: &str| command.find_subcommand(verb).is_some();
         check(command.get_about().is_some(), "has no description");
         let synonyms = ["show", "describe", "install", "uninstall", "release", "rm", "edit"];
-        check(!synonyms.contains(&name), "use list, get, create, update or delete");
+        // These two undo `--install` on a machine, and delete no object.
+        let is_for_services = matches!(&*path, "hanse server uninstall" | "hanse agent uninstall");
+        check(
+            is_for_services || !synonyms.contains(&name),
+            "use list, get, create, update or delete",
+        );
         check(!command.has_subcommands() || !name.ends_with('s'), "a noun is singular");
         check(
             !has_verb("list") || has_verb("get") || WITHOUT_GET.contains(&name),

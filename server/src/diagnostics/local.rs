@@ -9,11 +9,12 @@ use crate::keys::keyring::Keyring;
 use crate::keys::member_keys::MemberKeySync;
 use crate::keys::public_certificate;
 use crate::membership::recovery::{self, server_config};
+use hanse_api::fleet::MemberRole;
 use hanse_api::fleet::diagnostics::facts::{Certificate, Check, Health, InstallationFacts, Problem};
 use hanse_base::BoxError;
 use hanse_base::clock::SharedClock;
-use hanse_consensus::probe::Prober;
-use hanse_consensus::{ConsensusError, Member, NodeId, Settings, TlsPem};
+use hanse_consensus::probe::{ProbeResponse, Prober};
+use hanse_consensus::{ConsensusError, GROUPS, GroupId, Member, NodeId, Settings, TlsPem};
 use hanse_crypto::pki::{cert_expiry, load_certs};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -53,6 +54,40 @@ pub(crate) fn peer_access(
 
     let known = members.known_members().unwrap_or_else(|| config.initial_members());
     Ok((prober, known))
+}
+
+/// Asks the running server with this configuration for its role.
+///
+/// # Errors
+///
+/// Returns an error if its files are unusable, or it does not respond.
+pub async fn own_role(
+    config: &ServerConfig,
+    keyring: &Keyring,
+    clock: &SharedClock,
+) -> Result<MemberRole, ServerError> {
+    let (prober, mut members) = peer_access(config, keyring, clock)?;
+    members.retain(|_, member| member.name == config.name);
+
+    match prober.probe(&members).await.into_values().next() {
+        Some(Ok(response)) => Ok(role_of(&response)),
+        Some(Err(error)) => Err(ServerError::component("asking the server", error)),
+        None => Ok(MemberRole::None),
+    }
+}
+
+/// Returns the role of a server. Its vote counts only once both built-in groups have completed its promotion.
+fn role_of(response: &ProbeResponse) -> MemberRole {
+    let id = response.id;
+    let membership = |group: GroupId| response.groups.get(&group).map(|state| &state.membership);
+    let votes_in = |group| membership(group).is_some_and(|all| !all.joint && all.voters.contains(&id));
+
+    match membership(GroupId::MANAGEMENT).filter(|all| all.members.contains_key(&id)) {
+        None => MemberRole::None,
+        Some(_) if GROUPS.into_iter().all(votes_in) => MemberRole::Voter,
+        Some(all) if all.voters_and_promoting().contains(&id) => MemberRole::Promoting,
+        Some(_) => MemberRole::Learner,
+    }
 }
 
 /// Collects the facts from the host of the server that is configured at `path`. Errors are among these facts.
@@ -193,7 +228,11 @@ fn read_expiries(config: &ServerConfig, keyring: &Keyring, health: &mut Health) 
 }
 
 /// Returns the duration of the second slowest of a series of small synchronous writes in `dir`.
-fn measure_fsync(dir: &Path, clock: &SharedClock) -> io::Result<Duration> {
+///
+/// # Errors
+///
+/// Returns an error if a file cannot be created, written or synced there.
+pub fn measure_fsync(dir: &Path, clock: &SharedClock) -> io::Result<Duration> {
     let path = dir.join(format!("fsync-test-{}", std::process::id()));
     let mut file = File::create_new(&path)?;
     fs::remove_file(&path)?;

@@ -14,11 +14,11 @@ use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// Clock offset in milliseconds that causes a warning.
-const CLOCK_WARNING_MS: u64 = 1_000;
+pub const CLOCK_WARNING_MS: u64 = 1_000;
 /// Clock offset in milliseconds that causes a failure. Assertions tolerate five seconds.
-const CLOCK_FAILURE_MS: u64 = 5_000;
+pub const CLOCK_FAILURE_MS: u64 = 5_000;
 /// Sync latency in milliseconds above which writes are noticeably slow. It is the bound of a histogram bucket.
-const SLOW_FSYNC_MS: f64 = 16.0;
+pub const SLOW_FSYNC_MS: f64 = 16.0;
 /// Free space in bytes below which there is a warning, whatever the size of the disk.
 const LOW_SPACE_BYTES: u64 = 1 << 30;
 /// Number of unapplied entries from which a server counts as lagging.

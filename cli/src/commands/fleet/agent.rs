@@ -46,6 +46,9 @@ pub(crate) enum AgentCommand {
     /// Enrol this machine as the agent of a connected cluster, with a one-time token (run on the new host)
     #[cfg(feature = "server")]
     Join(super::agent_join::AgentJoinArgs),
+    /// Stop and remove the agent's service, and stop its tenant clusters here; its files are kept (run on its host)
+    #[cfg(feature = "server")]
+    Uninstall,
     /// List connected clusters and the status of their agents
     #[command(visible_alias = "ls")]
     List(OutputArgs),
@@ -95,6 +98,10 @@ pub(crate) fn run(app: &App, args: AgentArgs) -> Result<()> {
 
 fn run_subcommand(app: &App, command: &AgentCommand) -> Result<()> {
     match command {
+        #[cfg(feature = "server")]
+        AgentCommand::Join(args) if args.install.enabled => block_on(super::agent_join::join_and_install(app, args)),
+        #[cfg(feature = "server")]
+        AgentCommand::Uninstall => block_on(super::install::uninstall_agent(app)),
         #[cfg(feature = "server")]
         AgentCommand::Join(args) => {
             let config = block_on(super::agent_join::join(app, args))?;
@@ -175,8 +182,8 @@ async fn token(app: &App, cluster: &str, region: Option<&str>, ttl: Option<Durat
     }
 
     app.output.note(&format!(
-        "enrolment token for one agent of cluster {cluster}, valid until {}. It is shown only once. Save it on the \
-         host with mode 0600, and run there:\n  hanse agent join {} --token-file FILE{}",
+        "enrolment token for one agent of cluster {cluster}, valid until {}. It is shown only once. Run this on \
+         the host, which asks for the token:\n  hanse agent join {}{} --install",
         created.status.expires,
         management.http().base(),
         region.map(|region| format!(" --region {region}")).unwrap_or_default()

@@ -1,5 +1,6 @@
 //! `hanse agent join`: enrols this machine as the agent of a connected cluster, and writes the agent's files.
 
+use super::install::{AGENT_DIR, AGENT_METRICS, InstallArgs, Installer, checks};
 use crate::app::App;
 use crate::client::BaseUrl;
 use crate::output::progress::Step;
@@ -12,13 +13,14 @@ use hanse_base::supervisor::error_chain;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
 use hanse_telemetry::logging::Format;
+use hanse_telemetry::metrics_endpoint::MetricsConfig;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
-/// The directory that the systemd unit uses.
-const DEFAULT_DIR: &str = "/var/lib/hanse-agent";
 /// Name of the configuration. It is written last, and marks the setup as complete.
 const CONFIG_FILE: &str = "agent.toml";
+/// Name of the file that keeps the token.
+const TOKEN_FILE: &str = "enrolment.token";
 /// Name of the token in prompts and errors.
 const TOKEN_LABEL: &str = "Enrolment token";
 
@@ -31,7 +33,7 @@ pub(crate) struct AgentJoinArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
     /// Directory for the agent's configuration, key and state
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_DIR)]
+    #[arg(long, value_name = "DIR", default_value = AGENT_DIR)]
     pub(crate) dir: PathBuf,
     /// Region whose servers the agent prefers
     #[arg(long, value_name = "NAME")]
@@ -40,7 +42,7 @@ pub(crate) struct AgentJoinArgs {
     #[arg(long, value_name = "DIR")]
     pub(crate) kube_tools: Option<PathBuf>,
     /// Connect the Kubernetes cluster that this pod runs in, with the pod's service account
-    #[arg(long, conflicts_with = "kube_tools")]
+    #[arg(long, conflicts_with_all = ["kube_tools", "install"])]
     pub(crate) in_cluster: bool,
     /// JSON file with further settings of agent.toml, which the Helm chart provides
     #[arg(long, value_name = "FILE", requires = "in_cluster", hide = true)]
@@ -48,6 +50,14 @@ pub(crate) struct AgentJoinArgs {
     /// Run the agent in the foreground afterwards, and skip the setup if it has been done
     #[arg(long)]
     pub(crate) start: bool,
+    #[command(flatten)]
+    pub(crate) install: InstallArgs,
+}
+
+/// The section `[isolation]` of an installed agent, which is root.
+#[derive(Debug, Serialize)]
+struct Isolation {
+    required: bool,
 }
 
 /// The settings that `join` writes. The others are left out, so that they follow the defaults of later versions.
@@ -61,6 +71,10 @@ struct Settings {
     enrolment_token_file: PathBuf,
     kube_tools: Option<PathBuf>,
     log_format: Format,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    isolation: Option<Isolation>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metrics: Option<MetricsConfig>,
     /// The settings of an agent in a pod. Repeating one of the other keys is an error.
     #[serde(flatten)]
     pod: Option<toml::Table>,
@@ -80,11 +94,18 @@ impl Settings {
                 Some(file) if (args.start || args.in_cluster) && file.is_file() => files::absolute(file)?,
                 // The chart's Secret is optional, and may be created later.
                 Some(file) if args.settings.is_some() => files::absolute(file)?,
-                Some(_) | None => dir.join("enrolment.token"),
+                Some(_) | None => dir.join(TOKEN_FILE),
             },
             data_dir: dir,
             kube_tools: args.kube_tools.as_deref().map(files::absolute).transpose()?,
             log_format: Format::Json,
+            isolation: args.install.enabled.then_some(Isolation {
+                required: !args.install.partial_isolation,
+            }),
+            metrics: args.install.enabled.then_some(MetricsConfig {
+                listen: AGENT_METRICS,
+                token_file: None,
+            }),
             pod: args
                 .in_cluster
                 .then(|| pod_settings(args.settings.as_deref()))
@@ -115,6 +136,40 @@ fn pod_settings(file: Option<&Path>) -> Result<toml::Table> {
     Ok(settings)
 }
 
+/// Returns true if an agent has enrolled in the directory of the systemd unit.
+pub(crate) fn is_enrolled() -> bool {
+    Path::new(AGENT_DIR).join(CONFIG_FILE).exists()
+}
+
+/// Returns the file in which the agent of the systemd unit keeps its token.
+pub(crate) fn token_file() -> PathBuf {
+    Path::new(AGENT_DIR).join(TOKEN_FILE)
+}
+
+/// Runs `hanse agent join --install`.
+pub(crate) async fn join_and_install(app: &App, args: &AgentJoinArgs) -> Result<()> {
+    let url = BaseUrl::parse(&args.url)?;
+    let installer = Installer::new(app)?;
+
+    if !is_enrolled() {
+        let step = Step::start(app.output, &app.clock, "check this machine");
+        checks::host(app, args.install)?;
+        checks::gateway(app, &url).await?;
+        step.done("");
+    }
+
+    if is_enrolled() && args.token_file.is_none() {
+        app.output
+            .note("this machine has enrolled before; its configuration is unchanged");
+    } else {
+        Box::pin(join(app, args)).await?;
+    }
+
+    installer.install_program()?;
+    installer.start_agent().await?;
+    app.output.line("\nThis machine hosts tenant clusters.")
+}
+
 /// Enrols the agent, and returns the path of its configuration.
 pub(crate) async fn join(app: &App, args: &AgentJoinArgs) -> Result<PathBuf> {
     let mut settings = Settings::new(args)?;
@@ -137,9 +192,9 @@ pub(crate) async fn join(app: &App, args: &AgentJoinArgs) -> Result<PathBuf> {
         files::write(&config_file, settings.validated_text()?.as_bytes(), files::PUBLIC)?;
     }
 
-    if !args.start {
-        let command = if args.dir == Path::new(DEFAULT_DIR) {
-            "systemctl enable --now hanse-agent".to_owned()
+    if !args.start && !args.install.enabled {
+        let command = if args.dir == Path::new(AGENT_DIR) {
+            format!("hanse agent join {} --install", args.url)
         } else {
             format!("hanse agent --config {}", config_file.display())
         };

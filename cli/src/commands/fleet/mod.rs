@@ -18,6 +18,8 @@ pub(crate) mod doctor;
 pub(crate) mod down;
 pub(crate) mod drain;
 pub(crate) mod drill;
+#[cfg(feature = "server")]
+mod install;
 pub(crate) mod keyring;
 #[cfg(feature = "server")]
 pub(crate) mod load_balancer;

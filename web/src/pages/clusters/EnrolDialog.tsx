@@ -112,14 +112,12 @@ function TokenSteps({ cluster, withHelm }: { cluster: Cluster; withHelm: boolean
           <CodeBlock label="helm command" code={helmCommand(cluster, window.location.origin)} />
         </Step>
       ) : (
-        <>
-          <Step title="Join from the host" description="The agent downloads the Kubernetes versions of the catalog.">
-            <CodeBlock label="join command" code={joinCommand(cluster, window.location.origin)} />
-          </Step>
-          <Step title="Start the agent" description="It dials out to the servers, and needs no inbound port.">
-            <CodeBlock label="start command" code="systemctl enable --now hanse-agent" />
-          </Step>
-        </>
+        <Step
+          title="Join from the host"
+          description="Run this as root. The agent dials out to the servers, and needs no inbound port."
+        >
+          <CodeBlock label="join command" code={joinCommand(cluster, window.location.origin)} />
+        </Step>
       )}
     </Steps>
   );

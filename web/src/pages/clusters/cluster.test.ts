@@ -18,7 +18,7 @@ test.each([
 
 test('the join command names the region only if the cluster has one', () => {
   const url = 'https://hanse.example.com';
-  expect(joinCommand(LAB, url)).toContain(`hanse agent join ${url} --token-file lab.token \\\n  --region us`);
+  expect(joinCommand(LAB, url)).toContain(`hanse agent join ${url} --install --token-file lab.token \\\n  --region us`);
   expect(joinCommand({ metadata: { name: 'lab' } }, url)).not.toContain('--region');
 });
 

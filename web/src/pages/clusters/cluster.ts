@@ -90,6 +90,6 @@ export function helmCommand(cluster: Cluster, url: string): string {
 /** Returns the command that enrols a cluster's agent with the installation at `url`. */
 export function joinCommand(cluster: Cluster, url: string): string {
   const region = regionOf(cluster);
-  const join = command('hanse', 'agent', 'join', url, '--token-file', `${cluster.metadata.name}.token`);
+  const join = command('hanse', 'agent', 'join', url, '--install', '--token-file', `${cluster.metadata.name}.token`);
   return region ? `${join} \\\n  ${command('--region', region)}` : join;
 }

@@ -14,7 +14,7 @@ function joinCommand({ servers }: RegionsSummary, region: string): string {
   const name = names.find((candidate) => !servers.some((server) => server.name === candidate));
   return [
     command('hanse', 'server', 'join', url, '--token-file', `${region}.token`),
-    command('--name', name, '--address', 'HOST'),
+    command('--name', name, '--address', 'HOST', '--install'),
   ].join(' \\\n  ');
 }
 
@@ -49,12 +49,9 @@ export function AddServerDialog({ summary, onClose }: { summary: RegionsSummary;
         </Step>
         <Step
           title="Join from the new machine"
-          description="Securely copy the token there: it gives full control of the installation. Replace HOST with the address of the new machine."
+          description="Securely copy the token there: it gives full control of the installation. Run this as root, with the address of the new machine for HOST. It also hosts tenant clusters, unless you add --no-host."
         >
           <CodeBlock label="join command" code={joinCommand(summary, region)} />
-        </Step>
-        <Step title="Start the server" description="It appears on this page, and votes if a voter is needed.">
-          <CodeBlock label="start command" code="systemctl enable --now hanse-server" />
         </Step>
       </Steps>
       <Group justify="end" mt="md">

@@ -178,7 +178,7 @@ fn run_subcommand(app: &App, command: &ServerCommand) -> Result<()> {
 /// Returns the command that joins a server to the installation at `url`.
 fn join_command(url: &str, region: Option<&str>) -> String {
     let region = region.unwrap_or("REGION");
-    format!("hanse server join {url} --region {region} --address HOST")
+    format!("hanse server join {url} --region {region} --address HOST --install")
 }
 
 async fn list_servers(app: &App, format: Format) -> Result<()> {

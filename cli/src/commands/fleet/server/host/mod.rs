@@ -3,6 +3,7 @@
 mod admin_key;
 mod etcd_cert;
 mod init;
+mod install;
 mod join;
 mod pod;
 mod recover;
@@ -10,6 +11,7 @@ mod setup;
 
 use crate::app::App;
 use crate::commands::block_on;
+use crate::commands::fleet::install::uninstall_server;
 use crate::daemon::{self, ProcessArgs};
 use clap::Subcommand;
 use etcd_cert::EtcdCertArgs;
@@ -26,6 +28,8 @@ pub(crate) enum HostCommand {
     Init(InitArgs),
     /// Join an installation as a new server, with a join token (run on the new host)
     Join(JoinArgs),
+    /// Stop and remove the services of this machine, and keep their data and keys (run on a server's host)
+    Uninstall,
     /// Create the initial administrator's access key, or replace it to recover access (run on a server's host)
     AdminKey {
         /// Server configuration to write the key's hash to (restart the server afterwards)
@@ -62,6 +66,13 @@ async fn run_subcommand(app: &App, command: &HostCommand) -> Result<Option<PathB
     match command {
         HostCommand::AdminKey { config } => admin_key::create_admin_key(app, config).map(|()| None),
         HostCommand::EtcdCert(args) => etcd_cert::issue_etcd_cert(app, args).await.map(|()| None),
+        HostCommand::Init(args) if args.setup.install.enabled => {
+            Box::pin(init::init_and_install(app, args)).await.map(|()| None)
+        }
+        HostCommand::Join(args) if args.setup.install.enabled => {
+            Box::pin(join::join_and_install(app, args)).await.map(|()| None)
+        }
+        HostCommand::Uninstall => Box::pin(uninstall_server(app)).await.map(|()| None),
         HostCommand::Init(args) => Ok(args.setup.start.then_some(init::init(app, args).await?)),
         HostCommand::Join(args) => Ok(args.setup.start.then_some(join::join(app, args).await?)),
         HostCommand::Pod(args) => pod::prepare(app, args).await,

@@ -1,22 +1,31 @@
 //! The flags and files that `hanse server init` and `hanse server join` share.
 
 use crate::app::App;
+use crate::commands::fleet::install::{InstallArgs, SERVER_METRICS};
 use clap::{Args, value_parser};
+use hanse_api::Timestamp;
 use hanse_api::name::{check_label, check_subdomain};
 use hanse_base::config::{load, parse_text};
 use hanse_base::supervisor::error_chain;
 use hanse_crypto::pki;
 use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
-use hanse_server::config::TlsConfig;
+use hanse_server::config::{BootstrapCluster, TlsConfig};
 use hanse_server::keys::public_certificate;
 use hanse_server::membership::join::{ServerAssignment, ServerDescription, build_config};
 use hanse_server::{ServerConfig, ServerError};
+use hanse_telemetry::metrics_endpoint::MetricsConfig;
+use hanse_tunnel::EnrolmentToken;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The directory that the systemd unit uses.
 const DEFAULT_DIR: &str = "/var/lib/hanse";
+/// Number of servers from which an installation tolerates the loss of one.
+pub(super) const MIN_SERVERS: usize = 3;
+/// Lifetime of the token of a server's own agent. It includes the time to set up load balancers and DNS.
+pub(super) const HOST_TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Options that describe a new server.
 #[derive(Clone, Debug, Args)]
@@ -54,6 +63,11 @@ pub(crate) struct SetupArgs {
     /// Run the server in the foreground afterwards, and skip the setup if it has been done
     #[arg(long)]
     pub(crate) start: bool,
+    #[command(flatten)]
+    pub(crate) install: InstallArgs,
+    /// Do not make this machine a host for tenant clusters, so that no agent runs as root beside the server's keys
+    #[arg(long, requires = "install", conflicts_with = "partial_isolation")]
+    pub(crate) no_host: bool,
 }
 
 impl SetupArgs {
@@ -89,11 +103,40 @@ impl SetupArgs {
 
     /// Returns true if the gateway serves the public certificate at `host`.
     pub(super) fn has_public_certificate_for(&self, host: &str) -> Result<bool> {
-        let Some((cert, key)) = self.public_cert.as_deref().zip(self.public_key.as_deref()) else {
-            return Ok(false);
-        };
-        let pair = public_certificate::inspect(cert, key).map_err(|error| Error::usage(error_chain(&error)))?;
-        Ok(pair.covers(host))
+        is_public_name(host, self.public_cert.as_deref(), self.public_key.as_deref())
+    }
+
+    /// Returns the IP address on which the server listens.
+    pub(super) fn listen_address(&self) -> IpAddr {
+        let listen = self.listen.or_else(|| self.address.parse().ok());
+        listen.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
+    }
+}
+
+/// Returns true if there is a public certificate, and it covers `host`.
+pub(super) fn is_public_name(host: &str, cert: Option<&Path>, key: Option<&Path>) -> Result<bool> {
+    let Some((cert, key)) = cert.zip(key) else {
+        return Ok(false);
+    };
+    let pair = public_certificate::inspect(cert, key).map_err(|error| Error::usage(error_chain(&error)))?;
+    Ok(pair.covers(host))
+}
+
+/// Generates the token of a server's own agent. `ca` begins with the certificate that signs.
+pub(super) fn new_host_token(app: &App, ca: &str) -> Result<EnrolmentToken> {
+    let certs = pki::load_certs(ca).map_err(|e| Error::failed(format!("cannot read the CA certificate: {e}")))?;
+    let pin = certs.first().map(|cert| pki::sha256_hex(cert)).unwrap_or_default();
+    EnrolmentToken::compose(&app.rng.uuid(), &app.rng.token(), &pin)
+        .map_err(|e| Error::failed(format!("cannot create a token for the agent: {e}")))
+}
+
+/// Returns the section that makes a server create the connected cluster `name`, and accept `token` from its agent.
+pub(super) fn host_registration(name: &str, token: &EnrolmentToken, expires: Timestamp) -> BootstrapCluster {
+    BootstrapCluster {
+        name: name.to_owned(),
+        token_id: token.id().to_owned(),
+        token_sha256: pki::sha256_hex(token.secret().as_bytes()),
+        token_expires: expires,
     }
 }
 
@@ -146,6 +189,11 @@ impl ServerDir {
     /// Returns the path of the data directory.
     pub(crate) fn data(&self) -> PathBuf {
         self.0.join("data")
+    }
+
+    /// Returns the path of the hash of the token that the server has joined with. The first server has none.
+    pub(super) fn token_hash(&self) -> PathBuf {
+        self.0.join("join-token.sha256")
     }
 
     fn key(&self) -> PathBuf {
@@ -208,9 +256,14 @@ impl ServerDir {
 
     /// Builds the configuration of a server in this directory.
     pub(super) fn build_config(&self, args: &SetupArgs, assignment: &ServerAssignment) -> Result<ServerConfig> {
-        let listen = args.listen.or_else(|| args.address.parse().ok());
-        let listen = listen.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-        build_config(assignment, self.tls(args)?, &self.data(), listen).map_err(server_error)
+        let config = build_config(assignment, self.tls(args)?, &self.data(), args.listen_address());
+        Ok(ServerConfig {
+            metrics: args.install.enabled.then_some(MetricsConfig {
+                listen: SERVER_METRICS,
+                token_file: None,
+            }),
+            ..config.map_err(server_error)?
+        })
     }
 
     /// Writes the server's certificate, and then its configuration.
@@ -223,12 +276,16 @@ impl ServerDir {
 
     /// Prints how to start the server.
     pub(super) fn print_start_command(&self, app: &App) -> Result<()> {
-        let command = if self.0 == Path::new(DEFAULT_DIR) {
-            "systemctl enable --now hanse-server".to_owned()
-        } else {
-            format!("hanse server --config {}", self.config().display())
-        };
-        app.output.line(&format!("\nStart the server:\n  {command}"))
+        if self.0 == Path::new(DEFAULT_DIR) {
+            return app
+                .output
+                .line("\nTo start the server, repeat this command with --install.");
+        }
+        let config = self.config();
+        app.output.line(&format!(
+            "\nStart the server:\n  hanse server --config {}",
+            config.display()
+        ))
     }
 }
 

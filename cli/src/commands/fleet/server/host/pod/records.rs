@@ -1,10 +1,10 @@
 //! The objects that a server writes to its Kubernetes namespace. Helm does not own them, so they outlive the release.
 
 use crate::app::App;
+use crate::commands::fleet::server::host::setup::{HOST_TOKEN_LIFETIME, host_registration, new_host_token};
 use hanse_api::Timestamp;
 use hanse_base::clock::timeout;
 use hanse_base::supervisor::error_chain;
-use hanse_crypto::pki::{load_certs, sha256_hex};
 use hanse_local::error::{Error, Result};
 use hanse_server::config::BootstrapCluster;
 use hanse_tunnel::EnrolmentToken;
@@ -16,8 +16,6 @@ use std::time::Duration;
 
 /// The ConfigMap that says that the namespace has belonged to an installation. Its name is the same in every release.
 pub(super) const INSTALLATION: &str = "hanse-installation";
-/// Lifetime of the local agent's token. It includes the time to set up load balancers and DNS.
-const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// Timeout of a request to the Kubernetes API.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -88,18 +86,12 @@ impl<'a> Records<'a> {
         let secret = match self.send(&name, self.secrets.get_opt(&name)).await? {
             Some(secret) if !replace => secret,
             Some(_) | None => {
-                let data = json!({ "token": self.new_token(ca)?.text(), "expires": now.plus(TOKEN_LIFETIME) });
+                let token = new_host_token(self.app, ca)?;
+                let data = json!({ "token": token.text(), "expires": now.plus(HOST_TOKEN_LIFETIME) });
                 self.write_secret(&name, data).await?
             }
         };
         Ok(registration(cluster, &secret, now))
-    }
-
-    fn new_token(&self, ca: &str) -> Result<EnrolmentToken> {
-        let certs = load_certs(ca).map_err(|e| failed("read the CA certificate", &e))?;
-        let pin = certs.first().map(|cert| sha256_hex(cert)).unwrap_or_default();
-        EnrolmentToken::compose(&self.app.rng.uuid(), &self.app.rng.token(), &pin)
-            .map_err(|e| failed("create a token for the local agent", &e))
     }
 
     async fn write_secret(&self, name: &str, data: Value) -> Result<Secret> {
@@ -133,10 +125,5 @@ fn registration(cluster: &str, secret: &Secret, now: Timestamp) -> Option<Bootst
     let text = |key: &str| std::str::from_utf8(&secret.data.as_ref()?.get(key)?.0).ok();
     let token = EnrolmentToken::parse(text("token")?).ok()?;
     let token_expires: Timestamp = serde_json::from_value(text("expires")?.into()).ok()?;
-    (now < token_expires).then(|| BootstrapCluster {
-        name: cluster.to_owned(),
-        token_id: token.id().to_owned(),
-        token_sha256: sha256_hex(token.secret().as_bytes()),
-        token_expires,
-    })
+    (now < token_expires).then(|| host_registration(cluster, &token, token_expires))
 }
