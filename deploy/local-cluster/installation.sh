@@ -36,12 +36,11 @@ install_hanse() {
 externalURL: https://$home_address
 addresses: [$home_address]
 region: eu
-initialRegion: eu
-initialNamespaceUID: $(kubectl get namespace hanse -o jsonpath='{.metadata.uid}')
+init: true
 image: {repository: localhost/hanse}
 storage: {url: /var/lib/hanse/storage}
 config: {gateway: {tenant_domain: tenants.hanse.test}}
-metrics: {enabled: true}
+metrics: {tokenSecret: hanse-metrics}
 agent: {rbac: {clusterAccess: true, workloads: true}}
 EOF
   kubectl -n hanse patch service hanse hanse-0 --patch "spec: {externalIPs: [$home_address]}"

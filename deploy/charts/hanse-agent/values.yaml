@@ -78,10 +78,10 @@ networkPolicy:
 
 # See docs/guides/monitoring.md.
 metrics:
-  # Serves /metrics on the container port "metrics".
-  enabled: false
-  # Secret whose key "token" has the bearer token for that port, with at least 16 characters.
-  tokenSecret: hanse-metrics
+  # Serves /metrics on the container port "metrics". Without tokenSecret, only `kubectl port-forward` reaches it.
+  enabled: true
+  # Secret whose key "token" has a bearer token of at least 16 characters. It opens the port to other pods.
+  tokenSecret: ""
   # Needs the Prometheus Operator. Set the labels that your Prometheus selects.
   podMonitor:
     enabled: false

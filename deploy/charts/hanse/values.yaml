@@ -1,8 +1,9 @@
 # Values that are the same in every region.
 
-# Required. URL at which clients and agents reach the servers of all regions, such as https://hanse.example.com.
+# URL of a global load balancer for all regions, such as https://hanse.example.com. Defaults to the URL of the first
+# server of the installation.
 externalURL: ""
-# The one region whose first server creates the installation. All other servers join it.
+# For GitOps, instead of init: the one region whose first server creates the installation.
 initialRegion: ""
 # The UID of that region's namespace, from `kubectl get namespace NAME -o jsonpath='{.metadata.uid}'`. No release in
 # another namespace or in a rebuilt cluster creates an installation. It is not needed once the installation exists.
@@ -40,6 +41,10 @@ storage:
 
 # Values of this region.
 
+# Makes the first server of this release create the installation. Pass it by hand, in one region. Do not keep it in a
+# file or in Git, from where it would create a second installation in a rebuilt cluster.
+init: false
+
 # A key service that encrypts the keyring of each server (docs/guides/encryption-keys.md).
 kms:
   # Path of the Unix socket of a Kubernetes KMS v2 plugin. Its directory must contain nothing else.
@@ -61,7 +66,9 @@ regionalStorage:
   existingSecret: ""
 
 join:
-  # Secret with the output of `hanse server token create` under the name of each server that joins, such as "us-1".
+  # The output of `hanse server token create`, for all servers of this release. Pass it with --set-file.
+  token: ""
+  # Secret with such a token under the name of a server, such as "us-1". It takes precedence.
   tokenSecret: hanse-join
   # URL of a running server. Defaults to externalURL.
   url: ""
@@ -69,7 +76,7 @@ join:
 # Keeps the pods running without their servers, for commands that need a stopped server.
 maintenance: false
 
-# The Service for externalURL, on the port of that URL. It selects the servers that are ready.
+# The Service for externalURL, if that is set, on the port of that URL. It selects the servers that are ready.
 service:
   type: LoadBalancer
   annotations: {}
@@ -135,10 +142,10 @@ networkPolicy:
 
 # See docs/guides/monitoring.md.
 metrics:
-  # Serves /metrics on the container port "metrics".
-  enabled: false
-  # Secret whose key "token" has the bearer token for that port, with at least 16 characters.
-  tokenSecret: hanse-metrics
+  # Serves /metrics on the container port "metrics". Without tokenSecret, only `kubectl port-forward` reaches it.
+  enabled: true
+  # Secret whose key "token" has a bearer token of at least 16 characters. It opens the port to other pods.
+  tokenSecret: ""
   # Needs the Prometheus Operator. Set the labels that your Prometheus selects.
   podMonitor:
     enabled: false

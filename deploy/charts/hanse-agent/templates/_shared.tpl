@@ -54,18 +54,22 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* The section [metrics] of a configuration. Takes the port. */}}
+{{/* The section [metrics] of a configuration. Takes a list of the context and the port. */}}
 {{- define "hanse.metricsConfig" -}}
-listen: "0.0.0.0:{{ . }}"
+{{- if (first .).Values.metrics.tokenSecret -}}
+listen: "0.0.0.0:{{ last . }}"
 token_file: /etc/hanse/metrics/token
+{{- else -}}
+listen: "127.0.0.1:{{ last . }}"
+{{- end }}
 {{- end }}
 
 {{/* The PodMonitor of a component, if it is enabled. Takes a list of the context, the component and the name. */}}
 {{- define "hanse.podMonitor" -}}
 {{- $values := (first .).Values }}
 {{- if $values.metrics.podMonitor.enabled }}
-{{- if not $values.metrics.enabled }}
-{{- fail "metrics.podMonitor.enabled needs metrics.enabled" }}
+{{- if not (and $values.metrics.enabled $values.metrics.tokenSecret) }}
+{{- fail "metrics.podMonitor.enabled needs metrics.enabled and metrics.tokenSecret" }}
 {{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
@@ -98,7 +102,7 @@ and egress rules. After `helm upgrade --reuse-values`, the values that are newer
 {{- $values := (first .).Values }}
 {{- $ingress := index . 3 }}
 {{- if ($values.networkPolicy).enabled }}
-{{- if $values.metrics.enabled }}
+{{- if and $values.metrics.enabled $values.metrics.tokenSecret }}
 {{- $noTenant := "namespaceSelector: {matchExpressions: [{key: hanse.dev/owner-kind, operator: DoesNotExist}]}" }}
 {{- $from := $values.networkPolicy.metricsFrom | default (list (fromYaml $noTenant)) }}
 {{- $port := ternary 8447 8448 (eq (index . 1) "server") }}
@@ -152,7 +156,7 @@ spec:
 {{- $_ := set $settings "kubernetes" (dict "store_service" (print .name "-store") "limits" $limits) }}
 {{- end }}
 {{- if .Values.metrics.enabled }}
-{{- $_ := set $settings "metrics" (include "hanse.metricsConfig" 8448 | fromYaml) }}
+{{- $_ := set $settings "metrics" (include "hanse.metricsConfig" (list . 8448) | fromYaml) }}
 {{- end }}
 {{- set $files "settings.json" (mergeOverwrite $settings (.Values.config | default dict) | toPrettyJson) | toYaml }}
 {{- end }}
@@ -408,7 +412,7 @@ spec:
             - {name: token, mountPath: /etc/hanse/enrolment, readOnly: true}
             - {name: settings, mountPath: /etc/hanse/settings, readOnly: true}
             - {name: tmp, mountPath: /tmp}
-            {{- if .Values.metrics.enabled }}
+            {{- if and .Values.metrics.enabled .Values.metrics.tokenSecret }}
             - {name: metrics, mountPath: /etc/hanse/metrics, readOnly: true}
             {{- end }}
             {{- range .Values.volumeMounts }}
@@ -423,7 +427,7 @@ spec:
           configMap: {name: {{ quote .name }}}
         - name: tmp
           emptyDir: {sizeLimit: 1Gi}
-        {{- if .Values.metrics.enabled }}
+        {{- if and .Values.metrics.enabled .Values.metrics.tokenSecret }}
         - name: metrics
           secret: {secretName: {{ quote .Values.metrics.tokenSecret }}, defaultMode: 0440}
         {{- end }}

@@ -1,7 +1,7 @@
-{{- $release := pick .Values "region" "initialRegion" "initialNamespaceUID" "addresses" "externalURL" "config" }}
+{{- $release := pick .Values "region" "init" "initialRegion" "initialNamespaceUID" "addresses" "externalURL" "config" }}
 {{- $defaults := dict "gateway" (dict "agent_values" (dict "image" (pick .Values.image "repository"))) }}
 {{- if .Values.metrics.enabled }}
-{{- $_ := set $defaults "metrics" (include "hanse.metricsConfig" 8447 | fromYaml) }}
+{{- $_ := set $defaults "metrics" (include "hanse.metricsConfig" (list . 8447) | fromYaml) }}
 {{- end }}
 {{- range $name, $storage := pick .Values "storage" "regionalStorage" }}
 {{- if or $storage.url $storage.existingSecret }}

@@ -1,4 +1,5 @@
 {{- $selector := include "hanse.selector" (list . "server") | nindent 4 }}
+{{- if .Values.externalURL }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -11,6 +12,7 @@ spec:
     - name: https
       port: {{ regexFind ":[0-9]+$" .Values.externalURL | trimPrefix ":" | default 443 }}
       targetPort: https
+{{- end }}
 {{- range $index, $address := .Values.addresses }}
 {{- $pod := printf "%s-%d" $.Release.Name $index }}
 {{- $annotations := dict }}

@@ -85,7 +85,7 @@ spec:
             {{- if .Values.tls.existingSecret }}
             - {name: tls, mountPath: /etc/hanse/tls, readOnly: true}
             {{- end }}
-            {{- if .Values.metrics.enabled }}
+            {{- if and .Values.metrics.enabled .Values.metrics.tokenSecret }}
             - {name: metrics, mountPath: /etc/hanse/metrics, readOnly: true}
             {{- end }}
             {{- if .Values.storage.existingSecret }}
@@ -112,12 +112,16 @@ spec:
         - name: release
           configMap: {name: {{ .Release.Name }}}
         - name: join
-          secret: {secretName: {{ quote .Values.join.tokenSecret }}, defaultMode: 0440, optional: true}
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret: {name: {{ quote .Values.join.tokenSecret }}, optional: true}
+              - secret: {name: {{ .Release.Name }}-join-token, optional: true}
         {{- with .Values.tls.existingSecret }}
         - name: tls
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
         {{- end }}
-        {{- if .Values.metrics.enabled }}
+        {{- if and .Values.metrics.enabled .Values.metrics.tokenSecret }}
         - name: metrics
           secret: {secretName: {{ quote .Values.metrics.tokenSecret }}, defaultMode: 0440}
         {{- end }}

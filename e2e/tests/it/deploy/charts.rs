@@ -80,8 +80,14 @@ fn values_add_and_remove_what_they_describe() {
         (SERVER, WORKLOADS, "control-plane", false),
         (SERVER, "networkPolicy.enabled=false", "NetworkPolicy", true),
         (SERVER, "networkPolicy.raftFrom[0].ipBlock.cidr=c", "\"from\"", false),
-        (SERVER, "metrics.enabled=true", "{\"port\":8447}", false),
-        (AGENT, "metrics.enabled=true", "{\"port\":8448}", false),
+        (SERVER, "metrics.enabled=false", "127.0.0.1:8447", true),
+        (AGENT, "metrics.enabled=false", "127.0.0.1:8448", true),
+        (SERVER, "metrics.tokenSecret=s", "{\"port\":8447}", false),
+        (AGENT, "metrics.tokenSecret=s", "{\"port\":8448}", false),
+        (SERVER, "externalURL=", "targetPort: https", true),
+        (SERVER, "externalURL=", "- https://a:8443", false),
+        (SERVER, "init=true", "\"init\": true", false),
+        (SERVER, "join.token=t", "token: dA==", false),
         (AGENT, "networkPolicy.egress[0].ports[0].port=443", "Egress", false),
         (AGENT, "rbac.workloads=false", "ingress:", true),
         (AGENT, "pod.enabled=false", "\"pod\"", true),
@@ -106,7 +112,7 @@ fn values_add_and_remove_what_they_describe() {
 /// `helm upgrade --reuse-values` leaves out the defaults that the installed chart did not have.
 #[test]
 fn values_of_an_earlier_chart_suffice() {
-    let missing = "networkPolicy=null,initialNamespaceUID=null,agent.pod=null,agent.vcluster=null,\
+    let missing = "networkPolicy=null,init=null,join.token=null,initialNamespaceUID=null,agent.pod=null,agent.vcluster=null,\
                    agent.limits=null,agent.config=null,agent.admissionPolicy=null,agent.replicas=null,\
                    agent.persistence.size=1Gi,kms=null";
     let manifests = helm(&format!("template {SERVER} --set {WORKLOADS},{missing}")).unwrap();
@@ -128,7 +134,8 @@ fn invalid_values_are_rejected_by_name() {
         (SERVER, "kms.plugin.image=i", "kms.socket"),
         (SERVER, "replicas=3", "replicas"),
         (SERVER, "config.raft.initial_cluster_state=new", "initial_cluster_state"),
-        (AGENT, "metrics.podMonitor.enabled=true", "metrics.enabled"),
+        (AGENT, "metrics.podMonitor.enabled=true", "metrics.tokenSecret"),
+        (SERVER, "externalURL=,join.token=t", "join.url"),
         (AGENT, "url=", "url"),
         (AGENT, "image.repository=", "repository"),
     ] {
@@ -138,7 +145,7 @@ fn invalid_values_are_rejected_by_name() {
 
 #[test]
 fn monitoring_objects_come_from_the_shipped_files() {
-    let scraped = "--set metrics.enabled=true,metrics.podMonitor.enabled=true";
+    let scraped = "--set metrics.tokenSecret=hanse-metrics,metrics.podMonitor.enabled=true";
     for (chart, jobs) in [(SERVER, &["server", "agent"][..]), (AGENT, &["agent"])] {
         let manifests = helm(&format!("template {chart} {scraped}")).unwrap();
         for text in [

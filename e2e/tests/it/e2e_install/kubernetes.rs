@@ -1,7 +1,7 @@
 //! Runs the commands of docs/guides/install-kubernetes.md with the image and the charts of `cargo xtask dist`.
 //!
-//! All contexts of the guide lead to one real cluster, whose node is also the workstation. The name of the installation
-//! has one address per region, without health checks.
+//! All contexts of the guide lead to one real cluster, whose node is also the workstation. The optional name of the whole
+//! installation has one address per region, without health checks.
 
 use crate::deploy::read;
 use hanse_base::clock::SystemClock;
@@ -122,8 +122,21 @@ impl Operator {
 
     /// Writes values with which all regions fit on one node with two CPUs.
     fn prepare(&self) {
-        self.follow("1. Prepare the clusters");
+        self.follow("1. Write the values");
         self.run("echo 'resources: {requests: {cpu: 100m}}' >>values.yaml");
+    }
+
+    /// Adds what the guide leaves optional: a global name with a public certificate, and restricted namespaces.
+    fn add_global_name(&self) {
+        self.run(
+            "for region in eu us ap; do
+              kubectl create namespace hanse-$region
+              kubectl label namespace hanse-$region pod-security.kubernetes.io/enforce=restricted
+              kubectl -n hanse-$region create secret tls hanse-tls --cert tls.crt --key tls.key
+            done
+            echo 'externalURL: https://hanse.example.com' >>values.yaml
+            echo 'tls: {existingSecret: hanse-tls}' >>values.yaml",
+        );
     }
 
     /// Installs the three regions, and creates a tenant with some data.
@@ -145,9 +158,8 @@ impl Operator {
         self.follow("4. Let a cluster run tenant clusters");
         self.wait_for("hanse connect --cluster local-us && kubectl get node local-node");
         assert!(self.follow("5. Create a tenant cluster").contains("kube-system"));
-        self.run(
-            "kubectl create configmap data; kubectl config rename-context $(kubectl config current-context) tenant",
-        );
+        // Without a load balancer, kubectl needs the context of a region that survives.
+        self.run("kubectl create configmap data; kubectl config rename-context hanse_demo_default_us tenant");
     }
 }
 
@@ -200,8 +212,10 @@ fn mistakes_and_lost_volumes_never_create_a_second_installation() {
     let operator = Operator::new();
     let eu = "kubectl --context eu -n hanse-eu";
     operator.prepare();
+    operator.add_global_name();
     operator.run("echo 'agent: {rbac: {clusterAccess: true}}' >>values.yaml");
     operator.follow("2. Install the first region");
+    operator.wait_for("curl --fail https://hanse.example.com/readyz --cacert public-ca.crt");
 
     // With one server, the login keeps working only if that server's data is kept.
     operator.follow("Uninstall");

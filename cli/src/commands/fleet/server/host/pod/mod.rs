@@ -27,8 +27,10 @@ use std::path::{Path, PathBuf};
 const DIR: &str = "/var/lib/hanse/server";
 /// The values of the chart.
 const RELEASE_FILE: &str = "/etc/hanse/release/release.json";
-/// Directory with a join token for each server that needs one.
+/// Directory with join tokens, under the names of their servers.
 const TOKEN_DIR: &str = "/etc/hanse/join";
+/// File in [`TOKEN_DIR`] with the token of the servers that have none of their own.
+const SHARED_TOKEN_FILE: &str = "token";
 /// File in [`DIR`] that exists once the records have been written.
 const RECORDED_FILE: &str = "recorded";
 
@@ -91,7 +93,6 @@ pub(super) async fn prepare(app: &App, args: &PodArgs) -> Result<Option<PathBuf>
 async fn set_up(app: &App, release: &Release, index: usize, records: &Records<'_>) -> Result<PathBuf> {
     let name = release.server_name(index);
     let address = release.address(index)?;
-    let token = format!("{TOKEN_DIR}/{name}");
     let mut shared = vec![
         "--name",
         &name,
@@ -117,13 +118,21 @@ async fn set_up(app: &App, release: &Release, index: usize, records: &Records<'_
         NamespaceState::Other
     };
 
+    let mut token = format!("{TOKEN_DIR}/{name}");
+    if !Path::new(&token).exists() {
+        token = format!("{TOKEN_DIR}/{SHARED_TOKEN_FILE}");
+    }
+
     match release.setup(index, Path::new(&token).exists(), namespace)? {
         Setup::Join => {
             let args: JoinArgs = parse(&shared, &[&release.join_url, "--token-file", &token])?;
             join(app, &args).await
         }
         Setup::Init => {
-            let args: InitArgs = parse(&shared, &["--external-url", &release.external_url])?;
+            if !release.external_url.is_empty() {
+                shared.extend(["--external-url", &release.external_url]);
+            }
+            let args: InitArgs = parse(&shared, &[])?;
             init(app, &args)
                 .await
                 .map_err(|error| release.explain_init_error(error))

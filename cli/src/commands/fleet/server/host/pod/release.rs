@@ -20,10 +20,14 @@ const GENERATED: [&str; 7] = ["name", "id", "region", "data_dir", "tls", "member
 pub(super) struct Release {
     pub(super) name: String,
     pub(super) region: String,
+    /// True if the user has asked this release to create the installation.
+    #[serde(default)]
+    init: bool,
     initial_region: String,
     #[serde(default, rename = "initialNamespaceUID")]
     pub(super) initial_namespace_uid: String,
     addresses: Vec<String>,
+    /// The URL of the load balancer, or empty to keep the one that `init` or `join` has set.
     #[serde(rename = "externalURL")]
     pub(super) external_url: String,
     #[serde(rename = "joinURL")]
@@ -72,16 +76,22 @@ impl Release {
     pub(super) fn setup(&self, index: usize, has_token: bool, namespace: NamespaceState) -> Result<Setup> {
         let name = self.server_name(index);
         if has_token {
+            if self.join_url.is_empty() {
+                let error = Error::usage(format!("{name} has a join token, but no URL to join at"));
+                return Err(error.with_hint("set the value join.url to the URL of a running server"));
+            }
             return Ok(Setup::Join);
         }
 
-        if index > 0 || self.region != self.initial_region {
-            let message = format!("{name} has no data and no join token, and is not the first server of initialRegion");
+        let is_first = index == 0 && (self.init || self.region == self.initial_region);
+        if !is_first {
+            let message = format!("{name} has no data and no join token, and is not to create the installation");
             return Err(Error::usage(message).with_hint(self.join_hint(index)));
         }
 
         match namespace {
             NamespaceState::Initial => Ok(Setup::Init),
+            NamespaceState::Other if self.init => Ok(Setup::Init),
             NamespaceState::Installed => {
                 let message = format!(
                     "the volume of {name} is empty, but the ConfigMap {INSTALLATION} records an installation; refusing \
@@ -107,7 +117,8 @@ impl Release {
 
     fn join_hint(&self, index: usize) -> String {
         format!(
-            "put the output of `hanse server token create --region {}` into the key {} of the Secret {}",
+            "put the output of `hanse server token create --region {}` into the value join.token, or into the key {} \
+             of the Secret {}",
             self.region,
             self.server_name(index),
             self.token_secret
@@ -120,7 +131,7 @@ impl Release {
             return error;
         }
         error.with_hint(format!(
-            "initialRegion and initialNamespaceUID must be the same in every release. To join, {}",
+            "only one release may have init, or match initialRegion and initialNamespaceUID. To join, {}",
             self.join_hint(0)
         ))
     }
@@ -153,7 +164,11 @@ impl Release {
             fields.insert(key.to_owned(), value);
             Ok(())
         };
-        set("gateway", "external_url", json!(self.external_url))?;
+        let external_url = match self.external_url.as_str() {
+            "" => current.gateway.external_url.as_str(),
+            url => url,
+        };
+        set("gateway", "external_url", json!(external_url))?;
         set("gateway", "listen", json!(current.gateway.listen))?;
         set("tunnel", "listen", json!(current.tunnel.listen))?;
         set("raft", "listen", json!(current.raft.listen))?;
@@ -219,6 +234,27 @@ mod tests {
             let setup = release(region, &json!({})).setup(index, has_token, namespace);
             assert_eq!(setup.ok(), expected, "{region} {index} {has_token} {namespace:?}");
         }
+    }
+
+    #[test]
+    fn init_needs_no_namespace_uid_and_still_creates_no_second_installation() {
+        let release = Release {
+            init: true,
+            ..release("us", &json!({}))
+        };
+        assert_eq!(release.setup(0, false, NamespaceState::Other).ok(), Some(Setup::Init));
+        assert!(release.setup(0, false, NamespaceState::Installed).is_err());
+        assert!(release.setup(1, false, NamespaceState::Other).is_err());
+    }
+
+    #[test]
+    fn release_without_an_external_url_keeps_that_of_the_installation() {
+        let release = Release {
+            external_url: String::new(),
+            ..release("eu", &json!({}))
+        };
+        let config = release.configure(0, &toml::from_str(CURRENT).unwrap()).unwrap();
+        assert_eq!(config.gateway.external_url, "https://old");
     }
 
     #[test]
