@@ -21,6 +21,11 @@ mount --bind var/lib/dpkg ../dpkg
 for path in dev run var/lib var/log etc/systemd/system usr/lib/systemd/system; do
     mount -t tmpfs -o mode=755 tmpfs $path
 done
+# If the host keeps the controllers in cgroup v1, the agent finds them here. systemd does not look there.
+for controllers in $(cut -d: -f2 proc/self/cgroup | grep -wE 'memory|cpu|pids'); do
+    mkdir -p "run/cgroups/$controllers"
+    mount -t cgroup -o "$controllers" cgroup "run/cgroups/$controllers"
+done
 # Of /var/lib, only the package database remains.
 mkdir -p var/lib/dpkg var/lib/apt/lists/partial var/log/apt
 mount --bind ../dpkg var/lib/dpkg

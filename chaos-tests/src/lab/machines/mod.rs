@@ -21,6 +21,10 @@ use tempfile::TempDir;
 pub const GLOBAL: &str = "hanse";
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// The controllers with which an agent limits its tenants.
+const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
+/// Directory of the host's cgroups.
+const CGROUP_DIR: &str = "/sys/fs/cgroup";
 /// Time limit of a script, and of waiting for a condition.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -29,8 +33,10 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 pub struct Machines {
     id: String,
     dir: TempDir,
-    /// The cgroup that contains one for each machine.
+    /// The cgroup v2 that contains one for each machine.
     cgroup: PathBuf,
+    /// The same for each hierarchy of cgroup v1 that has one of [`CONTROLLERS`].
+    v1_cgroups: Vec<PathBuf>,
     namespaces: Vec<Namespace>,
     /// The parent process of each machine's systemd.
     running: BTreeMap<String, Child>,
@@ -48,15 +54,24 @@ impl Machines {
         tools::preflight()?;
 
         let id = format!("hanse-machines-{}", &SystemRng.uuid()[..8]);
+        let own_cgroups = fs::read_to_string("/proc/self/cgroup")?;
+        let v1_parents = v1_parents(&own_cgroups);
         let mut this = Self {
             dir: TempDir::with_prefix(&id)?,
-            cgroup: own_cgroup()?.join(&id),
+            cgroup: v2_parent(&own_cgroups)?.join(&id),
+            v1_cgroups: v1_parents.iter().map(|parent| parent.join(&id)).collect(),
             id,
             namespaces: Vec::new(),
             running: BTreeMap::new(),
             relay: None,
         };
-        fs::create_dir(&this.cgroup).context("create a cgroup")?;
+        for cgroup in this.cgroups() {
+            fs::create_dir(cgroup).context("create a cgroup")?;
+        }
+        if v1_parents.is_empty() {
+            let enable = CONTROLLERS.map(|name| format!("+{name}")).join(" ");
+            fs::write(this.cgroup.join("cgroup.subtree_control"), enable).context("enable the controllers")?;
+        }
         fs::create_dir(this.dir.path().join("layers"))?;
 
         let hub = this.create_namespace(GLOBAL)?;
@@ -76,6 +91,10 @@ impl Machines {
         Ok(this)
     }
 
+    fn cgroups(&self) -> impl Iterator<Item = &PathBuf> {
+        std::iter::once(&self.cgroup).chain(&self.v1_cgroups)
+    }
+
     fn namespace(&self, name: &str) -> Namespace {
         Namespace(format!("{}-{name}", self.id))
     }
@@ -88,13 +107,12 @@ impl Machines {
     }
 
     fn boot_one(&mut self, name: &str, files: &[(PathBuf, String)]) -> Result<()> {
-        const LAUNCH: &str = r#"mkdir "$0"; echo $$ > "$0/cgroup.procs"
+        const LAUNCH: &str = r#"for cgroup in $0; do mkdir "$cgroup"; echo $$ > "$cgroup/cgroup.procs"; done
             exec setpriv --pdeathsig KILL unshare --mount --pid --uts --ipc --cgroup --kill-child sh -ec "$@""#;
+        let cgroups = Vec::from_iter(self.cgroups().map(|parent| parent.join(name).display().to_string()));
+
         let mut command = self.namespace(name).command(Path::new("sh"));
-        command
-            .env("PATH", PATH)
-            .args(["-ec", LAUNCH])
-            .arg(self.cgroup.join(name));
+        command.env("PATH", PATH).args(["-ec", LAUNCH]).arg(cgroups.join(" "));
         command
             .args([include_str!("boot.sh"), "boot"])
             .arg(self.dir.path())
@@ -177,6 +195,19 @@ impl Machines {
         lines.into_iter().try_for_each(|line| self.namespace(name).ip(line))
     }
 
+    /// Runs `action` while the machine `name` cannot connect to the TCP `port` of any other.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the kernel lacks policy routing, or `action` fails.
+    pub fn with_closed_port<T>(&self, name: &str, port: u16, action: impl FnOnce() -> Result<T>) -> Result<T> {
+        let rule = format!("ipproto 6 dport {port} unreachable");
+        self.namespace(name).ip(&format!("rule add {rule}"))?;
+        let outcome = action();
+        self.namespace(name).ip(&format!("rule delete {rule}"))?;
+        outcome
+    }
+
     /// Cuts the power of the machine `name`. Its peers get no notice.
     ///
     /// # Errors
@@ -194,7 +225,7 @@ impl Machines {
         }
         self.namespaces.iter().try_for_each(Namespace::delete)?;
         tools::command("find")
-            .arg(&self.cgroup)
+            .args(self.cgroups())
             .args(["-type", "d", "-delete"])
             .run()
             .map(drop)
@@ -209,14 +240,27 @@ impl Drop for Machines {
     }
 }
 
-/// Returns the directory of this process's cgroup in the unified hierarchy.
-fn own_cgroup() -> Result<PathBuf> {
-    let mut roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].into_iter().map(Path::new);
-    let root = roots.find(|root| root.join("cgroup.controllers").exists());
-    let cgroups = fs::read_to_string("/proc/self/cgroup")?;
-    let own = cgroups.lines().find_map(|line| line.strip_prefix("0::/"));
-    let (root, own) = root
-        .zip(own)
-        .context("simulated machines need a mounted cgroup v2 hierarchy")?;
-    Ok(root.join(own))
+/// Returns the cgroup v2 below which the machines run. `own` is the content of `/proc/self/cgroup`.
+///
+/// Only the root can have both processes and children with controllers, so it is used where it has the controllers.
+fn v2_parent(own: &str) -> Result<PathBuf> {
+    let root = Path::new(CGROUP_DIR);
+    if root.join("cgroup.controllers").exists() {
+        return Ok(root.to_owned());
+    }
+
+    let unified = root.join("unified");
+    let path = own.lines().find_map(|line| line.strip_prefix("0::/"));
+    let path = path.filter(|_| unified.join("cgroup.controllers").exists());
+    Ok(unified.join(path.context("simulated machines need a mounted cgroup v2 hierarchy")?))
+}
+
+/// Returns this process's cgroup in each hierarchy of cgroup v1 that has one of [`CONTROLLERS`].
+fn v1_parents(own: &str) -> Vec<PathBuf> {
+    let parent = |line: &str| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+        let is_needed = controllers.split(',').any(|name| CONTROLLERS.contains(&name));
+        is_needed.then(|| Path::new(CGROUP_DIR).join(controllers).join(path))
+    };
+    own.lines().filter_map(parent).collect()
 }

@@ -112,7 +112,8 @@ fn values_add_and_remove_what_they_describe() {
 /// `helm upgrade --reuse-values` leaves out the defaults that the installed chart did not have.
 #[test]
 fn values_of_an_earlier_chart_suffice() {
-    let missing = "networkPolicy=null,init=null,join.token=null,initialNamespaceUID=null,agent.pod=null,agent.vcluster=null,\
+    let missing = "networkPolicy=null,init=null,join.token=null,initialNamespaceUID=null,\
+                   agent.pod=null,agent.vcluster=null,\
                    agent.limits=null,agent.config=null,agent.admissionPolicy=null,agent.replicas=null,\
                    agent.persistence.size=1Gi,kms=null";
     let manifests = helm(&format!("template {SERVER} --set {WORKLOADS},{missing}")).unwrap();

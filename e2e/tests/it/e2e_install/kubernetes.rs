@@ -1,7 +1,7 @@
 //! Runs the commands of docs/guides/install-kubernetes.md with the image and the charts of `cargo xtask dist`.
 //!
-//! All contexts of the guide lead to one real cluster, whose node is also the workstation. The optional name of the whole
-//! installation has one address per region, without health checks.
+//! All contexts of the guide lead to one real cluster, whose node is also the workstation. The optional name of the
+//! whole installation has one address per region, without health checks.
 
 use crate::deploy::read;
 use hanse_base::clock::SystemClock;
