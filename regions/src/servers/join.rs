@@ -403,7 +403,8 @@ pub async fn update_rejoined_id(objects: &Objects, name: &str, old: u64, new: u6
     }
 }
 
-/// Deletes a `Server` object. With `revocation_uid`, it also revokes the key.
+/// Deletes a `Server` object, and takes the server out of the store groups whose learner it is. With `revocation_uid`,
+/// it also revokes the key.
 async fn delete_server(objects: &Objects, name: &str, id: u64, revocation_uid: Option<&str>) -> Result<(), JoinError> {
     retry_on_conflict(|| async {
         let server = objects.api::<Server>().get_opt(name).await?;
@@ -412,6 +413,13 @@ async fn delete_server(objects: &Objects, name: &str, id: u64, revocation_uid: O
         };
 
         let mut ops = vec![server.delete()];
+        let is_learner = |group: &StoreGroup| group.spec.learner == name;
+        for mut group in objects.api::<StoreGroup>().select(is_learner).await? {
+            group.spec.learner.clear();
+            group.metadata.generation += 1;
+            ops.push(group.update()?);
+        }
+
         let hash = &server.spec.key_sha256;
         if let Some(uid) = revocation_uid
             && !hash.is_empty()
@@ -731,7 +739,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn name_of_a_removed_learner_is_rejected() {
+    async fn removed_learner_leaves_its_group_and_frees_its_name() {
         let objects = objects();
         let members = initial_members();
         let token = issue(&objects, "a", "us").await;
@@ -744,7 +752,19 @@ mod tests {
         retire(&objects, &SeededRng::new(2), "us-1", first.id).await.unwrap();
         let token = issue(&objects, "b", "ap").await;
         let (_, csr) = generate_csr("x").unwrap();
-        let rejected = join(&objects, (&token, &csr, "us-1"), &members, START).await;
+        let groups = objects.api::<StoreGroup>();
+        assert_eq!(groups.get("g").await.unwrap().spec.learner, "");
+        join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
+
+        // An update of the group can commit just after the removal of the learner that it names.
+        let name_learner = |group: &mut StoreGroup| {
+            group.spec.learner = "us-2".to_owned();
+            Ok(())
+        };
+        groups.update_with("g", name_learner).await.unwrap();
+        let token = issue(&objects, "c", "ap").await;
+        let (_, csr) = generate_csr("x").unwrap();
+        let rejected = join(&objects, (&token, &csr, "us-2"), &members, START).await;
         assert!(matches!(rejected, Err(JoinError::FormerLearner(_))), "{rejected:?}");
     }
 
